@@ -1,6 +1,7 @@
 // @xmpp/client: log-in, roster, messages both ways across nodes, a room. It sends presence before stream management.
 // Usage: node client.mjs DIR PORT,PORT   (the folder of `make up`; STARTTLS ports of two nodes)
 import { readFileSync } from "node:fs";
+import { patient } from "./patient.mjs";
 import { client, xml } from "@xmpp/client";
 
 const [dir, portList] = process.argv.slice(2);
@@ -15,9 +16,7 @@ function enter(name, resource, port) {
   const xmpp = client({
     service: `xmpp://localhost:${port}`, domain, resource, username, password: accounts[account(name)],
   });
-  // The library starts to wait for the server's header only after its own has left. On a busy machine it misses the answer.
-  const open = xmpp.open.bind(xmpp);
-  xmpp.open = (options) => Promise.race([new Promise((resolve) => xmpp.once("open", resolve)), open(options)]);
+  patient(xmpp);
   const waiting = [];
   xmpp.on("error", (error) => { console.error(name, error); process.exit(1); });
   xmpp.on("stanza", (stanza) => {

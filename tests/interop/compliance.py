@@ -140,14 +140,18 @@ async def components(stage):
     identifier = re.search(r"\bid=(['\"])(.*?)\1", await said(reader, "id="))[2]
     writer.write(f"<handshake>{hashlib.sha1((identifier + secret).encode()).hexdigest()}</handshake>".encode())
     assert "<handshake" in await said(reader, "handshake")
-    answer = asyncio.create_task(stage.romeo.ask("get", name, "<ping xmlns='urn:xmpp:ping'/>"))
-    while not answer.done():
-        # What was not answered when the component left before comes again.
-        for iq in re.findall("<iq.*?</iq>", await said(reader, "</iq>")):
-            iq = ET.fromstring(iq)
-            writer.write(f"<iq type='result' id='{iq.get('id')}' from='{name}' to='{iq.get('from')}'/>".encode())
-        await asyncio.wait((answer,), timeout=1)
-    assert answer.result().get("type") == "result"
+
+    async def answer_all():
+        # Requests that an earlier connection of the component did not answer come again.
+        while True:
+            for iq in re.findall("<iq.*?</iq>", await said(reader, "</iq>")):
+                iq = ET.fromstring(iq)
+                writer.write(f"<iq type='result' id='{iq.get('id')}' from='{name}' to='{iq.get('from')}'/>".encode())
+
+    answering = asyncio.create_task(answer_all())
+    answer = await stage.romeo.ask("get", name, "<ping xmlns='urn:xmpp:ping'/>")
+    answering.cancel()
+    assert answer.get("type") == "result"
     writer.close()
 
 

@@ -28,6 +28,8 @@ class Client(slixmpp.ClientXMPP):
         await self.wait_until("session_start", WAIT)
         await self.get_roster()
         self.send_presence()
+        # The session handles stanzas in order, so the client is available when the answer comes.
+        await self.plugin["xep_0199"].send_ping(self.boundjid.domain, timeout=WAIT)
 
     async def hears(self, body):
         while True:

@@ -1,6 +1,7 @@
 // @xmpp/client on a node that is killed: its session goes on at another node, and nothing is lost.
 // Usage: node survive.mjs DIR PORT,PORT,PORT   (the folder of `make up`; STARTTLS ports). The node of the third port is killed.
 import { readFileSync } from "node:fs";
+import { patient } from "./patient.mjs";
 import { client, xml } from "@xmpp/client";
 
 const MESSAGES = 20;
@@ -19,7 +20,7 @@ function enter(name, port) {
   const xmpp = client({ service, domain, resource: "grave", username, password: accounts[account(name)] });
   xmpp.bodies = [];
   xmpp.reconnect.delay = 200;
-  xmpp.timeout = 15_000;
+  patient(xmpp);
   // A connection that is lost is no end: the library comes back by itself.
   xmpp.on("error", (error) => console.error(name, error.code ?? error.message));
   xmpp.on("stanza", (stanza) => {

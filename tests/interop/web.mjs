@@ -1,6 +1,7 @@
 // @xmpp/client over WebSocket, and strophe.js over WebSocket and BOSH, at two nodes: log-in, and messages both ways.
 // Usage: node web.mjs DIR PORT,PORT   (the folder of `make up`; HTTP ports of two nodes)
 import { readFileSync } from "node:fs";
+import { patient } from "./patient.mjs";
 import { DOMParser } from "@xmldom/xmldom";
 import { client, xml } from "@xmpp/client";
 import { $msg, $pres, Strophe } from "strophe.js";
@@ -39,6 +40,7 @@ const [username, domain] = account("romeo").split("@");
 const romeo = client({
   service: `ws://localhost:${ports[0]}/xmpp-websocket`, domain, resource: "web", username, password: accounts[account("romeo")],
 });
+patient(romeo);
 romeo.on("error", (error) => { console.error("romeo", error); process.exit(1); });
 await romeo.start();
 await romeo.send(xml("presence"));

@@ -31,7 +31,7 @@ export async function invite() {
       domain: domain ?? session.domains[0], days: Number(days),
     }),
   });
-  if (made) copy(made.page ?? made.uri);
+  if (made) await copy(made.page ?? made.uri);
   return made;
 }
 
