@@ -144,8 +144,10 @@ fuzz: needs ## Try random words for SECONDS (60) for each kind
 check: needs manifests ## Look at everything without running it: format, lints, house rules, documentation, manifests
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets --locked -- -D warnings
-	cargo test -q -p muster-tests --locked --test tidy
+	cargo test -q --workspace --locked --test tidy
 	RUSTDOCFLAGS="-D warnings" cargo doc -q --workspace --no-deps --document-private-items --locked
+	@if timeout 60 cargo deny fetch db >/dev/null 2>&1; then $(MAKE) --no-print-directory audit; \
+	  else echo "dependencies were not audited: cargo-deny or its list of advisories is not available"; fi
 
 .PHONY: fix
 fix: ## Repair what can be repaired: format and lints
