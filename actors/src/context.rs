@@ -12,6 +12,7 @@ use muster_proto::machine::{Env, Timestamp};
 use muster_proto::options::Options;
 use muster_proto::room::Room;
 use muster_proto::session::Session;
+use tokio::sync::Notify;
 
 use crate::connection::fence::Fence;
 use crate::connection::login_admission::LoginAdmission;
@@ -24,6 +25,7 @@ use crate::executor::Executor;
 use crate::federation::Dialer;
 use crate::handover::Handovers;
 use crate::nodes::Censuses;
+use crate::pacer::Pacer;
 use crate::questions::Questions;
 use crate::redacted::Redacted;
 use crate::replication::repair::ReplicaRepair;
@@ -61,6 +63,8 @@ pub struct NodeContext {
     pub deliveries: Deliveries,
     /// Messages that rooms have produced and not sent yet.
     pub backpressure: Backpressure,
+    /// The credit for bursts of clients and for busy rooms.
+    pub pacer: Pacer,
     /// Addresses whose entities panicked.
     pub panic_guard: PanicGuard,
     /// Limits for connections and log-in attempts.
@@ -79,6 +83,8 @@ pub struct NodeContext {
     pub executors: Vec<Executor>,
     /// Questions to other nodes.
     pub censuses: Censuses,
+    /// Makes the node read the settings of administrators again.
+    pub settings_outdated: Arc<Notify>,
     /// Entities without a replica.
     pub repair: ReplicaRepair,
     /// Whether all slots have arrived and all nodes had their replicas, at least once since the start.
@@ -133,6 +139,7 @@ impl NodeContext {
             handovers: Handovers::default(),
             deliveries: Deliveries::new(parts.executors[0].clone()),
             backpressure: Backpressure::default(),
+            pacer: Pacer::new(parts.executors.len()),
             panic_guard,
             login_admission: parts.rate_limits.login_admission(),
             rate_limits: parts.rate_limits,
@@ -142,6 +149,7 @@ impl NodeContext {
             fence: Fence::new(parts.fenced_time_max),
             executors: parts.executors,
             censuses: Censuses::default(),
+            settings_outdated: Arc::default(),
             repair: ReplicaRepair::new(parts.copies_min),
             settled: AtomicBool::new(false),
             table: ArcSwap::from_pointee(Table::default()),

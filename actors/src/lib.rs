@@ -13,6 +13,7 @@ mod handover;
 mod key_derivation;
 mod metrics;
 mod nodes;
+mod pacer;
 mod questions;
 mod redacted;
 pub mod redis_stream;

@@ -66,6 +66,11 @@ pub fn describe() {
         Unit::Count,
         "Times that a room did not take what it was told at once, as links had much to carry."
     );
+    describe_counter!(
+        "muster_bursts_slowed_total",
+        Unit::Count,
+        "Times that bursts of clients and busy rooms were slowed down, because a node had a backlog."
+    );
     describe_limits();
 }
 

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use jid::BareJid;
 use muster_cluster::simulation;
 use muster_proto::features::client_state::is_in_use;
@@ -12,16 +13,19 @@ use muster_proto::service::{Census, ToNodes};
 use muster_proto::session::{self, Session};
 use muster_proto::store::{Key, Query, Reply, collection};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::{Instant, timeout};
 
 use crate::context::NodeContext;
 use crate::entity::{Call, EntityKind, Look};
+use crate::questions::BARRIER;
 use crate::replication::completion::DeliveryContext;
 use crate::transport::message::NodeMessage;
 
 /// The time limit for other nodes to report their online users.
 const CENSUS_TIME_MAX: Duration = Duration::from_secs(5);
+/// The time limit for other nodes to confirm a message.
+const CONFIRM_TIME_MAX: Duration = Duration::from_secs(3);
 /// The interval at which settings are read again, in case a node has missed a change.
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -68,14 +72,24 @@ fn is_account_of(address: &BareJid, domain: &str) -> bool {
 }
 
 impl NodeContext {
-    /// Sends a message to this node and all others.
-    pub fn tell_nodes(self: &Arc<Self>, what: ToNodes) {
-        for node in self.others() {
-            if self.send(node, NodeMessage::ToNode(ToNode::Tell(what.clone()))).is_err() {
-                self.count_dropped("to_node");
-            }
-        }
+    /// Sends a message to this node and all others. The future gives the number of nodes that have not confirmed it in time.
+    pub fn tell_nodes(self: &Arc<Self>, what: ToNodes) -> impl Future<Output = usize> + use<> {
+        let confirmations =
+            join_all(self.others().into_iter().map(|node| self.tell_node(node, what.clone())));
         self.told(what);
+        async { confirmations.await.into_iter().filter(|is_confirmed| !is_confirmed).count() }
+    }
+
+    /// Sends a message to another node. The future gives whether that node has handled it.
+    fn tell_node(self: &Arc<Self>, node: u64, what: ToNodes) -> impl Future<Output = bool> + use<> {
+        let is_sent = self.send(node, NodeMessage::ToNode(ToNode::Tell(what))).is_ok();
+        if !is_sent {
+            self.count_dropped("to_node");
+        }
+        let context = self.clone();
+        async move {
+            is_sent && matches!(timeout(CONFIRM_TIME_MAX, context.ask_node(node, BARRIER)).await, Ok(Ok(_)))
+        }
     }
 
     /// Handles a message of another node.
@@ -105,7 +119,11 @@ impl NodeContext {
                 is_account_of(address, &domain)
                     .then(|| Call::Input(session::Input::Stanza(message()), DeliveryContext::default()))
             }),
-            ToNodes::Changed(domain, name, json) => self.options.live.set(&domain, &name, json.as_deref()),
+            ToNodes::Changed(domain, name, json) => {
+                self.options.live.set(&domain, &name, json.as_deref());
+                // Changes by two administrators can arrive in any order. The store knows the last one.
+                self.settings_outdated.notify_one();
+            }
         }
     }
 
@@ -150,8 +168,9 @@ impl NodeContext {
     async fn read_settings(&self) {
         for domain in &self.options.domains {
             let key = Key::new(collection::SETTINGS, domain.name.as_str());
+            let revision = self.options.live.revision(&domain.name);
             match self.storage.query(Query::Map(key)).await {
-                Ok(Reply::Map(fields)) => self.options.live.replace(&domain.name, fields),
+                Ok(Reply::Map(fields)) => self.options.live.replace(&domain.name, revision, fields),
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "the settings of administrators could not be read"),
             }
@@ -160,10 +179,10 @@ impl NodeContext {
 }
 
 /// Keeps the settings of administrators up to date while the node runs.
-pub async fn follow_settings(context: Weak<NodeContext>) {
+pub async fn follow_settings(context: Weak<NodeContext>, outdated: Arc<Notify>) {
     while let Some(context) = context.upgrade() {
         context.read_settings().await;
         drop(context);
-        tokio::time::sleep(SETTINGS_INTERVAL).await;
+        let _ = timeout(SETTINGS_INTERVAL, outdated.notified()).await;
     }
 }

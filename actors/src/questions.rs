@@ -9,6 +9,7 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
 use muster_cluster::{hash64, simulation};
+use muster_proto::session::Order;
 use muster_proto::stanza::Stanza;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
@@ -24,6 +25,9 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 const WAITING_MAX: usize = 64;
 /// The beginning of the resources to which answers are sent.
 const RESOURCE: &str = "muster-";
+/// A question that a node answers when its threads have run their queued work. Links keep the order, so the answer confirms
+/// that all earlier messages have arrived.
+pub const BARRIER: &str = "barrier";
 
 /// A question between nodes, or its answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,6 +135,21 @@ impl NodeContext {
         }
     }
 
+    /// Asks the node of that incarnation.
+    ///
+    /// # Errors
+    /// There is no answer.
+    pub async fn ask_node(self: &Arc<Self>, node: u64, text: &str) -> Result<Box<str>, AskError> {
+        let open = self.questions.begin();
+        let question = Numbered { number: open.number, text: text.into() };
+        if node == self.me() {
+            self.asked(node, question);
+        } else if self.send(node, NodeMessage::Question(question)).is_err() {
+            return Err(AskError::Unreachable);
+        }
+        wait(open).await
+    }
+
     /// Takes an answer of another node.
     pub fn answered(&self, answer: Numbered) {
         self.questions.answered(answer);
@@ -138,6 +157,15 @@ impl NodeContext {
 
     /// Takes a question of a node.
     pub fn asked(self: &Arc<Self>, from: u64, question: Numbered) {
+        if &*question.text == BARRIER {
+            let context = self.clone();
+            let passed = Completion::new(move || context.answer(from, question));
+            for executor in &self.executors {
+                let passed = passed.clone();
+                executor.run(move || passed.settle());
+            }
+            return passed.settle();
+        }
         let Numbered { number, text } = question;
         let question = Question { text, number, from, context: Arc::downgrade(self) };
         let is_taken = self.questions.asked.get().is_some_and(|asked| asked.try_send(question).is_ok());
@@ -160,15 +188,7 @@ impl System {
     /// # Errors
     /// There is no answer.
     pub async fn ask_node(&self, node: u64, text: &str) -> Result<Box<str>, AskError> {
-        let context = self.context();
-        let open = context.questions.begin();
-        let question = Numbered { number: open.number, text: text.into() };
-        if node == context.me() {
-            context.asked(node, question);
-        } else if context.send(node, NodeMessage::Question(question)).is_err() {
-            return Err(AskError::Unreachable);
-        }
-        wait(open).await
+        self.context().ask_node(node, text).await
     }
 
     /// Sends a request, or a message to a room, in the name of the server. Returns the answer. `None`: the message is
@@ -200,17 +220,17 @@ impl System {
     /// # Errors
     /// It is not known whether the message is safe.
     pub async fn send(&self, message: Stanza, key: Option<&str>) -> Result<(), AskError> {
-        let (done, safe) = oneshot::channel();
-        let completion = Completion::new(move || {
-            // The sending task may have ended.
-            let _ = done.send(());
-        });
         let key = key.map(|key| IdempotencyKey::new(hash64(key.as_bytes()), 0, 1));
-        self.context().route(message, DeliveryContext::new(completion, key));
-        match tokio::time::timeout(ANSWER_TIME_MAX, safe).await {
-            Ok(Ok(())) => Ok(()),
-            _ => Err(AskError::Late),
-        }
+        until_safe(|completion| self.context().route(message, DeliveryContext::new(completion, key))).await
+    }
+
+    /// Sends an order to the session of an account, and waits until its owner has carried it out.
+    ///
+    /// # Errors
+    /// It is not known whether the order was carried out.
+    pub async fn order(&self, account: &BareJid, order: Order) -> Result<(), AskError> {
+        until_safe(|completion| self.context().order(account, order, DeliveryContext::new(completion, None)))
+            .await
     }
 
     /// Checks an attempt to log in over HTTP against the limits for clients. Returns its delay; `None`: too many
@@ -222,6 +242,19 @@ impl System {
     /// The account has logged in from this address.
     pub fn log_in_succeeded(&self, address: std::net::IpAddr, account: &BareJid) {
         self.context().rate_limits.succeeded(address, account);
+    }
+}
+
+/// Starts a delivery and waits for its completion.
+async fn until_safe(deliver: impl FnOnce(Completion)) -> Result<(), AskError> {
+    let (done, safe) = oneshot::channel();
+    deliver(Completion::new(move || {
+        // The sending task may have ended.
+        let _ = done.send(());
+    }));
+    match tokio::time::timeout(ANSWER_TIME_MAX, safe).await {
+        Ok(Ok(())) => Ok(()),
+        _ => Err(AskError::Late),
     }
 }
 

@@ -96,7 +96,8 @@ impl NodeContext {
         delivery.completion.settle();
     }
 
-    fn is_account(&self, jid: &Jid) -> bool {
+    /// Whether the address belongs to an account of a local domain.
+    pub fn is_account(&self, jid: &Jid) -> bool {
         jid.node().is_some() && self.options.domain(jid.domain().as_str()).is_some()
     }
 

@@ -8,14 +8,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::Arbiter;
-use jid::{BareJid, Jid};
+use jid::Jid;
 use muster_cluster::simulation::{Environment, Pipe};
 use muster_cluster::{Cluster, Fate, Load, MemberStatus, MoveError, Phase, Role, Slot, TlsMaterial};
 use muster_proto::feature::{Feature, Features};
 use muster_proto::features;
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::options::Options;
-use muster_proto::session::Order;
 use muster_proto::stanza::StanzaError;
 use muster_proto::stream::{Newcomer, StreamCondition, StreamError};
 use tokio::time::Instant;
@@ -29,7 +28,6 @@ use crate::executor::Executor;
 use crate::federation::{Dialer, Federation};
 use crate::metrics;
 use crate::nodes::follow_settings;
-use crate::replication::completion::DeliveryContext;
 use crate::status::{NodeStatus, RingSample, RingStatus, Status};
 use crate::storage::{self, CredentialCache, Remembered, Storage};
 use crate::transport::dispatcher::Dispatcher;
@@ -167,7 +165,10 @@ impl System {
         actix_rt::spawn(self.clone().follow_fate());
         actix_rt::spawn(self.clone().look_after());
         actix_rt::spawn(self.clone().join());
-        actix_rt::spawn(follow_settings(Arc::downgrade(&self.context)));
+        actix_rt::spawn(follow_settings(
+            Arc::downgrade(&self.context),
+            self.context.settings_outdated.clone(),
+        ));
         self
     }
 
@@ -239,11 +240,6 @@ impl System {
     /// # Errors The reason, for the new user.
     pub async fn register(&self, newcomer: Newcomer, from: Option<IpAddr>) -> Result<(), StanzaError> {
         self.context.register(newcomer, from).await
-    }
-
-    /// Sends an order to the session of an account.
-    pub fn order(&self, account: &BareJid, order: Order) {
-        self.context.order(account, order, DeliveryContext::default());
     }
 
     /// Uses other certificates for new links.
@@ -374,6 +370,8 @@ impl System {
         loop {
             let table = tables.borrow_and_update().clone();
             self.context.adopt_table(table);
+            // Only members are told of a change, and a node that died may have told only some of them.
+            self.context.settings_outdated.notify_one();
             if tables.changed().await.is_err() {
                 return;
             }

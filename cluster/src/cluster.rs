@@ -297,6 +297,11 @@ impl<M: Message> Cluster<M> {
         self.shared.remotes.load().get(&to).is_some_and(|remote| remote.outbox.is_nearly_full())
     }
 
+    /// The round-trip time of the last ping to that incarnation. Pings do not wait behind messages.
+    pub fn rtt(&self, to: Incarnation) -> Option<Duration> {
+        self.shared.remotes.load().get(&to)?.rtt()
+    }
+
     /// Whether any outbox would be half full with so many more bytes. Senders of many messages should wait then.
     pub fn is_strained(&self, more: usize) -> bool {
         self.shared.remotes.load().values().any(|remote| remote.outbox.is_half_full(more))

@@ -133,6 +133,8 @@ pub type Then<M> = Box<dyn FnOnce(&mut M, Result<Reply, StoreError>, &Env<'_>, &
 pub type Derived<M> = Box<dyn FnOnce(&mut M, Credentials, &Env<'_>, &mut Out<M>) + Send>;
 /// Continues with the numbers of connected users from all nodes.
 pub type Counted<M> = Box<dyn FnOnce(&mut M, Census, &Env<'_>, &mut Out<M>) + Send>;
+/// Continues after a message to all nodes, with the number of nodes that have not confirmed it in time.
+pub type Told<M> = Box<dyn FnOnce(&mut M, usize, &Env<'_>, &mut Out<M>) + Send>;
 
 /// An effect: work for the caller.
 pub enum Effect<M: Machine> {
@@ -155,8 +157,8 @@ pub enum Effect<M: Machine> {
     Derive(Box<str>, Derived<M>),
     /// Send an order to the session of another account.
     Order(BareJid, Order),
-    /// Tell every node.
-    Tell(ToNodes),
+    /// Tell every node. Continues after the nodes have handled the message.
+    Tell(ToNodes, Told<M>),
     /// Count the accounts of a domain that are online, on all nodes.
     Census(Box<str>, Counted<M>),
     /// Connect to another server. Either the connection enters the session of its domain, or that session gets
@@ -290,6 +292,14 @@ impl<M: Machine> Out<M> {
         F: FnOnce(&mut M, Result<Reply, StoreError>, &Env<'_>, &mut Self) + Send + 'static,
     {
         self.effects.push(Effect::Store(writes, Box::new(then)));
+    }
+
+    /// Tells every node, and continues with `then`: see [`Told`].
+    pub fn tell_nodes<F>(&mut self, what: ToNodes, then: F)
+    where
+        F: FnOnce(&mut M, usize, &Env<'_>, &mut Self) + Send + 'static,
+    {
+        self.effects.push(Effect::Tell(what, Box::new(then)));
     }
 
     /// Derives keys from a password, and continues with `then`.

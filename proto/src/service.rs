@@ -106,6 +106,8 @@ struct Shared {
 struct Known {
     fields: BTreeMap<String, serde_json::Value>,
     settings: Arc<Settings>,
+    /// See [`Live::revision`].
+    revision: u64,
 }
 
 impl Live {
@@ -120,27 +122,38 @@ impl Live {
         self.0.has_lists.load(Ordering::Relaxed)
     }
 
+    /// The number of calls of [`Live::set`] for a domain.
+    pub fn revision(&self, domain: &str) -> u64 {
+        let domains = self.0.domains.read().unwrap_or_else(PoisonError::into_inner);
+        domains.get(domain).map_or(0, |known| known.revision)
+    }
+
     /// Takes over one field.
     pub fn set(&self, domain: &str, name: &str, json: Option<&str>) {
-        self.update(domain, |fields| {
+        self.update(domain, |known| {
+            known.revision += 1;
             match json.and_then(|json| serde_json::from_str(json).ok()) {
-                Some(value) => fields.insert(name.to_owned(), value),
-                None => fields.remove(name),
+                Some(value) => known.fields.insert(name.to_owned(), value),
+                None => known.fields.remove(name),
             };
         });
     }
 
-    /// Takes over everything that is stored for a domain.
-    pub fn replace(&self, domain: &str, stored: Vec<(String, Vec<u8>)>) {
+    /// Takes over everything that is stored for a domain. The read began at `revision`; a later change makes it void.
+    pub fn replace(&self, domain: &str, revision: u64, stored: Vec<(String, Vec<u8>)>) {
         let read = |(name, json): (String, Vec<u8>)| Some((name, serde_json::from_slice(&json).ok()?));
         let stored = stored.into_iter().filter_map(read).collect();
-        self.update(domain, |fields| *fields = stored);
+        self.update(domain, |known| {
+            if known.revision == revision {
+                known.fields = stored;
+            }
+        });
     }
 
-    fn update(&self, domain: &str, change: impl FnOnce(&mut BTreeMap<String, serde_json::Value>)) {
+    fn update(&self, domain: &str, change: impl FnOnce(&mut Known)) {
         let mut domains = self.0.domains.write().unwrap_or_else(PoisonError::into_inner);
         let known = domains.entry(domain.into()).or_default();
-        change(&mut known.fields);
+        change(known);
         let fields = known.fields.clone().into_iter().collect();
         known.settings = serde_json::from_value(serde_json::Value::Object(fields)).unwrap_or_default();
         let has_list =
@@ -152,6 +165,17 @@ impl Live {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slow_read_of_the_store_does_not_undo_a_change() {
+        let live = Live::default();
+        let revision = live.revision("capulet.lit");
+        live.set("capulet.lit", "blocked", Some(r#"["d.e"]"#));
+        live.replace("capulet.lit", revision, vec![]);
+        assert!(live.has_lists());
+        live.replace("capulet.lit", live.revision("capulet.lit"), vec![]);
+        assert!(!live.has_lists());
+    }
 
     #[test]
     fn lists_hold_for_addresses_accounts_and_domains() {

@@ -172,10 +172,15 @@ impl Socket {
     fn fetch_keys(&mut self, account: BareJid, ctx: &mut Context<Self>) {
         let question = account::look_up(&account);
         let entered = self.enter(Want::LogIn, ctx, |socket, ctx| {
+            let revision = socket.context.known.revision();
             let answer = socket.context.storage.query(question);
-            ctx.spawn(answer.into_actor(socket).map(|answer, socket, ctx| {
-                socket.pass = None;
-                socket.feed(Input::Credentials(answer.and_then(account::credentials)), ctx);
+            ctx.spawn(answer.into_actor(socket).map(move |answer, socket, ctx| {
+                socket.set_pass(None);
+                let found = answer.and_then(account::credentials);
+                if let Ok(Some(credentials)) = &found {
+                    socket.note_credentials(revision, credentials);
+                }
+                socket.feed(Input::Credentials(found), ctx);
                 socket.wake();
             }));
         });
@@ -191,7 +196,7 @@ impl Socket {
             SessionRequest::Bind { .. } => Want::Bind,
             SessionRequest::Resume { .. } => Want::Resume,
         };
-        let entered = self.enter(want, ctx, move |socket, _| socket.ask(ask));
+        let entered = self.enter(want, ctx, move |socket, ctx| socket.ask_if_still_valid(ask, ctx));
         if !entered {
             let why = "too many log in; please come back a little later";
             self.end(StreamError::because(StreamCondition::ResourceConstraint, why), ctx);
@@ -207,7 +212,7 @@ impl Socket {
     ) -> bool {
         match self.context.login_admission.enter(want) {
             Entry::Now(pass) => {
-                self.pass = Some(pass);
+                self.set_pass(Some(pass));
                 then(self, ctx);
             }
             Entry::Later(turn) => {
@@ -218,7 +223,7 @@ impl Socket {
                         && goes_on
                         && socket.is_there(ctx)
                     {
-                        socket.pass = Some(pass);
+                        socket.set_pass(Some(pass));
                         then(socket, ctx);
                     }
                 }));

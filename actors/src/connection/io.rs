@@ -15,7 +15,7 @@ use tokio_openssl::SslStream;
 use super::ack_coalescing::Position;
 
 /// The number of bytes in one read. Each actor thread has one buffer, which all its connections use in turn.
-const READ_BYTES: usize = 16 * 1024;
+pub(super) const READ_BYTES: usize = 16 * 1024;
 /// The maximum size of an output buffer that is kept for reuse.
 const SPARE_BYTES_MAX: usize = 64 * 1024;
 

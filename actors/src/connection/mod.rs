@@ -2,11 +2,13 @@
 
 mod ack_coalescing;
 mod backlog;
+mod bursts;
 mod effects;
 pub mod fence;
 pub mod handshakes;
 mod io;
 pub mod listener;
+mod login;
 pub mod login_admission;
 pub mod rate_limit;
 pub mod read_fairness;
@@ -26,7 +28,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use actix::{Actor, ActorContext, ActorFuture, AsyncContext, Context, Handler, SpawnHandle};
+use actix::{Actor, ActorContext, ActorFuture, AsyncContext, Context, Handler};
 use muster_cluster::{Slot, clock};
 use muster_proto::machine::SocketId;
 use muster_proto::session::{Input as SessionInput, Session};
@@ -34,7 +36,6 @@ use muster_proto::stream::{Channel, Ending, Framing, Input, Profile, Stream, Str
 
 use crate::connection::backlog::Backlog;
 use crate::connection::listener::{ClientListener, ListenerTls};
-use crate::connection::login_admission::Pass;
 use crate::connection::rate_limit::Admission;
 use crate::connection::read_fairness::Number;
 use crate::connection::registry::SocketCall;
@@ -45,8 +46,10 @@ use crate::federation::Attempt;
 use crate::federation::measured::Measured;
 use crate::key_derivation;
 use crate::replication::completion::DeliveryContext;
+use bursts::Credit;
 pub use io::Wire;
 use io::{Io, Unsent};
+use login::LogIn;
 use unacked_events::UnackedEvents;
 
 /// Reads in a row before others get their turn.
@@ -99,12 +102,12 @@ pub struct Socket {
     /// A timer runs that asks the client for an acknowledgement.
     asking: bool,
     heard: bool,
-    log_in_timer: SpawnHandle,
+    credit: Credit,
+    /// Set until the connection has a session.
+    log_in: Option<Box<LogIn>>,
     waker: Option<Waker>,
     /// Its number while it waits to read.
     number: Number,
-    /// Its place at the gate, while it is being logged in.
-    pass: Option<Pass>,
     /// An attempt to log in was counted and has no result yet.
     attempted: bool,
     admission: Admission,
@@ -157,10 +160,10 @@ impl Socket {
             is_paused: false,
             asking: false,
             heard: false,
-            log_in_timer: SpawnHandle::default(),
+            credit: Credit::Granted,
+            log_in: None,
             waker: None,
             number: Number::default(),
-            pass: None,
             attempted: false,
             admission: connection.admission,
             attempt: connection.attempt,
@@ -235,9 +238,15 @@ impl Socket {
                 Poll::Ready(Ok(())) if self.backlog.is_some() && self.write_waiting(ctx) => continue,
                 Poll::Ready(Ok(())) => self.has_left(),
                 Poll::Pending => {}
+                // Stanzas that were read are delivered, also if their sender has left.
+                Poll::Ready(Err(_)) if self.stream.has_unparsed() => {}
                 Poll::Ready(Err(_)) => return self.broken(ctx),
             }
-            if !self.may_read() || !self.keeps_pace(cx) || !self.read(cx, ctx) {
+            let goes_on = match self.stream.has_unparsed() {
+                true => self.parse_batches(ctx),
+                false => self.may_read() && self.has_credit(ctx) && self.keeps_pace(cx) && self.read(cx, ctx),
+            };
+            if !goes_on {
                 return;
             }
         }
@@ -309,6 +318,7 @@ impl Socket {
                 wait = self.unhandled.rate.read(bytes.len(), self.sid.is_none(), clock::now());
             }
             self.feed(Input::Bytes(bytes), ctx);
+            self.note_read(bytes.len());
         });
         self.io = io;
         if !wait.is_zero() {
@@ -367,7 +377,8 @@ impl Socket {
 
     /// Tells the session that this connection is gone, once.
     fn detach(&mut self, resumable: bool) {
-        (self.sid, self.pass) = (None, None);
+        self.sid = None;
+        self.set_pass(None);
         if let (true, Some(account)) = (std::mem::take(&mut self.attached), self.stream.account()) {
             let gone = SessionInput::Closed { socket: self.id, resumable };
             self.context.call::<Session>(&account.clone(), Call::Input(gone, DeliveryContext::default()));
@@ -376,7 +387,8 @@ impl Socket {
 
     /// The session has ended this connection, or has no part in it.
     fn forget(&mut self) {
-        (self.sid, self.attached, self.pass) = (None, false, None);
+        (self.sid, self.attached) = (None, false);
+        self.set_pass(None);
     }
 
     /// Has the connection driven once more: answers come after it in a turn of the actor, and wrote or allowed to read.
@@ -419,7 +431,10 @@ impl Handler<Envelope<SocketCall>> for Socket {
             SocketCall::Owner(message) => self.told(message, ctx),
             SocketCall::SlotsLost(slots) if self.is_lost(&slots) => self.owner_lost(ctx),
             SocketCall::SlotsLost(_) => {}
-            SocketCall::End(error) => self.end(error, ctx),
+            SocketCall::End(error) => {
+                self.parse_last_messages(ctx);
+                self.end(error, ctx);
+            }
             SocketCall::Look if self.is_silent() => {
                 self.feed(Input::Timeout(Timeout::Idle), ctx);
                 self.wake();
@@ -462,7 +477,7 @@ fn new_stream(listener: &ClientListener, attempt: Option<&Attempt>, channel: Cha
     let seed = key_derivation::seed();
     match attempt {
         Some(attempt) => Stream::outgoing(attempt.outgoing.clone(), channel, seed),
-        None => Stream::with(listener.profile, channel, seed),
+        None => Stream::with(listener.profile, channel, seed).in_batches(),
     }
 }
 

@@ -17,10 +17,12 @@ use crate::federation::measured::Measured;
 
 impl Socket {
     fn open_session(&mut self, sid: u64, jid: &FullJid, how: &'static str, ctx: &mut Context<Self>) {
-        (self.sid, self.pass) = (NonZeroU64::new(sid), None);
+        self.sid = NonZeroU64::new(sid);
         self.unhandled.answered();
         self.admission.has_session();
-        ctx.cancel_future(self.log_in_timer);
+        if let Some(log_in) = self.log_in.take() {
+            ctx.cancel_future(log_in.timer);
+        }
         let (stream, peer) = (self.stream.id(), self.peer());
         tracing::debug!(jid = %self.context.redacted(jid), sid, socket = self.id.number, %stream, %peer, "{how}");
     }

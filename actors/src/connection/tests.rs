@@ -7,8 +7,10 @@ use std::time::Duration;
 use actix::Context;
 use actix::dev::ContextFut;
 use muster_proto::feature::Features;
+use muster_proto::features::account;
 use muster_proto::machine::{SocketId, ToSocket};
 use muster_proto::options::Limits;
+use muster_proto::sasl::Credentials;
 use muster_proto::session::Session;
 use muster_proto::stanza::{MessageType, Stanza};
 use muster_proto::stream::StreamCondition;
@@ -23,6 +25,7 @@ use crate::connection::read_fairness;
 use crate::connection::registry::SocketCall;
 use crate::context::NodeContext;
 use crate::entity::EntityActor;
+use crate::storage::Batch;
 use crate::testing;
 
 /// How long a client waits for what has to come.
@@ -106,6 +109,51 @@ fn silent_clients_are_pinged_and_then_disconnected() {
         }
         assert!(hears(&mut client, "</stream:stream>").await.contains("<connection-timeout"));
     });
+}
+
+#[actix::test]
+async fn a_burst_arrives_in_order_and_does_not_hold_up_another_client() {
+    let context = context(Limits { stanza_bytes_max: 10_000, ..Limits::default() }).await;
+    let mut receiver = client(&context).await;
+    let (mut flooder, mut other) = (stranger(&context), stranger(&context));
+    for (client, resource) in [(&mut flooder, "flooder"), (&mut other, "other")] {
+        client.write_all(words().replace("orchard", resource).as_bytes()).await.unwrap();
+        hears(client, "<jid>").await;
+    }
+    let message = |number| format!("<message to='romeo@capulet.lit/orchard' id='m{number}'/>");
+    flooder.write_all((1..=300).map(message).collect::<String>().as_bytes()).await.unwrap();
+    other.write_all(message(0).as_bytes()).await.unwrap();
+    let heard = hears(&mut receiver, "id='m300'").await;
+    let number = |rest: &str| rest.split('\'').next().unwrap().parse().unwrap();
+    let mut numbers: Vec<usize> = heard.split("id='m").skip(1).map(number).collect();
+    let position = numbers.iter().position(|number| *number == 0).expect("the single message comes first");
+    numbers.remove(position);
+    assert_eq!(numbers, (1..=300).collect::<Vec<_>>());
+
+    // The sender leaves while most of a burst is not parsed.
+    flooder.write_all((1..=300).map(message).collect::<String>().as_bytes()).await.unwrap();
+    drop(flooder);
+    hears(&mut receiver, "id='m300'").await;
+}
+
+#[actix::test]
+async fn a_client_that_authenticated_before_its_credentials_changed_gets_no_session() {
+    let keys = |password| Credentials::derive(password, [1; 32], 16).unwrap();
+    let disabled = Credentials { disabled: true, ..keys("r0m30") };
+    for (stored, answer) in
+        [(keys("r0m30"), "<jid>"), (keys("new"), "<not-authorized"), (disabled, "<not-authorized")]
+    {
+        let (context, words) = (context(Limits::default()).await, words());
+        let (log_in, bind) = words.split_at(words.find("<iq").unwrap());
+        let mut client = stranger(&context);
+        client.write_all(log_in.as_bytes()).await.unwrap();
+        hears(&mut client, "<success").await;
+        let romeo = jid::BareJid::new("romeo@capulet.lit").unwrap();
+        context.storage.write(Batch::unfenced(account::password(&romeo, &stored))).await.unwrap();
+        context.known.forget(romeo.as_str());
+        client.write_all(bind.as_bytes()).await.unwrap();
+        hears(&mut client, answer).await;
+    }
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use actix::{AsyncContext, Context};
 use muster_proto::stream::{Input, Timeout};
 
-use super::Socket;
+use super::{Credit, Socket};
 
 /// Stanzas of one client that may be on their way to its session; then it is not read until some were handled.
 const WINDOW: u64 = 64;
@@ -20,12 +20,12 @@ impl Socket {
     /// Ends the connection if its client does not come to a session in time.
     pub(super) fn expect_log_in(&mut self, ctx: &mut Context<Self>) {
         let most = self.context.options.limits.login_time();
-        self.log_in_timer = ctx.run_later(most, move |socket, ctx| {
+        self.log_in.get_or_insert_default().timer = ctx.run_later(most, move |socket, ctx| {
             match socket.stream.account().is_some() || socket.stream.is_at_work() || socket.has_unread() {
                 false => socket.log_in_is_late(ctx),
                 true => {
                     let more = most * (WAITING_TIMES - 1);
-                    socket.log_in_timer = ctx.run_later(more, Self::log_in_is_late);
+                    socket.log_in.get_or_insert_default().timer = ctx.run_later(more, Self::log_in_is_late);
                 }
             }
         });
@@ -38,7 +38,7 @@ impl Socket {
     /// Whether nothing has arrived since the last call. Data that waits to be read is not silence, nor is data that
     /// OpenSSL may hold while the session is behind.
     pub(super) fn is_silent(&mut self) -> bool {
-        let is_read = !self.is_far_behind() && !self.is_paused;
+        let is_read = !self.is_far_behind() && !self.is_paused && self.credit != Credit::Awaited;
         !std::mem::take(&mut self.heard) && !self.has_unread() && is_read
     }
 

@@ -1,21 +1,47 @@
-//! Backpressure for rooms. One input of a room can cause many messages, and a link holds a limited number. While links
-//! are loaded, rooms postpone their inputs in order. This slows down the senders in the end.
+//! Backpressure for rooms. One input of a room can cause many messages, and a link holds a limited number. A room postpones its
+//! inputs while links are loaded or while it waits for the pacer. Then it serves their senders in turn, so a flood slows
+//! down its own senders most.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use actix::Context;
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use muster_cluster::hash64;
 use muster_proto::machine::{Effect, Machine};
+use muster_proto::stanza::{Condition, Stanza};
+use tokio::time::Instant;
 
-use super::{Call, EntityActor, EntityKind};
+use super::fair_queue::FairQueue;
+use super::{Call, EntityActor, EntityKind, State};
 use crate::context::NodeContext;
-use crate::entity::mailbox::{Envelope, later};
+use crate::entity::mailbox::Envelope;
 
 /// Interval at which a room checks the load of the links again.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// Approximate size of a receiver's address, in bytes.
 const ADDRESS_BYTES: usize = 64;
+/// A room asks the pacer after it has sent this number of stanzas.
+const COPIES_AT_ONCE: usize = 256;
+/// The number of stanzas for one unit of the pacer's credit.
+const COPIES_PER_UNIT: usize = 32;
+/// A message that has waited longer is refused, before the node of its sender takes it for lost and repeats it.
+const POSTPONED_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// The postponed inputs of a room.
+pub(super) struct Postponed<M: EntityKind> {
+    calls: FairQueue<(Instant, Envelope<Call<M>>)>,
+    /// The stanzas that the room has sent since it last asked the pacer.
+    copies: usize,
+    /// The room waits for the pacer or for a link.
+    is_waiting: bool,
+}
+
+impl<M: EntityKind> Default for Postponed<M> {
+    fn default() -> Self {
+        Self { calls: FairQueue::default(), copies: 0, is_waiting: false }
+    }
+}
 
 /// Bytes that rooms will send once their changes are committed.
 #[derive(Default)]
@@ -50,9 +76,24 @@ fn bytes<M: Machine>(effect: &Effect<M>) -> usize {
     }
 }
 
+fn copies<M: Machine>(effect: &Effect<M>) -> usize {
+    match effect {
+        Effect::Route(_) => 1,
+        Effect::Fanout { to, .. } => to.len(),
+        _ => 0,
+    }
+}
+
 impl NodeContext {
+    /// Identifies the session that sent a stanza: an account, or a whole remote domain.
+    fn sender_of(&self, stanza: &Stanza) -> Option<u64> {
+        let from = stanza.from.as_ref()?;
+        let session = if self.is_account(from) { from.to_bare() } else { from.to_domain() };
+        Some(hash64(session.as_str().as_bytes()))
+    }
+
     /// Whether the load of the links forbids new inputs.
-    fn is_strained(&self) -> bool {
+    pub(super) fn is_strained(&self) -> bool {
         let Some(cluster) = self.cluster() else { return false };
         let held = self.backpressure.0.load(Ordering::Relaxed);
         !self.is_alone() && (cluster.is_strained(held) || self.deliveries.are_half_owed())
@@ -62,29 +103,67 @@ impl NodeContext {
 impl<M: EntityKind> EntityActor<M> {
     /// Handles a call, or postpones it.
     pub(super) fn receive(&mut self, envelope: Envelope<Call<M>>, ctx: &mut Context<Self>) {
-        let may_wait = M::MULTIPLIES && matches!(envelope.body, Call::Input(..));
-        if may_wait && (!self.put_off.is_empty() || self.context.is_strained()) {
-            metrics::counter!("muster_rooms_delayed_total").increment(1);
-            self.put_off.push_back(envelope);
-            if self.put_off.len() == 1 {
-                self.look_again(ctx);
-            }
-            return;
+        if M::MULTIPLIES
+            && let Call::Input(input, _) = &envelope.body
+            && self.must_wait(ctx)
+        {
+            let sender = M::stanza(input).and_then(|stanza| self.context.sender_of(stanza));
+            return self.postponed().calls.push(sender, (Instant::now(), envelope));
         }
         self.take(envelope.body, ctx);
     }
 
-    fn look_again(&self, ctx: &Context<Self>) {
-        later(ctx, LOOK_AGAIN, |owner, ctx| {
-            while !owner.context.is_strained()
-                && let Some(envelope) = owner.put_off.pop_front()
-            {
-                owner.take(envelope.body, ctx);
+    /// Pays for the stanzas of a step. Later inputs wait if the pacer has no credit.
+    pub(super) fn pay_for(&mut self, effects: &[Effect<M>], ctx: &mut Context<Self>) {
+        let postponed = self.postponed();
+        postponed.copies += effects.iter().map(copies).sum::<usize>();
+        if postponed.copies >= COPIES_AT_ONCE && !postponed.is_waiting {
+            let cost = std::mem::take(&mut postponed.copies) / COPIES_PER_UNIT;
+            if let Some(admitted) = self.context.pace(cost) {
+                self.wait_for(admitted, ctx);
             }
-            if !owner.put_off.is_empty() {
-                owner.look_again(ctx);
+        }
+    }
+
+    /// Handles postponed inputs until the room must wait again.
+    pub(super) fn take_postponed(&mut self, ctx: &mut Context<Self>) {
+        while !self.must_wait(ctx)
+            && let Some((since, envelope)) = self.postponed().calls.pop()
+        {
+            match envelope.body {
+                Call::Input(input, delivery)
+                    if M::is_groupchat(&input) && since.elapsed() > POSTPONED_TIME_MAX =>
+                {
+                    self.context.refuse::<M>(input, Condition::ResourceConstraint, delivery);
+                }
+                call => self.take(call, ctx),
             }
+        }
+    }
+
+    fn postponed(&mut self) -> &mut Postponed<M> {
+        self.postponed.get_or_insert_default()
+    }
+
+    /// Whether inputs must wait now. An entity that has left forwards its inputs at once, because its actor is about to stop.
+    fn must_wait(&mut self, ctx: &mut Context<Self>) -> bool {
+        if matches!(self.state, State::Gone) {
+            return false;
+        }
+        if !self.postponed().is_waiting && self.context.is_strained() {
+            metrics::counter!("muster_rooms_delayed_total").increment(1);
+            self.wait_for(tokio::time::sleep(LOOK_AGAIN), ctx);
+        }
+        self.postponed().is_waiting
+    }
+
+    /// Postpones inputs until the future completes.
+    fn wait_for(&mut self, event: impl Future<Output = ()> + 'static, ctx: &mut Context<Self>) {
+        self.postponed().is_waiting = true;
+        ctx.spawn(event.into_actor(self).map(|(), owner, ctx| {
+            owner.postponed().is_waiting = false;
+            owner.take_postponed(ctx);
             owner.settle(ctx);
-        });
+        }));
     }
 }

@@ -69,7 +69,8 @@ impl<M: EntityKind> EntityActor<M> {
         ctx: &mut Context<Self>,
     ) {
         let is_alone = self.context.is_alone();
-        if is_alone && number.is_none() {
+        // A room can postpone a message. Then its sender must wait, too.
+        if is_alone && number.is_none() && !M::is_groupchat(&input) {
             self.feed(input, DeliveryContext::said(said.0, said.1), false, ctx);
             if is_due(said.1) {
                 self.context.tell(said.0, ToSocket::Handled(said.1));

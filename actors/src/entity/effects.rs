@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_cluster::{hash64, simulation};
-use muster_proto::machine::{Effect, Then};
+use muster_proto::machine::{Effect, Env, Out, Then};
 use muster_proto::store::{Reply, StoreError, Write};
 
 use super::answers::{Answers, Question};
@@ -126,15 +126,11 @@ impl<M: EntityKind> EntityActor<M> {
             Effect::Order(account, order) => return self.context.order(&account, order, on),
             Effect::Socket(socket, message) => self.context.tell(socket, message),
             Effect::Connect(connect) => self.context.connect_to_server(connect),
-            Effect::Tell(what) => self.context.tell_nodes(what),
+            Effect::Tell(what, then) => {
+                self.continue_after(self.context.tell_nodes(what), then, delivery, ctx)
+            }
             Effect::Census(domain, then) => {
-                self.asked += 1;
-                let (census, delivery) = (self.context.census(&domain), delivery.answered());
-                ctx.spawn(census.into_actor(self).map(move |census, owner, ctx| {
-                    owner.asked -= 1;
-                    owner.step(ctx, delivery, |machine, env, out| then(machine, census, env, out));
-                    owner.settle(ctx);
-                }));
+                self.continue_after(self.context.census(&domain), then, delivery, ctx)
             }
             Effect::Ask(query, then) => {
                 let answer = self.context.storage.query(query);
@@ -167,6 +163,23 @@ impl<M: EntityKind> EntityActor<M> {
             }
         }
         on.completion.settle();
+    }
+
+    /// Runs a step with an answer of the nodes.
+    fn continue_after<A>(
+        &mut self,
+        answer: impl Future<Output = A> + 'static,
+        then: impl FnOnce(&mut M, A, &Env<'_>, &mut Out<M>) + 'static,
+        delivery: &DeliveryContext,
+        ctx: &mut Context<Self>,
+    ) {
+        self.asked += 1;
+        let delivery = delivery.answered();
+        ctx.spawn(answer.into_actor(self).map(move |answer, owner, ctx| {
+            owner.asked -= 1;
+            owner.step(ctx, delivery, |machine, env, out| then(machine, answer, env, out));
+            owner.settle(ctx);
+        }));
     }
 
     fn write(&self, writes: Vec<Write>) -> impl Future<Output = Result<(), StoreError>> + use<M> {

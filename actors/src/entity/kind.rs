@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jid::BareJid;
 use muster_cluster::{Encoded, Lsn, Role};
 use muster_proto::machine::{Machine, Out, SocketId};
-use muster_proto::stanza::{Condition, Stanza};
+use muster_proto::stanza::{Condition, Kind, MessageType, Stanza};
 
 use crate::context::NodeContext;
 use crate::entity::registry::EntityRegistry;
@@ -46,6 +46,11 @@ pub trait EntityKind: Machine<Input: Unpin> + Clone + Send + Unpin {
 
     /// The stanza in an input, if it has one.
     fn stanza(input: &Self::Input) -> Option<&Stanza>;
+
+    /// Whether the input is a message to all occupants of a room.
+    fn is_groupchat(input: &Self::Input) -> bool {
+        Self::stanza(input).is_some_and(|stanza| stanza.kind == Kind::Message(MessageType::Groupchat))
+    }
 
     /// Informs the sender of an input that it was refused.
     fn refuse(

@@ -38,7 +38,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn left(&mut self, ctx: &mut Context<Self>) {
         self.retire(ctx);
-        std::mem::take(&mut self.put_off).into_iter().for_each(|envelope| self.take(envelope.body, ctx));
+        self.take_postponed(ctx);
         for (input, delivery) in std::mem::take(&mut self.resuming) {
             self.context.call::<M>(&self.address, Call::Input(input, delivery));
         }

@@ -7,6 +7,7 @@ mod answers;
 mod backpressure;
 mod client_inputs;
 mod effects;
+mod fair_queue;
 mod kind;
 mod leave;
 pub mod mailbox;
@@ -39,7 +40,7 @@ use crate::replication::completion::DeliveryContext;
 use crate::replication::journal::{DeliveryJournal, JournalDelta, SILENT_SECONDS};
 use crate::replication::sender::ReplicaSender;
 pub use backpressure::Backpressure;
-use backpressure::Share;
+use backpressure::{Postponed, Share};
 pub use kind::{Call, ClientInput, EntityKind, EntitySnapshot, Look};
 
 /// How long an idle entity stays in memory.
@@ -92,8 +93,8 @@ pub struct EntityActor<M: EntityKind> {
     writes_again: usize,
     /// Repeated inputs that wait for open questions.
     known: Vec<DeliveryContext>,
-    /// Calls that were postponed because links are loaded.
-    put_off: VecDeque<Envelope<Call<M>>>,
+    /// Inputs of a room that wait for the pacer or for a link.
+    postponed: Option<Box<Postponed<M>>>,
     /// The new owner of the slot, and when the move began.
     leaving: Option<(u64, Instant)>,
     lingering: bool,
@@ -165,7 +166,7 @@ impl<M: EntityKind> EntityActor<M> {
             questions: Questions::default(),
             writes_again: 0,
             known: Vec::new(),
-            put_off: VecDeque::new(),
+            postponed: None,
             leaving: None,
             lingering: false,
             telling: false,
@@ -270,7 +271,7 @@ impl<M: EntityKind> EntityActor<M> {
                 }
             }
             Call::Forget => {
-                self.state = State::Gone;
+                (self.state, self.postponed) = (State::Gone, None);
                 ctx.stop();
             }
         }
@@ -342,6 +343,9 @@ impl<M: EntityKind> EntityActor<M> {
             true => self.replica.append(&context, self.slot, copied, out.changes, delta),
             false => self.replica.appended(),
         };
+        if M::MULTIPLIES {
+            self.pay_for(&out.effects, ctx);
+        }
         let _share = (M::MULTIPLIES && !context.is_alone()).then(|| context.backpressure.share(&out.effects));
         let held = Held { lsn, effects: out.effects, delivery, pending, commits, _share };
         if self.held.is_empty() && self.may_release(&held, ctx) {

@@ -63,7 +63,10 @@ impl<M: EntityKind> EntityRegistry<M> {
             return Err((call, false));
         }
         let bound = match &call {
-            Call::Input(input, _) if M::stanza(input).is_some() => MAILBOX_MAX,
+            Call::Input(input, _) if M::stanza(input).is_some() => {
+                // A room that is flooded with messages still hears its moderators, and occupants who leave.
+                if M::MULTIPLIES && !M::is_groupchat(input) { 2 * MAILBOX_MAX } else { MAILBOX_MAX }
+            }
             Call::Input(..)
             | Call::Safe(..)
             | Call::Done(_)

@@ -37,6 +37,10 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn on_timer(&mut self, ctx: &mut Context<Self>) {
         let State::Ready(machine) = &self.state else { return };
+        // A full link would drop the presences that a room sends in steps. The timer is set again.
+        if M::MULTIPLIES && self.context.is_strained() {
+            return;
+        }
         if machine.next_timer().is_some_and(|timer_due| timer_due <= now()) {
             self.tell_all_safe(ctx);
             self.step(ctx, DeliveryContext::default(), |machine, env, out| machine.on_timer(env, out));

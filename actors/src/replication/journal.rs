@@ -90,7 +90,7 @@ impl Item {
             Effect::Order(account, order) => Self::Order(account.clone(), order.clone()),
             Effect::Store(writes, _) => Self::Store(writes.clone()),
             Effect::Socket(..) | Effect::Ask(..) | Effect::Derive(..) | Effect::Connect(_) => return None,
-            Effect::Tell(_) | Effect::Census(..) => return None,
+            Effect::Tell(..) | Effect::Census(..) => return None,
         })
     }
 
@@ -104,7 +104,7 @@ impl Item {
             | Effect::Ask(..)
             | Effect::Store(..)
             | Effect::Derive(..)
-            | Effect::Tell(_)
+            | Effect::Tell(..)
             | Effect::Census(..)
             | Effect::Connect(_) => None,
         }

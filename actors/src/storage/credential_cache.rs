@@ -3,6 +3,7 @@
 //! remove them from the cache.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -36,6 +37,7 @@ pub struct Known {
     memory: Remembered,
     shelves: Mutex<Shelves>,
     changed: OnceLock<Changed>,
+    revision: AtomicU64,
 }
 
 /// Two generations. An entry that is used moves to the young one. When that is full, the old one is cleared, and they
@@ -54,7 +56,7 @@ struct Seen {
 impl CredentialCache {
     /// Caches credentials of this store within these limits.
     pub fn new(store: Arc<dyn Storage>, memory: Remembered) -> Self {
-        let known = Known { memory, shelves: Mutex::default(), changed: OnceLock::new() };
+        let known = Known { memory, ..Known::default() };
         Self { store, known: Arc::new(known) }
     }
 
@@ -71,8 +73,18 @@ impl Known {
         drop(self.changed.set(Box::new(changed)));
     }
 
-    /// Another node has changed or removed these credentials.
+    /// A number that rises whenever any node changes credentials.
+    pub fn revision(&self) -> u64 {
+        self.revision.load(Ordering::Acquire)
+    }
+
+    /// A node has changed or removed these credentials.
     pub fn forget(&self, account: &str) {
+        self.remove(account);
+        self.revision.fetch_add(1, Ordering::AcqRel);
+    }
+
+    fn remove(&self, account: &str) {
         let mut shelves = self.shelves();
         shelves.young.remove(account);
         shelves.old.remove(account);
@@ -84,7 +96,7 @@ impl Known {
 
     /// The store has confirmed the credentials of an account.
     fn confirm(&self, account: &str, keys: Option<&[u8]>) {
-        let Some(keys) = keys else { return self.forget(account) };
+        let Some(keys) = keys else { return self.remove(account) };
         let mut shelves = self.shelves();
         if shelves.young.len() >= self.memory.accounts_max.div_ceil(2) && !shelves.young.contains_key(account)
         {

@@ -309,6 +309,8 @@ impl NodeMessage {
     /// Whether the message begins new work that can be refused with an answer.
     pub fn begins(&self) -> bool {
         match self {
+            // An order has no sender who could be told of a refusal.
+            Self::Delivery { routed: RoutedMessage::Session(_, SessionMessage::Order(_)), .. } => false,
             Self::Delivery { attempt, routed, .. } => {
                 *attempt == Attempt::First && !matches!(routed, RoutedMessage::Fanout(..))
             }

@@ -33,11 +33,13 @@ enum Habit {
     Rename,
     /// Retracts messages that do not exist.
     Retract,
+    /// Sends bursts of small messages to the room that others visit.
+    Flood,
     /// Sits in the room that others visit.
     Sit,
 }
 
-const HOSTILE: [Habit; 8] = [
+const HOSTILE: [Habit; 9] = [
     Habit::Search,
     Habit::List,
     Habit::Visit,
@@ -46,6 +48,7 @@ const HOSTILE: [Habit; 8] = [
     Habit::Build,
     Habit::Rename,
     Habit::Retract,
+    Habit::Flood,
 ];
 
 /// Hostile clients, and those who sit in the room.
@@ -64,6 +67,10 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
 }
 
 impl Abuse {
+    fn enter(&self, id: ClientId) -> String {
+        format!("<presence to='crowd@{}/v{id}'>{MUC}</presence>", self.conference)
+    }
+
     /// The next thing that a client says.
     fn next(&mut self, id: ClientId, stage: &Stage<'_>) -> String {
         self.said += 1;
@@ -78,7 +85,10 @@ impl Abuse {
             Habit::Visit if number % 2 == 0 => {
                 format!("<presence to='crowd@{conference}/v{id}' type='unavailable'/>")
             }
-            Habit::Visit | Habit::Sit => format!("<presence to='crowd@{conference}/v{id}'>{MUC}</presence>"),
+            Habit::Visit | Habit::Sit => self.enter(id),
+            Habit::Flood => {
+                format!("<message type='groupchat' to='crowd@{conference}'><body>x</body></message>")
+            }
             Habit::Fill => {
                 let (to, text) = (stage.bare(self.first + self.habits.len()), "x".repeat(MESSAGE_BYTES));
                 format!("<message type='chat' to='{to}'><body>{text}</body></message>")
@@ -104,9 +114,8 @@ impl Traffic for Abuse {
     }
 
     fn bound(&mut self, id: ClientId, stage: &mut Stage<'_>) {
-        if self.habits[id - self.first] == Habit::Sit {
-            let enter = self.next(id, stage);
-            stage.say(id, enter);
+        if matches!(self.habits[id - self.first], Habit::Sit | Habit::Flood) {
+            stage.say(id, self.enter(id));
         }
     }
 
@@ -121,7 +130,12 @@ impl Traffic for Abuse {
         for index in 0..self.habits.len() {
             let id = self.first + index;
             let is_quiet = self.habits[index] == Habit::Sit || !stage.composing || !stage.is_in(id);
-            if !is_quiet && stage.under_way(id) < UNDER_WAY_MAX {
+            let burst = match self.habits[index] {
+                _ if is_quiet => 0,
+                Habit::Flood => UNDER_WAY_MAX,
+                _ => 1,
+            };
+            for _ in 0..burst.min(UNDER_WAY_MAX.saturating_sub(stage.under_way(id))) {
                 let stanza = self.next(id, stage);
                 stage.say(id, stanza);
             }

@@ -204,7 +204,7 @@ pub(super) async fn change(shared: Data<Shared>, jid: Path<String>, change: Json
     let (system, users) = users(&shared)?;
     if let Some(password) = &change.password {
         let jid = users.set_password(&jid, password).await?;
-        system.order(&jid, Order::EndStreams);
+        system.order(&jid, Order::EndStreams).await?;
     }
     if let Some(enabled) = change.enabled {
         let jid = users.existing(&jid).await?;
@@ -216,7 +216,7 @@ pub(super) async fn change(shared: Data<Shared>, jid: Path<String>, change: Json
         })?;
         users.storage.write(Batch::unfenced(writes)).await?;
         if !enabled {
-            system.order(&jid, Order::EndStreams);
+            system.order(&jid, Order::EndStreams).await?;
         }
     }
     Ok(HttpResponse::Ok().json(json!({})))
@@ -226,14 +226,14 @@ pub(super) async fn change(shared: Data<Shared>, jid: Path<String>, change: Json
 pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> Answer {
     let (system, users) = users(&shared)?;
     let jid = users.close(&jid).await?;
-    system.order(&jid, Order::Remove);
+    system.order(&jid, Order::Remove).await?;
     Ok(HttpResponse::Ok().json(json!({})))
 }
 
 /// Ends all sessions of an account.
 pub(super) async fn end_sessions(shared: Data<Shared>, jid: Path<String>) -> Answer {
     let (system, users) = users(&shared)?;
-    system.order(&users.existing(&jid).await?, Order::EndStreams);
+    system.order(&users.existing(&jid).await?, Order::EndStreams).await?;
     Ok(HttpResponse::Ok().json(json!({})))
 }
 
@@ -241,6 +241,6 @@ pub(super) async fn end_sessions(shared: Data<Shared>, jid: Path<String>) -> Ans
 pub(super) async fn end_session(shared: Data<Shared>, path: Path<(String, String)>) -> Answer {
     let (system, users) = users(&shared)?;
     let (jid, resource) = path.into_inner();
-    system.order(&users.existing(&jid).await?, Order::EndResource(resource.into()));
+    system.order(&users.existing(&jid).await?, Order::EndResource(resource.into())).await?;
     Ok(HttpResponse::Ok().json(json!({})))
 }

@@ -37,7 +37,7 @@ async fn list(shared: Data<Shared>) -> Answer {
 async fn set_password(shared: Data<Shared>, account: Json<NewAccount>) -> Answer {
     let (system, users) = users(&shared)?;
     let jid = users.set_password(&account.jid, &account.password).await?;
-    system.order(&jid, Order::EndStreams);
+    system.order(&jid, Order::EndStreams).await?;
     Ok(HttpResponse::Ok().json(json!({})))
 }
 
@@ -45,6 +45,6 @@ async fn set_password(shared: Data<Shared>, account: Json<NewAccount>) -> Answer
 async fn remove(shared: Data<Shared>, which: Query<Which>) -> Answer {
     let (system, users) = users(&shared)?;
     let jid = users.close(&which.jid).await?;
-    system.order(&jid, Order::Remove);
+    system.order(&jid, Order::Remove).await?;
     Ok(HttpResponse::Ok().json(json!({})))
 }

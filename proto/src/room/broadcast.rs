@@ -225,7 +225,7 @@ pub(super) fn traced(trace: Trace, effects: &mut [Effect<Room>]) {
             | Effect::Store(..)
             | Effect::Derive(..)
             | Effect::Order(..)
-            | Effect::Tell(_)
+            | Effect::Tell(..)
             | Effect::Census(..)
             | Effect::Connect(_) => {}
         }

@@ -28,7 +28,7 @@ const WORK_PERIOD: Duration = Duration::from_secs(5);
 const DEBT_MAX: Duration = Duration::from_secs(10);
 /// The maximum debt, unless the clock was set back.
 const WAIT_MAX: Duration = Duration::from_secs(600);
-/// After a refusal this part of the budget must have recovered before stanzas are accepted again, in percent.
+/// After a refusal, stanzas are accepted again when the budget divided by this number has recovered.
 const REFUSING_UNTIL: u64 = 30;
 /// The maximum pause between two reads of a connection, so that its client does not seem to be silent.
 const PAUSE_MAX: Duration = Duration::from_secs(2);

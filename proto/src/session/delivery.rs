@@ -161,7 +161,16 @@ impl Session {
         }
         let resource = stanza.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
         let delivered = match fate(stanza.kind, self.exists, resource, &self.resources) {
-            Fate::Deliver(sids) => self.hand_out(sids, &stanza, env, out),
+            Fate::Deliver(sids) => {
+                // A client in no room gets this message of its predecessor, perhaps before its stream is managed. The replica
+                // must know that, or a new owner would deliver the message again.
+                let is_in_no_room =
+                    |sid: &u64| self.resource(*sid).is_some_and(|client| client.directed.is_empty());
+                if stanza.kind == Kind::Message(MessageType::Groupchat) && sids.iter().any(is_in_no_room) {
+                    self.commit(Change::Refused, out);
+                }
+                self.hand_out(sids, &stanza, env, out)
+            }
             Fate::Keep => {
                 self.keep(stanza.clone(), env, out);
                 vec![]

@@ -233,7 +233,7 @@ pub enum Change {
     Taken(u64, u64),
     /// The account is no more.
     Forgotten,
-    /// A message was refused.
+    /// A message was refused, or reached a client that did not expect it. The change only replicates its idempotency key.
     Refused,
     /// A message was archived under this id.
     Archived(u64),

@@ -158,9 +158,12 @@ impl Session {
         self.charge_fanout(&out.effects[first..], env);
         let is_plain = |effect: &Effect<Self>| match effect {
             Effect::Route(stanza) => self.sid_of_answered(stanza).is_none(),
-            Effect::Fanout { .. } | Effect::Socket(..) | Effect::Order(..) => true,
-            Effect::Tell(_) | Effect::Connect(_) => true,
-            Effect::Ask(..) | Effect::Store(..) | Effect::Derive(..) | Effect::Census(..) => false,
+            Effect::Fanout { .. } | Effect::Socket(..) | Effect::Order(..) | Effect::Connect(_) => true,
+            Effect::Ask(..)
+            | Effect::Store(..)
+            | Effect::Derive(..)
+            | Effect::Tell(..)
+            | Effect::Census(..) => false,
         };
         if out.effects[first..].iter().all(is_plain) {
             return;
@@ -177,9 +180,9 @@ impl Session {
                 Effect::Ask(query, then) => Effect::Ask(query, self.counted(then)),
                 Effect::Store(writes, then) => Effect::Store(writes, self.counted(then)),
                 Effect::Derive(password, then) => Effect::Derive(password, self.counted(then)),
+                Effect::Tell(what, then) => Effect::Tell(what, self.counted(then)),
                 Effect::Census(domain, then) => Effect::Census(domain, self.counted(then)),
                 effect @ (Effect::Fanout { .. }
-                | Effect::Tell(_)
                 | Effect::Socket(..)
                 | Effect::Order(..)
                 | Effect::Connect(_)) => effect,

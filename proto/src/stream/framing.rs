@@ -107,6 +107,11 @@ impl<'a> Output<'a> {
         self.effects.push(effect);
     }
 
+    /// The effects so far.
+    pub(super) fn effects(&self) -> &[Effect] {
+        self.effects
+    }
+
     /// Appends bytes to those that are written already.
     pub(super) fn write(&mut self, write: impl FnOnce(Framing, &mut Vec<u8>)) {
         if !matches!(self.effects.last(), Some(Effect::Write(_))) {

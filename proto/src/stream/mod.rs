@@ -3,6 +3,7 @@
 //! It parses, negotiates TLS, log-in and resource, and then yields checked stanzas. It returns no errors to its caller:
 //! a fault is written as a stream error, followed by [`Effect::Close`].
 
+mod batches;
 mod bound;
 mod chance;
 mod component;
@@ -246,8 +247,10 @@ pub struct Stream {
     /// The message that is being read, if the stream runs over a WebSocket.
     messages: Option<Box<messages::Messages>>,
     state: State,
-    /// Bytes that came while an answer was waited for.
+    /// Bytes that came while an answer was waited for, or that follow a full batch.
     pending: Vec<u8>,
+    /// See [`Stream::in_batches`].
+    batching: batches::Batching,
     /// Whether our header is written for the present stream.
     greeted: bool,
     /// The domain that the client has addressed in its header.
@@ -368,6 +371,7 @@ impl Stream {
             messages: None,
             state: State::Opening,
             pending: Vec::new(),
+            batching: batches::Batching::Nothing,
             greeted: false,
             domain: None,
             peer: Peer::Unknown,

@@ -23,7 +23,12 @@ impl Stream {
             (State::Closed, _) => return,
             (state, Input::Bytes(bytes)) => {
                 self.state = state;
-                return self.receive(bytes, env, out);
+                if !self.has_unparsed() {
+                    return self.receive(bytes, env, out);
+                }
+                let mut all = std::mem::take(&mut self.pending);
+                all.extend_from_slice(bytes);
+                return self.receive(&all, env, out);
             }
             (_, Input::PeerClosed) => return out.push(Effect::Close(Ending::Lost)),
             // Clear text must not follow <proceed/>.
@@ -123,7 +128,7 @@ impl Stream {
         self.is_silent &= bytes.is_empty();
         let bytes = self.hold_early_bytes(bytes);
         let mut rest = &*bytes;
-        while self.wants_bytes() && !rest.is_empty() {
+        while self.wants_bytes() && !rest.is_empty() && !self.is_batch_full(bytes.len() - rest.len(), out) {
             match self.framing() {
                 Framing::Document => drop(self.advance(&mut rest, env, out)),
                 Framing::WebSocket => self.receive_frame(&mut rest, env, out),
@@ -132,7 +137,9 @@ impl Stream {
         match self.state {
             // Unencrypted bytes after <starttls/> may come from an attacker (RFC 6120 §5.4.3.3).
             State::Securing | State::Closed => self.pending = Vec::new(),
-            _ if self.pending.len() + rest.len() > env.options.limits.stanza_bytes_max => {
+            _ if !self.is_batch_full(bytes.len() - rest.len(), out)
+                && self.pending.len() + rest.len() > env.options.limits.stanza_bytes_max =>
+            {
                 self.fail(StreamCondition::PolicyViolation.into(), env, out);
             }
             _ => self.pending.extend_from_slice(rest),

@@ -20,11 +20,10 @@ pub use self::managed::SmCounts;
 pub use self::store::MemoryStore;
 use crate::feature::{Feature, Features};
 use crate::machine::{
-    Connect, Counted, Derived, Effect, Env, Machine, Out, Resumption, SocketId, Then, Timestamp, ToSocket,
+    Connect, Derived, Effect, Env, Machine, Out, Resumption, SocketId, Then, Timestamp, ToSocket,
 };
 use crate::options::Options;
 use crate::room::{self, Room};
-use crate::service::Census;
 use crate::session::{self, LostAddresses, Order, Session};
 use crate::stanza::{Kind, PresenceType, Stanza, StanzaError};
 use crate::store::{Reply, StoreError, Write, collection};
@@ -84,8 +83,7 @@ enum Event {
     SessionThen(BareJid, Then<Session>, Result<Reply, StoreError>),
     SessionWrite(BareJid, Vec<Write>, Then<Session>),
     RoomThen(BareJid, Then<Room>, Result<Reply, StoreError>),
-    SessionDerived(BareJid, Derived<Session>, Box<str>),
-    SessionCounted(BareJid, Counted<Session>, Census),
+    SessionStep(BareJid, nodes::Step),
     RoomDerived(BareJid, Derived<Room>, Box<str>),
 }
 
@@ -338,13 +336,7 @@ impl World {
                 let answer = self.store.write(&writes);
                 self.answer(Event::SessionThen(address, then, answer));
             }
-            Event::SessionDerived(address, then, password) => {
-                let credentials = derive(&password);
-                self.session_step(address, |machine, env, out| then(machine, credentials, env, out));
-            }
-            Event::SessionCounted(address, then, census) => {
-                self.session_step(address, |machine, env, out| then(machine, census, env, out));
-            }
+            Event::SessionStep(address, step) => self.session_step(address, step),
             Event::RoomAlarm(address) => {
                 self.room_step(address, |machine, env, out| machine.on_timer(env, out));
             }
@@ -383,19 +375,17 @@ impl World {
                         None => self.step(write),
                     }
                 }
-                Effect::Derive(password, then) => {
-                    self.events.push_back(Event::SessionDerived(address.clone(), then, password));
-                }
+                Effect::Derive(password, then) => self.continue_with(&address, then, derive(&password)),
                 Effect::Route(stanza) => self.route(stanza),
                 Effect::Fanout { stanza, to } => self.fanout(&stanza, to),
                 Effect::Socket(socket, what) => self.tell(socket, what),
                 Effect::Order(account, order) => self.order(account, order),
                 Effect::Connect(connect) => self.connects.push(connect),
-                Effect::Tell(what) => self.tell_nodes(what),
-                Effect::Census(domain, then) => {
-                    let census = self.census(&domain);
-                    self.events.push_back(Event::SessionCounted(address.clone(), then, census));
+                Effect::Tell(what, then) => {
+                    self.tell_nodes(what);
+                    self.continue_with(&address, then, 0);
                 }
+                Effect::Census(domain, then) => self.continue_with(&address, then, self.census(&domain)),
             }
         }
     }
@@ -423,7 +413,7 @@ impl World {
                 Effect::Socket(socket, what) => self.tell(socket, what),
                 Effect::Order(account, order) => self.order(account, order),
                 Effect::Connect(connect) => self.connects.push(connect),
-                Effect::Tell(_) | Effect::Census(..) => panic!("rooms tell nodes nothing"),
+                Effect::Tell(..) | Effect::Census(..) => panic!("rooms tell nodes nothing"),
             }
         }
     }

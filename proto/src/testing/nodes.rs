@@ -1,10 +1,28 @@
 //! Requests of machines to every node. In tests there is one node.
 
-use super::{Copies, World};
+use jid::BareJid;
+
+use super::{Copies, Event, World};
 use crate::features::client_state::is_in_use;
+use crate::machine::{Env, Out};
 use crate::service::{Census, ToNodes};
+use crate::session::Session;
+
+/// A continuation of a session with its answer.
+pub(super) type Step = Box<dyn FnOnce(&mut Session, &Env<'_>, &mut Out<Session>) + Send>;
 
 impl World {
+    /// Gives a session an answer after the events that are waiting.
+    pub(super) fn continue_with<A: Send + 'static>(
+        &mut self,
+        address: &BareJid,
+        then: impl FnOnce(&mut Session, A, &Env<'_>, &mut Out<Session>) + Send + 'static,
+        answer: A,
+    ) {
+        let step: Step = Box::new(|session, env, out| then(session, answer, env, out));
+        self.events.push_back(Event::SessionStep(address.clone(), step));
+    }
+
     pub(super) fn tell_nodes(&mut self, what: ToNodes) {
         match what {
             ToNodes::Announce(domain, message) => {

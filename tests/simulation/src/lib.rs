@@ -4,6 +4,8 @@
 mod archives;
 mod client;
 mod commits;
+#[cfg(test)]
+mod conversations;
 mod environment;
 mod fault;
 mod history;

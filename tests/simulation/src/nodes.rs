@@ -11,6 +11,7 @@ use std::time::Duration;
 use muster_actors::{ClientListener, ListenerTls, Status, System};
 use muster_cluster::{Config, Limits, Roles, simulation};
 use muster_proto::options::Options;
+use muster_proto::service::Live;
 use muster_proto::wire::{InForce, VERSION};
 use tokio::task::{AbortHandle, LocalSet};
 use tokio::time::Instant;
@@ -151,8 +152,9 @@ impl Nodes {
         let outside = enter(&environment);
         let (limits, roles) = (all.setting.limits.clone(), all.nodes[place].roles);
         let config = Config { limits, roles, messages: version, ..Config::alone(environment::name(place)) };
-        let system =
-            System::simulate(all.setting.options.clone(), config, Arc::new(line), environment.clone());
+        // Clones of the options share the settings of administrators; real nodes do not.
+        let options = Options { live: Live::default(), ..all.setting.options.clone() };
+        let system = System::simulate(options, config, Arc::new(line), environment.clone());
         let system = system.expect("the configuration is plain");
         tokio::task::spawn_local(accept(all.network.clone(), place, system.clone()));
         drop(outside);
@@ -241,7 +243,8 @@ impl Nodes {
         self.ask(place, System::status)
     }
 
-    fn ask<T>(&self, place: Place, ask: impl FnOnce(&System) -> T) -> Option<T> {
+    /// Calls a function with the system of a node, if its process exists.
+    pub fn ask<T>(&self, place: Place, ask: impl FnOnce(&System) -> T) -> Option<T> {
         let all = self.0.borrow();
         let run = all.nodes[place].run.as_ref()?;
         let _outside = enter(&run.environment);

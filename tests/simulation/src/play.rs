@@ -90,6 +90,16 @@ pub fn play(seed: u64, loud: bool) -> Outcome {
 ///
 /// # Panics A node panics.
 pub fn play_script(seed: u64, script: Script, loud: bool) -> Outcome {
+    simulate(seed, script, loud, direct)
+}
+
+/// Runs a function beside simulated nodes, which it must start.
+pub(crate) fn simulate<F: Future + 'static>(
+    seed: u64,
+    script: Script,
+    loud: bool,
+    direct: impl FnOnce(Scene, Script, Rng) -> F,
+) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime without input and output");
     runtime.block_on(async {
@@ -144,7 +154,8 @@ pub fn play_script(seed: u64, script: Script, loud: bool) -> Outcome {
 
 fn options() -> Options {
     let conference = format!("conference.{DOMAIN}");
-    let domain = Domain { name: DOMAIN.into(), conference, ..Domain::default() };
+    let admins = BareJid::new(&format!("u0@{DOMAIN}")).into_iter().collect();
+    let domain = Domain { name: DOMAIN.into(), conference, admins, ..Domain::default() };
     Options { domains: vec![domain], ..Options::default() }
 }
 
@@ -183,13 +194,25 @@ fn crowd(count: usize) -> Vec<Role> {
     (0..count).map(role).collect()
 }
 
-async fn accounts(store: &Store, roles: &[Role]) {
+/// Creates the accounts `u0`, `u1` and so on, starts all nodes, and then delays their links.
+pub(crate) async fn start(scene: &Scene, accounts: usize, slow: Duration, rng: &mut Rng) {
+    let Scene { nodes, network, store, .. } = scene;
     let credentials = Credentials::derive(PASSWORD, [7; 32], 1).expect("a simple password");
     let json = serde_json::to_vec(&credentials).expect("credentials are written as JSON");
-    for role in roles {
-        let account = BareJid::new(&format!("u{}@{DOMAIN}", role.number)).expect("a simple name");
+    for number in 0..accounts {
+        let account = BareJid::new(&format!("u{number}@{DOMAIN}")).expect("a simple name");
         let write = Write::Put(Key::new(collection::CREDENTIALS, account.as_str()), json.clone());
         store.put(Batch::unfenced(vec![write])).await;
+    }
+    for place in 0..nodes.count() {
+        nodes.start(place);
+        sleep(rng.millis(0, 300)).await;
+    }
+    for place in 0..nodes.count() {
+        fault::wait_ready(nodes, place).await;
+    }
+    for (from, to) in (0..nodes.count()).flat_map(|from| (0..nodes.count()).map(move |to| (from, to))) {
+        network.slow(from, to, slow);
     }
 }
 
@@ -208,17 +231,7 @@ async fn direct(scene: Scene, script: Script, mut rng: Rng) -> Outcome {
     let (single, borne) = (acts.len() < 2, fault::are_borne(nodes.count(), &acts));
     note!(history, "{} nodes, {} clients, {acts:?}", nodes.count(), roles.len());
     roles.iter_mut().for_each(|role| role.asks_again = !single);
-    accounts(&store, &roles).await;
-    for place in 0..nodes.count() {
-        nodes.start(place);
-        sleep(rng.millis(0, 300)).await;
-    }
-    for place in 0..nodes.count() {
-        fault::wait_ready(&nodes, place).await;
-    }
-    for (from, to) in (0..nodes.count()).flat_map(|from| (0..nodes.count()).map(move |to| (from, to))) {
-        network.slow(from, to, script.slow);
-    }
+    start(&scene, roles.len(), script.slow, &mut rng).await;
     let begin = |role: &Role, rng: &mut Rng| {
         let client = Client::new(role.clone(), rng.fork(), network.clone(), nodes.clone(), oracle.clone());
         tokio::task::spawn_local(client.run());

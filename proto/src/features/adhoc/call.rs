@@ -128,6 +128,11 @@ impl Call {
         self.answer("completed", [note("info", text)], out);
     }
 
+    /// Completed, with a warning (§3.6).
+    pub(super) fn warn(&self, text: &str, out: &mut Out<Session>) {
+        self.answer("completed", [note("warn", text)], out);
+    }
+
     /// Completed, with the requested report.
     pub(super) fn report(&self, result: Element, out: &mut Out<Session>) {
         self.answer("completed", [result], out);

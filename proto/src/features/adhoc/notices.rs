@@ -6,7 +6,7 @@ use super::{Command, bad};
 use crate::feature::Cx;
 use crate::features::notices;
 use crate::form::{Field, FieldKind, Form};
-use crate::machine::{Effect, Env};
+use crate::machine::Env;
 use crate::options::Domain;
 use crate::service::{NOTICE_BYTES_MAX, Notice, ToNodes};
 use crate::stanza::StanzaError;
@@ -97,8 +97,10 @@ impl Command for Announce {
     fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let domain = call.domain();
         let message = notices::message(domain, "Announcement", &text(form, "announcement")?);
-        cx.out.effects.push(Effect::Tell(ToNodes::Announce(domain.into(), message)));
-        call.done("The announcement was sent.", cx.out);
+        cx.out.tell_nodes(ToNodes::Announce(domain.into(), message), move |_, silent, _, out| match silent {
+            0 => call.done("The announcement was sent.", out),
+            _ => call.warn("Not all nodes have confirmed the announcement. Some users may not get it.", out),
+        });
         Ok(())
     }
 }

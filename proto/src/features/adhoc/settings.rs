@@ -8,7 +8,7 @@ use super::call::Call;
 use super::{Command, bad};
 use crate::feature::Cx;
 use crate::form::{Field, FieldKind, Form, FormKind};
-use crate::machine::{Effect, Env, Out};
+use crate::machine::{Env, Out};
 use crate::ns;
 use crate::options::Domain;
 use crate::service::{LIST_MAX, Settings, ToNodes};
@@ -69,7 +69,7 @@ pub(super) fn result(var: &str, values: impl IntoIterator<Item = String>) -> Opt
     (!field.values.is_empty()).then(|| Form::new(FormKind::Result, ns::ADMIN).field(field).to_element())
 }
 
-/// Stores a field of the settings, tells every node, and answers.
+/// Stores a field of the settings, and answers when it is in force on every node.
 pub(super) fn change(
     call: Call,
     field: &'static str,
@@ -87,11 +87,14 @@ pub(super) fn change(
             return call.away(&error, out);
         }
         let changed = ToNodes::Changed(call.domain().into(), field.into(), json.map(Into::into));
-        out.effects.push(Effect::Tell(changed));
-        match result {
-            Some(result) => call.report(result, out),
-            None => call.done("Done.", out),
-        }
+        out.tell_nodes(changed, move |_, silent, _, out| match (silent, result) {
+            (0, Some(result)) => call.report(result, out),
+            (0, None) => call.done("Done.", out),
+            _ => call.warn(
+                "The change is stored, but not all nodes have confirmed it. They apply it within a minute.",
+                out,
+            ),
+        });
     });
 }
 

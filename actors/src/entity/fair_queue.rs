@@ -1,0 +1,65 @@
+//! A queue that serves its senders in turn (start-time fair queueing). The items of one sender keep their order.
+
+use std::collections::BTreeMap;
+
+/// The queue. A sender is identified by a hash.
+pub(super) struct FairQueue<T> {
+    /// The items with their senders, by round and number.
+    items: BTreeMap<(u64, u64), (Option<u64>, T)>,
+    /// The round of the last waiting item of each sender.
+    last: BTreeMap<u64, u64>,
+    /// The earliest round for a new item.
+    round: u64,
+    number: u64,
+}
+
+impl<T> Default for FairQueue<T> {
+    fn default() -> Self {
+        Self { items: BTreeMap::new(), last: BTreeMap::new(), round: 0, number: 0 }
+    }
+}
+
+impl<T> FairQueue<T> {
+    /// Adds an item. An item without a sender neither overtakes nor is overtaken.
+    pub(super) fn push(&mut self, sender: Option<u64>, item: T) {
+        let round = match sender {
+            Some(sender) => {
+                let round = self.last.get(&sender).map_or(0, |last| last + 1).max(self.round);
+                self.last.insert(sender, round);
+                round
+            }
+            None => {
+                self.round = self.items.last_key_value().map_or(0, |((round, _), _)| *round).max(self.round);
+                self.round
+            }
+        };
+        self.number += 1;
+        self.items.insert((round, self.number), (sender, item));
+    }
+
+    /// Removes the next item.
+    pub(super) fn pop(&mut self) -> Option<T> {
+        let ((round, _), (sender, item)) = self.items.pop_first()?;
+        self.round = self.round.max(round + 1);
+        if let Some(sender) = sender.filter(|sender| self.last.get(sender) == Some(&round)) {
+            self.last.remove(&sender);
+        }
+        Some(item)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn senders_take_turns_but_do_not_pass_an_item_without_a_sender() {
+        let mut queue = FairQueue::default();
+        for item in ["a1", "a2", "a3", "b1", "b2", "-", "c1", "b3"] {
+            queue.push((item != "-").then(|| item.as_bytes()[0].into()), item);
+        }
+        let order: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
+        assert_eq!(order, ["a1", "b1", "a2", "b2", "a3", "-", "c1", "b3"]);
+        assert!(queue.last.is_empty());
+    }
+}
