@@ -31,7 +31,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::Error};
 
 /// The version that comes next. The build feature `next-version` has it, with a field and a variant more in each kind of record,
 /// so that tests can run clusters of two versions.
-pub const NEXT: u8 = 5;
+pub const NEXT: u8 = 6;
 
 /// The version of the records that this build writes. It also reads and writes the one before.
 pub const VERSION: u8 = if cfg!(feature = "next-version") { NEXT } else { NEXT - 1 };
