@@ -19,6 +19,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 mod upload;
+mod urls;
 
 use std::path::{Path, PathBuf};
 

@@ -72,10 +72,7 @@ pub fn receivers(webhooks: &[Webhook], streams: &[RedisStream]) -> Vec<Receiver>
 pub(super) fn check(webhooks: &[Webhook], streams: &[RedisStream], faults: &mut Faults) {
     for (index, webhook) in webhooks.iter().enumerate() {
         let path = |key: &str| format!("webhook.{index}.{key}");
-        let host =
-            webhook.url.strip_prefix("http://").map(|rest| rest.split(['/', ':']).next().unwrap_or(rest));
-        let is_local = host.is_some_and(|host| ["localhost", "127.0.0.1"].contains(&host));
-        if !webhook.url.starts_with("https://") && !is_local {
+        if !super::urls::is_confidential(&webhook.url) {
             let fix = "write an address with https://, or http:// and localhost";
             faults.at(&path("url"), "would send messages in the clear, or nowhere", fix);
         }

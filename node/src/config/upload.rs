@@ -126,12 +126,7 @@ pub(super) fn check(sections: &Sections, faults: &mut Faults) {
     super::check::secret_of("upload.secret_key_file", &upload.secret_key_file, 1, faults);
 }
 
-/// Whether the address is encrypted, or does not leave this machine.
+/// Whether the URL is confidential, and the path of a file can be appended to it.
 fn is_safe(url: &str) -> bool {
-    let local = ["http://localhost", "http://127.0.0.1", "http://[::1]"];
-    let is_local = local.iter().any(|start| {
-        url.strip_prefix(start).is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '/']))
-    });
-    let is_plain = !url.contains(['?', '#', ' ', '"', '\'']);
-    is_plain && (is_local || url.strip_prefix("https://").is_some_and(|host| !host.is_empty()))
+    super::urls::is_confidential(url) && !url.contains(['?', '#', '"', '\''])
 }
