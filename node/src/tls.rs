@@ -11,8 +11,8 @@ use openssl::asn1::{Asn1Time, Asn1TimeRef};
 use openssl::error::ErrorStack;
 use openssl::pkey::PKey;
 use openssl::ssl::{
-    AlpnError, SniError, SslAcceptor, SslAcceptorBuilder, SslContext, SslMethod, SslMode, SslVerifyMode,
-    SslVersion, select_next_proto,
+    AlpnError, SslAcceptor, SslAcceptorBuilder, SslContext, SslMethod, SslMode, SslVerifyMode, SslVersion,
+    select_next_proto,
 };
 use openssl::stack::Stack;
 use openssl::x509::store::X509StoreBuilder;
@@ -80,21 +80,6 @@ pub fn web_context(tls: &Tls) -> Result<SslContext, TlsError> {
 /// # Errors As for [`context`].
 pub fn http_context(tls: &Tls) -> Result<SslContext, TlsError> {
     Ok(acceptor(tls, HTTP)?.build().into_context())
-}
-
-/// An acceptor of HTTPS connections. It always uses the current context, which the caller can replace.
-///
-/// # Errors
-/// As for [`context`].
-pub fn http_acceptor(tls: &Tls) -> Result<(SslAcceptorBuilder, CurrentContext), TlsError> {
-    let current = Arc::new(ArcSwap::from_pointee(http_context(tls)?));
-    let mut acceptor = acceptor(tls, HTTP)?;
-    let newest = current.clone();
-    // OpenSSL calls this for clients without a server name, too.
-    acceptor.set_servername_callback(move |connection, _| {
-        connection.set_ssl_context(&newest.load()).map_err(|_| SniError::ALERT_FATAL)
-    });
-    Ok((acceptor, current))
 }
 
 fn acceptor(tls: &Tls, protocol: &'static [u8]) -> Result<SslAcceptorBuilder, TlsError> {

@@ -26,7 +26,12 @@ fn node(folder: &std::path::Path) -> (Running, SocketAddr, SocketAddr) {
         "[node]\ndata = \"data\"\n[storage]\npath = \"db\"\n[[domain]]\nname = \"capulet.lit\"\nanonymous = true\n\
          [[listener]]\nkind = \"http\"\naddress = \"{}\"\norigins = [\"https://friar.example\"]\n\
          [[listener]]\nkind = \"http\"\naddress = \"{}\"\ntls = \"direct\"\nserves = [\"websocket\"]\n\
+         [[listener]]\nkind = \"http\"\naddress = \"{}\"\nserves = [\"dashboard\"]\n\
+         [[listener]]\nkind = \"upload\"\naddress = \"{}\"\ntls = \"direct\"\n\
+         [upload]\nstore = \"folder\"\nfolder = \"files\"\nurl = \"https://capulet.lit\"\n\
          [tls]\ncertificate = \"tls.crt\"\nkey = \"tls.key\"\n",
+        free(),
+        free(),
         free(),
         free()
     );
@@ -242,5 +247,57 @@ fn a_body_without_end_ends_the_connection() {
     let chunk = [&b"10000\r\n"[..], &[b'a'; 0x10000][..], &b"\r\n"[..]].concat();
     let taken = (0..1_000_000).take_while(|_| stream.write_all(&chunk).is_ok()).count();
     assert!(taken < 1_000_000, "the node has read all chunks");
+    running.stop().unwrap();
+}
+
+/// Sends a request without a body, and returns the head of the answer.
+fn head(mut stream: impl Read + Write, request: &str, headers: &str) -> String {
+    stream
+        .write_all(format!("{request} HTTP/1.1\r\n{headers}\r\nContent-Length: 0\r\n\r\n").as_bytes())
+        .unwrap();
+    until(&mut stream, "\r\n\r\n")
+}
+
+#[test]
+fn only_built_in_pages_run_scripts() {
+    let folder = tempfile::tempdir().unwrap();
+    let (running, clear, _) = node(folder.path());
+    for request in
+        ["POST /http-bind", "GET /.well-known/host-meta", "GET /metrics", "GET /admin/users", "GET /none"]
+    {
+        let answer = head(dial(clear), request, "Host: localhost");
+        assert!(answer.contains("; sandbox") && answer.contains("nosniff"), "{request}: {answer}");
+    }
+    for host in ["Host: localhost:\"/><script/>", "Host: localhost:x@remote.example", "Host: a&b.localhost"] {
+        assert!(head(dial(clear), "GET /.well-known/host-meta", host).starts_with("HTTP/1.1 4"), "{host}");
+    }
+    let dashboard = running.addresses(Kind::Http)[2];
+    let page = head(dial(dashboard), "GET /admin", "Host: localhost");
+    let tag = page.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap();
+    let cached = head(dial(dashboard), "GET /admin", &format!("Host: localhost\r\nIf-None-Match: {tag}"));
+    assert!(cached.starts_with("HTTP/1.1 304") && cached.contains("script-src 'self'"), "{cached}");
+    running.stop().unwrap();
+}
+
+#[test]
+fn one_address_has_only_a_share_of_the_listener_for_files() {
+    let folder = tempfile::tempdir().unwrap();
+    let (running, ..) = node(folder.path());
+    let address = running.addresses(Kind::Upload)[0];
+    let hostile = || {
+        use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
+        let socket = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+        bind(&socket, &SocketAddr::from(([127, 0, 0, 2], 0))).unwrap();
+        connect(&socket, &address).unwrap();
+        TcpStream::from(socket)
+    };
+    let held: Vec<_> = (0..256).map(|_| hostile()).collect();
+    let connector = SslConnector::builder(SslMethod::tls_client()).unwrap().build();
+    let mut surplus = connector.configure().unwrap();
+    surplus.set_verify(SslVerifyMode::NONE);
+    assert!(surplus.connect("capulet.lit", hostile()).is_err(), "the address has used its share");
+    let answer = head(encrypt(address, b"\x02h2\x08http/1.1"), "GET /1/x/y", "Host: capulet.lit");
+    assert!(answer.starts_with("HTTP/1.1 404") && answer.contains("; sandbox"), "{answer}");
+    drop(held);
     running.stop().unwrap();
 }

@@ -2,7 +2,6 @@
 
 use actix_web::http::header::{
     CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, IF_NONE_MATCH,
-    X_CONTENT_TYPE_OPTIONS,
 };
 use actix_web::{HttpRequest, HttpResponse};
 
@@ -19,13 +18,16 @@ pub(super) fn answer(
     let tag: String = openssl::sha::sha1(bytes).iter().map(|byte| format!("{byte:02x}")).collect();
     let tag = format!("\"{tag}\"");
     if text(request.headers(), IF_NONE_MATCH) == Some(tag.as_str()) {
-        return HttpResponse::NotModified().insert_header((ETAG, tag)).finish();
+        // The browser applies these headers to its cached copy (RFC 9111 §4.3.4).
+        return HttpResponse::NotModified()
+            .insert_header((CONTENT_SECURITY_POLICY, policy))
+            .insert_header((ETAG, tag))
+            .finish();
     }
     let mut response = HttpResponse::Ok();
     response
         .insert_header((CONTENT_TYPE, kind(name)))
         .insert_header((CONTENT_SECURITY_POLICY, policy))
-        .insert_header((X_CONTENT_TYPE_OPTIONS, "nosniff"))
         // Asked for each time, and sent only if it has changed: another version of the server may have answered before.
         .insert_header((CACHE_CONTROL, "no-cache"))
         .insert_header((ETAG, tag));

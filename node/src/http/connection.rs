@@ -17,14 +17,14 @@ use tokio_openssl::SslStream;
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A connection.
-pub(super) enum Connection {
+pub(crate) enum Connection {
     Clear(TcpStream),
     Tls(Box<SslStream<TcpStream>>),
 }
 
 impl Connection {
     /// Begins with the handshake, if the listener is encrypted.
-    pub(super) async fn open(tcp: TcpStream, tls: Option<Arc<SslContext>>) -> io::Result<Self> {
+    pub(crate) async fn open(tcp: TcpStream, tls: Option<Arc<SslContext>>) -> io::Result<Self> {
         tcp.set_nodelay(true)?;
         let Some(context) = tls else { return Ok(Self::Clear(tcp)) };
         let mut stream = Box::new(SslStream::new(Ssl::new(&context)?, tcp)?);

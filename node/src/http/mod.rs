@@ -26,13 +26,16 @@ use std::sync::Arc;
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::{ServerHandle, ServiceFactory, ServiceRequest, ServiceResponse};
 use actix_web::http::Method;
-use actix_web::middleware::{Next, from_fn};
+use actix_web::http::header::{CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS};
+use actix_web::middleware::{DefaultHeaders, Next, from_fn};
 use actix_web::web::{self, Data, ServiceConfig};
 use actix_web::{App, Error, HttpResponse};
 
 use crate::api;
 use crate::config::Service;
 use crate::shared::Shared;
+pub(crate) use connection::Connection;
+pub(crate) use places::Places;
 pub(crate) use site::Site;
 
 /// Bytes that a BOSH request may have beside one large stanza.
@@ -72,6 +75,15 @@ fn app(
         .configure(|app| routes(app, &site))
         .wrap(from_fn(refuse_other_names))
         .wrap(from_fn(bodies::limit))
+        .wrap(security_headers())
+}
+
+/// Headers that forbid browsers to run scripts in a response, or to guess its type. Only the built-in pages set another
+/// policy.
+pub(crate) fn security_headers() -> DefaultHeaders {
+    DefaultHeaders::new()
+        .add((X_CONTENT_TYPE_OPTIONS, "nosniff"))
+        .add((CONTENT_SECURITY_POLICY, "default-src 'none'; frame-ancestors 'none'; sandbox"))
 }
 
 fn routes(app: &mut ServiceConfig, site: &Site) {

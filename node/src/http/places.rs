@@ -10,7 +10,7 @@ use muster_actors::network;
 
 /// The connections of a listener.
 #[derive(Clone)]
-pub(super) struct Places {
+pub(crate) struct Places {
     max: usize,
     taken: Rc<RefCell<Taken>>,
 }
@@ -22,18 +22,18 @@ struct Taken {
 }
 
 /// A connection that counts. It is subtracted when dropped.
-pub(super) struct Place {
+pub(crate) struct Place {
     taken: Rc<RefCell<Taken>>,
     address: IpAddr,
 }
 
 impl Places {
-    pub(super) fn new(max: usize) -> Self {
+    pub(crate) fn new(max: usize) -> Self {
         Self { max, taken: Rc::default() }
     }
 
     /// A place for one more connection. An address can have as many as are still free, so there is always a place for others.
-    pub(super) fn take(&self, address: IpAddr) -> Option<Place> {
+    pub(crate) fn take(&self, address: IpAddr) -> Option<Place> {
         let address = network(address);
         let mut taken = self.taken.borrow_mut();
         let free = self.max.saturating_sub(taken.all);

@@ -4,10 +4,11 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::TcpListener as StdListener;
+use std::net::{IpAddr, TcpListener as StdListener};
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_actors::network;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
@@ -21,7 +22,7 @@ use crate::shared::Shared;
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(2);
 /// Largest request, in bytes.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
-/// Connections at once. A new one takes the place of the oldest.
+/// Connections at once. A new one replaces the oldest connection of the address that has the most.
 const CONNECTIONS_MAX: usize = 64;
 
 /// The thread that answers probes; it ends when this is dropped.
@@ -56,20 +57,21 @@ pub(crate) fn serve(listeners: Vec<StdListener>, shared: &Arc<Shared>) -> io::Re
 
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
-    let mut in_order: VecDeque<AbortHandle> = VecDeque::new();
+    let mut in_order: VecDeque<(IpAddr, AbortHandle)> = VecDeque::new();
     loop {
         while connections.try_join_next().is_some() {}
         match listener.accept().await {
-            Ok((socket, _)) => {
-                in_order.retain(|connection| !connection.is_finished());
+            Ok((socket, peer)) => {
+                in_order.retain(|(_, connection)| !connection.is_finished());
                 if in_order.len() >= CONNECTIONS_MAX {
-                    in_order.pop_front().inspect(AbortHandle::abort);
+                    displace(&mut in_order).inspect(AbortHandle::abort);
                 }
                 let shared = shared.clone();
-                in_order.push_back(connections.spawn(async move {
+                let connection = connections.spawn(async move {
                     // A probe that has left needs no answer.
                     drop(timeout(REQUEST_TIME_MAX, answer(socket, &shared)).await);
-                }));
+                });
+                in_order.push_back((network(peer.ip()), connection));
             }
             Err(error) => {
                 tracing::warn!(%error, "a probe cannot be accepted");
@@ -77,6 +79,13 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
             }
         }
     }
+}
+
+/// Removes the oldest connection of the address that has the most.
+fn displace<T>(in_order: &mut VecDeque<(IpAddr, T)>) -> Option<T> {
+    let count = |address| in_order.iter().filter(|(other, _)| *other == address).count();
+    let index = (0..in_order.len()).rev().max_by_key(|index| count(in_order[*index].0))?;
+    in_order.remove(index).map(|(_, connection)| connection)
 }
 
 async fn answer(mut socket: TcpStream, shared: &Shared) -> io::Result<()> {
@@ -112,4 +121,16 @@ fn response(request: &[u8], shared: &Shared) -> String {
         body.len()
     );
     if method == "HEAD" { head } else { head + &body }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_displaces_only_its_own_connections() {
+        let (probe, flood) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
+        let mut in_order = VecDeque::from([(probe, 0), (flood, 1), (flood, 2), (flood, 3)]);
+        assert_eq!([displace(&mut in_order), displace(&mut in_order)], [Some(1), Some(2)]);
+    }
 }

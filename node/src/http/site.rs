@@ -76,7 +76,7 @@ impl Site {
         match name(host(head)) {
             Some(name) => is_local(&name) || self.names.contains(&name),
             // HTTP/1.0 has no names, and no browser speaks it.
-            None => head.headers().get(HOST).is_none(),
+            None => head.headers().get(HOST).is_none() && head.uri.authority().is_none(),
         }
     }
 
@@ -129,9 +129,10 @@ pub(super) fn is_local(name: &str) -> bool {
     name == "localhost" || name.ends_with(".localhost") || name.parse::<IpAddr>().is_ok()
 }
 
-/// The name or address in `host` or `host:port`, in lower case, without the brackets of IPv6.
+/// The name or address in `host` or `host:port`, in lower case, without the brackets of IPv6. `None` if the text has
+/// other characters than a host and a port can have.
 pub(super) fn name(host: Option<&str>) -> Option<String> {
-    let host = host?;
+    let host = host.filter(|host| host.chars().all(|c| c.is_ascii_alphanumeric() || "-._:[]".contains(c)))?;
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split_once(']')?.0,
         None => host.rsplit_once(':').map_or(host, |(name, _)| name),

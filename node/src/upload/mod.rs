@@ -2,13 +2,15 @@
 
 mod folder;
 mod requests;
+mod server;
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::dev::ServerHandle;
-use actix_web::{App, HttpServer, web};
+use actix_web::web;
+use arc_swap::ArcSwap;
 use metrics::{Unit, describe_counter};
 use muster_proto::upload::Upload;
 use tokio::net::TcpSocket;
@@ -18,10 +20,6 @@ use crate::error::StartError;
 use crate::tls::{self, CurrentContext};
 use folder::Folder;
 
-/// Connections at once to each listener. Each takes a file descriptor.
-const CONNECTIONS_MAX: usize = 256;
-/// How long the head of a request may take to come.
-const HEAD_TIME_MAX: Duration = Duration::from_secs(5);
 /// Connections that the kernel may hold until they are accepted.
 const BACKLOG: u32 = 1024;
 /// How often expired files are removed.
@@ -97,25 +95,12 @@ impl Bound {
         }
         let files = web::Data::new(Files { upload: upload.clone(), folder });
         for (socket, listener) in self.0 {
-            let files = files.clone();
-            let server =
-                HttpServer::new(move || App::new().app_data(files.clone()).configure(requests::routes));
-            // One thread is sufficient and leaves the cores to XMPP.
-            let server = server
-                .workers(1)
-                .max_connections(CONNECTIONS_MAX)
-                .client_request_timeout(HEAD_TIME_MAX)
-                .disable_signals()
-                .shutdown_timeout(1);
-            let server = match listener.encryption() {
-                ListenerTls::None => server.listen(socket),
-                ListenerTls::StartTls | ListenerTls::Direct => {
-                    let (acceptor, context) = tls::http_acceptor(&config.tls)?;
-                    serving.context = Some(context);
-                    server.listen_openssl(socket, acceptor)
-                }
-            };
-            let server = server.map_err(StartError::Thread)?.run();
+            let is_encrypted = listener.encryption() != ListenerTls::None;
+            if is_encrypted && serving.context.is_none() {
+                serving.context = Some(Arc::new(ArcSwap::from_pointee(tls::http_context(&config.tls)?)));
+            }
+            let context = serving.context.clone().filter(|_| is_encrypted);
+            let server = server::start(socket, files.clone(), context).map_err(StartError::Thread)?;
             serving.servers.push(server.handle());
             actix_rt::spawn(server);
         }

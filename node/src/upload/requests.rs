@@ -29,8 +29,6 @@ struct Refusal(StatusCode, &'static str);
 /// The routes.
 pub(super) fn routes(app: &mut ServiceConfig) {
     let headers = DefaultHeaders::new()
-        .add((header::X_CONTENT_TYPE_OPTIONS, "nosniff"))
-        .add((header::CONTENT_SECURITY_POLICY, "default-src 'none'; frame-ancestors 'none'; sandbox"))
         // For clients in a browser (§11).
         .add((header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"))
         .add((header::ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, PUT, OPTIONS"))
