@@ -71,7 +71,7 @@ impl NodeContext {
 
     /// Whether the server itself or an administrator has made the invitation.
     fn is_official(&self, token: &Token) -> bool {
-        token.owner.node().is_none() || self.options.is_admin(&token.owner)
+        token.owner.node().is_none() || self.options.administers(&token.owner, token.owner.domain().as_str())
     }
 
     async fn make(self: &Arc<Self>, newcomer: Newcomer) -> Result<(), StanzaError> {

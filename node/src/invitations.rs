@@ -33,18 +33,7 @@ pub struct Links {
 /// # Errors
 /// It names no domain or account of the configuration, or an account that exists.
 pub(crate) async fn make(storage: &dyn Storage, options: &Options, wish: &Wish) -> Result<Links, UserError> {
-    let owner = match &wish.from {
-        Some(from) => account(from, options)?,
-        None => {
-            BareJid::new(&domain(wish, options)?.name).map_err(|error| malformed("the domain", &error))?
-        }
-    };
-    let domain = options.domain(owner.domain().as_str());
-    let domain = domain.ok_or_else(|| UserError::Domain(owner.domain().to_string()))?;
-    let name = match &wish.name {
-        Some(name) => Some(BareJid::of(name, &domain.name).map_err(|error| malformed(name, &error))?),
-        None => None,
-    };
+    let (domain, owner, name) = addresses(options, wish)?;
     for (jid, must_exist) in [(name.as_ref(), false), (wish.from.is_some().then_some(&owner), true)] {
         let Some(jid) = jid else { continue };
         match (account::exists(&storage.query(account::look_up(jid)).await?), must_exist) {
@@ -69,6 +58,26 @@ pub(crate) async fn make(storage: &dyn Storage, options: &Options, wish: &Wish) 
     Ok(Links { uri, page, expires: datetime::stamp(invitation.expires) })
 }
 
+/// The domain of a new invitation, its owner, and the address that it reserves.
+pub(crate) fn addresses<'a>(
+    options: &'a Options,
+    wish: &Wish,
+) -> Result<(&'a Domain, BareJid, Option<BareJid>), UserError> {
+    let owner = match &wish.from {
+        Some(from) => account(from, options)?,
+        None => {
+            BareJid::new(&domain(wish, options)?.name).map_err(|error| malformed("the domain", &error))?
+        }
+    };
+    let domain = options.domain(owner.domain().as_str());
+    let domain = domain.ok_or_else(|| UserError::Domain(owner.domain().to_string()))?;
+    let name = match &wish.name {
+        Some(name) => Some(BareJid::of(name, &domain.name).map_err(|error| malformed(name, &error))?),
+        None => None,
+    };
+    Ok((domain, owner, name))
+}
+
 /// The valid and the used invitations of an account or a domain, without those that have expired.
 pub(crate) async fn list(
     storage: &dyn Storage,
@@ -84,20 +93,18 @@ pub(crate) async fn list(
     Ok(fields.into_iter().filter_map(read).collect())
 }
 
-/// Revokes an invitation. Returns whether there was one.
-pub(crate) async fn revoke(
+/// Finds the invitation of a token in one of these domains.
+pub(crate) async fn find(
     storage: &dyn Storage,
-    options: &Options,
+    domains: &[String],
     token: &str,
-) -> Result<bool, StoreError> {
-    for token in options.domains.iter().filter_map(|domain| Token::parse(token, &domain.name)) {
+) -> Result<Option<(Token, Invitation)>, StoreError> {
+    for token in domains.iter().filter_map(|domain| Token::parse(token, domain)) {
         let found = storage.query(Query::Field(token.key(), token.id.clone())).await?;
         let Reply::Document(Some(json)) = found else { continue };
-        let invitation = Invitation::read(&json).unwrap_or_default();
-        storage.write(Batch::unfenced(invitation.removal(&token))).await?;
-        return Ok(true);
+        return Ok(Some((token, Invitation::read(&json).unwrap_or_default())));
     }
-    Ok(false)
+    Ok(None)
 }
 
 /// Removes what has expired.

@@ -53,7 +53,7 @@ impl Shared {
             token,
             domains: config.options.domains.iter().map(|domain| domain.name.clone()).collect(),
             conferences: config.options.domains.iter().map(|domain| domain.conference.clone()).collect(),
-            access: Access::new(config)?,
+            access: Access::new(config),
             sent: Sent::default(),
             traffic: Traffic::default(),
             events: Events::default(),

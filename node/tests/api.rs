@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+#[path = "api/roles.rs"]
+mod roles;
+
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
@@ -23,15 +26,22 @@ struct Answer(u16, Value, String);
 
 impl Api {
     fn new() -> Self {
+        Self::with(
+            "[admin]\ntokens_file = \"tokens\"\nadmins = [\"admin@capulet.lit\"]\nviewers = [\"nurse@capulet.lit\"]\n\
+             [[domain]]\nname = \"capulet.lit\"\n",
+        )
+    }
+
+    /// A node with these further sections in its configuration.
+    fn with(sections: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let tokens = folder.path().join("tokens");
         std::fs::write(&tokens, "grafana read 0123456789abcdef\n").unwrap();
         std::fs::set_permissions(&tokens, std::fs::Permissions::from_mode(0o600)).unwrap();
         let text = format!(
-            "[node]\ndata = \"data\"\n[storage]\npath = \"db\"\n[[domain]]\nname = \"capulet.lit\"\nadmins = [\"admin@capulet.lit\"]\n\
-             [[listener]]\nkind = \"http\"\naddress = \"{address}\"\nserves = [\"admin\", \"dashboard\"]\n\
-             [admin]\ntokens_file = \"tokens\"\nviewers = [\"nurse@capulet.lit\"]\n"
+            "[node]\ndata = \"data\"\n[storage]\npath = \"db\"\n\
+             [[listener]]\nkind = \"http\"\naddress = \"{address}\"\nserves = [\"admin\", \"dashboard\", \"chat\", \"websocket\"]\n{sections}"
         );
         let config = Config::parse(&folder.path().join("muster.toml"), &text, &[]).unwrap();
         let running = Node::start(config.clone()).unwrap();
@@ -59,7 +69,11 @@ impl Api {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let body = match body {
+            Value::Null => String::new(),
+            Value::String(text) => text.clone(),
+            json => json.to_string(),
+        };
         let mut answer = self.agent.run(request.body(body).unwrap()).unwrap();
         let cookie = answer.headers().get("set-cookie").map(|cookie| cookie.to_str().unwrap().to_owned());
         let text = answer.body_mut().read_to_string().unwrap();

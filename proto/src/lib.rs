@@ -3,6 +3,7 @@
 //! This crate contains no socket, clock, task or actor. Time, random numbers and ids are arguments.
 
 pub mod archive;
+pub mod authorization;
 pub mod calls;
 pub mod datetime;
 pub mod events;

@@ -8,6 +8,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::archive::Preference;
+use crate::authorization::ClusterRoles;
 use crate::calls::CallServers;
 use crate::federation::Federation;
 use crate::machine::Timestamp;
@@ -21,6 +22,8 @@ use crate::upload::Upload;
 pub struct Options {
     /// The domains that this cluster is.
     pub domains: Vec<Domain>,
+    /// Accounts with rights in the whole cluster.
+    pub roles: ClusterRoles,
     /// Limits for the cost of each user.
     pub limits: Limits,
     /// A secret of the whole domain, the same on every node: the salts shown for unknown users come from it.
@@ -59,6 +62,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             domains: Vec::new(),
+            roles: ClusterRoles::default(),
             limits: Limits::default(),
             sasl_secret: [0; 32],
             sasl_iterations: crate::sasl::ITERATIONS,
@@ -366,16 +370,6 @@ impl Options {
             Some(_) => Condition::ServiceUnavailable.text("This service has nobody of that name."),
             None => self.federation.rules().refusal(domain),
         }
-    }
-
-    /// Whether this account administers that domain.
-    pub fn administers(&self, account: &BareJid, domain: &Domain) -> bool {
-        domain.admins.contains(account) || self.live.of(&domain.name).admins.contains(account.as_str())
-    }
-
-    /// Whether this account administers its domain.
-    pub fn is_admin(&self, jid: &BareJid) -> bool {
-        self.domains.iter().any(|domain| self.administers(jid, domain))
     }
 }
 

@@ -99,6 +99,8 @@ pub struct Live(Arc<Shared>);
 struct Shared {
     /// Whether any domain has a list of addresses: asked for each stanza.
     has_lists: AtomicBool,
+    /// Whether any domain has [`Settings::admins`]. Rooms ask this for each stanza.
+    has_admins: AtomicBool,
     domains: RwLock<HashMap<Box<str>, Known>>,
 }
 
@@ -120,6 +122,11 @@ impl Live {
     /// Whether any domain has a list of addresses.
     pub fn has_lists(&self) -> bool {
         self.0.has_lists.load(Ordering::Relaxed)
+    }
+
+    /// Whether a command has made this account an administrator of the domain.
+    pub(crate) fn is_admin(&self, domain: &str, account: &str) -> bool {
+        self.0.has_admins.load(Ordering::Relaxed) && self.of(domain).admins.contains(account)
     }
 
     /// The number of calls of [`Live::set`] for a domain.
@@ -159,6 +166,8 @@ impl Live {
         let has_list =
             |known: &Known| !known.settings.blocked.is_empty() || !known.settings.allowed.is_empty();
         self.0.has_lists.store(domains.values().any(has_list), Ordering::Relaxed);
+        let has_admins = domains.values().any(|known| !known.settings.admins.is_empty());
+        self.0.has_admins.store(has_admins, Ordering::Relaxed);
     }
 }
 

@@ -262,6 +262,9 @@ pub mod collection {
     pub const FEATURES: Collection = "features";
     /// Map of an account: what the tokens of its clients are derived from (XEP-0484), one field per client, value JSON.
     pub const TOKENS: Collection = "tokens";
+    /// Map of an account: its sessions of the dashboard, field = a hash of the cookie, value JSON. Every change of the
+    /// password or of the account's state removes the map.
+    pub const DASHBOARD_SESSIONS: Collection = "dashboard-sessions";
     /// Map of an account or a domain: its invitations (XEP-0401), field = the first part of the token, value JSON.
     pub const INVITATIONS: Collection = "invitations";
     /// Map of a domain: addresses that are reserved by invitations, field = bare JID, value JSON.
@@ -301,7 +304,7 @@ pub mod collection {
     /// Map of a queue of a web hook ([`crate::events`]): one field per event (address, time), value JSON.
     pub const EVENTS: Collection = "events";
     /// All there are.
-    pub const ALL: [Collection; 25] = [
+    pub const ALL: [Collection; 26] = [
         CREDENTIALS,
         ACCOUNTS,
         DISABLED,
@@ -316,6 +319,7 @@ pub mod collection {
         ARCHIVE_SIZE,
         PUBSUB,
         TOKENS,
+        DASHBOARD_SESSIONS,
         INVITATIONS,
         RESERVATIONS,
         DIRECTORY,

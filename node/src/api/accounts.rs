@@ -1,7 +1,7 @@
 //! Accounts: lists, details, creation, changes and deletion.
 
-use actix_web::web::{Bytes, Data, Json, Path, Query};
-use actix_web::{HttpMessage, HttpRequest, HttpResponse};
+use actix_web::HttpResponse;
+use actix_web::web::{Bytes, Data, Json, Path, Query, ReqData};
 use jid::BareJid;
 use muster_actors::System;
 use muster_actors::storage::Batch;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Answer;
-use super::access::Subject;
+use super::caller::Caller;
 use super::refused::{Refused, accepted};
 use crate::shared::Shared;
 use crate::users::{self, Users};
@@ -110,7 +110,12 @@ pub(super) fn users(shared: &Shared) -> Result<(System, Users), Refused> {
 }
 
 /// A page of accounts.
-pub(super) async fn list(shared: Data<Shared>, part: Query<Part>, which: Query<Which>) -> Answer {
+pub(super) async fn list(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    part: Query<Part>,
+    which: Query<Which>,
+) -> Answer {
     let (system, users) = users(&shared)?;
     let directory = match (which.enabled, which.waiting) {
         (None, None) => collection::ACCOUNTS,
@@ -118,7 +123,8 @@ pub(super) async fn list(shared: Data<Shared>, part: Query<Part>, which: Query<W
         (None, Some(true)) => collection::WAITING,
         _ => return Err(Refused::bad("either enabled=false or waiting=true can be given")),
     };
-    let (found, has_more) = part.into_inner().read(&system, directory, users.domains.clone()).await?;
+    let (found, has_more) =
+        part.into_inner().read(&system, directory, caller.permitted(&shared.domains)).await?;
     let is_disabled = |jid: &String| {
         let domain = jid.rsplit_once('@').map_or("", |(_, domain)| domain);
         users.storage.query(Ask::Field(Key::new(collection::DISABLED, domain), jid.clone()))
@@ -142,16 +148,22 @@ pub(super) async fn list(shared: Data<Shared>, part: Query<Part>, which: Query<W
 }
 
 /// Creates an account.
-pub(super) async fn create(request: HttpRequest, shared: Data<Shared>, account: Json<NewAccount>) -> Answer {
-    request.extensions_mut().insert(Subject(account.jid.clone()));
+pub(super) async fn create(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    account: Json<NewAccount>,
+) -> Answer {
+    caller.authorize(&account.jid)?;
     let jid = users(&shared)?.1.add(&account.jid, &account.password).await?;
     Ok(HttpResponse::Created().json(json!({ "jid": jid.as_str() })))
 }
 
 /// Creates the accounts of a file. Existing accounts get the passwords in the file.
-pub(super) async fn import(shared: Data<Shared>, text: Bytes) -> Answer {
+pub(super) async fn import(caller: ReqData<Caller>, shared: Data<Shared>, text: Bytes) -> Answer {
     let text = std::str::from_utf8(&text).map_err(|_| Refused::bad("the file is not UTF-8"))?;
-    let added = users(&shared)?.1.import(users::lines(text)?).await?;
+    let accounts = users::lines(text)?;
+    accounts.iter().try_for_each(|(jid, _)| caller.authorize(jid))?;
+    let added = users(&shared)?.1.import(accounts).await?;
     Ok(HttpResponse::Ok().json(json!({ "added": added })))
 }
 

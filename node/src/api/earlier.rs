@@ -2,24 +2,25 @@
 //! them. Their answers do not change any more.
 
 use actix_web::HttpResponse;
-use actix_web::web::{self, Data, Json, Query};
+use actix_web::web::{self, Data, Json, Query, ReqData};
 use muster_proto::session::Order;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::accounts::{self, NewAccount, users};
-use super::{ACCOUNTS, Answer, NODES, Operation, READ, cluster};
+use super::caller::Caller;
+use super::{Answer, NODES, Operation, READ, Scope, by_handler, cluster};
 use crate::shared::Shared;
 
 pub(super) static OPERATIONS: &[Operation] = operations! {
     get "/admin/status" READ => cluster::status;
     get "/admin/ring" READ => cluster::ring;
     post "/admin/drain" NODES => cluster::drain;
-    get "/admin/users" READ => list;
-    post "/admin/users" ACCOUNTS => accounts::create;
-    put "/admin/users" ACCOUNTS => set_password;
-    delete "/admin/users" ACCOUNTS => remove;
-    post "/admin/users/import" ACCOUNTS => accounts::import;
+    get "/admin/users" by_handler(Scope::Read) => list;
+    post "/admin/users" by_handler(Scope::Accounts) => accounts::create;
+    put "/admin/users" by_handler(Scope::Accounts) => set_password;
+    delete "/admin/users" by_handler(Scope::Accounts) => remove;
+    post "/admin/users/import" by_handler(Scope::Accounts) => accounts::import;
 };
 
 /// An account in the query.
@@ -29,12 +30,15 @@ struct Which {
 }
 
 /// All accounts, sorted.
-async fn list(shared: Data<Shared>) -> Answer {
-    Ok(HttpResponse::Ok().json(users(&shared)?.1.list().await?))
+async fn list(caller: ReqData<Caller>, shared: Data<Shared>) -> Answer {
+    let mut accounts = users(&shared)?.1.list().await?;
+    accounts.retain(|account| caller.may_list(account));
+    Ok(HttpResponse::Ok().json(accounts))
 }
 
 /// Changes the password of an account, and ends its streams.
-async fn set_password(shared: Data<Shared>, account: Json<NewAccount>) -> Answer {
+async fn set_password(caller: ReqData<Caller>, shared: Data<Shared>, account: Json<NewAccount>) -> Answer {
+    caller.authorize(&account.jid)?;
     let (system, users) = users(&shared)?;
     let jid = users.set_password(&account.jid, &account.password).await?;
     system.order(&jid, Order::EndStreams).await?;
@@ -42,7 +46,8 @@ async fn set_password(shared: Data<Shared>, account: Json<NewAccount>) -> Answer
 }
 
 /// Deletes an account with all its data, and ends its sessions.
-async fn remove(shared: Data<Shared>, which: Query<Which>) -> Answer {
+async fn remove(caller: ReqData<Caller>, shared: Data<Shared>, which: Query<Which>) -> Answer {
+    caller.authorize(&which.jid)?;
     let (system, users) = users(&shared)?;
     let jid = users.close(&which.jid).await?;
     system.order(&jid, Order::Remove).await?;

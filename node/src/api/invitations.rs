@@ -3,8 +3,9 @@
 use std::cmp::Reverse;
 
 use actix_web::HttpResponse;
-use actix_web::web::{Data, Json, Path, Query};
+use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::BareJid;
+use muster_actors::storage::Batch;
 use muster_proto::datetime;
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::options::Options;
@@ -13,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::Answer;
 use super::accounts::{PAGE, PAGE_MAX};
+use super::caller::Caller;
 use super::refused::Refused;
 use crate::invitations;
 use crate::shared::Shared;
@@ -33,7 +35,7 @@ pub struct Wish {
 /// A page of invitations.
 #[derive(Deserialize)]
 pub(super) struct Part {
-    /// Only those of this account or domain. Default: those of all domains.
+    /// Only those of this account or domain. Default: those of the caller's domains.
     owner: Option<String>,
     /// Only those after this one: `next` of the previous page.
     after: Option<String>,
@@ -42,8 +44,10 @@ pub(super) struct Part {
 }
 
 /// Makes one and answers with its links.
-pub(super) async fn invite(shared: Data<Shared>, wish: Json<Wish>) -> Answer {
+pub(super) async fn invite(caller: ReqData<Caller>, shared: Data<Shared>, wish: Json<Wish>) -> Answer {
     let system = shared.system().ok_or_else(Refused::starting)?;
+    let (_, owner, name) = invitations::addresses(system.options(), &wish)?;
+    [owner].iter().chain(&name).try_for_each(|address| caller.authorize(address.as_str()))?;
     let links = invitations::make(&*system.storage(), system.options(), &wish).await?;
     Ok(HttpResponse::Created().json(links))
 }
@@ -74,17 +78,18 @@ fn described((token, invitation): &(Token, Invitation), options: &Options) -> Va
 }
 
 /// Invitations that have not expired.
-pub(super) async fn list(shared: Data<Shared>, part: Query<Part>) -> Answer {
+pub(super) async fn list(caller: ReqData<Caller>, shared: Data<Shared>, part: Query<Part>) -> Answer {
     let system = shared.system().ok_or_else(Refused::starting)?;
     let (options, storage) = (system.options(), system.storage());
     let owners = match &part.owner {
-        Some(owner) => vec![owner.as_str()],
-        None => options.domains.iter().map(|domain| domain.name.as_str()).collect(),
+        Some(owner) => vec![owner.clone()],
+        None => caller.permitted(&shared.domains),
     };
     let mut found = Vec::new();
     for owner in owners {
-        let owner =
-            BareJid::new(owner).map_err(|error| Refused::bad(format!("the owner is no address: {error}")))?;
+        let owner = BareJid::new(&owner)
+            .map_err(|error| Refused::bad(format!("the owner is no address: {error}")))?;
+        caller.authorize(owner.as_str())?;
         found.extend(invitations::list(&*storage, &owner).await?);
     }
     if let Some(after) = &part.after {
@@ -102,10 +107,13 @@ pub(super) async fn list(shared: Data<Shared>, part: Query<Part>) -> Answer {
 }
 
 /// Revokes one. Its links stop working at once.
-pub(super) async fn revoke(shared: Data<Shared>, token: Path<String>) -> Answer {
+pub(super) async fn revoke(caller: ReqData<Caller>, shared: Data<Shared>, token: Path<String>) -> Answer {
     let system = shared.system().ok_or_else(Refused::starting)?;
-    match invitations::revoke(&*system.storage(), system.options(), &token).await? {
-        true => Ok(HttpResponse::Ok().json(json!({}))),
-        false => Err(Refused::not_found("there is no such invitation")),
-    }
+    let storage = system.storage();
+    let found = invitations::find(&*storage, &shared.domains, &token).await?;
+    let (token, invitation) = found.ok_or_else(|| Refused::not_found("there is no such invitation"))?;
+    caller.authorize(token.owner.as_str())?;
+    invitation.name.iter().try_for_each(|name| caller.authorize(name))?;
+    storage.write(Batch::unfenced(invitation.removal(&token))).await?;
+    Ok(HttpResponse::Ok().json(json!({})))
 }

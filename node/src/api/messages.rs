@@ -4,9 +4,10 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use actix_web::web::{Data, Json};
-use actix_web::{HttpMessage, HttpRequest, HttpResponse};
+use actix_web::web::{Data, Json, ReqData};
+use actix_web::{HttpRequest, HttpResponse};
 use jid::{BareJid, Jid};
+use muster_proto::authorization::Target;
 use muster_proto::ns;
 use muster_proto::stanza::{MessageType, Stanza};
 use muster_proto::xml::{Build, el};
@@ -15,8 +16,8 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::Answer;
-use super::access::Subject;
 use super::accounts::users;
+use super::caller::Caller;
 use super::refused::{Refused, accepted};
 use crate::shared::Shared;
 
@@ -60,11 +61,23 @@ impl Sent {
 }
 
 /// Sends a message, and answers when it is safe: replicated, stored or delivered.
-pub(super) async fn send(request: HttpRequest, shared: Data<Shared>, message: Json<Message>) -> Answer {
-    request.extensions_mut().insert(Subject(message.to.clone()));
+pub(super) async fn send(
+    request: HttpRequest,
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    message: Json<Message>,
+) -> Answer {
     let (system, users) = users(&shared)?;
+    let to = Jid::new(&message.to)
+        .map_err(|error| Refused::bad(format!("{:?} is no address: {error}", message.to)))?;
+    caller.record(to.to_bare());
+    if system.options().host(to.domain().as_str()).is_some() {
+        caller.require(Target::Domain(to.domain().as_str()))?;
+    }
     let key = request.headers().get("idempotency-key").and_then(|key| key.to_str().ok());
-    let key = key.map(|key| format!("{key} {}", message.to));
+    // The key of an administrator must not suppress a message of another domain.
+    let account = caller.session().map(|session| format!("{}\n", session.account)).unwrap_or_default();
+    let key = key.map(|key| format!("{account}{key} {}", message.to));
     // A repeated message has the same id, so that clients can recognise it, too.
     let id =
         sha256(key.as_deref().map_or_else(|| rand::random::<[u8; 16]>().to_vec(), Into::into).as_slice());
@@ -73,8 +86,6 @@ pub(super) async fn send(request: HttpRequest, shared: Data<Shared>, message: Js
     if key.as_ref().is_some_and(|key| shared.sent.knows(key)) {
         return Ok(answer(true));
     }
-    let to = Jid::new(&message.to)
-        .map_err(|error| Refused::bad(format!("{:?} is no address: {error}", message.to)))?;
     let is_room = shared.conferences.iter().any(|name| name == to.domain().as_str());
     let kind = if is_room { MessageType::Groupchat } else { MessageType::Chat };
     let subject = message.subject.as_deref().map(|subject| el("subject", ns::CLIENT).text_of(subject));
@@ -92,8 +103,14 @@ pub(super) async fn send(request: HttpRequest, shared: Data<Shared>, message: Js
             users.existing(to.to_bare().as_str()).await?;
         }
         let from = match &message.from {
-            Some(from) => users.existing(from).await?,
-            None => BareJid::new(&shared.domains[0]).map_err(|error| Refused::bad(error.to_string()))?,
+            Some(from) => {
+                caller.authorize(from)?;
+                users.existing(from).await?
+            }
+            None => {
+                let domain = caller.permitted(&shared.domains).into_iter().next().unwrap_or_default();
+                BareJid::new(&domain).map_err(|error| Refused::bad(error.to_string()))?
+            }
         };
         system.send(stanza.with_from(from), key.as_deref()).await?;
     }

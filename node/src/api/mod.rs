@@ -4,12 +4,12 @@
 //! two.
 
 macro_rules! operations {
-    ($($method:ident $path:literal $scope:expr => $handler:path;)*) => {
+    ($($method:ident $path:literal $permission:expr => $handler:path;)*) => {
         &[$(Operation {
             #[cfg(test)]
             method: stringify!($method),
             path: $path,
-            scope: $scope,
+            permission: $permission,
             route: || web::$method().to($handler),
         }),*]
     };
@@ -17,6 +17,7 @@ macro_rules! operations {
 
 mod access;
 mod accounts;
+mod caller;
 mod cluster;
 mod earlier;
 mod events;
@@ -28,6 +29,7 @@ mod questions;
 mod refused;
 mod rooms;
 mod rosters;
+mod session_store;
 mod sessions;
 mod settings;
 #[cfg(test)]
@@ -42,6 +44,7 @@ use actix_web::http::header::CACHE_CONTROL;
 use actix_web::middleware::{DefaultHeaders, from_fn};
 use actix_web::web::{self, JsonConfig, PathConfig, PayloadConfig, QueryConfig, ServiceConfig};
 use actix_web::{Resource, Route};
+use muster_proto::authorization::Scope;
 
 pub(crate) use access::Access;
 pub use accounts::NewAccount;
@@ -51,7 +54,7 @@ pub(crate) use messages::Sent;
 pub(crate) use questions::answer_nodes;
 pub use refused::Refusal;
 use refused::Refused;
-pub(crate) use tokens::{Scope, check as check_tokens};
+pub(crate) use tokens::check as check_tokens;
 pub(crate) use traffic::Traffic;
 
 /// The path of the API.
@@ -70,22 +73,38 @@ struct Operation {
     method: &'static str,
     path: &'static str,
     /// The required permission. `None`: no authentication is required.
-    scope: Option<Scope>,
+    permission: Option<(Scope, Extent)>,
     route: fn() -> Route,
 }
 
-const READ: Option<Scope> = Some(Scope::Read);
-const NODES: Option<Scope> = Some(Scope::Nodes);
-const ACCOUNTS: Option<Scope> = Some(Scope::Accounts);
-const ROOMS: Option<Scope> = Some(Scope::Rooms);
-const MESSAGES: Option<Scope> = Some(Scope::Messages);
+/// Where the caller needs the scope of an operation.
+#[derive(Clone, Copy)]
+enum Extent {
+    /// In the whole cluster.
+    Cluster,
+    /// For the address `{jid}` in the path.
+    Path,
+    /// In at least one domain. The handler authorises each address of the request, or filters its answer.
+    Handler,
+}
+
+const READ: Option<(Scope, Extent)> = Some((Scope::Read, Extent::Cluster));
+const NODES: Option<(Scope, Extent)> = Some((Scope::Nodes, Extent::Cluster));
+
+const fn by_path(scope: Scope) -> Option<(Scope, Extent)> {
+    Some((scope, Extent::Path))
+}
+
+const fn by_handler(scope: Scope) -> Option<(Scope, Extent)> {
+    Some((scope, Extent::Handler))
+}
 
 /// All routes, grouped by path.
 static OPERATIONS: &[Operation] = operations! {
     get "/openapi.json" None => description;
     post "/session" None => sessions::log_in;
-    get "/session" READ => sessions::show;
-    delete "/session" READ => sessions::log_out;
+    get "/session" by_handler(Scope::Read) => sessions::show;
+    delete "/session" by_handler(Scope::Read) => sessions::log_out;
     get "/status" READ => cluster::status;
     get "/ring" READ => cluster::ring;
     post "/drain" NODES => cluster::drain;
@@ -94,27 +113,27 @@ static OPERATIONS: &[Operation] = operations! {
     get "/cluster/traffic" READ => cluster::traffic;
     get "/cluster/health" READ => cluster::health;
     get "/cluster/settings" READ => settings::list;
-    get "/cluster/waiting" READ => waiting::list;
+    get "/cluster/waiting" by_handler(Scope::Read) => waiting::list;
     post "/nodes/{node}/{action}" NODES => cluster::act;
-    get "/accounts" READ => accounts::list;
-    post "/accounts" ACCOUNTS => accounts::create;
-    post "/accounts/import" ACCOUNTS => accounts::import;
-    get "/accounts/{jid}" READ => accounts::show;
-    patch "/accounts/{jid}" ACCOUNTS => accounts::change;
-    delete "/accounts/{jid}" ACCOUNTS => accounts::remove;
-    delete "/accounts/{jid}/sessions" ACCOUNTS => accounts::end_sessions;
-    delete "/accounts/{jid}/sessions/{resource}" ACCOUNTS => accounts::end_session;
-    get "/accounts/{jid}/roster" READ => rosters::list;
-    put "/accounts/{jid}/roster/{contact}" ACCOUNTS => rosters::set;
-    delete "/accounts/{jid}/roster/{contact}" ACCOUNTS => rosters::remove;
-    get "/invitations" ACCOUNTS => invitations::list;
-    post "/invitations" ACCOUNTS => invitations::invite;
-    delete "/invitations/{token}" ACCOUNTS => invitations::revoke;
-    get "/rooms" READ => rooms::list;
-    post "/rooms" ROOMS => rooms::create;
-    get "/rooms/{jid}" READ => rooms::show;
-    delete "/rooms/{jid}" ROOMS => rooms::remove;
-    post "/messages" MESSAGES => messages::send;
+    get "/accounts" by_handler(Scope::Read) => accounts::list;
+    post "/accounts" by_handler(Scope::Accounts) => accounts::create;
+    post "/accounts/import" by_handler(Scope::Accounts) => accounts::import;
+    get "/accounts/{jid}" by_path(Scope::Read) => accounts::show;
+    patch "/accounts/{jid}" by_path(Scope::Accounts) => accounts::change;
+    delete "/accounts/{jid}" by_path(Scope::Accounts) => accounts::remove;
+    delete "/accounts/{jid}/sessions" by_path(Scope::Accounts) => accounts::end_sessions;
+    delete "/accounts/{jid}/sessions/{resource}" by_path(Scope::Accounts) => accounts::end_session;
+    get "/accounts/{jid}/roster" by_path(Scope::Read) => rosters::list;
+    put "/accounts/{jid}/roster/{contact}" by_path(Scope::Accounts) => rosters::set;
+    delete "/accounts/{jid}/roster/{contact}" by_path(Scope::Accounts) => rosters::remove;
+    get "/invitations" by_handler(Scope::Accounts) => invitations::list;
+    post "/invitations" by_handler(Scope::Accounts) => invitations::invite;
+    delete "/invitations/{token}" by_handler(Scope::Accounts) => invitations::revoke;
+    get "/rooms" by_handler(Scope::Read) => rooms::list;
+    post "/rooms" by_handler(Scope::Rooms) => rooms::create;
+    get "/rooms/{jid}" by_path(Scope::Read) => rooms::show;
+    delete "/rooms/{jid}" by_path(Scope::Rooms) => rooms::remove;
+    post "/messages" by_handler(Scope::Messages) => messages::send;
 };
 
 /// The routes.
@@ -129,9 +148,7 @@ pub(crate) fn routes(app: &mut ServiceConfig) {
         .app_data(query.clone())
         .app_data(path)
         .app_data(PayloadConfig::new(IMPORT_BYTES_MAX))
-        .wrap(
-            DefaultHeaders::new().add((CACHE_CONTROL, "no-store")).add(("x-content-type-options", "nosniff")),
-        );
+        .wrap(DefaultHeaders::new().add((CACHE_CONTROL, "no-store")));
     for operations in OPERATIONS.chunk_by(|one, next| one.path == next.path) {
         scope = scope.service(resource(operations));
     }

@@ -36,7 +36,8 @@ pub(super) fn start(folder: &Path, node: &str) -> Result<(), Refused> {
         return Err(failed(format!("{node} runs already")));
     }
     let folder = folder.canonicalize().map_err(failed)?.join(node);
-    if !folder.join("muster.toml").is_file() {
+    // A path in place of a name would start a node with any configuration, for example an uploaded one.
+    if Path::new(node).file_name() != Some(node.as_ref()) || !folder.join("muster.toml").is_file() {
         return Err(Refused::not_found(format!("there is no {node} in this cluster")));
     }
     let mut child = launch(&folder).map_err(failed)?;

@@ -24,11 +24,21 @@ pub(super) enum Topic {
     Waiting,
     Drain,
     Return,
+    /// A session of the dashboard has ended.
+    Logout,
 }
 
 impl Topic {
-    const ALL: [Self; 7] =
-        [Self::Events, Self::Traffic, Self::Health, Self::Settings, Self::Waiting, Self::Drain, Self::Return];
+    const ALL: [Self; 8] = [
+        Self::Events,
+        Self::Traffic,
+        Self::Health,
+        Self::Settings,
+        Self::Waiting,
+        Self::Drain,
+        Self::Return,
+        Self::Logout,
+    ];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -39,6 +49,7 @@ impl Topic {
             Self::Waiting => "waiting",
             Self::Drain => "drain",
             Self::Return => "return",
+            Self::Logout => "logout",
         }
     }
 }
@@ -76,6 +87,10 @@ pub(crate) async fn answer_nodes(system: System, shared: Arc<Shared>, config: Co
                         tracing::warn!(%error, "the drain could not be ended");
                     }
                 });
+                Value::Null
+            }
+            Some(Topic::Logout) => {
+                shared.access.sessions.clear_cache();
                 Value::Null
             }
             // A newer node can ask questions that this version does not know.

@@ -1,7 +1,7 @@
 //! Rooms: lists, details, creation and destruction.
 
 use actix_web::HttpResponse;
-use actix_web::web::{Data, Json, Path, Query};
+use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::BareJid;
 use muster_actors::System;
 use muster_actors::storage::Pending;
@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::Answer;
 use super::accounts::{Part, inspect};
+use super::caller::Caller;
 use super::refused::{Refused, accepted};
 use crate::shared::Shared;
 
@@ -45,10 +46,10 @@ fn room(shared: &Shared, jid: &str) -> Result<BareJid, Refused> {
 }
 
 /// A page of rooms: all persistent rooms, and public rooms in use.
-pub(super) async fn list(shared: Data<Shared>, part: Query<Part>) -> Answer {
+pub(super) async fn list(caller: ReqData<Caller>, shared: Data<Shared>, part: Query<Part>) -> Answer {
     let system = system(&shared)?;
     let (found, has_more) =
-        part.into_inner().read(&system, collection::ROOMS, shared.conferences.clone()).await?;
+        part.into_inner().read(&system, collection::ROOMS, caller.permitted(&shared.conferences)).await?;
     let storage = system.storage();
     let listing = |jid: &String| {
         let domain = jid.rsplit_once('@').map_or("", |(_, domain)| domain);
@@ -74,10 +75,12 @@ pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> Answer {
 }
 
 /// Creates a persistent room.
-pub(super) async fn create(shared: Data<Shared>, new: Json<NewRoom>) -> Answer {
+pub(super) async fn create(caller: ReqData<Caller>, shared: Data<Shared>, new: Json<NewRoom>) -> Answer {
     let room = room(&shared, &new.jid)?;
+    caller.authorize(room.as_str())?;
     let owner = new.owner.as_deref().map(BareJid::new).transpose();
     let owner = owner.map_err(|error| Refused::bad(format!("the owner is no address: {error}")))?;
+    owner.iter().for_each(|owner| caller.record(owner.clone()));
     let wish = el("room", ns::INSPECTION)
         .with("name", new.name.as_str())
         .with_some("owner", owner.as_ref().map(|owner| owner.as_str()))

@@ -1,87 +1,46 @@
-//! Log-in with an administrator's account. The browser keeps a signed cookie that all nodes can verify.
-
-use std::time::{SystemTime, UNIX_EPOCH};
+//! Login to the dashboard with an administrator's account, and logout.
 
 use actix_web::cookie::{Cookie, SameSite, time};
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, ReqData};
 use actix_web::{HttpRequest, HttpResponse};
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jid::BareJid;
+use muster_actors::now;
+use muster_proto::authorization::Target;
 use muster_proto::features::account;
-use muster_proto::sasl::{self, Credentials};
-use openssl::hash::MessageDigest;
-use openssl::pkey::PKey;
-use openssl::sign::Signer;
+use muster_proto::sasl;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::access::Caller;
+use super::caller::{Caller, Credential};
+use super::questions::{Topic, ask_all};
 use super::refused::Refused;
+use super::session_store::{SESSION_SECONDS, SessionToken, Validity};
 use super::{Answer, Scope};
 use crate::config::Service;
 use crate::http::Site;
 use crate::shared::Shared;
 
 const COOKIE: &str = "muster-admin";
-/// The time until an administrator has to log in again, in seconds.
-const SESSION_SECONDS: i64 = 8 * 60 * 60;
 
-/// Signs and verifies cookies.
-pub(super) struct Cookies {
-    secret: [u8; 32],
-}
-
-impl Cookies {
-    pub(super) fn new(secret: [u8; 32]) -> Self {
-        Self { secret }
-    }
-
-    fn sign(&self, text: &str) -> Option<String> {
-        let key = PKey::hmac(&self.secret).ok()?;
-        let mut signer = Signer::new(MessageDigest::sha256(), &key).ok()?;
-        Some(URL_SAFE_NO_PAD.encode(signer.sign_oneshot_to_vec(text.as_bytes()).ok()?))
-    }
-
-    /// The signature of a session. It is valid until the given time, and only for the present password.
-    fn session(&self, account: &BareJid, until: i64, credentials: &Credentials) -> Option<String> {
-        let keys = URL_SAFE_NO_PAD.encode(&credentials.sha256.stored_key);
-        self.sign(&format!("session {account} {until} {keys}"))
-    }
-}
-
-fn now() -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
-}
-
-/// The account that is logged in with this browser.
-pub(super) async fn caller(shared: &Shared, request: &HttpRequest) -> Result<Caller, Refused> {
+/// The session of this browser, for an operation of this scope.
+pub(super) async fn current(
+    shared: &Shared,
+    scope: Scope,
+    request: &HttpRequest,
+) -> Result<SessionToken, Refused> {
     let nobody = || Refused::new(StatusCode::UNAUTHORIZED, "please log in");
-    let cookie = request.cookie(COOKIE).ok_or_else(nobody)?;
-    let mut parts = cookie.value().split('.');
-    let (Some(account), Some(until), Some(signature)) = (parts.next(), parts.next(), parts.next()) else {
-        return Err(nobody());
-    };
-    let account = URL_SAFE_NO_PAD.decode(account).ok().and_then(|jid| String::from_utf8(jid).ok());
-    let account = account.and_then(|jid| BareJid::new(&jid).ok()).ok_or_else(nobody)?;
-    let until: i64 = until.parse().map_err(|_| nobody())?;
-    let credentials = credentials(shared, &account).await?.ok_or_else(nobody)?;
-    let cookies = &shared.access.cookies;
-    let expected = cookies.session(&account, until, &credentials).ok_or_else(nobody)?;
-    let is_ours =
-        expected.len() == signature.len() && openssl::memcmp::eq(expected.as_bytes(), signature.as_bytes());
-    if !is_ours || until <= now() || credentials.disabled {
-        return Err(nobody());
-    }
-    let csrf = cookies.sign(&format!("csrf {signature}"));
-    Ok(Caller { name: account.to_string(), scopes: shared.access.scopes_of(&account), csrf })
-}
-
-async fn credentials(shared: &Shared, account: &BareJid) -> Result<Option<Credentials>, Refused> {
+    let token =
+        request.cookie(COOKIE).and_then(|cookie| SessionToken::parse(cookie.value())).ok_or_else(nobody)?;
     let storage = shared.system().ok_or_else(Refused::starting)?.storage();
-    Ok(account::credentials(storage.query(account::look_up(account)).await?)?)
+    match shared.access.sessions.check(&*storage, &token, now()).await? {
+        Validity::Ended => Err(nobody()),
+        Validity::Cached if scope != Scope::Read => {
+            let why = "the dashboard cannot make changes while the store is unavailable";
+            Err(Refused::new(StatusCode::SERVICE_UNAVAILABLE, why))
+        }
+        Validity::Confirmed | Validity::Cached => Ok(token),
+    }
 }
 
 #[derive(Deserialize)]
@@ -111,31 +70,28 @@ pub(super) async fn log_in(
         Refused::new(StatusCode::TOO_MANY_REQUESTS, "too many log-ins have failed: please wait a minute")
     })?;
     tokio::time::sleep(wait).await;
-    let stored = credentials(&shared, &account).await?;
+    let credentials = system.storage().query(account::look_up(&account)).await?;
+    let stored = account::credentials(credentials.clone())?;
     let (keys, iterations) = (stored.clone(), system.iterations());
     let check = move || sasl::is_password(&password, keys.as_ref(), iterations);
     let is_right = tokio::task::spawn_blocking(check).await.unwrap_or(false);
     let stored = stored.filter(|stored| is_right && !stored.disabled);
     tracing::info!(target: "muster::audit", who = %account, %peer, right = stored.is_some(), "log-in to the dashboard");
-    let stored = stored.ok_or_else(wrong)?;
+    stored.ok_or_else(wrong)?;
     system.log_in_succeeded(peer, &account);
-    if shared.access.scopes_of(&account).is_empty() {
+    let token = SessionToken::new(account.clone());
+    let caller = Caller::new(Credential::Session(token.clone()), Scope::Read, shared.access.options.clone());
+    if !caller.has_scope(Scope::Read) {
         let why = format!(
-            "{account} is no administrator: name it in admins of its [[domain]], or in [admin] viewers"
+            "{account} is no administrator: name it in admins of [admin] or a [[domain]], or in [admin] viewers"
         );
         return Err(Refused::new(StatusCode::FORBIDDEN, why));
     }
-    let until = now() + SESSION_SECONDS;
-    let cookies = &shared.access.cookies;
-    let signature = cookies.session(&account, until, &stored).ok_or_else(wrong)?;
-    let value = format!("{}.{until}.{signature}", URL_SAFE_NO_PAD.encode(account.as_str()));
-    let caller = Caller {
-        name: account.to_string(),
-        scopes: shared.access.scopes_of(&account),
-        csrf: cookies.sign(&format!("csrf {signature}")),
-    };
+    shared.access.sessions.begin(&*system.storage(), &token, &credentials, now()).await?;
     let mut answer = HttpResponse::Ok();
-    Ok(answer.cookie(cookie(value, SESSION_SECONDS, site.is_secure)).json(described(&caller, &shared, &site)))
+    Ok(answer
+        .cookie(cookie(token.to_string(), SESSION_SECONDS.into(), site.is_secure))
+        .json(described(&caller, &shared, &site)))
 }
 
 fn wrong() -> Refused {
@@ -153,12 +109,14 @@ fn cookie(value: String, seconds: i64, is_secure: bool) -> Cookie<'static> {
 }
 
 fn described(caller: &Caller, shared: &Shared, site: &Site) -> serde_json::Value {
+    let scopes = Scope::ALL.into_iter().filter(|scope| caller.has_scope(*scope));
     json!({
-        "name": caller.name,
-        "scopes": caller.scopes.iter().map(|scope| Scope::name(*scope)).collect::<Vec<_>>(),
-        "csrf": caller.csrf,
-        "domains": shared.domains,
-        "rooms": shared.conferences,
+        "name": caller.name(),
+        "scopes": scopes.map(Scope::name).collect::<Vec<_>>(),
+        "cluster": caller.may(Target::Cluster),
+        "csrf": caller.session().map(SessionToken::csrf),
+        "domains": caller.permitted(&shared.domains),
+        "rooms": caller.permitted(&shared.conferences),
         "others": site.others,
         "development": shared.access.cluster_folder.is_some(),
     })
@@ -169,7 +127,12 @@ pub(super) async fn show(caller: ReqData<Caller>, shared: Data<Shared>, site: Da
     Ok(HttpResponse::Ok().json(described(&caller, &shared, &site)))
 }
 
-/// Removes the cookie from the browser.
-pub(super) async fn log_out(site: Data<Site>) -> Answer {
+/// Ends the session on all nodes, and removes the cookie from the browser.
+pub(super) async fn log_out(caller: ReqData<Caller>, shared: Data<Shared>, site: Data<Site>) -> Answer {
+    if let Some(session) = caller.session() {
+        let system = shared.system().ok_or_else(Refused::starting)?;
+        shared.access.sessions.end(&*system.storage(), session).await?;
+        ask_all(&system, Topic::Logout).await;
+    }
     Ok(HttpResponse::Ok().cookie(cookie(String::new(), 0, site.is_secure)).json(json!({})))
 }

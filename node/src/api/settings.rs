@@ -14,7 +14,8 @@ use crate::config::{Config, Setting, Source};
 use crate::shared::Shared;
 
 /// Sections that should be the same at all nodes.
-const COMMON: [&str; 5] = ["archive.", "component.", "domain.", "limits.", "rooms."];
+const COMMON: [&str; 7] =
+    ["admin.admins", "admin.viewers", "archive.", "component.", "domain.", "limits.", "rooms."];
 /// Keys in them that name places of one machine.
 const OWN: [&str; 2] = [".secret_file", ".web_url"];
 

@@ -15,7 +15,7 @@ fn every_route_is_described_with_its_scope_and_nothing_else_is() {
         }
     }
     let routes = OPERATIONS.iter().map(|operation| {
-        let scope = operation.scope.map(|scope| scope.name().to_owned());
+        let scope = operation.permission.map(|(scope, _)| scope.name().to_owned());
         ((operation.path.to_owned(), operation.method.to_owned()), scope)
     });
     assert_eq!(described, routes.collect());

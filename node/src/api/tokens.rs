@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use muster_proto::authorization::Scope;
 use openssl::memcmp;
 use openssl::sha::sha256;
 
@@ -9,35 +10,6 @@ use crate::config::read_secret;
 
 /// The minimum length of a secret, in bytes.
 const TOKEN_BYTES_MIN: usize = 16;
-
-/// A permission.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scope {
-    /// Read everything except secrets and the content of messages.
-    Read,
-    /// Create, change and delete accounts and their contacts.
-    Accounts,
-    /// Create and delete rooms.
-    Rooms,
-    /// Send messages.
-    Messages,
-    /// Drain nodes, and kill nodes of a development cluster.
-    Nodes,
-}
-
-impl Scope {
-    pub(crate) const ALL: [Self; 5] = [Self::Read, Self::Accounts, Self::Rooms, Self::Messages, Self::Nodes];
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Read => "read",
-            Self::Accounts => "accounts",
-            Self::Rooms => "rooms",
-            Self::Messages => "messages",
-            Self::Nodes => "nodes",
-        }
-    }
-}
 
 /// A line of the file.
 struct Token<'a> {

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix_web::HttpResponse;
-use actix_web::web::Data;
+use actix_web::web::{Data, ReqData};
 use muster_actors::{Question, System, keep_longest};
 use muster_proto::session;
 use serde_json::json;
 use tokio::sync::Mutex;
 
 use super::Answer;
+use super::caller::Caller;
 use super::questions::{Topic, ask_all};
 use super::refused::Refused;
 use crate::shared::Shared;
@@ -37,11 +38,12 @@ impl Waiting {
 }
 
 /// The sessions with the most waiting messages.
-pub(super) async fn list(shared: Data<Shared>) -> Answer {
+pub(super) async fn list(caller: ReqData<Caller>, shared: Data<Shared>) -> Answer {
     let system = shared.system().ok_or_else(Refused::starting)?;
     let answers = ask_all(&system, Topic::Waiting).await.into_iter();
     let read = |answer| serde_json::from_value::<Vec<session::Waiting>>(answer).unwrap_or_default();
     let mut sessions: Vec<_> = answers.flat_map(|(_, answer)| read(answer)).collect();
+    sessions.retain(|session| caller.may_list(&session.jid));
     keep_longest(&mut sessions, SESSIONS_MAX);
     Ok(HttpResponse::Ok().json(json!({ "sessions": sessions })))
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use jid::BareJid;
+use muster_proto::authorization::ClusterRoles;
 use serde::{Deserialize, Serialize};
 
 use super::fault::Faults;
@@ -16,6 +17,8 @@ pub struct Admin {
     pub socket: Option<PathBuf>,
     /// File of the tokens of programs: a name, scopes and a secret on each line.
     pub tokens_file: Option<PathBuf>,
+    /// Accounts that administer the cluster: its nodes and all domains.
+    pub admins: Vec<String>,
     /// Accounts that may log in to the dashboard and change nothing.
     pub viewers: Vec<String>,
     /// The folder of a development cluster, whose nodes the dashboard may kill and start.
@@ -25,6 +28,11 @@ pub struct Admin {
 impl Admin {
     pub(super) fn paths(&mut self) -> [&mut Option<PathBuf>; 3] {
         [&mut self.socket, &mut self.tokens_file, &mut self.cluster_folder]
+    }
+
+    pub(super) fn roles(&self) -> ClusterRoles {
+        let accounts = |list: &[String]| list.iter().filter_map(|jid| BareJid::new(jid).ok()).collect();
+        ClusterRoles { admins: accounts(&self.admins), viewers: accounts(&self.viewers) }
     }
 
     pub(super) fn check(&self, faults: &mut Faults) {
@@ -38,10 +46,16 @@ impl Admin {
                 "write lines such as: grafana read 4f1c… (openssl rand -hex 32), and chmod 600 the file";
             faults.at("admin.tokens_file", format!("cannot be used: {error}"), fix);
         }
-        for (index, viewer) in self.viewers.iter().enumerate() {
-            if !BareJid::new(viewer).is_ok_and(|jid| jid.node().is_some()) {
-                let what = format!("{viewer:?} is not the address of an account");
-                faults.at(&format!("admin.viewers.{index}"), what, "write for example \"nurse@example.org\"");
+        for (key, list) in [("admins", &self.admins), ("viewers", &self.viewers)] {
+            for (index, account) in list.iter().enumerate() {
+                if !BareJid::new(account).is_ok_and(|jid| jid.node().is_some()) {
+                    let what = format!("{account:?} is not the address of an account");
+                    faults.at(
+                        &format!("admin.{key}.{index}"),
+                        what,
+                        "write for example \"nurse@example.org\"",
+                    );
+                }
             }
         }
     }

@@ -130,6 +130,7 @@ impl Config {
             node: sections.node,
             options: Options {
                 domains,
+                roles: sections.admin.roles(),
                 limits: sections.limits,
                 sasl_iterations: sections.auth.iterations,
                 token_days_max: sections.auth.token_days_max,

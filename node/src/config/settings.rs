@@ -78,6 +78,10 @@ fn without_secrets(value: &Value, hides_paths: bool) -> Value {
 }
 
 fn hide(text: &str, hides_paths: bool) -> String {
+    // PostgreSQL also accepts `host=db password=secret`.
+    let password =
+        text.match_indices("password").find(|(at, key)| text[at + key.len()..].trim_start().starts_with('='));
+    let text = &password.map_or_else(|| text.to_owned(), |(at, _)| format!("{}{HIDDEN}", &text[..at]));
     let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
     // A password may contain any character, so it ends at the last @.
     let (user, rest) = match rest.rsplit_once('@') {
@@ -126,6 +130,8 @@ mod tests {
             ("https://hooks.example.org/services/T0/s3cret", true, "https://hooks.example.org/…"),
             ("https://hooks.example.org?key=s3cret", true, "https://hooks.example.org?…"),
             ("https://chat.example.org/", true, "https://chat.example.org/"),
+            ("host=db password = 'a b'", false, "host=db …"),
+            ("postgres://db/m?password=a@b", false, "postgres://db/m?…"),
             ("info,muster=debug", false, "info,muster=debug"),
         ] {
             assert_eq!(hide(url, hides_paths), shown);

@@ -116,7 +116,7 @@ pub(super) async fn register(
         None => BareJid::of(username.trim(), token.owner.domain().as_str()),
     };
     let account = match account {
-        Ok(account) if system.options().is_admin(&account) => return refuse("This user name is taken."),
+        Ok(account) if system.options().is_reserved(&account) => return refuse("This user name is taken."),
         Ok(account) => account,
         Err(error) => return refuse(&format!("This cannot be a user name: {error}.")),
     };

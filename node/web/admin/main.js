@@ -14,9 +14,12 @@ const top = document.getElementById("top");
 const main = document.getElementById("main");
 let timer, shown = 0;
 
+/** The administrator of a domain does not see the pages about the cluster. */
+const pages = () => (session.cluster ? PAGES : { people: PAGES.people, rooms: PAGES.rooms });
+
 function place() {
   const [, name, entry] = location.hash.split("/");
-  return [name in PAGES ? name : "cluster", entry && decodeURIComponent(entry)];
+  return Object.hasOwn(pages(), name) ? [name, entry && decodeURIComponent(entry)] : [Object.keys(pages())[0]];
 }
 
 /** Puts a page in place of the one before. If the focus was there, it moves to the new one. */
@@ -28,7 +31,7 @@ function put(page) {
 function navigation(current) {
   update(top,
     h("a", { class: "brand", href: "/" }, "Muster"),
-    h("nav", { "aria-label": "Pages" }, Object.entries(PAGES).map(([name, [title]]) =>
+    h("nav", { "aria-label": "Pages" }, Object.entries(pages()).map(([name, [title]]) =>
       h("a", { href: `#/${name}`, "aria-current": name === current && "page" }, title))),
     h("button", { type: "button", class: "quiet", title: `${session.name}: log out`, onclick: () => attempt(logOut).then(begin) }, "Log out"));
 }

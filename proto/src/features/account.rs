@@ -51,7 +51,11 @@ pub fn creation(address: &BareJid, credentials: &Credentials) -> Vec<Write> {
 pub fn password(address: &BareJid, credentials: &Credentials) -> Vec<Write> {
     let json = serde_json::to_vec(credentials).expect("keys are plain data");
     let credentials = Write::Put(credentials_of(address), json);
-    vec![credentials, Write::RemoveField(disabled(address), address.to_string())]
+    vec![
+        credentials,
+        Write::RemoveField(disabled(address), address.to_string()),
+        Write::Remove(dashboard_sessions(address)),
+    ]
 }
 
 /// Adds keys that an account lacks. `stored` is the answer to [`look_up`]. `None`: the password has changed since.
@@ -71,7 +75,7 @@ pub fn switch(address: &BareJid, stored: &[u8], disables: bool) -> Option<Vec<Wr
         true => Write::SetField(directory, name, vec![]),
         false => Write::RemoveField(directory, name),
     };
-    Some(vec![Write::Put(credentials_of(address), json), entry])
+    Some(vec![Write::Put(credentials_of(address), json), entry, Write::Remove(dashboard_sessions(address))])
 }
 
 /// Writes that close an account, so that no client can log in. [`crate::session::Order::Remove`] must follow and
@@ -81,7 +85,15 @@ pub fn closing(address: &BareJid) -> Vec<Write> {
     let found = user_search::directory(address.domain().as_str());
     let directories = [directory(address), disabled(address), waiting(address), found];
     let leaves = directories.map(|directory| Write::RemoveField(directory, address.to_string()));
-    [Write::Remove(credentials)].into_iter().chain(leaves).collect()
+    [Write::Remove(credentials), Write::Remove(dashboard_sessions(address))]
+        .into_iter()
+        .chain(leaves)
+        .collect()
+}
+
+/// The key of the account's sessions of the dashboard. [`password`], [`switch`] and [`closing`] end them.
+pub fn dashboard_sessions(address: &BareJid) -> Key {
+    Key::new(collection::DASHBOARD_SESSIONS, address.as_str())
 }
 
 fn credentials_of(address: &BareJid) -> Key {

@@ -132,7 +132,9 @@ fn account_info(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Elem
     }
     let kind = match () {
         () if cx.session.anonymous => "anonymous",
-        () if cx.env.options.is_admin(&cx.session.address) => "admin",
+        () if cx.env.options.administers(&cx.session.address, cx.session.address.domain().as_str()) => {
+            "admin"
+        }
         () => "registered",
     };
     let mut info = Info::new("account", kind, "");

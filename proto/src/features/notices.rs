@@ -96,7 +96,7 @@ fn judge<'a>(cx: &Cx<'a, '_>) -> (Option<&'a Domain>, bool) {
         return (None, true);
     }
     let domain = cx.env.options.domain(cx.session.address.domain().as_str());
-    let is_exempt = domain.is_none_or(|domain| cx.env.options.administers(&cx.session.address, domain));
+    let is_exempt = domain.is_none_or(|domain| cx.env.options.administers(&cx.session.address, &domain.name));
     (domain, is_exempt)
 }
 
@@ -112,7 +112,7 @@ fn verdict(env: &Env<'_>, domain: Option<&Domain>, other: Option<&Jid>) -> Verdi
         true => settings.blocked.contains(other.to_bare().as_str()),
         false => settings.forbids(other),
     };
-    let is_admin = || env.options.administers(&other.to_bare(), domain);
+    let is_admin = || env.options.administers(&other.to_bare(), &domain.name);
     match is_blocked && !is_admin() {
         true => Verdict::Refuse(refusal(other)),
         false => Verdict::Pass,

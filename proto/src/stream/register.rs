@@ -141,9 +141,9 @@ fn without_content(mut iq: Stanza) -> Stanza {
     iq
 }
 
-/// The names of configured administrators are reserved: a stranger who registered one would administer the server.
+/// Refuses a reserved name: a stranger who registered it would get its rights.
 fn unreserved(wish: (BareJid, String), env: &Env<'_>) -> Result<(BareJid, String), StanzaError> {
-    match env.options.is_admin(&wish.0) {
+    match env.options.is_reserved(&wish.0) {
         true => Err(Condition::Conflict.text("This user name is taken.")),
         false => Ok(wish),
     }

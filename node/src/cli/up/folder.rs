@@ -99,7 +99,7 @@ pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<s
     let _ = write!(
         text,
         "\n[upload]\nstore = \"folder\"\nfolder = \"../files\"\nurl = \"https://localhost:{}\"\n\n\
-         [admin]\ncluster_folder = \"..\"\n\n\
+         [admin]\nadmins = [\"admin@{domain}\"]\ncluster_folder = \"..\"\n\n\
          [tls]\ncertificate = \"../server.pem\"\nkey = \"../server.key\"\n\n\
          [cluster]\nname = \"{domain}\"\nkey_file = \"../cluster.key\"\nca = \"../cluster-ca.pem\"\n\
          certificate = \"link.pem\"\nkey = \"link.key\"\nseeds = [{}]\n\n{storage}\n{}",

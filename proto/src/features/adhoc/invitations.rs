@@ -29,7 +29,7 @@ pub(super) struct CreateAccount;
 fn may_give_accounts(domain: &Domain, account: &BareJid, env: &Env<'_>) -> bool {
     match domain.invitations {
         Inviters::Nobody => false,
-        Inviters::Admins => env.options.administers(account, domain),
+        Inviters::Admins => env.options.administers(account, &domain.name),
         Inviters::Users => true,
     }
 }
@@ -132,7 +132,7 @@ fn make(cx: &mut Cx<'_, '_>, call: Call, invitation: Invitation) {
             |json: &[u8]| Invitation::read(json).is_none_or(|invitation| invitation.expires <= env.now);
         let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, json)| has_ended(json));
         let domain = env.options.domain(call.domain());
-        let is_admin = domain.is_some_and(|domain| env.options.administers(&session.address, domain));
+        let is_admin = domain.is_some_and(|domain| env.options.administers(&session.address, &domain.name));
         let most = if is_admin { OPEN_OF_ADMIN_MAX } else { OPEN_MAX };
         if open.len() >= most {
             let text = format!("You have made {most} invitations in the last days. Please try again later.");

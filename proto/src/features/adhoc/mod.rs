@@ -14,10 +14,13 @@ mod persons;
 mod reports;
 mod settings;
 
+use std::collections::BTreeSet;
+
 use jid::BareJid;
 
 use self::call::{Call, Open};
 use super::is_own;
+use crate::authorization::{Principal, Scope, Target};
 use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::form::{Form, FormKind};
 use crate::machine::Env;
@@ -35,7 +38,12 @@ pub trait Command: Sync {
 
     /// Whether this account may run it at that domain. Administrators may, unless a command says something else.
     fn is_for(&self, account: &BareJid, domain: &Domain, env: &Env<'_>) -> bool {
-        env.options.administers(account, domain)
+        env.options.administers(account, &domain.name)
+    }
+
+    /// The scope that the requester needs for each account that the form names.
+    fn scope(&self) -> Scope {
+        Scope::Accounts
     }
 
     /// The form to fill in. `None`: the command runs at once.
@@ -85,8 +93,12 @@ static COMMANDS: &[&dyn Command] = &[
 const STOPPING: [&str; 2] =
     ["http://jabber.org/protocol/admin#restart", "http://jabber.org/protocol/admin#shutdown"];
 
-/// Accounts that one line of the log names.
-const LOGGED_MAX: usize = 20;
+/// The number of addresses in one line of the audit log. A larger change has several lines.
+const SUBJECTS_PER_LINE: usize = 100;
+/// The fields that name the accounts on which a command acts.
+const ACCOUNT_FIELDS: [&str; 2] = ["accountjid", "accountjids"];
+/// Further fields for the audit log.
+const AUDITED_FIELDS: [&str; 4] = ["adminjids", "blacklistjids", "whitelistjids", "username"];
 
 /// XEP-0050.
 pub struct AdHoc;
@@ -163,16 +175,43 @@ fn bad(detail: &str) -> StanzaError {
     StanzaError::from(Condition::BadRequest).detail(detail, ns::COMMANDS)
 }
 
-/// The accounts that a field of the form names.
-fn named<'a>(form: Option<&'a Form>, var: &str) -> impl Iterator<Item = &'a str> {
-    form.and_then(|form| form.get(var)).into_iter().flat_map(|field| field.values.iter().map(String::as_str))
+/// Refuses a form that names an account with more rights than the requester has. The command itself refuses malformed
+/// addresses and those of other domains.
+fn authorize(
+    who: &BareJid,
+    scope: Scope,
+    call: &Call,
+    form: &Form,
+    env: &Env<'_>,
+) -> Result<(), StanzaError> {
+    let named = ACCOUNT_FIELDS.into_iter().flat_map(|var| form.jids(var).unwrap_or_default());
+    for account in named.filter_map(|jid| call.account(&jid).ok()) {
+        if !env.options.allows(Principal::Account(who), scope, Target::Address(&account)) {
+            let text =
+                format!("{account} has more rights than you. Please ask an administrator of the cluster.");
+            return Err(Condition::Forbidden.text(text));
+        }
+    }
+    Ok(())
+}
+
+/// Writes the audit log of a command. `forms` are the offered and the submitted form, so the log also names the entries
+/// that a list loses.
+fn audit(who: &BareJid, command: &str, domain: &str, forms: &[&Form], refused: bool) {
+    let vars = ACCOUNT_FIELDS.into_iter().chain(AUDITED_FIELDS);
+    let fields = vars.flat_map(|var| forms.iter().filter_map(move |form| form.get(var)));
+    let named: BTreeSet<_> = fields.flat_map(|field| &field.values).map(String::as_str).collect();
+    let named = if named.is_empty() { vec![""] } else { Vec::from_iter(named) };
+    for accounts in named.chunks(SUBJECTS_PER_LINE).map(|line| line.join(" ")) {
+        tracing::info!(target: "muster::audit", %who, command, domain, accounts, refused, "administration");
+    }
 }
 
 fn execute(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
     let command_element = iq.child("command", ns::COMMANDS).ok_or(Condition::BadRequest)?;
     let node = command_element.attr("node").ok_or(Condition::BadRequest)?;
     let command = find(cx, iq, node)?;
-    let (domain, _) = asked(cx, iq).ok_or(Condition::Forbidden)?;
+    let (domain, who) = asked(cx, iq).ok_or(Condition::Forbidden)?;
     let session = command_element.attr("sessionid").filter(|id| !id.is_empty());
     let call = match session {
         None => Call::begin(cx.env, iq, command.node(), &domain.name),
@@ -192,16 +231,20 @@ fn execute(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
         _ => return Err(bad("malformed-action")),
     }
     let submitted = Form::inside(&command_element).map_err(|_| bad("bad-payload"))?;
-    let form = command.form(domain, cx.env);
-    let is_run = submitted.is_some() || form.is_none();
-    if is_run && cx.env.options.administers(&cx.session.address, domain) {
-        let accounts =
-            ["accountjid", "accountjids"].into_iter().flat_map(|var| named(submitted.as_ref(), var));
-        let accounts = accounts.take(LOGGED_MAX).collect::<Vec<_>>().join(" ");
-        tracing::info!(target: "muster::audit", who = %cx.session.address, command = command.name(), accounts, "administration");
-    }
-    match (form, submitted) {
-        (None, _) => command.run(cx, call, &Form::new(FormKind::Submit, ns::ADMIN)),
+    let run = |cx: &mut Cx<'_, '_>, call: Call, offered: &Form, form: &Form| {
+        let is_admin = cx.env.options.administers(&who, &domain.name);
+        let done =
+            authorize(&who, command.scope(), &call, form, cx.env).and_then(|()| command.run(cx, call, form));
+        if is_admin {
+            audit(&who, command.name(), &domain.name, &[offered, form], done.is_err());
+        }
+        done
+    };
+    match (command.form(domain, cx.env), submitted) {
+        (None, _) => {
+            let empty = Form::new(FormKind::Submit, ns::ADMIN);
+            run(cx, call, &empty, &empty)
+        }
         (Some(form), None) if is_new => {
             call.ask(&form, cx);
             Ok(())
@@ -211,8 +254,8 @@ fn execute(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
         (Some(asked), Some(form)) if form.form_type().is_some_and(|it| Some(it) != asked.form_type()) => {
             Err(bad("bad-payload"))
         }
-        (Some(_), Some(form)) => {
-            command.run(cx, call, &form)?;
+        (Some(offered), Some(form)) => {
+            run(cx, call, &offered, &form)?;
             session.into_iter().for_each(|id| call::end(cx, id));
             Ok(())
         }

@@ -5,6 +5,7 @@ use minidom::Element;
 
 use super::call::Call;
 use super::{Command, accounts, bad};
+use crate::authorization::Scope;
 use crate::datetime;
 use crate::feature::{Answer, Cx};
 use crate::features::last_activity;
@@ -30,7 +31,7 @@ pub(super) struct Statistics;
 pub(super) fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
     let domain = cx.env.options.domain(cx.session.address.domain().as_str());
     let asks = iq.from.as_ref().map(jid::Jid::to_bare).zip(domain);
-    if !asks.is_some_and(|(from, domain)| cx.env.options.administers(&from, domain)) {
+    if !asks.is_some_and(|(from, domain)| cx.env.options.administers(&from, &domain.name)) {
         return Answer::Error(Condition::ServiceUnavailable.into());
     }
     if !cx.session.exists {
@@ -77,6 +78,10 @@ impl Command for LastLogIn {
 
     fn name(&self) -> &'static str {
         "Get User Last Login Time"
+    }
+
+    fn scope(&self) -> Scope {
+        Scope::Read
     }
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
@@ -131,6 +136,10 @@ impl Command for Statistics {
 
     fn name(&self) -> &'static str {
         "Get User Statistics"
+    }
+
+    fn scope(&self) -> Scope {
+        Scope::Read
     }
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {

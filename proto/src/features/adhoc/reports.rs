@@ -4,6 +4,7 @@ use minidom::Element;
 
 use super::call::Call;
 use super::{Command, accounts, bad};
+use crate::authorization::Scope;
 use crate::feature::Cx;
 use crate::form::{Field, FieldKind, Form, FormKind};
 use crate::machine::Env;
@@ -162,6 +163,10 @@ impl Command for ShowRoster {
 
     fn name(&self) -> &'static str {
         "Get User Roster"
+    }
+
+    fn scope(&self) -> Scope {
+        Scope::Read
     }
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {

@@ -157,6 +157,7 @@ fn subscriptions(
     request: &Element,
 ) -> Result<Change, StanzaError> {
     let owner = sender(iq)?.to_bare();
+    let is_admin = cx.env.options.administers(&owner, cx.session.address.domain().as_str());
     let mut change = Change { node: name.to_owned(), ..Change::default() };
     for item in request.children() {
         let jid = Jid::new(item.attr("jid").ok_or(Condition::BadRequest)?)?;
@@ -167,7 +168,7 @@ fn subscriptions(
             other => return Err(wrong("subscription", other.unwrap_or_default())),
         };
         let is_known = node.subscribers.contains_key(&jid) || jid.to_bare() == owner;
-        if state.is_some() && !is_known && !cx.env.options.is_admin(&owner) {
+        if state.is_some() && !is_known && !is_admin {
             return Err(Condition::NotAllowed.text(format!("{jid} has not asked for a subscription.")));
         }
         if node.subscribers.get(&jid).copied() != state {

@@ -33,7 +33,10 @@ pub(super) fn error(condition: Condition, detail: &str, text: impl Into<String>)
 /// of a service.
 pub(super) fn is_born_owner(session: &Session, env: &Env<'_>, node: &Node, who: &BareJid) -> bool {
     match is_service(session) {
-        true => node.config.creator.as_ref() == Some(who) || env.options.is_admin(who),
+        true => {
+            node.config.creator.as_ref() == Some(who)
+                || env.options.administers(who, session.address.domain().as_str())
+        }
         false => *who == session.address,
     }
 }

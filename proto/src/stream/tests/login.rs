@@ -245,7 +245,9 @@ fn a_registration_that_cannot_be_says_why_without_repeating_the_password() {
     }
     // The name of a configured administrator without an account.
     scene.options.domains[0].admins = vec![BareJid::new("admin@capulet.lit").unwrap()];
-    for admin in ["admin", "ADMIN"] {
+    scene.options.roles.admins = vec![BareJid::new("root@capulet.lit").unwrap()];
+    scene.options.roles.viewers = vec![BareJid::new("viewer@capulet.lit").unwrap()];
+    for admin in ["admin", "ADMIN", "root", "viewer"] {
         let wish = format!("<username>{admin}</username><password>x</password>");
         scene.says(&format!("<iq type='set' id='3'><query xmlns='{REGISTER}'>{wish}</query></iq>"));
         assert!(scene.hears().contains("<conflict "));

@@ -1,0 +1,303 @@
+//! The table of roles and operations, the end of sessions, and the audit log.
+
+use muster_proto::ns;
+use muster_proto::testing::World;
+
+use super::*;
+
+/// The accounts whose names end with 2 do not exist, so permitted operations on them change nothing.
+const ROLES: &str = r#"
+[admin]
+tokens_file = "tokens"
+admins = ["root@montague.lit", "root2@capulet.lit"]
+viewers = ["viewer@capulet.lit", "viewer2@capulet.lit"]
+[[domain]]
+name = "capulet.lit"
+admins = ["capulet@capulet.lit", "capulet2@capulet.lit"]
+contacts = { abuse = ["xmpp:Abuse@capulet.lit?message"] }
+[[domain]]
+name = "montague.lit"
+admins = ["montague@montague.lit", "montague2@capulet.lit"]
+[auth]
+iterations = 4096
+"#;
+
+/// The user name is the name of the role. A command has made `appointed` an administrator of capulet.lit.
+const ACCOUNTS: [&str; 5] = [
+    "root@montague.lit",
+    "capulet@capulet.lit",
+    "appointed@capulet.lit",
+    "montague@montague.lit",
+    "viewer@capulet.lit",
+];
+/// Each of these tokens has the scope of its name.
+const TOKENS: [&str; 6] = ["all", "read", "accounts", "rooms", "messages", "nodes"];
+
+/// Accounts, and the roles that may change them. Here and below, `root` and `all` may do everything.
+const TARGETS: [(&str, &str); 6] = [
+    ("user2@capulet.lit", "capulet appointed accounts"),
+    ("user2@montague.lit", "montague accounts"),
+    ("capulet2@capulet.lit", "capulet appointed"),
+    ("montague2@capulet.lit", ""),
+    ("viewer2@capulet.lit", ""),
+    ("ROOT2@capulet.lit", ""),
+];
+
+/// The requests that change an account: method, route, and body.
+const CHANGES: [&str; 13] = [
+    r#"POST /accounts {"jid":"{jid}","password":""}"#,
+    "POST /accounts/import {jid} \u{7}",
+    r#"PATCH /accounts/{jid} {"password":"taken over"}"#,
+    "DELETE /accounts/{jid}",
+    "DELETE /accounts/{jid}/sessions",
+    "DELETE /accounts/{jid}/sessions/{resource}",
+    "PUT /accounts/{jid}/roster/{contact} {}",
+    "DELETE /accounts/{jid}/roster/{contact}",
+    r#"POST /invitations {"from":"{jid}","days":1}"#,
+    "GET /invitations?owner={jid}",
+    r#"PUT /admin/users {"jid":"{jid}","password":"taken over"}"#,
+    "DELETE /admin/users?jid={jid}",
+    "POST /admin/users/import {jid} \u{7}",
+];
+
+const READERS: &str = "capulet appointed viewer read";
+const ALL_READERS: &str = "capulet appointed montague viewer read";
+const HALL: &str = "hall@conference.capulet.lit";
+const SEND_TO: &str = r#"POST /messages {"to":"{jid}","body":"a"}"#;
+const SEND_AS: &str = r#"POST /messages {"to":"a@mantua.lit","from":"{jid}","body":"a"}"#;
+
+/// Further requests, each with its target and roles. All routes that no table names concern the cluster.
+const OTHERS: [(&str, &str, &str); 15] = [
+    ("GET /session", "", ALL_READERS),
+    ("GET /accounts", "", ALL_READERS),
+    ("GET /rooms", "", ALL_READERS),
+    ("GET /cluster/waiting", "", ALL_READERS),
+    ("GET /accounts/{jid}", "root2@capulet.lit", READERS),
+    ("GET /accounts/{jid}/roster", "user2@capulet.lit", READERS),
+    ("DELETE /accounts/{jid}", "%72oot2%40capulet.lit", ""),
+    ("DELETE /invitations/{token}", "", "capulet appointed montague accounts"),
+    (r#"POST /rooms {"jid":"{jid}"}"#, HALL, "capulet appointed rooms"),
+    ("GET /rooms/{jid}", HALL, READERS),
+    (SEND_TO, HALL, "capulet appointed messages"),
+    ("DELETE /rooms/{jid}", HALL, "capulet appointed rooms"),
+    (SEND_TO, "root2@capulet.lit", "capulet appointed messages"),
+    (SEND_AS, "user2@capulet.lit", "capulet appointed messages"),
+    (SEND_AS, "root2@capulet.lit", ""),
+];
+
+const PASSWORD: &str = "correct horse";
+
+type Headers = Vec<(&'static str, String)>;
+
+impl Api {
+    /// Sends a request of the tables. It repeats a request that the rate limit refuses.
+    fn send(&self, headers: &Headers, request: &str) -> Answer {
+        let words: Vec<_> = request.splitn(3, ' ').collect();
+        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        let send = || self.call(words[0], words[1], &headers, &json!(words.get(2)));
+        std::iter::repeat_with(send).find(|answer| answer.0 != 429).unwrap()
+    }
+
+    fn add(&self, jid: &str) {
+        self.does("POST", "/accounts", "/accounts", json!({ "jid": jid, "password": PASSWORD }));
+    }
+
+    fn log_in(&self, jid: &str) -> Headers {
+        let Answer(status, session, cookie) =
+            self.call("POST", "/session", &[], &json!({ "jid": jid, "password": PASSWORD }));
+        assert_eq!(status, 200, "{session}");
+        let cookie = cookie.split(';').next().unwrap().to_owned();
+        vec![("cookie", cookie), ("x-csrf-token", session["csrf"].as_str().unwrap().to_owned())]
+    }
+
+    fn options(&self) -> muster_proto::options::Options {
+        self.running.as_ref().unwrap().system().unwrap().options().clone()
+    }
+}
+
+fn is_among(caller: &str, roles: &str) -> bool {
+    roles.split(' ').chain(["root", "all"]).any(|role| caller.split('@').next() == Some(role))
+}
+
+/// All requests with their roles.
+fn table(api: &Api) -> Vec<(String, &'static str)> {
+    let changes = CHANGES.iter().flat_map(|request| TARGETS.map(|(jid, roles)| (*request, jid, roles)));
+    let named: Vec<_> = changes.chain(OTHERS).collect();
+    let mut rows: Vec<_> =
+        named.iter().map(|(request, jid, roles)| (request.replace("{jid}", jid), *roles)).collect();
+    for (path, methods) in api.document["paths"].as_object().unwrap() {
+        for method in methods.as_object().unwrap().keys().map(|method| method.to_uppercase()) {
+            let is_named =
+                named.iter().any(|(request, ..)| request.split([' ', '?']).take(2).eq([&method, path]));
+            if !is_named && path != "/session" && path != "/openapi.json" {
+                rows.push((
+                    format!("{method} {path}"),
+                    if method == "GET" { "viewer read" } else { "nodes" },
+                ));
+            }
+        }
+    }
+    rows
+}
+
+/// Sends a request by XMPP, and returns whether its answer is a result.
+fn succeeds(world: &mut World, account: &str, kind: &str, to: &str, payload: &str) -> bool {
+    let client = world.enter(&format!("{account}/desk"));
+    world.says(client, &format!("<iq id='q' type='{kind}' to='{to}'>{payload}</iq>"));
+    let answer = world.hears_xml(client).into_iter().find(|xml| xml.contains("id='q'"));
+    world.closes(client);
+    answer.unwrap().split('>').next().unwrap().contains("type='result'")
+}
+
+fn command(name: &str, accounts: &[&str]) -> String {
+    let values: String = accounts.iter().map(|jid| format!("<value>{jid}</value>")).collect();
+    format!(
+        "<command xmlns='{}' node='{}#{name}'><x xmlns='jabber:x:data' type='submit'>\
+         <field var='accountjid'>{values}</field><field var='accountjids'>{values}</field>\
+         <field var='password'><value>{PASSWORD}</value></field></x></command>",
+        ns::COMMANDS,
+        ns::ADMIN
+    )
+}
+
+fn walk_xmpp(mut world: World) {
+    let creator = world.enter("creator@capulet.lit/room");
+    world.says(creator, &format!("<presence to='{HALL}/creator'><x xmlns='{}'/></presence>", ns::MUC));
+    let unlock = format!("<query xmlns='{}'><x xmlns='jabber:x:data' type='submit'/></query>", ns::MUC_OWNER);
+    assert!(succeeds(&mut world, "creator@capulet.lit", "set", HALL, &unlock));
+    let create = format!("<pubsub xmlns='{}'><create node='n'/></pubsub>", ns::PUBSUB);
+    assert!(succeeds(&mut world, "creator@capulet.lit", "set", "pubsub.capulet.lit", &create));
+    let node = format!("<pubsub xmlns='{}#owner'><configure node='n'/></pubsub>", ns::PUBSUB);
+    let room = format!("<query xmlns='{}'/>", ns::MUC_OWNER);
+    for account in ACCOUNTS.into_iter().chain(["user@capulet.lit"]) {
+        let mut check = |kind, to, payload: &str, roles| {
+            assert_eq!(
+                succeeds(&mut world, account, kind, to, payload),
+                is_among(account, roles),
+                "{account}: {payload}"
+            );
+        };
+        check("get", "pubsub.capulet.lit", &node, "capulet appointed");
+        check("get", HALL, &room, "capulet appointed");
+        check("set", "capulet.lit", &command("get-user-roster", &["root2@capulet.lit"]), "capulet appointed");
+        for (jid, roles) in TARGETS {
+            for name in [
+                "change-user-password",
+                "add-user",
+                "disable-user",
+                "reenable-user",
+                "end-user-session",
+                "delete-user",
+            ] {
+                check("set", jid.split_once('@').unwrap().1, &command(name, &[jid]), roles);
+            }
+        }
+    }
+}
+
+#[test]
+fn each_role_may_do_exactly_what_the_table_says() {
+    let api = Api::with(ROLES);
+    let tokens = TOKENS.map(|scope| format!("{scope} {scope} {scope:-<16}\n"));
+    std::fs::write(api.folder.path().join("tokens"), tokens.concat()).unwrap();
+    appoint(&api, "appointed@capulet.lit");
+    ACCOUNTS.iter().for_each(|jid| api.add(jid));
+    let programs = TOKENS.map(|scope| (scope, vec![("authorization", format!("Bearer {scope:-<16}"))]));
+    let callers: Vec<_> = ACCOUNTS.iter().map(|jid| (*jid, api.log_in(jid))).chain(programs).collect();
+    for (request, roles) in table(&api) {
+        for (caller, headers) in &callers {
+            let may = is_among(caller, roles);
+            if !(may && request == "POST /drain") {
+                let Answer(status, answer, _) = api.send(headers, &request);
+                assert!(status != 401 && (status != 403) == may, "{caller}: {request}: {status} {answer}");
+            }
+        }
+    }
+    walk_xmpp(World::new(api.options()));
+}
+
+/// Has the same effect as the command "Edit Admin List".
+fn appoint(api: &Api, account: &str) {
+    use muster_proto::store::{Key, Write, collection};
+    let (system, list) = (api.running.as_ref().unwrap().system().unwrap(), json!([account]).to_string());
+    let write =
+        Write::SetField(Key::new(collection::SETTINGS, "capulet.lit"), "admins".into(), list.clone().into());
+    let write = async { system.storage().write(muster_actors::storage::Batch::unfenced(vec![write])).await };
+    actix_rt::Runtime::new().unwrap().block_on(write).unwrap();
+    system.options().live.set("capulet.lit", "admins", Some(&list));
+}
+
+#[test]
+fn the_administrator_of_a_domain_sees_nothing_of_another() {
+    let api = Api::with(ROLES);
+    api.add("juliet@capulet.lit");
+    api.add("montague@montague.lit");
+    let (node, montague) = (vec![("authorization", api.token.clone())], api.log_in("montague@montague.lit"));
+    api.does("POST", "/rooms", "/rooms", json!({ "jid": HALL }));
+    let invite = r#"POST /invitations {"domain":"capulet.lit","days":1}"#;
+    assert_eq!((api.send(&montague, invite).0, api.send(&node, invite).0), (403, 201));
+    for path in
+        ["/session", "/accounts", "/accounts?domain=capulet.lit", "/admin/users", "/rooms", "/invitations"]
+    {
+        let sees = |headers| api.send(headers, &format!("GET {path}")).1.to_string().contains("capulet");
+        assert!(sees(&node) && !sees(&montague), "{path}");
+    }
+    let token = &api.send(&node, "GET /invitations").1["invitations"][0]["token"];
+    assert_eq!(api.send(&montague, &format!("DELETE /invitations/{}", token.as_str().unwrap())).0, 403);
+}
+
+#[test]
+fn an_invited_stranger_cannot_take_a_name_with_rights() {
+    let api = Api::with(ROLES);
+    api.does("POST", "/invitations", "/invitations", json!({ "domain": "capulet.lit", "days": 1 }));
+    let token = &api.does("GET", "/invitations", "/invitations", Value::Null)["invitations"][0]["token"];
+    let page = format!("http://{}/invite/{}", api.address, token.as_str().unwrap());
+    for name in ["root2", "Viewer2", "capulet2", "montague2", "abuse", "juliet"] {
+        let answer = api.agent.post(&page).send_form([("username", name), ("password", PASSWORD)]).unwrap();
+        assert_eq!(answer.status() == 200, name == "juliet", "{name}");
+    }
+}
+
+#[test]
+fn a_session_that_has_ended_never_works_again() {
+    let (api, jid) = (Api::with(ROLES), "viewer@capulet.lit");
+    api.add(jid);
+    let status = |session: &Headers| api.send(session, "GET /session").0;
+    let (first, second) = (api.log_in(jid), api.log_in(jid));
+    assert_eq!(api.send(&first, "DELETE /session").0, 200);
+    assert_eq!((status(&first), status(&second)), (401, 200));
+    let change = |method, body| api.does(method, "/accounts/{jid}", &format!("/accounts/{jid}"), body);
+    // In the second round the stored credentials end up exactly as they were at the login.
+    for _ in 0..2 {
+        let session = api.log_in(jid);
+        change("PATCH", json!({ "enabled": false }));
+        change("PATCH", json!({ "enabled": true }));
+        assert_eq!(status(&session), 401);
+    }
+    let session = api.log_in(jid);
+    change("DELETE", Value::Null);
+    assert_eq!(status(&session), 401);
+}
+
+#[test]
+fn the_audit_log_names_every_account() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let writer = std::sync::Mutex::new(file.reopen().unwrap());
+    tracing_subscriber::fmt().with_env_filter("muster::audit=info").with_writer(writer).init();
+    let is_logged = |who: &str, jid: &str| {
+        std::fs::read_to_string(file.path())
+            .unwrap()
+            .lines()
+            .any(|line| line.contains(who) && line.contains(jid))
+    };
+    let api = Api::with(ROLES);
+    for (index, request) in CHANGES.iter().enumerate().filter(|(_, request)| !request.starts_with("GET")) {
+        let jid = format!("audited{index}@capulet.lit");
+        api.send(&vec![("authorization", api.token.clone())], &request.replace("{jid}", &jid));
+        assert!(is_logged("node token", &jid), "{request}");
+    }
+    let many: Vec<_> = (0..101).map(|index| format!("many{index}@capulet.lit")).collect();
+    let disable = command("disable-user", &many.iter().map(String::as_str).collect::<Vec<_>>());
+    assert!(succeeds(&mut World::new(api.options()), "capulet@capulet.lit", "set", "capulet.lit", &disable));
+    assert!(many.iter().all(|jid| is_logged("capulet@capulet.lit", jid)));
+}

@@ -1,0 +1,133 @@
+//! Administrative rights. [`Options::allows`] decides for the HTTP API, the dashboard, ad-hoc commands, rooms and
+//! publish-subscribe.
+
+use jid::{BareJid, Jid};
+
+use crate::options::{Domain, Options};
+
+/// A kind of administrative operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Read everything except secrets and the content of messages.
+    Read,
+    /// Create, change and delete accounts and their contacts.
+    Accounts,
+    /// Create and delete rooms.
+    Rooms,
+    /// Send messages.
+    Messages,
+    /// Drain and remove nodes, and kill nodes of a development cluster.
+    Nodes,
+}
+
+impl Scope {
+    /// All scopes. A token that has them all is equal to an administrator of the cluster.
+    pub const ALL: [Self; 5] = [Self::Read, Self::Accounts, Self::Rooms, Self::Messages, Self::Nodes];
+
+    /// The name in the file of tokens and in the API.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Accounts => "accounts",
+            Self::Rooms => "rooms",
+            Self::Messages => "messages",
+            Self::Nodes => "nodes",
+        }
+    }
+}
+
+/// The authenticated sender of a request.
+#[derive(Clone, Copy, Debug)]
+pub enum Principal<'a> {
+    /// A program whose token has these scopes, in all domains.
+    Token(&'a [Scope]),
+    /// A user.
+    Account(&'a BareJid),
+}
+
+/// The object of an operation.
+#[derive(Clone, Copy, Debug)]
+pub enum Target<'a> {
+    /// The nodes, and data of all domains together.
+    Cluster,
+    /// A domain, by its name or the name of one of its services.
+    Domain(&'a str),
+    /// An account, a room or a domain. The address need not exist.
+    Address(&'a BareJid),
+}
+
+/// Accounts with rights in the whole cluster.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterRoles {
+    /// Administrators of the nodes and of all domains.
+    pub admins: Vec<BareJid>,
+    /// Accounts that have only [`Scope::Read`].
+    pub viewers: Vec<BareJid>,
+}
+
+impl Options {
+    /// Whether a principal may perform an operation of this scope on a target.
+    ///
+    /// A principal can change an account only if it has every role of that account. Otherwise it could gain a role by
+    /// setting the password.
+    pub fn allows(&self, principal: Principal<'_>, scope: Scope, target: Target<'_>) -> bool {
+        let (is_cluster_admin, has_scope) = match principal {
+            Principal::Token(scopes) => {
+                (Scope::ALL.iter().all(|scope| scopes.contains(scope)), scopes.contains(&scope))
+            }
+            Principal::Account(account) => (
+                self.roles.admins.contains(account),
+                scope == Scope::Read && self.roles.viewers.contains(account),
+            ),
+        };
+        let is_admin_of = |domain: &Domain| match principal {
+            Principal::Token(_) => false,
+            Principal::Account(account) => self.is_domain_admin(account, domain),
+        };
+        let has_scope_in =
+            |name| has_scope || (scope != Scope::Nodes && self.parent_domain(name).is_some_and(is_admin_of));
+        match target {
+            _ if is_cluster_admin => true,
+            Target::Cluster => has_scope,
+            Target::Domain(name) => has_scope_in(name),
+            Target::Address(address) if scope == Scope::Read => has_scope_in(address.domain().as_str()),
+            Target::Address(address) => {
+                let is_viewer = |account| self.roles.viewers.contains(account);
+                let views_too = matches!(principal, Principal::Account(account) if is_viewer(account));
+                has_scope_in(address.domain().as_str())
+                    && !self.roles.admins.contains(address)
+                    && (views_too || !is_viewer(address))
+                    && self.domains.iter().filter(|it| self.is_domain_admin(address, it)).all(is_admin_of)
+            }
+        }
+    }
+
+    /// Whether an account administers a domain. `name` is the name of the domain or of one of its services.
+    pub fn administers(&self, account: &BareJid, name: &str) -> bool {
+        self.allows(Principal::Account(account), Scope::Accounts, Target::Domain(name))
+    }
+
+    /// Whether users cannot register this address, not even with an invitation. It has a role, or is a contact address
+    /// of a domain (XEP-0157) and so receives reports of abuse.
+    pub fn is_reserved(&self, account: &BareJid) -> bool {
+        let names_account = |uri: &String| {
+            let address = uri.strip_prefix("xmpp:").and_then(|rest| rest.split('?').next());
+            address.and_then(|address| Jid::new(address).ok()).is_some_and(|jid| jid.to_bare() == *account)
+        };
+        self.domains.iter().any(|domain| {
+            self.allows(Principal::Account(account), Scope::Read, Target::Domain(&domain.name))
+                || domain.contacts.iter().flat_map(|(_, uris)| uris).any(names_account)
+        })
+    }
+
+    fn is_domain_admin(&self, account: &BareJid, domain: &Domain) -> bool {
+        domain.admins.contains(account) || self.live.is_admin(&domain.name, account.as_str())
+    }
+
+    /// The domain that has this name, or a service of this name.
+    fn parent_domain(&self, name: &str) -> Option<&Domain> {
+        self.domains.iter().find(|domain| {
+            [&domain.name, &domain.conference, &domain.pubsub, &domain.upload].iter().any(|it| *it == name)
+        })
+    }
+}
