@@ -32,6 +32,7 @@ use crate::replication::repair::ReplicaRepair;
 use crate::replication::replicas::Replicas;
 use crate::sabotage;
 use crate::storage::{Known, Storage};
+use crate::store_outage::StoreOutage;
 use crate::transport::deliveries::Deliveries;
 use crate::transport::message::NodeMessage;
 
@@ -43,6 +44,8 @@ pub struct NodeContext {
     pub features: Features,
     /// The store.
     pub storage: Arc<dyn Storage>,
+    /// Whether writes wait for the store on any node.
+    pub store_outage: StoreOutage,
     /// Credentials that are cached while the store is unreachable.
     pub known: Arc<Known>,
     /// The sessions that this node owns.
@@ -129,6 +132,7 @@ impl NodeContext {
             options: parts.options,
             features: parts.features,
             storage: parts.storage,
+            store_outage: StoreOutage::default(),
             known: parts.known,
             sessions: EntityRegistry::new(&parts.executors),
             rooms: EntityRegistry::new(&parts.executors),
@@ -242,7 +246,13 @@ impl NodeContext {
 
     /// Time, randomness and settings for one step of a machine.
     pub fn env(&self) -> Env<'_> {
-        Env { now: now(), random: simulation::random(), options: &self.options, features: &self.features }
+        Env {
+            now: now(),
+            random: simulation::random(),
+            options: &self.options,
+            features: &self.features,
+            queue: Default::default(),
+        }
     }
 
     /// A JID for a log line, hidden if logs may not contain JIDs.

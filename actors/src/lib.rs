@@ -25,6 +25,7 @@ mod sabotage;
 #[cfg(feature = "sabotage")]
 pub mod sabotage;
 mod status;
+mod store_outage;
 mod system;
 #[cfg(test)]
 mod testing;

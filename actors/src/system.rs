@@ -428,6 +428,7 @@ impl System {
             tick.tick().await;
             self.context.handovers.give_up_waiting(&self.context);
             self.context.dismiss_copies();
+            self.context.report_queue_state();
             self.context.deliver_again();
             self.context.look_at_fence();
             self.context.sockets.look();

@@ -95,8 +95,7 @@ fn write<M: Machine>(
             event.to_string().into_bytes(),
         )
     };
-    // The store repeats a failed write for storage.queue_seconds_max. After that the event is lost.
-    out.store(wanting.iter().map(put).collect(), |_, _, _, _| {});
+    out.persist(wanting.iter().map(put).collect());
 }
 
 fn message(stanza: &Stanza) -> Value {

@@ -32,6 +32,7 @@ pub mod testing;
 pub mod token_bucket;
 pub mod upload;
 pub mod wire;
+pub mod write_queue;
 pub mod xml;
 
 pub use jid::{BareJid, FullJid, Jid};

@@ -14,6 +14,7 @@ use crate::session::Order;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Query, Reply, Size, StoreError, Write};
 use crate::stream::StreamError;
+use crate::write_queue::QueueState;
 
 /// Milliseconds since 1970-01-01 UTC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -39,6 +40,8 @@ pub struct Env<'a> {
     pub options: &'a Options,
     /// All features.
     pub features: &'a Features,
+    /// The state of the write queues that this step would add to.
+    pub queue: QueueState,
 }
 
 /// An owned state machine, for example a session or a room. Its serialised form is its snapshot.
@@ -129,6 +132,8 @@ pub struct Excess {
 
 /// Continues with an answer of the store.
 pub type Then<M> = Box<dyn FnOnce(&mut M, Result<Reply, StoreError>, &Env<'_>, &mut Out<M>) + Send>;
+/// Continues after the store has written.
+pub type Persisted<M> = Box<dyn FnOnce(&mut M, (), &Env<'_>, &mut Out<M>) + Send>;
 /// Continues with the keys of a password.
 pub type Derived<M> = Box<dyn FnOnce(&mut M, Credentials, &Env<'_>, &mut Out<M>) + Send>;
 /// Continues with the numbers of connected users from all nodes.
@@ -151,8 +156,10 @@ pub enum Effect<M: Machine> {
     Socket(SocketId, ToSocket),
     /// Ask the store.
     Ask(Query, Then<M>),
-    /// Write to the store. Continues with [`Reply::Done`] after the store has written.
+    /// Write to the store for a request. Continues with [`Reply::Done`], or with an error for the requester.
     Store(Vec<Write>, Then<M>),
+    /// Write to the store for an accepted input. The write is repeated until it succeeds.
+    Persist(Vec<Write>, Option<Persisted<M>>),
     /// Derive keys from a password, on a thread for slow work.
     Derive(Box<str>, Derived<M>),
     /// Send an order to the session of another account.
@@ -226,6 +233,9 @@ pub enum ToSocket {
     ReportWritten(u64),
     /// The account is over its budget: read nothing from the client for so many milliseconds.
     SlowDown(u32),
+    /// The session has received this number of the client's stanzas, but they wait for the store. The connection keeps
+    /// them and reads more.
+    Received(#[serde(with = "crate::wire::VariantSince::<5>")] u64),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
@@ -286,7 +296,23 @@ impl<M: Machine> Out<M> {
         self.effects.push(Effect::Ask(query, Box::new(then)));
     }
 
-    /// Writes to the store. Continues with `then` after the store has written or failed.
+    /// Writes the data of an accepted input. The write cannot fail: it is repeated until the store has it, also by the
+    /// next owner. The input is acknowledged afterwards.
+    pub fn persist(&mut self, writes: Vec<Write>) {
+        self.effects.push(Effect::Persist(writes, None));
+    }
+
+    /// As [`Out::persist`]. Continues with `then` when these writes and all earlier persisted writes are stored.
+    pub fn persist_then<F>(&mut self, writes: Vec<Write>, then: F)
+    where
+        F: FnOnce(&mut M, &Env<'_>, &mut Self) + Send + 'static,
+    {
+        let then: Persisted<M> = Box::new(move |machine, (), env, out| then(machine, env, out));
+        self.effects.push(Effect::Persist(writes, Some(then)));
+    }
+
+    /// Writes the data of a request that is not answered yet. The write can fail, and `then` must report the failure to
+    /// the requester. All other writes use [`Out::persist`].
     pub fn store<F>(&mut self, writes: Vec<Write>, then: F)
     where
         F: FnOnce(&mut M, Result<Reply, StoreError>, &Env<'_>, &mut Self) + Send + 'static,

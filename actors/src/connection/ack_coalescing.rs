@@ -155,7 +155,7 @@ mod tests {
 
     fn turn(coalescer: &mut AckCoalescer, is_busy: bool, after: Duration) {
         coalescer.is_busy = is_busy;
-        coalescer.turn(Instant::now() + after).into_iter().for_each(Waker::wake);
+        coalescer.turn(coalescer.waiting[0].since + after).into_iter().for_each(Waker::wake);
     }
 
     fn woken(all: &[(u64, Arc<Count>)]) -> Vec<usize> {

@@ -82,6 +82,7 @@ impl Socket {
                 self.handled = self.handled.max(handled);
                 self.unhandled.handled(handled);
             }
+            ToSocket::Received(number) => self.unhandled.received = self.unhandled.received.max(number),
             ToSocket::Repeat(next) => self.repeat(next, ctx),
             ToSocket::AskAgain(holder) => self.ask_again(holder, ctx),
             ToSocket::ReportWritten(id) => self.report_written(id, ctx),

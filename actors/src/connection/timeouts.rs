@@ -60,6 +60,7 @@ impl Socket {
 
     /// Whether its session has so much to handle that nothing more is read.
     pub(super) fn is_far_behind(&self) -> bool {
-        self.said - self.handled >= WINDOW || self.unhandled.bytes() >= WINDOW_BYTES
+        self.said - self.handled.max(self.unhandled.received) >= WINDOW
+            || self.unhandled.bytes() >= WINDOW_BYTES
     }
 }

@@ -57,6 +57,8 @@ struct Unacked {
 #[derive(Default)]
 pub(super) struct UnackedEvents {
     words: VecDeque<Unacked>,
+    /// The events up to this number wait for the store at the session. They do not count for the window.
+    pub(super) received: u64,
     /// The request for a session, until it is answered.
     ask: Option<Box<SessionRequest>>,
     /// A gap in the messages of the session was noticed, and a repetition was requested.
@@ -74,10 +76,11 @@ impl UnackedEvents {
         }
     }
 
-    /// The sizes of all stanzas after the first.
+    /// The sizes of all stanzas in the window, except for the first.
     pub(super) fn bytes(&self) -> u32 {
         let total = |unacked: Option<&Unacked>| unacked.map_or(0, |unacked| unacked.bytes);
-        total(self.words.back()).wrapping_sub(total(self.words.front()))
+        let first = self.words.partition_point(|unacked| unacked.number <= self.received);
+        total(self.words.back()).wrapping_sub(total(self.words.get(first).or(self.words.back())))
     }
 
     fn push(&mut self, number: u64, said: Said) {

@@ -68,7 +68,8 @@ impl Drop for Share {
     }
 }
 
-fn bytes<M: Machine>(effect: &Effect<M>) -> usize {
+/// The approximate memory of an effect that sends a stanza.
+pub(super) fn bytes<M: Machine>(effect: &Effect<M>) -> usize {
     match effect {
         Effect::Route(stanza) => stanza.bytes(),
         Effect::Fanout { stanza, to } => stanza.bytes() + to.len() * ADDRESS_BYTES,

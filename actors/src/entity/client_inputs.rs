@@ -1,9 +1,11 @@
 //! Inputs of clients: handled in order, and reported as handled when all of their effects are safe.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use actix::{AsyncContext, Context};
 use muster_proto::machine::{Out, SocketId, ToSocket};
+use muster_proto::session::is_ahead;
 use muster_proto::stanza::Stanza;
 use muster_proto::stream::StreamError;
 use tokio::time::Instant;
@@ -12,7 +14,7 @@ use super::{Call, ClientInput, EntityActor, EntityKind, State};
 use crate::context::now;
 use crate::entity::mailbox::later;
 use crate::entity::unacked_inputs::{Done, Next, is_due};
-use crate::replication::completion::{DeliveryContext, IdempotencyKey, Open};
+use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey, Open};
 
 /// How long a request for an acknowledgement waits for earlier inputs to become safe. Then the client gets the number
 /// that is safe so far, and later the rest.
@@ -20,6 +22,13 @@ const ASK_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// After this time without further inputs, the socket is told that all inputs were handled. Until then it keeps them.
 const TELL_WAIT: Duration = Duration::from_secs(2);
+
+/// The approximate memory of an unacknowledged input without its content, in bytes.
+const INPUT_BYTES: usize = 512;
+
+/// Repeated inputs of clients. Each waits for the pending effects up to a number.
+#[derive(Default)]
+pub(super) struct RepeatedInputs(VecDeque<(u32, Completion)>);
 
 impl<M: EntityKind> EntityActor<M> {
     /// Handles an input once, in its order.
@@ -36,6 +45,7 @@ impl<M: EntityKind> EntityActor<M> {
             (ClientInput::Asks { sid }, Some(said)) => {
                 let index = self.unacked.wait(sid, said, input);
                 self.pump(sid, ctx);
+                self.extend_window(sid, 0, ctx);
                 if self.unacked.is_waiting(sid, index) {
                     self.asking.push_back((Instant::now() + ASK_WAIT_MAX, sid, index));
                     self.hurry_later(ctx);
@@ -50,7 +60,10 @@ impl<M: EntityKind> EntityActor<M> {
                 });
             }
             _ => {
-                if delivery.key.is_some_and(|key| self.journal.see(key, now())) {
+                if delivery
+                    .key
+                    .is_some_and(|key| self.journal.see(key, self.context.store_outage.journal_time(now())))
+                {
                     metrics::counter!("muster_deliveries_known_total").increment(1);
                     return self.came_before(delivery, ctx);
                 }
@@ -88,27 +101,57 @@ impl<M: EntityKind> EntityActor<M> {
             };
             delivery.key = Some(IdempotencyKey::new(self.name, kind, number));
         }
-        // A repeated request is answered again, because the first answer may have been lost.
-        let is_request = M::stanza(&input).is_some_and(|stanza| stanza.is_request());
+        // A repeated request is answered again, because the first answer may have been lost. After an outage of the
+        // store, inputs can be older than the journal's records. The room knows whether it has got such a message.
+        let is_handled_again = match delivery.key.is_some_and(|key| self.journal.is_below_window(key)) {
+            true => M::is_groupchat(&input),
+            false => M::stanza(&input).is_some_and(|stanza| stanza.is_request()),
+        };
         let is_known = delivery.key.is_some_and(|key| match number {
             // The machine knows the stanzas that it has counted. The journal knows the inputs that a previous owner
             // handled.
             Some(_) => self.journal.knows(key),
-            None => self.journal.see(key, now()),
+            None => self.journal.see(key, self.context.store_outage.journal_time(now())),
         });
-        match if is_known && !is_request { M::known(input) } else { Some(input) } {
+        if is_known && let Some(newest) = self.journal.all_pending().next_back() {
+            self.repeated.get_or_insert_default().0.push_back((newest.number, delivery.completion.clone()));
+        }
+        match if is_known && !is_handled_again { M::known(input) } else { Some(input) } {
             Some(input) => self.feed(input, delivery, false, ctx),
             None => self.came_before(delivery, ctx),
         }
         self.pump(sid, ctx);
+        self.extend_window(sid, bytes, ctx);
         self.tell_later(ctx);
+    }
+
+    /// During an outage of the store no input becomes safe. The socket may read more inputs all the same.
+    fn extend_window(&mut self, sid: u64, bytes: usize, ctx: &mut Context<Self>) {
+        if self.context.store_outage.is_ongoing()
+            && let Some((socket, said)) = self.unacked.newest_of_many(sid)
+            && self.context.store_outage.read_ahead(INPUT_BYTES + bytes)
+        {
+            self.step(ctx, DeliveryContext::default(), |_, _, out| {
+                out.socket(socket, ToSocket::Received(said))
+            });
+        }
+    }
+
+    /// Settles repeated inputs of clients when the effects of their first attempt are safe.
+    pub(super) fn settle_repeated(&mut self) {
+        let Some(repeated) = &mut self.repeated else { return };
+        let oldest = self.journal.all_pending().next().map(|pending| pending.number);
+        let is_safe = |(number, _): &mut (u32, _)| oldest.is_none_or(|oldest| is_ahead(oldest, *number));
+        while let Some((_, completion)) = repeated.0.pop_front_if(is_safe) {
+            completion.settle();
+        }
     }
 
     /// Handles a repeated input. The first one may not be safe yet, so this one is confirmed when all work that is
     /// under way now is safe.
     fn came_before(&mut self, delivery: DeliveryContext, ctx: &mut Context<Self>) {
         match self.asked {
-            0 => drop(self.step(ctx, delivery, |_, _, _| {})),
+            0 => drop(self.step(ctx, delivery, |_, _, out| out.persist_then(vec![], |_, _, _| {}))),
             _ => self.known.push(delivery),
         }
     }
@@ -190,6 +233,8 @@ impl<M: EntityKind> EntityActor<M> {
             owner.telling = false;
             owner.tell_all(true, ctx);
             owner.unacked.tidy();
+            // A window can have filled up before the outage was noticed.
+            owner.unacked.sids().into_iter().for_each(|sid| owner.extend_window(sid, 0, ctx));
             owner.tell_later(ctx);
             owner.settle(ctx);
         });

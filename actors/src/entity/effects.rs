@@ -1,22 +1,21 @@
 //! Performs the effects of an entity's machine after its changes are committed.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_cluster::{hash64, simulation};
 use muster_proto::machine::{Effect, Env, Out, Then};
-use muster_proto::store::{Reply, StoreError, Write};
+use muster_proto::stanza::{Kind, MessageType};
+use muster_proto::store::{Reply, StoreError};
 
 use super::answers::{Answers, Question};
-use super::{Call, EntityActor, EntityKind, Held, RELEASE_AGAIN, State};
+use super::writes::AfterWrite;
+use super::{Call, EntityActor, EntityKind, Held, RELEASE_AGAIN, State, backpressure};
 use crate::key_derivation;
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::replication::journal::{Item, PendingEffects};
-use crate::storage::{Batch, FencingToken};
+use crate::storage::Retry;
 
-/// Interval between attempts to complete a write of a previous owner while the store is unreachable.
-const WRITE_AGAIN: Duration = Duration::from_secs(1);
 /// The kind of idempotency keys for effects of a step.
 const POST: u64 = u64::MAX;
 
@@ -33,6 +32,11 @@ impl Names {
         self.0.push(name);
         name.wrapping_add(times)
     }
+}
+
+/// Whether the effect sends a message that its receiver may store.
+fn is_message<M: EntityKind>(effect: &Effect<M>) -> bool {
+    matches!(effect, Effect::Route(stanza) if matches!(stanza.kind, Kind::Message(MessageType::Chat | MessageType::Normal)))
 }
 
 impl<M: EntityKind> EntityActor<M> {
@@ -72,8 +76,14 @@ impl<M: EntityKind> EntityActor<M> {
             let (slot, epoch) = (self.slot, self.context.epoch());
             tracing::trace!(target: "muster_actors::writes", role = ?M::ROLE, slot, epoch, "committed");
         }
-        // The replica holds the pending effects. From here on this owner is responsible for them.
-        let own = pending.map(|number| self.pending_delivery(number));
+        // The replica holds the pending effects. From here on this owner is responsible for them. But a message
+        // is acknowledged only after its receiver has stored it.
+        let own = pending.map(|number| {
+            let input = effects.iter().any(is_message).then(|| delivery.completion.clone());
+            self.pending_delivery(number, input.unwrap_or_default())
+        });
+        // The journal keeps all effects of the step until its writes are done.
+        let mut held_bytes = pending.map_or(0, |_| effects.iter().map(backpressure::bytes).sum());
         let mut names = Names::default();
         let mut effects = effects.into_iter();
         while let Some(effect) = effects.next() {
@@ -89,7 +99,7 @@ impl<M: EntityKind> EntityActor<M> {
                 Effect::Route(stanza) if own.is_none() && effects.as_slice().is_empty() => {
                     return self.context.route(stanza, delivery.into_then(self.name, name));
                 }
-                effect => self.perform(effect, on.then(self.name, name), &delivery, ctx),
+                effect => self.perform(effect, on.then(self.name, name), &delivery, &mut held_bytes, ctx),
             }
         }
         own.into_iter().for_each(|own| own.completion.settle());
@@ -106,9 +116,13 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    fn pending_delivery(&self, number: u32) -> DeliveryContext {
+    /// The context of pending effects. `input` is settled when they are safe.
+    fn pending_delivery(&self, number: u32, input: Completion) -> DeliveryContext {
         let mailbox = self.mailbox.clone();
-        let completion = Completion::new(move || drop(mailbox.send(Call::Done(number), usize::MAX)));
+        let completion = Completion::new(move || {
+            drop(mailbox.send(Call::Done(number), usize::MAX));
+            input.settle();
+        });
         DeliveryContext::new(completion, Some(IdempotencyKey::new(self.name, POST, number)))
     }
 
@@ -118,6 +132,7 @@ impl<M: EntityKind> EntityActor<M> {
         effect: Effect<M>,
         on: DeliveryContext,
         delivery: &DeliveryContext,
+        held_bytes: &mut usize,
         ctx: &mut Context<Self>,
     ) {
         match effect {
@@ -137,9 +152,13 @@ impl<M: EntityKind> EntityActor<M> {
                 self.expect(answer, then, Completion::default(), delivery.answered(), ctx);
             }
             Effect::Store(writes, then) => {
-                let written = self.write(writes);
+                let written = self.write(writes, Retry::UntilTimeout);
                 let written = async move { written.await.map(|()| Reply::Done) };
                 return self.expect(written, then, on.completion, delivery.answered(), ctx);
+            }
+            Effect::Persist(writes, then) => {
+                let next = AfterWrite::Input(delivery.answered(), then);
+                return self.persist(writes, std::mem::take(held_bytes), on.completion, next, ctx);
             }
             Effect::Derive(password, then) => {
                 self.asked += 1;
@@ -182,12 +201,8 @@ impl<M: EntityKind> EntityActor<M> {
         }));
     }
 
-    fn write(&self, writes: Vec<Write>) -> impl Future<Output = Result<(), StoreError>> + use<M> {
-        let fence = Some(FencingToken { slot: self.slot, epoch: self.context.epoch() });
-        self.context.storage.write(Batch { fence, writes })
-    }
-
-    fn expect<F>(
+    /// Runs a step with an answer of the store, after the answers to all earlier requests.
+    pub(super) fn expect<F>(
         &mut self,
         answer: F,
         then: Then<M>,
@@ -237,7 +252,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn resume(&mut self, ctx: &mut Context<Self>) {
         let all_pending: Vec<PendingEffects> = self.journal.all_pending().cloned().collect();
         for PendingEffects { number, items } in all_pending {
-            let delivery = self.pending_delivery(number);
+            let delivery = self.pending_delivery(number, Completion::default());
             let mut names = Names::default();
             for item in items {
                 let on = delivery.then(self.name, names.next(&delivery, item.receiver()));
@@ -247,39 +262,13 @@ impl<M: EntityKind> EntityActor<M> {
                     Item::Order(account, order) => self.context.order(&account, order, on),
                     Item::Store(writes) => {
                         self.writes_again += 1;
-                        self.write_again(writes, on.completion, ctx);
+                        self.persist(writes, 0, on.completion, AfterWrite::Takeover, ctx);
                     }
                 }
             }
             delivery.completion.settle();
         }
-        self.go_on(ctx);
-    }
-
-    fn go_on(&mut self, ctx: &mut Context<Self>) {
         let writes = self.writes_again;
         self.step(ctx, DeliveryContext::default(), |machine, env, out| machine.on_takeover(writes, env, out));
-    }
-
-    /// A write of a previous owner was completed, or cannot be.
-    fn wrote_again(&mut self, done: Completion, ctx: &mut Context<Self>) {
-        done.settle();
-        self.writes_again -= 1;
-        self.go_on(ctx);
-        self.settle(ctx);
-    }
-
-    fn write_again(&mut self, writes: Vec<Write>, done: Completion, ctx: &mut Context<Self>) {
-        let written = self.write(writes.clone());
-        ctx.spawn(written.into_actor(self).map(move |written, owner, ctx| match written {
-            Err(StoreError::Away(_)) => {
-                ctx.run_later(WRITE_AGAIN, move |owner, ctx| owner.write_again(writes, done, ctx));
-            }
-            Err(error) => {
-                tracing::error!(slot = owner.slot, %error, "writes of a dead node could not be completed");
-                owner.wrote_again(done, ctx);
-            }
-            Ok(()) => owner.wrote_again(done, ctx),
-        }));
     }
 }

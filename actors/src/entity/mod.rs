@@ -8,6 +8,7 @@ mod backpressure;
 mod client_inputs;
 mod effects;
 mod fair_queue;
+mod idle;
 mod kind;
 mod leave;
 pub mod mailbox;
@@ -18,6 +19,7 @@ mod session;
 mod session_count;
 mod timer;
 pub mod unacked_inputs;
+mod writes;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,9 +44,6 @@ use crate::replication::sender::ReplicaSender;
 pub use backpressure::Backpressure;
 use backpressure::{Postponed, Share};
 pub use kind::{Call, ClientInput, EntityKind, EntitySnapshot, Look};
-
-/// How long an idle entity stays in memory.
-const LINGER: Duration = Duration::from_secs(10);
 
 /// Interval between attempts to send a machine over a full link.
 const GIVE_AGAIN: Duration = Duration::from_millis(20);
@@ -89,6 +88,9 @@ pub struct EntityActor<M: EntityKind> {
     asked: usize,
     /// Those whose answers are handled in order. Receivers take a message for a repeated one if more than 64 later ones overtake it.
     questions: Questions<M>,
+    /// The writes of accepted inputs that the store has not confirmed.
+    writes: Option<Box<writes::AcceptedWrites<M>>>,
+    repeated: Option<Box<client_inputs::RepeatedInputs>>,
     /// The number of writes of a previous owner that are being completed.
     writes_again: usize,
     /// Repeated inputs that wait for open questions.
@@ -164,6 +166,8 @@ impl<M: EntityKind> EntityActor<M> {
             held: VecDeque::new(),
             asked: 0,
             questions: Questions::default(),
+            writes: None,
+            repeated: None,
             writes_again: 0,
             known: Vec::new(),
             postponed: None,
@@ -287,6 +291,7 @@ impl<M: EntityKind> EntityActor<M> {
             return self.context.refuse::<M>(input, Condition::ResourceConstraint, delivery);
         }
         let request = M::stanza(&input).filter(|stanza| stanza.is_request()).cloned();
+        let queue = self.queue_state(&input, delivery.said.is_some());
         let done = counting.then(|| self.unacked.tell_all());
         let stepped = self.step(ctx, delivery, |machine, env, out| {
             for done in done.into_iter().flatten() {
@@ -295,7 +300,7 @@ impl<M: EntityKind> EntityActor<M> {
             // If the input is repeated to another owner, nothing may be left to count there. The keys of its effects must be
             // the same nevertheless.
             out.counted = std::mem::take(&mut out.changed);
-            machine.handle(input, env, out);
+            machine.handle(input, &Env { queue, ..*env }, out);
         });
         if let (false, Some(request)) = (stepped, request) {
             let error = request.error(Condition::InternalServerError);
@@ -330,7 +335,7 @@ impl<M: EntityKind> EntityActor<M> {
         let mut delta = JournalDelta::default();
         if out.changed && !context.is_alone() {
             if let Some(key) = delivery.key {
-                self.journal.see(key, env.now);
+                self.journal.see(key, context.store_outage.journal_time(env.now));
                 self.remembers = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
             }
             let pending = self.journal.pending(&out.effects, env.now);
@@ -360,6 +365,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Pending effects are safe. The replica can forget them.
     fn posted_is_done(&mut self, number: u32, ctx: &mut Context<Self>) {
         self.journal.done(number);
+        self.settle_repeated();
         self.done.push(number);
         if self.done.len() == 1 {
             later(ctx, DONE_WAIT, |owner, _| {
@@ -403,7 +409,7 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         }
         self.all_are_answered(ctx);
-        if !self.held.is_empty() {
+        if !self.held.is_empty() || self.writes.is_some() {
             return;
         }
         if let Some((to, since)) = self.leaving {
@@ -416,32 +422,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
             return;
         }
-        if self.is_idle() && !self.lingering {
-            self.lingering = true;
-            let until = self.remembers.map(|until| until.saturating_duration_since(Instant::now()));
-            ctx.run_later(until.unwrap_or_default().max(LINGER), |owner, ctx| {
-                owner.lingering = false;
-                if !owner.is_idle() || owner.asked > 0 || owner.leaving.is_some() {
-                    return;
-                }
-                if owner.remembers.is_some_and(|until| until > Instant::now()) {
-                    return owner.settle(ctx);
-                }
-                if M::registry(&owner.context).retire_if_quiet(owner.slot, &owner.address) {
-                    owner.replica.end::<M>(&owner.context, &owner.address);
-                    owner.state = State::Gone;
-                    ctx.stop();
-                } else {
-                    owner.settle(ctx);
-                }
-            });
-        }
-    }
-
-    /// Whether the entity can be removed from memory without a loss.
-    fn is_idle(&mut self) -> bool {
-        let State::Ready(machine) = &self.state else { return false };
-        machine.is_idle() && self.journal.is_clear() && self.unacked.is_clear()
+        self.end_if_idle(ctx);
     }
 }
 

@@ -14,6 +14,8 @@ use crate::executor::Executor;
 
 /// Messages that may wait for one entity. Further ones are refused with `resource-constraint`.
 const MAILBOX_MAX: usize = 4_096;
+/// The same around an outage of the store. A failover then repeats all messages of the outage at once.
+const OUTAGE_MAILBOX_MAX: usize = 65_536;
 
 /// The entities of one kind on this node.
 pub struct EntityRegistry<M: EntityKind> {
@@ -64,8 +66,9 @@ impl<M: EntityKind> EntityRegistry<M> {
         }
         let bound = match &call {
             Call::Input(input, _) if M::stanza(input).is_some() => {
+                let bound = if context.store_outage.is_recent() { OUTAGE_MAILBOX_MAX } else { MAILBOX_MAX };
                 // A room that is flooded with messages still hears its moderators, and occupants who leave.
-                if M::MULTIPLIES && !M::is_groupchat(input) { 2 * MAILBOX_MAX } else { MAILBOX_MAX }
+                if M::MULTIPLIES && !M::is_groupchat(input) { bound + MAILBOX_MAX } else { bound }
             }
             Call::Input(..)
             | Call::Safe(..)

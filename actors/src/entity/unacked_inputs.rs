@@ -11,6 +11,8 @@ use crate::replication::completion::Open;
 const TELL_EVERY: u64 = 16;
 /// A socket is informed at once of a handled stanza of this size in bytes, because large ones fill its window.
 const LARGE: usize = 16 * 1024;
+/// The inputs of one client that can wait for the store. At this limit its socket is not read.
+const WAITING_MAX: usize = 32_768;
 
 /// The inputs of all clients of an account. Clients do not wait for each other.
 pub struct UnackedInputs<I> {
@@ -137,6 +139,18 @@ impl<I> UnackedInputs<I> {
     pub fn next(&mut self, sid: u64, again: impl FnOnce(&I) -> Option<I>) -> Option<Next<I>> {
         let lane = self.lanes.iter_mut().find(|lane| lane.sid == sid)?;
         lane.next(again)
+    }
+
+    /// The sessions that have inputs.
+    pub fn sids(&self) -> Vec<u64> {
+        self.lanes.iter().map(|lane| lane.sid).collect()
+    }
+
+    /// The newest input of a session, if its socket waits for a report and more inputs are allowed.
+    pub fn newest_of_many(&self, sid: u64) -> Option<(SocketId, u64)> {
+        let entries = &self.lanes.iter().find(|lane| lane.sid == sid)?.entries;
+        let is_due = entries.len() < WAITING_MAX && entries.iter().any(|entry| entry.is_due);
+        entries.back().filter(|_| is_due).map(|entry| entry.said)
     }
 
     /// All inputs whose effects are not safe, with their sessions.

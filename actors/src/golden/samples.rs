@@ -15,6 +15,7 @@ use muster_proto::stanza::{Condition, Stanza};
 use muster_proto::store::{Key, Write, collection};
 use muster_proto::stream::{StreamCondition, StreamError};
 use muster_proto::testing::stanza;
+use muster_proto::write_queue::QueueState;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -233,6 +234,7 @@ pub(super) fn room_changes() -> Vec<room::Change> {
         from_json(json!({ "Invited": invitation("nurse@capulet.lit") })),
         from_json(json!({ "InvitationClosed": invitation("nurse@capulet.lit") })),
         Change::Replaced(Past { id: 1_700_000_000_000_000, at: AT, stanza: message() }),
+        Change::Refused(()),
     ]
 }
 
@@ -297,6 +299,7 @@ pub(super) fn to_socket() -> Vec<ToSocket> {
         ToSocket::AskAgain(SOCKET),
         ToSocket::ReportWritten(7),
         ToSocket::SlowDown(8),
+        ToSocket::Received(9),
     ]
 }
 
@@ -370,6 +373,7 @@ pub(super) fn all() -> Vec<NodeMessage> {
         NodeMessage::Backed { role, address: address(), lsn },
         NodeMessage::Forget { role, address: address() },
         NodeMessage::Acting { epoch },
+        NodeMessage::WriteQueue(QueueState::Full),
         NodeMessage::KeysChanged { account: "juliet@capulet.lit".into() },
         NodeMessage::Awaited { epoch, role, slots: vec![2] },
         NodeMessage::OrphanSession(Box::new(session()), journal()),

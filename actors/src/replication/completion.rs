@@ -2,6 +2,7 @@
 //!
 //! Responsibility passes with a commit. A step that changes nothing passes its completion on with its effects. A step
 //! that changes its machine settles the completion after the backup has the changes and the pending effects.
+//! Writes to the store and messages to people always keep the completion open, because all nodes can die at once.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -38,6 +38,21 @@ pub struct DeliveryJournal {
     steps: u64,
 }
 
+/// The time at which a journal records an input.
+#[derive(Clone, Copy)]
+pub struct JournalTime {
+    /// The wall clock.
+    pub now: Timestamp,
+    /// Silent sources are not removed now.
+    pub keeps_sources: bool,
+}
+
+impl From<Timestamp> for JournalTime {
+    fn from(now: Timestamp) -> Self {
+        Self { now, keeps_sources: false }
+    }
+}
+
 /// A source of inputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Source {
@@ -88,7 +103,7 @@ impl Item {
             Effect::Route(stanza) => Self::Route(stanza.clone()),
             Effect::Fanout { stanza, to } => Self::Fanout(stanza.clone(), to.clone()),
             Effect::Order(account, order) => Self::Order(account.clone(), order.clone()),
-            Effect::Store(writes, _) => Self::Store(writes.clone()),
+            Effect::Store(writes, _) | Effect::Persist(writes, _) => Self::Store(writes.clone()),
             Effect::Socket(..) | Effect::Ask(..) | Effect::Derive(..) | Effect::Connect(_) => return None,
             Effect::Tell(..) | Effect::Census(..) => return None,
         })
@@ -103,6 +118,7 @@ impl Item {
             Effect::Socket(..)
             | Effect::Ask(..)
             | Effect::Store(..)
+            | Effect::Persist(..)
             | Effect::Derive(..)
             | Effect::Tell(..)
             | Effect::Census(..)
@@ -150,11 +166,13 @@ impl DeliveryJournal {
 
     /// The effects of that number are safe.
     pub fn done(&mut self, number: u32) {
-        self.all_pending.retain(|pending| pending.number != number);
+        if let Some(at) = self.all_pending.iter().position(|pending| pending.number == number) {
+            self.all_pending.remove(at);
+        }
     }
 
     /// The pending effects, in order.
-    pub fn all_pending(&self) -> impl Iterator<Item = &PendingEffects> {
+    pub fn all_pending(&self) -> impl DoubleEndedIterator<Item = &PendingEffects> {
         self.all_pending.iter()
     }
 
@@ -177,11 +195,18 @@ impl DeliveryJournal {
         known && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
+    /// Whether the input is so old that the journal has no record of it. Such an input counts as handled.
+    pub fn is_below_window(&self, key: IdempotencyKey) -> bool {
+        self.place(key.source)
+            .is_some_and(|at| is_ahead(self.sources[at].highest, key.number.wrapping_add(WINDOW)))
+    }
+
     /// Whether the input was handled before. If not, it is recorded.
-    pub fn see(&mut self, key: IdempotencyKey, now: Timestamp) -> bool {
+    pub fn see(&mut self, key: IdempotencyKey, time: impl Into<JournalTime>) -> bool {
+        let JournalTime { now, keeps_sources } = time.into();
         let at = u32::try_from(now.0 / 1_000).unwrap_or(u32::MAX);
         let Some(place) = self.place(key.source) else {
-            self.make_room(at);
+            self.make_room(at, keeps_sources);
             let place = self.sources.partition_point(|source| source.name < key.source);
             self.sources.insert(place, Source { name: key.source, highest: key.number, at, below: 0 });
             return false;
@@ -196,8 +221,11 @@ impl DeliveryJournal {
         self.sources.binary_search_by_key(&name, |source| source.name).ok()
     }
 
-    fn make_room(&mut self, now: u32) {
-        if self.sources.len() >= SOURCES_FEW && self.sources.len() == self.sources.capacity() {
+    fn make_room(&mut self, now: u32, keeps_sources: bool) {
+        if !keeps_sources
+            && self.sources.len() >= SOURCES_FEW
+            && self.sources.len() == self.sources.capacity()
+        {
             let silent = u32::try_from(SILENT_SECONDS).unwrap_or(u32::MAX);
             self.sources.retain(|source| now.saturating_sub(source.at) <= silent);
         }
@@ -210,9 +238,9 @@ impl DeliveryJournal {
     }
 
     /// Applies a change on the backup.
-    pub fn apply(&mut self, delta: JournalDelta, now: Timestamp) {
+    pub fn apply(&mut self, delta: JournalDelta, time: impl Into<JournalTime>) {
         if let Some(key) = delta.seen {
-            self.see(key, now);
+            self.see(key, time);
         }
         #[cfg(feature = "next-version")]
         {

@@ -9,11 +9,11 @@ use muster_cluster::map::{HashMap, HashSet};
 use muster_cluster::{Incarnation, Slot, State};
 use tokio::time::Instant;
 
-use crate::context::{NodeContext, now};
+use crate::context::NodeContext;
 use crate::entity::panic_guard::PanicGuard;
 use crate::entity::{Call, EntityKind, EntitySnapshot};
 use crate::handover::SLOT_MOVE_MAX;
-use crate::replication::journal::JournalDelta;
+use crate::replication::journal::{JournalDelta, JournalTime};
 use crate::transport::message::{Lacking, NodeMessage};
 
 /// The replicas of one kind.
@@ -72,7 +72,7 @@ impl<M: EntityKind> Replicas<M> {
         address: &BareJid,
         lsn: u64,
         changes: Vec<M::Change>,
-        delta: JournalDelta,
+        (delta, time): (JournalDelta, JournalTime),
     ) -> bool {
         let mut machines = self.machines();
         let follows = |copy: &&mut Replica<M>| copy.of == of && copy.lsn + changes.len() as u64 == lsn;
@@ -83,7 +83,7 @@ impl<M: EntityKind> Replicas<M> {
         match applied {
             Ok(()) => {
                 copy.lsn = lsn;
-                copy.known.journal.apply(delta, now());
+                copy.known.journal.apply(delta, time);
             }
             Err(_) => drop(machines.remove(address)),
         }
@@ -268,7 +268,7 @@ mod tests {
                 &address,
                 lsn,
                 vec![Change::Kept(lsn); count],
-                JournalDelta::default(),
+                (JournalDelta::default(), crate::context::now().into()),
             )
         };
         assert!(apply(1, 6, 1) && apply(1, 8, 2) && apply(1, 8, 0));

@@ -10,6 +10,7 @@ use std::sync::{Arc, LazyLock};
 use async_trait::async_trait;
 use muster_cluster::ViewRegister;
 use muster_proto::store::{Collection, Key, Query, Reply, StoreError, Write, collection};
+use muster_proto::write_queue::QueueState;
 use zstd::bulk::{Compressor, Decompressor};
 use zstd::dict::{DecoderDictionary, EncoderDictionary};
 use zstd::zstd_safe::get_frame_content_size;
@@ -128,6 +129,10 @@ impl Storage for CompressedArchives {
 
     fn waiting(&self) -> usize {
         self.store.waiting()
+    }
+
+    fn queue_state(&self) -> QueueState {
+        self.store.queue_state()
     }
 
     async fn close(&self) {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use muster_cluster::ViewRegister;
 use muster_proto::store::{Query, Reply, StoreError, collection};
+use muster_proto::write_queue::QueueState;
 
 use super::{Batch, Pending, Storage};
 
@@ -175,6 +176,10 @@ impl Storage for CredentialCache {
 
     fn waiting(&self) -> usize {
         self.store.waiting()
+    }
+
+    fn queue_state(&self) -> QueueState {
+        self.store.queue_state()
     }
 
     async fn close(&self) {

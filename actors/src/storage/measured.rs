@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use metrics::{Counter, Gauge, Histogram, Unit, describe_counter, describe_gauge, describe_histogram};
 use muster_cluster::ViewRegister;
 use muster_proto::store::{Query, Reply, StoreError};
+use muster_proto::write_queue::QueueState;
 
 use super::{Batch, Pending, Storage};
 
@@ -127,6 +128,10 @@ impl Storage for Measured {
 
     fn waiting(&self) -> usize {
         self.store.waiting()
+    }
+
+    fn queue_state(&self) -> QueueState {
+        self.store.queue_state()
     }
 
     async fn close(&self) {

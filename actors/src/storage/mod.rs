@@ -29,6 +29,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use muster_cluster::ViewRegister;
 use muster_proto::store::{Query, Reply, Write};
+use muster_proto::write_queue::QueueState;
 
 pub use compression::CompressedArchives;
 pub use config::{Config, Kind, Synchronous, Topology};
@@ -42,7 +43,7 @@ pub use retrying::RetryingStorage;
 pub use split::SplitStorage;
 pub use sqlite::Sqlite;
 
-/// A store. No call blocks, and every answer comes within a limited time.
+/// A store. No call blocks, and every answer comes within a limited time, except with [`Retry::UntilWritten`].
 #[async_trait]
 pub trait Storage: Send + Sync + 'static {
     /// Asks a question. Requests of one slot are served and answered in the order of the calls.
@@ -62,6 +63,11 @@ pub trait Storage: Send + Sync + 'static {
 
     /// The number of requests that wait for their answers.
     fn waiting(&self) -> usize;
+
+    /// The state of the queue of writes.
+    fn queue_state(&self) -> QueueState {
+        QueueState::Normal
+    }
 
     /// Serves earlier requests, then closes. Later calls are answered with [`muster_proto::store::StoreError::Away`].
     async fn close(&self);
@@ -91,17 +97,32 @@ pub struct Batch {
     pub fence: Option<FencingToken>,
     /// The writes, in order.
     pub writes: Vec<Write>,
+    /// How long the batch is repeated while the store is unavailable.
+    pub retry: Retry,
+}
+
+/// How long a batch is repeated while the store is unavailable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Retry {
+    /// For `storage.queue_seconds_max`. A full queue refuses the batch.
+    #[default]
+    UntilTimeout,
+    /// Without a time limit, also if the queue is full. The writer has checked [`Storage::queue_state`] before.
+    UntilWritten {
+        /// Other memory that the writer holds until then. It counts for `storage.queue_bytes_max`.
+        held_bytes: usize,
+    },
 }
 
 impl Batch {
     /// Writes of the owner of a slot.
     pub fn fenced(slot: u16, epoch: u64, writes: Vec<Write>) -> Self {
-        Self { fence: Some(FencingToken { slot, epoch }), writes }
+        Self { fence: Some(FencingToken { slot, epoch }), writes, retry: Retry::UntilTimeout }
     }
 
     /// Writes of an administrator.
     pub fn unfenced(writes: Vec<Write>) -> Self {
-        Self { fence: None, writes }
+        Self { fence: None, writes, retry: Retry::UntilTimeout }
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use muster_cluster::ViewRegister;
 use muster_proto::store::{Collection, Query, Reply, Write, collection};
+use muster_proto::write_queue::QueueState;
 
 use super::{Batch, Pending, Storage};
 
@@ -45,11 +46,11 @@ impl Storage for SplitStorage {
             return self.main.write(batch);
         }
         let (archive, main): (Vec<_>, Vec<_>) = batch.writes.into_iter().partition(is_archive);
-        let archived = self.archive.write(Batch { fence: batch.fence, writes: archive });
+        let archived = self.archive.write(Batch { writes: archive, ..batch });
         if main.is_empty() {
             return archived;
         }
-        let written = self.main.write(Batch { fence: batch.fence, writes: main });
+        let written = self.main.write(Batch { writes: main, ..batch });
         let (answer, pending) = Pending::channel();
         written.then(move |written| archived.then(move |archived| answer.send(written.and(archived))));
         pending
@@ -65,6 +66,10 @@ impl Storage for SplitStorage {
 
     fn waiting(&self) -> usize {
         self.main.waiting() + self.archive.waiting()
+    }
+
+    fn queue_state(&self) -> QueueState {
+        self.main.queue_state().max(self.archive.queue_state())
     }
 
     async fn close(&self) {

@@ -44,6 +44,8 @@ pub struct Deliveries {
     confirmed: Mutex<HashMap<u64, Vec<u64>>>,
     /// Sends confirmations after its other work, so that a busy node sends many at once.
     teller: Executor,
+    /// When writes last waited for the store.
+    last_outage: Mutex<Option<Instant>>,
 }
 
 /// Unconfirmed messages to one node.
@@ -102,7 +104,7 @@ impl Owed {
 impl Deliveries {
     /// An empty state.
     pub fn new(teller: Executor) -> Self {
-        Self { owed: Mutex::default(), confirmed: Mutex::default(), teller }
+        Self { owed: Mutex::default(), confirmed: Mutex::default(), teller, last_outage: Mutex::default() }
     }
 
     /// Whether any node has half of its limit of unconfirmed messages.
@@ -337,8 +339,16 @@ impl NodeContext {
         }
     }
 
-    /// Repeats messages that have waited too long for a confirmation.
+    /// Repeats messages that have waited too long for a confirmation. The time of an outage of the store does not count,
+    /// because a message is confirmed only after it is stored.
     pub fn deliver_again(self: &Arc<Self>) {
+        let mut last_outage = lock(&self.deliveries.last_outage);
+        if self.store_outage.is_ongoing() {
+            *last_outage = Some(Instant::now());
+        }
+        if last_outage.is_some_and(|at| at.elapsed() <= AGAIN_AFTER) {
+            return;
+        }
         let late: Vec<InFlight> = {
             let mut owed = lock(&self.deliveries.owed);
             let mut late = Vec::new();

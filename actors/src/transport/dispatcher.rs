@@ -116,6 +116,7 @@ impl NodeContext {
             NodeMessage::Steps(_) => {}
             NodeMessage::Acting { epoch } => self.heard_acting(from, epoch),
             NodeMessage::ToNode(message) => self.hear_node(from, message),
+            NodeMessage::WriteQueue(state) => drop(self.store_outage.report(from, state)),
             NodeMessage::KeysChanged { account } => self.known.forget(&account),
             NodeMessage::Forget { role: Role::Sessions, address } => {
                 self.forget_copy::<Session>(from, &address)
@@ -183,7 +184,8 @@ impl NodeContext {
         if self.is_dead(of) {
             return;
         }
-        match M::replicas(self).apply(&self.panic_guard, of, &address, lsn, changes, delta) {
+        let time = self.store_outage.journal_time(crate::context::now());
+        match M::replicas(self).apply(&self.panic_guard, of, &address, lsn, changes, (delta, time)) {
             true => self.say_backed::<M>(of, address, lsn),
             // Without an answer the owner would wait without end.
             false => self.say_lacking::<M>(of, address, lsn, Lacking::Changes),

@@ -7,6 +7,7 @@ use muster_proto::room::{self, Room};
 use muster_proto::session::{self, Order, Session, SessionRequest, SmEvent};
 use muster_proto::stanza::Stanza;
 use muster_proto::wire;
+use muster_proto::write_queue::QueueState;
 use serde::{Deserialize, Serialize};
 
 use crate::nodes::ToNode;
@@ -178,6 +179,8 @@ pub enum NodeMessage {
     Question(Numbered),
     /// Its answer.
     Answer(Numbered),
+    /// The state of the sender's queue of writes. It is repeated twice a second unless it is normal.
+    WriteQueue(#[serde(with = "wire::VariantSince::<5>")] QueueState),
     /// For tests of upgrades. The next version has one more kind of message.
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "wire::VariantSince::<{ wire::NEXT }>")] u64),
@@ -339,7 +342,9 @@ impl NodeMessage {
             Self::AdoptSession(..) | Self::AdoptRoom(..) => Some(0),
             Self::OrphanSession(..) | Self::OrphanRoom(..) => Some(0),
             Self::Forget { .. } => Some(0),
-            Self::Socket { .. } | Self::Confirmed { .. } | Self::KeysChanged { .. } => None,
+            Self::Socket { .. } | Self::Confirmed { .. } | Self::KeysChanged { .. } | Self::WriteQueue(_) => {
+                None
+            }
             Self::Backed { .. } | Self::Lacking { .. } | Self::Unreadable { .. } | Self::ToNode(_) => None,
             Self::Question(_) | Self::Answer(_) => None,
             #[cfg(feature = "next-version")]

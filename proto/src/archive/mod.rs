@@ -69,6 +69,12 @@ pub fn next_id(last: u64, now: Timestamp) -> u64 {
     now.0.saturating_mul(1_000).max(last + 1)
 }
 
+/// Whether a node can have assigned this id: its time is after 2020 and at most a day ahead of this node's clock.
+fn is_possible_id(id: u64, now: Timestamp) -> bool {
+    const YEAR_2020: u64 = 18_262 * DAY;
+    (YEAR_2020..next_id(0, now) + DAY).contains(&id)
+}
+
 /// When the entry of this id was archived.
 pub fn time_of(id: u64) -> Timestamp {
     Timestamp(id / 1_000)

@@ -205,11 +205,7 @@ impl Check {
             let is_first_time = self.size.removed == 0;
             self.size.remove(oldest, next.first);
             let writes = vec![Write::Trim(self.archive.clone(), oldest.last), self.size.write(&self.archive)];
-            out.store(writes, move |machine, reply, _, out| {
-                if let Err(error) = reply {
-                    tracing::warn!(%error, "old entries of an archive were not removed; a later message tries again");
-                    return *machine.is_checked() = false;
-                }
+            out.persist_then(writes, move |machine, _, out| {
                 out.expired = Some(Expired { archive: self.archive.clone(), size: oldest, is_first_time });
                 match self.size.entries {
                     0 => self.count(machine, out),
@@ -222,11 +218,7 @@ impl Check {
     /// Keeps the size for the next check.
     fn end<M: Archiving>(self, machine: &mut M, out: &mut Out<M>) {
         *machine.is_checked() = false;
-        out.store(vec![self.size.write(&self.archive)], |_, reply, _, _| {
-            if let Err(error) = reply {
-                tracing::debug!(%error, "the size of an archive is not stored; the next check counts more");
-            }
-        });
+        out.persist(vec![self.size.write(&self.archive)]);
     }
 }
 

@@ -7,7 +7,7 @@ use jid::Jid;
 use minidom::Element;
 
 use super::words::Words;
-use super::{Archiving, conversation, time_of};
+use super::{Archiving, conversation, is_possible_id, time_of};
 use crate::feature::AddressKind;
 use crate::features::store_error;
 use crate::form::{Field, FieldKind, Form, FormKind, wrong};
@@ -159,7 +159,7 @@ impl Search {
             search.filter(&form, env)?;
         }
         if let Some(set) = query.get_child("set", ns::RSM) {
-            search.page(set)?;
+            search.page(set, env)?;
         }
         search.is_sparse = search.words.is_some() || search.with.is_some() && search.is_of_room();
         Ok(search)
@@ -185,11 +185,11 @@ impl Search {
                     self.before(time(field)?.0.saturating_add(rest).saturating_mul(1_000));
                 }
                 "after-id" => {
-                    let id = self.name(&field.values[0])?;
+                    let id = self.position(&field.values[0], env)?;
                     self.after(id);
                 }
                 "before-id" => {
-                    let id = self.name(&field.values[0])?;
+                    let id = self.position(&field.values[0], env)?;
                     self.before(id);
                 }
                 "ids" => {
@@ -209,7 +209,7 @@ impl Search {
     }
 
     /// XEP-0059 §2.
-    fn page(&mut self, set: &Element) -> Result<(), StanzaError> {
+    fn page(&mut self, set: &Element, env: &Env<'_>) -> Result<(), StanzaError> {
         if set.has_child("index", ns::RSM) {
             let text = "The archive has no numbers for its messages. Ask for the page before or after the id of a message.";
             return Err(StanzaError::from(Condition::FeatureNotImplemented).text(text));
@@ -220,17 +220,23 @@ impl Search {
             self.max = wanted.min(PAGE_MAX);
         }
         if let Some(id) = text("after").filter(|id| !id.is_empty()) {
-            let id = self.name(&id)?;
+            let id = self.position(&id, env)?;
             self.after(id);
         }
         if let Some(id) = text("before") {
             self.backwards = true;
             if !id.is_empty() {
-                let id = self.name(&id)?;
+                let id = self.position(&id, env)?;
                 self.before(id);
             }
         }
         Ok(())
+    }
+
+    /// Reads the id at which a page begins or ends. An id that this server can have assigned needs no entry. Clients get
+    /// ids before the store has the messages, and must be able to continue after a crash.
+    fn position(&mut self, id: &str, env: &Env<'_>) -> Result<u64, StanzaError> {
+        id.parse().ok().filter(|id| is_possible_id(*id, env.now)).map_or_else(|| self.name(id), Ok)
     }
 
     fn name(&mut self, id: &str) -> Result<u64, StanzaError> {

@@ -170,18 +170,10 @@ impl Cx<'_, '_> {
         then: impl FnOnce(&mut Session, Result<(), StanzaError>, &Env<'_>, &mut Out<Session>) + Send + 'static,
     ) {
         let old = self.session.features.json(S::NAME);
-        self.change::<S>(change);
-        let new = self.session.features.json(S::NAME);
-        // A small change of a large state writes all of it.
-        self.session.charge_writing(new.as_ref().map_or(0, String::len), self.env);
-        if self.session.anonymous {
+        let Some((write, new)) = self.change_stored::<S>(change) else {
             return then(self.session, Ok(()), self.env, self.out);
-        }
-        let key = Key::new(collection::FEATURES, self.session.address.as_str());
-        writes.push(match &new {
-            Some(json) => Write::SetField(key, S::NAME.to_owned(), json.clone().into_bytes()),
-            None => Write::RemoveField(key, S::NAME.to_owned()),
-        });
+        };
+        writes.push(write);
         self.out.store(writes, move |session, reply, env, out| {
             let Err(error) = reply else { return then(session, Ok(()), env, out) };
             if session.features.json(S::NAME) == new {
@@ -189,6 +181,27 @@ impl Cx<'_, '_> {
             }
             then(session, Err(store_error(&error)), env, out);
         });
+    }
+
+    /// Changes and stores the state of a feature when no request waits for the result. See [`Out::persist`].
+    pub fn persist<S: State>(&mut self, change: &S::Change) {
+        if let Some((write, _)) = self.change_stored::<S>(change) {
+            self.out.persist(vec![write]);
+        }
+    }
+
+    /// Applies a change. Returns the write of the new state and its JSON, unless the account is anonymous.
+    fn change_stored<S: State>(&mut self, change: &S::Change) -> Option<(Write, Option<String>)> {
+        self.change::<S>(change);
+        let new = self.session.features.json(S::NAME);
+        // A small change of a large state writes all of it.
+        self.session.charge_writing(new.as_ref().map_or(0, String::len), self.env);
+        let key = Key::new(collection::FEATURES, self.session.address.as_str());
+        let write = match &new {
+            Some(json) => Write::SetField(key, S::NAME.to_owned(), json.clone().into_bytes()),
+            None => Write::RemoveField(key, S::NAME.to_owned()),
+        };
+        (!self.session.anonymous).then_some((write, new))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Message Archive Management (XEP-0313) for accounts, with stable ids (XEP-0359) and preferences (XEP-0441).
 //!
-//! The log entry leaves with the step that delivers the message, so it is in both copies before the message is acknowledged.
+//! The log entry leaves with the step that delivers the message, and the store has it before the message is acknowledged.
 
 use jid::Jid;
 use minidom::Element;
@@ -225,11 +225,7 @@ fn store(cx: &mut Cx<'_, '_>, id: u64, message: &Stanza) {
     let write = Write::Append(key(cx.session), id, message.to_xml());
     cx.commit(Change::Archived(id));
     cx.session.note_archived(id);
-    cx.out.store(vec![write], |_, reply, _, _| {
-        if let Err(error) = reply {
-            tracing::error!(%error, "a message could not be archived");
-        }
-    });
+    cx.out.persist(vec![write]);
     archive::keep_limits(cx.session, key(cx.session), last, id, cx.env, cx.out);
 }
 

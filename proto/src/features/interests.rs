@@ -145,7 +145,7 @@ fn answered(
     });
     let wanted = wanted.map(ToOwned::to_owned).collect();
     let mut cx = Cx { place: AddressKind::Account, session, sid: Some(sid), env, out };
-    cx.save::<Seen>(&(ver.to_owned(), wanted), |_, _, _, _| {});
+    cx.persist::<Seen>(&(ver.to_owned(), wanted));
     for held in cx.session.release(sid) {
         cx.deliver(sid, held);
     }

@@ -99,7 +99,7 @@ fn left(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         let status = if presence.inner.is_empty() { None } else { presence.child_text("status") };
         let log_in = cx.sid.map_or(0, |sid| bound_at(sid).0 / 1_000);
         let left = Left { at: cx.env.now.0 / 1_000, status: status.unwrap_or_default(), log_in };
-        cx.save::<Left>(&left, |_, _, _, _| {});
+        cx.persist::<Left>(&left);
     }
 }
 

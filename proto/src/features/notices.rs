@@ -86,7 +86,7 @@ fn greet(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
             cx.deliver(sid, notice.with_to(to.clone()));
         }
     }
-    cx.save::<Told>(&Told { is_new: false, motd: motd_since }, |_, _, _, _| {});
+    cx.persist::<Told>(&Told { is_new: false, motd: motd_since });
 }
 
 /// The domain whose lists apply to an account. Administrators are exempt, because otherwise they could lock themselves

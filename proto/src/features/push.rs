@@ -265,7 +265,7 @@ fn answered(cx: &mut Cx<'_, '_>, answer: &mut Stanza) -> Verdict {
         _ => FAILURES_MAX,
     };
     if failures != app.failures {
-        cx.save::<Apps>(&Change::Failed(app.number, failures), |_, _, _, _| {});
+        cx.persist::<Apps>(&Change::Failed(app.number, failures));
     }
     Verdict::Drop
 }

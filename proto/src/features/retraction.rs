@@ -24,6 +24,8 @@ const SEARCHED_MAX: usize = 2_000;
 const SEARCHED_FOR_CONTACTS_MAX: usize = 500;
 /// Messages that are read from the store at once.
 const CHUNK: usize = 250;
+/// How often a failed query of an archive is repeated.
+const RETRIES_MAX: u8 = 8;
 
 /// XEP-0424.
 pub struct Retraction;
@@ -81,15 +83,28 @@ fn said(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
         return Verdict::Pass;
     };
     let retracted = retracted(message.id.as_deref(), cx.env.now);
+    retract_in_room(cx, id, author, retracted, RETRIES_MAX);
+    Verdict::Pass
+}
+
+fn retract_in_room(cx: &mut RoomCx<'_, '_>, id: u64, author: String, retracted: Element, retries: u8) {
     cx.room.recall(id, cx.env, cx.out, move |room, found, _, out| {
-        let Ok(old) = found else { return };
+        let old = match found {
+            Ok(old) => old,
+            Err(error) if error.condition == Condition::ItemNotFound || retries == 0 => return,
+            // The store is available again when it has the retraction itself.
+            Err(_) => {
+                return out.persist_then(vec![], move |room, env, out| {
+                    retract_in_room(&mut RoomCx { room, env, out }, id, author, retracted, retries - 1);
+                });
+            }
+        };
         let is_author =
             old.child("occupant-id", ns::OCCUPANT_ID).is_some_and(|id| id.attr("id") == Some(&author));
         if let Some(tombstone) = tombstone(&old, &retracted).filter(|_| is_author) {
             room.replace(id, tombstone, out);
         }
     });
-    Verdict::Pass
 }
 
 /// Strangers retract nothing from the archive: a search costs more than a message.
@@ -126,6 +141,7 @@ fn bury(cx: &mut Cx<'_, '_>, message: &Stanza) {
         to: message.to.as_ref().map_or_else(|| cx.session.address.clone(), Jid::to_bare),
         retracted: retracted(message.id.as_deref(), cx.env.now),
         before: None,
+        retries: 0,
         is_of_contact: !is_own(cx, message),
         left: if is_own(cx, message) { SEARCHED_MAX } else { SEARCHED_FOR_CONTACTS_MAX },
     };
@@ -144,6 +160,7 @@ struct Search {
     before: Option<u64>,
     is_of_contact: bool,
     left: usize,
+    retries: u8,
 }
 
 impl Search {
@@ -159,18 +176,18 @@ impl Search {
         let page = Page { before: self.before, limit: CHUNK, newest: true, ..Page::default() };
         let conversation = conversation::between(&self.key.owner, self.from.as_str(), self.to.as_str());
         out.ask(Query::Tagged(self.key.clone(), page, conversation), move |session, reply, env, out| {
-            let Ok(Reply::Page(entries)) = reply else { return };
+            let Ok(Reply::Page(entries)) = reply else {
+                // The store is available again when it has the retraction itself.
+                self.retries += 1;
+                if self.retries <= RETRIES_MAX {
+                    out.persist_then(vec![], move |session, env, out| self.run(session, env, out));
+                }
+                return;
+            };
             if let Some((id, xml)) = entries.iter().rev().find(|(_, xml)| self.is_it(xml)) {
                 let old = Stanza::parse(xml).ok();
                 let Some(tombstone) = old.and_then(|old| tombstone(&old, &self.retracted)) else { return };
-                return out.store(
-                    vec![Write::Append(self.key, *id, tombstone.to_xml())],
-                    |_, reply, _, _| {
-                        if let Err(error) = reply {
-                            tracing::warn!(%error, "a retracted message stays in the archive");
-                        }
-                    },
-                );
+                return out.persist(vec![Write::Append(self.key, *id, tombstone.to_xml())]);
             }
             self.left = self.left.saturating_sub(CHUNK);
             self.before = entries.first().map(|(id, _)| *id);

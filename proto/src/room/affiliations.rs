@@ -136,7 +136,7 @@ impl Room {
             return;
         }
         if self.config.persistent {
-            self.write_behind(self.entry_writes(user, None).to_vec(), out);
+            out.persist(self.entry_writes(user, None).to_vec());
         }
         self.commit(Change::Affiliation(user.clone(), None), out);
         hats::forget(self, user, out);

@@ -223,6 +223,7 @@ pub(super) fn traced(trace: Trace, effects: &mut [Effect<Room>]) {
             Effect::Socket(..)
             | Effect::Ask(..)
             | Effect::Store(..)
+            | Effect::Persist(..)
             | Effect::Derive(..)
             | Effect::Order(..)
             | Effect::Tell(..)

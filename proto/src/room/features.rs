@@ -17,7 +17,7 @@ impl Room {
         self.change_state::<S>(change, out);
         if self.config.persistent {
             let write = self.feature_write(S::NAME, self.features.json(S::NAME));
-            self.write_behind(vec![write], out);
+            out.persist(vec![write]);
         }
     }
 
@@ -33,7 +33,7 @@ impl Room {
         self.change_state::<S>(change, out);
         if self.config.persistent {
             let write = self.feature_write(&format!("{}\n{field}", S::NAME), json);
-            self.write_behind(vec![write], out);
+            out.persist(vec![write]);
         }
     }
 

@@ -187,7 +187,7 @@ impl Room {
         let said = &self.with_author(said);
         if self.config.persistent {
             let (archive, last) = (self.history_key(), self.history.last_id());
-            self.write_behind(vec![Write::Append(archive.clone(), id, said.to_xml())], out);
+            out.persist(vec![Write::Append(archive.clone(), id, said.to_xml())]);
             archive::keep_limits(self, archive, last, id, env, out);
         }
         let past = Past { id, at: archive::time_of(id), stanza: said.clone() };
@@ -253,7 +253,7 @@ impl Room {
         // The archive keeps messages that new occupants no longer get.
         if self.config.persistent && env.options.archive == Preference::Never {
             let kept = self.history.messages.front().map_or(self.history.last_id + 1, |past| past.id);
-            self.write_behind(vec![Write::Trim(self.history_key(), kept.saturating_sub(1))], out);
+            out.persist(vec![Write::Trim(self.history_key(), kept.saturating_sub(1))]);
         }
         self.commit(Change::Trimmed, out);
     }

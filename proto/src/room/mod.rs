@@ -48,6 +48,7 @@ use crate::ns;
 use crate::session::LostAddresses;
 use crate::stanza::{IqType, Kind, Stanza};
 use crate::store::{Query, Reply};
+use crate::write_queue::{self, QueueState};
 use affiliations::{Affiliation, Affiliations, Entry, Role};
 use config::Config;
 use history::{History, Past};
@@ -146,6 +147,8 @@ pub enum Change {
     InvitationClosed(Invitation),
     /// A message in the history was replaced by a tombstone.
     Replaced(Past),
+    /// A stanza was refused. The change only replicates its idempotency key.
+    Refused(#[serde(with = "crate::wire::VariantSince::<5>")] ()),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] crate::next::Fragile),
@@ -220,6 +223,7 @@ impl Machine for Room {
             Change::Invited(invitation) => self.invitations.open(invitation),
             Change::InvitationClosed(invitation) => self.invitations.close(&invitation),
             Change::Replaced(past) => self.history.replace(past),
+            Change::Refused(()) => {}
             #[cfg(feature = "next-version")]
             Change::Steps(steps) => self.steps = steps.0,
         }
@@ -244,6 +248,11 @@ impl Machine for Room {
 impl Room {
     /// Handles a stanza, at once or after an answer of the store.
     fn take(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        // A temporary room stores no messages.
+        if env.queue.refuses(&stanza) && (self.config.persistent || env.queue == QueueState::Overfull) {
+            self.commit(Change::Refused(()), out);
+            return out.refuse(&stanza, write_queue::refusal());
+        }
         self.unlist_the_dead(out);
         if self.exists {
             occupant_id::prepare(self, env, out);

@@ -40,7 +40,7 @@ impl Room {
         let config = self.offered_config(env);
         if config.persistent && !self.config.persistent {
             self.count_for_creator(env, out);
-            self.write_behind(self.everything(&config), out);
+            out.persist(self.everything(&config));
         }
         self.reconfigure(config, self.history.last_id(), env, out);
     }

@@ -184,7 +184,7 @@ impl Room {
             let writes: Vec<_> =
                 late.map(|past| Write::Append(self.history_key(), past.id, past.stanza.to_xml())).collect();
             if !writes.is_empty() {
-                self.write_behind(writes, out);
+                out.persist(writes);
             }
         }
         self.adapt_occupants(&old, env, out);

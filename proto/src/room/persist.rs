@@ -236,17 +236,6 @@ impl Room {
         &mut self.writing.checking
     }
 
-    /// Writes data that no request waits for.
-    pub(super) fn write_behind(&mut self, writes: Vec<Write>, out: &mut Out<Self>) {
-        self.writing.pending += 1;
-        out.store(writes, |room, reply, _, _| {
-            room.writing.pending = room.writing.pending.saturating_sub(1);
-            if let Err(error) = reply {
-                tracing::warn!(%error, "this of the room is not stored");
-            }
-        });
-    }
-
     /// Holds a request until the current change is stored.
     pub(super) fn wait(&mut self, request: Stanza, out: &mut Out<Self>) {
         if self.writing.waiting.len() >= WAITING_MAX {
@@ -269,17 +258,11 @@ impl Room {
         (self.writing.stale, self.writing.refreshing) = (false, true);
         self.writing.pending += 1;
         let document = self.document(&self.config);
-        out.store(vec![document], |room, reply, _, out| {
+        out.persist_then(vec![document], |room, _, out| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
             room.writing.refreshing = false;
-            match reply {
-                // Many changes in a short time, such as invitations, lead to two writes.
-                Ok(_) => room.write_stale(out),
-                Err(error) => {
-                    tracing::warn!(%error, "subject and invitations are not stored; the next change stores them");
-                    room.writing.stale = true;
-                }
-            }
+            // Many changes in a short time, such as invitations, lead to two writes.
+            room.write_stale(out);
         });
     }
 
@@ -379,8 +362,8 @@ impl Room {
     /// Adds a temporary room to the directory, or removes it: it is listed while it is public and open.
     pub(super) fn relist(&mut self, was_listed: bool, out: &mut Out<Self>) {
         match (was_listed, self.is_listed()) {
-            (_, true) => self.write_behind(vec![self.listing(&self.config)], out),
-            (true, false) => self.write_behind(vec![self.unlisting()], out),
+            (_, true) => out.persist(vec![self.listing(&self.config)]),
+            (true, false) => out.persist(vec![self.unlisting()]),
             (false, false) => {}
         }
     }
@@ -393,7 +376,7 @@ impl Room {
     /// Removes a temporary room that ended with its node from the directory.
     pub(super) fn unlist_the_dead(&mut self, out: &mut Out<Self>) {
         if std::mem::take(&mut self.writing.listed_dead) {
-            self.write_behind(vec![self.unlisting()], out);
+            out.persist(vec![self.unlisting()]);
         }
     }
 }

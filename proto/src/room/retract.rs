@@ -38,7 +38,7 @@ impl Room {
     /// Replaces a message in the history and in the archive.
     pub(crate) fn replace(&mut self, id: u64, stanza: Stanza, out: &mut Out<Self>) {
         if self.config.persistent {
-            self.write_behind(vec![Write::Append(self.history_key(), id, stanza.to_xml())], out);
+            out.persist(vec![Write::Append(self.history_key(), id, stanza.to_xml())]);
         }
         if self.history.get(id).is_some() {
             self.commit(Change::Replaced(Past { id, at: archive::time_of(id), stanza }), out);

@@ -3,12 +3,13 @@
 
 use jid::Jid;
 
-use super::Session;
 use super::subscription::Verb;
+use super::{Change, Session};
 use crate::feature::{AddressKind, Cx, Event, Filter, Verdict};
-use crate::machine::{Env, Out};
+use crate::machine::{Env, Machine, Out};
 use crate::options::HostKind;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza, StanzaError};
+use crate::write_queue;
 
 /// Where an address leads.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,6 +47,11 @@ impl Session {
         if stanza.is_request() && (stanza.id.is_none() || stanza.payload.is_none()) {
             let text = "A request needs an id, and something that it asks for.";
             return self.bounce(sid, &stanza, Condition::BadRequest.text(text), env, out);
+        }
+        // A room decides about its own messages.
+        if env.queue.refuses(&stanza) && stanza.kind != Kind::Message(MessageType::Groupchat) {
+            self.commit(Change::Refused, out);
+            return self.bounce(sid, &stanza, write_queue::refusal(), env, out);
         }
         let place = self.place(stanza.to.as_ref(), env);
         if let Err(error) = self.charge(sid, &stanza, place, env, out) {

@@ -80,6 +80,6 @@ impl Session {
         let Unstored { bytes, .. } = std::mem::take(&mut self.under_way.unstored);
         let mut sent = self.features.get::<SentInDay>().cloned().unwrap_or_default();
         sent.budget.charge(bytes, &rate(&env.options.limits), Duration::from_millis(env.now.0));
-        Cx::of_account(self, env, out).save::<SentInDay>(&sent, |_, _, _, _| {});
+        Cx::of_account(self, env, out).persist::<SentInDay>(&sent);
     }
 }

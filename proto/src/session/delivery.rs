@@ -5,6 +5,7 @@ use crate::feature::{AddressKind, Cx, Event, Filter, Verdict};
 use crate::features::{account, pubsub, reports, store_error};
 use crate::machine::{Env, Machine, Out};
 use crate::stanza::{Condition, ErrorType, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError};
+use crate::write_queue::{self, QueueState};
 
 /// The result of the delivery rules for a stanza.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -147,6 +148,10 @@ impl Session {
         if stanza.to.is_none() || stanza.from.is_none() || Self::confirms_end_of_gone(&stanza) {
             return;
         }
+        // The session of the sender refuses messages earlier. A message that it has accepted still fits into a full queue.
+        if env.queue == QueueState::Overfull && self.is_worth_keeping(&stanza) {
+            return self.refuse_message(&stanza, write_queue::refusal(), out);
+        }
         if !self.may_receive(&stanza, env, out) {
             let text = "This message was not delivered: the recipient gets too many at the moment.";
             let error = Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait);
@@ -218,14 +223,13 @@ impl Session {
     ) -> Vec<u64> {
         let is_message = matches!(stanza.kind, Kind::Message(_));
         // Stored messages are still there although a reader is available: the former owner died during their delivery.
-        if is_message && !self.under_way.unreadable {
+        if is_message && self.under_way.delivery.retry_at.is_none() {
             self.hand_over(out);
         }
         // While older messages are being written to the store or read from it, newer ones wait behind them (RFC 6120
         // §10.1). Stored messages go to all readers, so only a message for all readers can wait.
         let is_for_readers = || sids == self.readers();
-        let passes = self.under_way.delivery.is_active || self.under_way.is_keeping();
-        let queues = passes && self.is_worth_keeping(stanza) && is_for_readers();
+        let queues = self.has_older_messages() && self.is_worth_keeping(stanza) && is_for_readers();
         if queues && self.has_room(env) {
             self.keep(stanza.clone(), env, out);
             return vec![];

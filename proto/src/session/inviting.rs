@@ -32,7 +32,7 @@ impl Session {
             };
             match found.filter(|invitation| invitation.admits(&contact, env.now)) {
                 Some(invitation) if session.has_room_for(&contact, env) => {
-                    out.store(invitation.usage(&token, &contact), |_, _, _, _| {});
+                    out.persist(invitation.usage(&token, &contact));
                     session.befriend(contact, env, out);
                 }
                 _ => session.subscription_in(&stanza, env, out),
@@ -55,10 +55,6 @@ impl Session {
             let ask = Stanza::presence(PresenceType::Subscribe).with_from(self.address.clone());
             out.route(ask.with_to(contact.clone()));
         }
-        self.persist(contact, item, None, env, out, |_, done, _, _| {
-            if let Err(error) = done {
-                tracing::warn!(condition = error.condition.name(), "an invited contact could not be stored");
-            }
-        });
+        self.persist(contact, item, None, env, out);
     }
 }

@@ -227,7 +227,7 @@ pub enum Change {
     Request(BareJid, Option<Stanza>),
     /// A message was kept under this id.
     Kept(u64),
-    /// The message could not be stored.
+    /// The message could not be stored. Only owners of version 4 record this.
     Lost,
     /// So many kept messages, up to this id, were handed over.
     Taken(u64, u64),
@@ -362,6 +362,7 @@ impl Machine for Session {
         let first = out.effects.len();
         self.expire_all(env, out);
         self.store_sent(env, out);
+        self.retry_delivery(env, out);
         self.tell_features(None, &Event::Timer, env, out);
         self.settle(first, env, out);
     }

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::delivery::nobody_there;
 use super::{Change, Session};
 use crate::feature::Event;
-use crate::features::store_error;
 use crate::machine::{Env, Machine, Out, Timestamp};
 use crate::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 use crate::store::{Key, Reply, Write, collection};
@@ -106,7 +105,6 @@ impl Session {
             let error = Condition::ServiceUnavailable.text(text);
             return self.refuse_message(&stanza, error, out);
         }
-        let original = stanza.clone();
         let domain = self.address.domain();
         // A message that returns from a disconnected client has a time stamp already.
         let is_new = !says_delay(&stanza, domain.as_str());
@@ -119,25 +117,11 @@ impl Session {
             writes.push(Write::SetField(waiting(&self.address), self.address.to_string(), vec![]));
         }
         self.commit(Change::Kept(id), out);
-        self.under_way.keeping += 1;
         if is_new {
             self.tell_features(None, &Event::Kept(&stanza, id), env, out);
         }
-        out.store(writes, move |session, reply, env, out| {
-            session.under_way.keeping = session.under_way.keeping.saturating_sub(1);
-            let Err(error) = reply else { return session.hand_over(out) };
-            session.commit(Change::Lost, out);
-            // The user may have become available meanwhile.
-            let readers = session.readers();
-            if readers.is_empty() {
-                out.refuse(&original, store_error(&error));
-            }
-            session.together(out, |session, out| {
-                for sid in readers {
-                    session.deliver(sid, original.clone(), env, out);
-                }
-            });
-        });
+        self.under_way.delivery.unwritten.push_back((id, stanza));
+        out.persist_then(writes, move |session, _, out| session.offline_written(id, out));
     }
 
     /// Whether another message can be stored.

@@ -3,10 +3,12 @@
 //! A message stays in the store until a client has it: until a managed client has acknowledged it, or until it was
 //! written to the connection of another client. If the client leaves before, the message waits again.
 
+use std::collections::VecDeque;
+
 use super::offline::waiting;
 use super::{Change, Session};
 use crate::features::bind::ReadsArchive;
-use crate::machine::{Env, Machine, Out, ToSocket};
+use crate::machine::{Env, Machine, Out, Timestamp, ToSocket};
 use crate::stanza::{Facts, Stanza};
 use crate::store::{Page, Query, Reply, Write};
 
@@ -16,12 +18,20 @@ const PAGE_MESSAGES_MAX: usize = 100;
 const FIRST_PAGE_MESSAGES: usize = 8;
 /// More messages are read from the store when the client has less than this number of bytes to read.
 const AHEAD_BYTES: usize = 256 * 1024;
+/// The time after which a failed query for stored messages is repeated, in milliseconds.
+const RETRY_MILLIS: u64 = 2_000;
 
 /// The state of a delivery. It is not replicated: another owner determines it again.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Delivery {
     /// A delivery is in progress: newer messages wait behind it.
-    pub(super) is_active: bool,
+    is_active: bool,
+    /// The next page is taken from `unwritten` at the end of this step.
+    reads_unwritten: bool,
+    /// The messages that the store has not written yet, with their ids.
+    pub(super) unwritten: VecDeque<(u64, Stanza)>,
+    /// The last query for stored messages has failed. It is repeated at this time.
+    pub(super) retry_at: Option<Timestamp>,
     /// The delivery waits until a client has read most of its messages. These clients get the messages up to that id.
     paused: Option<(Vec<u64>, u64)>,
     /// The number of bytes that were sent since a client had confirmed everything.
@@ -35,6 +45,16 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
+    /// The time of the next query after a failed one.
+    pub(super) fn timer(&self) -> Option<Timestamp> {
+        self.retry_at.filter(|_| !self.is_active)
+    }
+
+    /// The unwritten messages with higher ids.
+    fn unwritten_after(&self, id: u64) -> impl ExactSizeIterator<Item = &(u64, Stanza)> {
+        self.unwritten.range(self.unwritten.partition_point(|(other, _)| *other <= id)..)
+    }
+
     /// The number of messages for the next page, so that it contains about as many bytes as a client may have to read.
     fn page_messages(&self) -> usize {
         match self.message_bytes {
@@ -60,35 +80,94 @@ impl Session {
         if !self.under_way.delivery.is_active {
             return;
         }
-        if !first.iter().any(|sid| self.takes_more(*sid)) {
-            self.under_way.delivery.paused = Some((first, until));
+        let (after, takes_more) = (self.offline.taken, first.iter().any(|sid| self.takes_more(*sid)));
+        let delivery = &mut self.under_way.delivery;
+        delivery.reads_unwritten =
+            takes_more && delivery.unwritten_after(after).len() as u64 >= self.offline.count;
+        if !takes_more || delivery.reads_unwritten {
+            delivery.paused = Some((first, until));
             return;
         }
-        let after = self.offline.taken;
         let page =
             Page { after: Some(after), limit: self.under_way.delivery.page_messages(), ..Page::default() };
         out.ask(Query::Page(self.offline_key(), page), move |session, reply, env, out| {
-            session.under_way.delivery.is_active = false;
-            session.under_way.unreadable = reply.is_err();
-            let Ok(Reply::Page(messages)) = reply else { return };
-            let all = session.readers();
-            let first: Vec<u64> = first.into_iter().filter(|sid| all.contains(sid)).collect();
-            if first.is_empty() || session.offline.taken != after {
-                return session.hand_over(out); // gone again: it waits for others
-            }
-            let Some((last, _)) = messages.last() else {
-                if session.under_way.is_keeping() {
-                    return; // handed over as soon as it is written
-                }
-                let (count, taken) = (session.offline.count, session.offline.taken);
-                return session.commit(Change::Taken(count, taken), out);
+            let Ok(Reply::Page(messages)) = reply else {
+                let delivery = &mut session.under_way.delivery;
+                (delivery.is_active, delivery.retry_at) = (false, Some(Timestamp(env.now.0 + RETRY_MILLIS)));
+                return;
             };
-            let last = *last;
-            session.commit(Change::Taken(messages.len() as u64, last), out);
-            session.hand_over_page(&messages, &first, until, env, out);
-            session.await_written(last, out);
-            session.hand_over_to(first, until, out);
+            session.page_read(after, &messages, first, until, env, out);
         });
+    }
+
+    /// Continues the delivery from memory if no waiting message is in the store yet. So a user who returns during an outage
+    /// of the store gets messages without delay.
+    pub(super) fn deliver_unwritten(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        while std::mem::take(&mut self.under_way.delivery.reads_unwritten)
+            && let Some((first, until)) = self.under_way.delivery.paused.take()
+        {
+            let (after, delivery) = (self.offline.taken, &self.under_way.delivery);
+            let page = delivery.unwritten_after(after).take(delivery.page_messages());
+            let page: Vec<_> = page.map(|(id, message)| (*id, message.to_xml())).collect();
+            self.page_read(after, &page, first, until, env, out);
+        }
+    }
+
+    /// The store has written the messages up to this id.
+    pub(super) fn offline_written(&mut self, id: u64, out: &mut Out<Self>) {
+        let unwritten = &mut self.under_way.delivery.unwritten;
+        while unwritten.pop_front_if(|(other, _)| *other <= id).is_some() {}
+        if unwritten.is_empty() {
+            unwritten.shrink_to_fit();
+        }
+        self.hand_over(out);
+    }
+
+    /// Repeats a failed query when it is due.
+    pub(super) fn retry_delivery(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        if self.under_way.delivery.timer().is_some_and(|at| at <= env.now) {
+            self.hand_over(out);
+            if !self.under_way.delivery.is_active {
+                self.under_way.delivery.retry_at = None;
+            }
+        }
+    }
+
+    /// Whether a new message must wait behind stored ones. It does not wait for messages that cannot be read.
+    pub(super) fn has_older_messages(&self) -> bool {
+        let delivery = &self.under_way.delivery;
+        delivery.retry_at.is_none()
+            && (delivery.is_active || self.offline.count > 0 && self.under_way.is_keeping())
+    }
+
+    /// Delivers the page of messages that follows the id `after`.
+    fn page_read(
+        &mut self,
+        after: u64,
+        messages: &[(u64, Vec<u8>)],
+        first: Vec<u64>,
+        until: u64,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        (self.under_way.delivery.is_active, self.under_way.delivery.retry_at) = (false, None);
+        let all = self.readers();
+        let first: Vec<u64> = first.into_iter().filter(|sid| all.contains(sid)).collect();
+        if first.is_empty() || self.offline.taken != after {
+            return self.hand_over(out); // gone again: it waits for others
+        }
+        let Some((last, _)) = messages.last() else {
+            if self.under_way.is_keeping() {
+                return; // handed over as soon as it is written
+            }
+            let (count, taken) = (self.offline.count, self.offline.taken);
+            return self.commit(Change::Taken(count, taken), out);
+        };
+        let last = *last;
+        self.commit(Change::Taken(messages.len() as u64, last), out);
+        self.hand_over_page(messages, &first, until, env, out);
+        self.await_written(last, out);
+        self.hand_over_to(first, until, out);
     }
 
     /// Whether a client has read most of its messages.
@@ -161,13 +240,11 @@ impl Session {
     pub(super) fn go_on_delivering(&mut self, confirmed_before: u64, out: &mut Out<Self>) {
         let confirmed = self.offline.confirmed;
         if confirmed > confirmed_before {
-            // If this write fails, the messages may be delivered again after the machine was unloaded. A repeated
-            // message is better than a lost one.
             let mut writes = vec![Write::Trim(self.offline_key(), confirmed)];
             if self.offline.is_empty() {
                 writes.push(Write::RemoveField(waiting(&self.address), self.address.to_string()));
             }
-            out.store(writes, |_, _, _, _| {});
+            out.persist(writes);
         }
         if !self.offline.is_unconfirmed() {
             self.under_way.delivery.bytes = 0;

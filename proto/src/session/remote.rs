@@ -12,8 +12,9 @@ use crate::feature::{AddressKind, Cx, Filter, States, Verdict};
 use crate::features::reports;
 use crate::machine::{Env, Machine, Out, Resumption, SocketId, Timestamp, ToSocket};
 use crate::options::RemoteKind;
-use crate::stanza::{Condition, ErrorType, Kind, PresenceType, Stanza, StanzaError};
+use crate::stanza::{Condition, ErrorType, Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::stream::error::{StreamCondition, StreamError};
+use crate::write_queue;
 
 /// How long stanzas wait for a component that has lost its connection.
 const AWAY_SECONDS_MAX: u32 = 30;
@@ -129,6 +130,10 @@ impl Session {
                 let why = "this server does not talk to yours";
                 return self.end(sid, StreamError::because(StreamCondition::PolicyViolation, why), env, out);
             }
+        }
+        if env.queue.refuses(&stanza) && stanza.kind != Kind::Message(MessageType::Groupchat) {
+            self.commit(Change::Refused, out);
+            return out.refuse(&stanza, write_queue::refusal());
         }
         if reports::report_in(&stanza).is_some() && !self.takes_report(env) {
             let text = "Your server has sent too many reports. Please try again in an hour.";

@@ -68,7 +68,7 @@ impl Session {
         // The keys of the password were removed before (`account::closing`). Those that exist now belong to a new account.
         let data = collection::OF_ACCOUNT.into_iter().filter(|name| *name != collection::CREDENTIALS);
         let remove = |collection| Write::Remove(Key::new(collection, self.address.as_str()));
-        out.store(data.map(remove).collect(), |_, _, _, _| {});
+        out.persist(data.map(remove).collect());
         self.commit(Change::Forgotten, out);
     }
 

@@ -12,6 +12,7 @@ use crate::machine::{Env, Machine, Out, SocketId, ToSocket};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::Reply;
 use crate::stream::error::{StreamCondition, StreamError};
+use crate::write_queue::{self, QueueState};
 
 /// Memory of nodes that counts as one record, in bytes.
 const RECORD_BYTES: usize = 64;
@@ -118,6 +119,9 @@ impl Session {
             return out.socket(socket, ToSocket::AskAgain(holder));
         }
         match ask {
+            SessionRequest::Bind { .. } if env.queue == QueueState::Overfull => {
+                out.socket(socket, ToSocket::Refused(write_queue::refusal()));
+            }
             SessionRequest::Bind { resource, anonymous, inline } => {
                 let wish = Wish { resource, anonymous, inline, oldest: None };
                 match wish.inline.is_some() {

@@ -323,7 +323,13 @@ impl Session {
         let features = features.chain(self.features.next_timer());
         let ended = self.ended.iter().map(|ended| ended.until);
         let budgets = self.charged_until().into_iter().chain(self.under_way.unstored.due());
-        detached.chain(ended).chain(requests).chain(features).chain(budgets).min()
+        detached
+            .chain(ended)
+            .chain(requests)
+            .chain(features)
+            .chain(budgets)
+            .chain(self.under_way.delivery.timer())
+            .min()
     }
 
     /// Ends the disconnected session that would expire first, so that another client can bind a resource.

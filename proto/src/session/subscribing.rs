@@ -63,11 +63,7 @@ impl Session {
         if verb == Verb::Subscribed && passes {
             self.show_to(&contact, env, out);
         }
-        self.persist(contact, item, request, env, out, move |session, done, env, out| {
-            if let Err(error) = done {
-                session.bounce(sid, &stanza, error, env, out);
-            }
-        });
+        self.persist(contact, item, request, env, out);
     }
 
     /// A subscription stanza of the user could not be delivered (RFC 6121 §3.1.2). The server had replaced the client's
@@ -86,7 +82,7 @@ impl Session {
         let item = self.item_in(&contact, State { ask: false, ..state });
         let item = item.filter(|item| *item != Item::default());
         let request = self.requests.get(&contact).cloned();
-        self.persist(contact, item, request, env, out, |_, _, _, _| {});
+        self.persist(contact, item, request, env, out);
     }
 
     /// A contact says it to the user.
@@ -136,12 +132,7 @@ impl Session {
             self.approve(&contact, out);
             self.show_to(&contact, env, out);
         }
-        self.persist(contact, item, request, env, out, |_, done, _, _| {
-            // Presence has no answer. A probe mends what one side forgets (§4.3.2).
-            if let Err(error) = done {
-                tracing::warn!(condition = error.condition.name(), "a subscription could not be stored");
-            }
-        });
+        self.persist(contact, item, request, env, out);
     }
 
     /// The server says `subscribed` for the user.

@@ -21,8 +21,6 @@ pub(crate) struct UnderWay {
     pub(super) questions: usize,
     /// Received stanzas of managed clients that do not count as handled yet.
     pub(super) came: Vec<Came>,
-    /// The number of messages that are being stored.
-    pub(super) keeping: usize,
     /// The number of writes of a former owner that are being repeated. They can contain stored messages.
     pub(super) writes_again: usize,
     /// The remaining budget of the account for messages.
@@ -31,8 +29,6 @@ pub(crate) struct UnderWay {
     pub(super) unstored: Unstored,
     /// The delivery of stored messages.
     pub(super) delivery: Delivery,
-    /// The stored messages could not be read.
-    pub(super) unreadable: bool,
     /// The message that is being delivered to several clients.
     pub(super) share: Option<Share>,
     /// Sessions whose queue exceeds its limit. They end with this step.
@@ -97,7 +93,7 @@ type Next<A> = Box<dyn FnOnce(&mut Session, A, &Env<'_>, &mut Out<Session>) + Se
 impl UnderWay {
     /// Whether messages may be in the process of being stored.
     pub(super) fn is_keeping(&self) -> bool {
-        self.keeping > 0 || self.writes_again > 0
+        !self.delivery.unwritten.is_empty() || self.writes_again > 0
     }
 }
 
@@ -154,11 +150,13 @@ impl Session {
 
     /// Examines the effects of this step, starting with number `first`.
     pub(super) fn settle(&mut self, first: usize, env: &Env<'_>, out: &mut Out<Self>) {
+        self.deliver_unwritten(env, out);
         self.relieve(env, out);
         self.charge_fanout(&out.effects[first..], env);
         let is_plain = |effect: &Effect<Self>| match effect {
             Effect::Route(stanza) => self.sid_of_answered(stanza).is_none(),
             Effect::Fanout { .. } | Effect::Socket(..) | Effect::Order(..) | Effect::Connect(_) => true,
+            Effect::Persist(_, then) => then.is_none(),
             Effect::Ask(..)
             | Effect::Store(..)
             | Effect::Derive(..)
@@ -179,6 +177,7 @@ impl Session {
                 },
                 Effect::Ask(query, then) => Effect::Ask(query, self.counted(then)),
                 Effect::Store(writes, then) => Effect::Store(writes, self.counted(then)),
+                Effect::Persist(writes, then) => Effect::Persist(writes, then.map(|then| self.counted(then))),
                 Effect::Derive(password, then) => Effect::Derive(password, self.counted(then)),
                 Effect::Tell(what, then) => Effect::Tell(what, self.counted(then)),
                 Effect::Census(domain, then) => Effect::Census(domain, self.counted(then)),

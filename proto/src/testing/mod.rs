@@ -8,6 +8,7 @@ mod fixtures;
 pub mod framer;
 mod managed;
 mod nodes;
+mod steps;
 mod store;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,7 +21,7 @@ pub use self::managed::SmCounts;
 pub use self::store::MemoryStore;
 use crate::feature::{Feature, Features};
 use crate::machine::{
-    Connect, Derived, Effect, Env, Machine, Out, Resumption, SocketId, Then, Timestamp, ToSocket,
+    Connect, Derived, Effect, Env, Machine, Out, Persisted, Resumption, SocketId, Then, Timestamp, ToSocket,
 };
 use crate::options::Options;
 use crate::room::{self, Room};
@@ -28,6 +29,7 @@ use crate::session::{self, LostAddresses, Order, Session};
 use crate::stanza::{Kind, PresenceType, Stanza, StanzaError};
 use crate::store::{Reply, StoreError, Write, collection};
 use crate::stream::StreamError;
+use crate::write_queue::QueueState;
 
 /// A client of the world: its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -39,6 +41,8 @@ pub struct World {
     pub options: Options,
     /// The store.
     pub store: MemoryStore,
+    /// The state of the queue of writes.
+    pub queue: QueueState,
     /// Now.
     pub now: Timestamp,
     /// Stanzas for other domains, in order.
@@ -82,6 +86,8 @@ enum Event {
     RoomAlarm(BareJid),
     SessionThen(BareJid, Then<Session>, Result<Reply, StoreError>),
     SessionWrite(BareJid, Vec<Write>, Then<Session>),
+    SessionPersist(BareJid, Vec<Write>, Option<Persisted<Session>>),
+    RoomPersisted(BareJid, Persisted<Room>),
     RoomThen(BareJid, Then<Room>, Result<Reply, StoreError>),
     SessionStep(BareJid, nodes::Step),
     RoomDerived(BareJid, Derived<Room>, Box<str>),
@@ -115,6 +121,7 @@ impl World {
             options,
             store: MemoryStore::default(),
             now: Timestamp(1_700_000_000_000),
+            queue: QueueState::Normal,
             outside: vec![],
             connects: vec![],
             features: Features::new(features),
@@ -316,108 +323,6 @@ impl World {
         self.rooms.retain(|_, copies| !copies.machine().is_idle());
     }
 
-    fn step(&mut self, event: Event) {
-        match event {
-            Event::Session(address, input) => {
-                let counted = counted(&input);
-                self.session_step(address.clone(), |machine, env, out| {
-                    machine.handle(input, env, out);
-                    // Here everything is safe at once.
-                    counted.into_iter().for_each(|(sid, number)| machine.count(sid, number, out));
-                });
-            }
-            Event::SessionAlarm(address) => {
-                self.session_step(address, |machine, env, out| machine.on_timer(env, out));
-            }
-            Event::SessionThen(address, then, answer) => {
-                self.session_step(address, |machine, env, out| then(machine, answer, env, out));
-            }
-            Event::SessionWrite(address, writes, then) => {
-                let answer = self.store.write(&writes);
-                self.answer(Event::SessionThen(address, then, answer));
-            }
-            Event::SessionStep(address, step) => self.session_step(address, step),
-            Event::RoomAlarm(address) => {
-                self.room_step(address, |machine, env, out| machine.on_timer(env, out));
-            }
-            Event::Room(address, input) => {
-                self.room_step(address, |machine, env, out| machine.handle(input, env, out));
-            }
-            Event::RoomThen(address, then, answer) => {
-                self.room_step(address, |machine, env, out| then(machine, answer, env, out));
-            }
-            Event::RoomDerived(address, then, password) => {
-                let credentials = derive(&password);
-                self.room_step(address, |machine, env, out| then(machine, credentials, env, out));
-            }
-        }
-    }
-
-    fn session_step(
-        &mut self,
-        address: BareJid,
-        step: impl FnOnce(&mut Session, &Env<'_>, &mut Out<Session>),
-    ) {
-        let Self { sessions, store, features, options, now, random, .. } = self;
-        let env = env(random, *now, options, features);
-        let copies = sessions.entry(address.clone()).or_insert_with(|| load(store, &address));
-        let out = copies.step(&env, step);
-        for effect in out.effects {
-            match effect {
-                Effect::Ask(query, then) => {
-                    let answer = self.store.ask(&query);
-                    self.answer(Event::SessionThen(address.clone(), then, answer));
-                }
-                Effect::Store(writes, then) => {
-                    let write = Event::SessionWrite(address.clone(), writes, then);
-                    match &mut self.unwritten {
-                        Some(unwritten) => unwritten.push_back(write),
-                        None => self.step(write),
-                    }
-                }
-                Effect::Derive(password, then) => self.continue_with(&address, then, derive(&password)),
-                Effect::Route(stanza) => self.route(stanza),
-                Effect::Fanout { stanza, to } => self.fanout(&stanza, to),
-                Effect::Socket(socket, what) => self.tell(socket, what),
-                Effect::Order(account, order) => self.order(account, order),
-                Effect::Connect(connect) => self.connects.push(connect),
-                Effect::Tell(what, then) => {
-                    self.tell_nodes(what);
-                    self.continue_with(&address, then, 0);
-                }
-                Effect::Census(domain, then) => self.continue_with(&address, then, self.census(&domain)),
-            }
-        }
-    }
-
-    fn room_step(&mut self, address: BareJid, step: impl FnOnce(&mut Room, &Env<'_>, &mut Out<Room>)) {
-        let Self { rooms, store, features, options, now, random, .. } = self;
-        let env = env(random, *now, options, features);
-        let copies = rooms.entry(address.clone()).or_insert_with(|| load(store, &address));
-        let out = copies.step(&env, step);
-        for effect in out.effects {
-            match effect {
-                Effect::Ask(query, then) => {
-                    let answer = self.store.ask(&query);
-                    self.answer(Event::RoomThen(address.clone(), then, answer));
-                }
-                Effect::Store(writes, then) => {
-                    let answer = self.store.write(&writes);
-                    self.answer(Event::RoomThen(address.clone(), then, answer));
-                }
-                Effect::Derive(password, then) => {
-                    self.events.push_back(Event::RoomDerived(address.clone(), then, password));
-                }
-                Effect::Route(stanza) => self.route(stanza),
-                Effect::Fanout { stanza, to } => self.fanout(&stanza, to),
-                Effect::Socket(socket, what) => self.tell(socket, what),
-                Effect::Order(account, order) => self.order(account, order),
-                Effect::Connect(connect) => self.connects.push(connect),
-                Effect::Tell(..) | Effect::Census(..) => panic!("rooms tell nodes nothing"),
-            }
-        }
-    }
-
     fn answer(&mut self, event: Event) {
         self.answers.as_mut().unwrap_or(&mut self.events).push_back(event);
     }
@@ -471,7 +376,7 @@ impl Client {
 fn env<'a>(random: &mut u64, now: Timestamp, options: &'a Options, features: &'a Features) -> Env<'a> {
     // Steps of the golden ratio: distinct, and the same in every run.
     *random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    Env { now, random: *random, options, features }
+    Env { now, random: *random, options, features, queue: Default::default() }
 }
 
 fn load<M: Machine>(store: &MemoryStore, address: &BareJid) -> Copies<M> {

@@ -66,10 +66,13 @@ impl MemoryStore {
     /// [`StoreError::Away`] if it was told to fail.
     pub fn write(&mut self, writes: &[Write]) -> Result<Reply, StoreError> {
         self.reach()?;
-        for write in writes {
-            self.write_one(write);
-        }
+        self.persist(writes);
         Ok(Reply::Done)
+    }
+
+    /// Performs writes that are repeated until they succeed.
+    pub fn persist(&mut self, writes: &[Write]) {
+        writes.iter().for_each(|write| self.write_one(write));
     }
 
     fn reach(&self) -> Result<(), StoreError> {

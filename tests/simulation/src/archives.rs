@@ -1,12 +1,12 @@
-//! Compares the archive of each account (XEP-0313) with what its owner acknowledged and delivered.
+//! Compares the archive of each account and room (XEP-0313) with what its owner acknowledged and delivered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::BareJid;
+use muster_proto::store::{Key, collection};
 
-use crate::client::Role;
 use crate::client::connection::DOMAIN;
 use crate::client::session::{Kind, Message};
+use crate::client::{PERSISTENT_ROOM, Role};
 use crate::invariant::Invariant;
 use crate::oracle::Oracle;
 use crate::parser::Parser;
@@ -17,16 +17,23 @@ type Written = (Message, u32);
 
 /// Reads all archives and reports differences to the oracle.
 pub async fn compare(store: &Store, roles: &[Role], oracle: &Oracle) {
-    for role in roles {
-        let account = BareJid::new(&format!("u{}@{DOMAIN}", role.number)).expect("a simple name");
-        let entries = store.archive(&account).await;
-        let archived = entries.into_iter().filter_map(|xml| written(&xml)).collect::<Vec<_>>();
-        for what in differences(
-            &archived,
-            &oracle.acknowledged_chats(role.number),
-            &oracle.chats_received_by(role.number),
-        ) {
-            oracle.fault(Invariant::Archived, &format!("archive of u{}: {what}", role.number));
+    let accepted = oracle.accepted();
+    let accounts = roles.iter().map(|role| (Kind::Chat, role.number));
+    for (kind, number) in accounts.chain([(Kind::Room, PERSISTENT_ROOM)]) {
+        let (key, received) = match kind {
+            Kind::Chat => (
+                Key::new(collection::ARCHIVE, format!("u{number}@{DOMAIN}")),
+                oracle.chats_received_by(number),
+            ),
+            Kind::Room => (Key::new(collection::HISTORY, format!("r{number}@conference.{DOMAIN}")), vec![]),
+        };
+        let belongs = |message: &&Message| {
+            message.kind == kind && (message.to == number || kind == Kind::Chat && message.from == number)
+        };
+        let acknowledged: Vec<_> = accepted.iter().filter(belongs).cloned().collect();
+        let archived: Vec<_> = store.log(key.clone()).await.iter().filter_map(|xml| written(xml)).collect();
+        for (invariant, what) in differences(&archived, &acknowledged, &received) {
+            oracle.fault(invariant, &format!("archive of {}: {what}", key.owner));
         }
     }
 }
@@ -37,12 +44,16 @@ fn written(xml: &[u8]) -> Option<Written> {
     parser.feed(xml);
     parser.next()?;
     let stanza = parser.next()?;
-    Message::read(stanza.attr("id")?).filter(|(message, _)| message.kind == Kind::Chat)
+    Message::read(stanza.attr("id")?)
 }
 
 /// The errors in an archive: acknowledged messages must be there, each of them once, in the order in which each session
 /// of the client received them.
-fn differences(archive: &[Written], acknowledged: &[Message], received: &[Vec<Written>]) -> Vec<String> {
+fn differences(
+    archive: &[Written],
+    acknowledged: &[Message],
+    received: &[Vec<Written>],
+) -> Vec<(Invariant, String)> {
     let mut found = vec![];
     let mut places = BTreeMap::new();
     for (place, entry) in archive.iter().enumerate() {
@@ -52,7 +63,8 @@ fn differences(archive: &[Written], acknowledged: &[Message], received: &[Vec<Wr
     }
     let messages: BTreeSet<&Message> = archive.iter().map(|(message, _)| message).collect();
     let missing = acknowledged.iter().filter(|message| !messages.contains(message));
-    found.extend(missing.map(|message| format!("{} was acknowledged and is missing", message.id(0))));
+    let missing = missing
+        .map(|message| (Invariant::Stored, format!("{} was acknowledged and is missing", message.id(0))));
     for session in received {
         let order: Vec<usize> = session.iter().filter_map(|entry| places.get(entry).copied()).collect();
         if let Some(at) = order.windows(2).position(|two| two[0] > two[1]) {
@@ -64,7 +76,7 @@ fn differences(archive: &[Written], acknowledged: &[Message], received: &[Vec<Wr
             ));
         }
     }
-    found
+    missing.chain(found.into_iter().map(|what| (Invariant::Archived, what))).collect()
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Scripted clients on a simulated cluster. These tests need slow links, or a fault at an exact moment.
 
+mod outages;
+
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
@@ -18,8 +20,22 @@ fn on_three_nodes(
     slow_ms: u64,
     test: impl AsyncFnOnce(Scene, Vec<Connection>) + 'static,
 ) {
-    simulate(seed, Script { nodes: Some(3), ..Script::default() }, false, async move |scene, _, mut rng| {
-        start(&scene, clients, Duration::from_millis(slow_ms), &mut rng).await;
+    on_nodes(
+        seed,
+        Script { nodes: Some(3), slow: Duration::from_millis(slow_ms), ..Script::default() },
+        clients,
+        test,
+    );
+}
+
+fn on_nodes(
+    seed: u64,
+    script: Script,
+    clients: usize,
+    test: impl AsyncFnOnce(Scene, Vec<Connection>) + 'static,
+) {
+    simulate(seed, script, false, async move |scene, script, mut rng| {
+        start(&scene, clients, script.slow, &mut rng).await;
         let mut all = Vec::new();
         for number in 0..clients {
             let mut client = Connection::open(&scene.network, 0, &format!("u{number}")).await.unwrap();
@@ -97,6 +113,19 @@ fn a_node_that_was_away_reads_the_settings_when_it_returns() {
     });
 }
 
+/// All clients enable stream management and enter the room.
+async fn enter_room(clients: &mut [Connection]) {
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
+        let muc = "<x xmlns='http://jabber.org/protocol/muc'/>";
+        client.send(&format!("<presence to='{ROOM}/{number}'>{muc}</presence>")).await.unwrap();
+        wait_for(client, "<subject").await;
+        if number == 0 {
+            ask(client, &format!("to='{ROOM}'"), &crate::client::configuration(true)).await;
+        }
+    }
+}
+
 fn burst(to: &str, kind: &str, count: usize) -> String {
     (0..count)
         .map(|number| format!("<message to='{to}' type='{kind}'><body>{number}</body></message>"))
@@ -126,17 +155,7 @@ fn the_distance_between_nodes_is_not_taken_for_overload() {
 fn a_burst_to_a_room_arrives_once_and_in_order_while_a_node_leaves_or_dies() {
     for seed in 0..12 {
         on_three_nodes(seed, 30, 10, async move |scene, mut clients| {
-            for (number, client) in clients.iter_mut().enumerate() {
-                client.send("<enable xmlns='urn:xmpp:sm:3'/>").await.unwrap();
-                let muc = "<x xmlns='http://jabber.org/protocol/muc'/>";
-                client.send(&format!("<presence to='{ROOM}/{number}'>{muc}</presence>")).await.unwrap();
-                wait_for(client, "<subject").await;
-                if number == 0 {
-                    let form = "<x xmlns='jabber:x:data' type='submit'/>";
-                    let query = format!("<query xmlns='http://jabber.org/protocol/muc#owner'>{form}</query>");
-                    ask(client, &format!("to='{ROOM}'"), &query).await;
-                }
-            }
+            enter_room(&mut clients).await;
             clients[0].send(&burst(ROOM, "groupchat", 150)).await.unwrap();
             sleep(Duration::from_millis(40 + 10 * seed)).await;
             let place = 1 + seed as usize % 2;

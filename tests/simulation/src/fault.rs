@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_proto::store::StoreError;
 use tokio::time::sleep;
 
 use crate::history::History;
@@ -16,6 +17,8 @@ use crate::store::Store;
 pub enum Fault {
     /// A process is killed, or its whole machine.
     Kill(Place, bool),
+    /// All processes are killed at once.
+    KillAll,
     /// A process is paused.
     Pause(Place),
     /// A node reaches no other node. The flag tells whether clients reach it.
@@ -30,6 +33,8 @@ pub enum Fault {
     Drop(Place, Place),
     /// The store does not answer.
     StoreAway,
+    /// The store answers queries, but writes nothing.
+    DiskFull,
     /// The store does not answer this node.
     StoreCut(Place),
     /// The register loses its newest views.
@@ -84,7 +89,10 @@ pub fn are_borne(nodes: usize, acts: &[Act]) -> bool {
             || matches!(fault, Fault::CutLink(..) | Fault::CutOneWay(..))
     };
     let is_gone = acts.iter().any(|act| takes(&act.fault));
-    wanted < 2 && acts.len() - wanted < 2 && !(is_alone && is_gone)
+    wanted < 2
+        && acts.len() - wanted < 2
+        && !(is_alone && is_gone)
+        && acts.iter().all(|act| act.fault != Fault::KillAll)
 }
 
 /// The faults of a seed.
@@ -127,9 +135,8 @@ fn fault(nodes: usize, rng: &mut Rng) -> Fault {
         12 => Fault::CutOneWay(one, other),
         13..15 => Fault::Slow(one, other, rng.millis(20, 400)),
         15..17 => Fault::Drop(one, other),
-        // `StoreCut` is only used by scenes. An owner that cannot read a user's stored messages delivers newer ones
-        // first, so that the user can be reached without the store. Then the order of messages between two users is not
-        // kept.
+        // Only scenes use `StoreCut` and `KillAll`.
+        17 if one < other => Fault::DiskFull,
         17 => Fault::StoreAway,
         18 => Fault::RollBack(1 + rng.below(3)),
         19..21 => Fault::Drain(one),
@@ -156,11 +163,7 @@ impl Act {
                 sleep(self.lasts).await;
                 start(nodes, place);
             }
-            Fault::Pause(place) => {
-                nodes.pause(place, true);
-                sleep(self.lasts).await;
-                nodes.pause(place, false);
-            }
+            Fault::Pause(place) => for_a_time(self.lasts, |is_on| nodes.pause(place, is_on)).await,
             Fault::CutOff(place, clients) => {
                 let others =
                     all.into_iter().filter(|other| *other != place).chain(clients.then_some(OUTSIDE));
@@ -180,16 +183,17 @@ impl Act {
                     sleep(rng.millis(20, 900)).await;
                 }
             }
-            Fault::StoreAway => {
-                store.set_away(true);
+            Fault::KillAll => {
+                all.iter().for_each(|place| nodes.kill(*place, false));
                 sleep(self.lasts).await;
-                store.set_away(false);
+                all.iter().for_each(|place| start(nodes, *place));
             }
-            Fault::StoreCut(place) => {
-                store.cut(place, true);
-                sleep(self.lasts).await;
-                store.cut(place, false);
+            Fault::StoreAway => for_a_time(self.lasts, |is_on| store.set_away(is_on)).await,
+            Fault::DiskFull => {
+                let error = || StoreError::Away("the disk is full".into());
+                for_a_time(self.lasts, |is_on| store.fail_writes(is_on.then(error))).await;
             }
+            Fault::StoreCut(place) => for_a_time(self.lasts, |is_on| store.cut(place, is_on)).await,
             Fault::RollBack(most) => {
                 let lost = store.roll_back(most);
                 note!(history, "the register has lost {lost} views");
@@ -213,9 +217,14 @@ impl Act {
 }
 
 async fn cut(network: &Network, ways: &[(Place, Place)], lasts: Duration) {
-    ways.iter().for_each(|(from, to)| network.cut(*from, *to, true));
+    for_a_time(lasts, |is_on| ways.iter().for_each(|(from, to)| network.cut(*from, *to, is_on))).await;
+}
+
+/// Switches a fault on, and off after this time.
+async fn for_a_time(lasts: Duration, switch: impl Fn(bool)) {
+    switch(true);
     sleep(lasts).await;
-    ways.iter().for_each(|(from, to)| network.cut(*from, *to, false));
+    switch(false);
 }
 
 fn start(nodes: &Nodes, place: Place) {

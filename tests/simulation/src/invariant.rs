@@ -14,13 +14,15 @@ pub enum Demand {
 pub enum Invariant {
     /// A stanza that was acknowledged is delivered, or stored until its receiver comes (XEP-0198 §4).
     Kept,
-    /// The server does not return an acknowledged stanza as an error.
+    /// The server does not return an acknowledged stanza as an error, unless the store is unavailable.
     NotRefused,
     /// A resumed session receives no stanza twice (XEP-0198 §5).
     NotDoubled,
     /// Stanzas from one sender to one receiver arrive in order (RFC 6120 §10.1).
     PairOrder,
-    /// An acknowledged message is in the archives of its sender and its receiver, once, in the order of delivery (XEP-0313).
+    /// An acknowledged message is in the archives of its sender and its receiver, or of its room (XEP-0313).
+    Stored,
+    /// A message is in an archive once, in the order of delivery (XEP-0313).
     Archived,
     /// All occupants of a room receive messages in the same order (XEP-0045 §7.4).
     RoomOrder,
@@ -48,11 +50,12 @@ pub enum Invariant {
 
 impl Invariant {
     /// All of them.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Kept,
         Self::NotRefused,
         Self::NotDoubled,
         Self::PairOrder,
+        Self::Stored,
         Self::Archived,
         Self::RoomOrder,
         Self::ExactCount,
@@ -70,7 +73,7 @@ impl Invariant {
     /// When the invariant must hold. Violations under other faults are only counted.
     pub fn demand(self) -> Demand {
         match self {
-            Self::OneWriter => Demand::Always,
+            Self::OneWriter | Self::Stored => Demand::Always,
             Self::NotDoubled | Self::OneOwner => Demand::SingleFault,
             Self::Kept | Self::NotRefused => Demand::SingleFault,
             Self::SessionSurvives | Self::RoomSurvives => Demand::SingleFault,

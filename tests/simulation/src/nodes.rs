@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use muster_actors::{ClientListener, ListenerTls, Status, System};
+use muster_actors::{ClientListener, ListenerTls, Status, System, storage};
 use muster_cluster::{Config, Limits, Roles, simulation};
 use muster_proto::options::Options;
 use muster_proto::service::Live;
@@ -45,6 +45,8 @@ struct All {
 pub struct Setting {
     /// The options for users.
     pub options: Options,
+    /// The limits of the queue of writes.
+    pub storage: storage::Config,
     /// The limits between nodes.
     pub limits: Limits,
     /// The number of initial nodes that own slots. The others only hold connections. Nodes that join later own slots.
@@ -134,7 +136,7 @@ impl Nodes {
         let version = all.nodes[place].version;
         note!(all.history, "n{place} starts with version {version}");
         let rng = all.rng.fork();
-        let (line, lane) = all.store.line(place, rng);
+        let (storage, lane) = all.store.connect(place, &all.setting.storage, rng);
         let line_task = tokio::task::spawn_local(lane).abort_handle();
         all.network.listen(place, Port::Links);
         all.network.listen(place, Port::Clients);
@@ -154,7 +156,7 @@ impl Nodes {
         let config = Config { limits, roles, messages: version, ..Config::alone(environment::name(place)) };
         // Clones of the options share the settings of administrators; real nodes do not.
         let options = Options { live: Live::default(), ..all.setting.options.clone() };
-        let system = System::simulate(options, config, Arc::new(line), environment.clone());
+        let system = System::simulate(options, config, storage, environment.clone());
         let system = system.expect("the configuration is plain");
         tokio::task::spawn_local(accept(all.network.clone(), place, system.clone()));
         drop(outside);

@@ -12,6 +12,7 @@ use crate::history::History;
 use crate::invariant::Invariant;
 use crate::network::Place;
 use crate::note;
+use crate::store::Store;
 
 /// The present task of the clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +31,7 @@ type SessionKey = (usize, u32);
 /// The oracle of a history.
 pub struct Oracle {
     history: History,
+    store: Store,
     phase: Cell<Phase>,
     known: RefCell<Known>,
 }
@@ -62,8 +64,8 @@ struct Delivery {
 
 impl Oracle {
     /// An oracle without records.
-    pub fn new(history: History) -> Self {
-        Self { history, phase: Cell::new(Phase::Talk), known: RefCell::default() }
+    pub fn new(history: History, store: Store) -> Self {
+        Self { history, store, phase: Cell::new(Phase::Talk), known: RefCell::default() }
     }
 
     /// The present task of the clients.
@@ -136,9 +138,26 @@ impl Oracle {
     /// The message came back as an error. This is a violation if the sender had the right to send it.
     pub fn refused(&self, message: &Message, why: &str, may_speak: bool) {
         self.known.borrow_mut().sent.entry(message.clone()).or_default().refused = true;
-        if may_speak {
+        let needed_store = why.contains("type='wait'") && self.has_store_failed_since(message);
+        if may_speak && !needed_store {
             self.fault(Invariant::NotRefused, &format!("{} came back: {why}", message.id(0)));
         }
+    }
+
+    /// Whether the store has failed after the message was sent.
+    fn has_store_failed_since(&self, message: &Message) -> bool {
+        self.store.failed_at() > self.known.borrow().sent.get(message).and_then(|delivery| delivery.at)
+    }
+
+    /// A client has received a message from offline storage. Newer messages overtake it if it cannot be read, so its
+    /// position is only checked if the store has not failed.
+    pub fn received_stored(&self, client: usize, session: u32, message: &Message, of: u32) {
+        let entry = ((client, session), message.clone(), of);
+        if !self.has_store_failed_since(message) || !self.known.borrow_mut().once.insert(entry) {
+            return self.received(client, session, message, of);
+        }
+        note!(self.history, "u{client} receives {} from the store", message.id(of));
+        self.known.borrow_mut().sent.entry(message.clone()).or_default().received.insert(client);
     }
 
     /// A client has received a message, which its sender sent in session `of`.
@@ -182,19 +201,14 @@ impl Oracle {
         self.known.borrow_mut().sees.insert((client, room), occupants);
     }
 
-    /// Whether all messages that must arrive have arrived.
-    pub fn acknowledged_chats(&self, client: usize) -> Vec<Message> {
+    /// The messages that were acknowledged and not refused.
+    pub fn accepted(&self) -> Vec<Message> {
         let known = self.known.borrow();
-        let acknowledged = known.sent.iter().filter(|(message, delivery)| {
-            delivery.acked
-                && !delivery.refused
-                && message.kind == Kind::Chat
-                && [message.from, message.to].contains(&client)
-        });
+        let acknowledged = known.sent.iter().filter(|(_, delivery)| delivery.acked && !delivery.refused);
         acknowledged.map(|(message, _)| message.clone()).collect()
     }
 
-    /// Looks for violations at the end.
+    /// The chat messages that each session of a client has received, in order.
     pub fn chats_received_by(&self, client: usize) -> Vec<Vec<(Message, u32)>> {
         let known = self.known.borrow();
         let sessions = known.received.iter().filter(|((who, _), _)| *who == client);
@@ -204,13 +218,13 @@ impl Oracle {
         sessions.map(|(_, received)| chats(received)).collect()
     }
 
-    /// The receivers that have not received a message.
+    /// Whether all messages that must arrive have arrived.
     pub fn is_served(&self, roles: &[Role]) -> bool {
         let known = self.known.borrow();
         known.must.iter().all(|message| known.missing(message, roles).is_empty())
     }
 
-    /// Clients that entered later do not get the message.
+    /// Looks for violations at the end.
     pub fn judge(&self, roles: &[Role]) {
         let mut found = vec![];
         {
@@ -233,7 +247,7 @@ impl Oracle {
 }
 
 impl Known {
-    /// Any two sessions received their common messages in the same order.
+    /// The receivers that have not received a message.
     fn missing(&self, message: &Message, roles: &[Role]) -> Vec<usize> {
         let received = self.sent.get(message).map(|delivery| &delivery.received);
         let receivers: Vec<usize> = match message.kind {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
-use muster_actors::storage::Batch;
+use muster_actors::storage::{self, Batch};
 use muster_cluster::Limits;
 use muster_proto::BareJid;
 use muster_proto::options::{Domain, Options};
@@ -72,6 +72,10 @@ pub struct Script {
     pub crowd: Option<usize>,
     /// The delay of small messages between nodes until all faults are removed.
     pub slow: Duration,
+    /// The limits of the queue of writes.
+    pub storage: storage::Config,
+    /// The mean interval between the messages of a client, in milliseconds.
+    pub pace: Option<u64>,
     /// The limits between nodes.
     pub limits: Limits,
     /// Nodes have two versions, and each changes its version with a restart.
@@ -127,6 +131,7 @@ pub(crate) fn simulate<F: Future + 'static>(
             Setting {
                 options: options(),
                 limits: script.limits.clone(),
+                storage: script.storage.clone(),
                 owners: count - script.edges,
                 two_versions: script.two_versions,
             },
@@ -218,7 +223,7 @@ pub(crate) async fn start(scene: &Scene, accounts: usize, slow: Duration, rng: &
 
 async fn direct(scene: Scene, script: Script, mut rng: Rng) -> Outcome {
     let Scene { nodes, network, store, history } = scene.clone();
-    let oracle = Rc::new(Oracle::new(history.clone()));
+    let oracle = Rc::new(Oracle::new(history.clone(), store.clone()));
     let mut roles = match script.crowd {
         Some(count) => crowd(count),
         None => choose_roles(&mut rng),
@@ -228,9 +233,12 @@ async fn direct(scene: Scene, script: Script, mut rng: Rng) -> Outcome {
         false => fault::plan(nodes.count(), &mut rng),
     };
     let acts = script.acts.unwrap_or(drawn);
-    let (single, borne) = (acts.len() < 2, fault::are_borne(nodes.count(), &acts));
+    let borne = fault::are_borne(nodes.count(), &acts);
+    let single = borne && acts.len() < 2;
     note!(history, "{} nodes, {} clients, {acts:?}", nodes.count(), roles.len());
-    roles.iter_mut().for_each(|role| role.asks_again = !single);
+    for role in &mut roles {
+        (role.asks_again, role.pace) = (!single, script.pace.unwrap_or(role.pace));
+    }
     start(&scene, roles.len(), script.slow, &mut rng).await;
     let begin = |role: &Role, rng: &mut Rng| {
         let client = Client::new(role.clone(), rng.fork(), network.clone(), nodes.clone(), oracle.clone());

@@ -1,4 +1,5 @@
 //! The store that all nodes share, and the connection of each node to it: delayed, in order, and sometimes interrupted.
+//! Each node has the real queue of writes and the real credential cache in front of its connection.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -6,12 +7,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use muster_actors::storage::{Batch, Memory, Pending, Storage};
+use muster_actors::storage::{
+    Backend, Batch, Config, CredentialCache, Mark, Memory, Pending, Remembered, RetryingStorage, Storage,
+};
 use muster_cluster::{MemoryRegister, RegisterError, ViewRegister};
-use muster_proto::BareJid;
-use muster_proto::store::{Key, Page, Query, Reply, StoreError, collection};
+use muster_proto::store::{Key, Page, Query, Reply, StoreError};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::commits::Commits;
 use crate::network::Place;
@@ -20,9 +22,8 @@ use crate::rng::Rng;
 /// The time after which a query to an unreachable store fails.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The interval at which a write to an unreachable store is repeated. Like the write queue of a real node, it waits
-/// until the store is back.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// The interval at which the queue of a node repeats writes.
+const TICK: Duration = Duration::from_millis(250);
 
 /// The store.
 #[derive(Clone)]
@@ -32,6 +33,10 @@ struct Shared {
     memory: Memory,
     register: MemoryRegister,
     away: AtomicBool,
+    /// The answer to all writes.
+    write_error: Mutex<Option<StoreError>>,
+    /// When a request last failed.
+    failed_at: Mutex<Option<Instant>>,
     /// The nodes that do not reach the store.
     cut: Mutex<BTreeSet<Place>>,
     /// All agreed views, for a rollback.
@@ -50,6 +55,8 @@ impl Default for Store {
             memory: Memory::default(),
             register: MemoryRegister::default(),
             away: AtomicBool::new(false),
+            write_error: Mutex::default(),
+            failed_at: Mutex::default(),
             cut: Mutex::default(),
             views: Mutex::default(),
             writers: Commits::default(),
@@ -64,6 +71,16 @@ impl Store {
         self.0.register.set_away(away);
     }
 
+    /// Lets all writes fail with this error, or succeed again. Queries are still answered.
+    pub fn fail_writes(&self, error: Option<StoreError>) {
+        *lock(&self.0.write_error) = error;
+    }
+
+    /// When a request last failed.
+    pub fn failed_at(&self) -> Option<Instant> {
+        *lock(&self.0.failed_at)
+    }
+
     /// Stops or restores the answers to one node.
     pub fn cut(&self, from: Place, cut: bool) {
         match cut {
@@ -75,6 +92,7 @@ impl Store {
     /// Restores the answers to all nodes.
     pub fn heal(&self) {
         self.set_away(false);
+        self.fail_writes(None);
         lock(&self.0.cut).clear();
     }
 
@@ -95,10 +113,10 @@ impl Store {
         self.0.memory.write(batch).await.expect("it is open");
     }
 
-    /// The archived messages of an account, oldest first.
-    pub async fn archive(&self, account: &BareJid) -> Vec<Vec<u8>> {
+    /// The entries of a log, oldest first.
+    pub async fn log(&self, key: Key) -> Vec<Vec<u8>> {
         let page = Page { limit: usize::MAX, ..Page::default() };
-        let query = Query::Page(Key::new(collection::ARCHIVE, account.as_str()), page);
+        let query = Query::Page(key, page);
         match self.0.memory.query(query).await.expect("it is open") {
             Reply::Page(entries) => entries.into_iter().map(|(_, xml)| xml).collect(),
             other => panic!("{other:?} is not a page"),
@@ -124,43 +142,63 @@ impl Store {
     }
 
     /// The connection of a node to the store, and the task that runs it. The task ends with the node.
-    pub fn line(&self, of: Place, rng: Rng) -> (Line, impl Future<Output = ()> + use<>) {
+    pub fn connect(
+        &self,
+        of: Place,
+        config: &Config,
+        mut rng: Rng,
+    ) -> (Arc<dyn Storage>, impl Future<Output = ()> + use<>) {
         let (jobs, mut todo) = mpsc::unbounded_channel();
         let waiting = Arc::new(AtomicUsize::new(0));
-        let line = Line { of, jobs, waiting: waiting.clone(), store: self.clone() };
-        let (store, mut rng) = (self.clone(), rng);
-        let run = async move {
-            while let Some(job) = todo.recv().await {
+        let line = Arc::new(Line { of, jobs, waiting: waiting.clone(), store: self.clone() });
+        let queue =
+            Arc::new(RetryingStorage::without_thread(line, config.queue_bytes_max, config.queue_time()));
+        let cache = CredentialCache::new(
+            queue.clone(),
+            Remembered { accounts_max: 1_000, time_max: Duration::from_secs(86_400) },
+        );
+        let store = self.clone();
+        let serve = async move {
+            while let Some((sent, job)) = todo.recv().await {
                 sleep(rng.millis(0, 2)).await;
                 if store.is_away(of) {
-                    sleep(ANSWER_TIME_MAX).await;
-                }
-                while matches!(job, Job::Write(..)) && store.is_away(of) {
-                    sleep(AGAIN_AFTER).await;
+                    sleep_until(sent + ANSWER_TIME_MAX).await;
                 }
                 store.serve(of, job).await;
                 waiting.fetch_sub(1, Ordering::Relaxed);
             }
         };
-        (line, run)
+        let tick = async move {
+            loop {
+                sleep(TICK).await;
+                queue.tick();
+            }
+        };
+        (Arc::new(cache), async move {
+            tokio::select! { biased; () = serve => {}, () = tick => {} }
+        })
     }
 
     async fn serve(&self, of: Place, job: Job) {
         let is_away = self.is_away(of);
         let away = || StoreError::Away("it does not answer".into());
+        let write_error = is_away.then(away).or_else(|| lock(&self.0.write_error).clone());
+        if write_error.is_some() {
+            *lock(&self.0.failed_at) = Some(Instant::now());
+        }
         // The asking node may have ended.
         match job {
             Job::Query(query, answer) => {
                 let reply = if is_away { Err(away()) } else { self.0.memory.query(query).await };
                 answer(reply);
             }
-            Job::Write(batch, answer) => {
-                let done = if is_away { Err(away()) } else { self.write(of, batch).await };
-                answer(done);
-            }
+            Job::Write(batch, answer) => answer(match write_error {
+                Some(error) => Err(error),
+                None => self.write(of, batch).await,
+            }),
             Job::Load(answer) if is_away => drop(answer.send(unreached())),
-            Job::Set(.., answer) if is_away => drop(answer.send(unreached())),
-            Job::Claim(.., answer) if is_away => drop(answer.send(unreached())),
+            Job::Set(.., answer) if write_error.is_some() => drop(answer.send(unreached())),
+            Job::Claim(.., answer) if write_error.is_some() => drop(answer.send(unreached())),
             Job::Load(answer) => {
                 let _ = answer.send(self.0.register.load().await);
             }
@@ -195,9 +233,9 @@ enum Job {
 
 /// The connection of a node to the store.
 #[derive(Clone)]
-pub struct Line {
+struct Line {
     of: Place,
-    jobs: mpsc::UnboundedSender<Job>,
+    jobs: mpsc::UnboundedSender<(Instant, Job)>,
     waiting: Arc<AtomicUsize>,
     store: Store,
 }
@@ -206,7 +244,7 @@ impl Line {
     fn send(&self, job: Job) {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         // The receiver ends with the node. Then no caller waits for an answer.
-        let _ = self.jobs.send(job);
+        let _ = self.jobs.send((Instant::now(), job));
     }
 
     async fn ask<T>(&self, job: impl FnOnce(Answer<T>) -> Job) -> Result<T, RegisterError> {
@@ -243,6 +281,13 @@ impl Storage for Line {
     }
 
     async fn close(&self) {}
+}
+
+impl Backend for Line {
+    /// A failed write has no effect here, so the mark is not needed.
+    fn write_once(&self, _: Mark, batch: Arc<Batch>) -> Pending<()> {
+        self.write(Batch::clone(&batch))
+    }
 }
 
 #[async_trait]

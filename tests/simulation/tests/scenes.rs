@@ -291,3 +291,39 @@ fn clients_of_a_node_without_slots_survive_the_death_of_an_owner() {
         }
     }
 }
+
+/// Plays an outage that outlasts the time limits of the server. With a second fault, that one begins in the middle.
+fn outage(seed: u64, minutes: u64, fault: &Fault, second: Option<Fault>) {
+    let (at, lasts) = (Duration::from_secs(10), Duration::from_secs(60 * minutes));
+    let second = second.map(|fault| Act { at: at + lasts / 2, lasts: Duration::from_secs(5), fault });
+    let acts = Some([Act { at, lasts, fault: fault.clone() }].into_iter().chain(second).collect());
+    let pace = Some(400 * minutes.min(10));
+    let outcome = play_script(seed, Script { nodes: Some(3), acts, pace, ..Script::default() }, false);
+    assert!(outcome.violations.is_empty(), "{}\n{:#?}", outcome.history, outcome.violations);
+}
+
+#[test]
+fn long_outages_of_the_store_lose_nothing() {
+    for fault in [Fault::StoreAway, Fault::DiskFull] {
+        for (seed, minutes) in (0..).zip([1, 1, 1, 1, 10, 60]) {
+            outage(seed, minutes, &fault, None);
+        }
+    }
+}
+
+#[test]
+fn acknowledged_messages_survive_kills_during_long_outages() {
+    for fault in [Fault::StoreAway, Fault::DiskFull] {
+        for (seed, minutes) in (0..).zip([1, 1, 1, 10]) {
+            outage(seed, minutes, &fault, Some(Fault::Kill(seed as usize % 3, false)));
+            outage(seed, minutes, &fault, Some(Fault::KillAll));
+        }
+    }
+}
+
+#[test]
+fn acknowledged_messages_survive_the_death_of_all_nodes() {
+    scene(3, 2_000, 1_000, Fault::KillAll);
+    // The receiver's node cannot write, but the sender's node can.
+    scenes(3, &[(1_000, 4_000, Fault::StoreCut(1)), (4_500, 1_000, Fault::KillAll)]);
+}

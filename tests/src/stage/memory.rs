@@ -132,7 +132,8 @@ impl Machines {
     fn feed(&mut self, number: usize, input: Input<'_>) {
         let Self { world, features, lines } = self;
         let mut effects = vec![];
-        let env = Env { now: world.now, random: 7, options: &world.options, features };
+        let env =
+            Env { now: world.now, random: 7, options: &world.options, features, queue: Default::default() };
         lines[number].stream.handle(input, &env, &mut effects);
         for effect in effects {
             self.perform(number, effect);
@@ -256,7 +257,7 @@ impl Machines {
             ToSocket::ReportWritten(_) | ToSocket::SlowDown(_) => {}
             ToSocket::Bound { jid, inline, .. } => self.feed(number, Input::Bound(jid, inline)),
             // Seen where they are asked for, and below.
-            ToSocket::Refused(_) | ToSocket::Handled(_) => {}
+            ToSocket::Refused(_) | ToSocket::Handled(_) | ToSocket::Received(_) => {}
             ToSocket::End(_) | ToSocket::Interrupt(_) | ToSocket::Repeat(_) | ToSocket::AskAgain(_) => {}
         }
     }

@@ -26,10 +26,10 @@ pub(super) fn remedy(error: &Error) -> Remedy {
     if *code == SqlState::IN_FAILED_SQL_TRANSACTION {
         return Remedy::None;
     }
-    let is_read_only = *code == SqlState::READ_ONLY_SQL_TRANSACTION;
+    let is_blocked = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::LOCK_NOT_AVAILABLE].contains(code);
     // Connection, lack of resources (a full disk, too many connections), shutdown, input or output of the server.
     let is_of_server = ["08", "53", "57", "58", "XX"].iter().any(|class| code.code().starts_with(class));
-    if is_read_only || is_of_server { Remedy::Reconnect } else { Remedy::None }
+    if is_blocked || is_of_server { Remedy::Reconnect } else { Remedy::None }
 }
 
 /// Whether the server refuses the user, the password or the database.

@@ -47,6 +47,8 @@ pub(super) fn refusal(value: &Value) -> StoreError {
         StoreError::Away(format!("Redis cannot write to its disk; free some space ({text})"))
     } else if text.contains("NOREPLICAS") {
         StoreError::Away("Redis has too few replicas to write to".to_owned())
+    } else if ["BUSY", "NOAUTH", "NOPERM"].contains(&error.code()) {
+        StoreError::Away(text)
     } else {
         StoreError::Failed(text)
     }

@@ -48,7 +48,7 @@ fn send(lanes: &Lanes, mark: Option<Mark>, (slot, part): Part) -> Pending<()> {
 fn split(batch: &Batch, touched: &[u16]) -> Vec<Part> {
     let mut fence = batch.fence;
     let mut parts: Vec<Part> =
-        touched.iter().map(|slot| (*slot, Batch { fence: fence.take(), writes: vec![] })).collect();
+        touched.iter().map(|slot| (*slot, Batch { fence: fence.take(), ..Batch::default() })).collect();
     for write in &batch.writes {
         let slot = slots::slot(write.key());
         let (_, part) = parts.iter_mut().find(|(of, _)| *of == slot).expect("every slot is listed");

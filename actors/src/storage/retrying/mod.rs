@@ -1,4 +1,4 @@
-//! Repeats writes while the store is unreachable, until they are written, their time is over, or too many wait. A write
+//! Repeats writes while the store is unavailable, for as long as their [`Retry`] says. A write
 //! is reported as written only when the store has confirmed it.
 //!
 //! Each slot has one batch under way at a time, so a failed batch is repeated before later ones. Batches that wait
@@ -9,16 +9,18 @@ mod report;
 #[cfg(test)]
 mod tests;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, Thread};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use muster_cluster::ViewRegister;
 use muster_proto::store::{Query, Reply, StoreError};
+use muster_proto::write_queue::QueueState;
+use tokio::time::Instant;
 
-use super::{Backend, Batch, Pending, StartError, Storage, budget};
+use super::{Backend, Batch, Pending, Retry, StartError, Storage, budget};
 use queue::{Queue, Sent};
 pub(super) use report::describe;
 
@@ -27,35 +29,51 @@ const LOOK: (Duration, Duration) = (Duration::from_millis(50), Duration::from_se
 /// How long closing waits for earlier requests.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(10);
 
+/// The states of the queue, by their numbers.
+const STATES: [QueueState; 4] =
+    [QueueState::Normal, QueueState::Stalled, QueueState::Full, QueueState::Overfull];
+
 /// A store that repeats failed writes.
 pub struct RetryingStorage(Arc<Shared>);
 
 struct Shared {
     store: Arc<dyn Backend>,
     queue: Mutex<Queue>,
+    /// The number of the queue's state. Each stanza reads it without the lock.
+    state: AtomicU8,
     /// Requests may be waiting, so the shorter interval applies.
     waits: AtomicBool,
     looker: Mutex<Option<Thread>>,
 }
 
 impl RetryingStorage {
-    /// Repeats writes to this store. A write waits at most `time_max`, and all waiting requests together have at most
-    /// `bytes_max`.
+    /// Repeats writes to this store. A write with a timeout waits at most `time_max`. The queue is full at `bytes_max`.
     ///
     /// # Errors
     /// The thread could not be started.
     pub fn new(store: Arc<dyn Backend>, bytes_max: usize, time_max: Duration) -> Result<Self, StartError> {
-        let shared = Arc::new(Shared {
-            store,
-            queue: Mutex::new(Queue::new(bytes_max, time_max)),
-            waits: AtomicBool::new(false),
-            looker: Mutex::new(None),
-        });
+        let Self(shared) = Self::without_thread(store, bytes_max, time_max);
         let weak = Arc::downgrade(&shared);
         let thread = thread::Builder::new().name("store-wait".to_owned()).spawn(move || look_after(&weak));
         let thread = thread.map_err(StartError::Thread)?.thread().clone();
         *shared.looker.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
         Ok(Self(shared))
+    }
+
+    /// As [`RetryingStorage::new`], for a virtual clock. The caller calls [`RetryingStorage::tick`].
+    pub fn without_thread(store: Arc<dyn Backend>, bytes_max: usize, time_max: Duration) -> Self {
+        Self(Arc::new(Shared {
+            store,
+            queue: Mutex::new(Queue::new(bytes_max, time_max)),
+            state: AtomicU8::default(),
+            waits: AtomicBool::new(false),
+            looker: Mutex::new(None),
+        }))
+    }
+
+    /// Repeats the writes that are due, and ends the requests whose timeout has passed.
+    pub fn tick(&self) {
+        self.0.look();
     }
 }
 
@@ -73,7 +91,7 @@ impl Storage for RetryingStorage {
             if let Err(error) = queue.push_write(batch, answer, Instant::now()) {
                 return Pending::ready(Err(error));
             }
-            queue.start(&*self.0.store)
+            self.0.start(&mut queue)
         };
         self.0.follow(sent);
         pending
@@ -91,6 +109,10 @@ impl Storage for RetryingStorage {
         self.0.queue().len() + self.0.store.waiting()
     }
 
+    fn queue_state(&self) -> QueueState {
+        STATES[usize::from(self.0.state.load(Ordering::Relaxed))]
+    }
+
     async fn close(&self) {
         let idle = self.0.queue().close();
         if tokio::time::timeout(CLOSE_TIME_MAX, idle).await.is_err() {
@@ -105,6 +127,13 @@ impl Shared {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Sends the requests that are ready, and publishes the state of the queue.
+    fn start(&self, queue: &mut Queue) -> Vec<Sent> {
+        let sent = queue.start(&*self.store);
+        self.state.store(queue.state() as u8, Ordering::Relaxed);
+        sent
+    }
+
     fn ask(self: &Arc<Self>, query: Query) -> Pending<Reply> {
         let (answer, pending) = Pending::channel();
         let sent = {
@@ -112,7 +141,7 @@ impl Shared {
             if let Err(error) = queue.push_query(query, answer, Instant::now()) {
                 return Pending::ready(Err(error));
             }
-            queue.start(&*self.store)
+            self.start(&mut queue)
         };
         self.follow(sent);
         pending
@@ -140,7 +169,7 @@ impl Shared {
         let (sent, told) = {
             let mut queue = self.queue();
             let told = queue.settle(id, outcome, Instant::now());
-            (queue.start(&*self.store), told)
+            (self.start(&mut queue), told)
         };
         told.into_iter().for_each(|(answer, outcome)| answer.send(outcome));
         self.follow(sent);
@@ -155,7 +184,7 @@ impl Shared {
         let (sent, told, waits) = {
             let mut queue = self.queue();
             let told = queue.expire(Instant::now());
-            let sent = queue.start(&*self.store);
+            let sent = self.start(&mut queue);
             queue.report();
             let waits = queue.len() > 0;
             self.waits.store(waits, Ordering::Release);
@@ -183,5 +212,9 @@ fn bytes_of(query: &Query) -> usize {
 
 /// About how many bytes a batch keeps in memory.
 fn bytes_of_batch(batch: &Batch) -> usize {
-    64 + budget::bytes_of(&batch.writes)
+    let held_bytes = match batch.retry {
+        Retry::UntilTimeout => 0,
+        Retry::UntilWritten { held_bytes } => held_bytes,
+    };
+    64 + held_bytes + budget::bytes_of(&batch.writes)
 }

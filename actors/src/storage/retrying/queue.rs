@@ -1,21 +1,26 @@
 //! The requests that wait for the store, in the order of the calls within each slot.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use muster_cluster::simulation;
 use muster_proto::store::{Query, Reply, StoreError};
+use muster_proto::write_queue::QueueState;
+use tokio::time::Instant;
 
 use super::super::pending::Answer;
-use super::super::{Backend, Batch, Mark, Pending, budget, slots};
+use super::super::{Backend, Batch, Mark, Pending, Retry, budget, slots};
 use super::report::Report;
 use super::{bytes_of, bytes_of_batch};
 
 /// How long a question may wait behind a write of its slot.
 const QUERY_TIME_MAX: Duration = Duration::from_secs(5);
+/// The queue is stalled if the store has not written a batch in this time.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// The shortest and longest pause before a write is repeated.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
-/// Limits for batches of one slot that are sent together: their number, and the time between the first and the last.
+/// Limits for batches of one slot that are sent together: their number, and the time between their timeouts.
 const TOGETHER_MAX: (usize, Duration) = (64, Duration::from_millis(500));
 
 /// The waiting requests.
@@ -30,6 +35,9 @@ pub(super) struct Queue {
     slots: HashMap<u16, VecDeque<u64>>,
     /// Requests that may be first in all their slots now.
     ready: Vec<u64>,
+    /// Requests that have a timeout or were sent. Only these need a check from time to time.
+    timed: BTreeSet<u64>,
+    is_stalled: bool,
     resting: usize,
     closed: Option<Vec<Answer<()>>>,
     report: Report,
@@ -54,9 +62,23 @@ enum What {
         batch: Arc<Batch>,
         mark: Mark,
         parts: Vec<Part>,
+        first_sent: Instant,
         pause: Duration,
         rests_until: Option<Instant>,
     },
+}
+
+impl What {
+    fn batch(&self) -> Option<&Batch> {
+        match self {
+            Self::Query(..) => None,
+            Self::Write { batch, .. } | Self::Started { batch, .. } => Some(batch),
+        }
+    }
+
+    fn has_timeout(&self) -> bool {
+        self.batch().is_none_or(|batch| batch.retry == Retry::UntilTimeout)
+    }
 }
 
 /// A batch that was sent, perhaps combined with others.
@@ -93,13 +115,15 @@ impl Queue {
         Self {
             bytes_max,
             time_max,
-            writer: rand::random(),
+            writer: simulation::random(),
             number: 0,
             last: 0,
             bytes: 0,
             entries: BTreeMap::new(),
             slots: HashMap::new(),
             ready: Vec::new(),
+            timed: BTreeSet::new(),
+            is_stalled: false,
             resting: 0,
             closed: None,
             report: Report::default(),
@@ -111,9 +135,26 @@ impl Queue {
         self.entries.len()
     }
 
-    /// Whether a question can be asked at once, because no write of its slot waits.
+    /// The state of the queue.
+    pub(super) fn state(&self) -> QueueState {
+        match (self.bytes / self.bytes_max.max(1)).max(self.entries.len() / budget::REQUESTS_MAX) {
+            0 if self.is_stalled && !self.entries.is_empty() => QueueState::Stalled,
+            0 => QueueState::Normal,
+            1 => QueueState::Full,
+            _ => QueueState::Overfull,
+        }
+    }
+
+    /// Whether a query can be sent at once, because no write of its slot waits. In a stalled queue only writes to its key
+    /// count, because a store with a full disk still answers queries.
     pub(super) fn passes(&self, query: &Query) -> bool {
-        self.slots.is_empty() || !self.slots.contains_key(&slots::of_query(query))
+        if self.slots.is_empty() {
+            return true;
+        }
+        self.slots.get(&slots::of_query(query)).is_none_or(|waiting| {
+            let batches = waiting.iter().filter_map(|id| self.entries.get(id)?.what.batch());
+            self.is_stalled && batches.flat_map(|batch| &batch.writes).all(|write| write.key() != query.key())
+        })
     }
 
     /// Queues a question behind the writes of its slot.
@@ -148,7 +189,7 @@ impl Queue {
         }
         let full = self.bytes + bytes > self.bytes_max || self.entries.len() >= budget::REQUESTS_MAX;
         // A single large batch is accepted if no other request waits.
-        if full && !self.entries.is_empty() {
+        if full && what.has_timeout() && !self.entries.is_empty() {
             self.report.refused(self.bytes, self.entries.len());
             return Err(StoreError::Away("too much waits for it".to_owned()));
         }
@@ -157,6 +198,7 @@ impl Queue {
             self.slots.entry(*slot).or_default().push_back(self.last);
         }
         self.bytes += bytes;
+        self.timed.extend(what.has_timeout().then_some(self.last));
         self.entries.insert(self.last, Entry { slots, bytes, since, what });
         self.ready.push(self.last);
         Ok(())
@@ -201,7 +243,8 @@ impl Queue {
             let joins = |id: &&u64| {
                 self.entries.get(id).is_some_and(|next| {
                     next.slots.len() == 1
-                        && next.since <= until
+                        && next.what.has_timeout() == entry.what.has_timeout()
+                        && (next.since <= until || !next.what.has_timeout())
                         && matches!(&next.what, What::Write { batch, alone: false, .. } if batch.fence == fence)
                 })
             };
@@ -214,6 +257,7 @@ impl Queue {
             if let Some(Entry { bytes, what: What::Write { batch, answer, .. }, .. }) =
                 self.entries.remove(&id)
             {
+                self.timed.remove(&id);
                 parts.push(Part { batch, answer, bytes });
                 if parts.len() > 1 {
                     // Both batches have a single slot, and the second one is next in its queue.
@@ -225,13 +269,22 @@ impl Queue {
             [one] => one.batch.clone(),
             parts => Arc::new(Batch {
                 fence: parts.first().and_then(|part| part.batch.fence),
+                retry: parts.first().map(|part| part.batch.retry).unwrap_or_default(),
                 writes: parts.iter().flat_map(|part| part.batch.writes.clone()).collect(),
             }),
         };
         self.number += 1;
         let mark = Mark { writer: self.writer, number: self.number };
         let bytes = parts.iter().map(|part| part.bytes).sum();
-        let what = What::Started { batch, mark, parts, pause: PAUSE.0, rests_until: None };
+        let what = What::Started {
+            batch,
+            mark,
+            parts,
+            first_sent: Instant::now(),
+            pause: PAUSE.0,
+            rests_until: None,
+        };
+        self.timed.insert(id);
         self.entries.insert(id, Entry { slots, bytes, since, what });
     }
 
@@ -253,10 +306,11 @@ impl Queue {
         now: Instant,
     ) -> Vec<(Answer<()>, Result<(), StoreError>)> {
         let Some(entry) = self.entries.get_mut(&id) else { return Vec::new() };
+        let is_over = entry.what.has_timeout() && now >= entry.since + self.time_max;
         let What::Started { parts, pause, rests_until, .. } = &mut entry.what else { return Vec::new() };
         match &outcome {
-            Err(StoreError::Away(reason)) if now < entry.since + self.time_max => {
-                *rests_until = Some(now + pause.mul_f64(rand::random_range(0.5..1.0)));
+            Err(StoreError::Away(reason)) if !is_over => {
+                *rests_until = Some(now + *pause * (50 + (simulation::random() % 50) as u32) / 100);
                 *pause = PAUSE.1.min(*pause * 2);
                 self.resting += 1;
                 self.report.rests(reason, now);
@@ -290,6 +344,7 @@ impl Queue {
             // The first part keeps the id. The others get new ones.
             let id = if at == 0 { id } else { self.last + at as u64 };
             queue.insert(at, id);
+            self.timed.insert(id);
             let what = What::Write { batch: part.batch, answer: part.answer, alone: true };
             self.entries.insert(id, Entry { slots: slots.clone(), bytes: part.bytes, since, what });
         }
@@ -300,10 +355,13 @@ impl Queue {
     /// Removes a request. The next ones in its slots may be sent.
     fn remove(&mut self, id: u64) -> Option<Entry> {
         let entry = self.entries.remove(&id)?;
+        self.timed.remove(&id);
         self.bytes -= entry.bytes;
         for slot in &entry.slots {
             let Some(queue) = self.slots.get_mut(slot) else { continue };
-            queue.retain(|other| *other != id);
+            if let Some(at) = queue.iter().position(|other| *other == id) {
+                queue.remove(at);
+            }
             match queue.front() {
                 Some(next) => self.ready.push(*next),
                 None => drop(self.slots.remove(slot)),
@@ -318,18 +376,21 @@ impl Queue {
     /// Removes requests that have waited too long, and marks paused ones as ready.
     pub(super) fn expire(&mut self, now: Instant) -> Expired {
         let mut over = Vec::new();
-        for (id, entry) in &self.entries {
+        self.is_stalled = false;
+        for (id, entry) in self.timed.iter().filter_map(|id| self.entries.get_key_value(id)) {
+            let is_over = entry.what.has_timeout() && now >= entry.since + self.time_max;
             match &entry.what {
                 What::Query(..) if now >= entry.since + QUERY_TIME_MAX => over.push(*id),
-                What::Write { .. } if now >= entry.since + self.time_max => over.push(*id),
-                What::Started { rests_until: Some(until), .. } => {
-                    if now >= entry.since + self.time_max {
-                        over.push(*id);
-                    } else if now >= *until {
-                        self.ready.push(*id);
+                What::Write { .. } if is_over => over.push(*id),
+                What::Started { first_sent, rests_until, .. } => {
+                    self.is_stalled |= now >= *first_sent + STALLED_AFTER;
+                    match rests_until {
+                        Some(_) if is_over => over.push(*id),
+                        Some(until) if now >= *until => self.ready.push(*id),
+                        Some(_) | None => {}
                     }
                 }
-                What::Query(..) | What::Write { .. } | What::Started { .. } => {}
+                What::Query(..) | What::Write { .. } => {}
             }
         }
         let mut expired = Expired::default();
@@ -382,6 +443,9 @@ impl Queue {
 
     /// Updates the gauges, and logs the state of an outage from time to time.
     pub(super) fn report(&mut self) {
+        if self.state() >= QueueState::Full {
+            self.report.full(self.bytes, self.entries.len());
+        }
         let oldest = self.entries.values().next().map(|entry| entry.since.elapsed());
         self.report.look(self.entries.len(), self.bytes, oldest.unwrap_or_default(), self.resting);
     }

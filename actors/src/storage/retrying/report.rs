@@ -1,9 +1,10 @@
 //! Metrics and log lines about outages of the store.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use muster_proto::store::StoreError;
+use tokio::time::Instant;
 
 const BYTES: &str = "muster_storage_queue_bytes";
 const OLDEST: &str = "muster_storage_queue_oldest_seconds";
@@ -96,6 +97,11 @@ impl Report {
     pub(super) fn refused(&mut self, bytes: usize, waiting: usize) {
         counter!(LOST, "why" => "full").increment(1);
         self.outage.iter_mut().for_each(|outage| outage.refused += 1);
+        self.full(bytes, waiting);
+    }
+
+    /// Logs from time to time that the queue is full.
+    pub(super) fn full(&mut self, bytes: usize, waiting: usize) {
         if self.full.is_none_or(|told| told.elapsed() >= AGAIN) {
             self.full = Some(Instant::now());
             tracing::error!(

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use muster_proto::store::Write;
 
@@ -161,11 +162,9 @@ fn too_much_and_too_long_are_refused_and_never_acknowledged() {
     let (store, subject) = retrying(Duration::from_millis(300));
     contract::run(async {
         store.be(Mood::Away);
-        let began = Instant::now();
         let written: Vec<_> = (0..2_000).map(|n| subject.0.write(append(&format!("{n}@x"), n))).collect();
-        let refused = subject.0.write(append("late@x", 1)).await;
+        let refused = subject.0.write(append("late@x", 1)).now_or_never().expect("it is refused at once");
         assert_eq!(refused, Err(StoreError::Away("too much waits for it".to_owned())));
-        assert!(began.elapsed() < Duration::from_millis(300), "who is refused is told at once");
         for outcome in join_all(written).await {
             assert!(matches!(outcome, Err(StoreError::Away(_))), "{outcome:?}");
         }
@@ -254,5 +253,26 @@ fn closing_waits_for_what_was_asked_and_takes_nothing_more() {
         });
         assert_eq!((closed, outcome), ((), Ok(())));
         assert!(matches!(subject.0.write(append("a@x", 2)).await, Err(StoreError::Away(_))));
+    });
+}
+
+#[test]
+fn accepted_writes_outlast_the_timeout_and_the_limit_of_the_queue() {
+    let (store, subject) = retrying(Duration::from_millis(1));
+    contract::run(async {
+        store.be(Mood::Away);
+        let accepted = |id| {
+            subject.0.write(Batch { retry: Retry::UntilWritten { held_bytes: 70_000 }, ..append("a@x", id) })
+        };
+        let mut written = vec![accepted(1)];
+        assert!(matches!(subject.0.write(append("a@x", 9)).await, Err(StoreError::Away(_))));
+        for (id, state) in [(2, QueueState::Full), (3, QueueState::Overfull)] {
+            written.push(accepted(id));
+            assert_eq!(subject.0.queue_state(), state);
+        }
+        store.be(Mood::Good);
+        assert_eq!(join_all(written).await, [Ok(()), Ok(()), Ok(())]);
+        assert_eq!(subject.page("a@x", all()).await.len(), 3);
+        assert_eq!(subject.0.queue_state(), QueueState::Normal);
     });
 }

@@ -44,11 +44,9 @@ pub(super) fn at_work(error: &rusqlite::Error) -> StoreError {
         Some(ErrorCode::SystemIoFailure) => StoreError::Away(format!(
             "the disk of the database file fails, or a quota is reached; see the system's log ({error})"
         )),
-        Some(ErrorCode::ReadOnly | ErrorCode::PermissionDenied | ErrorCode::CannotOpen) => {
-            StoreError::Failed(format!(
-                "the database file cannot be written; restore its permissions ({error})"
-            ))
-        }
+        Some(ErrorCode::ReadOnly | ErrorCode::PermissionDenied | ErrorCode::CannotOpen) => StoreError::Away(
+            format!("the database file cannot be written; restore its permissions ({error})"),
+        ),
         Some(ErrorCode::NotADatabase | ErrorCode::DatabaseCorrupt) => StoreError::Failed(format!(
             "the database file is damaged; stop all nodes and restore it from a backup ({error})"
         )),

@@ -20,7 +20,7 @@ fn take(room: &mut Room, stanza: Stanza) -> Out<Room> {
 fn at(now: Timestamp, act: impl FnOnce(&Env<'_>, &mut Out<Room>)) -> Out<Room> {
     let options = crate::testing::options();
     let features = Features::new(vec![]);
-    let env = Env { now, random: 7, options: &options, features: &features };
+    let env = Env { now, random: 7, options: &options, features: &features, queue: Default::default() };
     let mut out = Out::default();
     act(&env, &mut out);
     out

@@ -1,5 +1,5 @@
-//! Changes of the roster. They are replicated and sent to the user's clients at once, and reverted if they cannot be
-//! stored.
+//! Changes of the roster. They are replicated and sent to the user's clients at once. A requested change is reverted if
+//! it cannot be stored.
 
 use std::collections::BTreeMap;
 
@@ -14,9 +14,24 @@ use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Key, Reply, Write, collection};
 
 impl Session {
-    /// Changes the item and the subscription request of a contact, and continues when both are stored or have failed.
-    /// Each change is pushed at once, so that clients see all states in order (RFC 6121 §2.1.6).
+    /// Changes the item and the subscription request of a contact because of an accepted stanza.
     pub(in crate::session) fn persist(
+        &mut self,
+        contact: BareJid,
+        item: Option<Item>,
+        request: Option<Stanza>,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        if let Some(writes) =
+            self.change_contact(&contact, &self.contact(&contact), &(item, request), env, out)
+        {
+            out.persist(writes);
+        }
+    }
+
+    /// Changes a contact for a roster set. Continues when the change is stored or has failed.
+    pub(super) fn save(
         &mut self,
         contact: BareJid,
         item: Option<Item>,
@@ -25,29 +40,45 @@ impl Session {
         out: &mut Out<Self>,
         then: impl FnOnce(&mut Self, Result<(), StanzaError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
     ) {
-        let old = (self.roster.item(&contact).cloned(), self.requests.get(&contact).cloned());
-        let new = (item, request);
-        let mut writes = vec![];
-        if old.0 != new.0 {
-            let value = new.0.as_ref().map(Item::to_json);
-            writes.push(field(collection::ROSTER, &self.address, &contact, value));
-            self.commit(Change::Item(contact.clone(), new.0.clone()), out);
-            self.tell_features(None, &Event::Subscription(&contact), env, out);
-            self.push(&contact, env, out);
-        }
-        if old.1 != new.1 {
-            let value = new.1.as_ref().map(Stanza::to_xml);
-            writes.push(field(collection::REQUESTS, &self.address, &contact, value));
-            self.commit(Change::Request(contact.clone(), new.1.clone()), out);
-        }
-        if writes.is_empty() || self.anonymous {
+        let (old, new) = (self.contact(&contact), (item, request));
+        let Some(writes) = self.change_contact(&contact, &old, &new, env, out) else {
             return then(self, Ok(()), env, out);
-        }
+        };
         out.store(writes, move |session, reply, env, out| {
             let Err(error) = reply else { return then(session, Ok(()), env, out) };
             session.take_back(contact, old, new, env, out);
             then(session, Err(store_error(&error)), env, out);
         });
+    }
+
+    fn contact(&self, contact: &BareJid) -> Kept {
+        (self.roster.item(contact).cloned(), self.requests.get(contact).cloned())
+    }
+
+    /// Applies a change and returns its writes, if it has any. Each change is pushed at once, so that clients see all
+    /// states in order (RFC 6121 §2.1.6).
+    fn change_contact(
+        &mut self,
+        contact: &BareJid,
+        old: &Kept,
+        new: &Kept,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) -> Option<Vec<Write>> {
+        let mut writes = vec![];
+        if old.0 != new.0 {
+            let value = new.0.as_ref().map(Item::to_json);
+            writes.push(field(collection::ROSTER, &self.address, contact, value));
+            self.commit(Change::Item(contact.clone(), new.0.clone()), out);
+            self.tell_features(None, &Event::Subscription(contact), env, out);
+            self.push(contact, env, out);
+        }
+        if old.1 != new.1 {
+            let value = new.1.as_ref().map(Stanza::to_xml);
+            writes.push(field(collection::REQUESTS, &self.address, contact, value));
+            self.commit(Change::Request(contact.clone(), new.1.clone()), out);
+        }
+        (!writes.is_empty() && !self.anonymous).then_some(writes)
     }
 
     /// Reverts a change that could not be stored, unless the contact has changed again since.

@@ -97,7 +97,7 @@ impl Session {
             self.push(&contact, env, out); // §2.3.2: a set is pushed, whatever it changes
         }
         let request = self.requests.get(&contact).cloned();
-        self.persist(contact, Some(item), request, env, out, move |_, done, _, out| answer(&iq, done, out));
+        self.save(contact, Some(item), request, env, out, move |_, done, _, out| answer(&iq, done, out));
     }
 
     /// §2.5: a removed contact is also informed that the subscriptions have ended.
@@ -118,7 +118,7 @@ impl Session {
         if state.from || state.asked {
             out.route(unsubscribed);
         }
-        self.persist(contact, None, None, env, out, move |_, done, _, out| answer(&iq, done, out));
+        self.save(contact, None, None, env, out, move |_, done, _, out| answer(&iq, done, out));
     }
 
     /// Tells the interested resources how an item is now (§2.1.6).

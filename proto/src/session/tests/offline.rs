@@ -160,9 +160,9 @@ fn messages_that_are_being_stored_reach_a_new_client_in_order() {
     write(&mut world, romeo, "one");
     world.says(juliet, "<presence/>");
     write(&mut world, romeo, "two");
-    assert_eq!(bodies(&mut world, juliet), [""; 0]);
-    world.store_writes();
     assert_eq!(bodies(&mut world, juliet), ["one", "two"]);
+    world.store_writes();
+    assert_eq!(bodies(&mut world, juliet), [""; 0]);
     write(&mut world, romeo, "three");
     assert_eq!(bodies(&mut world, juliet), ["three"]);
 }
@@ -185,9 +185,10 @@ fn available_clients_get_messages_when_the_store_is_full() {
 fn senders_are_told_if_a_message_cannot_be_stored() {
     let mut world = World::default();
     let (romeo, juliet) = (world.enter(ROMEO), world.bind(JULIET));
-    world.store.away = true;
+    (world.store.away, world.queue) = (true, crate::write_queue::QueueState::Full);
     write(&mut world, romeo, "one");
     assert_eq!(refusal(&mut world, romeo), Condition::ResourceConstraint);
+    world.queue = crate::write_queue::QueueState::Stalled;
     world.store_waits();
     write(&mut world, romeo, "two");
     world.says(juliet, "<presence/>");

@@ -19,7 +19,13 @@ fn step(session: &mut Session, input: Input) -> Out<Session> {
 
 fn with_env(step: impl FnOnce(&Env<'_>, &mut Out<Session>)) -> Out<Session> {
     let (options, features, mut out) = (options(), Features::new(vec![]), Out::default());
-    let env = Env { now: Timestamp(1), random: 1, options: &options, features: &features };
+    let env = Env {
+        now: Timestamp(1),
+        random: 1,
+        options: &options,
+        features: &features,
+        queue: Default::default(),
+    };
     step(&env, &mut out);
     out
 }
@@ -125,7 +131,7 @@ fn a_new_owner_delivers_stored_messages_before_newer_ones() {
     let is_read = |effect: &Effect<Session>| matches!(effect, Effect::Ask(Query::Page(..), _));
     let mut heir = session.clone();
     let newer = step(&mut heir, said()).effects;
-    assert!(matches!(&newer[..], [read, Effect::Store(..)] if is_read(read)), "it queues behind them");
+    assert!(matches!(&newer[..], [read, Effect::Persist(..)] if is_read(read)), "it queues behind them");
     // No new message is needed to start the delivery.
     let mut heir = session.clone();
     let went_on = with_env(|env, out| heir.on_takeover(1, env, out));

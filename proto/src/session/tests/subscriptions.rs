@@ -173,15 +173,14 @@ fn a_subscription_to_oneself_or_to_nobody_is_refused() {
 }
 
 #[test]
-fn affiliations_that_cannot_be_stored_are_reverted() {
+fn a_request_that_was_sent_during_an_outage_stays_in_force() {
     let mut world = World::default();
     let (romeo, _juliet) = (world.enter(ROMEO), world.enter(JULIET));
     roster(&mut world, romeo);
     world.store.away = true;
     world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit'/>");
-    let expected = ["push none ask=subscribe", "push remove", "presence error juliet@capulet.lit"];
-    assert_eq!(story(&mut world, romeo), expected);
-    assert!(world.session("romeo@montague.lit").unwrap().roster.is_empty());
+    assert_eq!(story(&mut world, romeo), ["push none ask=subscribe"]);
+    assert_eq!(world.session("juliet@capulet.lit").unwrap().requests.len(), 1);
 }
 
 #[test]

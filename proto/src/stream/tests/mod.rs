@@ -101,7 +101,13 @@ impl Scene {
     }
 
     fn answers(&mut self, input: Input<'_>) {
-        let env = Env { now: Timestamp(1), random: 1, options: &self.options, features: &self.features };
+        let env = Env {
+            now: Timestamp(1),
+            random: 1,
+            options: &self.options,
+            features: &self.features,
+            queue: Default::default(),
+        };
         self.stream.handle(input, &env, &mut self.effects);
     }
 

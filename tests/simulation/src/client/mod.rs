@@ -23,6 +23,17 @@ const ACK_TIME_MAX: Duration = Duration::from_secs(5);
 /// The interval at which an idle client requests an acknowledgement.
 const ASK_EVERY: Duration = Duration::from_secs(2);
 
+/// This room has an archive in the store. All others are temporary.
+pub const PERSISTENT_ROOM: usize = 0;
+
+/// The request that unlocks a new room.
+pub fn configuration(is_persistent: bool) -> String {
+    let field = format!("<field var='muc#roomconfig_persistentroom'><value>{is_persistent}</value></field>");
+    format!(
+        "<query xmlns='http://jabber.org/protocol/muc#owner'><x xmlns='jabber:x:data' type='submit'>{field}</x></query>"
+    )
+}
+
 /// The behaviour of a client.
 #[derive(Clone, Debug)]
 pub struct Role {
@@ -333,7 +344,7 @@ impl Client {
                 if let (true, Some(room)) =
                     (received.has("code='201'"), received.attr("from").and_then(occupant))
                 {
-                    let submit = "<query xmlns='http://jabber.org/protocol/muc#owner'><x xmlns='jabber:x:data' type='submit'/></query>";
+                    let submit = configuration(room.0 == PERSISTENT_ROOM);
                     let iq =
                         format!("<iq type='set' id='i' to='r{}@conference.{DOMAIN}'>{submit}</iq>", room.0);
                     self.send(connection, iq, None).await?;
@@ -375,6 +386,9 @@ impl Client {
                             session.rooms.remove(&message.to);
                         }
                         self.oracle.refused(&message, &received.xml, may_speak);
+                    }
+                    _ if received.has("urn:xmpp:delay") && message.kind == Kind::Chat => {
+                        self.oracle.received_stored(me, session.number, &message, of)
                     }
                     _ => self.oracle.received(me, session.number, &message, of),
                 }

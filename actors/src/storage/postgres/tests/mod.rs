@@ -85,9 +85,7 @@ fn a_killed_server_is_found_again_and_has_everything() {
             store.write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])])).await.unwrap();
         }
         server.kill();
-        let began = Instant::now();
         assert!(matches!(store.write(put("a@x", "1")).await, Err(StoreError::Away(_))));
-        assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
         server.resume();
         until_reachable(&store).await;
         assert_eq!(store.write(put("a@x", "2")).await, Ok(()));

@@ -1,0 +1,157 @@
+//! The writes of accepted inputs ([`Effect::Persist`](muster_proto::machine::Effect::Persist)). None of them is given up.
+//!
+//! The queue of the store repeats a write while the store is unavailable. The entity repeats a write that the store has
+//! answered with an error. Queries do not wait here, so an outage does not delay their errors.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::task::{self, Poll, ready};
+use std::time::Duration;
+
+use actix::{ActorFuture, AsyncContext, Context};
+use muster_proto::machine::{Persisted, Then};
+use muster_proto::store::{Reply, StoreError, Write};
+use muster_proto::write_queue::QueueState;
+use tokio::time::{Sleep, sleep};
+
+use super::{EntityActor, EntityKind};
+use crate::replication::completion::{Completion, DeliveryContext};
+use crate::storage::{Batch, Pending, Retry};
+
+/// The shortest and the longest pause before a failed write is repeated.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
+
+/// The writes of an entity that the store has not confirmed, in order.
+pub(super) struct AcceptedWrites<M: EntityKind> {
+    queue: VecDeque<AcceptedWrite<M>>,
+    /// The number of failures since the last success.
+    failures: u32,
+    /// The store has rejected the first write for another reason than its fencing token.
+    is_rejected: bool,
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+struct AcceptedWrite<M: EntityKind> {
+    writes: Vec<Write>,
+    answer: Pending<()>,
+    done: Completion,
+    next: AfterWrite<M>,
+}
+
+/// The work that follows a write.
+pub(super) enum AfterWrite<M: EntityKind> {
+    /// Continue the input that caused the write.
+    Input(DeliveryContext, Option<Persisted<M>>),
+    /// Tell the machine that a write of the previous owner is complete.
+    Takeover,
+}
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Writes until the store confirms, and then settles `done`. See [`Retry::UntilWritten`] for `held_bytes`.
+    pub(super) fn persist(
+        &mut self,
+        writes: Vec<Write>,
+        held_bytes: usize,
+        done: Completion,
+        next: AfterWrite<M>,
+        ctx: &mut Context<Self>,
+    ) {
+        let answer = match writes.is_empty() {
+            true => Pending::ready(Ok(())),
+            false => self.write(writes.clone(), Retry::UntilWritten { held_bytes }),
+        };
+        let accepted = self.writes.get_or_insert_with(|| {
+            ctx.spawn(Confirmations);
+            Box::new(AcceptedWrites { queue: VecDeque::new(), failures: 0, is_rejected: false, pause: None })
+        });
+        accepted.queue.push_back(AcceptedWrite { writes, answer, done, next });
+    }
+
+    /// Writes with the fencing token of this owner.
+    pub(super) fn write(&self, writes: Vec<Write>, retry: Retry) -> Pending<()> {
+        self.context.storage.write(Batch { retry, ..Batch::fenced(self.slot, self.context.epoch(), writes) })
+    }
+
+    /// The worst state of the queues that an input would add to: that of this node, and that of the receiver's node.
+    pub(super) fn queue_state(&self, input: &M::Input, is_of_client: bool) -> QueueState {
+        let own = self.context.storage.queue_state();
+        let Some(stanza) = M::stanza(input) else { return own };
+        if self.writes.as_ref().is_some_and(|writes| writes.is_rejected) {
+            return QueueState::Overfull;
+        }
+        let receiver = stanza.to.as_ref().filter(|_| is_of_client);
+        receiver.map_or(own, |receiver| own.max(self.context.queue_state_of(receiver)))
+    }
+
+    fn written(&mut self, AcceptedWrite { done, next, .. }: AcceptedWrite<M>, ctx: &mut Context<Self>) {
+        let (delivery, then): (_, Then<M>) = match next {
+            AfterWrite::Input(delivery, None) => {
+                delivery.completion.settle();
+                return done.settle();
+            }
+            AfterWrite::Input(delivery, Some(then)) => {
+                (delivery, Box::new(|machine, _, env, out| then(machine, (), env, out)))
+            }
+            AfterWrite::Takeover => {
+                self.writes_again -= 1;
+                let left = self.writes_again;
+                (
+                    DeliveryContext::default(),
+                    Box::new(move |machine, _, env, out| machine.on_takeover(left, env, out)),
+                )
+            }
+        };
+        // The machine first gets the answers to its earlier queries, which did not see this write.
+        self.expect(std::future::ready(Ok(Reply::Done)), then, done, delivery, ctx);
+    }
+
+    /// Repeats the first write and all later ones, so that they take effect in their order.
+    fn repeat_writes(&mut self) {
+        let Some(mut accepted) = self.writes.take() else { return };
+        for write in &mut accepted.queue {
+            write.answer = self.write(write.writes.clone(), Retry::UntilWritten { held_bytes: 0 });
+        }
+        self.writes = Some(accepted);
+    }
+}
+
+/// Handles the answers to the accepted writes of an entity. It ends when all are written.
+struct Confirmations;
+
+impl<M: EntityKind> ActorFuture<EntityActor<M>> for Confirmations {
+    type Output = ();
+
+    fn poll(
+        self: Pin<&mut Self>,
+        owner: &mut EntityActor<M>,
+        ctx: &mut Context<EntityActor<M>>,
+        task: &mut task::Context<'_>,
+    ) -> Poll<()> {
+        while let Some(accepted) = &mut owner.writes {
+            if let Some(pause) = &mut accepted.pause {
+                ready!(pause.as_mut().poll(task));
+                // A node without a lease may have lost the slot. Then its successor repeats the writes.
+                accepted.pause = owner.context.is_fenced().then(|| Box::pin(sleep(PAUSE.0)));
+                if accepted.pause.is_none() {
+                    owner.repeat_writes();
+                }
+                continue;
+            }
+            let Some(first) = accepted.queue.front_mut() else { break };
+            if let Err(error) = ready!(Pin::new(&mut first.answer).poll(task)) {
+                accepted.pause =
+                    Some(Box::pin(sleep(PAUSE.1.min(PAUSE.0 * (1 << accepted.failures.min(8))))));
+                accepted.failures += 1;
+                accepted.is_rejected = error != StoreError::Stale;
+                let jid = owner.context.redacted(&owner.address);
+                tracing::warn!(slot = owner.slot, %jid, %error, "the store has rejected a write; it is repeated");
+            } else if let Some(write) = accepted.queue.pop_front() {
+                (accepted.failures, accepted.is_rejected) = (0, false);
+                owner.written(write, ctx);
+            }
+        }
+        owner.writes = None;
+        owner.settle(ctx);
+        Poll::Ready(())
+    }
+}

@@ -1,0 +1,105 @@
+//! The states of the write queues of all nodes.
+//!
+//! During an outage of the store, messages are delivered but stay unconfirmed. Nodes report the states of their queues to each
+//! other, so that no node takes these messages for lost.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use jid::Jid;
+use muster_cluster::map::HashMap;
+use muster_cluster::{Slot, State};
+use muster_proto::machine::Timestamp;
+use muster_proto::write_queue::QueueState;
+use tokio::time::Instant;
+
+use crate::context::NodeContext;
+use crate::replication::journal::JournalTime;
+use crate::transport::message::NodeMessage;
+
+/// How long the report of another node is valid. A node repeats its report twice a second.
+const REPORT_TIME_MAX: Duration = Duration::from_secs(3);
+/// An outage counts as recent for as long as it has lasted, but at most for five minutes.
+const RECENT_TICKS_MAX: u64 = 600;
+/// The bytes that the clients of this node's accounts can send beyond their windows during one outage.
+const READ_AHEAD_BYTES_MAX: usize = 256 << 20;
+
+/// The state of an outage of the store.
+#[derive(Default)]
+pub struct StoreOutage {
+    /// The nodes whose queue is not normal, with the time of their last report.
+    reports: Mutex<HashMap<u64, (QueueState, Instant)>>,
+    has_reports: AtomicBool,
+    /// Counts up during an outage and down afterwards.
+    ticks: AtomicU64,
+    read_ahead_bytes: AtomicUsize,
+}
+
+impl StoreOutage {
+    fn reports(&self) -> MutexGuard<'_, HashMap<u64, (QueueState, Instant)>> {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the state of a node's queue. Returns whether the queue was not normal before.
+    pub fn report(&self, node: u64, state: QueueState) -> bool {
+        let mut reports = self.reports();
+        let before = reports.insert(node, (state, Instant::now()));
+        reports.retain(|_, (state, at)| *state != QueueState::Normal && at.elapsed() < REPORT_TIME_MAX);
+        self.has_reports.store(!reports.is_empty(), Ordering::Relaxed);
+        before.is_some()
+    }
+
+    /// Whether writes wait for the store on any node.
+    pub fn is_ongoing(&self) -> bool {
+        self.has_reports.load(Ordering::Relaxed)
+    }
+
+    /// Whether a failover could still repeat the messages of an outage.
+    pub fn is_recent(&self) -> bool {
+        self.ticks.load(Ordering::Relaxed) > 0
+    }
+
+    /// The time for a journal. The journal forgets no idempotency keys while old messages can be repeated.
+    pub fn journal_time(&self, now: Timestamp) -> JournalTime {
+        JournalTime { now, keeps_sources: self.is_recent() }
+    }
+
+    /// Reserves memory for an input beyond the window of its socket. Returns `false` at the limit.
+    pub fn read_ahead(&self, bytes: usize) -> bool {
+        self.read_ahead_bytes.fetch_add(bytes, Ordering::Relaxed) < READ_AHEAD_BYTES_MAX
+    }
+}
+
+impl NodeContext {
+    /// Reports the state of this node's queue to the other nodes. Called twice a second.
+    pub fn report_queue_state(&self) {
+        let (outage, state) = (&self.store_outage, self.storage.queue_state());
+        if outage.report(self.me(), state) || state != QueueState::Normal {
+            for member in &self.table().view().members {
+                let is_other = member.state != State::Down && member.incarnation.0 != self.me();
+                if is_other && self.send(member.incarnation.0, NodeMessage::WriteQueue(state)).is_err() {
+                    self.count_dropped("queue_state");
+                }
+            }
+        }
+        let ticks = outage.ticks.load(Ordering::Relaxed);
+        if outage.is_ongoing() {
+            outage.ticks.store(RECENT_TICKS_MAX.min(ticks + 1), Ordering::Relaxed);
+        } else {
+            outage.ticks.store(ticks.saturating_sub(1), Ordering::Relaxed);
+            outage.read_ahead_bytes.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// The state of the queue on the node that owns an account, as last reported.
+    pub fn queue_state_of(&self, account: &Jid) -> QueueState {
+        if !self.store_outage.is_ongoing() || !self.is_account(account) {
+            return QueueState::Normal;
+        }
+        let (table, account) = (self.table(), account.to_bare());
+        let owner = table.owner(self.role_of(&account), Slot::of(account.as_str().as_bytes()));
+        let report = owner.and_then(|owner| self.store_outage.reports().get(&owner.incarnation.0).copied());
+        report.map_or(QueueState::Normal, |(state, _)| state)
+    }
+}

@@ -1,0 +1,132 @@
+//! Runs the steps of the machines in a [`World`] and performs their effects.
+
+use super::*;
+
+impl World {
+    pub(super) fn step(&mut self, event: Event) {
+        match event {
+            Event::Session(address, input) => {
+                let counted = counted(&input);
+                self.session_step(address.clone(), |machine, env, out| {
+                    machine.handle(input, env, out);
+                    // Here everything is safe at once.
+                    counted.into_iter().for_each(|(sid, number)| machine.count(sid, number, out));
+                });
+            }
+            Event::SessionAlarm(address) => {
+                self.session_step(address, |machine, env, out| machine.on_timer(env, out));
+            }
+            Event::SessionThen(address, then, answer) => {
+                self.session_step(address, |machine, env, out| then(machine, answer, env, out));
+            }
+            Event::SessionWrite(address, writes, then) => {
+                let answer = self.store.write(&writes);
+                self.answer(Event::SessionThen(address, then, answer));
+            }
+            Event::SessionPersist(address, writes, then) => {
+                self.store.persist(&writes);
+                if let Some(then) = then {
+                    self.answer(Event::SessionStep(
+                        address,
+                        Box::new(|machine, env, out| then(machine, (), env, out)),
+                    ));
+                }
+            }
+            Event::RoomPersisted(address, then) => {
+                self.room_step(address, |machine, env, out| then(machine, (), env, out));
+            }
+            Event::SessionStep(address, step) => self.session_step(address, step),
+            Event::RoomAlarm(address) => {
+                self.room_step(address, |machine, env, out| machine.on_timer(env, out));
+            }
+            Event::Room(address, input) => {
+                self.room_step(address, |machine, env, out| machine.handle(input, env, out));
+            }
+            Event::RoomThen(address, then, answer) => {
+                self.room_step(address, |machine, env, out| then(machine, answer, env, out));
+            }
+            Event::RoomDerived(address, then, password) => {
+                let credentials = derive(&password);
+                self.room_step(address, |machine, env, out| then(machine, credentials, env, out));
+            }
+        }
+    }
+
+    pub(super) fn session_step(
+        &mut self,
+        address: BareJid,
+        step: impl FnOnce(&mut Session, &Env<'_>, &mut Out<Session>),
+    ) {
+        let Self { sessions, store, features, options, now, random, .. } = self;
+        let env = Env { queue: self.queue, ..env(random, *now, options, features) };
+        let copies = sessions.entry(address.clone()).or_insert_with(|| load(store, &address));
+        let out = copies.step(&env, step);
+        for effect in out.effects {
+            match effect {
+                Effect::Ask(query, then) => {
+                    let answer = self.store.ask(&query);
+                    self.answer(Event::SessionThen(address.clone(), then, answer));
+                }
+                Effect::Store(writes, then) => self.write(Event::SessionWrite(address.clone(), writes, then)),
+                Effect::Persist(writes, then) => {
+                    self.write(Event::SessionPersist(address.clone(), writes, then))
+                }
+                Effect::Derive(password, then) => self.continue_with(&address, then, derive(&password)),
+                Effect::Route(stanza) => self.route(stanza),
+                Effect::Fanout { stanza, to } => self.fanout(&stanza, to),
+                Effect::Socket(socket, what) => self.tell(socket, what),
+                Effect::Order(account, order) => self.order(account, order),
+                Effect::Connect(connect) => self.connects.push(connect),
+                Effect::Tell(what, then) => {
+                    self.tell_nodes(what);
+                    self.continue_with(&address, then, 0);
+                }
+                Effect::Census(domain, then) => self.continue_with(&address, then, self.census(&domain)),
+            }
+        }
+    }
+
+    pub(super) fn room_step(
+        &mut self,
+        address: BareJid,
+        step: impl FnOnce(&mut Room, &Env<'_>, &mut Out<Room>),
+    ) {
+        let Self { rooms, store, features, options, now, random, .. } = self;
+        let env = Env { queue: self.queue, ..env(random, *now, options, features) };
+        let copies = rooms.entry(address.clone()).or_insert_with(|| load(store, &address));
+        let out = copies.step(&env, step);
+        for effect in out.effects {
+            match effect {
+                Effect::Ask(query, then) => {
+                    let answer = self.store.ask(&query);
+                    self.answer(Event::RoomThen(address.clone(), then, answer));
+                }
+                Effect::Store(writes, then) => {
+                    let answer = self.store.write(&writes);
+                    self.answer(Event::RoomThen(address.clone(), then, answer));
+                }
+                Effect::Persist(writes, then) => {
+                    self.store.persist(&writes);
+                    then.into_iter()
+                        .for_each(|then| self.answer(Event::RoomPersisted(address.clone(), then)));
+                }
+                Effect::Derive(password, then) => {
+                    self.events.push_back(Event::RoomDerived(address.clone(), then, password));
+                }
+                Effect::Route(stanza) => self.route(stanza),
+                Effect::Fanout { stanza, to } => self.fanout(&stanza, to),
+                Effect::Socket(socket, what) => self.tell(socket, what),
+                Effect::Order(account, order) => self.order(account, order),
+                Effect::Connect(connect) => self.connects.push(connect),
+                Effect::Tell(..) | Effect::Census(..) => panic!("rooms tell nodes nothing"),
+            }
+        }
+    }
+
+    fn write(&mut self, write: Event) {
+        match &mut self.unwritten {
+            Some(unwritten) => unwritten.push_back(write),
+            None => self.step(write),
+        }
+    }
+}
