@@ -7,7 +7,7 @@
 const HEADER_BYTES_MAX: usize = 14;
 /// Bytes of the largest control frame (§5.5).
 const CONTROL_BYTES_MAX: u64 = 125;
-/// Frames in a row that may carry nothing.
+/// The maximum number of empty data frames in a row. Control frames do not count: answers to keep-alives are empty.
 const EMPTY_FRAMES_MAX: u8 = 16;
 
 const FIN: u8 = 0x80;
@@ -46,7 +46,7 @@ pub(super) struct Decoder {
     control: Vec<u8>,
     /// A message has begun. It continues with the next frame that is not a control frame.
     is_in_message: bool,
-    /// So many frames in a row carried nothing.
+    /// The number of empty data frames in a row.
     empty_frames: u8,
 }
 
@@ -136,7 +136,9 @@ impl Decoder {
             // RFC 7395 §3.2.
             _ => return Err("a WebSocket message that is not text"),
         }
-        self.empty_frames = if bytes_left > 0 { 0 } else { self.empty_frames + 1 };
+        if opcode < CLOSE {
+            self.empty_frames = if bytes_left > 0 { 0 } else { self.empty_frames + 1 };
+        }
         if self.empty_frames > EMPTY_FRAMES_MAX {
             return Err("too many empty WebSocket frames");
         }
