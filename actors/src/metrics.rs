@@ -91,6 +91,11 @@ fn describe_limits() {
         Unit::Bytes,
         "Bytes removed from archives that exceeded a limit."
     );
+    describe_counter!(
+        "muster_stanzas_over_limit_total",
+        Unit::Count,
+        "Stanzas refused for their size, depth or expansion, by direction."
+    );
     describe_counter!("muster_slow_clients_total", Unit::Count, "Clients cut off because they did not read.");
     describe_counter!(
         "muster_refused_total",

@@ -56,12 +56,14 @@ pub fn contents(mut stored: Stored) -> Vec<u8> {
         Some(roster::element(&BareJid::new(&jid).ok()?, Some(&item)))
     };
     let contacts = take(collection::ROSTER).into_iter().filter_map(contact);
-    let mut parts = vec![el("query", ns::ROSTER).children_of(contacts)];
-    parts.extend(elements(take(collection::REQUESTS)));
-    parts.push(el("query", ns::PRIVATE).children_of(elements(take(collection::PRIVATE))));
-    parts.extend(elements(take(collection::VCARD)));
-    parts.extend(nodes(take(collection::FEATURES), take(collection::PUBSUB)));
-    parts.iter().flat_map(|part| line(part, ns::PIE)).collect()
+    let parts = vec![el("query", ns::ROSTER).children_of(contacts)];
+    let parts = parts.into_iter().chain(elements(take(collection::REQUESTS)));
+    let mut out: Vec<u8> = parts.flat_map(|part| line(&part, ns::PIE)).collect();
+    writer::list(&el("query", ns::PRIVATE), ns::PIE, elements(take(collection::PRIVATE)), &mut out);
+    out.push(b'\n');
+    out.extend(elements(take(collection::VCARD)).flat_map(|vcard| line(&vcard, ns::PIE)));
+    out.extend(nodes(take(collection::FEATURES), take(collection::PUBSUB)));
+    out
 }
 
 /// A waiting message.
@@ -86,21 +88,25 @@ fn elements(fields: Vec<(String, Vec<u8>)>) -> impl Iterator<Item = Element> {
 }
 
 /// The nodes of personal events: first their configuration, then their items.
-fn nodes(features: Vec<(String, Vec<u8>)>, contents: Vec<(String, Vec<u8>)>) -> Vec<Element> {
+fn nodes(features: Vec<(String, Vec<u8>)>, contents: Vec<(String, Vec<u8>)>) -> Vec<u8> {
     let states = States::read(features);
     let Some(nodes) = states.get::<Nodes>() else { return vec![] };
     let contents: HashMap<String, Vec<u8>> = contents.into_iter().collect();
     let configured = nodes.iter().map(|(name, node)| {
         el("configure", ns::PUBSUB_OWNER).with("node", name).child(node.config.form().to_element())
     });
-    let filled = nodes.iter().map(|(name, node)| {
-        let items = node.items.iter().filter_map(|item| {
-            let content = contents.get(&format!("{name}\n{}", item.id))?;
-            Some(el("item", ns::PUBSUB).with("id", item.id.clone()).children_of(xml::parse(content)))
-        });
-        el("items", ns::PUBSUB).with("node", name).children_of(items)
+    let mut out = line(&el("pubsub", ns::PUBSUB_OWNER).children_of(configured), ns::PIE);
+    writer::enclosing(&el("pubsub", ns::PUBSUB), ns::PIE, &mut out, |inherited, out| {
+        for (name, node) in nodes.iter() {
+            let items = node.items.iter().filter_map(|item| {
+                let content = contents.get(&format!("{name}\n{}", item.id))?;
+                Some(el("item", ns::PUBSUB).with("id", item.id.clone()).children_of(xml::parse(content)))
+            });
+            writer::list(&el("items", ns::PUBSUB).with("node", name), inherited, items, out);
+        }
     });
-    vec![el("pubsub", ns::PUBSUB_OWNER).children_of(configured), el("pubsub", ns::PUBSUB).children_of(filled)]
+    out.push(b'\n');
+    out
 }
 
 #[cfg(test)]

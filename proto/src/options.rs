@@ -227,7 +227,7 @@ pub struct Limits {
     /// Largest stanza accepted, in bytes. At least 10 000 (RFC 6120 §13.12). Worst-case memory is this times the
     /// number of connections. A larger stanza is answered with an error.
     pub stanza_bytes_max: usize,
-    /// Deepest nesting of elements in a stanza.
+    /// Deepest nesting of elements in a stanza, at most 256. Six levels are reserved for archive results and carbons.
     pub depth_max: usize,
     /// Most attributes of one element, namespace declarations included.
     pub attributes_max: usize,

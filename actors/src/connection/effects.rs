@@ -90,11 +90,19 @@ impl Socket {
                 }
                 self.say(Said::SmEvent(word));
             }
-            Effect::TooLarge { kind, bytes } => {
-                let (jid, stream, kind) = (self.jid_shown(), self.stream.id(), kind.name());
-                tracing::info!(peer = %self.peer(), jid, kind, bytes, %stream, "a stanza over limits.stanza_bytes_max was refused");
-            }
+            Effect::TooLarge { kind, bytes, reason } => self.over_limit(kind.name(), bytes, &reason),
             Effect::Close(ending) => self.closed(&ending, ctx),
+        }
+    }
+
+    /// Reports a skipped stanza. Small ones are logged at debug level, because a peer could fill the log with them.
+    fn over_limit(&self, kind: &str, bytes: usize, reason: &str) {
+        metrics::counter!("muster_stanzas_over_limit_total", "direction" => "in").increment(1);
+        let (jid, stream) = (self.jid_shown(), self.stream.id());
+        if bytes > self.context.env().options.limits.stanza_bytes_max {
+            tracing::info!(peer = %self.peer(), jid, kind, bytes, %stream, "a stanza over limits.stanza_bytes_max was refused");
+        } else {
+            tracing::debug!(peer = %self.peer(), jid, kind, bytes, reason, %stream, "a stanza over a limit was refused");
         }
     }
 

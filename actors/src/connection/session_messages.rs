@@ -42,6 +42,12 @@ impl Socket {
                 self.unhandled.asked_again = false;
                 self.measured.iter().for_each(|measured| measured.sent());
             }
+            Wrote::Refused(error) => {
+                self.unhandled.asked_again = false;
+                metrics::counter!("muster_stanzas_over_limit_total", "direction" => "out").increment(1);
+                tracing::debug!(peer = %self.peer(), trace = stanza.trace.0, "a stanza over a limit of the peer was not sent");
+                error.into_iter().for_each(|error| self.say(Said::Client(error)));
+            }
             Wrote::Before => return,
             // The missing stanzas arrive first, and then this message again.
             Wrote::NotYet if self.unhandled.asked_again => return,

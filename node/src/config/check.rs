@@ -345,6 +345,9 @@ fn numbers(sections: &Sections, faults: &mut Faults) {
         let fix = "10000 is the least that RFC 6120 §13.12 allows; 262144 is the default";
         faults.at("limits.stanza_bytes_max", "is too small", fix);
     }
+    if limits.depth_max > muster_proto::xml::limits::DEPTH_MAX {
+        faults.at("limits.depth_max", "is too large", "256 is the most; 64 is the default");
+    }
     // Every limit is finite and none is nothing, or the server would refuse everybody.
     if let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(limits) {
         for (key, value) in fields {

@@ -21,6 +21,8 @@ use crate::{datetime, ns};
 const PAGE_MAX: usize = 100;
 /// A page ends early when its messages reach this size in bytes, so that a client can read it at once.
 const PAGE_BYTES_MAX: usize = 256 * 1024;
+/// The maximum length of a `queryid` in bytes. Each result repeats it.
+const QUERY_ID_BYTES_MAX: usize = 256;
 /// The maximum number of entries in one read from the store.
 const CHUNK: usize = 256;
 /// The number of entries in the first read of a search that may have to skip many. It doubles with each read of small messages.
@@ -135,6 +137,9 @@ impl Search {
     pub fn parse(iq: &Stanza, key: Key, env: &Env<'_>) -> Result<Self, StanzaError> {
         let query = iq.child("query", ns::MAM).ok_or(Condition::BadRequest)?;
         let queryid = query.attr("queryid").map(ToOwned::to_owned);
+        if queryid.as_ref().is_some_and(|id| id.len() > QUERY_ID_BYTES_MAX) {
+            return Err(Condition::BadRequest.text(format!("A queryid can have {QUERY_ID_BYTES_MAX} bytes.")));
+        }
         let mut search = Self {
             key,
             iq: iq.clone(),

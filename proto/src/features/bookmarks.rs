@@ -1,6 +1,8 @@
 //! Bookmarks (XEP-0402): each is an item of a private node. Older clients keep them as one element, in private XML (XEP-0049) or in a
 //! node of its own (XEP-0048 §3.1). They read and change the same items.
 
+use std::collections::BTreeSet;
+
 use minidom::Element;
 
 use super::pubsub::{self, Access, Config, Edit, ITEMS_MAX, SendLast};
@@ -15,6 +17,8 @@ use crate::xml::{self, Build, el};
 
 /// The id of the item that has all bookmarks of older clients (XEP-0223 §3).
 const OLDER_ITEM: &str = "current";
+/// The maximum bytes of extensions in the bookmarks that an older client changes at once. All exist as trees meanwhile.
+const EXTENSIONS_BYTES_MAX: usize = 64 * 1024;
 
 /// XEP-0402.
 pub struct Bookmarks;
@@ -75,14 +79,14 @@ where
         return then(cx.session, Ok(stored), cx.env, cx.out);
     };
     pubsub::contents(cx, ns::BOOKMARKS, items, move |session, found, env, out| {
-        let bookmark = |item: &Element| {
+        let bookmark = |item: Element| {
             let bookmark = convert(item.children().next()?, ns::STORAGE_BOOKMARKS, None);
             Some(bookmark.with_some("jid", item.attr("id")))
         };
         let others = stored.children().filter(|child| child.name() != "conference").cloned();
         let storage = found.map(|found| {
             el("storage", ns::STORAGE_BOOKMARKS)
-                .children_of(found.iter().filter_map(bookmark))
+                .children_of(found.elements().filter_map(bookmark))
                 .children_of(others)
         });
         then(session, storage, env, out);
@@ -173,15 +177,20 @@ pub fn replace(
             .collect();
         let mut edit = Edit { node: ns::BOOKMARKS.to_owned(), config: config(), ..Edit::default() };
         edit.notifies_retract = true;
-        for (id, bookmark) in &wanted {
-            let old =
-                found.iter().find(|item| item.attr("id") == Some(id)).and_then(|old| old.children().next());
-            if old.is_none_or(|old| !is_same(old, bookmark)) {
-                let extensions = old.and_then(|old| old.get_child("extensions", ns::BOOKMARKS));
+        let (mut seen, mut kept) = (BTreeSet::new(), Vec::new());
+        for (id, bookmark) in wanted.iter().filter(|(id, _)| seen.insert(id.clone())) {
+            let old = found.payload(id);
+            if old.as_ref().is_none_or(|old| !is_same(old, bookmark)) {
+                let extensions = old.as_ref().and_then(|old| old.get_child("extensions", ns::BOOKMARKS));
+                extensions.iter().for_each(|it| xml::writer::element(it, ns::BOOKMARKS, &mut kept));
+                if kept.len() > EXTENSIONS_BYTES_MAX {
+                    let text = "These bookmarks have too much data of other apps. Change fewer at once.";
+                    return then(&mut cx, Err(Condition::PolicyViolation.text(text)));
+                }
                 edit.published.push((id.clone(), Some(convert(bookmark, ns::BOOKMARKS, extensions))));
             }
         }
-        let ids = found.iter().filter_map(|item| item.attr("id"));
+        let ids = found.ids();
         let gone = ids.filter(|id| !wanted.iter().any(|(wanted, _)| wanted == id));
         edit.retracted = gone.map(ToOwned::to_owned).collect();
         pubsub::edit(&mut cx, edit, move |session, saved, env, out| {

@@ -147,7 +147,7 @@ pub(super) fn read(
         Some(items.last().cloned().into_iter().collect())
     });
     pubsub::contents(cx, ns::VCARD4_NODE, items.unwrap_or_default(), |session, found, env, out| {
-        let item = found.ok().and_then(|found| found.into_iter().next());
+        let item = found.ok().and_then(|found| found.elements().next());
         let vcard = item.and_then(|item| item.get_child("vcard", ns::VCARD4).cloned());
         then(session, vcard, env, out);
     });

@@ -5,6 +5,7 @@ use super::under_way::Came;
 use super::{Change, Session};
 use crate::feature::Event;
 use crate::machine::{Env, Machine, Out, Resumption, SocketId, Timestamp, ToSocket};
+use crate::options::RemoteKind;
 use crate::stanza::{Facts, Kind, Stanza};
 use crate::stream::error::{StreamCondition, StreamError};
 
@@ -51,7 +52,11 @@ impl Session {
             }
             SmEvent::Answered(number, answer) => {
                 if let (true, Some(answer)) = (self.is_next(sid, number, out), answer) {
-                    self.deliver(sid, answer, env, out);
+                    match env.options.remote(self.address.domain().as_str()) {
+                        // Another server may read no stanzas on the connection that it has opened.
+                        Some(RemoteKind::Server) => self.send_out(answer, env, out),
+                        _ => self.deliver(sid, answer, env, out),
+                    }
                 }
             }
             SmEvent::Acked(h) => self.acked(sid, h, env, out),

@@ -130,13 +130,12 @@ impl Stanza {
     /// would take the error for an old message and not show it.
     pub(super) fn without_bulk(&self) -> Self {
         let mut stanza = self.clone();
-        if matches!(self.kind, Kind::Message(_)) {
-            stanza.remove(Facts::OTHER, |child| child.name() == "encrypted");
-        }
         if self.content_bytes() > REPEATED_BYTES_MAX {
             stanza.set_children([]);
             stanza.lang = None;
             stanza.id = stanza.id.take().filter(|id| id.len() <= REPEATED_BYTES_MAX);
+        } else if matches!(self.kind, Kind::Message(_)) {
+            stanza.remove(Facts::OTHER, |child| child.name() == "encrypted");
         }
         stanza
     }

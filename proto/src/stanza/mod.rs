@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jid::{BareJid, Jid};
-use minidom::Element;
+use minidom::{Element, Node};
 use serde::{Deserialize, Serialize};
 
 pub use error::{Condition, ErrorType, StanzaError};
@@ -346,12 +346,12 @@ impl Stanza {
 
     /// The children as elements. Parses them.
     pub fn children(&self) -> Vec<Element> {
-        self.to_element().children().cloned().collect()
+        self.to_element().take_nodes().into_iter().filter_map(Node::into_element).collect()
     }
 
     /// The first child of that name and namespace. Parses the children.
     pub fn child(&self, name: &str, ns: &str) -> Option<Element> {
-        self.to_element().children().find(|child| child.is(name, ns)).cloned()
+        self.to_element().remove_child(name, ns)
     }
 
     /// The text of the first child of that name in `jabber:client`, for example `body`. Parses the children.
@@ -365,7 +365,7 @@ impl Stanza {
         self.write_whole(&mut bytes);
         // Stanzas were checked when they were received. If one were malformed all the same, an empty stanza would be
         // better than a panic.
-        xml::parse(&bytes).unwrap_or_else(|| Element::bare(self.kind.name(), ns::CLIENT))
+        xml::parse_accepted(&bytes).unwrap_or_else(|| Element::bare(self.kind.name(), ns::CLIENT))
     }
 
     /// Reads an element in `jabber:client` that this server wrote.

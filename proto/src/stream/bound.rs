@@ -76,32 +76,6 @@ impl Stream {
         Ok(State::Open(jid))
     }
 
-    /// A bound client sent a stanza over the limit. Its content was skipped, and the sender gets an error (XEP-0478
-    /// §4).
-    pub(super) fn too_large(
-        &mut self,
-        jid: FullJid,
-        mut stanza: Stanza,
-        bytes: usize,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
-    ) -> Result<State, StreamError> {
-        out.push(Effect::TooLarge { kind: stanza.kind, bytes });
-        let text = format!(
-            "This is too large: the server accepts {} KiB.",
-            env.options.limits.stanza_bytes_max / 1024
-        );
-        let error = Condition::PolicyViolation.text(text);
-        if stanza.kind == Kind::Iq(IqType::Result) && self.is_client() {
-            stanza.kind = Kind::Iq(IqType::Error);
-            stanza.push(&error.to_element());
-            return self.stanza(jid, stanza, out);
-        }
-        self.check_from(&jid, &stanza)?;
-        self.answer(stanza.error(error), &jid, out);
-        Ok(State::Open(jid))
-    }
-
     /// Nothing came for a while: asks the client whether it is there, and gives it up if it was asked before.
     pub(super) fn idle(
         &mut self,

@@ -57,7 +57,7 @@ impl Stream {
         }
         if let Some(reader) = &mut self.reader {
             reader.set_bytes_max(env.options.limits.stanza_bytes_max);
-            reader.skip_excess();
+            reader.skip_excess(self.profile);
         }
         self.peer = Peer::LoggedIn(Who { account: domain, anonymous: false });
         out.push(Effect::Enter(SessionRequest::Bind { resource: None, anonymous: false, inline: None }));
@@ -71,7 +71,7 @@ impl Stream {
             Profile::Server => self.server_joined(out),
             Profile::Client => {}
         }
-        self.numbers = Some(Box::new(Numbers::joined(&how, self.is_acknowledged())));
+        self.numbers = Some(Box::new(Numbers::joined(&how, self.is_acknowledged(), self.egress(env))));
         if self.profile == Profile::Component {
             self.begin_pings(env, out);
         }

@@ -14,6 +14,8 @@ use crate::xml::writer;
 
 /// The language of our own texts.
 const LANG: &str = "en";
+/// The maximum length of the language of a stream, in bytes. Each stanza gets a copy.
+const LANG_BYTES_MAX: usize = 64;
 
 impl Stream {
     /// The client opened the stream: answers with ours and what may be negotiated now.
@@ -37,7 +39,7 @@ impl Stream {
         }
         self.domain = Some(domain.into());
         let from = header.from.as_deref().and_then(|from| Jid::new(from).ok()).map(|from| from.to_bare());
-        self.lang = header.lang.filter(|lang| !lang.is_empty()).map(Into::into);
+        self.lang = header.lang.filter(|lang| is_language(lang)).map(Into::into);
         let next = match state {
             State::Opening if self.channel == Channel::Clear => State::Clear,
             State::Opening => State::LogIn,
@@ -119,6 +121,12 @@ pub(super) fn write_features(features: &[Element], out: &mut Output<'_>) {
             features.iter().for_each(|feature| writer::element(feature, ns::CLIENT, bytes));
         });
     });
+}
+
+/// Whether a text can be a language tag (RFC 5646) or the name of a locale. The stream ignores other values.
+fn is_language(text: &str) -> bool {
+    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte);
+    (1..=LANG_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_legal)
 }
 
 fn check_names(header: &Header, content: &str) -> Result<(), StreamError> {

@@ -92,7 +92,7 @@ impl Stream {
     ) -> State {
         if let Some(reader) = &mut self.reader {
             reader.set_bytes_max(env.options.limits.stanza_bytes_max);
-            reader.skip_excess();
+            reader.skip_excess(self.profile);
         }
         let data = data.map(|data| el("additional-data", ns::SASL2).text_of(data));
         wishes.answers.splice(0..0, data);

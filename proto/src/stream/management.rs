@@ -6,6 +6,7 @@ use std::io::Write as _;
 use jid::FullJid;
 use minidom::Element;
 
+use super::excess::Egress;
 use super::framing::Output;
 use super::pings::Pings;
 use super::{Effect, Framing, Input, Profile, State, Stream, StreamCondition, StreamError};
@@ -21,7 +22,7 @@ const ASK_EVERY: u32 = 8;
 const ASK: &[u8] = b"<r xmlns='urn:xmpp:sm:3'/>";
 
 /// The state of a numbered stanza.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wrote {
     /// The stanza was written now.
     Now,
@@ -29,6 +30,9 @@ pub enum Wrote {
     Before,
     /// Something before it is missing.
     NotYet,
+    /// The stanza exceeds a limit of the other side and counts as written. The caller passes this error to the session, like
+    /// [`Effect::Stanza`].
+    Refused(Option<Stanza>),
 }
 
 /// The numbers of a managed stream, modulo 2^32.
@@ -49,7 +53,9 @@ pub(super) struct Numbers {
     is_silent: bool,
     /// Set if the other side is a component.
     pub(super) pings: Option<Box<Pings>>,
-    /// The number of the last stanza before those that the other side counts.
+    /// Set if the other side is a component or a server.
+    egress: Option<Box<Egress>>,
+    /// The difference between the numbers of the session and the count of the other side.
     base: u32,
     /// The number of its last stanza before those that it counts. Only another server does not count all.
     heard_base: u32,
@@ -72,8 +78,15 @@ impl Numbers {
     }
 
     /// Those of a connection that serves a remote domain. Its other side counts from here on, if it counts at all.
-    pub(super) fn joined(how: &Resumption, is_acknowledged: bool) -> Self {
-        Self { base: how.sent, heard_base: how.heard, is_silent: !is_acknowledged, ..Self::resumed(how) }
+    pub(super) fn joined(how: &Resumption, is_acknowledged: bool, egress: Egress) -> Self {
+        let egress = Some(Box::new(egress));
+        Self {
+            base: how.sent,
+            heard_base: how.heard,
+            is_silent: !is_acknowledged,
+            egress,
+            ..Self::resumed(how)
+        }
     }
 
     /// The number for the client when its session reports handled stanzas. It never decreases, although a report of a
@@ -83,6 +96,12 @@ impl Numbers {
             self.told = h;
         }
         self.told
+    }
+
+    /// Counts a stanza of the other side, and returns its number.
+    fn count(&mut self) -> u32 {
+        self.heard = self.heard.wrapping_add(1);
+        self.heard
     }
 
     /// Whether the other side says what it has read.
@@ -101,7 +120,12 @@ impl Numbers {
 
     fn take(&mut self, short: Short, out: &mut Output<'_>) {
         let short = match short {
-            Short::Has(h) => Short::Has(h.wrapping_add(self.base)),
+            Short::Has(h) => {
+                if let Some(egress) = &mut self.egress {
+                    self.base = self.base.wrapping_add(egress.acknowledge(h.wrapping_add(self.base)));
+                }
+                Short::Has(h.wrapping_add(self.base))
+            }
             Short::Asks => Short::Asks,
         };
         match short {
@@ -244,17 +268,18 @@ impl Stream {
 
     /// Counts a stanza of the client; its number, if the stream is managed.
     pub(super) fn count(&mut self) -> Option<u32> {
-        let numbers = self.numbers.as_mut().filter(|numbers| !numbers.is_silent)?;
-        numbers.heard = numbers.heard.wrapping_add(1);
-        Some(numbers.heard)
+        self.numbers.as_mut().filter(|numbers| !numbers.is_silent).map(|numbers| numbers.count())
     }
 
     /// The stream itself answers a stanza. Counted stanzas must pass the session, in both directions.
     pub(super) fn answer(&mut self, answer: Option<Stanza>, jid: &FullJid, out: &mut Output<'_>) {
+        let number = match (self.profile, &mut self.numbers) {
+            // The session chooses the connection to another server, so it needs the answer also without stream management.
+            (Profile::Server, Some(numbers)) => Some(numbers.count()),
+            _ => self.count(),
+        };
         let to_client = |answer: Stanza| if self.is_client() { answer.with_to(jid.clone()) } else { answer };
-        // Another server gets nothing on the stream that it has opened.
-        let answer = answer.filter(|_| self.profile != Profile::Server).map(to_client);
-        match (self.count(), answer) {
+        match (number, answer.map(to_client)) {
             (Some(number), answer) => out.push(Effect::SmEvent(SmEvent::Answered(number, answer))),
             (None, Some(answer)) => out.stanza(&answer),
             (None, None) => {}
@@ -278,16 +303,25 @@ impl Stream {
         if number != numbers.wrote.wrapping_add(1) {
             return if is_ahead(number, numbers.wrote) { Wrote::NotYet } else { Wrote::Before };
         }
-        framing.stanza(stanza, bytes);
+        let (mut wrote, start) = (Wrote::Now, bytes.len());
+        match &mut numbers.egress {
+            None => framing.stanza(stanza, bytes),
+            Some(egress) => {
+                wrote = egress.write(stanza, bytes);
+                if bytes.len() == start && !numbers.is_silent {
+                    egress.skipped.push_back(number);
+                }
+            }
+        }
         numbers.wrote = number;
         if !numbers.is_answered() {
-            return Wrote::Now;
+            return wrote;
         }
         numbers.unasked += 1;
         if numbers.unasked >= ASK_EVERY {
             framing.enclose(bytes, |bytes| numbers.write_question(bytes));
         }
-        Wrote::Now
+        wrote
     }
 
     /// Writes how many of the client's stanzas were handled, by its session's word.
@@ -302,6 +336,7 @@ impl Stream {
     pub(super) fn acknowledge(&mut self) {
         if let Some(numbers) = &mut self.numbers {
             (numbers.is_silent, numbers.base) = (false, numbers.wrote);
+            numbers.egress.iter_mut().for_each(|egress| egress.skipped.clear());
         }
         self.count_from_here();
     }

@@ -8,6 +8,7 @@ mod bound;
 mod chance;
 mod component;
 pub mod error;
+mod excess;
 mod features;
 mod framing;
 mod header;
@@ -223,12 +224,14 @@ pub enum Effect {
     /// An element of stream management. The session must receive it in this order. For stanzas there is
     /// [`Effect::Stanza`].
     SmEvent(SmEvent),
-    /// A bound client sent a stanza that is larger than the limit, and is told so: for the log.
+    /// The other side sent a stanza that exceeds a limit, and gets an error: for the log.
     TooLarge {
         /// The kind of the stanza.
         kind: Kind,
         /// Its size.
         bytes: usize,
+        /// The exceeded limit.
+        reason: String,
     },
     /// The stream has ended: write the remaining bytes, and close TLS and the connection.
     Close(Ending),

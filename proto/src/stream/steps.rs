@@ -176,7 +176,7 @@ impl Stream {
         if self.account().is_none() {
             reader.set_bytes_max(NONZA_BYTES_MAX.min(env.options.limits.stanza_bytes_max));
         } else {
-            reader.skip_excess();
+            reader.skip_excess(self.profile);
         }
         reader
     }
@@ -193,13 +193,11 @@ impl Stream {
             (_, Event::End) => Ok(closed(out)),
             (State::Open(jid), Event::Stanza(stanza)) if self.is_client() => self.stanza(jid, stanza, out),
             (State::Open(jid), Event::Stanza(stanza)) => self.remote_stanza(jid, stanza, env, out),
-            (State::Open(jid), Event::Bad(stanza, error)) => {
-                self.check_from(&jid, &stanza)?;
-                self.answer(stanza.error(error), &jid, out);
-                Ok(State::Open(jid))
-            }
-            (State::Open(jid), Event::TooLarge(stanza, bytes)) => {
-                self.too_large(jid, stanza, bytes, env, out)
+            (State::Open(jid), Event::Bad(stanza, error)) => self.refuse_stanza(jid, stanza, error, env, out),
+            (State::Open(jid), Event::TooLarge(stanza, bytes, excess)) => {
+                let reason = excess.text.clone().unwrap_or_default();
+                out.push(Effect::TooLarge { kind: stanza.kind, bytes, reason });
+                self.too_large(jid, stanza, &excess, env, out)
             }
             (State::Unbound, Event::Stanza(stanza)) => self.unbound(stanza, out),
             (State::Unbound, Event::Bad(stanza, error)) if super::bound::is_bind(&stanza) => {

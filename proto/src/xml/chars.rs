@@ -17,7 +17,7 @@ pub(super) fn restricted(text: &'static str) -> StreamError {
 }
 
 /// The stream error for XML that exceeds a limit.
-pub(super) fn too_much(text: &'static str) -> StreamError {
+pub(super) fn too_much(text: impl Into<String>) -> StreamError {
     StreamError::because(StreamCondition::PolicyViolation, text)
 }
 
@@ -144,6 +144,26 @@ pub(super) fn check_text(text: &str) -> Result<(), StreamError> {
         }
     }
     Ok(())
+}
+
+/// Normalises line ends (XML 1.0 §2.11).
+pub(super) fn lines(raw: &str) -> Cow<'_, str> {
+    if raw.contains('\r') { raw.replace("\r\n", "\n").replace('\r', "\n").into() } else { raw.into() }
+}
+
+/// The characters of a text between tags.
+///
+/// # Errors As [`reference()`].
+pub(super) fn text(mut raw: &str) -> Result<String, StreamError> {
+    let mut text = String::with_capacity(raw.len());
+    while let Some(at) = raw.find('&') {
+        let (c, len) = reference(&raw[at..])?;
+        text.push_str(&lines(&raw[..at]));
+        text.push(c);
+        raw = &raw[at + len..];
+    }
+    text.push_str(&lines(raw));
+    Ok(text)
 }
 
 /// The normalised value of an attribute (XML 1.0 §3.3.3).

@@ -139,7 +139,7 @@ fn borrow(mut extra: String, borrowed: u64, outer: &Outer) -> Option<Box<str>> {
         let mut declarations = Vec::new();
         for (index, (prefix, uri)) in outer.iter().enumerate() {
             if borrowed & (1 << index) != 0 {
-                writer::attribute(&format!("xmlns:{prefix}"), uri, &mut declarations);
+                writer::short_attribute(&format!("xmlns:{prefix}"), uri, &mut declarations);
             }
         }
         extra.push_str(&String::from_utf8_lossy(&declarations));
@@ -156,7 +156,7 @@ fn inner(unit: &Unit, bytes: &[u8]) -> Inner {
     let mut at = range.start;
     for end_of_name in &unit.undeclared {
         inner.extend_from_slice(&bytes[at..*end_of_name]);
-        writer::attribute("xmlns", default, &mut inner);
+        writer::short_attribute("xmlns", default, &mut inner);
         at = *end_of_name;
     }
     inner.extend_from_slice(&bytes[at..range.end]);

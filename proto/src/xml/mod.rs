@@ -2,15 +2,19 @@
 
 mod chars;
 mod head;
+pub mod limits;
 pub mod reader;
 mod skip;
 mod token;
+mod tree;
 mod unit;
 pub mod writer;
 
 use minidom::Element;
-use minidom::rxml::{Namespace, NcName, Options, Parse, RawParser, WithOptions};
-use minidom::tree_builder::TreeBuilder;
+use minidom::rxml::{Namespace, NcName};
+
+pub use tree::parse;
+pub(crate) use tree::parse_accepted;
 
 /// Short methods that build an [`Element`].
 pub trait Build: Sized {
@@ -61,24 +65,12 @@ impl Build for Element {
     }
 }
 
-/// Reads a whole element. Unlike [`Element::from_reader`] it accepts values of any length and the prefix `xml`, so it
-/// can read everything that passes the [`reader`].
-pub fn parse(mut bytes: &[u8]) -> Option<Element> {
-    let options = Options { max_token_length: bytes.len().max(1), ..Options::default() };
-    let mut parser = RawParser::with_options(options);
-    let prefixes = (Some("xml".to_owned()), crate::ns::XML.to_owned());
-    let mut tree = TreeBuilder::new().with_prefixes_stack(vec![prefixes.into()]);
-    while tree.root.is_none() {
-        let event = parser.parse(&mut bytes, true).ok()??;
-        tree.process_event(event).ok()?;
-    }
-    tree.root
-}
-
 /// An empty element.
 pub fn el(name: &'static str, ns: &'static str) -> Element {
     Element::bare(name, ns)
 }
 
+#[cfg(test)]
+mod expansion_tests;
 #[cfg(test)]
 mod tests;

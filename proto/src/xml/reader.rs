@@ -8,15 +8,16 @@ use std::sync::Arc;
 
 use minidom::Element;
 
-use super::chars::{self, is_space, not_well_formed, restricted, too_much};
+use super::chars::{self, is_space, not_well_formed, too_much};
 use super::head;
-use super::skip::{self, Skip};
-use super::token;
-use super::unit::{Bounds, Outer, Unit};
+use super::limits::{Bounds, Source};
+use super::skip::{Skip, StartTag};
+use super::unit::{Outer, Unit};
+use super::{token, tree};
+use crate::ns;
 use crate::options::Limits;
 use crate::stanza::{Parts, Stanza, StanzaError};
-use crate::stream::{StreamCondition, StreamError};
-use crate::{ns, xml};
+use crate::stream::{Profile, StreamCondition, StreamError};
 
 /// The maximum size of a stream header and of elements that are not stanzas, in bytes.
 pub const NONZA_BYTES_MAX: usize = 16 * 1024;
@@ -25,8 +26,13 @@ pub const NONZA_BYTES_MAX: usize = 16 * 1024;
 const NONZA_ELEMENTS_MAX: usize = 256;
 /// The reader skips this number of bytes of a stanza that exceeds the limit. A longer stanza ends the stream.
 const EXCESS_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The maximum length of an XML declaration, in bytes.
-const DECLARATION_BYTES_MAX: usize = 256;
+/// The same for a stream that many users share.
+const SHARED_EXCESS_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// A client that leaves more elements open in a skipped stanza loses its stream.
+const EXCESS_DEPTH_MAX: u32 = 8_192;
+/// The maximum number and total bytes of the namespace declarations in a stream header. Each stanza can need copies.
+const HEADER_NAMESPACES_MAX: usize = 32;
+const HEADER_NAMESPACE_BYTES_MAX: usize = 512;
 
 /// An event of the stream.
 #[derive(Clone, Debug, PartialEq)]
@@ -37,8 +43,8 @@ pub enum Event {
     Stanza(Stanza),
     /// A malformed message, presence or IQ, without the wrong part, and the error for the answer.
     Bad(Stanza, StanzaError),
-    /// A message, presence or IQ that exceeds the limit: its head and its size in bytes. Its content was skipped.
-    TooLarge(Stanza, usize),
+    /// A message, presence or IQ that exceeds a limit: its head, its size in bytes, and the reason. Its content was skipped.
+    TooLarge(Stanza, usize, StreamError),
     /// Another element.
     Nonza(Element),
     /// The stream was closed.
@@ -109,8 +115,6 @@ pub struct Reader {
     /// The state of the parser for this part.
     unit: Option<Box<Unit>>,
     tag: Arc<StreamTag>,
-    /// Whether stanzas that exceed the limit are skipped. Otherwise they end the stream.
-    skips: bool,
     /// The stanza that is being skipped.
     excess: Option<Box<Excess>>,
 }
@@ -118,7 +122,10 @@ pub struct Reader {
 /// A stanza that exceeds the limit.
 #[derive(Debug)]
 struct Excess {
-    stanza: Stanza,
+    tag: StartTag,
+    /// The head, once the start tag is complete.
+    stanza: Option<Stanza>,
+    reason: StreamError,
     bytes: usize,
     skip: Skip,
 }
@@ -128,7 +135,7 @@ impl Reader {
     pub fn new(limits: &Limits) -> Self {
         let bounds = Bounds::new(limits);
         let (buffer, tag) = (Vec::new(), Arc::default());
-        Self { state: State::Start, bounds, buffer, unit: None, tag, skips: false, excess: None }
+        Self { state: State::Start, bounds, buffer, unit: None, tag, excess: None }
     }
 
     /// A reader for elements in separate messages (RFC 7395 §3.3.3), without a stream header.
@@ -142,9 +149,9 @@ impl Reader {
         self.bounds = self.bounds.with_bytes_max(bytes_max);
     }
 
-    /// From now on stanzas that exceed the limit do not end the stream: see [`Event::TooLarge`].
-    pub fn skip_excess(&mut self) {
-        self.skips = true;
+    /// The peer has logged in. Stanzas that exceed a limit do not end the stream: see [`Event::TooLarge`].
+    pub fn skip_excess(&mut self, peer: Profile) {
+        self.bounds = self.bounds.of(Source::Peer(peer));
     }
 
     /// Whether the stream is open and no part of the next child has arrived.
@@ -179,7 +186,7 @@ impl Reader {
                 return Ok(None);
             }
             if self.excess.is_some() {
-                return self.skip(input);
+                return self.skip(unit, input);
             }
             if self.buffer.is_empty() {
                 // White space between stanzas keeps the connection alive (RFC 6120 §4.6.1) and is not kept.
@@ -197,19 +204,24 @@ impl Reader {
                 self.grow(new);
             }
             let bytes = if before > 0 { &self.buffer } else { new };
-            let Some((end, found)) = complete(self.state, unit, bytes, &bounds, &self.tag)? else {
-                if bytes.len() > bounds.bytes_max() {
-                    return self.begin_to_skip(unit, before, input);
+            let read = complete(self.state, unit, bytes, &bounds, &self.tag).and_then(|found| {
+                let end = found.as_ref().map_or(bytes.len(), |(end, _)| *end);
+                if end > bounds.bytes_max() { Err(bounds.too_large()) } else { Ok(found) }
+            });
+            let found = match read {
+                Ok(found) => found,
+                Err(error) if self.may_skip(unit, bytes, &error) => {
+                    return self.begin_to_skip(unit, before, error, input);
                 }
+                Err(error) => return Err(error),
+            };
+            let Some((end, found)) = found else {
                 if before == 0 {
                     self.grow(new);
                 }
                 *input = &input[new.len()..];
                 return Ok(None);
             };
-            if end > bounds.bytes_max() {
-                return self.begin_to_skip(unit, before, input);
-            }
             let event = self.finish(found, unit, end, new)?;
             *input = &input[end - before..];
             if event.is_some() {
@@ -218,53 +230,71 @@ impl Reader {
         }
     }
 
-    /// Starts to skip the present child, which exceeds the limit. `before` bytes of it arrived before `input`.
+    /// Whether the stream continues after this error in the present child.
+    fn may_skip(&self, unit: &Unit, bytes: &[u8], error: &StreamError) -> bool {
+        // A client loses its stream for a start tag with too many attributes.
+        let has_head = unit.elements > 0 || *error == self.bounds.too_large() || self.bounds.is_shared();
+        error.condition == StreamCondition::PolicyViolation
+            && self.bounds().source != Source::Stranger
+            && has_head
+            && !bytes.starts_with(b"</")
+    }
+
+    /// Starts to skip the present child, which exceeds a limit. `before` bytes of it arrived before `input`.
     fn begin_to_skip(
         &mut self,
         unit: &mut Unit,
         before: usize,
+        reason: StreamError,
         input: &mut &[u8],
     ) -> Result<Option<Event>, StreamError> {
         let buffer = std::mem::take(&mut self.buffer);
-        let first = if before > 0 { &buffer } else { &input[..=self.bounds.bytes_max()] };
-        let tag = skip::start_tag(first);
         unit.reset();
-        let is_read = self.skips
-            && self.state == State::Open
-            && unit.read(&tag, &self.tag.outer, &self.bounds)?.is_some();
-        let head = if is_read { head::Head::read(unit, &tag, &self.tag.outer)? } else { None };
-        unit.reset();
-        let Some(head) = head else { return Err(too_much("larger than a stanza may be")) };
-        let mut skip = Skip::default();
-        skip.read(&buffer[..before])?;
-        let stanza = Parts { extra: None, ..head.stanza }.into();
-        self.excess = Some(Box::new(Excess { stanza, bytes: before, skip }));
-        self.skip(input)
+        let (tag, skip) = (StartTag::default(), Skip::default());
+        self.excess = Some(Box::new(Excess { tag, stanza: None, reason, bytes: 0, skip }));
+        if self.skip(unit, &mut &buffer[..before])?.is_some() {
+            return Err(not_well_formed("not a start tag"));
+        }
+        self.skip(unit, input)
     }
 
     /// Continues to skip a stanza.
-    fn skip(&mut self, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
+    fn skip(&mut self, unit: &mut Unit, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
         let Some(mut excess) = self.excess.take() else { return Ok(None) };
         let end = excess.skip.read(input)?;
-        let taken = end.unwrap_or(input.len());
-        *input = &input[taken..];
-        excess.bytes += taken;
-        if excess.bytes > self.bounds.bytes_max() + EXCESS_BYTES_MAX {
-            return Err(too_much("far larger than a stanza may be"));
+        let (taken, rest) = input.split_at(end.unwrap_or(input.len()));
+        *input = rest;
+        excess.bytes += taken.len();
+        if excess.stanza.is_none()
+            && let Some(tag) = excess.tag.read(taken)
+        {
+            let is_read = unit.read(&tag, &self.tag.outer, &Bounds::LOCAL)?.is_some();
+            let head = if is_read { head::Head::read(unit, &tag, &self.tag.outer)? } else { None };
+            unit.reset();
+            let Some(head) = head else { return Err(excess.reason) };
+            excess.stanza = Some(Parts { extra: None, ..head.stanza }.into());
+        }
+        let (bytes_max, depth_max) = match self.bounds.is_shared() {
+            true => (SHARED_EXCESS_BYTES_MAX, u32::MAX),
+            false => (EXCESS_BYTES_MAX, EXCESS_DEPTH_MAX),
+        };
+        if excess.bytes > self.bounds.bytes_max() + bytes_max || excess.skip.depth > depth_max {
+            return Err(too_much("far larger or deeper than a stanza may be"));
         }
         if end.is_some() {
-            return Ok(Some(Event::TooLarge(excess.stanza, excess.bytes)));
+            let Some(stanza) = excess.stanza else { return Err(excess.reason) };
+            return Ok(Some(Event::TooLarge(stanza, excess.bytes, excess.reason)));
         }
         self.excess = Some(excess);
         Ok(None)
     }
 
     fn bounds(&self) -> Bounds {
-        let bytes_max = match self.state {
-            State::Start | State::Declared => self.bounds.bytes_max().min(NONZA_BYTES_MAX),
-            State::Open | State::Over => self.bounds.bytes_max(),
-        };
-        self.bounds.with_bytes_max(bytes_max)
+        let header = self.bounds.of(Source::Stranger);
+        match self.state {
+            State::Start | State::Declared => header.with_bytes_max(header.bytes_max().min(NONZA_BYTES_MAX)),
+            State::Open | State::Over => self.bounds,
+        }
     }
 
     /// Stores bytes of an incomplete child. The buffer doubles its size up to the limit.
@@ -316,6 +346,10 @@ impl Reader {
     fn header(&mut self, unit: &Unit, bytes: &[u8]) -> Result<Header, StreamError> {
         let root = &unit.root;
         let mut outer = unit.declared(bytes);
+        let declared: usize = outer.iter().map(|(prefix, uri)| prefix.len() + uri.len()).sum();
+        if outer.len() > HEADER_NAMESPACES_MAX || declared > HEADER_NAMESPACE_BYTES_MAX {
+            return Err(too_much("the stream header declares too many or too long namespaces"));
+        }
         let default = outer.iter_mut().find(|(prefix, _)| prefix.is_empty());
         let content = default.map(|(_, uri)| match &**uri {
             ns::SERVER | ns::COMPONENT => std::mem::replace(uri, ns::CLIENT.into()),
@@ -353,19 +387,7 @@ impl Reader {
         if bytes.len() > NONZA_BYTES_MAX || unit.elements > NONZA_ELEMENTS_MAX {
             return Err(too_much("larger than an element may be that is not a stanza"));
         }
-        if let Some(element) = head::plain(unit, bytes) {
-            return Ok(element);
-        }
-        let mut whole = Vec::with_capacity(bytes.len() + 256);
-        whole.extend_from_slice(b"<stream");
-        for (prefix, uri) in self.tag.outer.iter().filter(|(prefix, _)| **prefix != *CONTENT) {
-            let name = if prefix.is_empty() { "xmlns".to_owned() } else { format!("xmlns:{prefix}") };
-            xml::writer::attribute(&name, uri, &mut whole);
-        }
-        whole.push(b'>');
-        whole.extend_from_slice(bytes);
-        whole.extend_from_slice(b"</stream>");
-        let element = xml::parse(&whole).and_then(|mut stream| stream.take_nodes().pop()?.into_element());
+        let element = head::plain(unit, bytes).or_else(|| tree::build(bytes, &self.tag.outer, |_| false));
         element.ok_or_else(|| StreamError::because(StreamCondition::BadFormat, "this cannot be read"))
     }
 }
@@ -407,7 +429,7 @@ fn complete(
     }
     let Some(second) = bytes.get(1) else { return Ok(None) };
     Ok(match (state, second) {
-        (State::Start, b'?') => declaration(bytes)?.map(|end| (end, Found::Declaration)),
+        (State::Start, b'?') => token::declaration(bytes)?.map(|end| (end, Found::Declaration)),
         (State::Start | State::Declared, b'/') => return Err(not_well_formed("this is not a stream")),
         (State::Start | State::Declared, _) => {
             unit.read_header(bytes, bounds)?.map(|end| (end, Found::Header))
@@ -418,48 +440,9 @@ fn complete(
             None => None,
         },
         (State::Open | State::Over, _) => {
-            unit.read(bytes, &tag.outer, bounds)?.map(|end| (end, Found::Child))
+            let Some(end) = unit.read(bytes, &tag.outer, bounds)? else { return Ok(None) };
+            bounds.check(&unit.cost, end, unit.content_end - unit.root.content)?;
+            Some((end, Found::Child))
         }
     })
-}
-
-/// Checks the XML declaration (XML 1.0 §2.8). Returns its end, once complete.
-fn declaration(bytes: &[u8]) -> Result<Option<usize>, StreamError> {
-    const OPEN: &[u8] = b"<?xml";
-    let start = &bytes[..bytes.len().min(OPEN.len())];
-    if !OPEN.starts_with(start) || bytes.get(OPEN.len()).is_some_and(|byte| !is_space(*byte)) {
-        return Err(restricted("processing instruction"));
-    }
-    let bytes = &bytes[..bytes.len().min(DECLARATION_BYTES_MAX)];
-    let Some(end) = bytes.windows(2).position(|two| two == b"?>") else {
-        chars::check(bytes)?;
-        return match bytes.len() {
-            DECLARATION_BYTES_MAX => Err(too_much("a long XML declaration")),
-            _ => Ok(None),
-        };
-    };
-    chars::check_complete(end - chars::check(&bytes[..end])?)?;
-    let mut at = OPEN.len();
-    for (name, required) in [("version", true), ("encoding", false), ("standalone", false)] {
-        let next = token::skip_space(bytes, at, end);
-        let is_here = bytes[next..end].starts_with(name.as_bytes()) && next > at;
-        if !is_here && !required {
-            continue;
-        }
-        let attribute = token::attribute(bytes, next, end)?;
-        let value = attribute.value.of(bytes);
-        match attribute.name.whole().of(bytes) {
-            other if other != name => return Err(not_well_formed("not an XML declaration")),
-            "version" if value == "1.0" => {}
-            "encoding" if value.eq_ignore_ascii_case("utf-8") => {}
-            "encoding" => return Err(StreamCondition::UnsupportedEncoding.into()),
-            "standalone" if matches!(value, "yes" | "no") => {}
-            _ => return Err(not_well_formed("not an XML declaration of version 1.0")),
-        }
-        at = attribute.whole.end;
-    }
-    if token::skip_space(bytes, at, end) != end {
-        return Err(not_well_formed("not an XML declaration"));
-    }
-    Ok(Some(end + 2))
 }

@@ -1,4 +1,4 @@
-//! Finds the end of a stanza that exceeds the limit. Only its start tag is kept.
+//! Finds the end of a stanza that exceeds a limit. Only the attributes that an error needs are kept.
 
 use memchr::{memchr, memchr2, memchr3};
 
@@ -6,12 +6,14 @@ use super::chars::{is_space, not_well_formed, restricted};
 use crate::stream::StreamError;
 
 const CDATA: &[u8] = b"![CDATA[";
+/// The maximum size of a kept name or attribute in bytes. The longest escaped address fits.
+const ATTRIBUTE_BYTES_MAX: usize = 9 * 1024;
 
 /// A stanza that is being skipped. Only bytes that can end it are examined.
 #[derive(Debug, Default)]
 pub(super) struct Skip {
     /// The number of open elements.
-    depth: u32,
+    pub(super) depth: u32,
     place: Place,
 }
 
@@ -101,23 +103,69 @@ impl Skip {
     }
 }
 
-/// The start tag of an element, closed after its last complete attribute.
-pub(super) fn start_tag(bytes: &[u8]) -> Vec<u8> {
-    let is_end = |byte: &u8| is_space(*byte) || matches!(byte, b'>' | b'/');
-    let mut end = bytes.iter().position(is_end).unwrap_or_default();
-    while let Some(found) = memchr3(b'>', b'\'', b'"', &bytes[end..]) {
-        let (quote, value) = (bytes[end + found], &bytes[end + found + 1..]);
-        let Some(len) = memchr(quote, value).filter(|_| quote != b'>') else { break };
-        end += found + len + 2;
+/// Reduces a start tag of any size to its name, namespace, addresses, id and type.
+#[derive(Debug, Default)]
+pub(super) struct StartTag {
+    kept: Vec<u8>,
+    /// The attributes that are still missing. Empty until the name is complete.
+    wanted: Vec<Vec<u8>>,
+    /// The present name or attribute, cut off at [`ATTRIBUTE_BYTES_MAX`].
+    part: Vec<u8>,
+    quote: Option<u8>,
+}
+
+impl StartTag {
+    /// Continues with these bytes. Returns the reduced tag as an empty element, once the tag is complete.
+    pub(super) fn read(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
+        for &byte in bytes {
+            if self.quote.is_none() && (is_space(byte) || matches!(byte, b'/' | b'>')) {
+                if self.kept.is_empty() {
+                    self.keep_name();
+                }
+                if byte == b'>' {
+                    return Some([&self.kept[..], b"/>"].concat());
+                }
+                continue;
+            }
+            if self.part.len() < ATTRIBUTE_BYTES_MAX {
+                self.part.push(byte);
+            }
+            match self.quote {
+                Some(quote) if quote == byte => self.end_attribute(),
+                None if matches!(byte, b'\'' | b'"') => self.quote = Some(byte),
+                _ => {}
+            }
+        }
+        None
     }
-    [&bytes[..end], b"/>"].concat()
+
+    fn keep_name(&mut self) {
+        self.kept = std::mem::take(&mut self.part);
+        let declaration = match memchr(b':', &self.kept).and_then(|colon| self.kept.get(1..colon)) {
+            Some(prefix) => [b"xmlns:", prefix, b"="].concat(),
+            None => b"xmlns=".to_vec(),
+        };
+        self.wanted =
+            ["to=", "from=", "id=", "type="].into_iter().map(Vec::from).chain([declaration]).collect();
+    }
+
+    fn end_attribute(&mut self) {
+        let found = self.wanted.iter().position(|name| self.part.starts_with(name));
+        if let Some(index) = found.filter(|_| self.part.len() < ATTRIBUTE_BYTES_MAX) {
+            self.wanted.swap_remove(index);
+            self.kept.push(b' ');
+            self.kept.extend_from_slice(&self.part);
+        }
+        self.part.clear();
+        self.quote = None;
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use crate::options::Limits;
     use crate::stanza::{Kind, MessageType};
-    use crate::stream::{StreamCondition, StreamError};
+    use crate::stream::{Profile, StreamCondition, StreamError};
     use crate::xml::reader::{Event, Reader};
 
     const OPEN: &str =
@@ -126,7 +174,7 @@ mod tests {
     /// The events of a reader that skips `text` inside an open stream, in chunks of that size.
     fn skipped(text: &str, size: usize) -> (Vec<Event>, Option<StreamError>) {
         let mut reader = Reader::new(&Limits { stanza_bytes_max: 10_000, ..Limits::default() });
-        reader.skip_excess();
+        reader.skip_excess(Profile::Client);
         let (mut events, whole) = (Vec::new(), format!("{OPEN}{text}"));
         for mut chunk in whole.as_bytes().chunks(size) {
             loop {
@@ -179,7 +227,8 @@ mod tests {
             for size in [1, 7, 9_999, 10_001, 1_000_000] {
                 let (events, error) = skipped(&format!("<presence/>{text}<presence/>"), size);
                 assert_eq!(error, None, "{size}");
-                let [Event::Stanza(_), Event::TooLarge(stanza, bytes), Event::Stanza(_)] = events.as_slice()
+                let [Event::Stanza(_), Event::TooLarge(stanza, bytes, _), Event::Stanza(_)] =
+                    events.as_slice()
                 else {
                     panic!("{size}: {} events", events.len());
                 };

@@ -3,7 +3,10 @@
 use memchr::{memchr, memchr2};
 
 use super::chars::{self, is_space, not_well_formed, restricted, too_much};
-use crate::stream::StreamError;
+use crate::stream::{StreamCondition, StreamError};
+
+/// The maximum length of an XML declaration, in bytes.
+const DECLARATION_BYTES_MAX: usize = 256;
 
 /// The bytes `start..end` of the input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,6 +24,11 @@ impl Span {
     /// The bytes there.
     pub(super) fn raw(self, bytes: &[u8]) -> &[u8] {
         &bytes[self.start..self.end]
+    }
+
+    /// Whether both have the same bytes. Empty prefixes are common, and their comparison as slices is slow.
+    pub(super) fn equals(self, other: Self, bytes: &[u8]) -> bool {
+        self.is_empty() && other.is_empty() || self.raw(bytes) == other.raw(bytes)
     }
 
     pub(super) fn is_empty(self) -> bool {
@@ -150,6 +158,17 @@ pub(super) struct Attribute {
     pub(super) whole: Span,
 }
 
+impl Attribute {
+    /// The prefix that the attribute declares, if it is a declaration. The default namespace has an empty prefix.
+    pub(super) fn declared(&self, bytes: &[u8]) -> Option<Span> {
+        match (self.name.prefix.raw(bytes), self.name.local.raw(bytes)) {
+            (b"", b"xmlns") => Some(Span::default()),
+            (b"xmlns", _) => Some(self.name.local),
+            _ => None,
+        }
+    }
+}
+
 /// The content of a start tag.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tag {
@@ -261,4 +280,45 @@ fn name_part(bytes: &[u8], at: usize, end: usize) -> Result<Span, StreamError> {
 /// The first byte from `at` on that is not white space.
 pub(super) fn skip_space(bytes: &[u8], at: usize, end: usize) -> usize {
     at + bytes[at..end].iter().take_while(|byte| is_space(**byte)).count()
+}
+
+/// Checks the XML declaration (XML 1.0 §2.8). Returns its end, once complete.
+pub(super) fn declaration(bytes: &[u8]) -> Result<Option<usize>, StreamError> {
+    const OPEN: &[u8] = b"<?xml";
+    let start = &bytes[..bytes.len().min(OPEN.len())];
+    if !OPEN.starts_with(start) || bytes.get(OPEN.len()).is_some_and(|byte| !is_space(*byte)) {
+        return Err(restricted("processing instruction"));
+    }
+    let bytes = &bytes[..bytes.len().min(DECLARATION_BYTES_MAX)];
+    let Some(end) = bytes.windows(2).position(|two| two == b"?>") else {
+        chars::check(bytes)?;
+        return match bytes.len() {
+            DECLARATION_BYTES_MAX => Err(too_much("a long XML declaration")),
+            _ => Ok(None),
+        };
+    };
+    chars::check_complete(end - chars::check(&bytes[..end])?)?;
+    let mut at = OPEN.len();
+    for (name, required) in [("version", true), ("encoding", false), ("standalone", false)] {
+        let next = skip_space(bytes, at, end);
+        let is_here = bytes[next..end].starts_with(name.as_bytes()) && next > at;
+        if !is_here && !required {
+            continue;
+        }
+        let attribute = attribute(bytes, next, end)?;
+        let value = attribute.value.of(bytes);
+        match attribute.name.whole().of(bytes) {
+            other if other != name => return Err(not_well_formed("not an XML declaration")),
+            "version" if value == "1.0" => {}
+            "encoding" if value.eq_ignore_ascii_case("utf-8") => {}
+            "encoding" => return Err(StreamCondition::UnsupportedEncoding.into()),
+            "standalone" if matches!(value, "yes" | "no") => {}
+            _ => return Err(not_well_formed("not an XML declaration of version 1.0")),
+        }
+        at = attribute.whole.end;
+    }
+    if skip_space(bytes, at, end) != end {
+        return Err(not_well_formed("not an XML declaration"));
+    }
+    Ok(Some(end + 2))
 }

@@ -6,15 +6,13 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
 use super::chars::{self, not_well_formed, too_much};
+use super::limits::{self, Bounds, Cost, Source};
 use super::reader::CONTENT;
 use super::token::{self, Attribute, Kind, Name, Search, Span, Tag};
 use crate::ns;
-use crate::options::Limits;
 use crate::stanza::{Facts, Payload};
 use crate::stream::{StreamCondition, StreamError};
 
-/// The maximum number of namespace declarations in scope, over all depths.
-const SCOPES_MAX: usize = 256;
 /// The maximum length of the namespace of a prefixed attribute, in bytes. Attributes are compared by namespace.
 const URI_BYTES_MAX: usize = 1024;
 /// Up to this number, declarations and attributes are searched one by one. Further ones are found by hash or by order,
@@ -26,37 +24,18 @@ const BUCKETS: usize = 64;
 const NONE: u16 = u16::MAX;
 /// Makes hashes of prefixes unpredictable for clients.
 static SEED: LazyLock<RandomState> = LazyLock::new(RandomState::new);
-/// The maximum number of children of a stanza that depend on a default namespace other than `jabber:client`.
-const UNDECLARED_MAX: usize = 256;
-/// The maximum length of the declarations that are added for such children, in bytes.
-const UNDECLARED_BYTES_MAX: usize = 64 * 1024;
+/// A longer namespace is copied, because each use of a [`Span`] checks its encoding again.
+const RAW_BYTES_MAX: usize = 128;
 const XMLNS: &str = "http://www.w3.org/2000/xmlns/";
 
-/// The limits for one child of a stream.
+/// A checked part of an element. An empty element has a start and an end.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds {
-    /// 32 bits, because each connection stores it.
-    bytes_max: u32,
-    pub(super) depth_max: u32,
-    pub(super) attributes_max: u32,
-}
-
-impl Bounds {
-    pub(super) fn new(limits: &Limits) -> Self {
-        let bound = |limit: usize| u32::try_from(limit).unwrap_or(u32::MAX);
-        let (depth_max, attributes_max) = (bound(limits.depth_max), bound(limits.attributes_max));
-        Self { bytes_max: bound(limits.stanza_bytes_max), depth_max, attributes_max }
-    }
-
-    /// The same limits with another maximum size.
-    pub(super) fn with_bytes_max(self, bytes_max: usize) -> Self {
-        Self { bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX), ..self }
-    }
-
-    /// The maximum size of a child of the stream, in bytes.
-    pub(super) fn bytes_max(&self) -> usize {
-        self.bytes_max as usize
-    }
+pub(super) enum Token {
+    Start(Tag),
+    End,
+    Text(Span),
+    /// The content of a CDATA section.
+    Cdata(Span),
 }
 
 /// The prefixes and namespaces that the stream header declares. The default namespace has an empty prefix.
@@ -72,6 +51,9 @@ pub(super) struct Unit {
     /// The newest declaration of each hash bucket. Empty unless there are more than [`FEW`] declarations.
     newest: Vec<u16>,
     attributes: Vec<Attribute>,
+    /// The last token was the start of an empty element.
+    is_closing: bool,
+    pub(super) cost: Cost,
     /// Facts about the element itself.
     pub(super) root: Root,
     /// The prefixes of the stream header that the element uses, as bits in their order.
@@ -93,7 +75,7 @@ pub(super) struct Unit {
 
 #[derive(Debug)]
 struct Open {
-    name: Span,
+    name: Name,
     scopes: usize,
 }
 
@@ -109,6 +91,15 @@ struct Scope {
 enum Uri {
     Raw(Span),
     Decoded(Box<str>),
+}
+
+impl Uri {
+    fn of<'a>(&'a self, bytes: &'a [u8]) -> &'a str {
+        match self {
+            Self::Raw(span) => span.of(bytes),
+            Self::Decoded(uri) => uri,
+        }
+    }
 }
 
 /// Facts about the element itself.
@@ -149,36 +140,61 @@ impl Unit {
         outer: &Outer,
         bounds: &Bounds,
     ) -> Result<Option<usize>, StreamError> {
-        while let Some((kind, end)) = self.search.token(bytes, self.at)? {
-            let span = Span { start: self.at, end };
-            self.at = end;
-            if self.open.is_empty() && kind != Kind::Start {
-                return Err(StreamError::because(StreamCondition::BadFormat, "text between stanzas"));
-            }
-            match kind {
-                Kind::Start => {
-                    let tag = self.start(bytes, span, outer, bounds)?;
-                    if tag.is_empty {
-                        self.content_end = end;
-                        self.close();
-                    }
-                }
-                Kind::End => {
-                    let name = token::end_tag(bytes, span)?;
-                    if self.open.last().is_none_or(|open| open.name.raw(bytes) != name) {
-                        return Err(not_well_formed("an end tag without its start tag"));
-                    }
-                    self.content_end = span.start;
-                    self.close();
-                }
-                Kind::Text => chars::check_text(span.of(bytes))?,
-                Kind::Cdata => {}
-            }
+        while self.next(bytes, outer, bounds)?.is_some() {
             if self.open.is_empty() {
-                return Ok(Some(end));
+                return Ok(Some(self.at));
             }
         }
         Ok(None)
+    }
+
+    /// Reads one token. Returns `None` if bytes are missing.
+    ///
+    /// # Errors As [`Unit::read`].
+    #[inline]
+    pub(super) fn next(
+        &mut self,
+        bytes: &[u8],
+        outer: &Outer,
+        bounds: &Bounds,
+    ) -> Result<Option<Token>, StreamError> {
+        if std::mem::take(&mut self.is_closing) {
+            self.content_end = self.at;
+            self.close();
+            return Ok(Some(Token::End));
+        }
+        let Some((kind, end)) = self.search.token(bytes, self.at)? else { return Ok(None) };
+        let span = Span { start: self.at, end };
+        self.at = end;
+        if self.open.is_empty() && kind != Kind::Start {
+            return Err(StreamError::because(StreamCondition::BadFormat, "text between stanzas"));
+        }
+        Ok(Some(match kind {
+            Kind::Start => Token::Start(self.start(bytes, span, outer, bounds)?),
+            Kind::End => {
+                let name = token::end_tag(bytes, span)?;
+                if self.open.last().is_none_or(|open| open.name.whole().raw(bytes) != name) {
+                    return Err(not_well_formed("an end tag without its start tag"));
+                }
+                self.content_end = span.start;
+                self.close();
+                Token::End
+            }
+            Kind::Text => {
+                chars::check_text(span.of(bytes))?;
+                self.cost.text();
+                Token::Text(span)
+            }
+            Kind::Cdata => {
+                self.cost.text();
+                Token::Cdata(Span { start: span.start + "<![CDATA[".len(), end: end - "]]>".len() })
+            }
+        }))
+    }
+
+    /// The attributes of the start tag that was just read.
+    pub(super) fn attributes(&self) -> &[Attribute] {
+        if self.open.len() == 1 { &self.root.attributes } else { &self.attributes }
     }
 
     /// Reads only the start tag, for a stream header, and returns its end.
@@ -239,14 +255,14 @@ impl Unit {
         bounds: &Bounds,
     ) -> Result<Tag, StreamError> {
         if self.open.len() == bounds.depth_max as usize {
-            return Err(too_much("elements are nested too deeply"));
+            return Err(limits::too_deep());
         }
         let mut attributes = std::mem::take(&mut self.attributes);
         let tag = token::start_tag(bytes, span, &mut attributes, bounds.attributes_max as usize)?;
-        self.open.push(Open { name: tag.name.whole(), scopes: self.scopes.len() });
+        self.open.push(Open { name: tag.name, scopes: self.scopes.len() });
         self.elements += 1;
         for attribute in &attributes {
-            self.declare(bytes, attribute)?;
+            self.declare(bytes, attribute, bounds)?;
         }
         self.check_attributes(bytes, &attributes, outer)?;
         let name = self.resolve(bytes, outer, tag.name.prefix);
@@ -262,7 +278,12 @@ impl Unit {
                 self.payload.is_none() && facts != Facts::ERROR && self.root.name.local.raw(bytes) == b"iq";
             payload = wants.then(|| Payload { ns: ns.into(), name: local.into() });
         }
+        self.cost = self.cost_with(bytes, tag, ns, &attributes);
+        if self.cost.repeats_long_namespaces() && bounds.source != Source::Local {
+            return Err(limits::repeated_namespaces());
+        }
         self.borrowed |= used;
+        self.is_closing = tag.is_empty;
         match self.open.len() {
             1 => {
                 let default = self.resolve(bytes, outer, Span::default()).map_or("", |(uri, _)| uri);
@@ -276,15 +297,10 @@ impl Unit {
                 self.facts |= facts;
                 self.children += 1;
                 self.payload = self.payload.take().or(payload);
-                let has_default =
-                    attributes.iter().any(|attribute| attribute.name.whole().raw(bytes) == b"xmlns");
-                if let (Some(default), true, false) =
-                    (&self.root.default, tag.name.prefix.is_empty(), has_default)
+                if let Some(default) = self.root.default.as_ref().filter(|_| self.root.is_client)
+                    && !self.declares(bytes, Span::default())
                 {
-                    let count = self.undeclared.len() + 1;
-                    if count > UNDECLARED_MAX || (count > 1 && count * default.len() > UNDECLARED_BYTES_MAX) {
-                        return Err(too_much("too many children in a namespace from outside"));
-                    }
+                    self.cost.declaration(default);
                     self.undeclared.push(tag.name.local.end);
                 }
             }
@@ -294,18 +310,37 @@ impl Unit {
         Ok(tag)
     }
 
-    /// Stores a namespace declaration, if the attribute is one (Namespaces in XML 1.0 §3).
-    fn declare(&mut self, bytes: &[u8], attribute: &Attribute) -> Result<(), StreamError> {
-        let is_default = attribute.name.prefix.is_empty() && attribute.name.local.raw(bytes) == b"xmlns";
-        let is_prefix = attribute.name.prefix.raw(bytes) == b"xmlns";
-        if !is_default && !is_prefix {
-            return Ok(());
+    /// The costs including the element that was just opened.
+    fn cost_with(&self, bytes: &[u8], tag: Tag, ns: &str, attributes: &[Attribute]) -> Cost {
+        let (mut cost, prefix) = (self.cost, tag.name.prefix);
+        let declarations = self.scopes.len() - self.open.last().map_or(0, |open| open.scopes);
+        cost.element(ns, self.open.len(), attributes.len() - declarations, tag.is_empty);
+        cost.has_forwarded |= ns == ns::FORWARD;
+        let has_parents_ns = match &self.open[..] {
+            // A stanza is written without the prefix of its root.
+            [_, _] if self.root.is_client => prefix.is_empty(),
+            [.., parent, _] => parent.name.prefix.equals(prefix, bytes),
+            _ => true,
+        };
+        if !has_parents_ns && ns != ns::XML && !self.declares(bytes, prefix) {
+            cost.declaration(ns);
         }
-        if self.scopes.len() == SCOPES_MAX {
+        cost
+    }
+
+    /// Whether the innermost open element declares this prefix.
+    fn declares(&self, bytes: &[u8], prefix: Span) -> bool {
+        let own = &self.scopes[self.open.last().map_or(0, |open| open.scopes)..];
+        own.iter().any(|scope| scope.prefix.equals(prefix, bytes))
+    }
+
+    /// Stores a namespace declaration, if the attribute is one (Namespaces in XML 1.0 §3).
+    fn declare(&mut self, bytes: &[u8], attribute: &Attribute, bounds: &Bounds) -> Result<(), StreamError> {
+        let Some(prefix) = attribute.declared(bytes) else { return Ok(()) };
+        if self.scopes.len() == bounds.scopes_max() {
             return Err(too_much("too many namespace declarations"));
         }
         let uri = chars::value(attribute.value.of(bytes))?;
-        let prefix = if is_prefix { attribute.name.local } else { Span::default() };
         let legal = match (prefix.raw(bytes), &*uri) {
             (b"xml", uri) => uri == ns::XML,
             (b"xmlns", _) | (_, ns::XML | XMLNS) => false,
@@ -315,8 +350,8 @@ impl Unit {
             return Err(not_well_formed("a namespace declaration that is reserved or empty"));
         }
         let uri = match uri {
-            Cow::Borrowed(_) => Uri::Raw(attribute.value),
-            Cow::Owned(uri) => Uri::Decoded(uri.into()),
+            Cow::Borrowed(uri) if uri.len() <= RAW_BYTES_MAX => Uri::Raw(attribute.value),
+            uri => Uri::Decoded(uri.into()),
         };
         let mut before = NONE;
         if self.scopes.len() >= FEW {
@@ -336,9 +371,18 @@ impl Unit {
         attributes: &[Attribute],
         outer: &Outer,
     ) -> Result<(), StreamError> {
-        let mut borrowed = 0;
+        let (mut borrowed, mut cost) = (0, self.cost);
+        let mut previous: Option<Span> = None;
         for attribute in attributes {
-            let (_, used) = self.namespace(bytes, outer, attribute.name)?;
+            let (uri, used) = self.namespace(bytes, outer, attribute.name)?;
+            if !matches!(attribute.name.prefix.raw(bytes), b"" | b"xml" | b"xmlns") {
+                cost.prefixed_attribute(uri);
+                // The writer puts a declaration before each such attribute.
+                if !previous.is_some_and(|declared| declared.equals(attribute.name.prefix, bytes)) {
+                    cost.declaration(uri);
+                }
+            }
+            previous = attribute.declared(bytes);
             borrowed |= used;
         }
         let name = |attribute: &Attribute| {
@@ -361,7 +405,7 @@ impl Unit {
         if is_twice {
             return Err(not_well_formed("an attribute twice"));
         }
-        self.borrowed |= borrowed;
+        (self.borrowed, self.cost) = (self.borrowed | borrowed, cost);
         Ok(())
     }
 
@@ -388,14 +432,10 @@ impl Unit {
     }
 
     /// The newest declaration of a prefix in scope.
-    fn scope(&self, bytes: &[u8], prefix: &[u8]) -> Option<&Scope> {
-        // Empty prefixes are common, and their comparison as slices is slow: so only their lengths are compared.
-        let is_it = |scope: &&Scope| match prefix {
-            [] => scope.prefix.is_empty(),
-            prefix => scope.prefix.raw(bytes) == prefix,
-        };
+    fn scope(&self, bytes: &[u8], prefix: Span) -> Option<&Scope> {
+        let is_it = |scope: &&Scope| scope.prefix.equals(prefix, bytes);
         if self.scopes.len() > FEW {
-            let mut next = self.newest[bucket(prefix)];
+            let mut next = self.newest[bucket(prefix.raw(bytes))];
             while let Some(scope) = self.scopes.get(usize::from(next)) {
                 if is_it(&scope) {
                     return Some(scope);
@@ -407,20 +447,19 @@ impl Unit {
     }
 
     /// The namespace of a prefix. If the stream header declares it, also the bit of that declaration.
-    fn resolve<'a>(&'a self, bytes: &'a [u8], outer: &'a Outer, prefix: Span) -> Option<(&'a str, u64)> {
+    pub(super) fn resolve<'a>(
+        &'a self,
+        bytes: &'a [u8],
+        outer: &'a Outer,
+        prefix: Span,
+    ) -> Option<(&'a str, u64)> {
+        if let Some(scope) = self.scope(bytes, prefix) {
+            return Some((scope.uri.of(bytes), 0));
+        }
         let prefix = prefix.raw(bytes);
         // Empty prefixes are common, and their comparison as slices is slow: so only their lengths are compared.
-        let is_it = |declared: &[u8]| match prefix {
-            [] => declared.is_empty(),
-            prefix => declared == prefix,
-        };
-        if let Some(scope) = self.scope(bytes, prefix) {
-            let uri = match &scope.uri {
-                Uri::Raw(span) => span.of(bytes),
-                Uri::Decoded(uri) => uri,
-            };
-            return Some((uri, 0));
-        }
+        let is_it =
+            |declared: &[u8]| if prefix.is_empty() { declared.is_empty() } else { declared == prefix };
         if let Some(index) = outer.iter().position(|(declared, _)| is_it(declared.as_bytes())) {
             let bit = if prefix.is_empty() { 0 } else { 1_u64.checked_shl(index as u32).unwrap_or_default() };
             return Some((&outer[index].1, bit));
@@ -434,11 +473,7 @@ impl Unit {
 
     /// The declared namespaces, for a stream header.
     pub(super) fn declared(&self, bytes: &[u8]) -> Outer {
-        let uri = |scope: &Scope| match &scope.uri {
-            Uri::Raw(span) => span.of(bytes).into(),
-            Uri::Decoded(uri) => uri.clone(),
-        };
-        self.scopes.iter().map(|scope| (scope.prefix.of(bytes).into(), uri(scope))).collect()
+        self.scopes.iter().map(|scope| (scope.prefix.of(bytes).into(), scope.uri.of(bytes).into())).collect()
     }
 }
 

@@ -1,6 +1,7 @@
 //! `<body/>`, which wraps what a request or an answer carries (XEP-0124 §6).
 
 use muster_proto::options::Limits;
+use muster_proto::stream::Profile;
 use muster_proto::xml::reader::{Event, Reader};
 use muster_proto::{Element, ns, xml};
 
@@ -15,6 +16,8 @@ impl Body {
     /// Reads a request. Returns `None` if it is invalid. The limits of streams apply to each element.
     pub(super) fn parse(bytes: &[u8], limits: &Limits) -> Option<Self> {
         let (mut reader, mut rest) = (Reader::new(limits), bytes);
+        // The stream reads each element again, and answers a stanza that exceeds a limit.
+        reader.skip_excess(Profile::Client);
         let Some(Event::Header(header)) = reader.read(&mut rest).ok()? else { return None };
         let mut tag = bytes[..bytes.len() - rest.len()].to_vec();
         // No value of an attribute holds a bare <, so this is where the tag begins, behind an XML declaration.
@@ -73,6 +76,14 @@ mod tests {
         assert_eq!(body.payloads, [&b"<presence xmlns='jabber:client'/>"[..], message]);
         let empty = parse("<body rid='8' sid='a' xmlns='http://jabber.org/protocol/httpbind'/>").unwrap();
         assert!(empty.attribute("sid") == Some("a") && empty.payloads.is_empty() && !empty.restarts());
+    }
+
+    #[test]
+    fn a_stanza_over_a_limit_is_left_to_the_stream() {
+        let deep =
+            format!("<message xmlns='jabber:client'>{}{}</message>", "<a>".repeat(99), "</a>".repeat(99));
+        let body = parse(&format!("<body xmlns='{}'>{deep}</body>", ns::HTTP_BIND)).unwrap();
+        assert_eq!(body.payloads, [deep.as_bytes()]);
     }
 
     #[test]

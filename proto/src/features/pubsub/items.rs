@@ -12,10 +12,11 @@ use crate::features::{bookmarks, store_error};
 use crate::form::wrong;
 use crate::machine::{Env, Out};
 use crate::ns;
+use crate::options::RemoteKind;
 use crate::session::Session;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Query, Reply};
-use crate::xml::{self, Build, el};
+use crate::xml::{self, Build, el, writer};
 
 /// An answer has so many bytes of content at most, or one item. So a client can take it at once.
 const PAGE_BYTES_MAX: usize = 512 * 1024;
@@ -41,19 +42,30 @@ pub(super) fn read(
     may_read(cx.session, cx.env, node, sender(iq)?)?;
     let wanted: BTreeSet<_> = request.children().filter_map(|item| item.attr("id")).collect();
     let current = node.current(cx.env.now.0);
+    let bytes_max = match cx.env.options.remote(sender(iq)?.domain().as_str()) {
+        // The answer must fit into one stanza of the other server, including the tags of the items.
+        Some(RemoteKind::Server) => PAGE_BYTES_MAX.min(cx.env.options.limits.stanza_bytes_max / 2),
+        _ => PAGE_BYTES_MAX,
+    };
     let (items, set) = if wanted.is_empty() {
         let max = request.attr("max_items").map(|max| max.parse().map_err(|_| wrong("max_items", max)));
-        page(current, max.transpose()?, pubsub.get_child("set", ns::RSM))?
+        page(current, max.transpose()?, pubsub.get_child("set", ns::RSM), bytes_max)?
     } else {
         // An id that does not exist yields nothing (§6.5.8).
         let found = current.iter().filter(|item| wanted.contains(item.id.as_str()));
-        (found.take_while(fits_page(usize::MAX)).cloned().collect(), None)
+        (found.take_while(fits_page(usize::MAX, bytes_max)).cloned().collect(), None)
     };
     let iq = iq.clone();
     contents(cx, &name.clone(), items, move |_, found, _, out| match found {
         Ok(found) => {
-            let items = el("items", ns::PUBSUB).with("node", name).children_of(found);
-            out.route(iq.result(Some(&el("pubsub", ns::PUBSUB).child(items).children_of(set))));
+            let (pubsub, mut inner) = (el("pubsub", ns::PUBSUB), Vec::new());
+            writer::enclosing(&pubsub, ns::CLIENT, &mut inner, |inherited, inner| {
+                writer::list(&el("items", ns::PUBSUB).with("node", name), inherited, found.elements(), inner);
+                set.iter().for_each(|set| writer::element(set, inherited, inner));
+            });
+            let mut result = iq.result(Some(&pubsub));
+            result.inner = inner.into();
+            out.route(result);
         }
         Err(error) => out.refuse(&iq, error),
     });
@@ -65,6 +77,7 @@ fn page(
     all: &[Item],
     newest: Option<usize>,
     set: Option<&Element>,
+    bytes_max: usize,
 ) -> Result<(Vec<Item>, Option<Element>), StanzaError> {
     let text = |name| set.and_then(|set| set.get_child(name, ns::RSM)).map(Element::text);
     let place = |id: String| {
@@ -84,7 +97,7 @@ fn page(
     }
     start = start.max(all.len().saturating_sub(newest.unwrap_or(usize::MAX))).min(end);
     let is_backwards = set.is_none() || before.is_some();
-    let takes = fits_page(number("max")?.unwrap_or(usize::MAX));
+    let takes = fits_page(number("max")?.unwrap_or(usize::MAX), bytes_max);
     let taken = match is_backwards {
         true => all[start..end].iter().rev().take_while(takes).count(),
         false => all[start..end].iter().take_while(takes).count(),
@@ -106,26 +119,45 @@ fn page(
     Ok((page.to_vec(), set))
 }
 
-/// Whether the next item fits into an answer with at most this number of items.
-fn fits_page(max: usize) -> impl FnMut(&&Item) -> bool {
+/// Whether the next item fits into an answer with at most this number of items and bytes.
+fn fits_page(max: usize, bytes_max: usize) -> impl FnMut(&&Item) -> bool {
     let (mut count, mut bytes) = (0, 0);
     move |item| {
         (count, bytes) = (count + 1, bytes + item.bytes);
-        count <= max && (count == 1 || bytes <= PAGE_BYTES_MAX)
+        count <= max && (count == 1 || bytes <= bytes_max)
     }
 }
 
-/// Reads the content of items, and continues with `<item/>` elements.
+/// Items with their stored XML. Trees are built one at a time, because a tree takes many times the memory of its XML.
+#[derive(Default)]
+pub struct Contents(Vec<(Item, Vec<u8>)>);
+
+impl Contents {
+    /// The `<item/>` elements.
+    pub fn elements(&self) -> impl Iterator<Item = Element> {
+        self.0.iter().map(|(item, content)| element(item, content))
+    }
+
+    /// The ids of the items.
+    pub fn ids(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(item, _)| item.id.as_str())
+    }
+
+    /// The payload of the item with this id.
+    pub fn payload(&self, id: &str) -> Option<Element> {
+        xml::parse(&self.0.iter().find(|(item, _)| item.id == id)?.1)
+    }
+}
+
+/// Reads the content of items, and continues with it.
 pub fn contents(
     cx: &mut Cx<'_, '_>,
     node: &str,
     items: Vec<Item>,
-    then: impl FnOnce(&mut Session, Result<Vec<Element>, StanzaError>, &Env<'_>, &mut Out<Session>)
-    + Send
-    + 'static,
+    then: impl FnOnce(&mut Session, Result<Contents, StanzaError>, &Env<'_>, &mut Out<Session>) + Send + 'static,
 ) {
     if items.is_empty() {
-        return then(cx.session, Ok(vec![]), cx.env, cx.out);
+        return then(cx.session, Ok(Contents::default()), cx.env, cx.out);
     }
     let (key, _) = content(&cx.session.address, node, "");
     let field = |item: &Item| content(&cx.session.address, node, &item.id).1;
@@ -133,9 +165,11 @@ pub fn contents(
     let fields = items.iter().map(|(field, _)| field.clone()).collect();
     cx.out.ask(Query::Fields(key, fields), move |session, reply, env, out| {
         let found = reply.map_err(|error| store_error(&error)).map(|reply| {
-            let Reply::Map(found) = reply else { return vec![] };
-            let found: BTreeMap<_, _> = found.into_iter().collect();
-            items.iter().filter_map(|(field, item)| Some(element(item, found.get(field)?))).collect()
+            let Reply::Map(found) = reply else { return Contents::default() };
+            let mut found: BTreeMap<_, _> = found.into_iter().collect();
+            Contents(
+                items.into_iter().filter_map(|(field, item)| Some((item, found.remove(&field)?))).collect(),
+            )
         });
         then(session, found, env, out);
     });

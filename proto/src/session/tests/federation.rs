@@ -216,3 +216,34 @@ fn too_much_for_a_server_causes_one_attempt_to_connect() {
     assert_eq!(connects(&mut world).len(), 1);
     assert_eq!(world.hears(juliet).len(), 100, "every sender is told");
 }
+
+#[test]
+fn an_error_of_the_stream_leaves_on_the_outgoing_connection() {
+    let mut world = world();
+    let inbound = connects_to(&mut world, None);
+    let error = format!("<message type='error' id='e' from='{JULIET}' to='nurse@{OTHER}'/>");
+    world.word(inbound, crate::session::SmEvent::Answered(1, Some(crate::testing::stanza(&error))));
+    assert!(world.hears(inbound).is_empty());
+    let outbound = connects_to(&mut world, Some("capulet.lit"));
+    assert_eq!(ids(world.hears(outbound)), ["e"]);
+}
+
+#[test]
+fn a_page_of_items_fits_into_a_stanza_of_another_server() {
+    let mut world = world();
+    let juliet = world.enter(JULIET);
+    let request = |head: &str, content: &str| {
+        format!(
+            "<iq id='1' to='pubsub.capulet.lit' {head}><pubsub xmlns='{}'>{content}</pubsub></iq>",
+            crate::ns::PUBSUB
+        )
+    };
+    world.says(juliet, &request("type='set'", "<create node='n'/>"));
+    for id in 0..5 {
+        let item = format!("<item id='{id}'><t xmlns='urn:t'>{}</t></item>", "a".repeat(60_000));
+        world.says(juliet, &request("type='set'", &format!("<publish node='n'>{item}</publish>")));
+    }
+    let link = connects_to(&mut world, Some("pubsub.capulet.lit"));
+    world.arrives(&request(&format!("type='get' from='nurse@{OTHER}/a'"), "<items node='n'/>"));
+    assert_eq!(world.hears_xml(link).concat().matches("<item ").count(), 2);
+}

@@ -5,7 +5,7 @@ use minidom::Element;
 use subtle::ConstantTimeEq;
 
 use super::super::framing::Output;
-use super::super::{Channel, Effect, Peer, State, Stream, StreamCondition, StreamError};
+use super::super::{Channel, Effect, Peer, State, Stream, StreamCondition, StreamError, excess};
 use super::{Claim, Step, domain_in, is_served, is_welcome, key};
 use crate::machine::Env;
 use crate::ns;
@@ -37,7 +37,7 @@ impl Stream {
         let next = match (state, self.account().cloned(), &self.channel) {
             // The other server has authenticated with its certificate.
             (State::Reopening, Some(account), _) => {
-                features.push(el("sm", ns::SM));
+                features.extend([el("sm", ns::SM), excess::announcement(env)]);
                 super::super::header::write_features(&features, out);
                 return Ok(self.enter(account, to.as_str(), env, out));
             }
@@ -53,6 +53,8 @@ impl Stream {
                 features.push(el("bidi", ns::BIDI_FEATURE));
                 // XEP-0220 §2.4.2.
                 features.push(el("dialback", ns::DIALBACK_FEATURE).child(el("errors", ns::DIALBACK_FEATURE)));
+                // No further features follow a dialback.
+                features.push(excess::announcement(env));
                 Step::Unproven
             }
         };
@@ -82,6 +84,7 @@ impl Stream {
             // XEP-0288 §2.2: the other server announces this before it authenticates.
             (state @ State::Server(Step::Unproven), "bidi", ns::BIDI) => {
                 self.server().is_two_way = true;
+                self.server().bytes_max = excess::announced(element);
                 Ok(state)
             }
             (State::Server(Step::Unproven), "auth", ns::SASL) => self.external(element, env, out),

@@ -67,6 +67,8 @@ pub(super) struct Server {
     claim: Option<Claim>,
     /// The number of the last stanza when the connection was last looked at.
     seen: u32,
+    /// The size of the largest stanza that the other side accepts, if it has announced one (XEP-0478).
+    pub(super) bytes_max: Option<usize>,
 }
 
 /// Where the negotiation stands.
@@ -167,7 +169,7 @@ impl Stream {
     fn enter(&mut self, domain: BareJid, ours: &str, env: &Env<'_>, out: &mut Output<'_>) -> State {
         if let Some(reader) = &mut self.reader {
             reader.set_bytes_max(env.options.limits.stanza_bytes_max);
-            reader.skip_excess();
+            reader.skip_excess(self.profile);
         }
         self.peer = Peer::LoggedIn(Who { account: domain, anonymous: false });
         if let Channel::Tls(facts) = &mut self.channel {
@@ -198,7 +200,7 @@ impl Stream {
     }
 
     /// Whether both sides write stanzas.
-    fn is_two_way(&self) -> bool {
+    pub(super) fn is_two_way(&self) -> bool {
         self.server.as_ref().is_some_and(|server| server.is_two_way)
     }
 

@@ -154,3 +154,24 @@ fn what_strangers_say_too_early_is_forgotten_and_bounded() {
         assert!(endless.stream.pending.len() <= endless.options.limits.stanza_bytes_max);
     }
 }
+
+#[test]
+fn a_stanza_over_a_limit_costs_only_itself_in_both_directions() {
+    let mut scene = open();
+    let deep = nested(100);
+    scene.says(&format!(
+        "<message from='n@gateway.capulet.lit' to='a@b'>{deep}</message><presence to='a@b'/>"
+    ));
+    assert!(matches!(scene.next(), Effect::TooLarge { .. }));
+    assert!(is_refusal(&crate::testing::stanza(&scene.hears()), "n@gateway.capulet.lit"));
+    assert!(matches!(scene.next(), Effect::Stanza(_)));
+
+    let (message, mut bytes) =
+        (crate::testing::stanza(&format!("<message from='a@b'>{deep}</message>")), vec![]);
+    let wrote = scene.stream.write_counted(5, &message, &mut bytes);
+    assert!(matches!(wrote, Wrote::Refused(Some(error)) if is_refusal(&error, "a@b")) && bytes.is_empty());
+    let mut roster = crate::testing::stanza("<iq type='result' id='1'/>");
+    roster.inner = "<item jid='a@b'/>".repeat(20_000).into();
+    assert_eq!(scene.stream.write_counted(6, &roster, &mut bytes), Wrote::Now);
+    assert_eq!(scene.stream.has_left(), Some(6));
+}

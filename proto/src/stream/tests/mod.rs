@@ -176,3 +176,16 @@ fn without_ids(text: &str) -> String {
 fn is_account(jid: &BareJid, name: &str) -> bool {
     jid.as_str() == name
 }
+
+/// Elements that are nested so deeply.
+fn nested(depth: usize) -> String {
+    "<d>".repeat(depth) + &"</d>".repeat(depth)
+}
+
+/// Whether the stanza is the error for an exceeded limit, addressed to `to`.
+fn is_refusal(stanza: &Stanza, to: &str) -> bool {
+    let error = stanza.child("error", ns::CLIENT);
+    stanza.kind.type_name() == Some("error")
+        && stanza.to.as_ref().is_some_and(|address| address.as_str() == to)
+        && error.is_some_and(|error| error.has_child("policy-violation", ns::STANZAS))
+}

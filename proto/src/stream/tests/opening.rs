@@ -173,3 +173,12 @@ fn the_server_may_end_it_at_any_time() {
     // The account must still be known after the end of the stream.
     assert!(scene.stream.account().is_some_and(|account| is_account(account, "juliet@capulet.lit")));
 }
+
+#[test]
+fn a_long_language_is_not_copied_into_stanzas() {
+    for (lang, is_kept) in [("de-CH".to_owned(), true), ("a".repeat(9_000), false)] {
+        let mut scene = Scene::on(Channel::Plain);
+        scene.says(&HEADER.replace(" to=", &format!(" xml:lang='{lang}' to=")));
+        assert_eq!(scene.stream.lang.is_some(), is_kept);
+    }
+}

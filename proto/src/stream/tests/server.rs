@@ -251,3 +251,89 @@ fn a_server_may_not_claim_names_without_end() {
         }
     }
 }
+
+/// Two connected servers. With a certificate they use stream management. The called one has this limit in bytes.
+fn connected(has_certificate: bool, bytes_max: usize) -> (Side, Side) {
+    let (mut caller, mut called) = (Side::caller(None), Side::called());
+    called.scene.options.limits.stanza_bytes_max = bytes_max;
+    called.sees = if has_certificate { &[OURS] } else { &[] };
+    meet(&mut caller, &mut called);
+    called.scene.answers(Input::Verified(Ok(true)));
+    talk(&mut caller, &mut called);
+    (caller, called)
+}
+
+/// A stanza from the calling server with this name and attributes.
+fn outgoing(head: &str, content: &str) -> Stanza {
+    let mut stanza = crate::testing::stanza(&format!("<{head} id='1' from='a@{OURS}' to='b@{THEIRS}'/>"));
+    stanza.inner = content.to_owned().into();
+    stanza
+}
+
+#[test]
+fn a_received_stanza_over_a_limit_is_counted_and_answered() {
+    for has_certificate in [true, false] {
+        let (_, Side { mut scene, .. }) = connected(has_certificate, 10_000);
+        let attributes: String = (0..100).map(|n| format!(" a{n}=''")).collect();
+        let cases = [
+            (String::new(), nested(20_000)),
+            (String::new(), "a".repeat(5 << 20)),
+            (attributes, String::new()),
+            (format!(" a='{}'", "a".repeat(99_000)), String::new()),
+        ];
+        for (number, (first, content)) in (1..).zip(cases) {
+            let text = format!("<message{first} from='a@{OURS}' to='b@{THEIRS}'>{content}</message>");
+            text.as_bytes().chunks(4_096).for_each(|chunk| scene.answers(Input::Bytes(chunk)));
+            assert!(matches!(scene.next(), Effect::TooLarge { .. }));
+            let Effect::SmEvent(SmEvent::Answered(counted, Some(error))) = scene.next() else { panic!() };
+            assert!(counted == number && is_refusal(&error, "a@capulet.lit"));
+        }
+        scene.answers(Input::Bytes(&outgoing("iq type='result'", &nested(70)).to_xml()));
+        let Some(Effect::Stanza(error) | Effect::SmEvent(SmEvent::Stanza(5, error))) = scene.effects.pop()
+        else {
+            panic!()
+        };
+        assert!(is_refusal(&error, "b@montague.lit"), "the requester gets an answer");
+    }
+}
+
+#[test]
+fn a_stanza_over_the_limit_of_the_peer_is_not_sent_and_the_counters_agree() {
+    let (Side { mut scene, .. }, mut called) = connected(true, 10_000);
+    let (large, mut bytes) = ("a".repeat(50_000), vec![]);
+    for (number, content) in (8..).zip([&*nested(64), "", &large, &large, ""]) {
+        match scene.stream.write_counted(number, &outgoing("message", content), &mut bytes) {
+            Wrote::Refused(Some(error)) => assert!(is_refusal(&error, "a@capulet.lit")),
+            wrote => assert!(wrote == Wrote::Now && content.is_empty()),
+        }
+    }
+    let result = outgoing("iq type='result'", &large);
+    assert_eq!(scene.stream.write_counted(13, &result, &mut bytes), Wrote::Refused(None));
+    called.scene.answers(Input::Bytes(&bytes));
+    let [_, _, Effect::SmEvent(SmEvent::Stanza(3, error))] = &called.scene.effects[..] else { panic!() };
+    assert!(is_refusal(error, "b@montague.lit"));
+    for (h, number) in [(0, 8), (1, 11), (2, 12), (3, 13)] {
+        scene.says(&format!("<a xmlns='urn:xmpp:sm:3' h='{h}'/>").repeat(2));
+        assert!(matches!(scene.next(), Effect::SmEvent(SmEvent::Acked(acked)) if acked == number));
+    }
+}
+
+#[test]
+fn the_deepest_and_largest_message_reaches_an_equal_server_in_two_wrappers() {
+    let mut client = Scene::bound();
+    let bytes_max = client.options.limits.stanza_bytes_max;
+    client.says(&format!("<message>{}</message>", nested(58)));
+    assert!(matches!(client.next(), Effect::TooLarge { .. }) && client.hears().contains("too deeply"));
+    let text = format!("<message>{}<body>_</body></message>", nested(57));
+    client.says(&text.replace('_', &">".repeat(bytes_max + 1 - text.len())));
+    let Effect::Stanza(sent) = client.next() else { panic!() };
+    let mut message = outgoing("message", std::str::from_utf8(&sent.inner).unwrap());
+    let (mut caller, mut called) = connected(true, bytes_max);
+    for number in 8..=10 {
+        let mut bytes = vec![];
+        assert_eq!(caller.scene.stream.write_counted(number, &message, &mut bytes), Wrote::Now);
+        called.scene.answers(Input::Bytes(&bytes));
+        assert!(matches!(called.scene.next(), Effect::SmEvent(SmEvent::Stanza(..))));
+        message = outgoing("message", "").with(&crate::archive::result(None, 1, &message.to_xml()));
+    }
+}

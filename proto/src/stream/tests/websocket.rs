@@ -229,3 +229,24 @@ fn a_silent_browser_is_pinged_without_its_page() {
     scene.answers(Input::Timeout(Timeout::Idle));
     scene.breaks_with(StreamCondition::ConnectionTimeout);
 }
+
+#[test]
+fn answers_to_keep_alives_do_not_end_an_idle_stream() {
+    let mut scene = Scene::in_browser();
+    for _ in 0..300 {
+        scene.answers(Input::Timeout(Timeout::Idle));
+        assert_eq!(scene.hears_messages(), ["[9 []]"]);
+        scene.answers(Input::Bytes(&frame(0x8a, b"")));
+        assert!(scene.effects.is_empty());
+    }
+}
+
+#[test]
+fn a_repeated_namespace_costs_only_its_message() {
+    let mut scene = Scene::in_browser();
+    scene.sends(&format!("<message><x xmlns='{}'>{}</x></message>", "u".repeat(9_000), "<y/>".repeat(99)));
+    assert!(matches!(scene.next(), Effect::TooLarge { .. }));
+    assert!(scene.hears_messages()[0].contains("<policy-violation"));
+    scene.sends("<presence/>");
+    assert!(matches!(scene.next(), Effect::Stanza(_)));
+}

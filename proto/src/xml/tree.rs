@@ -1,0 +1,84 @@
+//! Builds trees with the parser of streams, so every accepted stanza has a tree and both count the same costs.
+
+use minidom::Element;
+use minidom::rxml::{Namespace, NcName};
+
+use super::chars;
+use super::limits::{Bounds, Cost};
+use super::token::{self, Tag};
+use super::unit::{Outer, Token, Unit};
+
+/// Reads a whole element that this server has written or stored. Returns `None` if the XML is malformed.
+///
+/// Older versions stored XML without [limits](super::limits) for its expansion. The tree omits the elements beyond them.
+pub fn parse(bytes: &[u8]) -> Option<Element> {
+    let mut bytes = bytes.trim_ascii_start();
+    if bytes.starts_with(b"<?") {
+        bytes = bytes[token::declaration(bytes).ok()??..].trim_ascii_start();
+    }
+    build(bytes, &Outer::new(), |cost| cost.exceeds_stored(bytes.len()))
+}
+
+/// Reads a stanza in transit. Filters rely on the tree, so it omits nothing of a stanza that a stream has accepted.
+/// Only a node of an older version passes on stanzas that repeat long namespaces too often.
+pub(crate) fn parse_accepted(bytes: &[u8]) -> Option<Element> {
+    build(bytes, &Outer::new(), Cost::repeats_long_namespaces)
+}
+
+/// Reads an element. Omits each descendant with which the costs would be too high.
+pub(super) fn build(bytes: &[u8], outer: &Outer, is_too_high: impl Fn(&Cost) -> bool) -> Option<Element> {
+    let (mut unit, mut open) = (Unit::default(), Vec::<Element>::new());
+    // The number of open elements that the tree omits.
+    let mut omitted = 0_usize;
+    let mut is_complete = true;
+    loop {
+        let before = unit.cost;
+        let token = unit.next(bytes, outer, &Bounds::LOCAL).ok()??;
+        let is_omitted = match token {
+            Token::Start(_) => omitted > 0 || !open.is_empty() && is_too_high(&unit.cost),
+            Token::End | Token::Text(_) | Token::Cdata(_) => omitted > 0,
+        };
+        if is_omitted {
+            (unit.cost, is_complete) = (before, false);
+        }
+        match token {
+            Token::Start(_) if is_omitted => omitted += 1,
+            Token::End if is_omitted => omitted -= 1,
+            _ if is_omitted => {}
+            Token::Start(tag) => open.push(element(&unit, tag, bytes, outer)?),
+            Token::Text(span) => open.last_mut()?.append_text(chars::text(span.of(bytes)).ok()?),
+            Token::Cdata(span) if span.is_empty() => {}
+            Token::Cdata(span) => open.last_mut()?.append_text(chars::lines(span.of(bytes))),
+            Token::End => {
+                let element = open.pop()?;
+                let Some(parent) = open.last_mut() else {
+                    if !is_complete {
+                        tracing::warn!(
+                            bytes = bytes.len(),
+                            "XML expands too much; some elements were omitted"
+                        );
+                    }
+                    return Some(element);
+                };
+                parent.append_child(element);
+            }
+        }
+    }
+}
+
+/// The element of the start tag that the parser has just read.
+fn element(unit: &Unit, tag: Tag, bytes: &[u8], outer: &Outer) -> Option<Element> {
+    let (ns, _) = unit.resolve(bytes, outer, tag.name.prefix)?;
+    let mut element = Element::bare(tag.name.local.of(bytes), ns);
+    for attribute in unit.attributes().iter().filter(|attribute| attribute.declared(bytes).is_none()) {
+        let ns = match attribute.name.prefix.raw(bytes) {
+            b"" => Namespace::NONE,
+            b"xml" => Namespace::XML,
+            _ => unit.resolve(bytes, outer, attribute.name.prefix)?.0.to_owned().into(),
+        };
+        // The library refuses some rare characters that XML allows in names. That must not hide the other content.
+        let Ok(name) = NcName::try_from(attribute.name.local.of(bytes)) else { continue };
+        element.attrs_mut().insert(ns, name, chars::value(attribute.value.of(bytes)).ok()?.into_owned());
+    }
+    Some(element)
+}
