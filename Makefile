@@ -140,6 +140,17 @@ fuzz: needs ## Try random words for SECONDS (60) for each kind
 	FUZZ_SECONDS=$(or $(SECONDS),60) cargo test --locked -p muster-tests --test scenes fuzz
 	FUZZ_SECONDS=$(or $(SECONDS),60) cargo test --locked -p muster-cluster -p muster-actors --lib fuzz
 
+# libFuzzer needs only this instrumentation, which stable Rust has. With --target, build scripts do not get the flags.
+SANCOV := -Cpasses=sancov-module $(addprefix -Cllvm-args=-sanitizer-coverage-,level=3 inline-8bit-counters pc-table trace-compares)
+
+.PHONY: fuzz-xml
+fuzz-xml: needs ## Fuzz parse, tree and write by coverage, with an allocation limit, for SECONDS (60); INPUT=file replays a finding
+	$(call need,command -v c++,g++)
+	@mkdir -p $(TARGET)/fuzz/corpus && cp Cargo.lock proto/fuzz/
+	RUSTFLAGS="$(SANCOV)" cargo run --manifest-path proto/fuzz/Cargo.toml --target-dir $(TARGET)/fuzz --target host-tuple -- \
+	  -max_total_time=$(or $(SECONDS),60) -max_len=1024 -timeout=20 -entropic_scale_per_exec_time=1 -artifact_prefix=$(TARGET)/fuzz/ \
+	  $(or $(INPUT),$(TARGET)/fuzz/corpus proto/fuzz/seeds)
+
 .PHONY: check
 check: needs manifests ## Look at everything without running it: format, lints, house rules, documentation, manifests
 	cargo fmt --all --check
