@@ -14,6 +14,8 @@ pub struct Status {
     pub me: String,
     /// Whether the view register answered the last call.
     pub register_reachable: bool,
+    /// The voters to which this node has no link, if they are the majority.
+    pub missing_majority: Vec<String>,
     /// The number of slots that are moving to this node.
     pub slots_arriving: usize,
     /// The number of slots that are moving away from this node.

@@ -1,6 +1,7 @@
 //! Starts and stops the actors of a node.
 
 mod leaving;
+mod members;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -97,6 +98,7 @@ impl System {
         let credential_cache =
             CredentialCache::new(storage::open_when_reachable(&setup.storage).await?, setup.remembered);
         let (known, storage): (_, Arc<dyn Storage>) = (credential_cache.known(), Arc::new(credential_cache));
+        muster_cluster::admission::admit(&setup.cluster, &*storage.register()).await?;
         let arbiters =
             (0..setup.arbiters.max(1)).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
         let mut all = features::all();
@@ -263,7 +265,7 @@ impl System {
         }
         // The store is not checked. Existing sessions continue without it, and all other nodes have lost it, too.
         if self.context.is_fenced() && self.context.epoch() > 0 {
-            return Err("no lease: this node does not reach most of the others, or was paused");
+            return Err(self.why_no_lease());
         }
         if !self.cluster.is_ready() || self.context.epoch() == 0 {
             return Err("not a member of the view, or isolated from most of its members");
@@ -299,12 +301,14 @@ impl System {
     pub fn status(&self) -> Status {
         let table = self.context.table();
         let cluster = self.cluster.status();
+        let missing_majority = cluster.missing_majority().iter().map(ToString::to_string).collect();
         let nodes = cluster.members.iter().map(|seen| NodeStatus::of(seen, &table)).collect();
         Status {
             epoch: table.epoch(),
             view_epoch: cluster.epoch,
             me: cluster.me.to_string(),
             register_reachable: cluster.register,
+            missing_majority,
             slots_arriving: self.context.handovers.arriving_count(),
             slots_leaving: self.context.handovers.leaving_count(),
             deliveries_unconfirmed: self.context.deliveries.count(),
@@ -387,7 +391,7 @@ impl System {
             match now {
                 Fate::Member => {}
                 Fate::Stopped => return,
-                Fate::Replaced => {
+                Fate::Replaced | Fate::Refused => {
                     self.context.draining.store(true, Ordering::Relaxed);
                     return self.forget_all("this node was replaced; please connect again");
                 }

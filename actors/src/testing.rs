@@ -33,7 +33,7 @@ pub fn table(epoch: u64, members: &[(&str, u64, State)]) -> Table {
         gossip: None,
         messages: 1,
     };
-    Table::new(View { epoch, members: members.iter().map(member).collect(), trail: vec![] })
+    Table::new(View { epoch, members: members.iter().map(member).collect(), ..View::default() })
 }
 
 /// A single node on this thread, with two accounts.

@@ -21,8 +21,8 @@ use crate::tls::Tls;
 use crate::wire::Unreadable;
 use crate::wire::codec::{self, CodecError};
 use crate::{
-    Config, Fate, Incarnation, Load, MoveError, NodeId, SendError, StartError, State, Status, Table,
-    TlsMaterial, View, ViewRegister, metrics as names, thread,
+    Config, Conflict, Fate, Incarnation, Load, MoveError, NodeId, SendError, StartError, State, Status,
+    Table, TlsMaterial, View, ViewRegister, metrics as names, thread,
 };
 
 /// A message between nodes.
@@ -41,6 +41,8 @@ impl Message for u64 {}
 
 /// After a large message, the sender's buffer shrinks to this size, in bytes.
 const FRAME_KEPT_MAX: usize = 64 << 10;
+/// The interval at which the removal of a member is requested, because another view can come first.
+const FORGET_EVERY: Duration = Duration::from_millis(250);
 
 /// A message as the frames that a peer gets.
 #[derive(Debug)]
@@ -200,6 +202,11 @@ impl<M: Message> Cluster<M> {
     /// Notifies when this incarnation was removed from the cluster, or stopped.
     pub fn fate(&self) -> watch::Receiver<Fate> {
         self.shared.fate.subscribe()
+    }
+
+    /// The reason for [`Fate::Refused`].
+    pub fn conflict(&self) -> Option<Conflict> {
+        self.shared.conflict.get().cloned()
     }
 
     /// Sends a message to another node. Messages to one peer arrive in order and exactly once while both incarnations
@@ -362,16 +369,24 @@ impl<M: Message> Cluster<M> {
         answer.await.map_err(|_| MoveError::Stopped)
     }
 
-    /// Removes a member that is down from the view for good. Its place in the preference lists is lost.
+    /// Removes a member from the view for good. The member must be down, or unreachable without ever having been up.
     ///
     /// # Errors
-    /// The node is not a member that is down, or no view came in time.
+    /// The node is no such member, or no view came in time.
     pub async fn forget(&self, node: &NodeId) -> Result<(), MoveError> {
-        if self.table().member(node).is_none_or(|m| m.state != State::Down) {
-            return Err(MoveError::NotDown(node.clone()));
+        match self.status().members.iter().find(|seen| seen.member.node == *node) {
+            None => return Err(MoveError::NoMember(node.clone())),
+            Some(seen) if !seen.is_removable() => return Err(MoveError::NotDown(node.clone())),
+            Some(_) => {}
         }
-        self.ask(Command::Forget(node.clone()))?;
-        self.wait_in_time(|view, _| view.member(node).is_none()).await
+        let until = Instant::now() + Self::AGREEMENT_TIME_MAX;
+        while Instant::now() < until {
+            self.ask(Command::Forget(node.clone()))?;
+            if let Ok(done) = timeout(FORGET_EVERY, self.wait(|view, _| view.member(node).is_none())).await {
+                return done;
+            }
+        }
+        Err(MoveError::Timeout)
     }
 
     /// Ends the thread and closes all sockets at once without telling other nodes. To them, this process died.

@@ -29,6 +29,17 @@ pub struct Config {
     pub network: Option<Network>,
     /// Limits on what peers can use.
     pub limits: Limits,
+    /// The lock that shows whether an earlier process of this node is alive. None: the register is asked.
+    pub lock: Option<ProcessLock>,
+}
+
+/// An exclusive lock that the operating system releases when its process ends.
+#[derive(Clone, Debug)]
+pub struct ProcessLock {
+    /// Identifies the lock among all machines.
+    pub id: String,
+    /// Whether this process got the lock. Otherwise another process holds it.
+    pub is_held: bool,
 }
 
 impl Config {
@@ -45,6 +56,7 @@ impl Config {
             messages: u8::MAX,
             network: None,
             limits: Limits::default(),
+            lock: None,
         }
     }
 

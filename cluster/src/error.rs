@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use crate::NodeId;
+use crate::{Conflict, NodeId, RegisterError};
 
 /// Why a node does not start. Each message names what to fix.
 #[derive(Debug, thiserror::Error)]
@@ -46,6 +46,41 @@ pub enum StartError {
     /// The thread or gossip could not be started.
     #[error("cannot start the cluster: {0}")]
     Io(#[from] io::Error),
+    /// The store belongs to other nodes.
+    #[error(transparent)]
+    Conflict(#[from] Conflict),
+    /// A running member of an older version does not answer gossip.
+    #[error(
+        "the member {0} of the store's cluster is running and does not answer this node's gossip. Compare \
+         cluster.key_file and cluster.name with that node, and check that its gossip port (UDP) is reachable"
+    )]
+    NoGossip(NodeId),
+    /// The register is unavailable.
+    #[error(transparent)]
+    Register(#[from] RegisterError),
+}
+
+/// Why a view was not recovered.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RecoverError {
+    /// These members answered through the store.
+    #[error(
+        "old members are alive, among them {0:?}. Stop all of them first. A working cluster needs no recovery: \
+         `muster node remove` removes its dead nodes"
+    )]
+    Alive(Vec<NodeId>),
+    /// The link addresses of these members accept connections.
+    #[error(
+        "old members seem to be alive: the link addresses of {0:?} accept connections. Stop them first. If they use \
+         another store and this one is a copy, add --copy"
+    )]
+    Listening(Vec<NodeId>),
+    /// A node changed the view during the recovery.
+    #[error("a running node has changed the view meanwhile; run the command again")]
+    Changed,
+    /// The register is unavailable.
+    #[error(transparent)]
+    Register(#[from] RegisterError),
 }
 
 /// Why a message was not accepted. The message is given back.
@@ -98,7 +133,12 @@ pub enum MoveError {
     /// The register could not be reached, or no majority, in time.
     #[error("no agreement in time")]
     Timeout,
-    /// That node is not a member, or is not down.
-    #[error("{0} is not a member that is down")]
+    /// That node is not a member.
+    #[error("there is no {0} in this cluster")]
+    NoMember(NodeId),
+    /// That node is not down.
+    #[error(
+        "{0} is not down. Stop the node first. If most nodes are gone for good, run `muster cluster recover`"
+    )]
     NotDown(NodeId),
 }

@@ -12,7 +12,7 @@ use chitchat::{
 };
 use tokio::net::UdpSocket;
 
-pub(crate) use sealed::Seal;
+pub(crate) use sealed::{Seal, is_answered};
 
 use crate::map::{HashMap, HashSet};
 use crate::quiet::Quiet;

@@ -183,7 +183,7 @@ mod tests {
             gossip: None,
             messages: 1,
         };
-        View { epoch, members: (1..=voters).map(member).collect(), trail: vec![] }
+        View { epoch, members: (1..=voters).map(member).collect(), ..View::default() }
     }
 
     fn lease(voters: u64) -> Lease {

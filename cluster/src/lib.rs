@@ -1,5 +1,6 @@
 //! Membership, ownership of slots, and links between nodes. Generic over the message type; keys are bytes.
 
+pub mod admission;
 #[doc(hidden)]
 pub mod bench;
 pub mod clock;
@@ -7,6 +8,7 @@ mod cluster;
 mod config;
 mod error;
 mod gossip;
+mod identity;
 mod lease;
 mod life;
 mod link;
@@ -29,8 +31,9 @@ mod view_history;
 mod wire;
 
 pub use cluster::{Cluster, Encoded, Inbox, Message, Peer};
-pub use config::{Config, Endpoint, Limits, Network, Secret, TlsMaterial};
-pub use error::{MoveError, SendError, StartError};
+pub use config::{Config, Endpoint, Limits, Network, ProcessLock, Secret, TlsMaterial};
+pub use error::{MoveError, RecoverError, SendError, StartError};
+pub use identity::{Conflict, Identity};
 pub use node_id::{Incarnation, NodeId, NodeIdError};
 pub use register::{MemoryRegister, RegisterError, ViewRegister};
 pub use ring::{Share, Table};

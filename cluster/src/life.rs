@@ -2,6 +2,7 @@
 
 mod calls;
 mod gossiping;
+mod reporting;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,18 +23,17 @@ use crate::shared::Shared;
 use crate::simulation::Environment;
 use crate::wire::Control;
 use crate::{
-    Config, Fate, Incarnation, Member, NodeId, Peer, Role, Roles, State, Table, View, ViewRegister,
+    Config, Fate, Identity, Incarnation, Member, NodeId, Peer, Roles, State, Table, View, ViewRegister,
     metrics as names,
 };
 use calls::{claim, load, propose};
 use gossiping::{gossip, rumours};
+use reporting::report;
 
 /// Interval at which time-outs are checked.
 const TICK: Duration = Duration::from_millis(100);
 /// The same interval for a node without a network.
-const TICK_ALONE: Duration = Duration::from_secs(1);
-/// Metrics of links are updated once in so many ticks.
-const TICKS_PER_LOOK: u32 = 10;
+const TICK_ALONE: Duration = Duration::from_millis(500);
 /// How long a leaving node waits for its peers to confirm its messages.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -91,6 +91,8 @@ pub(crate) struct Life<'a> {
     held: bool,
     /// Number of ticks so far.
     ticks: u32,
+    /// Number of ticks since the lease last held.
+    ticks_without_lease: u32,
 }
 
 impl NodeResources {
@@ -154,8 +156,10 @@ impl<'a> Life<'a> {
             tasks.spawn_local(link::listen_to(context.clone(), environment.clone()));
             tasks.spawn_local(rumours(environment.clone(), shared.clone(), me.clone(), context.clone()));
         }
+        let identity = resources.environment.is_none().then(|| Identity::of(&resources.config));
         Life {
-            membership: Membership::new(me, wish, resources.is_alone(), &resources.config.limits),
+            membership: Membership::new(me, wish, resources.is_alone(), &resources.config.limits)
+                .with_identity(identity),
             resources,
             context,
             events,
@@ -166,6 +170,7 @@ impl<'a> Life<'a> {
             leaving: None,
             held: false,
             ticks: 0,
+            ticks_without_lease: 0,
         }
     }
 
@@ -245,7 +250,7 @@ impl<'a> Life<'a> {
         match effect {
             Effect::Load => {
                 let register = self.resources.register.clone();
-                self.calls.spawn_local(async move { load(&*register).await });
+                self.calls.spawn_local(load(register, self.context.me.incarnation));
             }
             Effect::Propose { expected, view } => {
                 let register = self.resources.register.clone();
@@ -281,6 +286,11 @@ impl<'a> Life<'a> {
                 tracing::error!(?address, "another process, which started later, has this node's name");
                 self.part_from_all();
                 self.resources.shared.fate.send_replace(Fate::Replaced);
+            }
+            Effect::Refused(conflict) => {
+                self.part_from_all();
+                self.resources.shared.conflict.get_or_init(|| conflict);
+                self.resources.shared.fate.send_replace(Fate::Refused);
             }
         }
     }
@@ -428,38 +438,6 @@ impl<'a> Life<'a> {
         self.resources.shared.missing.store(self.membership.missing(self.context.now()), Ordering::Relaxed);
     }
 
-    /// Updates the metrics of the lease and, less often, of the links.
-    fn tell_operator(&mut self) {
-        self.look_at_lease();
-        self.ticks = self.ticks.wrapping_add(1);
-        if !self.ticks.is_multiple_of(TICKS_PER_LOOK) {
-            return;
-        }
-        for remote in self.context.remotes.load().values() {
-            let node = remote.who.node.to_string();
-            metrics::gauge!(names::OUTBOX, "node" => node.clone()).set(remote.outbox.bytes() as f64);
-            if let Some(rtt) = remote.rtt() {
-                metrics::gauge!(names::RTT, "node" => node).set(rtt.as_secs_f64());
-            }
-        }
-    }
-
-    /// Logs when the lease is lost or regained.
-    fn look_at_lease(&mut self) {
-        let holds = self.resources.shared.holds_lease();
-        if holds != self.held {
-            self.held = holds;
-            match holds {
-                true => tracing::info!("this node has a lease and can serve its slots"),
-                false => {
-                    metrics::counter!(names::FENCED).increment(1);
-                    tracing::warn!("the lease is lost; this node waits until a majority answers again");
-                }
-            }
-        }
-        metrics::gauge!(names::LEASE).set(f64::from(u8::from(holds)));
-    }
-
     /// Refreshes the last sign of life of the peer that an event concerns, before the event is handled.
     fn sign(&mut self, event: &Event) {
         if let Event::Lost(peer) | Event::Said(_, Control::Ask { suspect: peer, .. }) = event
@@ -478,20 +456,5 @@ impl<'a> Life<'a> {
         let mut effects = Vec::new();
         self.membership.handle(signs, self.context.now(), &mut effects);
         effects.into_iter().for_each(|effect| self.perform(effect));
-    }
-}
-
-fn report(table: &Table, me: Incarnation) {
-    metrics::gauge!(names::EPOCH).set(table.epoch() as f64);
-    for (label, state) in
-        [("joining", State::Joining), ("up", State::Up), ("draining", State::Draining), ("down", State::Down)]
-    {
-        let count = table.view().members.iter().filter(|m| m.state == state).count();
-        metrics::gauge!(names::MEMBERS, "state" => label).set(count as f64);
-    }
-    for (label, role) in [("sessions", Role::Sessions), ("rooms", Role::Rooms)] {
-        let share = table.share(role, me);
-        metrics::gauge!(names::SLOTS, "role" => label, "copy" => "owner").set(f64::from(share.owned));
-        metrics::gauge!(names::SLOTS, "role" => label, "copy" => "backup").set(f64::from(share.backed));
     }
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::lease::Lease;
 use crate::map::HashSet;
-use crate::{Incarnation, Limits, Member, NodeId, State, View};
+use crate::{Conflict, Identity, Incarnation, Limits, Member, NodeId, State, View};
 use suspicion::{MISSING_AFTER, Suspicion};
 
 /// The register is read at this interval even without any news.
@@ -84,7 +84,7 @@ pub(crate) enum Input {
     Voted { by: Incarnation, epoch: u64, suspect: Incarnation, agree: bool },
     /// The desired state of this node changed.
     DesiredState(DesiredState),
-    /// An operator removes a member that is down from the view.
+    /// An operator removes a member from the view.
     Forget(NodeId),
     /// Time has passed.
     Tick,
@@ -124,6 +124,8 @@ pub(crate) enum Effect {
     Ousted,
     /// The same, and another process that started later has this node's name.
     Replaced,
+    /// The store belongs to other nodes. This process must end.
+    Refused(Conflict),
 }
 
 /// A node's knowledge of its cluster, and its own desired state.
@@ -133,6 +135,8 @@ pub(crate) struct Membership {
     me: Member,
     /// The node has no network, so no other node can be up.
     alone: bool,
+    /// The identity that this node writes into the view. None in a simulation.
+    identity: Option<Identity>,
     wish: DesiredState,
     view: View,
     /// When this node received the view.
@@ -171,6 +175,7 @@ impl Membership {
             given_up: HashSet::default(),
             me,
             alone,
+            identity: None,
             wish,
             view: View::default(),
             since: Duration::ZERO,
@@ -186,6 +191,11 @@ impl Membership {
             ousted: false,
             left: false,
         }
+    }
+
+    /// The node enters only a view that permits this identity.
+    pub(crate) fn with_identity(self, identity: Option<Identity>) -> Membership {
+        Membership { identity, ..self }
     }
 
     /// The current view.
@@ -311,6 +321,10 @@ impl Membership {
         let view = view.unwrap_or_default();
         if view.epoch >= self.view.epoch {
             self.loaded = true;
+            if view.epoch == self.view.epoch {
+                // A peer of an older version reports a view without its identity. That is no new view.
+                self.view.identity.clone_from(&view.identity);
+            }
             if view != self.view {
                 self.adopt(view, false, now, out);
             }
@@ -345,6 +359,12 @@ impl Membership {
             // Another node started in the same microsecond, and both have the same incarnation.
             return self.end(Effect::Ousted, out);
         }
+        let is_absent = view.member_of(self.me.incarnation).is_none();
+        if is_absent && let Some(conflict) = self.identity.as_ref().and_then(|mine| mine.conflict(&view)) {
+            return self.end(Effect::Refused(conflict), out);
+        }
+        // A paused node can miss the view in which it was down. Its state is outdated all the same.
+        let was_removed = is_absent && self.view.member_of(self.me.incarnation).is_some_and(Member::acts);
         (self.view, self.since) = (view, now);
         self.suspicion.members(&self.view, self.me.incarnation, now);
         self.lease.view(&self.view);
@@ -361,7 +381,7 @@ impl Membership {
             };
             is_out.then_some(Effect::Ousted)
         });
-        if let Some(end) = end {
+        if let Some(end) = end.or(was_removed.then_some(Effect::Ousted)) {
             self.end(end, out);
         }
     }

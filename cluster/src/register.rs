@@ -18,6 +18,7 @@ pub trait ViewRegister: Send + Sync + 'static {
     async fn load(&self) -> Result<Option<Vec<u8>>, RegisterError>;
 
     /// Replaces the view of `expected` epoch (0: none yet) by `view` of `epoch`. False if another epoch is there.
+    /// Both epochs may be equal.
     ///
     /// # Errors
     /// The store cannot be reached; whether the view was replaced is not known.

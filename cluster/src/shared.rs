@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -12,8 +12,8 @@ use crate::gossip::Facts;
 use crate::link::Remotes;
 use crate::tls::Tls;
 use crate::{
-    Config, Fate, Incarnation, LinkStatus, Load, MemberStatus, NodeId, StartError, State, Status, Table,
-    clock,
+    Config, Conflict, Fate, Incarnation, LinkStatus, Load, MemberStatus, NodeId, StartError, State, Status,
+    Table, clock,
 };
 
 /// The cluster's thread writes this state; all threads read it.
@@ -28,6 +28,8 @@ pub(crate) struct Shared {
     pub(crate) table: ArcSwap<Table>,
     pub(crate) watch: watch::Sender<Arc<Table>>,
     pub(crate) fate: watch::Sender<Fate>,
+    /// The reason for [`Fate::Refused`].
+    pub(crate) conflict: OnceLock<Conflict>,
     pub(crate) remotes: Arc<Remotes>,
     pub(crate) tls: Arc<ArcSwap<Option<Tls>>>,
     pub(crate) facts: ArcSwap<Facts>,
@@ -58,6 +60,7 @@ impl Shared {
             table: ArcSwap::new(nothing.clone()),
             watch: watch::Sender::new(nothing),
             fate: watch::Sender::new(Fate::Member),
+            conflict: OnceLock::new(),
             remotes: Arc::default(),
             tls: Arc::new(ArcSwap::from_pointee(tls)),
             facts: ArcSwap::default(),

@@ -57,6 +57,8 @@ pub enum Fate {
     Ousted,
     /// Another process, which started later, has this node's name. This process must end.
     Replaced,
+    /// The store belongs to other nodes; [`Cluster::conflict`](crate::Cluster::conflict) says why. This process must end.
+    Refused,
     /// It left the cluster or was stopped.
     Stopped,
 }
@@ -76,6 +78,18 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
 }
 
+impl Status {
+    /// The voters to which this node has no link, if they are more than half of all voters. Otherwise the list is empty.
+    pub fn missing_majority(&self) -> Vec<NodeId> {
+        let voters = || self.members.iter().filter(|seen| seen.member.voter);
+        let missing: Vec<_> = voters()
+            .filter(|seen| seen.link == LinkStatus::Lost)
+            .map(|seen| seen.member.node.clone())
+            .collect();
+        if 2 * missing.len() > voters().count() { missing } else { Vec::new() }
+    }
+}
+
 /// A member as one node sees it.
 #[derive(Clone, Debug, Serialize)]
 pub struct MemberStatus {
@@ -89,6 +103,13 @@ pub struct MemberStatus {
     pub outbox_bytes: usize,
     /// The member's entry in gossip, if it has one.
     pub gossip: Option<GossipFacts>,
+}
+
+impl MemberStatus {
+    /// Whether [`Cluster::forget`](crate::Cluster::forget) accepts the member.
+    pub fn is_removable(&self) -> bool {
+        self.member.is_removable(self.link != LinkStatus::Lost)
+    }
 }
 
 /// The state of the link to a member.

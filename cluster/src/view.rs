@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use bitflags::bitflags;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::{Incarnation, NodeId, Step};
+use crate::{Identity, Incarnation, NodeId, Step};
 
 bitflags! {
     /// The roles of a node.
@@ -118,7 +118,7 @@ impl Member {
     }
 
     /// The member in that state, with the vote that belongs to the state.
-    fn in_state(self, state: State) -> Member {
+    pub(crate) fn in_state(self, state: State) -> Member {
         let voter = match state {
             State::Up => self.owns(),
             State::Down => false,
@@ -130,6 +130,11 @@ impl Member {
     /// Whether the member is up or draining.
     pub fn acts(&self) -> bool {
         matches!(self.state, State::Up | State::Draining)
+    }
+
+    /// Whether an operator may remove the member: it is down, or it has never been up and has no link.
+    pub(crate) fn is_removable(&self, is_linked: bool) -> bool {
+        self.state == State::Down || (self.state == State::Joining && !self.voter && !is_linked)
     }
 
     /// The version of messages that both members support, if there is one.
@@ -147,13 +152,16 @@ fn known_roles<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Roles, D::E
 /// The members of the cluster. Views are ordered by epoch, and every node computes the same owners from the same view.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct View {
-    /// The epoch rises by one with each change. Zero: no view yet.
+    /// The epoch rises by one with each change, and by more with a recovery. Zero: no view yet.
     pub epoch: u64,
     /// All members, including those that are down, sorted by node id.
     pub members: Vec<Member>,
     /// The changes of the last views, newest first. A node that missed some views can reconstruct them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trail: Vec<Step>,
+    /// The user of the store. None: an older version wrote a view since the last node entered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Identity>,
 }
 
 impl View {
@@ -191,6 +199,11 @@ impl View {
     /// The next view, without that node.
     pub fn without(&self, node: &NodeId) -> View {
         self.next(self.members.iter().filter(|m| m.node != *node).cloned().collect())
+    }
+
+    /// The member that has no network and is not down.
+    pub(crate) fn stand_alone(&self) -> Option<&Member> {
+        self.members.iter().find(|m| m.link.is_none() && m.state != State::Down)
     }
 
     /// The members that count for majorities.

@@ -27,7 +27,7 @@ impl View {
         let came = members.iter().filter(is_new).map(|m| m.node.clone()).collect();
         let before = self.trail.iter().take(TRAIL_MAX - 1).cloned();
         let trail = std::iter::once(Step { was, came }).chain(before).collect();
-        View { epoch: self.epoch + 1, members, trail }
+        View { epoch: self.epoch + 1, members, trail, identity: self.identity.clone() }
     }
 
     /// The view before this one, if it is known.
@@ -37,7 +37,12 @@ impl View {
         let mut members: Vec<Member> =
             self.members.iter().filter(is_same).chain(&step.was).cloned().collect();
         members.sort_by(|a, b| a.node.cmp(&b.node));
-        Some(View { epoch: self.epoch.checked_sub(1)?, members, trail: trail.to_vec() })
+        Some(View {
+            epoch: self.epoch.checked_sub(1)?,
+            members,
+            trail: trail.to_vec(),
+            identity: self.identity.clone(),
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use muster_cluster::{Fate, Incarnation, Member, Slot, State};
+use muster_cluster::{Conflict, Fate, Incarnation, Member, Slot, State};
 use muster_proto::stream::{StreamCondition, StreamError};
 use tokio::time::Instant;
 
@@ -104,14 +104,17 @@ impl System {
 
     /// Waits until a process that started later has taken this node's name, and the clients here were sent away. Nothing more may be
     /// done here but to end. Returns when this process counts as started.
-    pub async fn replaced(&self) -> Incarnation {
+    ///
+    /// # Errors
+    /// Other nodes have taken the store instead of the name. This process must end, too.
+    pub async fn replaced(&self) -> Result<Incarnation, Conflict> {
         let mut fate = self.cluster.fate();
-        if fate.wait_for(|fate| *fate == Fate::Replaced).await.is_err() {
+        if fate.wait_for(|fate| matches!(fate, Fate::Replaced | Fate::Refused)).await.is_err() {
             std::future::pending::<()>().await;
         }
         let until = Instant::now() + CLOSE_TIME_MAX;
         wait_while("connections", until, || self.context.sockets.count()).await;
-        self.cluster.started()
+        self.cluster.conflict().map_or(Ok(self.cluster.started()), Err)
     }
 }
 

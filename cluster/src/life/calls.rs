@@ -1,9 +1,11 @@
 //! Calls to the register, translated into inputs of [`Membership`](crate::membership::Membership).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
+use crate::admission::probe::Record;
 use crate::lease::PROMISE;
 use crate::membership::Input;
 use crate::{Incarnation, RegisterError, View, ViewRegister, metrics as names};
@@ -11,16 +13,24 @@ use crate::{Incarnation, RegisterError, View, ViewRegister, metrics as names};
 /// Time limit of a call to the register.
 const REGISTER_TIME_MAX: Duration = Duration::from_secs(3);
 
-pub(super) async fn load(register: &dyn ViewRegister) -> Input {
-    let bytes = match timeout(REGISTER_TIME_MAX, register.load()).await {
-        Ok(Ok(bytes)) => bytes,
+/// Reads the view, and answers a process that asks which members are alive.
+pub(super) async fn load(register: Arc<dyn ViewRegister>, me: Incarnation) -> Input {
+    let mut record = match timeout(REGISTER_TIME_MAX, Record::load(&*register)).await {
+        Ok(Ok(Some(record))) => record,
+        Ok(Ok(None)) => return Input::Loaded(None),
         Ok(Err(error)) => return away(&error),
         Err(_) => return away(&RegisterError("no answer in time".into())),
     };
-    match bytes.map(|b| View::from_bytes(&b)).transpose() {
-        Ok(view) => Input::Loaded(view),
-        Err(error) => away(&RegisterError(format!("it holds no view: {error}"))),
+    if !record.answer(me) {
+        return Input::Loaded(Some(record.view));
     }
+    let view = record.view.clone();
+    tokio::task::spawn_local(async move {
+        if let Ok(Err(error)) = timeout(REGISTER_TIME_MAX, record.write(&*register)).await {
+            tracing::debug!(%error, "the answer to a liveness probe is repeated after the next read");
+        }
+    });
+    Input::Loaded(Some(view))
 }
 
 pub(super) async fn propose(register: &dyn ViewRegister, expected: u64, view: View) -> Input {

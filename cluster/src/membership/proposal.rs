@@ -115,7 +115,7 @@ impl Membership {
             return Some(next);
         }
         if self.alone {
-            return self.without_others();
+            return None;
         }
         let is_back = |peer: &Incarnation| *peer == me || self.suspicion.is_heard(*peer, now);
         if self.given_up.iter().any(is_back) {
@@ -167,17 +167,12 @@ impl Membership {
     fn entered(&self) -> View {
         let before = self.view.member(&self.me.node);
         let voter = before.is_some_and(|m| m.voter);
-        self.view.with(Member { state: State::Joining, voter, ..self.me.clone() })
+        let next = self.view.with(Member { state: State::Joining, voter, ..self.me.clone() });
+        View { identity: self.identity.clone(), ..next }
     }
 
     fn forgotten(&self, node: &NodeId) -> Option<View> {
         let member = self.view.member(node)?;
-        (member.state == State::Down).then(|| self.view.without(node))
-    }
-
-    fn without_others(&self) -> Option<View> {
-        let is_other = |m: &&Member| m.state != State::Down && m.node != self.me.node;
-        let others: Vec<_> = self.view.members.iter().filter(is_other).map(|m| m.incarnation).collect();
-        (!others.is_empty()).then(|| self.view.with_down(|member| others.contains(&member)))
+        member.is_removable(self.suspicion.is_linked(member.incarnation)).then(|| self.view.without(node))
     }
 }

@@ -34,7 +34,7 @@ fn view() -> View {
         gossip: None,
         messages: 1,
     };
-    View { epoch: 2, members: vec![member], trail: vec![] }
+    View { epoch: 2, members: vec![member], ..View::default() }
 }
 
 pub(super) fn all() -> Vec<(&'static str, Vec<u8>)> {

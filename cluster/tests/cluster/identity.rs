@@ -5,7 +5,7 @@ use tokio::time::timeout;
 
 use crate::stage::{Node, PATIENCE, Stage};
 
-async fn ends_as(node: &Node, expected: Fate) {
+pub(crate) async fn ends_as(node: &Node, expected: Fate) {
     let mut fate = node.cluster.fate();
     timeout(PATIENCE, fate.wait_for(|fate| *fate == expected)).await.expect("in time").unwrap();
 }

@@ -3,6 +3,7 @@
 // clippy.toml allows it in unit tests; these are all tests.
 #![allow(clippy::unwrap_used)]
 
+mod admission;
 mod authority;
 mod faults;
 mod forms;

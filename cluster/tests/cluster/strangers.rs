@@ -1,6 +1,6 @@
 //! Processes that do not belong to the cluster are refused, without other effects.
 
-use muster_cluster::{Cluster, NodeId, Secret, StartError, State};
+use muster_cluster::{Cluster, NodeId, Secret, StartError, State, View};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
@@ -65,6 +65,9 @@ async fn a_node_with_another_gossip_key_is_heard_by_nobody() {
     let [a, _b] = stage.form(["a", "b"]).await;
     let mut config = stage.config("c");
     config.network.as_mut().unwrap().gossip_key = Secret(vec![8; 32]);
+    // The identity in the view would refuse the node. Older versions write none.
+    let view = View { identity: None, ..a.cluster.table().view().clone() };
+    stage.register.roll_back(view.epoch, Some(view.to_bytes()));
     let c = stage.start_with(config).await;
     c.join().await;
     // Links and the register make it a member; gossip knows nothing of it, and it nothing of others.

@@ -13,6 +13,8 @@ pub(super) async fn play(store: &Subject) {
     assert_eq!(register.compare_and_set(0, 1, b"one".to_vec()).await, Ok(true));
     assert_eq!(register.compare_and_set(0, 1, b"another".to_vec()).await, Ok(false));
     assert_eq!(register.load().await, Ok(Some(b"one".to_vec())));
+    assert_eq!(register.compare_and_set(1, 1, b"probe".to_vec()).await, Ok(true), "the epoch may stay");
+    assert_eq!(register.load().await, Ok(Some(b"probe".to_vec())));
     assert_eq!(register.compare_and_set(1, 2, vec![0, 255, 0]).await, Ok(true));
     assert_eq!(register.load().await, Ok(Some(vec![0, 255, 0])));
     assert_eq!(register.compare_and_set(1, 9, b"late".to_vec()).await, Ok(false));

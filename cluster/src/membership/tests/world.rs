@@ -285,7 +285,7 @@ impl World {
                     self.queue.push_back((by, Input::Lost(peer)));
                 }
             }
-            Effect::Ousted | Effect::Replaced => drop(self.ousted.insert(by)),
+            Effect::Ousted | Effect::Replaced | Effect::Refused(_) => drop(self.ousted.insert(by)),
         }
     }
 

@@ -1,0 +1,187 @@
+//! Decides before a node starts whether the node may use its store, and repairs a view whose members are gone.
+
+pub(crate) mod probe;
+
+use std::time::Duration;
+
+use crate::gossip::{self, Seal};
+use crate::tls::Tls;
+use crate::{
+    Config, Conflict, Identity, Member, Network, NodeId, RecoverError, RegisterError, StartError, State,
+    View, ViewRegister,
+};
+
+/// The pause before the next attempt while the register is unavailable.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// One of so many failed attempts is logged.
+const LOG_EVERY: u64 = 60;
+/// The number of gossip requests, one each second, that members of an older version may leave unanswered.
+const GOSSIP_ATTEMPTS: usize = 5;
+/// Recovery raises the epoch by this number. Paused members and a separate store for archives may know epochs that are
+/// newer than a restored backup.
+const RECOVERY_EPOCHS: u64 = 1_000_000;
+
+/// Waits until the register answers, checks that the node may use the store, and removes a dead stand-alone node from the
+/// view. Call this before [`Cluster::start`](crate::Cluster::start). A refused node changes no view.
+///
+/// # Errors
+/// The store belongs to other nodes, or the node's key or certificate cannot be used.
+pub async fn admit(config: &Config, register: &dyn ViewRegister) -> Result<(), StartError> {
+    let mut failures = 0_u64;
+    loop {
+        match try_admit(config, register).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
+            Err(StartError::Register(error)) => {
+                if failures.is_multiple_of(LOG_EVERY) {
+                    tracing::error!(%error, "the store cannot be reached; this node tries again each second");
+                }
+                failures += 1;
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Returns false if another node changed the view meanwhile.
+async fn try_admit(config: &Config, register: &dyn ViewRegister) -> Result<bool, StartError> {
+    let view = examine(config, register, load(register).await?).await?;
+    let is_obsolete = |member: &Member| member.link.is_none() || config.network.is_none();
+    let members = view.members.iter().cloned().filter_map(|member| match is_obsolete(&member) {
+        // The node's own entry stays, because the next incarnation must be higher.
+        true => (member.node == config.node).then(|| member.in_state(State::Down)),
+        false => Some(member),
+    });
+    let next = view.next(members.collect());
+    Ok(next.members == view.members || replace(register, &view, &next).await?)
+}
+
+/// Finds the same faults as [`admit`], and changes no view. The node of this configuration may be running.
+///
+/// # Errors
+/// As [`admit`], or the register is unavailable.
+pub async fn check(config: &Config, register: &dyn ViewRegister) -> Result<(), StartError> {
+    let mut view = load(register).await?;
+    if has_same_lock(config, &view) {
+        view.members.retain(|member| member.node != config.node);
+    }
+    examine(config, register, view).await.map(drop)
+}
+
+/// Returns a view that admits the node. A stand-alone member of this view is dead.
+async fn examine(config: &Config, register: &dyn ViewRegister, mut view: View) -> Result<View, StartError> {
+    if let Some(network) = &config.network {
+        Tls::new(&network.tls, &config.node, &network.cluster_id)?;
+        if view.identity.is_none() {
+            compare_by_gossip(network, &view).await?;
+        }
+    }
+    let mut running = view.stand_alone().cloned();
+    if has_same_lock(config, &view) {
+        running = running.filter(|_| is_locked(config, &view));
+    } else if let Some(member) = &running {
+        tracing::info!(member = %member.node, "the view has a stand-alone node; this node checks whether it is alive");
+        let found = probe::ask(register, |_| true).await?;
+        (view, running) = (found.view, found.alive.into_iter().find(|member| member.link.is_none()));
+    }
+    if let Some(member) = running {
+        return Err(Conflict::StandAlone(member.node).into());
+    }
+    match Identity::of(config).conflict(&view) {
+        None | Some(Conflict::StandAlone(_)) => Ok(view),
+        Some(conflict) => Err(conflict.into()),
+    }
+}
+
+/// Whether the stand-alone node of the view took the lock of this configuration.
+fn has_same_lock(config: &Config, view: &View) -> bool {
+    matches!(
+        (&view.identity, &config.lock),
+        (Some(Identity::StandAlone { lock: Some(id) }), Some(lock)) if *id == lock.id
+    )
+}
+
+/// Whether the stand-alone node of the view still holds the lock of this configuration.
+fn is_locked(config: &Config, view: &View) -> bool {
+    has_same_lock(config, view) && config.lock.as_ref().is_some_and(|lock| !lock.is_held)
+}
+
+/// Older versions store no identity. Their running members answer gossip only if key and name are equal.
+async fn compare_by_gossip(network: &Network, view: &View) -> Result<(), StartError> {
+    let seal = Seal::new(&network.gossip_key, &network.cluster_id)?;
+    let mut members: Vec<_> =
+        view.members.iter().filter(|m| m.acts() && m.gossip.is_some()).cloned().collect();
+    for _ in 0..GOSSIP_ATTEMPTS {
+        let addresses: Vec<_> = members.iter().filter_map(|member| member.gossip).collect();
+        if members.is_empty() || gossip::is_answered(&seal, network.gossip.bind.ip(), &addresses).await? {
+            return Ok(());
+        }
+        members = probe::listening(members).await;
+    }
+    members.pop().map_or(Ok(()), |member| Err(StartError::NoGossip(member.node)))
+}
+
+/// Removes all dead members from the view, assigns the store to the identity of `config`, and returns the removed nodes.
+/// Running nodes that wait to join stay in the view and form the new cluster.
+///
+/// With `is_copy`, members that listen at their addresses but do not use this store count as dead.
+///
+/// # Errors
+/// An old member is alive, or the register is unavailable.
+pub async fn recover(
+    config: &Config,
+    register: &dyn ViewRegister,
+    is_copy: bool,
+) -> Result<Vec<NodeId>, RecoverError> {
+    let names = |members: &[Member]| members.iter().map(|member| member.node.clone()).collect::<Vec<_>>();
+    let identity = Identity::of(config);
+    let probe::Found { view, alive } = probe::ask(register, Member::acts).await?;
+    if let Some(paused) = view.stand_alone().filter(|_| is_locked(config, &view)) {
+        return Err(RecoverError::Alive(vec![paused.node.clone()]));
+    }
+    let may_stay = identity.conflict(&view).is_none();
+    let (waiting, old): (Vec<_>, Vec<_>) = alive.into_iter().partition(|member| may_stay && !member.acts());
+    if !old.is_empty() {
+        return Err(RecoverError::Alive(names(&old)));
+    }
+    let gone: Vec<_> = view.members.iter().filter(|member| !waiting.contains(member)).cloned().collect();
+    if !is_copy {
+        // A new node may have the address of an old member.
+        let may_listen =
+            |member: &&Member| member.acts() && waiting.iter().all(|new| new.link != member.link);
+        let listening = probe::listening(gone.iter().filter(may_listen).cloned().collect()).await;
+        if !listening.is_empty() {
+            return Err(RecoverError::Listening(names(&listening)));
+        }
+    }
+    let next = View {
+        epoch: view.epoch + RECOVERY_EPOCHS,
+        members: waiting.into_iter().map(|member| Member { voter: false, ..member }).collect(),
+        trail: Vec::new(),
+        identity: Some(identity),
+    };
+    if replace(register, &view, &next).await? { Ok(names(&gone)) } else { Err(RecoverError::Changed) }
+}
+
+/// Whether the store needs [`recover`] before exactly these nodes form a cluster with the identity of `config`.
+///
+/// # Errors
+/// The register is unavailable.
+pub async fn needs_recovery(
+    config: &Config,
+    register: &dyn ViewRegister,
+    nodes: &[&str],
+) -> Result<bool, RegisterError> {
+    let view = load(register).await?;
+    let has_others = view.members.iter().any(|member| !nodes.contains(&member.node.as_str()));
+    Ok(has_others || Identity::of(config).conflict(&view).is_some())
+}
+
+async fn load(register: &dyn ViewRegister) -> Result<View, RegisterError> {
+    Ok(probe::Record::load(register).await?.map(|record| record.view).unwrap_or_default())
+}
+
+async fn replace(register: &dyn ViewRegister, view: &View, next: &View) -> Result<bool, RegisterError> {
+    register.compare_and_set(view.epoch, next.epoch, next.to_bytes()).await
+}

@@ -1,0 +1,90 @@
+//! The identity of the cluster or stand-alone node that uses a store, and the rule that excludes other nodes. This
+//! module is pure.
+
+use openssl::sha::sha256;
+use serde::{Deserialize, Serialize};
+
+use crate::{Config, Member, NodeId, State, View};
+
+/// The user of a store. A node writes its identity into the view when it enters.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Identity {
+    /// Nodes with links and gossip. The store belongs to them also while all of them are stopped.
+    Cluster {
+        /// The name of the cluster.
+        name: String,
+        /// 64 bits of a hash of the cluster key, in hexadecimal.
+        key_fingerprint: String,
+    },
+    /// One node without a network. The store belongs to the node while its process lives.
+    StandAlone {
+        /// The id of the [`ProcessLock`](crate::ProcessLock) that the process holds.
+        lock: Option<String>,
+    },
+}
+
+/// Why a node must not use a store. Each message names what to fix.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Conflict {
+    /// The node has no network, and the store belongs to a cluster.
+    #[error(
+        "the store belongs to a cluster, and this node has no link and gossip listeners. Add both listeners and \
+         [cluster], or give this node its own [storage]. To replace the cluster by this node, stop all nodes and run \
+         `muster cluster recover`"
+    )]
+    NoNetwork,
+    /// A stand-alone node is running on the store.
+    #[error(
+        "the store is in use by the running stand-alone node {0}. Stop that node, or give this node its own [storage]. \
+         Nodes can share a store only if all have link and gossip listeners"
+    )]
+    StandAlone(NodeId),
+    /// The store belongs to a cluster with another name.
+    #[error(
+        "the store belongs to the cluster {stored:?}, and cluster.name is {configured:?}. Correct cluster.name or \
+         [storage]. To rename the cluster, stop all nodes and run `muster cluster recover`"
+    )]
+    Name {
+        /// The name in the store.
+        stored: String,
+        /// The name in this node's configuration.
+        configured: String,
+    },
+    /// The store belongs to a cluster with another key.
+    #[error(
+        "the store belongs to a cluster with another key. Copy cluster.key_file from another node, or correct \
+         [storage]. To change the key, stop all nodes and run `muster cluster recover`"
+    )]
+    Key,
+}
+
+impl Identity {
+    /// The identity of a node with this configuration.
+    pub(crate) fn of(config: &Config) -> Identity {
+        let Some(network) = &config.network else {
+            let held = config.lock.as_ref().filter(|lock| lock.is_held);
+            return Identity::StandAlone { lock: held.map(|lock| lock.id.clone()) };
+        };
+        let hash = sha256(&[b"muster fingerprint ", &network.gossip_key.0[..]].concat());
+        let key_fingerprint = hash[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        Identity::Cluster { name: network.cluster_id.clone(), key_fingerprint }
+    }
+
+    /// Why a node with this identity must not enter the view. Every member that is not down counts as alive.
+    pub(crate) fn conflict(&self, view: &View) -> Option<Conflict> {
+        use Identity::{Cluster, StandAlone};
+        let is_linked = |member: &Member| member.link.is_some() && member.state != State::Down;
+        match (self, &view.identity) {
+            (Cluster { name, .. }, Some(Cluster { name: stored, .. })) if name != stored => {
+                Some(Conflict::Name { stored: stored.clone(), configured: name.clone() })
+            }
+            (Cluster { .. }, Some(stored @ Cluster { .. })) => (self != stored).then_some(Conflict::Key),
+            // An older version wrote the view. A stand-alone node of that version must not end the nodes of a cluster.
+            (Cluster { .. }, None) => None,
+            (StandAlone { .. }, Some(Cluster { .. })) => Some(Conflict::NoNetwork),
+            (StandAlone { .. }, None) if view.members.iter().any(is_linked) => Some(Conflict::NoNetwork),
+            _ => view.stand_alone().map(|member| Conflict::StandAlone(member.node.clone())),
+        }
+    }
+}
