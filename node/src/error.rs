@@ -33,7 +33,7 @@ pub enum StartError {
     /// A file of the configuration.
     #[error(transparent)]
     Setup(#[from] SetupError),
-    /// The folder for the token of the admin API, or for uploads, cannot be written.
+    /// The data folder, or the folder for uploads, cannot be written.
     #[error("the folder {folder} cannot be used: {error} (create it, and let the user that runs muster write to it)", folder = folder.display())]
     Data {
         /// Which folder.
@@ -43,7 +43,10 @@ pub enum StartError {
     },
     /// The store, the cluster, or a thread.
     #[error(transparent)]
-    Actors(#[from] muster_actors::StartError),
+    Actors(muster_actors::StartError),
+    /// The store belongs to other nodes.
+    #[error(transparent)]
+    Conflict(muster_cluster::Conflict),
     /// A thread of this crate.
     #[error("a thread could not be started: {0}")]
     Thread(std::io::Error),
@@ -56,6 +59,17 @@ pub enum StartError {
     /// The node was told to stop before it was ready.
     #[error("stopped while it was starting")]
     Stopped,
+}
+
+impl From<muster_actors::StartError> for StartError {
+    fn from(error: muster_actors::StartError) -> Self {
+        match error {
+            muster_actors::StartError::Cluster(muster_cluster::StartError::Conflict(conflict)) => {
+                Self::Conflict(conflict)
+            }
+            error => Self::Actors(error),
+        }
+    }
 }
 
 fn socket_hint(error: &std::io::Error) -> &'static str {

@@ -5,6 +5,7 @@ pub mod archives;
 mod authpassword;
 pub mod cli;
 pub mod config;
+mod data_folder;
 mod drain;
 pub mod error;
 mod events;

@@ -13,6 +13,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::{Config, Kind, Listener, ListenerTls, Tls};
+use crate::data_folder::DataFolder;
 use crate::error::StartError;
 use crate::http::Site;
 use crate::pace::Pace;
@@ -27,6 +28,7 @@ type Bound = oneshot::Sender<Vec<(Kind, SocketAddr)>>;
 /// Lives.
 pub(crate) async fn live(
     config: Config,
+    folder: &DataFolder,
     shared: Arc<Shared>,
     mut orders: Orders,
     bound: Bound,
@@ -48,6 +50,7 @@ pub(crate) async fn live(
     let uploads = upload::bind(&config)?;
     addresses.extend(uploads.addresses());
     let mut setup = setup::setup(&config)?;
+    setup.cluster.lock = folder.lock.clone();
     let uploads = uploads.serve(&config, setup.options.upload.as_ref())?;
     setup.federation = federation(&config)?;
     let outgoing = setup.federation.iter().flat_map(|it| [it.starttls.clone(), it.direct.clone()]);
@@ -72,7 +75,7 @@ pub(crate) async fn live(
         started = system.replaced() => {
             system.storage().close().await;
             system.kill();
-            Err(replaced::remember(&config, started))
+            Err(started.map_or_else(StartError::Conflict, |started| replaced::remember(&config, started)))
         }
     };
     uploads.stop().await;

@@ -9,6 +9,7 @@ use muster_actors::System;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::{Config, Kind};
+use crate::data_folder::DataFolder;
 use crate::error::StartError;
 use crate::life;
 use crate::shared::Shared;
@@ -35,11 +36,14 @@ impl Node {
     pub fn start(config: Config) -> Result<Running, StartError> {
         let (commands, orders) = mpsc::unbounded_channel();
         let (bound, is_bound) = oneshot::channel();
-        let shared = Arc::new(Shared::new(&config)?);
+        let folder = DataFolder::open(&config)?;
+        let shared = Arc::new(Shared::new(&config, folder.token.clone())?);
         let thread = std::thread::Builder::new().name(format!("node {}", config.node.id));
         let inside = shared.clone();
         let thread = thread
-            .spawn(move || actix_rt::System::new().block_on(life::live(config, inside, orders, bound)))
+            .spawn(move || {
+                actix_rt::System::new().block_on(life::live(config, &folder, inside, orders, bound))
+            })
             .map_err(StartError::Thread)?;
         match is_bound.blocking_recv() {
             Ok(addresses) => Ok(Running { addresses, commands, shared, thread: Some(thread) }),

@@ -10,7 +10,7 @@ use muster_cluster::{Endpoint, Network, NodeId, NodeIdError, Roles, Secret, TlsM
 use muster_proto::events::Events;
 use muster_proto::options::Component;
 use muster_proto::upload::Upload;
-use openssl::hash::{MessageDigest, hash};
+use openssl::sha::sha256;
 
 use crate::config::{Config, Kind, Role, SecretError, read_secret, receivers};
 use crate::replaced;
@@ -32,9 +32,6 @@ pub enum SetupError {
         /// The system's message.
         error: std::io::Error,
     },
-    /// The operating system gave no randomness.
-    #[error("no randomness: {0}")]
-    Random(#[from] openssl::error::ErrorStack),
 }
 
 /// Reads secrets and certificates from their files.
@@ -69,7 +66,8 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
     })
 }
 
-fn cluster(config: &Config) -> Result<muster_cluster::Config, SetupError> {
+/// The node's settings for its cluster.
+pub(crate) fn cluster(config: &Config) -> Result<muster_cluster::Config, SetupError> {
     let node = &config.node;
     let roles = node.roles.iter().fold(Roles::empty(), |roles, role| {
         roles
@@ -147,22 +145,12 @@ fn with_secrets(upload: &Upload, config: &Config) -> Result<Arc<Upload>, SetupEr
     Ok(Arc::new(upload))
 }
 
-/// A secret for one purpose, the same on every node. Otherwise unknown accounts would have different salts on each
-/// node, and a file could only be uploaded to the node that gave its slot.
+/// A secret for one purpose, the same on every node and after every restart. Login tokens, the salts of unknown accounts
+/// and upload slots depend on that.
 pub(crate) fn common_secret(config: &Config, purpose: &str) -> Result<[u8; 32], SetupError> {
-    let file = config.auth.secret_file.as_ref().or(config.cluster.key_file.as_ref());
-    let mut secret = [0; 32];
-    match file {
-        Some(file) => {
-            let mut text = format!("muster {purpose} ").into_bytes();
-            text.extend(trimmed(read_secret(file)?));
-            secret.copy_from_slice(&hash(MessageDigest::sha256(), &text)?);
-        }
-        // A single node without a configured secret. After a restart, salts of unknown accounts change and slots
-        // expire.
-        None => openssl::rand::rand_priv_bytes(&mut secret)?,
-    }
-    Ok(secret)
+    let mut text = format!("muster {purpose} ").into_bytes();
+    text.extend(trimmed(read_secret(&config.secret_file())?));
+    Ok(sha256(&text))
 }
 
 /// A file written by hand ends with a line end that is no part of the secret.

@@ -1,8 +1,5 @@
 //! State that the node's main thread and its HTTP threads share.
 
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -15,7 +12,6 @@ use crate::error::StartError;
 
 /// How long the event loop may be silent before `/live` says that it hangs.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-const TOKEN_BYTES: usize = 32;
 
 /// State that the node's main thread and its HTTP threads share.
 pub(crate) struct Shared {
@@ -41,11 +37,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(config: &Config) -> Result<Self, StartError> {
-        let folder = &config.node.data;
-        let token = std::fs::create_dir_all(folder)
-            .and_then(|()| token(&config.admin_token_file()))
-            .map_err(|error| StartError::Data { folder: folder.clone(), error })?;
+    pub(crate) fn new(config: &Config, token: String) -> Result<Self, StartError> {
         Ok(Self {
             system: OnceLock::new(),
             since: Instant::now(),
@@ -90,19 +82,4 @@ impl Shared {
         let heard = Duration::from_millis(self.heard_ms.load(Ordering::Relaxed));
         self.since.elapsed().saturating_sub(heard) < SILENCE_MAX
     }
-}
-
-/// Makes a new token at each start and writes it where only this user can read it.
-fn token(path: &Path) -> std::io::Result<String> {
-    let mut bytes = [0; TOKEN_BYTES];
-    openssl::rand::rand_priv_bytes(&mut bytes)?;
-    let token: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    // The file is written under another name and renamed, so that no reader sees half of it. It has its final mode from
-    // the beginning.
-    let fresh = path.with_extension("new");
-    let _ = std::fs::remove_file(&fresh);
-    let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&fresh)?;
-    file.write_all(token.as_bytes())?;
-    std::fs::rename(fresh, path)?;
-    Ok(token)
 }

@@ -1,11 +1,11 @@
-//! The cluster: nodes, ring, events, traffic and health; draining and returning nodes.
+//! The cluster: nodes, ring, events, traffic and health; draining, returning and removing nodes.
 
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Path, Query};
 use jid::Jid;
 use muster_actors::{NodeStatus, Status, System};
-use muster_cluster::Load;
+use muster_cluster::{Load, MoveError, NodeId};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -60,6 +60,7 @@ fn node(node: &NodeStatus, status: &Status) -> Value {
     json!({
         "name": member.node.as_str(),
         "state": member.state,
+        "removable": node.seen.is_removable(),
         "version": version,
         "zone": member.zone,
         "since": member.started.unwrap_or(member.incarnation).0 / 1_000_000,
@@ -110,6 +111,20 @@ pub(super) async fn health(shared: Data<Shared>) -> Answer {
     let seen = ask_all(&system, Topic::Health).await;
     let warnings = concerns::warnings(&system.status(), &seen);
     Ok(HttpResponse::Ok().json(json!({ "warnings": warnings, "nodes": by_node(seen) })))
+}
+
+/// Removes a node that is down from the cluster for good.
+pub(super) async fn remove(shared: Data<Shared>, node: Path<String>) -> Answer {
+    let node = NodeId::new(&node).map_err(|error| Refused::bad(error.to_string()))?;
+    match system(&shared)?.remove_node(&node).await {
+        Ok(()) => Ok(HttpResponse::Ok().json(json!({}))),
+        Err(error @ MoveError::NoMember(_)) => Err(Refused::not_found(error.to_string())),
+        Err(error @ MoveError::NotDown(_)) => Err(Refused::new(StatusCode::CONFLICT, error.to_string())),
+        Err(error) => {
+            let why = format!("the removal is not confirmed ({error}); check the store, and try again");
+            Err(Refused::new(StatusCode::SERVICE_UNAVAILABLE, why))
+        }
+    }
 }
 
 /// Drains a node, ends its drain, or kills or starts it in a development cluster.

@@ -55,7 +55,8 @@ pub(super) fn warnings(status: &Status, nodes: &[(String, Value)]) -> Vec<Value>
         let member = &seen.seen.member;
         if member.state == State::Down {
             let what = format!("{} is down. Its accounts and rooms are at other nodes.", member.node);
-            let fix = "Start it again on its machine: muster serve. Its log says why it ended.";
+            let fix = "Start it again on its machine: muster serve. Its log says why it ended. If it is gone for good, \
+                       remove it on the page Cluster, or with: muster node remove.";
             warnings.push(warning("error", what, fix));
         }
         let lacking = seen.seen.gossip.as_ref().map_or(0, |gossip| gossip.load.lacking);

@@ -114,6 +114,7 @@ static OPERATIONS: &[Operation] = operations! {
     get "/cluster/health" READ => cluster::health;
     get "/cluster/settings" READ => settings::list;
     get "/cluster/waiting" by_handler(Scope::Read) => waiting::list;
+    delete "/nodes/{node}" NODES => cluster::remove;
     post "/nodes/{node}/{action}" NODES => cluster::act;
     get "/accounts" by_handler(Scope::Read) => accounts::list;
     post "/accounts" by_handler(Scope::Accounts) => accounts::create;

@@ -1,12 +1,16 @@
-//! `muster cluster` and `muster node`: what the running node knows, for people or as JSON.
+//! `muster cluster` and `muster node`: what the running node knows, and the removal of members.
 
 use std::path::Path;
 
 use clap::Subcommand;
+use muster_cluster::admission;
 use serde_json::Value;
 
 use super::remote::{Remote, escaped};
+use super::serve::is_store_missing;
+use super::user::with_store;
 use super::{ConfigFile, Failure, refused, shell};
+use crate::{data_folder, setup};
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -25,12 +29,28 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
+    /// Remove all old members from the store, and assign it to this configuration's cluster name and key. Use it after a
+    /// restore onto other or fewer nodes. Refuses while old members are alive
+    Recover {
+        /// The store is a copy, and the old members continue with the original: ignore that their addresses answer
+        #[arg(long)]
+        copy: bool,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
 }
 
 #[derive(Subcommand)]
 pub(super) enum NodeCommand {
     /// Move everything to the other nodes; the node stays, empty and not ready, until it is stopped
     Drain {
+        #[command(flatten)]
+        file: ConfigFile,
+    },
+    /// Remove a stopped node from the cluster for good. Run it on a node that is up
+    Remove {
+        /// The id of the stopped node
+        node: String,
         #[command(flatten)]
         file: ConfigFile,
     },
@@ -46,10 +66,15 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
                     say!("{}", table(&status).trim_end());
                     for node in nodes_down(&status) {
                         say!("{}", way_back(&file.absolute(), &node));
+                        say!("If it is gone for good: muster node remove {node}");
+                    }
+                    if status["missing_majority"].as_array().is_some_and(|nodes| !nodes.is_empty()) {
+                        say!("Most members do not answer. If they are gone for good: muster cluster recover");
                     }
                 }
             }
         }
+        Command::Recover { copy, file } => recover(&file, copy)?,
         Command::Ring { jid, file } => {
             let path = format!("/ring?jid={}", escaped(&jid));
             let ring = Remote::must_find(&file)?.get(&path)?.done()?;
@@ -64,9 +89,33 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
 }
 
 pub(super) fn run_node(command: NodeCommand) -> Result<(), Failure> {
-    let NodeCommand::Drain { file } = command;
-    Remote::must_find(&file)?.post("/drain", &Value::Null)?.done()?;
-    say!("drained: the node is empty and can be stopped");
+    match command {
+        NodeCommand::Drain { file } => {
+            Remote::must_find(&file)?.post("/drain", &Value::Null)?.done()?;
+            say!("drained: the node is empty and can be stopped");
+        }
+        NodeCommand::Remove { node, file } => {
+            Remote::must_find(&file)?.delete(&format!("/nodes/{}", escaped(&node)))?.done()?;
+            say!("{node} was removed from the cluster");
+        }
+    }
+    Ok(())
+}
+
+fn recover(file: &ConfigFile, is_copy: bool) -> Result<(), Failure> {
+    let config = file.load()?;
+    if is_store_missing(&config) {
+        return Err(refused(format!("{} does not exist: restore it first", config.storage.path.display())));
+    }
+    let mut cluster = setup::cluster(&config).map_err(refused)?;
+    cluster.lock = data_folder::inspect_lock(&config);
+    let removed = with_store(&config, async |storage| {
+        admission::recover(&cluster, &*storage.register(), is_copy).await.map_err(refused)
+    })?;
+    for node in removed {
+        say!("{node} was removed from the cluster");
+    }
+    say!("recovered: running nodes become ready by themselves, and other nodes can be started");
     Ok(())
 }
 

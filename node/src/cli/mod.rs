@@ -57,10 +57,10 @@ enum Command {
     /// Message archives: sizes, everything that is stored of one person, removal
     #[command(subcommand)]
     Archive(archive::Command),
-    /// The cluster as this machine's node sees it
+    /// The cluster as this machine's node sees it, and its recovery after a restore
     #[command(subcommand)]
     Cluster(cluster::Command),
-    /// This machine's node
+    /// Drain this machine's node, or remove a node from the cluster
     #[command(subcommand)]
     Node(cluster::NodeCommand),
     /// Start a cluster for development on this machine, with certificates and accounts of its own
@@ -111,7 +111,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Err(failure) => {
             eprintln!("muster: {failure}");
             match failure {
-                Failure::Config(_) => ExitCode::from(EXIT_CONFIG),
+                Failure::Config(_) | Failure::Start(StartError::Conflict(_)) => ExitCode::from(EXIT_CONFIG),
                 Failure::Start(StartError::Replaced(_)) => ExitCode::from(EXIT_REPLACED),
                 Failure::Start(_) => ExitCode::from(EXIT_UNAVAILABLE),
                 Failure::Refused(_) => ExitCode::FAILURE,

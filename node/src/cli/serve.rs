@@ -1,11 +1,14 @@
 //! `muster serve` and `muster check`.
 
+use muster_actors::storage;
+use muster_cluster::admission;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::user::with_store;
 use super::{ConfigFile, Failure, refused};
 use crate::error::StartError;
 use crate::running::{Command, Node};
-use crate::{log, tls};
+use crate::{Config, data_folder, log, setup, tls};
 
 /// Runs a node until a signal ends it.
 pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
@@ -51,6 +54,34 @@ pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
     for concern in tls::concerns(&config) {
         say!("warning: {concern}");
     }
+    match check_store(&config) {
+        Err(Failure::Refused(why)) => {
+            say!("warning: the configuration was not compared with the store: {why}")
+        }
+        checked => checked?,
+    }
     say!("{}: no faults", file.config.display());
     Ok(())
+}
+
+/// Checks that the store does not belong to other nodes. [`Failure::Refused`] means that the store is unavailable.
+fn check_store(config: &Config) -> Result<(), Failure> {
+    if is_store_missing(config) {
+        return Ok(());
+    }
+    let mut cluster = setup::cluster(config).map_err(StartError::from)?;
+    cluster.lock = data_folder::inspect_lock(config);
+    // The view is in the main store. Opening the store for archives could create its file.
+    let mut config = config.clone();
+    config.storage.archive = None;
+    with_store(&config, async |storage| match admission::check(&cluster, &*storage.register()).await {
+        Ok(()) => Ok(()),
+        Err(muster_cluster::StartError::Register(error)) => Err(refused(error)),
+        Err(error) => Err(StartError::from(muster_actors::StartError::from(error)).into()),
+    })
+}
+
+/// Whether opening the store would create its file.
+pub(super) fn is_store_missing(config: &Config) -> bool {
+    config.storage.kind == storage::Kind::Sqlite && matches!(config.storage.path.try_exists(), Ok(false))
 }

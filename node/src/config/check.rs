@@ -40,6 +40,11 @@ fn node(sections: &Sections, faults: &mut Faults) {
     if id.is_empty() || id.len() > 63 || !id.bytes().all(plain) {
         faults.at("node.id", "must be 1 to 63 of a-z, 0-9, - and .", "for example \"muster-0\"");
     }
+    if sections.auth.secret_file.is_none() && sections.cluster.key_file.is_none() {
+        let generated = sections.node.data.join(secret::GENERATED);
+        // A missing file is generated at the start. The command line may run as a user who cannot read the file.
+        secret_of("node.data", &std::fs::File::open(&generated).is_ok().then_some(generated), 16, faults);
+    }
     if sections.node.roles.is_empty() {
         faults.at(
             "node.roles",

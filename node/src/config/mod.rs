@@ -9,6 +9,7 @@ mod check;
 mod domain;
 mod fault;
 mod load;
+mod node_id;
 mod origin;
 mod peers;
 mod receivers;
@@ -121,6 +122,9 @@ impl Config {
         let mut sections = load::sections(text, environment, &mut faults);
         sections.resolve_paths(file.parent().unwrap_or(Path::new(".")));
         sections.name_zone();
+        if sections.node.id.is_empty() {
+            sections.node.id = node_id::default(&sections.cluster);
+        }
         let domains = check::check(&sections, &mut faults);
         let settings = settings::all(&sections, &faults);
         faults.into_result()?;
@@ -182,6 +186,17 @@ impl Config {
     /// The file that opens the admin API.
     pub fn admin_token_file(&self) -> PathBuf {
         self.node.data.join("admin-token")
+    }
+
+    /// The file from which all secrets of the server are derived.
+    pub fn secret_file(&self) -> PathBuf {
+        let configured = self.auth.secret_file.as_ref().or(self.cluster.key_file.as_ref());
+        configured.cloned().unwrap_or_else(|| self.generated_secret_file())
+    }
+
+    /// The file in which a node without a configured secret keeps its own.
+    pub fn generated_secret_file(&self) -> PathBuf {
+        self.node.data.join(secret::GENERATED)
     }
 
     /// Limits for the cost of each user.

@@ -49,7 +49,7 @@ pub(super) struct Sections {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Node {
-    /// Its name, stable over restarts and unique in the cluster.
+    /// Its name, stable over restarts and unique in the cluster. Empty in the file: the host name.
     pub id: String,
     /// Its failure domain: copies are kept in another zone where there is one.
     pub zone: String,
@@ -256,7 +256,7 @@ pub struct Metrics {
 impl Default for Node {
     fn default() -> Self {
         Self {
-            id: "muster-0".into(),
+            id: String::new(),
             zone: "default".into(),
             roles: vec![Role::Edge, Role::Core],
             weight: 100,

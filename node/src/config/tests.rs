@@ -12,7 +12,7 @@ fn a_short_file_is_enough() {
     let config = parse(LEAST, &[]).unwrap();
     assert_eq!(config.options.domains[0].name, "example.org");
     assert_eq!(config.options.domains[0].conference, "conference.example.org");
-    assert_eq!(config.node, Node::default());
+    assert_eq!(config.node, Node { id: node_id::default(&config.cluster), ..Node::default() });
 }
 
 #[test]

@@ -51,6 +51,14 @@ export function cluster(main) {
       button: "Drain",
       work: () => act(node, "drain", (now) => now.state === "draining"),
     });
+    const remove = () => ask({
+      title: `Remove ${node.name}?`,
+      text: "The cluster no longer lists or expects this node. No data is lost. If you start it again, it joins as a new node.",
+      button: "Remove",
+      kind: "danger",
+      work: () => call("DELETE", `/nodes/${node.name}`).then(look),
+      done: `${node.name} was removed.`,
+    });
     return [
       node.state === "up" && seen.nodes.filter((node) => node.state === "up").length > 1 && action("nodes", "Drain", drain, "", node.name),
       node.state === "draining" && action("nodes", "Return", () => act(node, "return", (now) => now.state === "up"), "", node.name),
@@ -58,6 +66,7 @@ export function cluster(main) {
         && action("nodes", "Kill", () => act(node, "kill", (now) => now.state === "down", `${node.name} was killed.`), "", node.name),
       session.development && node.state === "down"
         && action("nodes", "Start", () => act(node, "start", (now) => now.state !== "down", `${node.name} starts.`), "", node.name),
+      node.removable && action("nodes", "Remove", remove, "", node.name),
     ];
   }
 

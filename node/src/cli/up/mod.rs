@@ -12,11 +12,15 @@ mod redis;
 mod report;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use muster_cluster::admission;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::serve::is_store_missing;
 use super::{Failure, refused, shell};
+use crate::{Config, setup};
 use nodes::Nodes;
 pub(crate) use nodes::launch;
 use plan::Plan;
@@ -24,6 +28,8 @@ pub(crate) use process::running;
 
 /// The `[storage]` section for one file that all nodes share.
 const SQLITE: &str = "[storage]\npath = \"../muster.db\"\n";
+/// How long the store may take to start before the nodes are started all the same.
+const STORE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Start a cluster for development.
 #[derive(Args)]
@@ -161,10 +167,30 @@ async fn start(up: &Up, plan: &Plan, nodes: &mut Nodes) -> Result<(), Failure> {
         Store::Redis => redis::start(plan, nodes).await?,
         Store::Postgres => postgres::start(plan, nodes).await?,
     };
+    recover(plan, &storage).await?;
     nodes.start(plan, &storage)?;
     nodes.wait_until_ready(plan).await?;
     let accounts = accounts::create(plan).await?;
     report::print(plan, &accounts);
+    Ok(())
+}
+
+/// Prepares the store of a folder that was last used with more nodes or another domain.
+async fn recover(plan: &Plan, storage: &str) -> Result<(), Failure> {
+    let Some(first) = plan.nodes.first() else { return Ok(()) };
+    let config = Config::load(&folder::configure(plan, first, storage)?)?;
+    if is_store_missing(&config) {
+        return Ok(());
+    }
+    let cluster = setup::cluster(&config).map_err(refused)?;
+    let opening = muster_actors::storage::open_when_reachable(&config.storage);
+    // The nodes report a store that cannot be opened.
+    let Ok(Ok(store)) = tokio::time::timeout(STORE_TIME_MAX, opening).await else { return Ok(()) };
+    let ids: Vec<_> = plan.nodes.iter().map(|node| node.id.as_str()).collect();
+    if admission::needs_recovery(&cluster, &*store.register(), &ids).await.map_err(refused)? {
+        admission::recover(&cluster, &*store.register(), false).await.map_err(refused)?;
+    }
+    store.close().await;
     Ok(())
 }
 

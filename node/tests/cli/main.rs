@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+mod membership;
+
 use std::io::Write;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -114,9 +116,9 @@ fn accounts_are_kept_without_a_node_and_with_one() {
     assert!(words.contains("not a domain of this server"), "{words}");
 
     let status = scene.says(&["cluster", "status"], "");
-    assert!(status.contains("muster-0") && status.contains("16384+16384"), "{status}");
+    assert!(status.contains(&scene.config().node.id) && status.contains("16384+16384"), "{status}");
     let ring = scene.says(&["cluster", "ring", "juliet@capulet.lit"], "");
-    assert!(ring.contains("owner       muster-0"), "{ring}");
+    assert!(ring.contains(&format!("owner       {}", scene.config().node.id)), "{ring}");
     running.stop().unwrap();
     assert_eq!(scene.says(&["user", "list"], ""), "juliet@capulet.lit\ntybalt@capulet.lit\n");
 }
@@ -131,7 +133,7 @@ fn the_command_line_speaks_to_a_node_by_its_unix_socket_alone() {
     assert!(running.wait_until_ready(Duration::from_secs(20)));
     scene.says(&["user", "add", "juliet@capulet.lit"], "r0m30\n");
     let status = scene.says(&["cluster", "status"], "");
-    assert!(status.contains("muster-0"), "{status}");
+    assert!(status.contains(&scene.config().node.id), "{status}");
     assert_eq!(scene.says(&["user", "list"], ""), "juliet@capulet.lit\n");
     running.stop().unwrap();
 }

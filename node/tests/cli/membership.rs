@@ -1,0 +1,115 @@
+//! Nodes on the wrong store, recovery after a restore, the removal of nodes, and the secret of a single server.
+
+use std::net::UdpSocket;
+use std::os::unix::fs::PermissionsExt;
+use std::time::Instant;
+
+use muster::Running;
+
+use super::*;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+impl Scene {
+    fn run(&self) -> Running {
+        let running = Node::start(self.config()).unwrap();
+        assert!(running.wait_until_ready(PATIENCE));
+        running
+    }
+
+    fn edit(&self, from: &str, to: &str) {
+        self.file("muster.toml", &std::fs::read_to_string(&self.config).unwrap().replace(from, to));
+    }
+
+    fn on_store_of(self, other: &Scene) -> Self {
+        self.edit("\"db\"", &format!("{:?}", other.config().storage.path));
+        self
+    }
+
+    fn is_refused(&self, reason: &str) {
+        for command in ["check", "serve"] {
+            let (code, words) = self.refuses(&[command], "");
+            assert!(code == 64 && words.contains(reason), "{command}: {code} {words}");
+        }
+    }
+}
+
+/// Nodes of one cluster, each with its own store.
+fn members<const N: usize>(ids: [&str; N]) -> [Scene; N] {
+    let issued = rcgen::generate_simple_self_signed(["muster".to_owned()]).unwrap();
+    ids.map(|id| {
+        let link = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let gossip = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let scene = Scene::new(&format!(
+            "[[listener]]\nkind = \"link\"\naddress = \"{link}\"\n[[listener]]\nkind = \"gossip\"\naddress = \"{gossip}\"\n\
+             [cluster]\nkey_file = \"key\"\nca = \"crt\"\ncertificate = \"crt\"\nkey = \"key\"\n"
+        ));
+        scene.edit("[node]", &format!("[node]\nid = \"{id}\""));
+        scene.file("crt", &issued.cert.pem());
+        let key = scene.file("key", &issued.signing_key.serialize_pem());
+        std::fs::set_permissions(key, std::fs::Permissions::from_mode(0o600)).unwrap();
+        scene
+    })
+}
+
+fn eventually(condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !condition() {
+        assert!(Instant::now() < deadline);
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn a_second_stand_alone_node_is_refused_and_the_first_is_undisturbed() {
+    let first = Scene::new("");
+    first.says(&["check"], "");
+    assert!(!first.config().storage.path.exists(), "the check creates no store");
+    let _running = first.run();
+    let before = first.says(&["cluster", "status"], "");
+    first.says(&["check"], "");
+    Scene::new("").on_store_of(&first).is_refused("in use by the running stand-alone node");
+    assert_eq!(first.refuses(&["serve"], "").0, 69, "its ports are in use");
+    assert_eq!(first.says(&["cluster", "status"], ""), before);
+}
+
+#[test]
+fn a_single_server_keeps_its_secret_over_a_kill_and_a_new_name() {
+    let scene = Scene::new("");
+    let secret = |scene: &Scene| scene.run().system().unwrap().options().sasl_secret;
+    let before = secret(&scene);
+    scene.edit("[node]", "[node]\nid = \"renamed\"");
+    assert_eq!(secret(&scene), before);
+    assert_ne!(secret(&Scene::new("")), before);
+    let file = scene.config().secret_file();
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    std::fs::write(file, "").unwrap();
+    scene.is_refused("has 0 bytes");
+}
+
+#[test]
+fn a_node_on_a_restored_store_names_the_command_that_repairs_it() {
+    let [old, new] = members(["old", "new"]);
+    let new = new.on_store_of(&old);
+    let running = old.run();
+    assert!(new.refuses(&["cluster", "recover"], "").1.contains("old members are alive"));
+    running.kill();
+    let running = Node::start(new.config()).unwrap();
+    let reason = || running.system()?.is_ready().err();
+    eventually(|| reason().is_some_and(|why| why.contains("muster cluster recover")));
+    assert!(new.says(&["cluster", "recover"], "").contains("old was removed"));
+    assert!(running.wait_until_ready(PATIENCE));
+}
+
+#[test]
+fn a_cluster_refuses_a_stand_alone_node_and_removes_a_stopped_member() {
+    let [a, b] = members(["node-a", "node-b"]);
+    let b = b.on_store_of(&a);
+    let (_stays, leaves) = (a.run(), b.run());
+    Scene::new("").on_store_of(&a).is_refused("no link and gossip listeners");
+    assert!(a.refuses(&["node", "remove", "node-b"], "").1.contains("is not down"));
+    leaves.stop().unwrap();
+    eventually(|| a.says(&["cluster", "status"], "").contains("muster node remove node-b"));
+    a.says(&["node", "remove", "node-b"], "");
+    assert!(!a.says(&["cluster", "status"], "").contains("node-b"));
+}
