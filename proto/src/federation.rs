@@ -1,8 +1,10 @@
 //! Rules for communication with other servers: which domains are allowed, how they prove who they are, and how much they may send.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
+
+pub use ipnet::IpNet;
 
 use crate::options::is_at_or_below;
 use crate::stanza::{Condition, StanzaError};
@@ -21,6 +23,8 @@ pub struct Rules {
     pub dns: bool,
     /// The name server to ask. `None`: those of the system.
     pub name_server: Option<SocketAddr>,
+    /// Networks that are not public, in which DNS may name servers.
+    pub private_networks: Vec<IpNet>,
     /// If not empty, only these domains and their subdomains are allowed.
     pub allow: Vec<String>,
     /// These domains and their subdomains are refused.
@@ -122,6 +126,12 @@ impl Rules {
         !is_in(&self.deny) && (self.allow.is_empty() || is_in(&self.allow))
     }
 
+    /// Whether this node may connect to an address that DNS has named. The owner of any domain chooses such addresses.
+    pub fn allows_address(&self, address: IpAddr) -> bool {
+        let address = address.to_canonical();
+        is_public(address) || self.private_networks.iter().any(|network| network.contains(&address))
+    }
+
     /// Whether a domain is allowed and its server can be found.
     pub fn reaches(&self, domain: &str) -> bool {
         (self.dns || self.peer(domain).is_some_and(|peer| peer.route.is_some())) && self.allows(domain)
@@ -139,6 +149,36 @@ impl Rules {
     }
 }
 
+/// The last two labels of a name. For most domains they are the registered name, whose owner can create any number of subdomains.
+pub fn parent_domain(domain: &str) -> &str {
+    domain.rmatch_indices('.').nth(1).map_or(domain, |(dot, _)| &domain[dot + 1..])
+}
+
+/// Whether an address is a unicast address of the Internet (RFC 6890).
+fn is_public(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(four) => {
+            let is_reserved = matches!(
+                four.octets(),
+                [0 | 224.., ..] | [100, 64..=127, ..] | [192, 0, 0, _] | [198, 18 | 19, ..]
+            );
+            !(is_reserved
+                || four.is_private()
+                || four.is_loopback()
+                || four.is_link_local()
+                || four.is_documentation())
+        }
+        IpAddr::V6(six) => match six.segments() {
+            // NAT64 (RFC 6052) and 6to4 (RFC 3056) lead to the IPv4 address that they contain.
+            [0x64, 0xff9b, 0, 0, 0, 0, high, low] | [0x2002, high, low, ..] => {
+                is_public(Ipv4Addr::from(u32::from(high) << 16 | u32::from(low)).into())
+            }
+            [0x2001, 0..0x200 | 0xdb8, ..] => false,
+            [first, ..] => (0x2000..0x3fff).contains(&first),
+        },
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -146,6 +186,20 @@ mod tests {
     fn peer(name: &str, address: Option<&str>, stanzas_per_minute_max: u64) -> Peer {
         let route = address.map(|address| Route { address: address.into(), direct: false });
         Peer { name: name.into(), route, rule: Rule { stanzas_per_minute_max, ..Rule::default() } }
+    }
+
+    #[test]
+    fn private_addresses_need_the_configuration() {
+        let rules = Rules { private_networks: vec!["10.1.0.0/16".parse().unwrap()], ..Rules::default() };
+        let refused = "0.0.0.0 127.0.0.2 10.2.0.1 172.16.0.1 192.168.0.1 169.254.169.254 100.100.100.200 192.0.0.192 \
+            198.18.0.1 224.0.0.1 255.255.255.255 :: ::1 ::127.0.0.1 ::ffff:127.0.0.1 fe80::1 fec0::1 fd00::1 ff02::1 \
+            64:ff9b::a00:1 64:ff9b:1::1 2002:7f00:1:: 2001::1";
+        let allowed = "10.1.2.3 ::ffff:10.1.2.3 9.9.9.9 172.32.0.1 2620:fe::fe 64:ff9b::909:909";
+        for (addresses, expected) in [(refused, false), (allowed, true)] {
+            for address in addresses.split_whitespace() {
+                assert_eq!(rules.allows_address(address.parse().unwrap()), expected, "{address}");
+            }
+        }
     }
 
     #[test]

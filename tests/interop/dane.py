@@ -65,6 +65,7 @@ async def main(muster, folder, port):
         "MUSTER_FEDERATION__DNS": "true",
         "MUSTER_FEDERATION__CERTIFICATES": "required",
         "MUSTER_FEDERATION__NAME_SERVER": names.address,
+        "MUSTER_FEDERATION__PRIVATE_NETWORKS": '["127.0.0.0/8"]',
     }
     ports = {"a.example": port, "b.example": port + 100}
     try:

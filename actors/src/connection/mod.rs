@@ -269,8 +269,8 @@ impl Socket {
         if let Some(error) = error {
             metrics::counter!("muster_tls_failures_total").increment(1);
             tracing::debug!(peer = %self.peer(), %error, "TLS handshake failed");
-            if let Some(attempt) = self.attempt.take() {
-                attempt.tls_failed(&error, self.listener.tls == ListenerTls::Direct);
+            if let Some(mut attempt) = self.attempt.take() {
+                attempt.failed(&format!("TLS failed: {error}"));
             }
             self.gone(ctx);
             return false;
@@ -410,6 +410,7 @@ impl Actor for Socket {
             return self.gone(ctx);
         }
         self.expect_log_in(ctx);
+        self.expect_server(ctx);
         self.call(ctx);
         ctx.spawn(Drive);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use actix::{AsyncContext, Context};
 use muster_proto::stream::{Input, Timeout};
 
-use super::{Credit, Socket};
+use super::{Credit, Socket, State};
 
 /// Stanzas of one client that may be on their way to its session; then it is not read until some were handled.
 const WINDOW: u64 = 64;
@@ -15,6 +15,10 @@ const WINDOW_BYTES: u32 = 512 * 1024;
 /// A client that still waits for this server when its log-in time ends gets this multiple of the time. If the server
 /// closed the connection, the client would return to the end of the queue.
 const WAITING_TIMES: u32 = 4;
+/// The time in which another server must complete TLS, if its domain has a further target.
+const TARGET_TLS_TIME_MAX: Duration = Duration::from_secs(4);
+/// The same for the whole negotiation, which can include dialback.
+const TARGET_LOGIN_TIME_MAX: Duration = Duration::from_secs(12);
 
 impl Socket {
     /// Ends the connection if its client does not come to a session in time.
@@ -29,6 +33,25 @@ impl Socket {
                 }
             }
         });
+    }
+
+    /// Closes the connection to a silent server early enough to try the next target of its domain (RFC 6120 §3.2.1).
+    pub(super) fn expect_server(&mut self, ctx: &mut Context<Self>) {
+        if self.attempt.is_some() {
+            ctx.run_later(TARGET_TLS_TIME_MAX, |socket, ctx| {
+                if socket.io.ssl().is_none() || socket.state == State::Handshake {
+                    socket.try_next_target(ctx);
+                }
+            });
+            ctx.run_later(TARGET_LOGIN_TIME_MAX, Self::try_next_target);
+        }
+    }
+
+    fn try_next_target(&mut self, ctx: &mut Context<Self>) {
+        if let Some(mut attempt) = self.attempt.take_if(|attempt| attempt.has_fallback()) {
+            attempt.failed("the server does not answer in time; the next target is tried");
+            self.gone(ctx);
+        }
     }
 
     fn log_in_is_late(&mut self, ctx: &mut Context<Self>) {

@@ -2,9 +2,9 @@
 //!
 //! The name server validates the signatures. It must run on this machine, or resolv.conf must say `trust-ad`.
 
-use hickory_proto::rr::rdata::TLSA;
-use hickory_proto::rr::rdata::tlsa::{CertUsage, Matching, Selector};
-use hickory_proto::rr::{RData, RecordType};
+use hickory_resolver::proto::rr::rdata::TLSA;
+use hickory_resolver::proto::rr::rdata::tlsa::{CertUsage, Matching, Selector};
+use hickory_resolver::proto::rr::{RData, RecordType};
 use openssl::error::ErrorStack;
 use openssl::hash::{MessageDigest, hash};
 use openssl::ssl::SslRef;
@@ -13,7 +13,7 @@ use openssl::x509::store::X509StoreBuilder;
 use openssl::x509::verify::{X509VerifyFlags, X509VerifyParam};
 use openssl::x509::{X509, X509Ref, X509StoreContext};
 
-use super::dns::{Servers, Unanswered};
+use super::resolver::{LookupFailed, Resolver};
 use super::srv;
 
 /// The certificates that a server may have, according to its TLSA records. Without any, DNS says nothing about it.
@@ -31,21 +31,29 @@ impl Pins {
     ///
     /// # Errors
     /// DNS does not answer. It is not safe to go on without the records, because an attacker may hide them.
-    pub(super) async fn of(servers: &Servers, host: &str, port: u16) -> Result<Self, Unanswered> {
-        let answer = servers.ask(&format!("_{port}._tcp.{host}"), RecordType::TLSA).await?;
+    pub(super) async fn of(resolver: &Resolver, host: &str, port: u16) -> Result<Self, LookupFailed> {
+        let answer = resolver.lookup(&format!("_{port}._tcp.{host}"), RecordType::TLSA).await?;
         Ok(match answer.is_validated {
             true => Self::new(answer.records),
             false => Self::default(),
         })
     }
 
-    /// The certificates of all servers of a domain.
-    pub(super) async fn of_domain(servers: &Servers, domain: &str) -> Self {
-        let targets = srv::find(servers, domain).await;
+    /// Whether DNS names this certificate for any server of a domain.
+    ///
+    /// # Errors
+    /// No record that was found names the certificate, and a lookup has failed.
+    pub(super) async fn cover_domain(
+        resolver: &Resolver,
+        shown: &Shown,
+        domain: &str,
+    ) -> Result<bool, LookupFailed> {
+        let targets = srv::find(resolver, domain).await?;
         let validated = targets.iter().filter(|target| target.is_validated);
-        let pins = validated.map(|target| Self::of(servers, &target.host, target.port));
+        let pins = validated.map(|target| Self::of(resolver, &target.host, target.port));
         let pins = futures_util::future::join_all(pins).await;
-        Self(pins.into_iter().flatten().flat_map(|pins| pins.0).collect())
+        let is_covered = pins.iter().flatten().any(|pins| pins.cover(shown, domain));
+        if is_covered || pins.iter().all(Result::is_ok) { Ok(is_covered) } else { Err(LookupFailed) }
     }
 
     /// Uses 0 and 1 ask for a certificate that is valid in any case, so they add nothing.

@@ -1,21 +1,29 @@
 //! Finds the server of a domain and connects to it (RFC 6120 §3.2, XEP-0368).
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::try_join;
 use futures_util::stream::FuturesUnordered;
-use muster_proto::federation::Route;
+use muster_proto::federation::{Route, Rules};
 use rustix::net::sockopt;
 use tokio::net::{TcpStream, lookup_host};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::dane::Pins;
-use super::dns::Servers;
+use super::resolver::{LookupFailed, Resolver};
 use super::srv::{self, PORT, Target};
 
-/// How long all attempts together may take.
-pub(super) const TIME_MAX: Duration = Duration::from_secs(15);
+/// The timeout for all targets together. Stanzas wait 30 seconds for a connection.
+pub(super) const TIME_MAX: Duration = Duration::from_secs(25);
+/// The timeout for the TCP connection to a target, if another target follows (RFC 6120 §3.2.1).
+const TARGET_TIME_MAX: Duration = Duration::from_secs(4);
+/// The same for the last target.
+const LAST_TARGET_TIME_MAX: Duration = Duration::from_secs(15);
+/// The number of addresses of one target that are tried.
+const ADDRESSES_MAX: usize = 8;
 /// The next address is tried beside the one before after this (RFC 8305 §5).
 const NEXT_AFTER: Duration = Duration::from_millis(250);
 /// How long the other side may leave bytes unacknowledged, or be silent, until the kernel gives the connection up.
@@ -31,68 +39,121 @@ pub(super) struct Dialled {
     pub(super) pins: Pins,
 }
 
-/// Why there is none.
+/// The reason why no connection was made, with a text for the log.
+#[derive(Debug)]
 pub(super) enum Failure {
-    /// No address of the server was found.
-    NotFound,
-    /// The server does not answer.
-    Silent(String),
+    /// The domain has no server at an allowed address.
+    NotFound(String),
+    /// DNS or the server does not answer. A later attempt may succeed.
+    Temporary(String),
 }
 
-/// Connects to the server of a domain, at `route` if there is one. After a failure of TLS on a connection that began with it, `starttls_only` leaves such
-/// servers out (XEP-0368 §3).
-pub(super) async fn connect(
-    servers: &Servers,
-    route: Option<Route>,
-    domain: &str,
-    starttls_only: bool,
-) -> Result<Dialled, Failure> {
-    let late = |_| Failure::Silent("no server answers in time".into());
-    timeout(TIME_MAX, try_all(servers, route, domain, starttls_only)).await.map_err(late)?
+impl From<LookupFailed> for Failure {
+    fn from(_: LookupFailed) -> Self {
+        Self::Temporary("a DNS lookup has failed".into())
+    }
 }
 
-async fn try_all(
-    servers: &Servers,
-    route: Option<Route>,
-    domain: &str,
-    starttls_only: bool,
-) -> Result<Dialled, Failure> {
-    let name = jid::dns_name(domain);
-    let mut failure = match starttls_only {
-        true => Failure::Silent("it cannot be reached by STARTTLS either".into()),
-        false => Failure::NotFound,
-    };
-    for Target { host, port, direct, is_validated } in targets(servers, route, &name).await {
-        if direct && starttls_only {
-            continue;
-        }
-        let pins = if is_validated { Pins::of(servers, &host, port).await } else { Ok(Pins::default()) };
-        let Ok(pins) = pins else {
-            failure = Failure::Silent(format!("{host}:{port}: DNS does not say which certificate it has"));
-            continue;
-        };
-        let Ok(addresses) = lookup_host((host.as_str(), port)).await else { continue };
-        match race(alternate(addresses.collect())).await {
-            Ok((tcp, peer)) => {
-                watch(&tcp);
-                let tcp = tcp.into_std().map_err(|error| Failure::Silent(error.to_string()))?;
-                return Ok(Dialled { tcp, peer, direct, pins });
+/// The targets of a domain that were not tried yet.
+pub(super) struct Targets {
+    remaining: VecDeque<Target>,
+    /// The configuration names the target, so all its addresses are allowed.
+    is_configured: bool,
+    /// A target exists but has failed. So the failure of the whole attempt is temporary.
+    temporary: Option<String>,
+    deadline: Instant,
+}
+
+impl Targets {
+    /// The configured address of a domain, or the targets that DNS names.
+    pub(super) async fn find(resolver: &Resolver, rules: &Rules, domain: &str) -> Result<Self, Failure> {
+        let deadline = Instant::now() + TIME_MAX;
+        let route = rules.peer(domain).and_then(|peer| peer.route.as_ref());
+        let targets = match route {
+            Some(route) => vec![configured(route)],
+            None => {
+                let found = timeout_at(deadline, srv::find(resolver, &jid::dns_name(domain))).await;
+                found.unwrap_or(Err(LookupFailed))?
             }
-            Err(Some(error)) => failure = Failure::Silent(format!("{host}:{port}: {error}")),
-            Err(None) => {}
-        }
+        };
+        Ok(Self { remaining: targets.into(), is_configured: route.is_some(), temporary: None, deadline })
     }
-    Err(failure)
+
+    /// Whether another target can be tried.
+    pub(super) fn has_next(&self) -> bool {
+        !self.remaining.is_empty() && Instant::now() < self.deadline
+    }
+
+    /// Connects to the next target that accepts a TCP connection.
+    pub(super) async fn connect(&mut self, resolver: &Resolver, rules: &Rules) -> Result<Dialled, Failure> {
+        let mut not_found = "no server is found for this domain".to_owned();
+        while let Some(target) = self.remaining.pop_front() {
+            let describe = |why: &str| format!("{}:{}: {why}", target.host, target.port);
+            match timeout_at(self.deadline, self.connect_to(&target, resolver, rules)).await {
+                Ok(Ok(dialled)) => {
+                    // A caller only comes back if the stream on this connection fails.
+                    self.temporary = Some(describe("the stream has failed"));
+                    return Ok(dialled);
+                }
+                Ok(Err(Failure::NotFound(why))) => not_found = describe(&why),
+                Ok(Err(Failure::Temporary(why))) => self.temporary = Some(describe(&why)),
+                Err(_) => return Err(Failure::Temporary("no server answers in time".into())),
+            }
+        }
+        Err(self.temporary.take().map_or(Failure::NotFound(not_found), Failure::Temporary))
+    }
+
+    async fn connect_to(
+        &self,
+        target: &Target,
+        resolver: &Resolver,
+        rules: &Rules,
+    ) -> Result<Dialled, Failure> {
+        let temporary = |error: std::io::Error| Failure::Temporary(error.to_string());
+        let (addresses, pins) = match self.is_configured {
+            true => (
+                lookup_host((&*target.host, target.port)).await.map_err(temporary)?.collect(),
+                Pins::default(),
+            ),
+            false => resolve(target, resolver, rules).await?,
+        };
+        let time_max = if self.remaining.is_empty() { LAST_TARGET_TIME_MAX } else { TARGET_TIME_MAX };
+        let (tcp, peer) = match timeout(time_max, race(alternate(addresses))).await {
+            Ok(Ok(connected)) => connected,
+            Ok(Err(None)) => return Err(Failure::NotFound("the host has no address".into())),
+            Ok(Err(Some(error))) => return Err(temporary(error)),
+            Err(late) => return Err(temporary(late.into())),
+        };
+        watch(&tcp);
+        Ok(Dialled { tcp: tcp.into_std().map_err(temporary)?, peer, direct: target.direct, pins })
+    }
 }
 
-/// Where to look, the best first.
-async fn targets(servers: &Servers, route: Option<Route>, name: &str) -> Vec<Target> {
-    if let Some(route) = route {
-        let (host, port) = route.address.rsplit_once(':').unwrap_or((&route.address, "5269"));
-        let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or(PORT));
-        return vec![Target { host, port, direct: route.direct, is_validated: false }];
+/// The allowed addresses and the certificates of a target that DNS has named.
+async fn resolve(
+    target: &Target,
+    resolver: &Resolver,
+    rules: &Rules,
+) -> Result<(Vec<SocketAddr>, Pins), Failure> {
+    let pins = async {
+        match target.is_validated {
+            true => Pins::of(resolver, &target.host, target.port).await,
+            false => Ok(Pins::default()),
+        }
+    };
+    let (addresses, pins) = try_join(resolver.addresses(&target.host), pins).await?;
+    let (allowed, refused): (Vec<_>, Vec<_>) =
+        addresses.into_iter().partition(|ip| rules.allows_address(*ip));
+    if let (None, Some(ip)) = (allowed.first(), refused.first()) {
+        return Err(Failure::NotFound(format!("{ip} is not public, and not in federation.private_networks")));
     }
-    srv::find(servers, name).await
+    Ok((allowed.into_iter().map(|ip| SocketAddr::new(ip, target.port)).collect(), pins))
+}
+
+fn configured(route: &Route) -> Target {
+    let (host, port) = route.address.rsplit_once(':').unwrap_or((&route.address, "5269"));
+    let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or(PORT));
+    Target { host, port, direct: route.direct, is_validated: false }
 }
 
 /// IPv6 and IPv4 in turn, in the order of the resolver (RFC 8305 §4).
@@ -113,7 +174,7 @@ fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
 
 /// Connects to the address that answers first. `None` if there is no address.
 async fn race(addresses: Vec<SocketAddr>) -> Result<(TcpStream, SocketAddr), Option<std::io::Error>> {
-    let attempts = addresses.into_iter().zip(0..).map(|(address, number)| async move {
+    let attempts = addresses.into_iter().take(ADDRESSES_MAX).zip(0..).map(|(address, number)| async move {
         sleep(NEXT_AFTER * number).await;
         TcpStream::connect(address).await.map(|tcp| (tcp, address))
     });
@@ -141,7 +202,6 @@ fn watch(tcp: &TcpStream) {
 
 #[cfg(test)]
 mod tests {
-    use muster_proto::federation::Rules;
 
     use super::*;
 
@@ -152,12 +212,12 @@ mod tests {
         assert!(alternate(vec![]).is_empty());
     }
 
-    #[actix_rt::test]
-    async fn a_route_needs_no_dns() {
+    #[test]
+    fn a_route_needs_no_dns() {
         for (address, host, port) in [("127.0.0.1:1", "127.0.0.1", 1), ("[::1]:2", "::1", 2)] {
             let route = Route { address: address.into(), direct: true };
             let expected = Target { host: host.into(), port, direct: true, is_validated: false };
-            assert_eq!(targets(&Servers::of(&Rules::default()), Some(route), "b.example").await, [expected]);
+            assert_eq!(configured(&route), expected);
         }
     }
 }

@@ -2,14 +2,17 @@
 
 pub(crate) mod dane;
 mod dial;
-mod dns;
 pub(crate) mod measured;
 mod places;
+mod resolver;
 mod srv;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use hickory_resolver::ResponseCache;
 use muster_proto::machine::Connect;
 use muster_proto::session::{Order, Unreachable};
 use muster_proto::stanza::{Condition, StanzaError};
@@ -22,7 +25,8 @@ use crate::connection::listener::ClientListener;
 use crate::connection::{Connection, Wire};
 use crate::context::NodeContext;
 use crate::federation::dane::{Pins, Shown};
-use crate::federation::dns::Servers;
+use crate::federation::dial::{Failure, Targets};
+use crate::federation::resolver::{LookupFailed, Resolver};
 use crate::replication::completion::DeliveryContext;
 
 /// After a connection was lost, the next one is made after this.
@@ -43,6 +47,7 @@ pub(crate) struct Dialer {
     places: Arc<Places>,
     /// Connections to check keys. Strangers cause them, so they have places of their own.
     claim_places: Arc<Places>,
+    dns_cache: ResponseCache,
 }
 
 /// An attempt to reach another server. Its result is always reported, even if the connection is lost.
@@ -52,8 +57,8 @@ pub struct Attempt {
     pub outgoing: Outgoing,
     waiting: Waiting,
     error: StanzaError,
-    /// TLS failed on a connection that began with it.
-    starttls_only: bool,
+    /// The targets to try if the present connection fails. `None` while there is no connection.
+    fallback: Option<Targets>,
     place: Option<Place>,
     /// The certificates that the other server may have.
     pins: Pins,
@@ -69,7 +74,12 @@ enum Waiting {
 
 impl Dialer {
     pub(crate) fn new(federation: Federation) -> Self {
-        Self { federation, places: Arc::default(), claim_places: Arc::default() }
+        Self {
+            federation,
+            places: Arc::default(),
+            claim_places: Arc::default(),
+            dns_cache: resolver::cache(),
+        }
     }
 }
 
@@ -93,13 +103,16 @@ impl NodeContext {
     ) -> impl Future<Output = Result<bool, Condition>> + use<> {
         let context = self.clone();
         async move {
-            if let Some(shown) = shown
-                && context.is_pinned(claim.from.as_str(), &shown).await
-            {
-                return Ok(true);
-            }
-            if !claim.key_suffices {
-                return Err(Condition::PolicyViolation);
+            let is_pinned = match shown {
+                Some(shown) => context.is_pinned(claim.from.as_str(), &shown).await,
+                None => Ok(false),
+            };
+            match is_pinned {
+                Ok(true) => return Ok(true),
+                // The connection for dialback does its own lookups, with DANE.
+                _ if claim.key_suffices => {}
+                Ok(false) => return Err(Condition::PolicyViolation),
+                Err(LookupFailed) => return Err(Condition::RemoteServerTimeout),
             }
             let (tell, told) = oneshot::channel();
             let outgoing = Outgoing { from: claim.to.clone(), to: claim.from.clone(), claim: Some(claim) };
@@ -109,32 +122,22 @@ impl NodeContext {
     }
 
     /// Whether DNS names the certificate of a server that says it is this domain.
-    async fn is_pinned(&self, domain: &str, shown: &Shown) -> bool {
+    async fn is_pinned(&self, domain: &str, shown: &Shown) -> Result<bool, LookupFailed> {
         let rules = self.options.federation.rules();
-        if rules.peer(domain).is_some_and(|peer| peer.route.is_some()) {
-            return false;
-        }
-        let Some(_place) = self.dialer.get().and_then(|dialer| dialer.claim_places.take(domain)) else {
-            return false;
-        };
-        let (servers, name) = (Servers::of(&rules), jid::dns_name(domain));
-        let found = tokio::time::timeout(dial::TIME_MAX, Pins::of_domain(&servers, &name)).await;
-        found.is_ok_and(|pins| pins.cover(shown, &name))
+        let has_route = rules.peer(domain).is_some_and(|peer| peer.route.is_some());
+        let Some(dialer) = self.dialer.get().filter(|_| !has_route) else { return Ok(false) };
+        let _place = dialer.claim_places.take(domain).ok_or(LookupFailed)?;
+        let (resolver, name) = (Resolver::new(&rules, dialer.dns_cache.clone()), jid::dns_name(domain));
+        let found = tokio::time::timeout(dial::TIME_MAX, Pins::cover_domain(&resolver, shown, &name)).await;
+        found.unwrap_or(Err(LookupFailed))
     }
 
     fn dial(self: &Arc<Self>, outgoing: Outgoing, waiting: Waiting, pause: Duration) {
         let text = format!("This was not delivered: the server of {} cannot be reached.", outgoing.to);
         let error = Condition::RemoteServerTimeout.text(text);
         let context = self.clone();
-        let mut attempt = Attempt {
-            context,
-            outgoing,
-            waiting,
-            error,
-            starttls_only: false,
-            place: None,
-            pins: Pins::default(),
-        };
+        let mut attempt =
+            Attempt { context, outgoing, waiting, error, fallback: None, place: None, pins: Pins::default() };
         let Some(dialer) = self.dialer.get() else { return };
         let places = match attempt.waiting {
             Waiting::Claim(_) => &dialer.claim_places,
@@ -144,39 +147,46 @@ impl NodeContext {
             return attempt.failed("too many connections are being made");
         };
         attempt.place = Some(place);
-        self.dial_after(pause, attempt);
+        self.dial_after(pause, attempt, None);
     }
 
-    fn dial_after(self: &Arc<Self>, pause: Duration, attempt: Attempt) {
+    fn dial_after(self: &Arc<Self>, pause: Duration, attempt: Attempt, targets: Option<Targets>) {
         let context = self.clone();
         self.executors[0].run(move || {
             actix_rt::spawn(async move {
                 tokio::time::sleep(pause).await;
-                context.dial_now(attempt).await;
+                context.dial_now(attempt, targets).await;
             });
         });
     }
 
-    async fn dial_now(self: Arc<Self>, mut attempt: Attempt) {
+    async fn dial_now(self: Arc<Self>, mut attempt: Attempt, targets: Option<Targets>) {
         let Some(dialer) = self.dialer.get() else { return };
         let federation = &dialer.federation;
         let to = attempt.outgoing.to.as_str();
         let rules = self.options.federation.rules();
-        let route = rules.peer(to).and_then(|peer| peer.route.clone());
-        match dial::connect(&Servers::of(&rules), route, to, attempt.starttls_only).await {
-            Ok(dial::Dialled { tcp, peer, direct, pins }) => {
-                attempt.pins = pins;
+        let resolver = Resolver::new(&rules, dialer.dns_cache.clone());
+        let connected = async {
+            let mut targets = match targets {
+                Some(targets) => targets,
+                None => Targets::find(&resolver, &rules, to).await?,
+            };
+            Ok((targets.connect(&resolver, &rules).await?, targets))
+        };
+        match connected.await {
+            Ok((dial::Dialled { tcp, peer, direct, pins }, targets)) => {
+                (attempt.pins, attempt.fallback) = (pins, Some(targets));
                 let listener = if direct { &federation.direct } else { &federation.starttls }.clone();
                 let Some((admission, _)) = self.rate_limits.admit(peer.ip(), false) else { return };
                 let (wire, attempt) = (Wire::Tcp(tcp), Some(Box::new(attempt)));
                 self.sockets.open(&self, Connection { wire, listener, admission, attempt });
             }
-            Err(dial::Failure::NotFound) => {
+            Err(Failure::NotFound(why)) => {
                 let text = format!("This was not delivered: there is no server for {}.", attempt.outgoing.to);
                 attempt.error = Condition::RemoteServerNotFound.text(text);
-                attempt.failed("no server is found for this domain");
+                attempt.failed(&why);
             }
-            Err(dial::Failure::Silent(why)) => attempt.failed(&why),
+            Err(Failure::Temporary(why)) => attempt.failed(&why),
         }
     }
 }
@@ -197,13 +207,9 @@ impl Attempt {
         self.place = None;
     }
 
-    /// TLS could not be agreed upon. If the connection began with it, one that begins in the clear is tried.
-    pub(crate) fn tls_failed(mut self, why: &str, was_direct: bool) {
-        self.failed(&format!("TLS failed: {why}"));
-        if was_direct && !self.starttls_only {
-            self.starttls_only = true;
-            self.context.clone().dial_after(Duration::ZERO, self);
-        }
+    /// Whether another target is tried if the present connection ends without a result.
+    pub(crate) fn has_fallback(&self) -> bool {
+        !matches!(self.waiting, Waiting::Nobody) && self.fallback.as_ref().is_some_and(Targets::has_next)
     }
 
     /// Whether DNS names the certificate of the other server; `None` if it names none.
@@ -231,6 +237,18 @@ impl Attempt {
 
 impl Drop for Attempt {
     fn drop(&mut self) {
+        if self.has_fallback() {
+            let next = Self {
+                context: self.context.clone(),
+                outgoing: self.outgoing.clone(),
+                waiting: std::mem::replace(&mut self.waiting, Waiting::Nobody),
+                error: self.error.clone(),
+                fallback: None,
+                place: self.place.take(),
+                pins: Pins::default(),
+            };
+            self.context.dial_after(Duration::ZERO, next, self.fallback.take());
+        }
         if let Waiting::Session = self.waiting {
             let why = Unreachable { from: self.outgoing.from.clone(), error: self.error.clone() };
             let order = Order::Unreachable(why);

@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use muster_proto::federation::parent_domain;
+
 /// The limit of connection attempts that a node makes at once. Without a limit, a user could make the node flood other servers.
 const ALL_MAX: usize = 256;
 /// The limit of connections to domains with the same parent. The owner of a domain can create any number of names below
@@ -22,7 +24,7 @@ pub(super) struct Place {
 impl Places {
     /// A place for a connection to a domain, if there is one.
     pub(super) fn take(self: &Arc<Self>, domain: &str) -> Option<Place> {
-        let parent = parent(domain).to_owned();
+        let parent = parent_domain(domain).to_owned();
         let mut taken = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let all: usize = taken.values().sum();
         let related = taken.get(&parent).copied().unwrap_or_default();
@@ -41,14 +43,6 @@ impl Drop for Place {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(taken.remove(&self.parent)),
         }
-    }
-}
-
-/// The last two labels of a name. For most domains they are the registered name.
-fn parent(domain: &str) -> &str {
-    match domain.rmatch_indices('.').nth(1) {
-        Some((dot, _)) => &domain[dot + 1..],
-        None => domain,
     }
 }
 

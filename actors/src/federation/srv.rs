@@ -1,9 +1,9 @@
 //! SRV records (RFC 2782): where the server of a domain listens.
 
-use hickory_proto::rr::rdata::SRV;
-use hickory_proto::rr::{RData, RecordType};
+use hickory_resolver::proto::rr::rdata::SRV;
+use hickory_resolver::proto::rr::{RData, RecordType};
 
-use super::dns::{Answer, Servers};
+use super::resolver::{Answer, LookupFailed, Resolver, ip_literal};
 
 /// Where servers listen that DNS says nothing about.
 pub(super) const PORT: u16 = 5269;
@@ -22,11 +22,17 @@ pub(super) struct Target {
 }
 
 /// The targets of a domain, in the order in which to try them.
-pub(super) async fn find(servers: &Servers, domain: &str) -> Vec<Target> {
+///
+/// # Errors
+/// One of the lookups has failed. A fallback would let an attacker switch DANE off (RFC 7673 §3.1).
+pub(super) async fn find(resolver: &Resolver, domain: &str) -> Result<Vec<Target>, LookupFailed> {
+    if ip_literal(domain).is_some() {
+        return Ok(order(domain, Answer::default(), Answer::default()));
+    }
     let (direct, starttls) = (format!("_xmpps-server._tcp.{domain}"), format!("_xmpp-server._tcp.{domain}"));
-    let asked = |name| async move { servers.ask(name, RecordType::SRV).await.unwrap_or_default() };
-    let (direct, starttls) = futures_util::future::join(asked(&direct), asked(&starttls)).await;
-    order(domain, direct, starttls)
+    let lookup = |name| resolver.lookup(name, RecordType::SRV);
+    let (direct, starttls) = futures_util::future::try_join(lookup(&direct), lookup(&starttls)).await?;
+    Ok(order(domain, direct, starttls))
 }
 
 fn order(domain: &str, direct: Answer, starttls: Answer) -> Vec<Target> {

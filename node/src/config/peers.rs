@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use jid::BareJid;
-use muster_proto::federation::{self as options, Route, Rule, Rules};
+use muster_proto::federation::{self as options, IpNet, Route, Rule, Rules};
 use muster_proto::options::{Rights, Unconfirmed};
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,8 @@ pub struct Federation {
     pub dns: bool,
     /// The name server to ask, `address:port`, instead of those of the system. Muster trusts its DNSSEC validation.
     pub name_server: Option<SocketAddr>,
+    /// Networks that are not public, in which DNS may name servers.
+    pub private_networks: Vec<IpNet>,
     /// The required authentication of other servers.
     pub certificates: Certificates,
     /// A PEM file with certificate authorities that are trusted in addition to those of the system.
@@ -42,6 +44,7 @@ impl Default for Federation {
         Self {
             dns: false,
             name_server: None,
+            private_networks: Vec::new(),
             certificates: Certificates::Wanted,
             ca: None,
             allow: Vec::new(),
@@ -121,6 +124,7 @@ pub(super) fn rules(federation: &Federation, peers: &[Peer]) -> Rules {
     Rules {
         dns: federation.dns,
         name_server: federation.name_server,
+        private_networks: federation.private_networks.clone(),
         allow: federation.allow.clone(),
         deny: federation.deny.clone(),
         peers: peers.iter().map(peer).collect(),

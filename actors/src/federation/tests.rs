@@ -1,0 +1,153 @@
+//! Lookups and connections with a name server that loses queries, fails, or names private and silent targets.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use hickory_resolver::proto::op::{Message, ResponseCode};
+use hickory_resolver::proto::rr::rdata::SRV;
+use hickory_resolver::proto::rr::{RData, Record, RecordType};
+use muster_proto::feature::Features;
+use muster_proto::federation::{Peer, Route, Rules};
+use muster_proto::options::Limits;
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
+
+use super::*;
+use crate::connection::listener::ListenerTls;
+
+const DOMAIN: &str = "b.example";
+
+#[derive(Clone, Copy, PartialEq)]
+enum Fault {
+    None,
+    /// The first datagram of each query is lost.
+    Loss,
+    /// Queries for names with this prefix fail.
+    ServFail(&'static str),
+}
+
+/// Starts a name server with an SRV record for each of these loopback ports. The rules allow loopback.
+async fn name_server(ports: Vec<u16>, fault: Fault) -> Rules {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let name_server = socket.local_addr().ok();
+    actix_rt::spawn(async move {
+        let (mut datagram, mut seen) = ([0; 512], vec![]);
+        while let Ok((length, peer)) = socket.recv_from(&mut datagram).await {
+            let request = Message::from_vec(&datagram[..length]).unwrap();
+            let (query, wants_validation) = (request.queries[0].clone(), request.metadata.authentic_data);
+            if fault == Fault::Loss && !seen.contains(&query) {
+                seen.push(query);
+                continue;
+            }
+            let (mut answer, name) = (request.into_response(), query.name().to_ascii());
+            answer.metadata.authentic_data = wants_validation;
+            let target = |(port, priority): (&u16, u16)| {
+                RData::SRV(SRV::new(priority, 0, *port, "host.example.".parse().unwrap()))
+            };
+            let records = match (fault, query.query_type()) {
+                (Fault::ServFail(prefix), _) if name.starts_with(prefix) => {
+                    answer.metadata.response_code = ResponseCode::ServFail;
+                    vec![]
+                }
+                (_, RecordType::SRV) if name.starts_with("_xmpp-") => {
+                    ports.iter().zip(0..).map(target).collect()
+                }
+                (_, RecordType::A) => vec![RData::A(Ipv4Addr::LOCALHOST.into())],
+                _ => vec![],
+            };
+            answer.add_answers(
+                records.into_iter().map(|data| Record::from_rdata(query.name().clone(), 60, data)),
+            );
+            socket.send_to(&answer.to_vec().unwrap(), peer).await.unwrap();
+        }
+    });
+    Rules {
+        dns: true,
+        name_server,
+        private_networks: vec!["127.0.0.0/8".parse().unwrap()],
+        ..Rules::default()
+    }
+}
+
+async fn listener() -> (TcpListener, u16) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    (listener, port)
+}
+
+/// The port to which a connection for this domain is made.
+async fn connect(rules: &Rules, domain: &str) -> Result<u16, Failure> {
+    let resolver = Resolver::new(rules, resolver::cache());
+    Ok(Targets::find(&resolver, rules, domain).await?.connect(&resolver, rules).await?.peer.port())
+}
+
+#[actix_rt::test]
+async fn private_addresses_are_reached_only_if_the_configuration_names_them() {
+    let (_listener, port) = listener().await;
+    let mut rules = name_server(vec![port], Fault::None).await;
+    assert_eq!(connect(&rules, DOMAIN).await.unwrap(), port);
+    rules.private_networks.clear();
+    rules.peers.push(Peer { name: DOMAIN.into(), ..Peer::default() });
+    for domain in [DOMAIN, "127.0.0.1", "[::1]", "[::ffff:127.0.0.1]"] {
+        let result = connect(&rules, domain).await;
+        assert!(matches!(&result, Err(Failure::NotFound(why)) if why.contains("not public")), "{result:?}");
+    }
+    rules.peers[0].route = Some(Route { address: format!("127.0.0.1:{port}"), direct: false });
+    assert_eq!(connect(&rules, DOMAIN).await.unwrap(), port);
+}
+
+#[actix_rt::test]
+async fn each_failed_lookup_is_temporary_and_prevents_the_connection() {
+    let (_listener, port) = listener().await;
+    for (prefix, port) in [("_xmpp-", port), ("_xmpps-", port), ("host.", port), ("_1._tcp", 1)] {
+        let result = connect(&name_server(vec![port], Fault::ServFail(prefix)).await, DOMAIN).await;
+        assert!(
+            matches!(&result, Err(Failure::Temporary(why)) if why.contains("DNS")),
+            "{prefix}: {result:?}"
+        );
+    }
+}
+
+#[actix_rt::test]
+async fn cached_and_empty_answers_keep_their_validation() {
+    let cache = resolver::cache();
+    let resolver = Resolver::new(&name_server(vec![1], Fault::None).await, cache.clone());
+    let found = srv::find(&resolver, DOMAIN).await.unwrap();
+    let resolver = Resolver::new(&name_server(vec![], Fault::None).await, cache);
+    assert!(found[0].is_validated && srv::find(&resolver, DOMAIN).await.unwrap() == found);
+    assert!(srv::find(&resolver, "c.example").await.unwrap()[0].is_validated);
+}
+
+#[actix_rt::test]
+async fn lost_datagrams_are_repeated() {
+    let (_listener, port) = listener().await;
+    assert_eq!(connect(&name_server(vec![port], Fault::Loss).await, DOMAIN).await.unwrap(), port);
+}
+
+#[actix_rt::test]
+async fn a_target_that_drops_packets_does_not_prevent_the_next() {
+    // The kernel ignores connections while the backlog of a listener is full.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
+    let full = socket.listen(0).unwrap();
+    let _waiting = TcpStream::connect(full.local_addr().unwrap()).await.unwrap();
+    let (_listener, port) = listener().await;
+    let rules = name_server(vec![full.local_addr().unwrap().port(), port], Fault::None).await;
+    assert_eq!(connect(&rules, DOMAIN).await.unwrap(), port);
+}
+
+#[actix_rt::test]
+async fn targets_that_say_nothing_or_close_do_not_prevent_the_next() {
+    let ((_silent, first), (closing, second), (last, third)) =
+        (listener().await, listener().await, listener().await);
+    let context = crate::testing::context(Features::new(vec![]), Limits::default()).await;
+    context.options.federation.replace(name_server(vec![first, second, third], Fault::None).await);
+    let starttls = Arc::new(ClientListener::new(ListenerTls::StartTls, false, None));
+    assert!(context.dialer.set(Dialer::new(Federation { direct: starttls.clone(), starttls })).is_ok());
+    context.connect_to_server(Connect {
+        from: "capulet.lit".into(),
+        to: DOMAIN.parse().unwrap(),
+        again: false,
+    });
+    for listener in [closing, last] {
+        tokio::time::timeout(dial::TIME_MAX, listener.accept()).await.unwrap().unwrap();
+    }
+}
