@@ -213,8 +213,12 @@ pub(super) fn room_changes() -> Vec<room::Change> {
         role: Role::Participant,
         seats: vec![seat("juliet@capulet.lit/chamber"), seat(JULIET)],
     };
-    let entry =
-        Entry { affiliation: Affiliation::Admin, nick: Some("witch".into()), reason: Some("why".into()) };
+    let entry = Entry {
+        affiliation: Affiliation::Admin,
+        nick: Some("witch".into()),
+        reason: Some("why".into()),
+        self_registered: false,
+    };
     vec![
         Change::Destroyed,
         Change::Created { config: config.clone(), locked: true },

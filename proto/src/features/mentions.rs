@@ -38,6 +38,7 @@ pub fn forward(room: &Room, said: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
         uris.take(MENTIONS_MAX).filter_map(|uri| room.absent_member(uri.strip_prefix("xmpp:")?)).collect();
     absent.sort_unstable();
     absent.dedup();
+    absent.retain(|user| room.shows_content(user, env));
     let Some(message) = (!absent.is_empty()).then(|| parse(&said.to_xml())).flatten() else { return };
     let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(env.now));
     let forwarded = el("forwarded", ns::FORWARD).child(delay).child(message);

@@ -65,8 +65,13 @@ pub fn prepare(room: &mut Room, env: &Env<'_>, out: &mut Out<Room>) {
 
 /// The id of a user in a room.
 pub fn of(room: &Room, user: &BareJid) -> String {
+    digest(room, user.as_str().as_bytes())
+}
+
+/// A hash that only this room can compute. Receivers cannot check it against guessed addresses.
+pub(crate) fn digest(room: &Room, data: &[u8]) -> String {
     let key = room.features.get::<RoomKey>().map_or("", |key| &key.0);
-    let hash = Hash::Sha256.hmac(key.as_bytes(), user.as_str().as_bytes());
+    let hash = Hash::Sha256.hmac(key.as_bytes(), data);
     URL_SAFE_NO_PAD.encode(&hash[..ID_BYTES])
 }
 

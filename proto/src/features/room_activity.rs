@@ -245,7 +245,7 @@ fn set(room: &mut Room, user: BareJid, watcher: Option<Watcher>, out: &mut Out<R
 }
 
 fn may_read(room: &Room, user: &BareJid, env: &Env<'_>) -> bool {
-    room.affiliation(user, env) >= Affiliation::Member
+    room.affiliation(user, env) >= Affiliation::Member && room.shows_content(user, env)
 }
 
 /// The message for clients. It comes from the service.

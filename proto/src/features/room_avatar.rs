@@ -60,6 +60,9 @@ fn key(room: &Room) -> Key {
 }
 
 fn read(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Answer {
+    if !iq.from.as_ref().is_some_and(|from| cx.room.shows_description(&from.to_bare(), cx.env)) {
+        return Answer::Error(Condition::Forbidden.text("You may not see the picture of this room."));
+    }
     let iq = iq.clone();
     cx.out.ask(Query::Document(key(cx.room)), move |_, reply, _, out| match reply {
         Ok(Reply::Document(Some(stored))) => out.route(vcard::result(&iq, stored.into())),

@@ -29,7 +29,14 @@ pub(super) enum Item {
     /// The new role of an occupant, given by nickname.
     Role { nick: String, role: Role, reason: Option<String> },
     /// The new affiliation of a user, with the new reserved nickname if that changes too.
-    Affiliation { user: BareJid, affiliation: Affiliation, nick: Option<String>, reason: Option<String> },
+    Affiliation {
+        user: BareJid,
+        affiliation: Affiliation,
+        nick: Option<String>,
+        reason: Option<String>,
+        /// See [`Entry::self_registered`].
+        self_registered: bool,
+    },
 }
 
 impl Item {
@@ -97,7 +104,7 @@ impl Room {
     /// Administrators can read all lists except those of higher affiliations. In a non-anonymous room members can read
     /// the member lists (§9.5, §10.5, §10.8).
     pub(super) fn may_list(&self, list: Affiliation, user: &BareJid, env: &Env<'_>) -> bool {
-        self.shows(list, self.affiliation(user, env), || self.has_user(user))
+        self.shows_content(user, env) && self.shows(list, self.affiliation(user, env), || self.has_user(user))
     }
 
     /// Whether somebody of this affiliation, who may be in the room, can read a list.
@@ -114,6 +121,13 @@ impl Room {
 
     /// Handles a request that changes affiliations or roles.
     pub(super) fn administer(&mut self, iq: Stanza, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+        // Errors about the items would reveal which nicknames are in use.
+        if !self.is_moderator(&iq, user, env) {
+            return out.refuse(
+                &iq,
+                Condition::Forbidden.text("Only moderators and administrators of this room may do that."),
+            );
+        }
         let items = iq.child("query", ns::MUC_ADMIN).ok_or_else(|| malformed("it is empty"));
         let items = items.and_then(|query| self.read(&query));
         let judged = items.and_then(|items| {
@@ -168,7 +182,7 @@ impl Room {
                     (None, None) => return Err(malformed("it names nobody")),
                 };
                 let nick = nick.map(|nick| self.prepared(&nick)).transpose()?;
-                Ok(Item::Affiliation { user, affiliation, nick, reason })
+                Ok(Item::Affiliation { user, affiliation, nick, reason, self_registered: false })
             }
             (None, Some(role)) => {
                 let role = Role::parse(role).ok_or_else(|| malformed("there is no such role"))?;
@@ -220,12 +234,19 @@ impl Room {
 
     /// The entry of a user after an item; `None` removes the entry.
     fn entry(&self, item: &Item) -> Option<Entry> {
-        let Item::Affiliation { user, affiliation, nick, reason } = item else { return None };
+        let Item::Affiliation { user, affiliation, nick, reason, self_registered } = item else {
+            return None;
+        };
         let old = self.affiliations.get(user).and_then(|entry| entry.nick.clone());
         // Outcasts have no reserved nickname (§9.1). An empty nickname removes the reservation (§9.5).
         let nick =
             nick.clone().or(old).filter(|nick| !nick.is_empty() && *affiliation != Affiliation::Outcast);
-        let entry = Entry { affiliation: *affiliation, nick, reason: reason.clone() };
+        let entry = Entry {
+            affiliation: *affiliation,
+            nick,
+            reason: reason.clone(),
+            self_registered: *self_registered,
+        };
         (*affiliation != Affiliation::None).then_some(entry)
     }
 

@@ -46,6 +46,9 @@ pub struct Entry {
     pub nick: Option<String>,
     /// The reason for the affiliation.
     pub reason: Option<String>,
+    /// The user became a member by registering a nickname (XEP-0045 §7.10). This membership ends when the room is restricted.
+    #[serde(default, with = "crate::wire::Since::<5>")]
+    pub self_registered: bool,
 }
 
 /// All affiliations except `none`, by bare JID. An outcast can also be a domain.
@@ -119,14 +122,15 @@ impl Room {
         if self.is_service_admin(user, env) {
             return Affiliation::Owner;
         }
-        if let Some(entry) = self.affiliations.get(user) {
+        let own = self.affiliations.get(user);
+        if let Some(entry) = own.filter(|entry| !entry.self_registered) {
             return entry.affiliation;
         }
         // A ban can apply to a whole domain (XEP-0045 §9.2).
         let domain = user.to_domain();
         match self.affiliations.get(&domain) {
             Some(entry) if entry.affiliation == Affiliation::Outcast => Affiliation::Outcast,
-            _ => Affiliation::None,
+            _ => own.map_or(Affiliation::None, |entry| entry.affiliation),
         }
     }
 

@@ -206,6 +206,11 @@ impl Config {
         self.occupants_max.unwrap_or(usize::MAX).min(limits.room_occupants_max)
     }
 
+    /// Whether strangers cannot simply enter and speak.
+    pub(super) fn is_restricted(&self) -> bool {
+        self.members_only || self.moderated || self.password.is_some()
+    }
+
     /// Whether the other occupants see the presence of an occupant with this role (§7.2.2).
     pub(super) fn broadcasts(&self, role: Role) -> bool {
         role == Role::None || self.presence_broadcast.contains(&role)
@@ -285,8 +290,9 @@ impl Config {
         let flag = |name: &str, old: bool| {
             form.boolean(&format!("muc#roomconfig_{name}")).map(|value| value.unwrap_or(old))
         };
-        let has_password = flag("passwordprotectedroom", self.password.is_some())?;
         let password = text("roomsecret", self.password.as_deref().unwrap_or_default())?;
+        // Some clients send the password without the switch.
+        let has_password = flag("passwordprotectedroom", self.password.is_some() || !password.is_empty())?;
         if has_password && password.is_empty() {
             let text = "A room that asks for a password needs one. Please enter it.";
             return Err(Condition::NotAcceptable.text(text));

@@ -1,9 +1,9 @@
 //! Service discovery of a room (XEP-0045 §6.4, §6.5, §7.12; XEP-0128).
 
+use jid::BareJid;
 use minidom::Element;
 
 use super::Room;
-use super::affiliations::Affiliation;
 use super::config::Whois;
 use crate::feature::AddressKind;
 use crate::features::{hats, room_avatar};
@@ -19,10 +19,10 @@ const RESERVED_NICK: &str = "x-roomuser-item";
 const TRAFFIC: &str = "http://jabber.org/protocol/muc#traffic";
 
 impl Room {
-    pub(super) fn disco_info(&self, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn disco_info(&self, iq: &Stanza, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
         let query = iq.child("query", ns::DISCO_INFO);
         match query.as_ref().and_then(|query| query.attr("node")) {
-            None | Some("") => out.route(iq.result(Some(&self.info(env)))),
+            None | Some("") => out.route(iq.result(Some(&self.info(user, env)))),
             Some(RESERVED_NICK) => out.route(iq.result(Some(&self.reserved_nick(iq)))),
             // The room forwards all extensions.
             Some(TRAFFIC) => {
@@ -32,8 +32,9 @@ impl Room {
         }
     }
 
-    fn info(&self, env: &Env<'_>) -> Element {
-        let name = Some(&self.config.name).filter(|name| !name.is_empty()).cloned();
+    fn info(&self, user: &BareJid, env: &Env<'_>) -> Element {
+        let is_described = self.shows_description(user, env);
+        let name = Some(&self.config.name).filter(|name| is_described && !name.is_empty()).cloned();
         let name = name.or_else(|| self.address.node().map(|node| node.to_string())).unwrap_or_default();
         let mut features = vec![ns::DISCO_INFO, ns::DISCO_ITEMS, ns::PING];
         features.extend(self.nature());
@@ -45,7 +46,7 @@ impl Room {
         el("query", ns::DISCO_INFO)
             .child(identity(&name))
             .children_of(features.into_iter().map(feature))
-            .child(self.details().to_element())
+            .children_of(is_described.then(|| self.details(self.shows_content(user, env)).to_element()))
     }
 
     /// The features that describe the type of the room (§16.3).
@@ -62,7 +63,7 @@ impl Room {
         ]
     }
 
-    fn details(&self) -> Form {
+    fn details(&self, with_content: bool) -> Form {
         let config = &self.config;
         let text = |name: &str, label: &str, value: String| {
             Field::text(format!("muc#roominfo_{name}")).label(label).value(value)
@@ -70,7 +71,6 @@ impl Room {
         let subject = self.subject.message.as_ref().and_then(|message| message.child_text("subject"));
         let mut form = Form::new(FormKind::Result, ns::MUC_ROOMINFO)
             .field(text("description", "Description", config.description.clone()))
-            .field(text("subject", "Current discussion topic", subject.unwrap_or_default()))
             .field(
                 Field::boolean("muc#roominfo_subjectmod", config.change_subject)
                     .label("Participants may change the subject"),
@@ -89,14 +89,18 @@ impl Room {
                     .value(config.private_messages.name()),
             )
             .field(Field::text("muc#roomconfig_roomname").label("Name").value(&config.name))
-            .field(text("occupants", "Number of occupants", self.occupants.len().to_string()))
             .field(
                 Field::text("muc#maxhistoryfetch")
                     .label("Messages shown to those who enter")
                     .value(config.history_max.to_string()),
             );
         form.fields.extend(room_avatar::details(self).filter(|_| config.persistent));
-        form.fields.extend(hats::details(self));
+        if with_content {
+            form = form
+                .field(text("subject", "Current discussion topic", subject.unwrap_or_default()))
+                .field(text("occupants", "Number of occupants", self.occupants.len().to_string()));
+            form.fields.extend(hats::details(self));
+        }
         if config.slow_mode_seconds > 0 {
             form = form.field(text(
                 "slow_mode_duration",
@@ -111,7 +115,7 @@ impl Room {
     }
 
     /// Lists the occupants. Only occupants can read the list, unless the room is public (§6.5).
-    pub(super) fn disco_items(&self, iq: &Stanza, out: &mut Out<Self>) {
+    pub(super) fn disco_items(&self, iq: &Stanza, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
         let query = iq.child("query", ns::DISCO_ITEMS);
         match query.as_ref().and_then(|query| query.attr("node")).filter(|node| !node.is_empty()) {
             None => {}
@@ -119,7 +123,8 @@ impl Room {
             Some(_) => return out.refuse(iq, no_node()),
         }
         let mut query = el("query", ns::DISCO_ITEMS);
-        if self.may_see_occupants(iq) {
+        let is_open = self.config.public && !self.config.members_only && self.config.password.is_none();
+        if self.sender(iq).is_some() || (is_open && self.shows_content(user, env)) {
             let item = |jid: &jid::FullJid| el("item", ns::DISCO_ITEMS).with("jid", jid.as_str());
             query = query.children_of(
                 self.occupants
@@ -139,14 +144,6 @@ impl Room {
                 .with("name", name)
         };
         el("query", ns::DISCO_ITEMS).with("node", ns::COMMANDS).children_of(hats::commands().map(item))
-    }
-
-    fn may_see_occupants(&self, iq: &Stanza) -> bool {
-        let open = self.config.public && !self.config.members_only && self.config.password.is_none();
-        let user = iq.from.as_ref().map(jid::Jid::to_bare);
-        let affiliation = user.and_then(|user| self.affiliations.get(&user)).map(|entry| entry.affiliation);
-        let banned = affiliation == Some(Affiliation::Outcast);
-        self.sender(iq).is_some() || (open && !banned)
     }
 
     /// The nickname that is reserved for the requester.

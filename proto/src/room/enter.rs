@@ -5,6 +5,7 @@ use jid::{BareJid, FullJid};
 use minidom::Element;
 
 use super::affiliations::{Affiliation, Entry};
+use super::anonymity::hide_sender;
 use super::broadcast::{Audience, Notice, status, unavailable};
 use super::config::{Config, Whois};
 use super::history::{Wanted, delay};
@@ -285,6 +286,10 @@ pub(super) fn reflected(stanza: &Stanza) -> Stanza {
     presence
         .remove(Facts::MUC | Facts::MUC_USER, |child| child.is("x", ns::MUC) || child.is("x", ns::MUC_USER));
     occupant_id::remove_forged(&mut presence);
+    // The room keeps the presence, and may become anonymous later.
+    if let (Some(from), Some(to)) = (&stanza.from, &stanza.to) {
+        hide_sender(&mut presence, &from.to_bare(), to);
+    }
     presence
 }
 

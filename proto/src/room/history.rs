@@ -6,12 +6,12 @@ use jid::{BareJid, FullJid, Jid};
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
-use super::affiliations::{Affiliation, Role};
+use super::affiliations::Role;
 use super::message::changes_subject;
 use super::{Change, Room};
 use crate::archive::{self, Preference};
 use crate::machine::{Env, Machine, Out, Timestamp};
-use crate::stanza::{Condition, Facts, Stanza, StanzaError};
+use crate::stanza::{Facts, Stanza};
 use crate::store::{Key, Query, Reply, Write, collection};
 use crate::xml::{Build, el};
 use crate::{datetime, ns};
@@ -226,23 +226,6 @@ impl Room {
         (said.facts.intersects(Facts::BODY | Facts::STORE | Facts::RETRACT | Facts::OTHER)
             || changes_subject(said))
             && said.facts.may_be_archived()
-    }
-
-    /// Checks that the sender can enter the room, and thus read its archive (XEP-0313 §5.1.2).
-    ///
-    /// # Errors
-    /// `forbidden`, with a text for people.
-    pub(crate) fn may_read(&self, iq: &Stanza, env: &Env<'_>) -> Result<(), StanzaError> {
-        let least = match self.config.members_only || self.config.password.is_some() {
-            true => Affiliation::Member,
-            false => Affiliation::None,
-        };
-        let affiliation = iq.from.as_ref().map(|from| self.affiliation(&from.to_bare(), env));
-        let is_inside = iq.from.as_ref().is_some_and(|from| self.occupants.at(from).is_some());
-        if is_inside || affiliation.is_some_and(|affiliation| affiliation >= least) {
-            return Ok(());
-        }
-        Err(StanzaError::from(Condition::Forbidden).text("You may not read the history of this room."))
     }
 
     /// Deletes removed messages from the store, several at a time.

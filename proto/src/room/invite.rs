@@ -7,7 +7,7 @@ use jid::{BareJid, Jid};
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
-use super::affiliations::{Affiliation, Entry};
+use super::affiliations::{Affiliation, Entry, Role};
 use super::occupants::Occupant;
 use super::refusals::{malformed, not_inside, too_many_people};
 use super::{Change, Room};
@@ -151,6 +151,7 @@ impl Room {
         let invitation = Invitation { invitee: to.to_bare(), inviter: from.to_bare() };
         self.commit(Change::Invited(invitation), out);
         self.keep_document(out);
+        let from = self.shown_inviter(from);
         let invite = el("invite", ns::MUC_USER).with("from", from.as_str()).children_of(children.cloned());
         let password = self.config.password.as_ref();
         let password = password.map(|password| el("password", ns::MUC_USER).text_of(password));
@@ -159,6 +160,16 @@ impl Room {
             Stanza::message(MessageType::Normal).with_from(self.address.clone()).with_to(to).with(&x);
         message.id = id;
         out.route(message);
+    }
+
+    /// The address of an inviter in the invitation. An anonymous room names the occupant JID (§7.8.2), or itself.
+    fn shown_inviter(&self, inviter: &Jid) -> Jid {
+        if self.sees_jids(Role::None) {
+            return inviter.clone();
+        }
+        let user = inviter.to_bare();
+        let occupant = self.occupants.at(inviter).or_else(|| self.occupants.of_user(&user).next());
+        occupant.map_or_else(|| self.address.clone().into(), |occupant| occupant.jid.clone().into())
     }
 
     /// Tells the inviter about a refusal.
@@ -190,16 +201,25 @@ impl Room {
         if affiliation == Affiliation::Outcast {
             return None;
         }
-        let inviter = match to.resource() {
-            Some(nick) if to.to_bare() == self.address => self.occupants.named(nick.as_str())?.user.clone(),
-            Some(_) | None => to.to_bare(),
+        let is_alias = to.to_bare() == self.address;
+        let named = match is_alias {
+            true => {
+                to.resource().and_then(|nick| self.occupants.named(nick.as_str())).map(|who| who.user.clone())
+            }
+            false => Some(to.to_bare()),
         };
-        let is_open = !self.config.members_only && self.config.password.is_none();
-        let may_enter = is_open || affiliation >= Affiliation::Member;
-        let is_known =
-            self.invitations.0.contains(&Invitation { invitee: invitee.clone(), inviter: inviter.clone() })
-                || (may_enter && self.occupants.of_user(&inviter).next().is_some());
-        is_known.then_some(inviter)
+        let open = self.invitations.0.iter().filter(|invitation| invitation.invitee == *invitee);
+        let mut inviters = open.map(|invitation| &invitation.inviter);
+        if inviters.clone().any(|inviter| Some(inviter) == named.as_ref()) {
+            return named;
+        }
+        // The inviter may have left or changed its nickname, and some clients name only the room.
+        if let Some(latest) = inviters.next_back().filter(|_| is_alias) {
+            return Some(latest.clone());
+        }
+        named.filter(|inviter| {
+            self.has_user(inviter) && self.shows_content(invitee, env) && !self.has_user(invitee)
+        })
     }
 
     fn close_invitation(&mut self, invitation: Invitation, out: &mut Out<Self>) {

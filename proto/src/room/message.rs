@@ -4,6 +4,7 @@ use jid::{FullJid, Jid};
 use minidom::Element;
 
 use super::affiliations::Role;
+use super::anonymity::hide_sender;
 use super::broadcast::deliver;
 use super::enter::nickname;
 use super::refusals::{malformed, no_occupant, no_room, not_inside};
@@ -166,6 +167,11 @@ impl Room {
     /// The message as occupants get it, without elements that only the room can add.
     fn reflection(&self, mut stanza: Stanza) -> Stanza {
         stanza.to = None;
+        if !self.sees_jids(Role::None)
+            && let Some(sender) = self.sender(&stanza)
+        {
+            hide_sender(&mut stanza, &sender.user, &sender.jid);
+        }
         if stanza.facts.intersects(Facts::MUC_USER | Facts::DELAY) {
             let children = stanza.children();
             let is_room = |from: &str| Jid::new(from).is_ok_and(|from| from == self.address);

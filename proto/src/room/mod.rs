@@ -1,7 +1,9 @@
 //! A room (XEP-0045): occupants, configuration, affiliations and recent messages.
 
+mod access;
 pub(crate) mod admin;
 pub mod affiliations;
+mod anonymity;
 mod broadcast;
 mod budget;
 pub mod config;
@@ -289,8 +291,8 @@ impl Room {
             return out.refuse(&iq, refusals::no_room());
         }
         match (kind, payload) {
-            (IqType::Get, Some((ns::DISCO_INFO, "query"))) => self.disco_info(&iq, env, out),
-            (IqType::Get, Some((ns::DISCO_ITEMS, "query"))) => self.disco_items(&iq, out),
+            (IqType::Get, Some((ns::DISCO_INFO, "query"))) => self.disco_info(&iq, &user, env, out),
+            (IqType::Get, Some((ns::DISCO_ITEMS, "query"))) => self.disco_items(&iq, &user, env, out),
             (IqType::Get, Some((ns::PING, "ping"))) => out.route(iq.result(None)),
             (IqType::Get, Some((ns::MUC_ADMIN, "query"))) => self.list(&iq, &user, env, out),
             (IqType::Get, Some((ns::MUC_OWNER, "query"))) => self.show_config(&iq, &user, env, out),

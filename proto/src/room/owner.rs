@@ -108,10 +108,11 @@ impl Room {
         &mut self,
         iq: Stanza,
         config: Config,
-        items: Vec<Item>,
+        mut items: Vec<Item>,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
+        items.extend(self.revocations(&config, &items));
         let mut writes = self.config_writes(&config);
         if config.persistent {
             writes.extend(self.affiliation_writes(&items));
@@ -137,6 +138,7 @@ impl Room {
                 affiliation,
                 nick: None,
                 reason: None,
+                self_registered: false,
             };
             let lost =
                 self.having(affiliation).filter(|user| !wanted.contains(*user) && !named.contains(*user));

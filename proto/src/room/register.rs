@@ -1,11 +1,14 @@
 //! Registration with a room (XEP-0045 §7.10): the user becomes a member and the nickname is reserved.
 
+use std::collections::BTreeSet;
+
 use jid::BareJid;
 use jid::nickname::Nickname;
 
 use super::Room;
 use super::admin::Item;
 use super::affiliations::Affiliation;
+use super::config::Config;
 use super::enter::nickname_taken;
 use super::refusals::{malformed, too_many_people};
 use crate::form::{Field, Form, FormKind};
@@ -55,11 +58,13 @@ impl Room {
     fn registration(&self, iq: &Stanza, user: &BareJid, env: &Env<'_>) -> Result<Item, StanzaError> {
         let query = iq.child("query", ns::REGISTER).ok_or_else(|| malformed("it is empty"))?;
         let listed = self.affiliations.get(user).map(|entry| entry.affiliation).unwrap_or_default();
+        let self_registered = self.affiliations.get(user).is_none_or(|entry| entry.self_registered);
         let change = |affiliation, nick| Item::Affiliation {
             user: user.clone(),
             affiliation,
             nick: Some(nick),
             reason: None,
+            self_registered,
         };
         if query.has_child("remove", ns::REGISTER) {
             return match listed {
@@ -85,14 +90,34 @@ impl Room {
         Ok(change(listed.max(Affiliation::Member), nick))
     }
 
-    /// Members can always register. Others can only register if they could enter and speak anyway, so that membership
+    /// The items that end self-registered memberships if the new configuration restricts the room. Users in `granted` are left out.
+    pub(super) fn revocations(&self, new: &Config, granted: &[Item]) -> Vec<Item> {
+        let granted: BTreeSet<_> = granted.iter().filter_map(Item::user).collect();
+        let revoked = self.self_registered().filter(|user| new.is_restricted() && !granted.contains(user));
+        let item = |user: &BareJid| Item::Affiliation {
+            user: user.clone(),
+            affiliation: Affiliation::None,
+            nick: None,
+            reason: None,
+            self_registered: false,
+        };
+        revoked.map(item).collect()
+    }
+
+    /// The users who have made themselves members.
+    pub(super) fn self_registered(&self) -> impl Iterator<Item = &BareJid> {
+        self.affiliations.iter().filter(|(_, entry)| entry.self_registered).map(|(user, _)| user)
+    }
+
+    /// Members can register. Others can only register if they could enter and speak anyway, so that membership
     /// gives them nothing else. They cannot fill the lists of the room, which administrators need.
     fn may_register(&self, user: &BareJid, env: &Env<'_>) -> Result<(), StanzaError> {
-        let config = &self.config;
-        let is_open = !config.members_only && !config.moderated && config.password.is_none();
         match self.affiliation(user, env) {
             Affiliation::Outcast => Err(banned()),
-            Affiliation::None if !is_open => {
+            Affiliation::Member if !self.shows_content(user, env) => {
+                Err(Condition::NotAuthorized.text("Enter this room with its password first."))
+            }
+            Affiliation::None if self.config.is_restricted() => {
                 Err(Condition::NotAllowed.text("Ask an administrator of this room to make you a member."))
             }
             Affiliation::None if self.affiliations.len() * 2 >= env.options.limits.room_affiliations_max => {

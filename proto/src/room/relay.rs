@@ -6,8 +6,10 @@
 use jid::{FullJid, Jid};
 
 use super::Room;
+use super::anonymity::{hide_answerer, hide_sender};
 use super::occupants::Occupant;
 use super::refusals::{no_occupant, not_inside};
+use crate::features::occupant_id;
 use crate::machine::Out;
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza};
@@ -45,7 +47,7 @@ impl Room {
         // A vCard belongs to the account and not to a connection (XEP-0054). The account can have several nicknames in
         // the room.
         let to = if asks("vCard", ns::VCARD) && iq.kind == Kind::Iq(IqType::Get) {
-            id.insert_str(0, &mark(target.jid.as_str()));
+            id.insert_str(0, &self.id_prefix(target.jid.as_str()));
             Jid::from(target.user.clone())
         } else {
             Jid::from(target.shown().jid.clone())
@@ -53,7 +55,10 @@ impl Room {
         if sender.seats.len() > 1
             && let Some(seat) = &iq.from
         {
-            id.insert_str(0, &mark(seat.as_str()));
+            id.insert_str(0, &self.id_prefix(seat.as_str()));
+        }
+        if !self.sees_jids(target.role) {
+            hide_sender(&mut iq, &sender.user, &sender.jid);
         }
         (iq.from, iq.to, iq.id) = (Some(sender.jid.clone().into()), Some(to), Some(id.into()));
         out.route(iq);
@@ -62,48 +67,37 @@ impl Room {
     fn relay_answer(&mut self, mut iq: Stanza, out: &mut Out<Self>) {
         let Some(asker) = Self::addressee(&iq).and_then(|nick| self.occupants.named(nick)) else { return };
         let id = iq.id.clone().unwrap_or_default();
-        let (seat, id) = seat_of(asker, &id);
+        let (seat, id) = self.seat_of(asker, &id);
         let Some(from) = iq.from.clone() else { return };
         let user = from.to_bare();
         let answerer = match from.try_into_full() {
             Ok(full) => self.occupants.at(&full).map(|occupant| (occupant, id)),
             // The answer comes from the nickname that was asked. Another nickname would reveal that both belong to one
             // person.
-            Err(_) => self
-                .occupants
-                .of_user(&user)
-                .find_map(|occupant| Some((occupant, id.strip_prefix(&mark(occupant.jid.as_str()))?))),
+            Err(_) => self.occupants.of_user(&user).find_map(|occupant| {
+                Some((occupant, id.strip_prefix(&self.id_prefix(occupant.jid.as_str()))?))
+            }),
         };
         let Some((answerer, id)) = answerer else { return };
         (iq.from, iq.to, iq.id) = (Some(answerer.jid.clone().into()), Some(seat.into()), Some(id.into()));
-        if iq.kind == Kind::Iq(IqType::Error) {
-            hide_generator(&mut iq);
+        if !self.sees_jids(asker.role) && asker.user != answerer.user {
+            hide_answerer(&mut iq, &answerer.user, &answerer.jid);
         }
         out.route(iq);
     }
-}
 
-/// Removes the `by` attribute of an error (RFC 6120 §8.3.2): it may name the real address of an occupant.
-fn hide_generator(iq: &mut Stanza) {
-    let mut children = iq.children();
-    for error in children.iter_mut().filter(|child| child.is("error", ns::CLIENT)) {
-        error.attrs_mut().retain(|_, name, _| name.as_str() != "by");
+    /// The connection of the occupant that sent the request, and the original id.
+    fn seat_of<'a>(&self, asker: &Occupant, id: &'a str) -> (FullJid, &'a str) {
+        let marked = asker
+            .seats
+            .iter()
+            .find_map(|seat| Some((&seat.jid, id.strip_prefix(&self.id_prefix(seat.jid.as_str()))?)));
+        let (jid, id) = marked.unwrap_or((&asker.shown().jid, id));
+        (jid.clone(), id)
     }
-    iq.set_children(&children);
-}
 
-/// The connection of the occupant that sent the request, and the original id.
-fn seat_of<'a>(asker: &Occupant, id: &'a str) -> (FullJid, &'a str) {
-    let marked =
-        asker.seats.iter().find_map(|seat| Some((&seat.jid, id.strip_prefix(&mark(seat.jid.as_str()))?)));
-    let (jid, id) = marked.unwrap_or((&asker.shown().jid, id));
-    (jid.clone(), id)
-}
-
-/// A short hash of an address (FNV-1a). A forged hash misdirects only the answer to its sender.
-fn mark(jid: &str) -> String {
-    let hash = jid.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    });
-    format!("{hash:016x}/")
+    /// The mark of an address in an id. A forged mark misdirects only the answer to its sender.
+    fn id_prefix(&self, jid: &str) -> String {
+        occupant_id::digest(self, jid.as_bytes()) + "/"
+    }
 }

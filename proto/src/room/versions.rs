@@ -13,9 +13,9 @@ use super::affiliations::Affiliation;
 use super::broadcast::deliver;
 use super::occupants::Occupant;
 use crate::feature::{AddressKind, Feature, Hooks, Spec, State};
+use crate::features::occupant_id;
 use crate::machine::{Env, Out};
 use crate::ns;
-use crate::sasl::Hash;
 use crate::stanza::{Condition, MessageType, Stanza};
 use crate::xml::{Build, el};
 
@@ -83,8 +83,7 @@ impl Room {
             lists.extend_from_slice(user.as_str().as_bytes());
             lists.extend_from_slice(&[0, entry.affiliation as u8]);
         }
-        let hash = Hash::Sha256.hmac(self.address.as_str().as_bytes(), &lists);
-        hash[..12].iter().map(|byte| format!("{byte:02x}")).collect()
+        occupant_id::digest(self, &lists)
     }
 
     /// Sends a new occupant the lists that it can see, unless the client has the present version (§5.2.1). Returns the
@@ -143,7 +142,7 @@ impl Room {
         }
         let may_see = |who: &&Occupant| {
             let is_visible = |list| list == Affiliation::None || self.shows(list, who.affiliation, || true);
-            is_visible(old) && is_visible(new)
+            is_visible(Affiliation::Member) && is_visible(old) && is_visible(new)
         };
         let versions = self.versions_since(since).map(|versions| versions.to_element());
         let x = el("x", ns::MUC_USER).children_of(versions).child(item(user, new).with("role", "none"));

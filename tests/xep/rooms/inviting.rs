@@ -33,11 +33,11 @@ on_every_stage! {
         let nurse = stage.enter("nurse@capulet.lit/kitchen");
         gather(HALL, &[(&juliet, "Juliet"), (&nurse, "Nurse")]);
         juliet.says(&format!("<message to='{HALL}'><x xmlns='{USER}'><invite to='romeo@montague.lit'/></x></message>"));
-        romeo.hears(&format!("<message from='{HALL}'><x xmlns='{USER}'><invite from='juliet@capulet.lit/balcony'/></x></message>"));
+        romeo.hears(&format!("<message from='{HALL}'><x xmlns='{USER}'><invite from='{HALL}/Juliet'/></x></message>"));
         juliet.vanishes();
         nurse.hears(&format!("<presence from='{HALL}/Juliet' type='unavailable'>{{any}}</presence>"));
         let phone = stage.enter("juliet@capulet.lit/phone");
-        romeo.says(&format!("<message to='{HALL}'><x xmlns='{USER}'><decline to='juliet@capulet.lit/balcony'/></x></message>"));
+        romeo.says(&format!("<message to='{HALL}'><x xmlns='{USER}'><decline to='{HALL}/Juliet'/></x></message>"));
         phone.hears(&format!("<message from='{HALL}'><x xmlns='{USER}'><decline from='romeo@montague.lit'/></x></message>"));
     }
 

@@ -16,7 +16,7 @@ fn an_invitation_goes_through_the_room_and_may_be_declined() {
     assert_eq!((heard.attr("from"), heard.attr("id")), (Some(ROOM), Some("i1")));
     let x = heard.get_child("x", ns::MUC_USER).unwrap();
     let invitation = x.get_child("invite", ns::MUC_USER).unwrap();
-    assert_eq!(invitation.attr("from"), Some(CRONE));
+    assert_eq!(invitation.attr("from"), Some(&*format!("{ROOM}/first")));
     assert_eq!(invitation.get_child("reason", ns::MUC_USER).unwrap().text(), "Hey");
     assert_eq!(x.get_child("password", ns::MUC_USER).unwrap().text(), "cauldron");
     scene.says(HECATE, &decline(CRONE));

@@ -9,6 +9,7 @@ mod entering;
 mod inviting;
 mod leaving;
 mod opening;
+mod privacy;
 mod quota;
 mod registering;
 mod scaling;

@@ -6,7 +6,7 @@ fn query(inner: &str) -> String {
     format!("<query xmlns='{}'>{inner}</query>", ns::REGISTER)
 }
 
-fn register(nick: &str) -> String {
+pub(super) fn register(nick: &str) -> String {
     query(&format!(
         "<x xmlns='jabber:x:data' type='submit'><field var='FORM_TYPE'><value>{}</value></field>\
          <field var='muc#register_roomnick'><value>{nick}</value></field></x>",

@@ -1,0 +1,76 @@
+//! Removes the real address of an occupant from stanzas that the room relays (XEP-0045 §14, "Anonymity").
+//!
+//! Clients repeat ids, node names and whole requests in their answers. Such parts are always kept or always removed.
+//! Otherwise a sender could guess an address and see whether the room removes it.
+
+use jid::{BareJid, Jid};
+use minidom::Element;
+
+use crate::ns;
+use crate::stanza::{Condition, Facts, IqType, Kind, Stanza};
+use crate::xml::{Build, el};
+
+/// Attributes in which clients and servers name the sender, as in `<delay/>` and in items of service discovery.
+const ADDRESS_ATTRIBUTES: [&str; 4] = ["by", "from", "jid", "publisher"];
+
+/// Replaces the address of `user`, or of its server, by the occupant JID `alias`. Text that the person wrote stays.
+pub(super) fn hide_sender(stanza: &mut Stanza, user: &BareJid, alias: &Jid) {
+    stanza.remove(Facts::STANZA_ID, |child| {
+        child.is("stanza-id", ns::SID) && child.attr("by").is_some_and(|by| names(by, user))
+    });
+    // Most stanzas do not contain the domain, and are not parsed.
+    if memchr::memmem::find(&stanza.inner, user.domain().as_str().as_bytes()).is_none() {
+        return;
+    }
+    let mut children = stanza.children();
+    if children.iter_mut().map(|child| replace(child, user, alias)).sum::<usize>() > 0 {
+        stanza.set_children(&children);
+    }
+}
+
+/// The same for the answer to an IQ. An error keeps only its condition, and a vCard only its picture.
+pub(super) fn hide_answerer(answer: &mut Stanza, user: &BareJid, alias: &Jid) {
+    if answer.kind == Kind::Iq(IqType::Error) {
+        let error = condition_only(answer.child("error", ns::CLIENT).as_ref());
+        answer.set_children([&error]);
+    } else if let Some(vcard) = answer.child("vCard", ns::VCARD) {
+        answer.set_children([&picture_only(&vcard)]);
+    } else {
+        hide_sender(answer, user, alias);
+    }
+}
+
+fn names(text: &str, user: &BareJid) -> bool {
+    Jid::new(text)
+        .is_ok_and(|jid| jid.domain() == user.domain() && (jid.node().is_none() || jid.node() == user.node()))
+}
+
+/// Returns the number of replaced attributes.
+fn replace(element: &mut Element, user: &BareJid, alias: &Jid) -> usize {
+    let mut count = 0;
+    for ((_, name), value) in element.attrs_mut().iter_mut() {
+        if ADDRESS_ATTRIBUTES.contains(&name.as_str()) && names(value, user) {
+            *value = alias.to_string();
+            count += 1;
+        }
+    }
+    count + element.children_mut().map(|child| replace(child, user, alias)).sum::<usize>()
+}
+
+/// The `by` attribute, the text and the new address in `<gone/>` can all name the occupant (RFC 6120 §8.3.2).
+fn condition_only(error: Option<&Element>) -> Element {
+    let condition = error.and_then(|error| error.children().find_map(|child| Condition::parse(child.name())));
+    el("error", ns::CLIENT)
+        .with("type", error.and_then(|error| error.attr("type")).unwrap_or("cancel"))
+        .child(el(condition.unwrap_or(Condition::ServiceUnavailable).name(), ns::STANZAS))
+        .child(el("text", ns::STANZAS).text_of("This occupant did not accept the request."))
+}
+
+/// Clients read the avatars of occupants from their vCards (XEP-0153).
+fn picture_only(vcard: &Element) -> Element {
+    let picture = vcard.get_child("PHOTO", ns::VCARD).map(|photo| {
+        let parts = photo.children().filter(|part| matches!(part.name(), "TYPE" | "BINVAL"));
+        el("PHOTO", ns::VCARD).children_of(parts.cloned())
+    });
+    el("vCard", ns::VCARD).children_of(picture)
+}
