@@ -121,6 +121,8 @@ pub const PUBSUB_METADATA: &str = "http://jabber.org/protocol/pubsub#meta-data";
 pub const SHIM: &str = "http://jabber.org/protocol/shim";
 /// Which events a client wants from now on, between accounts of this cluster.
 pub const INTERESTS: &str = "urn:muster:interests";
+/// Tells a local room that an entering user has no account.
+pub const GUEST: &str = "urn:muster:guest";
 /// Avatars, the picture (XEP-0084).
 pub const AVATAR_DATA: &str = "urn:xmpp:avatar:data";
 /// Avatars, which picture is shown (XEP-0084).

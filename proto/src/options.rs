@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive::Preference;
 use crate::authorization::ClusterRoles;
 use crate::calls::CallServers;
-use crate::federation::Federation;
+use crate::federation::{Federation, parent_domain};
 use crate::machine::Timestamp;
 use crate::room::config::Defaults;
 use crate::service::Live;
@@ -98,6 +98,10 @@ pub struct Domain {
     pub admins: Vec<BareJid>,
     /// Whether clients may log in without an account (SASL ANONYMOUS).
     pub anonymous: bool,
+    /// Whether clients without an account may exchange stanzas with other servers (XEP-0175 §3).
+    pub anonymous_federation: bool,
+    /// The users who may create rooms (XEP-0045 §10.1.1).
+    pub room_creators: RoomCreators,
     /// Whether clients may register an account (XEP-0077).
     pub registration: bool,
     /// The minimum length of a password that a user chooses, in characters.
@@ -123,6 +127,19 @@ pub enum Inviters {
     Admins,
     /// All users.
     Users,
+}
+
+/// The users who may create rooms.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RoomCreators {
+    /// Users with an account in a hosted domain.
+    #[default]
+    Accounts,
+    /// These users, and external components.
+    Components,
+    /// Also anonymous users and users of other servers.
+    Anyone,
 }
 
 /// The kind of a hosted name.
@@ -245,7 +262,7 @@ pub struct Limits {
     pub roster_items_max: usize,
     /// Bytes of one roster.
     pub roster_bytes_max: usize,
-    /// Messages that wait for one account.
+    /// Messages that wait for one account. Contacts of the user may add as many again.
     pub offline_messages_max: usize,
     /// Bytes of messages that one account may send in a minute.
     pub sent_bytes_per_minute_max: usize,
@@ -361,6 +378,20 @@ impl Options {
             return Some(RemoteKind::Component);
         }
         (self.host(name).is_none() && self.federation.rules().reaches(name)).then_some(RemoteKind::Server)
+    }
+
+    /// Whether an address belongs to another server.
+    pub(crate) fn is_foreign(&self, jid: &Jid) -> bool {
+        let domain = jid.domain().as_str();
+        self.host(domain).is_none() && self.component(domain).is_none()
+    }
+
+    /// The name under which quotas count a sender. Another server can invent users and subdomains, so they all count together.
+    pub(crate) fn origin<'a>(&self, jid: &'a Jid) -> &'a str {
+        match self.is_foreign(jid) {
+            true => parent_domain(jid.domain().as_str()),
+            false => jid.as_str().split('/').next().unwrap_or_default(),
+        }
     }
 
     /// The error for a stanza to this domain that has no receiver.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use jid::BareJid;
 use muster_proto::features::contact_addresses::PURPOSES;
-use muster_proto::options::{self, Inviters};
+use muster_proto::options::{self, Inviters, RoomCreators};
 use serde::{Deserialize, Serialize};
 
 use super::fault::Faults;
@@ -27,6 +27,10 @@ pub struct Domain {
     pub admins: Vec<String>,
     /// Whether clients may log in without an account (SASL ANONYMOUS).
     pub anonymous: bool,
+    /// Whether clients without an account may exchange stanzas with other servers.
+    pub anonymous_federation: bool,
+    /// The users who may create rooms.
+    pub room_creators: RoomCreators,
     /// Whether clients may register an account.
     pub registration: bool,
     /// The minimum length of a password that a user chooses, in characters.
@@ -50,6 +54,8 @@ impl Default for Domain {
             upload: String::new(),
             admins: Vec::new(),
             anonymous: false,
+            anonymous_federation: false,
+            room_creators: RoomCreators::Accounts,
             registration: false,
             password_chars_min: 1,
             search: false,
@@ -106,6 +112,8 @@ pub(super) fn check(sections: &Sections, faults: &mut Faults) -> Vec<options::Do
                 upload: if sections.upload.store == Store::Off { String::new() } else { upload.clone() },
                 admins,
                 anonymous: domain.anonymous,
+                anonymous_federation: domain.anonymous_federation,
+                room_creators: domain.room_creators,
                 registration: domain.registration,
                 password_chars_min: domain.password_chars_min,
                 search: domain.search,

@@ -198,7 +198,7 @@ fn arrived(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     // A message that the account refuses is not archived (§5.1).
     let is_accepted = || match fate(message.kind, cx.session.exists, resource, &cx.session.resources) {
         Fate::Deliver(_) => true,
-        Fate::Keep => cx.session.has_room(cx.env),
+        Fate::Keep => cx.session.has_room(message, cx.env),
         Fate::Refuse(_) | Fate::Drop | Fate::Server => false,
     };
     let is_archived = archive::is_worth_it(message) && wants(cx, peer) && is_accepted();

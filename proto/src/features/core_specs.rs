@@ -8,6 +8,7 @@ use crate::room::Untold;
 use crate::room::quota::CountsFor;
 use crate::session::daily::SentInDay;
 use crate::session::manage;
+use crate::session::strangers::OfflineSenders;
 use crate::xml::{Build, el};
 
 const fn rfc(name: &'static str, title: &'static str) -> Spec {
@@ -40,6 +41,7 @@ impl Feature for StreamLimits {
     fn register(&self, hooks: &mut Hooks) {
         // The state of limits of an account and of its rooms.
         hooks.state::<SentInDay>();
+        hooks.state::<OfflineSenders>();
         hooks.state::<CountsFor>();
         hooks.state::<Untold>();
         hooks.stream_feature(|_, env| {

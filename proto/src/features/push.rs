@@ -13,6 +13,7 @@ use crate::feature::{AddressKind, Answer, Cx, Event, Feature, Filter, Hooks, Mom
 use crate::form::{Field, Form, FormKind};
 use crate::ns;
 use crate::room::is_mediated;
+use crate::session::strangers::Relation;
 use crate::session::{Resource, Session};
 use crate::stanza::{Condition, Facts, IqType, Kind, MessageType, Stanza, StanzaError};
 use crate::xml::{self, Build, el};
@@ -184,7 +185,7 @@ fn arrived(cx: &mut Cx<'_, '_>, message: &Stanza, served: &[u64]) {
         None => !is_for_one,
     };
     let apps: Vec<_> = apps.0.iter().filter(needs_push).cloned().collect();
-    apps.iter().for_each(|app| notify(cx, app, 1));
+    apps.iter().for_each(|app| notify(cx, app, 1, cx.session.relation(message.from.as_ref())));
 }
 
 /// A client has lost its connection, perhaps before it received its unacknowledged stanzas.
@@ -203,7 +204,7 @@ fn detached(cx: &mut Cx<'_, '_>) {
     };
     let lost = managed.queue.iter().filter(|queued| is_lost(&queued.stanza)).count();
     if lost > 0 {
-        notify(cx, &app, lost);
+        notify(cx, &app, lost, Relation::Contact);
     }
 }
 
@@ -229,8 +230,8 @@ fn is_asleep(client: &Resource) -> bool {
 }
 
 /// §7.
-fn notify(cx: &mut Cx<'_, '_>, app: &App, messages: usize) {
-    if !cx.session.may_notify(cx.env) {
+fn notify(cx: &mut Cx<'_, '_>, app: &App, messages: usize, sender: Relation) {
+    if !cx.session.may_notify(sender, cx.env) {
         return;
     }
     let summary = Form::new(FormKind::Submit, ns::PUSH_SUMMARY)

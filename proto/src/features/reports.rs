@@ -25,7 +25,7 @@ use crate::xml::{Build, el};
 const REPORTS_MAX: u32 = 20;
 /// Reports that one remote domain may send.
 pub(crate) const FROM_DOMAIN: Rate = Rate { tokens: 20, period: HOUR };
-/// Reports that one domain of ours exchanges with all other servers.
+/// Reports that one domain of ours exchanges with all other servers, in each direction.
 pub(crate) const OF_DOMAIN: Rate = Rate { tokens: 200, period: HOUR };
 const HOUR: Duration = Duration::from_secs(3_600);
 /// Characters of a report's text that administrators get.
@@ -80,7 +80,9 @@ pub(super) fn tell_admins(session: &mut Session, block: &Element, env: &Env<'_>,
         let begin = format!("{} has blocked {reported} and reports this address", session.address);
         let message = message(session, &id, &begin, reported, report);
         to_admins(session, &message, env, out);
-        let is_elsewhere = Jid::new(reported).is_ok_and(|jid| jid.domain() != session.address.domain());
+        let is_elsewhere = Jid::new(reported).is_ok_and(|jid| {
+            jid.domain() != session.address.domain() && !session.is_isolated_from(&jid, env)
+        });
         if is_elsewhere && report.has_child("report-origin", ns::REPORTING) {
             // The domain sends it on, so that its receiver does not learn who reports.
             let own = Stanza::message(MessageType::Normal).with_id(&id).with(report).with(&address(reported));
@@ -112,7 +114,7 @@ pub(crate) fn arrived(
     };
     let is_ours = |jid: &Jid| jid.domain() == domain.address.domain();
     match (is_ours(from), is_ours(&reported)) {
-        _ if !domain.takes_report(env) => {
+        (is_own, _) if !domain.takes_report(is_own, env) => {
             let text = "This server has got too many reports. Please try again in an hour.";
             out.refuse(message, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
         }

@@ -38,15 +38,23 @@ const USERS_MAX: usize = 10_000;
 /// The remaining budgets. They are not replicated, so a new owner starts with full budgets.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Budget {
-    users: BTreeMap<BareJid, Share>,
+    /// By user, or by origin while the table is half full.
+    users: BTreeMap<String, Share>,
+    members: Common,
+    strangers: Common,
+    /// The time of the last charge.
+    charged: Duration,
+}
+
+/// The remaining budgets that a group of users has in common.
+#[derive(Clone, Debug, Default)]
+struct Common {
     /// For users who have used up their own budget for presences.
     presences: TokenBucket,
     /// For changes of roles, affiliations and the configuration.
     changes: TokenBucket,
     /// For large messages of all users.
     sent: TokenBucket,
-    /// The time of the last charge.
-    charged: Duration,
 }
 
 /// The remaining budget of one user.
@@ -79,28 +87,43 @@ fn reading(env: &Env<'_>) -> Rate {
 
 impl Budget {
     /// The budget of a user. `None`: too many users have used theirs lately.
-    fn share(&mut self, user: BareJid, now: Duration) -> Option<&mut Share> {
+    fn share(&mut self, user: &BareJid, env: &Env<'_>) -> Option<&mut Share> {
+        let now = Duration::from_millis(env.now.0);
         // The clock was set back: the budgets start again.
         if now + CLOCK_TOLERANCE < self.charged {
             *self = Self::default();
         }
-        self.charged = now;
-        if self.users.len() >= USERS_MAX {
+        let is_new_second = std::mem::replace(&mut self.charged, now).as_secs() != now.as_secs();
+        if self.users.len() >= USERS_MAX / 2 && is_new_second {
             self.users.retain(|_, share| !share.is_whole(now));
         }
-        let is_known = self.users.len() < USERS_MAX || self.users.contains_key(&user);
-        is_known.then(|| self.users.entry(user).or_default())
+        // Invented users of another server must not fill the table.
+        let has_own = self.users.len() < USERS_MAX / 2 || self.users.contains_key(user.as_str());
+        let key = if has_own { user.as_str() } else { env.options.origin(user) };
+        let is_known = self.users.len() < USERS_MAX || self.users.contains_key(key);
+        is_known.then(|| self.users.entry(key.to_owned()).or_default())
     }
 
     /// A user has exceeded a budget. The log names each user once a minute.
-    fn excess(&mut self, account: BareJid, limit: &'static str, now: Duration) -> Option<Excess> {
-        let share = self.share(account.clone(), now);
+    fn excess(&mut self, account: BareJid, limit: &'static str, env: &Env<'_>) -> Option<Excess> {
+        let now = Duration::from_millis(env.now.0);
+        let share = self.share(&account, env);
         let is_logged = share.is_some_and(|share| share.logged.take(1, &LOGGED, now));
         Some(Excess { account, limit, is_refused: true, is_logged })
     }
 }
 
 impl Room {
+    /// The common budgets of the user's group. Moderators count as members.
+    fn common(&mut self, user: &BareJid, env: &Env<'_>) -> &mut Common {
+        match self.is_stranger(user, env)
+            && self.occupants.of_user(user).all(|who| who.role != Role::Moderator)
+        {
+            true => &mut self.budget.strangers,
+            false => &mut self.budget.members,
+        }
+    }
+
     /// Charges a presence that goes to all occupants.
     ///
     /// # Errors
@@ -113,13 +136,13 @@ impl Room {
     ) -> Result<(), StanzaError> {
         let (user, now) = (from.to_bare(), Duration::from_millis(env.now.0));
         let cost = self.occupants.seats_len() as u64;
-        let share = self.budget.share(user.clone(), now);
+        let share = self.budget.share(&user, env);
         if share.is_some_and(|share| share.presences.take(1, &PRESENCES_FREE, now))
-            || self.budget.presences.take(cost, &presences(env), now)
+            || self.common(&user, env).presences.take(cost, &presences(env), now)
         {
             return Ok(());
         }
-        out.excess = self.budget.excess(user, PRESENCES_LIMIT, now);
+        out.excess = self.budget.excess(user, PRESENCES_LIMIT, env);
         let text = "You have entered this room, or changed your status, too often. Please wait a minute.";
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }
@@ -141,14 +164,14 @@ impl Room {
         }
         let (now, rate) = (Duration::from_millis(env.now.0), presences(env));
         let (people, cost) = (people as u64, (people * self.occupants.seats_len()) as u64);
-        let own = self.budget.share(user.clone(), now).filter(|_| people <= PRESENCES_FREE.tokens);
+        let own = self.budget.share(user, env).filter(|_| people <= PRESENCES_FREE.tokens);
         if own.is_some_and(|share| share.presences.take(people, &PRESENCES_FREE, now))
-            || self.budget.changes.take(cost, &rate, now)
+            || self.common(user, env).changes.take(cost, &rate, now)
         {
             return Ok(());
         }
-        let minutes = self.budget.changes.wait(cost, &rate, now).as_secs() / 60 + 1;
-        out.excess = self.budget.excess(user.clone(), PRESENCES_LIMIT, now);
+        let minutes = self.common(user, env).changes.wait(cost, &rate, now).as_secs() / 60 + 1;
+        out.excess = self.budget.excess(user.clone(), PRESENCES_LIMIT, env);
         let text = format!(
             "Everybody in this room is told of each changed person, and many were changed lately. Please try again in {minutes} min."
         );
@@ -196,11 +219,11 @@ impl Room {
     ) -> Result<(), StanzaError> {
         let Some(from) = &iq.from else { return Ok(()) };
         let (now, rate) = (Duration::from_millis(env.now.0), reading(env));
-        let share = self.budget.share(from.to_bare(), now);
+        let share = self.budget.share(&from.to_bare(), env);
         if share.is_some_and(|share| share.reading.wait(1, &rate, now).is_zero()) {
             return Ok(());
         }
-        out.excess = self.budget.excess(from.to_bare(), "work_per_minute_max", now);
+        out.excess = self.budget.excess(from.to_bare(), "work_per_minute_max", env);
         let text = "You have searched this room too often. Please wait a minute.";
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }
@@ -208,14 +231,14 @@ impl Room {
     /// Charges the user for a part of the history that was read.
     pub(crate) fn charge_reading(&mut self, asker: Option<&Jid>, points: u64, env: &Env<'_>) {
         let now = Duration::from_millis(env.now.0);
-        if let Some(share) = asker.and_then(|asker| self.budget.share(asker.to_bare(), now)) {
+        if let Some(share) = asker.and_then(|asker| self.budget.share(&asker.to_bare(), env)) {
             share.reading.charge(points, &reading(env), now);
         }
     }
 
     /// The long search of a user in this room's history.
     pub(crate) fn long_search(&mut self, asker: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch> {
-        let share = self.budget.share(asker?.to_bare(), Duration::from_millis(env.now.0))?;
+        let share = self.budget.share(&asker?.to_bare(), env)?;
         Some(&mut share.search)
     }
 
@@ -233,16 +256,16 @@ impl Room {
         let Some(from) = message.from.as_ref().filter(|_| bytes > SENT_BYTES_FREE) else { return Ok(()) };
         let now = Duration::from_millis(env.now.0);
         let tokens = env.options.limits.room_sent_bytes_per_minute_max as u64;
-        let share = self.budget.share(from.to_bare(), now);
+        let share = self.budget.share(&from.to_bare(), env);
         let tokens = tokens * SENT_PERIOD.as_secs() / MINUTE.as_secs();
         let rate = |tokens| Rate { tokens, period: SENT_PERIOD };
         let is_large = message.content_bytes() > LARGE_BYTES;
         if share.is_some_and(|share| share.sent.take(bytes as u64, &rate(tokens / 2), now))
-            && (!is_large || self.budget.sent.take(bytes as u64, &rate(tokens), now))
+            && (!is_large || self.common(&from.to_bare(), env).sent.take(bytes as u64, &rate(tokens), now))
         {
             return Ok(());
         }
-        out.excess = self.budget.excess(from.to_bare(), "room_sent_bytes_per_minute_max", now);
+        out.excess = self.budget.excess(from.to_bare(), "room_sent_bytes_per_minute_max", env);
         let text = "You have sent too much to the many people in this room. Please wait a minute.";
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }

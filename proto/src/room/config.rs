@@ -201,11 +201,6 @@ impl Config {
         }
     }
 
-    /// The maximum number of occupants: the lower of the limits of room and service.
-    pub(super) fn occupants_max(&self, limits: &Limits) -> usize {
-        self.occupants_max.unwrap_or(usize::MAX).min(limits.room_occupants_max)
-    }
-
     /// Whether strangers cannot simply enter and speak.
     pub(super) fn is_restricted(&self) -> bool {
         self.members_only || self.moderated || self.password.is_some()

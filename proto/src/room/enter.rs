@@ -148,12 +148,11 @@ impl Room {
         x: Option<&Element>,
         env: &Env<'_>,
     ) -> Result<(), StanzaError> {
-        let limits = &env.options.limits;
         let nick = nickname(jid)?;
-        if !self.exists {
-            return Ok(());
-        }
         let user = from.to_bare();
+        if !self.exists {
+            return self.may_create(&user, x, env);
+        }
         let affiliation = self.affiliation(&user, env);
         if self.locked && affiliation < Affiliation::Owner {
             return Err(no_room());
@@ -173,12 +172,12 @@ impl Room {
             }
         }
         self.nick_is_free(&nick, &user)?;
-        if self.occupants.seats_len() >= limits.room_occupants_max {
+        if !self.has_place_for(&user, env) {
             return Err(room_full());
         }
         // Administrators can always enter (§7.2.9), up to the limit of the service.
         let is_new = self.occupants.named(jid.resource().as_str()).is_none();
-        let is_full = self.occupants.len() >= self.config.occupants_max(limits);
+        let is_full = self.config.occupants_max.is_some_and(|max| self.occupants.len() >= max);
         if is_new && is_full && affiliation < Affiliation::Admin {
             return Err(room_full());
         }

@@ -50,7 +50,7 @@ impl Room {
         then: impl FnOnce(&mut Self, &Stanza, &Env<'_>, &mut Out<Self>) + Send + 'static,
     ) {
         if self.writing.is_busy() {
-            return self.wait(request, out);
+            return self.wait(request, env, out);
         }
         let change = FeatureChange::new::<S>(change);
         if self.config.persistent {

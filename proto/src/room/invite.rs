@@ -116,7 +116,7 @@ impl Room {
         let strangers = strangers.filter(|user| self.affiliation(user, env) == Affiliation::None);
         let strangers: Vec<_> = strangers.filter(|_| self.config.members_only).collect();
         if !strangers.is_empty() && self.writing.is_busy() {
-            return self.wait(stanza, out);
+            return self.wait(stanza, env, out);
         }
         if let Some(from) = &stanza.from
             && let Err(error) = self.charge_changes(strangers.len(), &from.to_bare(), env, out)

@@ -119,11 +119,12 @@ impl Room {
     pub(super) fn fits(&self, items: &[Item], env: &Env<'_>) -> Result<(), StanzaError> {
         let new = |item: &&Item| match item {
             Item::Affiliation { user, affiliation, .. } => {
-                *affiliation != Affiliation::None && !self.affiliations.contains_key(user)
+                *affiliation != Affiliation::None
+                    && self.affiliations.get(user).is_none_or(|entry| entry.self_registered)
             }
             Item::Role { .. } => false,
         };
-        let count = self.affiliations.len() + items.iter().filter(new).count();
+        let count = self.granted_len() + items.iter().filter(new).count();
         if count > env.options.limits.room_affiliations_max && items.iter().any(|item| new(&item)) {
             return Err(too_many_people());
         }

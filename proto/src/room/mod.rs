@@ -28,6 +28,7 @@ mod register;
 mod relay;
 mod request;
 pub(crate) mod retract;
+mod strangers;
 #[cfg(test)]
 mod tests;
 mod versions;
@@ -300,7 +301,7 @@ impl Room {
             (IqType::Set, Some((ns::MUC_ADMIN | ns::MUC_OWNER | ns::REGISTER, "query")))
                 if self.writing.is_busy() =>
             {
-                self.wait(iq, out);
+                self.wait(iq, env, out);
             }
             (IqType::Set, Some((ns::MUC_ADMIN, "query"))) => self.administer(iq, &user, env, out),
             (IqType::Set, Some((ns::MUC_OWNER, "query"))) => self.own(iq, &user, env, out),

@@ -237,8 +237,9 @@ impl Room {
     }
 
     /// Holds a request until the current change is stored.
-    pub(super) fn wait(&mut self, request: Stanza, out: &mut Out<Self>) {
-        if self.writing.waiting.len() >= WAITING_MAX {
+    pub(super) fn wait(&mut self, request: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let is_stranger = request.from.as_ref().is_none_or(|from| self.is_stranger(&from.to_bare(), env));
+        if self.writing.waiting.len() >= if is_stranger { WAITING_MAX / 2 } else { WAITING_MAX } {
             return out.refuse(&request, Condition::ResourceConstraint);
         }
         self.writing.waiting.push_back(request);

@@ -40,7 +40,7 @@ impl Room {
             self.change_state::<CountsFor>(&None, out);
             return then(self, request, env, out);
         }
-        let user = user.clone();
+        let user = payer(user, env);
         self.ask_first(Query::Count(rooms_of(&user)), request, out, move |room, reply, request, env, out| {
             match reply.map(|reply| is_used_up(&reply, env)) {
                 Ok(false) => {
@@ -58,7 +58,7 @@ impl Room {
         if !env.options.rooms.persistent || self.is_service_admin(creator, env) {
             return;
         }
-        self.ask_aside(Query::Count(rooms_of(creator)), out, |room, reply, env, _| {
+        self.ask_aside(Query::Count(rooms_of(&payer(creator, env))), out, |room, reply, env, _| {
             room.stays_temporary(reply.is_ok_and(|reply| is_used_up(&reply, env)));
         });
     }
@@ -68,7 +68,7 @@ impl Room {
         let is_owner = |user: &&BareJid| self.affiliations[*user].affiliation == Affiliation::Owner;
         let creator = self.affiliations.keys().find(is_owner).cloned();
         let creator = creator.filter(|creator| !self.is_service_admin(creator, env));
-        self.change_state::<CountsFor>(&creator, out);
+        self.change_state::<CountsFor>(&creator.map(|creator| payer(&creator, env)), out);
     }
 
     /// The write that counts this room.
@@ -82,6 +82,11 @@ impl Room {
         let key = rooms_of(self.features.get::<CountsFor>()?.0.as_ref()?);
         Some(Write::RemoveField(key, self.address.to_string()))
     }
+}
+
+/// The address for which the rooms of a user count. All users of another server count together.
+fn payer(user: &BareJid, env: &Env<'_>) -> BareJid {
+    BareJid::new(env.options.origin(user)).unwrap_or_else(|_| user.to_domain())
 }
 
 fn rooms_of(user: &BareJid) -> Key {

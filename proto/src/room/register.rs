@@ -120,9 +120,7 @@ impl Room {
             Affiliation::None if self.config.is_restricted() => {
                 Err(Condition::NotAllowed.text("Ask an administrator of this room to make you a member."))
             }
-            Affiliation::None if self.affiliations.len() * 2 >= env.options.limits.room_affiliations_max => {
-                Err(too_many_people())
-            }
+            Affiliation::None if !self.takes_registration(user, env) => Err(too_many_people()),
             _ => Ok(()),
         }
     }

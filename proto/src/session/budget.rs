@@ -17,7 +17,9 @@ use crate::features::reports::{FROM_DOMAIN, OF_DOMAIN};
 use crate::machine::{Effect, Env, Excess, Out, Timestamp, ToSocket};
 use crate::ns;
 use crate::options::Limits;
-use crate::stanza::{Condition, ErrorType, Facts, IqType, Kind, PresenceType, Stanza, StanzaError};
+use crate::stanza::{
+    Condition, ErrorType, Facts, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError,
+};
 use crate::stream::error::{StreamCondition, StreamError};
 use crate::token_bucket::{Rate, TokenBucket};
 
@@ -43,8 +45,6 @@ const CLIENTS_FREE: usize = 4;
 const CROWD_PRESENCE_BYTES_MAX: usize = 4 * 1_024;
 /// Bytes of unacknowledged stanzas that an account gets again because its clients resume their sessions.
 const REPLAYED: Rate = Rate { tokens: 32 * 1024 * 1024, period: Duration::from_secs(10) };
-/// Notifications of one account to servers of apps. More would not wake a phone faster, and the account chooses where they go.
-const NOTIFICATIONS: Rate = Rate { tokens: 120, period: MINUTE };
 /// The interval at which the log names the same account again.
 const LOG_AGAIN: Duration = MINUTE;
 /// The name of the budget for a day.
@@ -95,16 +95,14 @@ pub(super) struct Budget {
 /// State that few accounts have: those that have exceeded a budget, and those whose apps are woken.
 #[derive(Clone, Debug, Default)]
 struct Rare {
-    /// Notifications to servers of apps.
-    notifications: TokenBucket,
+    /// The budgets of other senders, by their relation to the user.
+    senders: [others::SenderBudget; 3],
     /// Searches in the archive for messages that contacts retract.
     retractions: TokenBucket,
     search: LongSearch,
-    /// Copies of messages from others for the many clients of an account.
-    copies: TokenBucket,
     replayed: TokenBucket,
     /// What other users may still cause: publishers at a publish-subscribe service, and contacts who get the last items of an account.
-    users: BTreeMap<BareJid, TokenBucket>,
+    users: BTreeMap<String, TokenBucket>,
     refusals: TokenBucket,
     /// The time after which the log names the account again.
     logged: Duration,
@@ -162,7 +160,10 @@ impl Session {
             self.refused(sid, env, out);
             return Err(error);
         }
-        // Answers count like messages. The server does not know whether anybody has asked for them.
+        if let Some(charged) = self.charge_requester(stanza, env, out) {
+            return charged;
+        }
+        // Other answers count like messages. The server does not know whether anybody has asked for them.
         let is_message = matches!(stanza.kind, Kind::Message(_) | Kind::Iq(IqType::Result | IqType::Error));
         let now = Duration::from_millis(env.now.0);
         let (cost, rate) = match is_message {
@@ -213,12 +214,13 @@ impl Session {
         }
     }
 
-    /// Whether this domain may send or get one more report of abuse now.
-    pub(crate) fn takes_report(&mut self, env: &Env<'_>) -> bool {
+    /// Whether this domain may send or get one more report of abuse now. Reports of its own users are counted apart.
+    pub(crate) fn takes_report(&mut self, is_own: bool, env: &Env<'_>) -> bool {
         let rate = if env.options.host(self.address.as_str()).is_some() { OF_DOMAIN } else { FROM_DOMAIN };
         let remote = self.under_way.remote();
         remote.is_charged = true;
-        remote.reports.take(1, &rate, Duration::from_millis(env.now.0))
+        let reports = if is_own { &mut remote.own_reports } else { &mut remote.reports };
+        reports.take(1, &rate, Duration::from_millis(env.now.0))
     }
 
     /// Whether the session must stay because of the budget of its domain.
@@ -229,8 +231,12 @@ impl Session {
     /// The time at which the budget of a domain without a connection has recovered.
     pub(super) fn charged_until(&self) -> Option<Timestamp> {
         let Budget { messages, work, .. } = &self.under_way.budget;
-        let reports =
-            self.under_way.remote.as_ref().map(|remote| remote.reports.full_at()).unwrap_or_default();
+        let reports = self
+            .under_way
+            .remote
+            .as_ref()
+            .map(|remote| remote.reports.full_at().max(remote.own_reports.full_at()))
+            .unwrap_or_default();
         let full_at = messages.full_at().max(work.full_at()).max(reports).as_millis();
         let until = Timestamp(u64::try_from(full_at).unwrap_or(u64::MAX).saturating_add(1));
         (self.is_charged() && self.resources.is_empty()).then_some(until)
@@ -331,12 +337,6 @@ impl Session {
         &mut self.under_way.budget.rare.get_or_insert_default().search
     }
 
-    /// Whether the account may send one more notification to the server of an app (XEP-0357).
-    pub(crate) fn may_notify(&mut self, env: &Env<'_>) -> bool {
-        let rare = self.under_way.budget.rare.get_or_insert_default();
-        rare.notifications.take(1, &NOTIFICATIONS, Duration::from_millis(env.now.0))
-    }
-
     /// Charges what the server writes to the store because of a change, which can be more than the client sent.
     pub(crate) fn charge_writing(&mut self, bytes: usize, env: &Env<'_>) {
         let points = (bytes / points::WRITTEN_BYTES) as u64;
@@ -345,13 +345,24 @@ impl Session {
         }
     }
 
-    /// Charges what the server sends to contacts and subscribers of the account.
+    /// Charges what the server sends to contacts of the account. Publish-subscribe charges its events itself.
     pub(super) fn charge_fanout(&mut self, effects: &[Effect<Self>], env: &Env<'_>) {
         let bytes = |effect: &Effect<Self>| match effect {
+            Effect::Fanout { stanza, .. }
+                if stanza.kind == Kind::Message(MessageType::Headline)
+                    && stanza.facts.contains(Facts::PUBSUB_EVENT) =>
+            {
+                0
+            }
             Effect::Fanout { stanza, to } => stanza.content_bytes() * to.len(),
             _ => 0,
         };
-        let points = effects.iter().map(bytes).sum::<usize>() as u64 / points::SENT_BYTES;
+        self.charge_sending(effects.iter().map(bytes).sum(), env);
+    }
+
+    /// Charges bytes that the server sends to others for the account.
+    pub(crate) fn charge_sending(&mut self, bytes: usize, env: &Env<'_>) {
+        let points = bytes as u64 / points::SENT_BYTES;
         // A service has no budget: its users send what they publish there.
         if points > 0 && self.address.node().is_some() {
             self.charge_work(points, env);

@@ -54,7 +54,8 @@ impl Session {
             return self.bounce(sid, &stanza, write_queue::refusal(), env, out);
         }
         let place = self.place(stanza.to.as_ref(), env);
-        if let Err(error) = self.charge(sid, &stanza, place, env, out) {
+        let charged = self.charge(sid, &stanza, place, env, out);
+        if let Err(error) = charged.and_then(|()| self.restrict_guest(&mut stanza, env)) {
             return self.bounce(sid, &stanza, error, env, out);
         }
         let mut cx = Cx { place, session: self, sid: Some(sid), env, out };

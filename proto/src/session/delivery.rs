@@ -152,6 +152,9 @@ impl Session {
         if env.queue == QueueState::Overfull && self.is_worth_keeping(&stanza) {
             return self.refuse_message(&stanza, write_queue::refusal(), out);
         }
+        if stanza.from.as_ref().is_some_and(|from| self.is_isolated_from(from, env)) {
+            return out.refuse(&stanza, Condition::ServiceUnavailable);
+        }
         if !self.may_receive(&stanza, env, out) {
             let text = "This message was not delivered: the recipient gets too many at the moment.";
             let error = Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait);
@@ -230,7 +233,7 @@ impl Session {
         // §10.1). Stored messages go to all readers, so only a message for all readers can wait.
         let is_for_readers = || sids == self.readers();
         let queues = self.has_older_messages() && self.is_worth_keeping(stanza) && is_for_readers();
-        if queues && self.has_room(env) {
+        if queues && self.has_room(stanza, env) {
             self.keep(stanza.clone(), env, out);
             return vec![];
         }

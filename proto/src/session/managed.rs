@@ -125,6 +125,11 @@ impl Managed {
         self.detached.is_none()
     }
 
+    /// The number of stanzas since the connection was lost; `None` while the resource has a connection.
+    pub(super) fn missed(&self) -> Option<usize> {
+        Some(usize::try_from(self.sent.wrapping_sub(self.detached?.sent)).unwrap_or(usize::MAX))
+    }
+
     /// The number of the last acknowledged stanza.
     pub fn acked(&self) -> u32 {
         self.sent.wrapping_sub(u32::try_from(self.queue.len()).unwrap_or(u32::MAX))

@@ -99,7 +99,7 @@ impl Session {
             }
             return;
         }
-        if !self.has_room(env) {
+        if !self.has_room(&stanza, env) {
             let text =
                 "This message was not delivered: the recipient is away, and too many messages wait already.";
             let error = Condition::ServiceUnavailable.text(text);
@@ -116,17 +116,13 @@ impl Session {
         if self.offline.is_empty() {
             writes.push(Write::SetField(waiting(&self.address), self.address.to_string(), vec![]));
         }
+        writes.extend(self.count_sender(&stanza, env, out));
         self.commit(Change::Kept(id), out);
         if is_new {
             self.tell_features(None, &Event::Kept(&stanza, id), env, out);
         }
         self.under_way.delivery.unwritten.push_back((id, stanza));
         out.persist_then(writes, move |session, _, out| session.offline_written(id, out));
-    }
-
-    /// Whether another message can be stored.
-    pub(crate) fn has_room(&self, env: &Env<'_>) -> bool {
-        !self.anonymous && self.offline.count < env.options.limits.offline_messages_max as u64
     }
 
     pub(super) fn offline_key(&self) -> Key {

@@ -135,7 +135,7 @@ impl Session {
             self.commit(Change::Refused, out);
             return out.refuse(&stanza, write_queue::refusal());
         }
-        if reports::report_in(&stanza).is_some() && !self.takes_report(env) {
+        if reports::report_in(&stanza).is_some() && !self.takes_report(false, env) {
             let text = "Your server has sent too many reports. Please try again in an hour.";
             return out.refuse(&stanza, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
         }

@@ -13,8 +13,6 @@ use crate::stanza::{Condition, ErrorType, PresenceType, Stanza, StanzaError};
 
 /// A larger request for a subscription is kept without what the contact wrote in it.
 const REQUEST_BYTES_MAX: usize = 2 * 1024;
-/// Bytes of the requests that wait for the user's answer; each log-in brings them again.
-const REQUESTS_BYTES_MAX: usize = 1024 * 1024;
 
 impl Session {
     /// How the user and a contact stand to each other.
@@ -114,9 +112,10 @@ impl Session {
                 (stanza.extra, stanza.id, stanza.lang) = (None, None, None);
                 stanza.set_children([]);
             }
-            let bytes = self.requests.values().map(|request| request.bytes()).sum::<usize>();
-            if bytes > REQUESTS_BYTES_MAX || self.requests.len() >= env.options.limits.roster_items_max {
-                return; // a flood: §3.1.3 lets the contact ask again
+            if !self.takes_request(&contact, env) {
+                let text = "Too many requests wait for the answer of this user. Please try again later.";
+                return out
+                    .refuse(&stanza, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
             }
         }
         let item = self.item_in(&contact, step.state);

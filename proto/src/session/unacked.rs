@@ -1,7 +1,7 @@
 //! Unacknowledged stanzas of managed clients: their limits, and their delivery when the client does not return
 //! (XEP-0198 §4).
 
-use super::managed::Queued;
+use super::managed::{Managed, Queued};
 use super::{Change, Session};
 use crate::features::carbons;
 use crate::machine::{Env, Machine, Out, ToSocket};
@@ -83,18 +83,51 @@ impl Session {
     }
 
     fn is_too_much(&self, sid: u64, env: &Env<'_>) -> bool {
-        let managed = self.resource(sid).and_then(|resource| resource.managed.as_ref());
-        let limits = &env.options.limits;
-        managed.is_some_and(|managed| {
-            let since = |sent: u32| usize::try_from(managed.sent.wrapping_sub(sent)).unwrap_or(usize::MAX);
-            let is_long = match managed.detached {
-                Some(detached) => since(detached.sent) > limits.resume_queue_max,
-                None => managed.queue.len() > limits.resume_queue_max.saturating_mul(ATTACHED_TIMES),
-            };
-            let oldest = managed.queue.front().map_or(env.now, |queued| queued.at);
-            let is_moving = managed.is_attached() && env.now.0.saturating_sub(oldest.0) < PROGRESS_MILLIS;
-            let times = if is_moving { ATTACHED_BYTES_TIMES } else { 1 };
-            is_long || managed.bytes > self.unacked_bytes_max(env).saturating_mul(times)
+        self.managed_of(sid).is_some_and(|managed| {
+            self.overflows(managed, (0, 0), env)
+                && self.overflows(managed, self.share_of_strangers(managed, env), env)
+        })
+    }
+
+    /// Whether a queue exceeds its limit without this number of stanzas and bytes.
+    fn overflows(&self, managed: &Managed, (count, bytes): (usize, usize), env: &Env<'_>) -> bool {
+        let count_max = env.options.limits.resume_queue_max;
+        let is_long = match managed.missed() {
+            Some(missed) => missed.saturating_sub(count) > count_max,
+            None => managed.queue.len() > count_max.saturating_mul(ATTACHED_TIMES),
+        };
+        let oldest = managed.queue.front().map_or(env.now, |queued| queued.at);
+        let is_moving = managed.is_attached() && env.now.0.saturating_sub(oldest.0) < PROGRESS_MILLIS;
+        let bytes_max = self.unacked_bytes_max(env);
+        let bytes_max = if is_moving {
+            bytes_max.saturating_mul(ATTACHED_BYTES_TIMES)
+        } else {
+            bytes_max.saturating_add(bytes)
+        };
+        is_long || managed.bytes > bytes_max
+    }
+
+    /// The stanzas and bytes of strangers that do not count against the limit of a queue. They are at most as much as the limit.
+    fn share_of_strangers(&self, managed: &Managed, env: &Env<'_>) -> (usize, usize) {
+        // Strangers are not refused while the client is connected, so the plain limit applies to their stanzas then.
+        let is_flooded = managed.is_attached()
+            && managed.queue.back().is_some_and(|last| self.is_from_stranger(&last.stanza));
+        if is_flooded || self.address.node().is_none() {
+            return (0, 0);
+        }
+        let stanzas =
+            managed.queue.iter().map(|queued| &queued.stanza).filter(|stanza| self.is_from_stranger(stanza));
+        let (count, bytes) =
+            stanzas.fold((0, 0), |(count, bytes), stanza| (count + 1, bytes + stanza.bytes()));
+        (count.min(env.options.limits.resume_queue_max), bytes.min(self.unacked_bytes_max(env)))
+    }
+
+    /// Whether the queue of a disconnected client is full. Stanzas of strangers are refused then, so that they cannot end its session.
+    pub(super) fn has_full_queue(&self, env: &Env<'_>) -> bool {
+        self.resources.iter().filter_map(|resource| resource.managed.as_ref()).any(|managed| {
+            managed.missed().is_some_and(|missed| {
+                missed >= env.options.limits.resume_queue_max || managed.bytes >= self.unacked_bytes_max(env)
+            })
         })
     }
 

@@ -60,6 +60,8 @@ pub(super) struct Remote {
     pub(super) is_charged: bool,
     /// The remaining reports of abuse of the domain.
     pub(super) reports: TokenBucket,
+    /// The remaining reports that users of a hosted domain send to other servers.
+    pub(super) own_reports: TokenBucket,
 }
 
 impl Session {
@@ -108,7 +110,9 @@ impl Session {
     /// Holds an event back until the client has announced its interests. Events above the limit are dropped: clients
     /// can request them.
     pub(crate) fn hold(&mut self, sid: u64, event: Stanza) {
-        if self.under_way.held.len() < HELD_MAX {
+        let is_foreign =
+            self.is_from_stranger(&event) && !event.from.as_ref().is_some_and(|from| self.is_own(from));
+        if self.under_way.held.len() < if is_foreign { HELD_MAX / 2 } else { HELD_MAX } {
             self.under_way.held.push((sid, event));
         }
     }

@@ -7,7 +7,8 @@ use minidom::Element;
 use super::config::{Access, Config};
 use super::nodes::{Change, Item, LAST_BYTES_MAX, Node, Nodes, content};
 use super::notify::{self, News};
-use super::rights::{fits, is_service};
+use super::quota::{fits, fits_others};
+use super::rights::is_service;
 use crate::feature::{Cx, FeatureChange};
 use crate::features::{avatars, bookmarks, store_error, vcard4};
 use crate::machine::{Env, Machine, Out};
@@ -45,7 +46,7 @@ pub fn edit(
     let known = nodes.get(&edit.node);
     let new = Node { config: edit.config.clone(), ..Node::default() };
     let node = known.unwrap_or(&new);
-    let news = News::of(cx, node, events(&edit, &node.config));
+    let mut news = News::of(cx, node, events(&edit, &node.config));
     let mut change = Change { node: edit.node.clone(), removed: edit.retracted, ..Change::default() };
     change.config = known.is_none().then(|| node.config.clone());
     let mut writes = vec![];
@@ -75,18 +76,7 @@ pub fn edit(
         let is_kept = |last: &String| last.len() <= LAST_BYTES_MAX && node.keeps_last(&edit.node);
         change.last = change.last.filter(is_kept);
     }
-    let more = change.added.iter().map(|item| item.bytes).sum::<usize>();
-    let is_gone = |item: &&Item| {
-        change.removed.contains(&item.id) || change.added.iter().any(|added| added.id == item.id)
-    };
-    let less = node.items.iter().filter(is_gone).map(|item| item.bytes).sum();
-    let memory = change.added.iter().map(|item| 48 + item.id.len()).sum::<usize>() + edit.node.len();
-    let mut fitting = Ok(());
-    if more > 0 || known.is_none() {
-        let creator = node.config.creator.as_ref();
-        let memory = memory + change.config.as_ref().map_or(0, Config::bytes);
-        fitting = fits(nodes, creator, known.is_none().into(), memory, more.saturating_sub(less));
-    }
+    let fitting = check_quota(cx, nodes, node, &change, edit.by.as_ref());
     if let Err(error) = fitting.and_then(|()| edit.by.as_ref().map_or(Ok(()), |by| news.charge(cx, by))) {
         return then(cx.session, Err(error), cx.env, cx.out);
     }
@@ -104,6 +94,33 @@ pub fn edit(
             }
         }
     });
+}
+
+/// Checks that a new node and new items fit into the quota of their publisher.
+fn check_quota(
+    cx: &Cx<'_, '_>,
+    nodes: &Nodes,
+    node: &Node,
+    change: &Change,
+    by: Option<&BareJid>,
+) -> Result<(), StanzaError> {
+    if change.added.is_empty() && change.config.is_none() {
+        return Ok(());
+    }
+    let other = node.other_publisher(by);
+    let is_freed = |item: &&Item| {
+        node.other_publisher(item.by.as_ref()).is_some() == other.is_some()
+            && (change.removed.contains(&item.id) || change.added.iter().any(|added| added.id == item.id))
+    };
+    let less = node.items.iter().filter(is_freed).map(|item| item.bytes).sum();
+    let stored = change.added.iter().map(|item| item.bytes).sum::<usize>().saturating_sub(less);
+    let entry_bytes = 48 + by.map_or(0, |by| by.as_str().len());
+    let memory = change.added.iter().map(|item| entry_bytes + item.id.len()).sum::<usize>();
+    if let Some(other) = other {
+        return fits_others(cx, node, other, memory, stored);
+    }
+    let memory = memory + change.node.len() + change.config.as_ref().map_or(0, Config::bytes);
+    fits(nodes, node.config.creator.as_ref(), change.config.is_some().into(), memory, stored)
 }
 
 /// The events that readers get.

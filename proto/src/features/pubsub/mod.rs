@@ -15,6 +15,7 @@ mod nodes;
 mod notify;
 mod options;
 mod owner;
+mod quota;
 mod requests;
 mod rights;
 mod subscribe;

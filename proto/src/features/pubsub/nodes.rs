@@ -81,6 +81,12 @@ pub struct Used {
     pub memory: usize,
     /// Bytes in the store: the content of items.
     pub stored: usize,
+    /// The part of `memory` that subscriptions and items of other users take.
+    #[serde(default)]
+    pub others_memory: usize,
+    /// The part of `stored` that items of other users take.
+    #[serde(default)]
+    pub others_stored: usize,
 }
 
 /// A node.
@@ -204,6 +210,13 @@ impl Nodes {
         self.used.values().map(|used| used.memory).sum()
     }
 
+    /// Bytes of memory of all nodes: the part of their creators, and the part of other users.
+    pub(super) fn memory_parts(&self) -> (usize, usize) {
+        self.used.values().fold((0, 0), |(own, others), used| {
+            (own + used.memory.saturating_sub(used.others_memory), others + used.others_memory)
+        })
+    }
+
     fn count(&mut self, name: &str, node: &Node, is_new: bool) {
         let creator = node.config.creator.as_ref().map_or("", |creator| creator.as_str());
         let mut used = self.used.remove(creator).unwrap_or_default();
@@ -214,6 +227,10 @@ impl Nodes {
         count(&mut used.nodes, 1);
         count(&mut used.memory, memory);
         count(&mut used.stored, stored);
+        for (_, memory, stored) in node.entries_of_others() {
+            count(&mut used.others_memory, memory);
+            count(&mut used.others_stored, stored);
+        }
         if used.nodes > 0 {
             self.used.insert(creator.to_owned(), used);
         }
@@ -271,14 +288,12 @@ impl Change {
         }
     }
 
-    /// Bytes of memory that the new configuration, members and subscribers need more than before.
+    /// Bytes of memory that the new configuration and members need more than before.
     pub(super) fn more_memory(&self, before: &Config) -> usize {
         let members =
             self.members.iter().filter(|(_, is)| is.is_some()).map(|(jid, _)| 32 + jid.as_str().len());
-        let subscribers =
-            self.subscribers.iter().filter(|(_, is)| is.is_some()).map(|(jid, _)| 32 + jid.as_str().len());
         let config = self.config.as_ref().map_or(0, Config::bytes).saturating_sub(before.bytes());
-        config + members.chain(subscribers).sum::<usize>()
+        config + members.sum::<usize>()
     }
 
     /// Whether it changes nothing.
@@ -341,6 +356,20 @@ impl Node {
         256 + self.config.bytes()
             + self.last.as_ref().map_or(0, String::len)
             + items.chain(members).chain(subscribers).sum::<usize>()
+    }
+
+    /// Subscriptions, and items that the creator has not published: the address, bytes in memory, and bytes in the store.
+    pub(super) fn entries_of_others(&self) -> impl Iterator<Item = (&Jid, usize, usize)> {
+        let items = self.items.iter().filter_map(|item| {
+            let by: &Jid = self.other_publisher(item.by.as_ref())?;
+            Some((by, 48 + item.id.len() + by.as_str().len(), item.bytes))
+        });
+        self.subscribers.keys().map(|jid| (jid, 32 + jid.as_str().len(), 0)).chain(items)
+    }
+
+    /// The publisher of an item, unless it is the account or the creator of the node.
+    pub(super) fn other_publisher<'a>(&self, by: Option<&'a BareJid>) -> Option<&'a BareJid> {
+        by.filter(|_| by != self.config.creator.as_ref())
     }
 
     fn read(&mut self, entry: &str, json: &str) -> Result<(), serde_json::Error> {

@@ -8,6 +8,7 @@ use minidom::Element;
 
 use super::config::SendLast;
 use super::nodes::{Item, Node, Nodes, Subscription};
+use super::quota::is_stranger;
 use super::rights::{is_service, may_read};
 use crate::feature::{Cx, Event, Verdict};
 use crate::machine::{Effect, Env, Out};
@@ -65,6 +66,10 @@ pub(super) struct News {
     events: Vec<Stanza>,
     contacts: Vec<Jid>,
     subscribers: Vec<Jid>,
+    /// Subscribers of an account whom its user does not know. Their events have a budget of their own.
+    strangers: Vec<Jid>,
+    /// Another user has caused the events and has paid for them.
+    is_paid: bool,
 }
 
 impl News {
@@ -85,20 +90,27 @@ impl News {
         let contacts = session.roster.iter().filter(|(contact, item)| {
             item.from && !node.subscribers.contains_key::<Jid>(contact) && sees(contact)
         });
+        let (strangers, subscribers) = subscribers
+            .map(|(jid, _)| jid.clone())
+            .partition(|jid| !is_service(session) && is_stranger(cx, node, jid));
         Self {
             events: events.iter().map(|event| message(session, event)).collect(),
             contacts: contacts.map(|(contact, _)| contact.clone().into()).collect(),
-            subscribers: subscribers.map(|(jid, _)| jid.clone()).collect(),
+            subscribers,
+            strangers,
+            is_paid: false,
         }
     }
 
-    /// Charges the user who causes them at a service. An account pays for its own.
+    /// Charges the user who causes them. An account pays for its own.
     ///
     /// # Errors
     /// `resource-constraint`: the user has sent too much to too many subscribers.
-    pub(super) fn charge(&self, cx: &mut Cx<'_, '_>, by: &Jid) -> Result<(), StanzaError> {
-        let bytes = self.events.iter().map(Stanza::content_bytes).sum::<usize>() * self.subscribers.len();
-        match !is_service(cx.session) || cx.session.may_publish(&by.to_bare(), bytes, cx.env, cx.out) {
+    pub(super) fn charge(&mut self, cx: &mut Cx<'_, '_>, by: &Jid) -> Result<(), StanzaError> {
+        let receivers = self.subscribers.len() + self.strangers.len() + self.contacts.len();
+        let bytes = self.bytes() * (receivers + cx.session.resources.len());
+        self.is_paid = !cx.session.is_own(by);
+        match !self.is_paid || cx.session.may_publish(&by.to_bare(), bytes, cx.env, cx.out) {
             true => Ok(()),
             false => {
                 let text = "You have sent too much to the many subscribers here. Please wait a minute.";
@@ -107,8 +119,24 @@ impl News {
         }
     }
 
+    fn bytes(&self) -> usize {
+        self.events.iter().map(Stanza::content_bytes).sum()
+    }
+
     /// Notifies them.
-    pub(super) fn send(self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+    pub(super) fn send(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+        if self.is_paid {
+            return session.without_charge(|session| self.deliver(session, env, out));
+        }
+        session.charge_sending(self.bytes() * (self.contacts.len() + self.subscribers.len()), env);
+        if !session.may_notify_strangers(self.bytes() * self.strangers.len(), env, out) {
+            self.strangers.clear();
+        }
+        self.deliver(session, env, out);
+    }
+
+    fn deliver(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+        self.subscribers.append(&mut self.strangers);
         for event in self.events {
             let own: Vec<_> = session.available().map(|client| (client.sid, client.jid.clone())).collect();
             for (sid, jid) in own {

@@ -8,8 +8,9 @@ use super::config::Config;
 use super::edit::save;
 use super::nodes::{Affiliation, Change, Node, Nodes, Subscription};
 use super::notify::{self, News};
+use super::quota::{fits, fits_others};
 use super::requests::{named, not_found, sender};
-use super::rights::{fits, is_born_owner, is_service, must_own};
+use super::rights::{is_born_owner, is_service, must_own};
 use super::{approval, subscribe};
 use crate::feature::{Answer, Cx};
 use crate::form::{Form, FormKind, wrong};
@@ -88,6 +89,11 @@ pub(super) fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaEr
         "affiliations" => (affiliate(cx, node, &name, &request)?, None),
         "subscriptions" => {
             let change = subscriptions(cx, iq, node, &name, &request)?;
+            let new = change.subscribers.iter().filter(|(jid, _)| !node.subscribers.contains_key(jid));
+            let more = new.map(|(jid, _)| 32 + jid.as_str().len()).sum();
+            if more > 0 {
+                fits_others(cx, node, sender(iq)?, more, 0)?;
+            }
             told.clone_from(&change.subscribers);
             (change, None)
         }
@@ -102,7 +108,7 @@ pub(super) fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaEr
         "delete" => notify::deleted(&name, &request),
         _ => notify::of_node(event, &name),
     };
-    let news = News::of(cx, node, event.map(event_of).into_iter().collect());
+    let mut news = News::of(cx, node, event.map(event_of).into_iter().collect());
     news.charge(cx, sender(iq)?)?;
     let iq = iq.clone();
     save(cx, change, vec![], move |session, saved, env, out| match saved {

@@ -8,7 +8,8 @@ use minidom::Element;
 use super::config::Config;
 use super::edit::{Edit, edit, save};
 use super::nodes::{Affiliation, Change, Nodes};
-use super::rights::{affiliation, error, fits, may_create, may_publish};
+use super::quota::fits;
+use super::rights::{affiliation, error, may_create, may_publish};
 use super::{items, options, subscribe};
 use crate::feature::{Answer, Cx};
 use crate::features::bookmarks;
@@ -203,7 +204,8 @@ fn retract(cx: &mut Cx<'_, '_>, iq: &Stanza, request: &Element) -> Result<Answer
         }
     }
     let notifies_retract = matches!(request.attr("notify"), Some("1" | "true"));
-    let removal = Edit { node: name, retracted: ids, notifies_retract, ..Edit::default() };
+    let by = Some(from.to_bare()).filter(|by| *by != cx.session.address);
+    let removal = Edit { node: name, by, retracted: ids, notifies_retract, ..Edit::default() };
     let iq = iq.clone();
     edit(cx, removal, move |_, saved, _, out| match saved {
         Ok(()) => out.route(iq.result(None)),

@@ -1,23 +1,14 @@
-//! Permissions to read, publish and configure (XEP-0060 §4), and storage limits of a user.
+//! Permissions to read, publish and configure (XEP-0060 §4).
 
 use jid::{BareJid, Jid};
 
 use super::config::{Access, Publishers};
-use super::nodes::{Affiliation, Node, Nodes, Subscription};
+use super::nodes::{Affiliation, Node, Subscription};
 use crate::feature::{AddressKind, Cx};
 use crate::machine::Env;
 use crate::ns;
 use crate::session::Session;
 use crate::stanza::{Condition, Stanza, StanzaError};
-
-/// Nodes of one user: at the account, and as many at the service.
-pub const NODES_MAX: usize = 256;
-/// Bytes that the nodes of one user may need in memory, so that a copy of the account stays small.
-pub const MEMORY_MAX: usize = 512 * 1024;
-/// Bytes that the items of one user may need in the store.
-pub const STORED_MAX: usize = 16 * 1024 * 1024;
-/// Bytes that all nodes of a service may need in memory.
-pub const SERVICE_MEMORY_MAX: usize = 8 * 1024 * 1024;
 
 /// Whether the nodes belong to the service of a domain, not to an account.
 pub(super) fn is_service(session: &Session) -> bool {
@@ -128,29 +119,4 @@ pub(super) fn may_create(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<Option<BareJid>
             Err(Condition::Forbidden.text("Only people with an account on this server can create nodes."))
         }
     }
-}
-
-/// Whether a user's nodes may grow by this much. `nodes` is the state before that.
-pub(super) fn fits(
-    all: &Nodes,
-    creator: Option<&BareJid>,
-    more_nodes: usize,
-    more_memory: usize,
-    more_stored: usize,
-) -> Result<(), StanzaError> {
-    let used = all.used_by(creator);
-    let text = match () {
-        () if used.nodes + more_nodes > NODES_MAX => format!("You may have {NODES_MAX} nodes here."),
-        () if used.stored + more_stored > STORED_MAX => {
-            format!("Your items may have {} MiB here. Remove some first.", STORED_MAX >> 20)
-        }
-        () if used.memory + more_memory > MEMORY_MAX => {
-            "You have too many items and subscribers here. Remove some first.".to_owned()
-        }
-        () if creator.is_some() && all.memory() + more_memory > SERVICE_MEMORY_MAX => {
-            "This service is full.".to_owned()
-        }
-        () => return Ok(()),
-    };
-    Err(Condition::ResourceConstraint.text(text))
 }

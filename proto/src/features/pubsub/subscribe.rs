@@ -7,8 +7,9 @@ use minidom::Element;
 use super::config::Access;
 use super::edit::save;
 use super::nodes::{Affiliation, Change, Node, Nodes, Subscription};
+use super::quota::fits_others;
 use super::requests::{named, not_found, sender};
-use super::rights::{affiliation, error, fits, is_service, may_read};
+use super::rights::{affiliation, error, is_service, may_read};
 use super::{approval, notify, options};
 use crate::feature::{Answer, Cx};
 use crate::form::Form;
@@ -16,7 +17,7 @@ use crate::ns;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use crate::xml::{Build, el};
 
-/// Subscriptions of one user to one node, each for another client. They use up the memory that the owner of the node has.
+/// Subscriptions of one user to one node, each for another client.
 const OF_ONE_MAX: usize = 8;
 
 /// The name of a subscription's state; of none if there is no subscription.
@@ -81,7 +82,9 @@ pub(super) fn subscribe(
         let text = format!("You have {OF_ONE_MAX} subscriptions to this node. End one of them first.");
         return Err(error(Condition::PolicyViolation, "too-many-subscriptions", text));
     }
-    fits(nodes, node.config.creator.as_ref(), 0, 32 + jid.as_str().len(), 0)?;
+    if !node.subscribers.contains_key(&jid) {
+        fits_others(cx, node, &jid, 32 + jid.as_str().len(), 0)?;
+    }
     let answer = iq.result(Some(&answer(state)));
     let subscribers = vec![(jid.clone(), Some(state))];
     let silent = delivers.map(|delivers| (jid.clone(), !delivers)).into_iter().collect();

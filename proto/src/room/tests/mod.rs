@@ -14,6 +14,7 @@ mod quota;
 mod registering;
 mod scaling;
 mod storing;
+mod strangers;
 mod talking;
 mod together;
 mod versions;
@@ -23,6 +24,7 @@ use std::collections::BTreeMap;
 use minidom::Element;
 
 use crate::ns;
+use crate::options::RoomCreators;
 use crate::stanza::{Condition, Stanza};
 use crate::testing::World;
 
@@ -33,10 +35,17 @@ const HAG: &str = "hag66@shakespeare.lit/pda";
 const HECATE: &str = "hecate@shakespeare.lit/broom";
 
 /// A world, and what everybody in it has yet to read.
-#[derive(Default)]
 struct Scene {
     world: World,
     unread: BTreeMap<String, Vec<Stanza>>,
+}
+
+impl Default for Scene {
+    fn default() -> Self {
+        let mut world = World::default();
+        world.options.domains[0].room_creators = RoomCreators::Anyone;
+        Self { world, unread: BTreeMap::new() }
+    }
 }
 
 impl Scene {

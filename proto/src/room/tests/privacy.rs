@@ -86,12 +86,15 @@ fn answers_to_outsiders_do_not_depend_on_the_content() {
             &format!("<message to='{{room}}' type='groupchat'><body>Hail</body>{mention}</message>"),
         );
         assert_eq!(received(&mut used, "macbeth@glamis.lit"), "");
-        used.forget();
         for request in requests() {
-            empty.says(OUTSIDER, &request);
-            used.says(OUTSIDER, &request);
-            assert_eq!(received(&mut used, OUTSIDER), received(&mut empty, OUTSIDER), "{item}: {request}");
-            assert!(used.unread.is_empty(), "{item}: {request}");
+            let stanza = crate::testing::stanza(&request.replace("{room}", ROOM))
+                .with_from(jid::Jid::new(OUTSIDER).unwrap());
+            let [expected, got] = [&mut empty, &mut used].map(|scene| {
+                scene.world.arrives_stanza(stanza.clone());
+                std::mem::take(&mut scene.world.outside)
+            });
+            assert_eq!(got, expected, "{item}: {request}");
+            assert!(got.iter().all(|answer| answer.to == stanza.from), "{item}: {request}");
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::stream::StreamCondition;
 const PHONE: &str = "juliet@capulet.lit/phone";
 
 /// Romeo and Juliet, whose sessions can be resumed by these ids.
-fn managed_lovers(world: &mut World) -> (Client, Client, String) {
+pub(super) fn managed_lovers(world: &mut World) -> (Client, Client, String) {
     let (romeo, juliet) = lovers(world);
     let (id, max) = world.enables(juliet, true, None);
     assert_eq!(max, 600);
@@ -477,7 +477,8 @@ fn many_clients_of_one_account_share_the_limit() {
     for (count, is_cut) in [(4, false), (8, true)] {
         let mut world = World::default();
         world.options.limits.resume_queue_bytes_max = 100_000;
-        let romeo = world.enter("romeo@montague.lit/orchard");
+        let (romeo, juliet) = lovers(&mut world);
+        world.closes(juliet);
         for number in 0..count {
             let client = world.enter(&format!("juliet@capulet.lit/{number}"));
             world.enables(client, true, None);

@@ -12,6 +12,7 @@ mod remote;
 mod removal;
 mod roster;
 mod safe;
+mod strangers;
 mod subscriptions;
 mod waiting;
 

@@ -2,6 +2,7 @@
 
 mod rules;
 mod service;
+mod strangers;
 
 use crate::store::{Key, Write, collection};
 use crate::testing::{Client, World};

@@ -1,0 +1,72 @@
+//! Limits for users without an affiliation: new rooms, places and registrations. They cannot use up what members need.
+
+use jid::BareJid;
+use minidom::Element;
+
+use super::Room;
+use super::affiliations::Affiliation;
+use crate::machine::Env;
+use crate::ns;
+use crate::options::RoomCreators;
+use crate::stanza::{Condition, StanzaError};
+
+/// Members have `room_occupants_max` divided by this number as additional places.
+const RESERVE_SHARES: usize = 20;
+
+impl Room {
+    /// Checks that a user may create this room. `x` is the user's request to enter.
+    ///
+    /// # Errors
+    /// `not-allowed` (XEP-0045 §10.1.1).
+    pub(super) fn may_create(
+        &self,
+        user: &BareJid,
+        x: Option<&Element>,
+        env: &Env<'_>,
+    ) -> Result<(), StanzaError> {
+        let (options, home) = (env.options, user.domain().as_str());
+        let has_account =
+            options.domain(home).is_some() && !x.is_some_and(|x| x.has_child("guest", ns::GUEST));
+        let domain = options.conference(self.address.domain().as_str());
+        let may = match domain.map(|domain| domain.room_creators).unwrap_or_default() {
+            RoomCreators::Accounts => has_account,
+            RoomCreators::Components => has_account || options.component(home).is_some(),
+            RoomCreators::Anyone => true,
+        };
+        let text = "This room does not exist. You need an account on this server to create it.";
+        if may || self.is_service_admin(user, env) { Ok(()) } else { Err(Condition::NotAllowed.text(text)) }
+    }
+
+    /// Whether no administrator has made this user a member.
+    pub(super) fn is_stranger(&self, user: &BareJid, env: &Env<'_>) -> bool {
+        let entry = self.affiliations.get(user);
+        entry.is_none_or(|entry| entry.self_registered || entry.affiliation < Affiliation::Member)
+            && !self.is_service_admin(user, env)
+    }
+
+    /// Whether the limit of the service allows one more connection of this user. Another server may fill half of the room.
+    pub(super) fn has_place_for(&self, user: &BareJid, env: &Env<'_>) -> bool {
+        let (taken, max) = (self.occupants.seats_len(), env.options.limits.room_occupants_max);
+        if !self.is_stranger(user, env) {
+            return taken < max.saturating_add(max / RESERVE_SHARES);
+        }
+        let origin = env.options.origin(user);
+        let of_origin = || {
+            let related = self.occupants.iter().filter(|who| env.options.origin(&who.user) == origin);
+            related.map(|who| who.seats.len()).sum::<usize>()
+        };
+        taken < max && (taken <= max / 2 || !env.options.is_foreign(user) || of_origin() <= max / 2)
+    }
+
+    /// Whether one more stranger can register. Strangers have half as many entries as administrators, and one origin a quarter of those.
+    pub(super) fn takes_registration(&self, user: &BareJid, env: &Env<'_>) -> bool {
+        let (origin, max) = (env.options.origin(user), env.options.limits.room_affiliations_max / 2);
+        let related = self.self_registered().filter(|other| env.options.origin(other) == origin);
+        self.self_registered().count() < max && related.count() < max.div_ceil(4)
+    }
+
+    /// The number of affiliations that count against `room_affiliations_max`.
+    pub(super) fn granted_len(&self) -> usize {
+        self.affiliations.len() - self.self_registered().count()
+    }
+}

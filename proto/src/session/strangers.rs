@@ -1,0 +1,134 @@
+//! The shares of strangers in the queues of an account. Strangers cannot use up what the user and the contacts need.
+
+use std::collections::BTreeMap;
+
+use jid::Jid;
+use serde::{Deserialize, Serialize};
+
+use super::{Change, Session};
+use crate::feature::{FeatureChange, State};
+use crate::machine::{Env, Machine, Out};
+use crate::stanza::Stanza;
+use crate::store::{Key, Write, collection};
+
+/// Bytes of the subscription requests that wait for the user's answer; each login brings them again.
+const REQUESTS_BYTES_MAX: usize = 1024 * 1024;
+/// One origin may have the subscription requests divided by this number.
+const REQUESTS_SHARES: usize = 4;
+/// In a full offline store, an origin may still have `offline_messages_max` divided by this number.
+const OFFLINE_SHARES: u64 = 100;
+
+/// The relation of another address to the user. Each has budgets of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Relation {
+    /// An address in the roster, a client of the user, or the user's server.
+    Contact,
+    /// An address to which a client sends its presence directly: mostly a room that the user has entered.
+    Room,
+    /// Any other address.
+    Stranger,
+}
+
+/// The number of messages that each origin of strangers has stored since the offline store is half full.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OfflineSenders(BTreeMap<String, u64>);
+
+impl State for OfflineSenders {
+    /// The origin of one more message; `None` resets all numbers.
+    type Change = Option<String>;
+    const NAME: &'static str = "offline-senders";
+
+    fn apply(&mut self, origin: Option<String>) {
+        match origin {
+            Some(origin) => *self.0.entry(origin).or_default() += 1,
+            None => self.0.clear(),
+        }
+    }
+}
+
+impl Session {
+    /// The relation of a sender or receiver. The bare address of the account counts as a stranger, because strangers can cause its
+    /// messages: carbon copies, and requests to approve a subscription.
+    pub(crate) fn relation(&self, other: Option<&Jid>) -> Relation {
+        let Some(other) = other else { return Relation::Contact };
+        let is_server = other.node().is_none() && other.domain() == self.address.domain();
+        if is_server
+            || (other.is_full() && self.is_own(other))
+            || self.roster.item(&other.to_bare()).is_some()
+        {
+            return Relation::Contact;
+        }
+        let mut directed = self.resources.iter().flat_map(|client| &client.directed);
+        match directed.any(|to| to.node() == other.node() && to.domain() == other.domain()) {
+            true => Relation::Room,
+            false => Relation::Stranger,
+        }
+    }
+
+    /// Whether a stranger has sent this stanza.
+    pub(super) fn is_from_stranger(&self, stanza: &Stanza) -> bool {
+        self.relation(stanza.from.as_ref()) == Relation::Stranger
+    }
+
+    /// Whether the offline store takes this message. Above its limit it has a reserve for contacts, who may use all of it.
+    /// Strangers who have not filled the store may use half of the reserve.
+    pub(crate) fn has_room(&self, message: &Stanza, env: &Env<'_>) -> bool {
+        let max = env.options.limits.offline_messages_max as u64;
+        match self.offline.count.checked_sub(max) {
+            _ if self.anonymous => false,
+            None => true,
+            Some(excess) if self.relation(message.from.as_ref()) == Relation::Contact => excess < max,
+            Some(excess) => excess < max / 2 && self.origin_with_share(message, env).is_some(),
+        }
+    }
+
+    /// Counts a message that is about to be stored. Returns the write of the new numbers, if they have changed.
+    pub(super) fn count_sender(
+        &mut self,
+        message: &Stanza,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) -> Option<Write> {
+        let change = if self.offline.count < env.options.limits.offline_messages_max as u64 / 2 {
+            self.features.get::<OfflineSenders>().map(|_| None)?
+        } else if self.relation(message.from.as_ref()) == Relation::Contact {
+            return None;
+        } else {
+            Some(self.origin_with_share(message, env)?.to_owned())
+        };
+        self.commit(Change::Feature(FeatureChange::new::<OfflineSenders>(&change)), out);
+        let (key, name) = (Key::new(collection::FEATURES, self.address.as_str()), OfflineSenders::NAME);
+        Some(match self.features.json(name) {
+            Some(json) => Write::SetField(key, name.to_owned(), json.into_bytes()),
+            None => Write::RemoveField(key, name.to_owned()),
+        })
+    }
+
+    /// The origin of a message, unless it has used up its share of the offline store.
+    fn origin_with_share<'a>(&self, message: &'a Stanza, env: &Env<'_>) -> Option<&'a str> {
+        let (origin, max) =
+            (env.options.origin(message.from.as_ref()?), env.options.limits.offline_messages_max);
+        let senders = self.features.get::<OfflineSenders>();
+        let count = senders.and_then(|senders| senders.0.get(origin)).copied().unwrap_or_default();
+        (count < max as u64 / OFFLINE_SHARES && senders.is_none_or(|senders| senders.0.len() < max))
+            .then_some(origin)
+    }
+
+    /// Whether one more subscription request of this sender can wait for the user's answer. Contacts have as much space again.
+    pub(super) fn takes_request(&self, from: &Jid, env: &Env<'_>) -> bool {
+        let (origin, count_max) = (env.options.origin(from), env.options.limits.roster_items_max);
+        let (mut all, mut own) = (0, 0);
+        for (sender, request) in &self.requests {
+            all += request.bytes();
+            own += if env.options.origin(sender) == origin { request.bytes() } else { 0 };
+        }
+        match self.relation(Some(from)) {
+            Relation::Contact => all <= 2 * REQUESTS_BYTES_MAX,
+            Relation::Room | Relation::Stranger => {
+                all <= REQUESTS_BYTES_MAX
+                    && own <= REQUESTS_BYTES_MAX / REQUESTS_SHARES
+                    && self.requests.len() < count_max
+            }
+        }
+    }
+}
