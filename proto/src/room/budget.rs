@@ -40,15 +40,15 @@ const USERS_MAX: usize = 10_000;
 pub(super) struct Budget {
     /// By user, or by origin while the table is half full.
     users: BTreeMap<String, Share>,
-    members: Common,
-    strangers: Common,
+    members: GroupBudget,
+    strangers: GroupBudget,
     /// The time of the last charge.
     charged: Duration,
 }
 
 /// The remaining budgets that a group of users has in common.
 #[derive(Clone, Debug, Default)]
-struct Common {
+struct GroupBudget {
     /// For users who have used up their own budget for presences.
     presences: TokenBucket,
     /// For changes of roles, affiliations and the configuration.
@@ -115,7 +115,7 @@ impl Budget {
 
 impl Room {
     /// The common budgets of the user's group. Moderators count as members.
-    fn common(&mut self, user: &BareJid, env: &Env<'_>) -> &mut Common {
+    fn common(&mut self, user: &BareJid, env: &Env<'_>) -> &mut GroupBudget {
         match self.is_stranger(user, env)
             && self.occupants.of_user(user).all(|who| who.role != Role::Moderator)
         {
