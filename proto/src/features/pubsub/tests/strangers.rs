@@ -14,8 +14,25 @@ fn is_accepted(world: &mut World, from: &str, to: &str, request: &str) -> bool {
     world.outside[0].kind.type_name() == Some("result")
 }
 
-fn subscribes(world: &mut World, user: &str, to: &str) -> bool {
-    let jid = format!("{}{user}/{}", "u".repeat(1_000), "r".repeat(1_000));
+fn long_jid(domain: &str) -> String {
+    format!("{}@{domain}/{}", "u".repeat(1_000), "r".repeat(1_000))
+}
+
+/// Stores as many subscriptions as each of these servers may have, and loads the nodes again.
+fn fill(world: &mut World, place: &str, servers: &[&str]) {
+    for server in servers {
+        for number in 0..64 {
+            let field = format!("pubsub\n{NODE}\ns{}", long_jid(&format!("d{number}.{server}")));
+            let write =
+                Write::SetField(Key::new(collection::FEATURES, place), field, b"\"subscribed\"".to_vec());
+            world.store.write(&[write]).unwrap();
+        }
+    }
+    world.lose(std::sync::Arc::new(|_| true));
+}
+
+fn subscribes(world: &mut World, domain: &str, to: &str) -> bool {
+    let jid = long_jid(domain);
     is_accepted(world, &jid, to, &format!("<subscribe node='{NODE}' jid='{jid}'/>"))
 }
 
@@ -25,12 +42,11 @@ fn subscribers_do_not_stop_the_owner_from_publishing() {
         let mut world = World::default();
         let juliet = world.enter("juliet@capulet.lit/balcony");
         asks(&mut world, juliet, "set", place, &(publish("a", "1") + &options("open", "1")));
-        let accepted = [0, 1, 2, 3, 4].map(|server| {
-            (0..70)
-                .take_while(|user| subscribes(&mut world, &format!("@d{user}.evil{server}.lit"), place))
-                .count()
-        });
-        assert!(accepted[0] < 70 && accepted[3] == accepted[0] && accepted[4] < 5, "{accepted:?}");
+        fill(&mut world, place, &["evil0.lit"]);
+        assert!(!subscribes(&mut world, "evil0.lit", place) && subscribes(&mut world, "good.lit", place));
+        fill(&mut world, place, &["evil1.lit", "evil2.lit", "evil3.lit"]);
+        assert!(!subscribes(&mut world, "evil4.lit", place));
+        let juliet = world.bind("juliet@capulet.lit/balcony");
         world.options.limits.work_per_minute_max = 600;
         for id in ["a", "b", "c"] {
             let answer =
@@ -45,7 +61,7 @@ fn subscribers_do_not_stop_the_owner_from_publishing() {
             place,
             &format!("<affiliations node='{NODE}'>{member}</affiliations>"),
         );
-        assert!(subscribes(&mut world, "@evil0.lit", place), "a member has a reserve");
+        assert!(subscribes(&mut world, "evil0.lit", place), "a member has a reserve");
     }
 }
 
@@ -62,13 +78,17 @@ fn items_of_strangers_do_not_stop_the_owner_from_publishing() {
             place,
             &format!("<create node='{NODE}'/><configure>{open}</configure>"),
         );
-        let item = |number: usize| publish(&format!("{number}{}", "€".repeat(1_000)), "1");
-        assert!((0..200).any(|number| !is_accepted(
+        let item = |number: usize| {
+            let one =
+                |index| format!("<item id='{number}-{index}{}'><a xmlns='urn:a'/></item>", "€".repeat(1_000));
+            format!("<publish node='{NODE}'>{}</publish>", (0..40).map(one).collect::<String>())
+        };
+        assert!((0..5).any(|number| !is_accepted(
             &mut world,
             &format!("u@evil{number}.lit"),
             place,
             &item(number)
         )));
-        assert!(asks(&mut world, juliet, "set", place, &item(200)).contains("type='result'"));
+        assert!(asks(&mut world, juliet, "set", place, &item(5)).contains("type='result'"));
     }
 }
