@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 
 use crate::archive::conversation;
-use crate::wire::byte_list;
+use crate::wire::{VariantSince, byte_list};
 
 /// A named set of stored things of one shape, one per owner.
 pub type Collection = &'static str;
@@ -182,9 +182,27 @@ pub enum Write {
     RemoveEntry(Key, u64),
     /// Removes a thing of any shape, whole.
     Remove(Key),
+    /// Sets a document if it has the expected value. The other writes of the batch take effect in both cases.
+    Swap(#[serde(with = "VariantSince::<5>")] Box<Swap>),
+}
+
+/// An atomic compare-and-set of a document. The writer reads the document afterwards to learn the result.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Swap {
+    /// The document.
+    pub key: Key,
+    /// The value that the document must have. `None`: the document must not exist.
+    pub expected: Option<Vec<u8>>,
+    /// The new value.
+    pub value: Vec<u8>,
 }
 
 impl Write {
+    /// A compare-and-set: see [`Swap`].
+    pub fn swap(key: Key, expected: Option<Vec<u8>>, value: Vec<u8>) -> Self {
+        Self::Swap(Box::new(Swap { key, expected, value }))
+    }
+
     /// The key that the write changes.
     pub fn key(&self) -> &Key {
         match self {
@@ -195,6 +213,7 @@ impl Write {
             | Self::Trim(key, _)
             | Self::RemoveEntry(key, _)
             | Self::Remove(key) => key,
+            Self::Swap(swap) => &swap.key,
         }
     }
 }

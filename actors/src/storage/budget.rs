@@ -62,6 +62,7 @@ fn payload(write: &Write) -> usize {
     match write {
         Write::Put(_, value) | Write::Append(_, _, value) => value.len(),
         Write::SetField(_, field, value) => field.len() + value.len(),
+        Write::Swap(swap) => swap.expected.as_ref().map_or(0, Vec::len) + swap.value.len(),
         Write::RemoveField(_, field) => field.len(),
         Write::Trim(..) | Write::RemoveEntry(..) | Write::Remove(_) => 0,
     }

@@ -161,6 +161,12 @@ impl State {
             Write::Put(key, value) => {
                 self.documents.insert(place(key), value);
             }
+            Write::Swap(swap) => {
+                let place = place(swap.key);
+                if self.documents.get(&place) == swap.expected.as_ref() {
+                    self.documents.insert(place, swap.value);
+                }
+            }
             Write::SetField(key, field, value) => {
                 self.maps.entry(place(key)).or_default().insert(field, value);
             }

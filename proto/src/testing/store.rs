@@ -98,6 +98,12 @@ impl MemoryStore {
             Write::RemoveEntry(_, id) => {
                 self.entries(key).remove(id);
             }
+            Write::Swap(swap) => {
+                if self.ask(&Query::Document(swap.key.clone())) == Ok(Reply::Document(swap.expected.clone()))
+                {
+                    self.things.insert(key, Thing::Document(swap.value.clone()));
+                }
+            }
             Write::Remove(_) => {
                 self.things.remove(&key);
             }

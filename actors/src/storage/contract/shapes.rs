@@ -6,6 +6,7 @@ use super::{Subject, all, document, log, map};
 
 pub(super) async fn play(store: &Subject) {
     a_document_is_what_was_put_last(store).await;
+    a_swap_needs_the_expected_value(store).await;
     a_map_has_its_fields_in_order(store).await;
     a_log_gives_pages_from_both_ends(store).await;
     a_log_tells_the_size_of_each_part(store).await;
@@ -16,6 +17,21 @@ pub(super) async fn play(store: &Subject) {
     any_text_can_be_an_owner_or_a_field(store).await;
     removal_takes_a_thing_whole_and_nothing_else(store).await;
     a_large_batch_is_written_whole(store).await;
+}
+
+async fn a_swap_needs_the_expected_value(store: &Subject) {
+    let owner = "swap@capulet.lit";
+    let cases = [
+        (Some(0), 1, None),
+        (None, 2, Some(2)),
+        (None, 3, Some(2)),
+        (Some(3), 4, Some(2)),
+        (Some(2), 5, Some(5)),
+    ];
+    for (expected, value, stored) in cases {
+        store.write([Write::swap(document(owner), expected.map(|byte| vec![byte]), vec![value])]).await;
+        assert_eq!(store.document(owner).await, stored.map(|byte| vec![byte]));
+    }
 }
 
 async fn a_document_is_what_was_put_last(store: &Subject) {

@@ -61,6 +61,9 @@ statements! {
         + (SELECT count(*) FROM entries WHERE owner = $1 AND collection = $2)";
     Put = "INSERT INTO documents (owner, collection, value) VALUES ($1, $2, $3)
         ON CONFLICT (owner, collection) DO UPDATE SET value = excluded.value";
+    PutIfAbsent = "INSERT INTO documents (owner, collection, value) VALUES ($1, $2, $3)
+        ON CONFLICT (owner, collection) DO NOTHING";
+    PutIfEqual = "UPDATE documents SET value = $3 WHERE owner = $1 AND collection = $2 AND value = $4";
     SetField = "INSERT INTO fields (owner, collection, field, value) VALUES ($1, $2, $3, $4)
         ON CONFLICT (owner, collection, field) DO UPDATE SET value = excluded.value";
     RemoveField = "DELETE FROM fields WHERE owner = $1 AND collection = $2 AND field = $3";
@@ -146,6 +149,10 @@ pub(super) fn apply<'a>(session: &'a Session, write: &'a Write, steps: &mut Vec<
     let field = |field: &'a String| Value::Bytes(field.as_bytes());
     let (sql, values) = match write {
         Write::Put(key, value) => (Sql::Put, of(key, &[Value::Bytes(value)])),
+        Write::Swap(swap) => match &swap.expected {
+            None => (Sql::PutIfAbsent, of(&swap.key, &[Value::Bytes(&swap.value)])),
+            Some(old) => (Sql::PutIfEqual, of(&swap.key, &[Value::Bytes(&swap.value), Value::Bytes(old)])),
+        },
         Write::SetField(key, name, value) => (Sql::SetField, of(key, &[field(name), Value::Bytes(value)])),
         Write::RemoveField(key, name) => (Sql::RemoveField, of(key, &[field(name)])),
         Write::Append(key, number, value) => (

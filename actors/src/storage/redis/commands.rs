@@ -128,6 +128,10 @@ pub(super) fn write(batch: &Batch, mark: Option<Mark>, prefix: &str, by: By) -> 
 fn change(write: &Write, mut command: impl FnMut(&str, &[&[u8]])) {
     match write {
         Write::Put(_, value) => command("SET", &[value]),
+        Write::Swap(swap) => match &swap.expected {
+            None => command("SETNX", &[&swap.value]),
+            Some(expected) => command("SWAP", &[expected, &swap.value]),
+        },
         Write::SetField(_, field, value) => command("HSET", &[field.as_bytes(), value]),
         Write::RemoveField(_, field) => command("HDEL", &[field.as_bytes()]),
         Write::Append(_, id, value) => {

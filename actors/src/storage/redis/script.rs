@@ -8,6 +8,7 @@ use redis::{Cmd, Script, cmd};
 /// A batch. `ARGV[1]` is the epoch, or empty; with an epoch `KEYS[1]` is the fence. `ARGV[2]` is the number of its mark, or
 /// empty, and `ARGV[3]` says how many keys keep it, which come next. Each further key is what one command changes; its
 /// name, the number of its arguments and these stand in `ARGV`. Yields 0 if the fence is higher.
+/// The script itself implements the command `SWAP expected value`.
 ///
 /// Marks are set last: a command that fails ends the script, and the batch is not counted as written.
 const BATCH: &str = "
@@ -22,7 +23,11 @@ end
 local at = 4
 for k = first + marks, #KEYS do
   local count = tonumber(ARGV[at + 1])
-  redis.call(ARGV[at], KEYS[k], unpack(ARGV, at + 2, at + 1 + count))
+  if ARGV[at] ~= 'SWAP' then
+    redis.call(ARGV[at], KEYS[k], unpack(ARGV, at + 2, at + 1 + count))
+  elseif redis.call('GET', KEYS[k]) == ARGV[at + 2] then
+    redis.call('SET', KEYS[k], ARGV[at + 3])
+  end
   at = at + 2 + count
 end
 for k = first, first + marks - 1 do redis.call('SET', KEYS[k], ARGV[2], 'EX', 3600) end

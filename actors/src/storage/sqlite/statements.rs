@@ -206,6 +206,18 @@ pub(super) fn apply(connection: &Connection, write: &Write) -> rusqlite::Result<
             "INSERT OR REPLACE INTO documents (owner, collection, value) VALUES (?1, ?2, ?3)",
             params![key.owner, key.collection, value],
         ),
+        Write::Swap(swap) => match &swap.expected {
+            None => run(
+                connection,
+                "INSERT OR IGNORE INTO documents (owner, collection, value) VALUES (?1, ?2, ?3)",
+                params![swap.key.owner, swap.key.collection, swap.value],
+            ),
+            Some(expected) => run(
+                connection,
+                "UPDATE documents SET value = ?3 WHERE owner = ?1 AND collection = ?2 AND value = ?4",
+                params![swap.key.owner, swap.key.collection, swap.value, expected],
+            ),
+        },
         Write::SetField(key, field, value) => run(
             connection,
             "INSERT OR REPLACE INTO fields (owner, collection, field, value) VALUES (?1, ?2, ?3, ?4)",
