@@ -3,17 +3,37 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_proto::sasl::{Credentials, Keys};
 
-/// Reads `SCRAM-SHA-1$ROUNDS:SALT$STORED:SERVER SCRAM-SHA-256$ROUNDS:SALT$STORED:SERVER`, and the same for SCRAM-SHA-512 if it
-/// follows. Anything else is a password.
+/// The most PBKDF2 iterations of imported keys. Each login with PLAIN runs them on the server.
+const ITERATIONS_MAX: u32 = 1_000_000;
+
+/// Whether a text looks like SCRAM keys or another common password hash. Such a text must never become a password.
+pub(crate) fn looks_like_keys(text: &str) -> bool {
+    const PARTS: [&str; 4] = ["SCRAM-SHA", "SCRAM_SHA", "{SCRAM", "SCRAM=="];
+    const PREFIXES: [&str; 10] =
+        ["$2A$", "$2B$", "$2Y$", "$5$", "$6$", "$ARGON2", "$PBKDF2", "{SSHA", "{SHA", "{CRYPT}"];
+    let text = text.trim().to_ascii_uppercase();
+    PARTS.iter().any(|part| text.contains(part))
+        || PREFIXES.iter().any(|prefix| text.starts_with(prefix))
+        || (text.starts_with("SCRAM") && text.contains('$') && text.contains(':'))
+}
+
+/// Reads sets of keys such as `SCRAM-SHA-1$ROUNDS:SALT$STORED:SERVER`, for SHA-1, SHA-256 and SHA-512 in any order.
+/// `None`: there is no set, a set is malformed, or a hash occurs twice.
 pub(crate) fn read(text: &str) -> Option<Credentials> {
-    let mut sets = text.split_ascii_whitespace();
-    let sha1 = keys(sets.next()?.strip_prefix("SCRAM-SHA-1$")?, 20)?;
-    let sha256 = keys(sets.next()?.strip_prefix("SCRAM-SHA-256$")?, 32)?;
-    let sha512 = match sets.next() {
-        Some(set) => Some(keys(set.strip_prefix("SCRAM-SHA-512$")?, 64)?),
-        None => None,
-    };
-    sets.next().is_none().then_some(Credentials { sha1, sha256, sha512, disabled: false })
+    let mut credentials = Credentials::default();
+    for set in text.split_ascii_whitespace() {
+        let (name, rest) = set.split_once('$')?;
+        let (field, bytes) = match name {
+            "SCRAM-SHA-1" => (&mut credentials.sha1, 20),
+            "SCRAM-SHA-256" => (&mut credentials.sha256, 32),
+            "SCRAM-SHA-512" => (&mut credentials.sha512, 64),
+            _ => return None,
+        };
+        if field.replace(keys(rest, bytes)?).is_some() {
+            return None;
+        }
+    }
+    (credentials != Credentials::default()).then_some(credentials)
 }
 
 fn keys(text: &str, bytes: usize) -> Option<Keys> {
@@ -23,7 +43,7 @@ fn keys(text: &str, bytes: usize) -> Option<Keys> {
     let key = |text: &str| STANDARD.decode(text).ok().filter(|key| key.len() == bytes);
     Some(Keys {
         salt: STANDARD.decode(salt).ok().filter(|salt| !salt.is_empty())?,
-        iterations: iterations.parse().ok().filter(|rounds| *rounds > 0)?,
+        iterations: iterations.parse().ok().filter(|rounds| (1..=ITERATIONS_MAX).contains(rounds))?,
         stored_key: key(stored)?,
         server_key: key(server)?,
     })
@@ -42,15 +62,28 @@ mod tests {
     #[test]
     fn keys_are_read_as_rfc_5803_writes_them() {
         let credentials = Credentials::derive("pencil", [7; 32], 2).unwrap();
-        let [sha1, sha256] =
-            [text("SCRAM-SHA-1", &credentials.sha1), text("SCRAM-SHA-256", &credentials.sha256)];
+        let [sha1, sha256] = [
+            text("SCRAM-SHA-1", credentials.sha1.as_ref().unwrap()),
+            text("SCRAM-SHA-256", credentials.sha256.as_ref().unwrap()),
+        ];
         let sha512 = text("SCRAM-SHA-512", credentials.sha512.as_ref().unwrap());
         assert_eq!(read(&format!("{sha1} {sha256} {sha512}")).as_ref(), Some(&credentials));
-        assert_eq!(read(&format!("{sha1} {sha256}")), Some(Credentials { sha512: None, ..credentials }));
-        for password in
-            ["pencil", "a b", &sha1, &format!("{sha256} {sha1}"), &format!("{sha1} SCRAM-SHA-256$1:$:")]
-        {
-            assert_eq!(read(password), None, "{password}");
+        let two = Credentials { sha512: None, ..credentials };
+        assert_eq!(read(&format!("{sha256} {sha1}")).as_ref(), Some(&two));
+        assert_eq!(read(&sha1), Some(Credentials { sha256: None, ..two }));
+        let malformed = [
+            format!("{sha1} {sha1}"),
+            format!("{sha1} SCRAM-SHA-256$1:$:"),
+            format!("'{sha1}'"),
+            sha1.to_lowercase(),
+            sha1.replace("SHA-1", "MD5"),
+            sha1.replace("$2:", "$4000000000:"),
+        ];
+        for text in malformed {
+            assert!(looks_like_keys(&text) && read(&text).is_none(), "{text}");
+        }
+        for password in ["pencil", "a b", "scrambled egg$", " "] {
+            assert!(!looks_like_keys(password) && read(password).is_none(), "{password}");
         }
     }
 }

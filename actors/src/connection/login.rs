@@ -5,7 +5,7 @@
 
 use actix::{ActorFutureExt, AsyncContext, Context, SpawnHandle, WrapFuture};
 use muster_proto::features::account;
-use muster_proto::sasl::{Credentials, Keys};
+use muster_proto::sasl::Credentials;
 use muster_proto::session::SessionRequest;
 use muster_proto::stream::{StreamCondition, StreamError};
 
@@ -21,8 +21,8 @@ pub(super) struct LogIn {
     pass: Option<Pass>,
     /// The revision of all credentials before the first look-up.
     revision: Option<u64>,
-    /// The keys of the last account that was found.
-    keys: Option<Keys>,
+    /// The fingerprint of the password of the last account that was found.
+    keys: Option<Vec<u8>>,
 }
 
 impl Socket {
@@ -37,7 +37,7 @@ impl Socket {
     pub(super) fn note_credentials(&mut self, revision: u64, found: &Credentials) {
         if let Some(log_in) = &mut self.log_in {
             log_in.revision.get_or_insert(revision);
-            log_in.keys = Some(found.sha256.clone());
+            log_in.keys = Some(found.fingerprint());
         }
     }
 
@@ -54,7 +54,9 @@ impl Socket {
         ctx.spawn(stored.into_actor(self).map(move |stored, socket, ctx| {
             let (condition, why) = match stored.and_then(account::credentials) {
                 _ if socket.state != State::Open => return,
-                Ok(Some(stored)) if !stored.disabled && stored.sha256 == keys => return socket.ask(request),
+                Ok(Some(stored)) if !stored.disabled && stored.fingerprint() == keys => {
+                    return socket.ask(request);
+                }
                 Ok(_) => (StreamCondition::NotAuthorized, "please log in again"),
                 Err(_) => (
                     StreamCondition::ResourceConstraint,

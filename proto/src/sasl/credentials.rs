@@ -42,7 +42,8 @@ pub fn prepare(password: &str) -> Result<String, PasswordError> {
 }
 
 /// The hash of a SCRAM mechanism.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Hash {
     /// SCRAM-SHA-1 (RFC 5802).
     Sha1,
@@ -53,6 +54,9 @@ pub enum Hash {
 }
 
 impl Hash {
+    /// All hashes, in the order of preference for the check of a password.
+    pub const ALL: [Self; 3] = [Self::Sha256, Self::Sha1, Self::Sha512];
+
     /// `H(bytes)`.
     pub(crate) fn digest(self, bytes: &[u8]) -> Vec<u8> {
         match self {
@@ -94,16 +98,21 @@ impl Hash {
     }
 }
 
-/// The stored form of a password.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The stored form of a password. An imported account can lack the keys of any hash.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
     /// For SCRAM-SHA-1.
-    pub sha1: Keys,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sha1: Option<Keys>,
     /// For SCRAM-SHA-256.
-    pub sha256: Keys,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sha256: Option<Keys>,
     /// For SCRAM-SHA-512. Passwords that were set before version 2 of the records lack these keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sha512: Option<Keys>,
+    /// The hash of the keys that the password had before a login added others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original: Option<Hash>,
     /// An administrator has disabled the account, so no client can log in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,
@@ -141,18 +150,28 @@ impl Credentials {
         let (first, second) = random.split_at(16);
         let third = Hash::Sha256.digest(&random);
         Ok(Self {
-            sha1: Keys::derive(Hash::Sha1, password.as_bytes(), first, iterations),
-            sha256: Keys::derive(Hash::Sha256, password.as_bytes(), second, iterations),
+            sha1: Some(Keys::derive(Hash::Sha1, password.as_bytes(), first, iterations)),
+            sha256: Some(Keys::derive(Hash::Sha256, password.as_bytes(), second, iterations)),
             sha512: Some(Keys::derive(Hash::Sha512, password.as_bytes(), &third[..16], iterations)),
-            disabled: false,
+            ..Self::default()
         })
+    }
+
+    /// The keys against which a password is checked. Added keys do not change the choice.
+    pub(super) fn primary(&self) -> Option<(Hash, Keys)> {
+        self.original.into_iter().chain(Hash::ALL).find_map(|hash| Some((hash, self.keys(hash)?.clone())))
+    }
+
+    /// A secret value that changes with the password, and only then.
+    pub fn fingerprint(&self) -> Vec<u8> {
+        self.primary().map(|(_, keys)| keys.stored_key).unwrap_or_default()
     }
 
     /// The keys for this hash, if the account has them.
     pub fn keys(&self, hash: Hash) -> Option<&Keys> {
         match hash {
-            Hash::Sha1 => Some(&self.sha1),
-            Hash::Sha256 => Some(&self.sha256),
+            Hash::Sha1 => self.sha1.as_ref(),
+            Hash::Sha256 => self.sha256.as_ref(),
             Hash::Sha512 => self.sha512.as_ref(),
         }
     }
@@ -176,6 +195,7 @@ impl Keys {
 /// thread for slow work.
 pub struct Derivation {
     password: String,
+    hash: Hash,
     salt: Vec<u8>,
     iterations: u32,
     expected: Vec<u8>,
@@ -193,8 +213,9 @@ impl fmt::Debug for Derivation {
 pub fn is_password(password: &str, stored: Option<&Credentials>, iterations: u32) -> bool {
     let Ok(password) = prepare(password) else { return false };
     let nothing = || Keys { salt: vec![0; 16], iterations, stored_key: vec![0; 32], server_key: vec![] };
-    let keys = stored.map_or_else(nothing, |stored| stored.sha256.clone());
-    Derivation::new(password, keys, stored.is_some(), None).run().is_right
+    let keys = stored.and_then(Credentials::primary);
+    let known = keys.is_some();
+    Derivation::new(password, keys.unwrap_or_else(|| (Hash::Sha256, nothing())), known, None).run().is_right
 }
 
 /// The result of a [`Derivation`].
@@ -209,14 +230,19 @@ pub struct Derived {
 impl Derivation {
     /// Compares a prepared `password` with stored keys. If `known` is false, the comparison takes as long and fails.
     /// `upgrade` are keys to derive from a correct password.
-    pub(super) fn new(password: String, keys: Keys, known: bool, upgrade: Option<Upgrade>) -> Self {
+    pub(super) fn new(
+        password: String,
+        (hash, keys): (Hash, Keys),
+        known: bool,
+        upgrade: Option<Upgrade>,
+    ) -> Self {
         let Keys { salt, iterations, stored_key: expected, .. } = keys;
-        Self { password, salt, iterations, expected, known, upgrade }
+        Self { password, hash, salt, iterations, expected, known, upgrade }
     }
 
     /// Derives the keys and compares them. Takes milliseconds.
     pub fn run(self) -> Derived {
-        let keys = Keys::derive(Hash::Sha256, self.password.as_bytes(), &self.salt, self.iterations);
+        let keys = Keys::derive(self.hash, self.password.as_bytes(), &self.salt, self.iterations);
         let is_right = bool::from(keys.stored_key.ct_eq(&self.expected)) & self.known;
         let new_keys = self.upgrade.filter(|_| is_right).map(|keys| keys.derive(self.password.as_bytes()));
         Derived { is_right, new_keys }

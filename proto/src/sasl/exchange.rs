@@ -215,7 +215,9 @@ impl Exchange {
     /// The keys that the account lacks and the client has to derive. Only a client that has proved to know the password
     /// may do so: who has only a token must not be able to set keys.
     pub fn take_upgrade(&mut self) -> Option<Upgrade> {
-        self.upgrade.take().filter(|_| matches!(self.mechanism, Mechanism::Scram { .. }))
+        self.upgrade
+            .take()
+            .filter(|upgrade| upgrade.has_task() && matches!(self.mechanism, Mechanism::Scram { .. }))
     }
 
     /// The keys that the account lacked, if the client sent its password.
@@ -374,8 +376,9 @@ impl Exchange {
     }
 
     fn compare(&mut self, password: String, found: Option<Credentials>) -> Step {
-        let known = found.is_some();
-        let keys = found.map_or_else(|| self.pretended(Hash::Sha256, &password), |found| found.sha256);
+        let keys = found.and_then(|found| found.primary());
+        let known = keys.is_some();
+        let keys = keys.unwrap_or_else(|| (Hash::Sha256, self.pretended(Hash::Sha256, &password)));
         self.state = State::Comparison { known };
         Step::Derive(Derivation::new(password, keys, known, self.upgrade.take()))
     }

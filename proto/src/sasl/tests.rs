@@ -106,7 +106,7 @@ fn the_vectors_of_the_rfcs_hold() {
     ];
     for (hash, client, server, salt, proof, signature) in vectors {
         let keys = Keys::derive(hash, b"pencil", &STANDARD.decode(salt).unwrap(), 4096);
-        let stored = Credentials { sha1: keys.clone(), sha256: keys, sha512: None, disabled: false };
+        let stored = Credentials { sha1: Some(keys.clone()), sha256: Some(keys), ..Credentials::default() };
         let first = format!("n,,n=user,r={client}");
         let (mut exchange, step) = Exchange::start(scram(hash, false), Some(first.as_bytes()), at(server));
         assert!(matches!(step, Step::Lookup(account) if account.as_str() == "user@capulet.lit"));
@@ -305,7 +305,7 @@ fn stored_credentials_are_text_and_hold_no_password() {
     let text = serde_json::to_string(&stored).unwrap();
     assert!(!text.contains("r0m30") && text.contains("\"iterations\":16"));
     assert_eq!(serde_json::from_str::<Credentials>(&text).unwrap(), stored);
-    assert_ne!(stored.sha1.salt, stored.sha256.salt);
+    assert_ne!(stored.sha1.as_ref().unwrap().salt, stored.sha256.as_ref().unwrap().salt);
     assert!(!format!("{stored:?}").contains("stored_key"));
 }
 

@@ -84,7 +84,7 @@ pub fn resource_of(account: &str, client: &str, secret: &[u8; 32]) -> String {
 impl TokenOwner {
     /// The owner with this client name, of an account with these keys.
     pub fn new(account: &str, client: &str, keys: &Credentials, secret: &[u8; 32]) -> Self {
-        let key = [&secret[..], &keys.sha256.stored_key].concat();
+        let key = [&secret[..], &keys.fingerprint()].concat();
         Self { name: format!("{account} {client}"), key }
     }
 }

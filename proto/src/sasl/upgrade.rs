@@ -1,4 +1,4 @@
-//! Keys that an account lacks because its password was stored before the server knew their hash (XEP-0480).
+//! Keys that an account lacks because it was imported, or is older than their hash (XEP-0480).
 //!
 //! A user who logs in with the password completes them. The server derives the keys itself if the client sent the
 //! password (PLAIN). After SCRAM it gives the client the task to derive them.
@@ -9,7 +9,7 @@ use subtle::ConstantTimeEq;
 use super::credentials::{Credentials, Hash, Keys};
 use super::failure::Failure;
 
-/// The hash that can be lacking.
+/// The hash of the client's task.
 const HASH: Hash = Hash::Sha512;
 /// The name of the client's task: see XEP-0480 §2.1.
 pub const TASK: &str = "UPGR-SCRAM-SHA-512";
@@ -21,14 +21,16 @@ pub struct Upgrade {
     pub salt: Vec<u8>,
     /// The number of PBKDF2 iterations.
     pub iterations: u32,
-    /// The key for SCRAM-SHA-256 of the same password.
+    /// The hashes without keys.
+    missing: Vec<Hash>,
+    /// The fingerprint of the password.
     known: Vec<u8>,
 }
 
 /// Derived keys that an account lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewKeys {
-    keys: Keys,
+    keys: Vec<(Hash, Keys)>,
     known: Vec<u8>,
 }
 
@@ -36,12 +38,19 @@ impl Upgrade {
     /// The upgrade of these credentials; `None` if they lack nothing. `nonce` is fresh.
     pub(super) fn of(found: &Credentials, nonce: &str, iterations: u32) -> Option<Self> {
         let salt = Hash::Sha256.digest(nonce.as_bytes())[..16].to_vec();
-        found.keys(HASH).is_none().then(|| Self { salt, iterations, known: found.sha256.stored_key.clone() })
+        let missing: Vec<_> = Hash::ALL.into_iter().filter(|hash| found.keys(*hash).is_none()).collect();
+        (!missing.is_empty()).then(|| Self { salt, iterations, missing, known: found.fingerprint() })
+    }
+
+    /// Whether the account lacks the keys that [`TASK`] derives.
+    pub(super) fn has_task(&self) -> bool {
+        self.missing.contains(&HASH)
     }
 
     /// Derives the keys from a prepared password. Takes milliseconds.
     pub(super) fn derive(self, password: &[u8]) -> NewKeys {
-        let keys = Keys::derive(HASH, password, &self.salt, self.iterations);
+        let derive = |hash: &Hash| (*hash, Keys::derive(*hash, password, &self.salt, self.iterations));
+        let keys = self.missing.iter().map(derive).collect();
         NewKeys { keys, known: self.known }
     }
 
@@ -53,7 +62,7 @@ impl Upgrade {
         if salted.len() != HASH.digest(b"").len() {
             return Err(Failure::MalformedRequest);
         }
-        let keys = Keys::of_salted(HASH, salted, &self.salt, self.iterations);
+        let keys = vec![(HASH, Keys::of_salted(HASH, salted, &self.salt, self.iterations))];
         Ok(NewKeys { keys, known: self.known })
     }
 }
@@ -63,11 +72,17 @@ impl NewKeys {
     /// credentials cannot be read. Fields of a newer version stay.
     pub fn add_to(&self, stored: &[u8]) -> Option<Vec<u8>> {
         let found: Credentials = serde_json::from_slice(stored).ok()?;
-        if !bool::from(found.sha256.stored_key.ct_eq(&self.known)) {
+        if !bool::from(found.fingerprint().ct_eq(&self.known)) {
             return None;
         }
         let mut all: Map<String, Value> = serde_json::from_slice(stored).ok()?;
-        all.insert("sha512".to_owned(), serde_json::to_value(&self.keys).ok()?);
+        all.insert("original".to_owned(), serde_json::to_value(found.primary()?.0).ok()?);
+        for (hash, keys) in &self.keys {
+            all.insert(
+                serde_json::to_value(hash).ok()?.as_str()?.to_owned(),
+                serde_json::to_value(keys).ok()?,
+            );
+        }
         serde_json::to_vec(&all).ok()
     }
 }
@@ -78,6 +93,25 @@ mod tests {
 
     fn old(password: &str) -> Credentials {
         Credentials { sha512: None, ..Credentials::derive(password, [5; 32], 16).unwrap() }
+    }
+
+    #[test]
+    fn any_single_set_of_keys_checks_the_password_and_is_completed() {
+        let Credentials { sha1, sha256, sha512, .. } = Credentials::derive("r0m30", [5; 32], 16).unwrap();
+        let none = Credentials::default;
+        for imported in [
+            Credentials { sha1, ..none() },
+            Credentials { sha256, ..none() },
+            Credentials { sha512, ..none() },
+        ] {
+            assert!(crate::sasl::is_password("r0m30", Some(&imported), 16));
+            assert!(!crate::sasl::is_password("paris", Some(&imported), 16));
+            let new = Upgrade::of(&imported, "nonce", 16).unwrap().derive(b"r0m30");
+            let stored = new.add_to(&serde_json::to_vec(&imported).unwrap()).unwrap();
+            let completed: Credentials = serde_json::from_slice(&stored).unwrap();
+            assert!(Upgrade::of(&completed, "nonce", 16).is_none());
+            assert_eq!(completed.fingerprint(), imported.fingerprint(), "tokens stay valid");
+        }
     }
 
     #[test]
@@ -93,7 +127,7 @@ mod tests {
         stored["newer"] = 7.into();
         let after = new.add_to(stored.to_string().as_bytes()).unwrap();
         let read: Credentials = serde_json::from_slice(&after).unwrap();
-        assert_eq!(read.sha512, Some(new.keys.clone()));
+        assert_eq!(read.sha512, Some(new.keys[0].1.clone()));
         assert_eq!(serde_json::from_slice::<Value>(&after).unwrap()["newer"], 7);
         assert!(Upgrade::of(&read, "nonce", 16).is_none());
 

@@ -36,11 +36,10 @@ impl Stream {
 
     /// The mechanisms that are offered.
     pub(super) fn mechanisms(&self, domain: &Domain) -> Vec<Mechanism> {
-        let has_keys = |mechanism: &Mechanism| match mechanism {
+        let has_keys = |mechanism: &Mechanism| match (mechanism, &self.peer) {
+            (Mechanism::Scram { hash, .. }, Peer::Named(named)) => named.hashes.contains(hash),
             // Older passwords lack these keys. So the client must have said whose it is (XEP-0388 §2.1).
-            Mechanism::Scram { hash: Hash::Sha512, .. } => {
-                matches!(&self.peer, Peer::Named(named) if named.has_sha512)
-            }
+            (Mechanism::Scram { hash: Hash::Sha512, .. }, _) => false,
             _ => true,
         };
         let is_offered = |mechanism: &Mechanism| mechanism.is_offered(&self.channel, domain);
@@ -92,7 +91,7 @@ impl Stream {
             mechanisms.iter().map(move |mechanism| el("mechanism", ns).text_of(mechanism.name()))
         };
         // The account exists and lacks keys (XEP-0480 §2.1).
-        let is_weak = matches!(&self.peer, Peer::Named(named) if !named.has_sha512);
+        let is_weak = matches!(&self.peer, Peer::Named(named) if !named.hashes.contains(&Hash::Sha512));
         let upgrade = is_weak.then(tasks::offer);
         let authentication =
             el("authentication", ns::SASL2).children_of(names(ns::SASL2)).child(self.inline(domain, env));

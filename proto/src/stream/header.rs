@@ -7,7 +7,7 @@ use super::framing::Output;
 use super::{Channel, Effect, Named, Peer, Profile, State, Stream, StreamCondition, StreamError};
 use crate::machine::Env;
 use crate::ns;
-use crate::sasl::Credentials;
+use crate::sasl::{Credentials, Hash};
 use crate::store::StoreError;
 use crate::xml::reader::Header;
 use crate::xml::writer;
@@ -76,8 +76,9 @@ impl Stream {
         self.greet(Some(&account), env, out);
         if let Ok(found) = found {
             // An account that does not exist looks like a new one.
-            let has_sha512 = found.as_ref().is_none_or(|found| found.sha512.is_some());
-            self.peer = Peer::Named(Box::new(Named { account, has_sha512, credentials: Some(found) }));
+            let has_keys = |hash: &Hash| found.as_ref().is_none_or(|found| found.keys(*hash).is_some());
+            let hashes = Hash::ALL.into_iter().filter(has_keys).collect();
+            self.peer = Peer::Named(Box::new(Named { account, hashes, credentials: Some(found) }));
         }
         self.offers(State::LogIn, env, out)
     }

@@ -343,8 +343,8 @@ enum Peer {
 #[derive(Clone, Debug)]
 struct Named {
     account: BareJid,
-    /// Whether it has keys for SCRAM-SHA-512.
-    has_sha512: bool,
+    /// The hashes for which the account has keys.
+    hashes: Vec<crate::sasl::Hash>,
     /// The stored credentials, for the first log-in.
     credentials: Option<Option<Credentials>>,
 }
