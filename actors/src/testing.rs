@@ -68,11 +68,16 @@ pub async fn context(features: Features, limits: Limits) -> Arc<NodeContext> {
 
 /// A connection of the node, and the client's end of it.
 pub fn connection(context: &Arc<NodeContext>) -> (SocketId, TcpStream) {
+    connection_to(context, ClientListener::new(ListenerTls::None, false, None))
+}
+
+/// The same at a listener with other settings.
+pub fn connection_to(context: &Arc<NodeContext>, listener: ClientListener) -> (SocketId, TcpStream) {
     let port = TcpListener::bind("127.0.0.1:0").unwrap();
     let client = TcpStream::connect(port.local_addr().unwrap()).unwrap();
     let (tcp, address) = port.accept().unwrap();
     let (admission, _) = context.rate_limits.admit(address.ip(), false).unwrap();
-    let listener = Arc::new(ClientListener::new(ListenerTls::None, false, None));
+    let listener = Arc::new(listener);
     context.sockets.open(context, Connection { wire: Wire::Tcp(tcp), listener, admission, attempt: None });
     (SocketId { node: 7, number: 1 }, client)
 }

@@ -56,7 +56,7 @@ impl Socket {
             }
             Effect::LoggedIn(account) => {
                 metrics::counter!("muster_log_ins_total").increment(1);
-                if std::mem::take(&mut self.attempted) {
+                if self.take_attempt().as_ref() == Some(&account) {
                     self.context.rate_limits.succeeded(self.peer(), &account);
                 }
             }
@@ -145,11 +145,14 @@ impl Socket {
         if is_guess {
             metrics::counter!("muster_log_in_failures_total").increment(1);
         }
-        match (std::mem::take(&mut self.attempted), is_guess && self.listener.guarded) {
-            (true, false) => self.context.rate_limits.refund(self.peer(), account),
-            // The log-in failed before the account was looked up.
-            (false, true) => drop(self.context.rate_limits.attempt(self.peer(), account)),
-            (true, true) | (false, false) => {}
+        self.note_token(None);
+        let is_judged = is_guess || refusal.failure == Failure::AccountDisabled;
+        match (self.take_attempt(), is_judged && self.listener.guarded) {
+            // The refund goes to the account that was charged. The client can name another account in the failed attempt.
+            (Some(charged), false) => self.context.rate_limits.refund(self.peer(), Some(&charged)),
+            // The login failed before the account was looked up.
+            (None, true) => drop(self.context.rate_limits.attempt(self.peer(), account)),
+            (Some(_), true) | (None, false) => {}
         }
     }
 
@@ -160,7 +163,7 @@ impl Socket {
         }
         match self.context.rate_limits.attempt(self.peer(), Some(&account)) {
             Ok(wait) => {
-                self.attempted = true;
+                self.note_attempt(account.clone());
                 if wait.is_zero() {
                     return self.fetch_keys(account, ctx);
                 }
@@ -200,6 +203,10 @@ impl Socket {
 
     /// Asks the owner for a session when there is a place.
     fn attach(&mut self, ask: SessionRequest, ctx: &mut Context<Self>) {
+        if !self.admits_component() {
+            // The answer equals the one for a wrong secret, so a guess over the limit reveals nothing.
+            return self.end(StreamCondition::NotAuthorized.into(), ctx);
+        }
         let want = match ask {
             SessionRequest::Bind { .. } => Want::Bind,
             SessionRequest::Resume { .. } => Want::Resume,

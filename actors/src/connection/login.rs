@@ -4,10 +4,12 @@
 //! session. Therefore its credentials are checked again when it asks for one.
 
 use actix::{ActorFutureExt, AsyncContext, Context, SpawnHandle, WrapFuture};
+use jid::BareJid;
 use muster_proto::features::account;
-use muster_proto::sasl::Credentials;
+use muster_proto::sasl::{Credentials, tokens};
 use muster_proto::session::SessionRequest;
-use muster_proto::stream::{StreamCondition, StreamError};
+use muster_proto::store::{Query, Reply, StoreError};
+use muster_proto::stream::{Profile, StreamCondition, StreamError};
 
 use super::login_admission::Pass;
 use super::{Socket, State};
@@ -23,6 +25,10 @@ pub(super) struct LogIn {
     revision: Option<u64>,
     /// The fingerprint of the password of the last account that was found.
     keys: Option<Vec<u8>>,
+    /// The account for which the current attempt was counted against the limits.
+    charged: Option<BareJid>,
+    /// The name of the client's stored tokens, if the client has used or received one.
+    token: Option<String>,
 }
 
 impl Socket {
@@ -33,6 +39,31 @@ impl Socket {
         }
     }
 
+    /// Notes that the current attempt was counted for this account.
+    pub(super) fn note_attempt(&mut self, account: BareJid) {
+        if let Some(log_in) = &mut self.log_in {
+            log_in.charged = Some(account);
+        }
+    }
+
+    /// Ends the current attempt. Returns the account for which the attempt was counted.
+    pub(super) fn take_attempt(&mut self) -> Option<BareJid> {
+        self.log_in.as_mut()?.charged.take()
+    }
+
+    /// Notes the name of the client's stored tokens. Returns the previous name.
+    pub(super) fn note_token(&mut self, client: Option<String>) -> Option<String> {
+        std::mem::replace(&mut self.log_in.as_mut()?.token, client)
+    }
+
+    /// Applies the limits for failed logins to a component that has shown its secret. Other peers pass.
+    pub(super) fn admits_component(&self) -> bool {
+        let is_limited = self.listener.guarded && self.listener.profile == Profile::Component;
+        let Some(domain) = self.stream.account().filter(|_| is_limited) else { return true };
+        let limits = &self.context.rate_limits;
+        limits.attempt(self.peer(), Some(domain)).map(|_| limits.succeeded(self.peer(), domain)).is_ok()
+    }
+
     /// Notes the result of a look-up that began at this revision.
     pub(super) fn note_credentials(&mut self, revision: u64, found: &Credentials) {
         if let Some(log_in) = &mut self.log_in {
@@ -41,7 +72,7 @@ impl Socket {
         }
     }
 
-    /// Requests a session, unless the account was disabled or got another password since the look-up.
+    /// Requests a session, unless the password, the token or the account was revoked since the lookup.
     pub(super) fn ask_if_still_valid(&mut self, request: SessionRequest, ctx: &mut Context<Self>) {
         let outdated =
             self.log_in.as_ref().filter(|log_in| log_in.revision != Some(self.context.known.revision()));
@@ -51,13 +82,24 @@ impl Socket {
             return self.ask(request);
         };
         let stored = self.context.storage.query(account::look_up(account));
-        ctx.spawn(stored.into_actor(self).map(move |stored, socket, ctx| {
-            let (condition, why) = match stored.and_then(account::credentials) {
+        let token = outdated.and_then(|log_in| log_in.token.clone());
+        let token = token
+            .map(|client| self.context.storage.query(Query::Field(tokens::key(account.as_str()), client)));
+        let is_valid = async move {
+            let stored = account::credentials(stored.await?)?;
+            let is_revoked = match token {
+                Some(token) => token.await? == Reply::Document(None),
+                None => false,
+            };
+            Ok::<_, StoreError>(
+                !is_revoked && stored.is_some_and(|it| !it.disabled && it.fingerprint() == keys),
+            )
+        };
+        ctx.spawn(is_valid.into_actor(self).map(move |is_valid, socket, ctx| {
+            let (condition, why) = match is_valid {
                 _ if socket.state != State::Open => return,
-                Ok(Some(stored)) if !stored.disabled && stored.fingerprint() == keys => {
-                    return socket.ask(request);
-                }
-                Ok(_) => (StreamCondition::NotAuthorized, "please log in again"),
+                Ok(true) => return socket.ask(request),
+                Ok(false) => (StreamCondition::NotAuthorized, "please log in again"),
                 Err(_) => (
                     StreamCondition::ResourceConstraint,
                     "your account cannot be checked now; please try again",

@@ -108,8 +108,6 @@ pub struct Socket {
     waker: Option<Waker>,
     /// Its number while it waits to read.
     number: Number,
-    /// An attempt to log in was counted and has no result yet.
-    attempted: bool,
     admission: Admission,
     /// The attempt to reach another server that this connection belongs to. `None` if the other side opened the connection.
     attempt: Option<Box<Attempt>>,
@@ -164,7 +162,6 @@ impl Socket {
             log_in: None,
             waker: None,
             number: Number::default(),
-            attempted: false,
             admission: connection.admission,
             attempt: connection.attempt,
             measured: None,

@@ -156,6 +156,48 @@ async fn a_client_that_authenticated_before_its_credentials_changed_gets_no_sess
     }
 }
 
+#[actix::test]
+async fn an_unknown_mechanism_gives_no_further_guess() {
+    for named in ["romeo", "juliet"] {
+        let (context, words) = (context(Limits::default()).await, words());
+        let (header, auth) = words[..words.rfind("<stream:").unwrap()].split_at(words.find("<auth").unwrap());
+        let listener = crate::ClientListener::new(crate::ListenerTls::None, true, None);
+        let (_, client) = testing::connection_to(&context, listener);
+        client.set_nonblocking(true).unwrap();
+        let mut client = TcpStream::from_std(client).unwrap();
+        let (peer, romeo) = (client.local_addr().unwrap().ip(), "romeo@capulet.lit".parse().unwrap());
+        let use_up = || while context.rate_limits.attempt(peer, Some(&romeo)).is_ok() {};
+        let header = header.replace("to=", &format!("from='{named}@capulet.lit' to="));
+        client.write_all(header.as_bytes()).await.unwrap();
+        hears(&mut client, "</stream:features>").await;
+        use_up();
+        client.write_all(auth.replace("PLAIN", "NONE").as_bytes()).await.unwrap();
+        hears(&mut client, "<invalid-mechanism").await;
+        if named == "romeo" {
+            use_up();
+        }
+        client.write_all(auth.as_bytes()).await.unwrap();
+        hears(&mut client, "<temporary-auth-failure").await;
+    }
+}
+
+#[actix::test]
+async fn a_client_whose_token_is_revoked_during_its_login_gets_no_session() {
+    let (context, words) = (context(Limits::default()).await, words());
+    let auth = "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='PLAIN'><user-agent id='phone'/>\
+                <initial-response>AHJvbWVvAHIwbTMw</initial-response>\
+                <request-token xmlns='urn:xmpp:fast:0' mechanism='HT-SHA-256-NONE'/></authenticate>";
+    let (header, bind) = (&words[..words.find("<auth").unwrap()], &words[words.find("<iq").unwrap()..]);
+    let mut client = stranger(&context);
+    client.write_all(format!("{header}{auth}").as_bytes()).await.unwrap();
+    hears(&mut client, "<token").await;
+    let tokens = muster_proto::sasl::tokens::key("romeo@capulet.lit");
+    context.storage.write(Batch::unfenced(vec![muster_proto::store::Write::Remove(tokens)])).await.unwrap();
+    context.known.forget("romeo@capulet.lit");
+    client.write_all(bind.as_bytes()).await.unwrap();
+    hears(&mut client, "<not-authorized").await;
+}
+
 #[test]
 fn clients_are_not_silent_while_their_data_is_unread() {
     let on_a_thread_of_its_own = std::thread::spawn(|| {

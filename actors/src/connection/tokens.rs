@@ -15,7 +15,8 @@ use crate::storage::{Batch, Storage};
 
 impl Socket {
     /// Reads the tokens of a client that logs in with one.
-    pub(super) fn find_tokens(&self, account: &BareJid, client: String, ctx: &mut Context<Self>) {
+    pub(super) fn find_tokens(&mut self, account: &BareJid, client: String, ctx: &mut Context<Self>) {
+        self.note_token(Some(client.clone()));
         let found = self.context.storage.query(Query::Field(tokens::key(account.as_str()), client));
         ctx.spawn(found.into_actor(self).map(|found, socket, ctx| {
             socket.feed(Input::Tokens(found.and_then(read)), ctx);
@@ -25,14 +26,17 @@ impl Socket {
 
     /// Stores the tokens of a client that has logged in.
     pub(super) fn save_tokens(
-        &self,
+        &mut self,
         account: BareJid,
         client: String,
         tokens: Option<ClientTokens>,
         ctx: &mut Context<Self>,
     ) {
-        let saved = save(self.context.storage.clone(), account, client, tokens, self.context.env().now);
+        let (used, kept) = (self.note_token(None), tokens.as_ref().map(|_| client.clone()));
+        let now = self.context.env().now;
+        let saved = save(self.context.storage.clone(), account, client, tokens, used.is_some(), now);
         ctx.spawn(saved.into_actor(self).map(|saved, socket, ctx| {
+            socket.note_token(if saved.is_ok() { kept } else { used });
             socket.feed(Input::TokensSaved(saved), ctx);
             socket.wake();
         }));
@@ -49,6 +53,7 @@ async fn save(
     account: BareJid,
     client: String,
     tokens: Option<ClientTokens>,
+    has_used_token: bool,
     now: Timestamp,
 ) -> Result<(), StoreError> {
     let stored = match storage.query(Query::Map(tokens::key(account.as_str()))).await? {
@@ -56,6 +61,10 @@ async fn save(
         _ => vec![],
     };
     if tokens.is_none() && sabotage::is_on(sabotage::TOKENS_STAY) {
+        return Ok(());
+    }
+    // A token that was revoked during the login must not be exchanged for a new token.
+    if has_used_token && stored.iter().all(|(name, _)| *name != client) {
         return Ok(());
     }
     match tokens::writes(account.as_str(), client, tokens, &stored, now) {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use muster_cluster::ViewRegister;
-use muster_proto::store::{Query, Reply, StoreError, collection};
+use muster_proto::store::{Query, Reply, StoreError, Write, collection};
 use muster_proto::write_queue::QueueState;
 
 use super::{Batch, Pending, Storage};
@@ -144,11 +144,13 @@ impl Storage for CredentialCache {
     }
 
     fn write(&self, batch: Batch) -> Pending<()> {
-        let written = batch.writes.iter().map(muster_proto::store::Write::key);
-        let accounts: Vec<Box<str>> = written
-            .filter(|key| key.collection == collection::CREDENTIALS)
-            .map(|key| key.owner.clone())
-            .collect();
+        // Logins in progress must notice a revoked token, too.
+        let changes_access = |write: &&Write| match write {
+            Write::RemoveField(key, _) => key.collection == collection::TOKENS,
+            write => write.key().collection == collection::CREDENTIALS,
+        };
+        let accounts: Vec<Box<str>> =
+            batch.writes.iter().filter(changes_access).map(|write| write.key().owner.clone()).collect();
         if accounts.is_empty() {
             return self.store.write(batch);
         }
@@ -189,7 +191,7 @@ impl Storage for CredentialCache {
 
 #[cfg(test)]
 mod tests {
-    use muster_proto::store::{Key, Write};
+    use muster_proto::store::Key;
 
     use super::*;
     use crate::storage::{self, contract};

@@ -81,6 +81,11 @@ pub fn resource_of(account: &str, client: &str, secret: &[u8; 32]) -> String {
     URL_SAFE_NO_PAD.encode(&id[..BYTES])
 }
 
+/// Whether a resource belongs to a device. `device` is a whole resource, or a result of [`resource_of`].
+pub fn is_device(resource: &str, device: &str) -> bool {
+    resource.strip_suffix(device).is_some_and(|tag| tag.is_empty() || tag.ends_with('/'))
+}
+
 impl TokenOwner {
     /// The owner with this client name, of an account with these keys.
     pub fn new(account: &str, client: &str, keys: &Credentials, secret: &[u8; 32]) -> Self {

@@ -6,6 +6,7 @@ use super::framing::{Framing, Output};
 use super::{Effect, Peer, Profile, State, Stream, StreamCondition, StreamError, websocket};
 use crate::machine::Env;
 use crate::ns;
+use crate::sasl::tokens::is_device;
 use crate::session::{SessionRequest, SmEvent};
 use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use crate::xml::{Build, el};
@@ -18,6 +19,13 @@ impl Stream {
         };
         match resource(&stanza, &who.account) {
             Ok(resource) => {
+                // The server can override the requested resource (RFC 6120 §7.7.1).
+                let resource = match (resource, who.device.as_deref()) {
+                    (Some(name), Some(device)) if !is_device(&name, device) => {
+                        Some(format!("{name}/{device}"))
+                    }
+                    (name, device) => name.or(device.map(str::to_owned)),
+                };
                 let anonymous = who.anonymous;
                 out.push(Effect::Enter(SessionRequest::Bind { resource, anonymous, inline: None }));
                 Ok(State::Binding(Box::new(stanza)))

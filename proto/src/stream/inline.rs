@@ -98,6 +98,10 @@ impl Stream {
         wishes.answers.splice(0..0, data);
         let (wish, nonce) = (std::mem::take(&mut wishes.token), self.chance.draw(env));
         wishes.invalidates = wish.invalidate;
+        let has_token = wish.request.is_some() || matches!(exchange.mechanism(), Mechanism::Token(_));
+        if let (Peer::LoggedIn(who), Some(client), true) = (&mut self.peer, wishes.client(), has_token) {
+            who.device = Some(resource_of(who.account.as_str(), &client, &env.options.sasl_secret).into());
+        }
         let (stored, given) = exchange.renew_tokens(wish, nonce, env.now, env.options.token_days_max);
         if let (Some(tokens), Some(client), Some(account)) = (stored, wishes.client(), self.account()) {
             wishes.given = given.map(|(token, expires)| {

@@ -186,7 +186,7 @@ impl Stream {
                 if let Some(keys) = log_in.exchange.take_new_keys() {
                     out.push(Effect::SaveKeys { account: account.clone(), keys });
                 }
-                self.peer = Peer::LoggedIn(Who { account, anonymous });
+                self.peer = Peer::LoggedIn(Who { account, anonymous, device: None });
                 if let Channel::Tls(facts) = &mut self.channel {
                     *facts = None;
                 }
@@ -205,10 +205,10 @@ impl Stream {
     }
 
     /// The stored credentials of the account, if they were looked up when the client named it in its header. They are
-    /// returned once only.
+    /// valid for the first attempt only, because each lookup counts as one attempt against the limits.
     fn looked_up(&mut self, account: &BareJid) -> Option<Option<Credentials>> {
         match &mut self.peer {
-            Peer::Named(named) if named.account == *account => named.credentials.take(),
+            Peer::Named(named) => named.credentials.take().filter(|_| named.account == *account),
             _ => None,
         }
     }
@@ -223,6 +223,10 @@ impl Stream {
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
+        if let Peer::Named(named) = &mut self.peer {
+            // The next attempt needs its own lookup, which counts against the limits.
+            named.credentials = None;
+        }
         let failure = refusal.failure;
         out.push(Effect::LogInFailed { account, mechanism, refusal });
         out.element(&el("failure", ns).child(Element::bare(failure.name(), ns::SASL)));

@@ -354,6 +354,8 @@ struct Named {
 struct Who {
     account: BareJid,
     anonymous: bool,
+    /// The last part of the resource of a client with a token. The revocation of the token finds the session by this part.
+    device: Option<Box<str>>,
 }
 
 impl Stream {

@@ -210,10 +210,27 @@ fn a_client_gets_a_token_logs_in_with_it_and_ends_it() {
     let mut scene = uses_token(token, &stored, "");
     assert!(matches!(scene.next(), Effect::LoggedIn(_)));
     scene.hears();
+    // A revocation must find the session, whichever resource the client requests.
+    scene.says(&format!(
+        "<iq type='set' id='b'><bind xmlns='{}'><resource>r</resource></bind></iq>",
+        ns::BIND
+    ));
+    let Effect::Enter(SessionRequest::Bind { resource, .. }) = scene.next() else { panic!() };
+    assert!(resource.unwrap().starts_with("r/"));
 
     let mut scene = uses_token(token, &stored, "invalidate='true'");
     assert!(matches!(scene.next(), Effect::LoggedIn(_)));
     assert!(matches!(scene.next(), Effect::SaveTokens { tokens: None, .. }));
     let mut scene = uses_token("another", &stored, "");
     assert_eq!(scene.fails_to_log_in().2, "the token is not valid");
+}
+
+#[test]
+fn an_imported_account_is_offered_only_the_mechanisms_of_its_keys() {
+    let mut scene = Scene::on(Channel::Plain);
+    scene.says(&HEADER.replace("to=", "from='juliet@capulet.lit' to="));
+    scene.next();
+    scene.answers(Input::Credentials(Ok(juliet().map(|keys| Credentials { sha256: None, ..keys }))));
+    let heard = scene.hears();
+    assert!(heard.contains(">SCRAM-SHA-1<") && !heard.contains(">SCRAM-SHA-256<"), "{heard}");
 }
