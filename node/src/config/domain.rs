@@ -57,7 +57,7 @@ impl Default for Domain {
             anonymous_federation: false,
             room_creators: RoomCreators::Accounts,
             registration: false,
-            password_chars_min: 1,
+            password_chars_min: 8,
             search: false,
             invitations: Inviters::Admins,
             web_url: String::new(),

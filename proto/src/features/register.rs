@@ -118,10 +118,12 @@ pub fn check(password: &str, chars_min: usize) -> Result<(), StanzaError> {
     if password.len() > account::PASSWORD_BYTES_MAX {
         return Err(refusal(format!("A password may have {} bytes.", account::PASSWORD_BYTES_MAX)));
     }
-    if password.chars().count() < chars_min {
+    let prepared = sasl::prepare(password)
+        .map_err(|error| refusal(format!("This password cannot be used: {error}.")))?;
+    // The preparation removes some characters and expands others.
+    if password.chars().count().min(prepared.chars().count()) < chars_min {
         return Err(refusal(format!("A password needs {chars_min} characters or more.")));
     }
-    sasl::prepare(password).map_err(|error| refusal(format!("This password cannot be used: {error}.")))?;
     Ok(())
 }
 

@@ -65,6 +65,10 @@ pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<s
         node.id,
         node.http.port()
     );
+    if plan.plaintext {
+        // A cluster for tests has no guards and accepts short passwords.
+        text.push_str("password_chars_min = 1\n");
+    }
     for name in &plan.components {
         let _ = write!(
             text,
