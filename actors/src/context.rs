@@ -88,6 +88,8 @@ pub struct NodeContext {
     pub censuses: Censuses,
     /// Makes the node read the settings of administrators again.
     pub settings_outdated: Arc<Notify>,
+    /// Deletes the files of removed accounts.
+    pub file_deleter: OnceLock<crate::FileDeleter>,
     /// Entities without a replica.
     pub repair: ReplicaRepair,
     /// Whether all slots have arrived and all nodes had their replicas, at least once since the start.
@@ -154,6 +156,7 @@ impl NodeContext {
             executors: parts.executors,
             censuses: Censuses::default(),
             settings_outdated: Arc::default(),
+            file_deleter: OnceLock::new(),
             repair: ReplicaRepair::new(parts.copies_min),
             settled: AtomicBool::new(false),
             table: ArcSwap::from_pointee(Table::default()),

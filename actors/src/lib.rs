@@ -2,6 +2,7 @@
 
 pub mod storage;
 
+mod accounts;
 mod connection;
 mod context;
 mod entity;
@@ -32,6 +33,7 @@ mod testing;
 mod transport;
 mod waiting;
 
+pub use accounts::{AccountHost, FileDeleter};
 pub use connection::Wire;
 pub use connection::listener::{ClientListener, ListenerTls};
 pub use connection::rate_limit::{Admission, Guards, network};

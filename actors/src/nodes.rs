@@ -92,6 +92,12 @@ impl NodeContext {
         }
     }
 
+    /// Waits until the other nodes have handled all earlier messages of this node, or until the timeout.
+    pub async fn await_nodes(self: &Arc<Self>) {
+        let confirmation = |node| timeout(CONFIRM_TIME_MAX, self.ask_node(node, BARRIER));
+        join_all(self.others().into_iter().map(confirmation)).await;
+    }
+
     /// Handles a message of another node.
     pub fn hear_node(self: &Arc<Self>, from: u64, message: ToNode) {
         match message {

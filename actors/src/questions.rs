@@ -246,7 +246,7 @@ impl System {
 }
 
 /// Starts a delivery and waits for its completion.
-async fn until_safe(deliver: impl FnOnce(Completion)) -> Result<(), AskError> {
+pub async fn until_safe(deliver: impl FnOnce(Completion)) -> Result<(), AskError> {
     let (done, safe) = oneshot::channel();
     deliver(Completion::new(move || {
         // The sending task may have ended.

@@ -49,6 +49,7 @@ pub(crate) async fn make(storage: &dyn Storage, options: &Options, wish: &Wish) 
         contact: wish.from.is_some(),
         name: name.map(|name| name.to_string()),
         used_by: None,
+        resource: Some(String::new()),
     };
     let token = Token::new(owner, rand::random());
     let mut writes = forget_old(storage, &token, now).await?;

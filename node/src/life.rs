@@ -62,6 +62,10 @@ pub(crate) async fn live(
         system = System::start(setup) => system?,
         () = until_stop(&mut orders) => return Err(StartError::Stopped),
     };
+    if let Some(files) = &system.options().upload {
+        system.delete_files_with(upload::deleter(&config, files));
+    }
+    actix_rt::spawn(crate::users::resume_operations(system.clone()));
     shared.run(system.clone());
     events::start(&system, &config);
     actix_rt::spawn(api::answer_nodes(system.clone(), shared.clone(), config.clone()));

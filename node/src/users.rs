@@ -1,18 +1,24 @@
 //! Accounts as an administrator names them: text in, checked against the domains of the configuration, into the store.
 
-use std::collections::HashSet;
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use std::time::Duration;
 
+use futures_util::future::join_all;
 use jid::BareJid;
-use muster_actors::storage::{Batch, Storage};
+use muster_actors::{AccountHost, System};
+use muster_proto::accounts::{self, AccountError, Host, Operation};
 use muster_proto::features::account;
-use muster_proto::sasl::Credentials;
-use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
+use muster_proto::sasl::{self, Credentials, Hash};
+use muster_proto::store::{Key, Query, Reply, StoreError, collection};
+use tokio::sync::Semaphore;
 
 use crate::authpassword;
 
 /// Accounts derived and written at once by an import.
 const CHUNK: usize = 512;
+/// The interval at which a node continues unfinished operations on accounts.
+const RESUME_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why something was not done to an account.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +32,14 @@ pub enum UserError {
     /// A line of a file is not `JID password`.
     #[error("line {0} is not an address, a space and a password")]
     Line(usize),
+    /// A line of a file looks like keys and cannot be read.
+    #[error(
+        "line {0} looks like a password hash, but not like SCRAM-SHA-1$ROUNDS:SALT$STORED:SERVER (RFC 5803; also SHA-256, SHA-512)"
+    )]
+    Keys(usize),
+    /// The operation cannot be completed now.
+    #[error("{0}: {1}")]
+    Unavailable(BareJid, AccountError),
     /// The account exists already.
     #[error("{0} exists already; `muster user password` gives it another password")]
     Exists(BareJid),
@@ -48,8 +62,8 @@ pub enum UserError {
 
 /// The accounts of some domains.
 pub struct Users {
-    /// Where they are.
-    pub storage: Arc<dyn Storage>,
+    /// Runs the operations.
+    pub host: AccountHost,
     /// Which domains.
     pub domains: Vec<String>,
     /// Rounds of PBKDF2 for new passwords.
@@ -64,7 +78,7 @@ impl Users {
     pub async fn list(&self) -> Result<Vec<String>, UserError> {
         let mut all = Vec::new();
         for domain in &self.domains {
-            if let Reply::Map(fields) = self.storage.query(Query::Map(accounts_of(domain))).await? {
+            if let Reply::Map(fields) = self.host.query(Query::Map(accounts_of(domain))).await? {
                 all.extend(fields.into_iter().map(|(jid, _)| jid));
             }
         }
@@ -81,9 +95,8 @@ impl Users {
         if self.exists(&jid).await? {
             return Err(UserError::Exists(jid));
         }
-        self.put(vec![Made { jid: jid.clone(), secret: Secret::Password(password.to_owned()), fresh: true }])
-            .await?;
-        Ok(jid)
+        let credentials = self.derive(&jid, password).await?;
+        self.run(jid, Operation::Create(credentials)).await
     }
 
     /// Gives one another password.
@@ -92,63 +105,63 @@ impl Users {
     /// It does not exist, or the password cannot be used.
     pub async fn set_password(&self, jid: &str, password: &str) -> Result<BareJid, UserError> {
         let jid = self.existing(jid).await?;
-        self.put(vec![Made {
-            jid: jid.clone(),
-            secret: Secret::Password(password.to_owned()),
-            fresh: false,
-        }])
-        .await?;
-        Ok(jid)
+        let credentials = self.derive(&jid, password).await?;
+        self.run(jid, Operation::SetPassword(credentials, None)).await
     }
 
-    /// Closes an account, so that no client can log in to it. [`muster_proto::session::Order::Remove`] must follow: it
-    /// informs the contacts and removes the account's data.
-    ///
-    /// # Errors The account does not exist.
-    pub async fn close(&self, jid: &str) -> Result<BareJid, UserError> {
-        let jid = self.existing(jid).await?;
-        self.storage.write(Batch::unfenced(account::closing(&jid))).await?;
-        Ok(jid)
-    }
-
-    /// Removes one, with all that is stored of it, when no node runs; its contacts are not told.
+    /// Enables or disables an account.
     ///
     /// # Errors
-    /// It does not exist.
+    /// The account does not exist, or the change is not confirmed.
+    pub async fn set_enabled(&self, jid: &str, enabled: bool) -> Result<BareJid, UserError> {
+        self.run(self.account(jid)?, Operation::SetEnabled(enabled)).await
+    }
+
+    /// Removes an account with its data and its rights.
+    ///
+    /// # Errors
+    /// The account does not exist, or the change is not confirmed.
     pub async fn remove(&self, jid: &str) -> Result<BareJid, UserError> {
-        let jid = self.existing(jid).await?;
-        let remove = |name| Write::Remove(Key::new(name, jid.to_string()));
-        let mut writes = collection::OF_ACCOUNT.map(remove).to_vec();
-        writes.extend(account::closing(&jid));
-        // Another person may get the same address later, and must not inherit its affiliations with rooms.
-        let memberships = || Key::new(collection::MEMBERSHIPS, jid.to_string());
-        if let Reply::Map(rooms) = self.storage.query(Query::Map(memberships())).await? {
-            let list = |(room, _)| Key::new(collection::AFFILIATIONS, room);
-            writes.extend(rooms.into_iter().map(list).map(|key| Write::RemoveField(key, jid.to_string())));
-            writes.push(Write::Remove(memberships()));
-        }
-        self.storage.write(Batch::unfenced(writes)).await?;
-        Ok(jid)
+        self.run(self.account(jid)?, Operation::Remove).await
     }
 
-    /// Adds many; those that exist get the password of the list, which may be SCRAM keys (RFC 5803). Returns how many.
+    /// Adds the accounts that [`lines`] has read, or sets their passwords. The last line of an account counts. Returns the number of lines.
     ///
     /// # Errors
-    /// One of them cannot be used; those before it may have been added.
+    /// One account cannot be imported. Other accounts may have been imported.
     pub async fn import(&self, accounts: Vec<(String, String)>) -> Result<usize, UserError> {
-        let known: HashSet<String> = self.list().await?.into_iter().collect();
-        let parsed = accounts.into_iter().map(|(jid, password)| {
-            let jid = self.account(&jid)?;
-            let secret = authpassword::read(&password)
-                .map_or_else(|| Secret::Password(password), |keys| Secret::Keys(Box::new(keys)));
-            Ok(Made { fresh: !known.contains(jid.as_str()), jid, secret })
-        });
-        let mut parsed = parsed.collect::<Result<Vec<_>, UserError>>()?;
-        let count = parsed.len();
-        while !parsed.is_empty() {
-            self.put(parsed.drain(..parsed.len().min(CHUNK)).collect()).await?;
+        let count = accounts.len();
+        let parsed = accounts.into_iter().map(|(jid, secret)| Ok((self.account(&jid)?, secret)));
+        let mut parsed = parsed.collect::<Result<BTreeMap<_, _>, UserError>>()?.into_iter();
+        while parsed.len() > 0 {
+            let chunk = parsed.by_ref().take(CHUNK).map(|(jid, secret)| self.import_one(jid, secret));
+            join_all(chunk).await.into_iter().try_for_each(|imported| imported.map(drop))?;
         }
         Ok(count)
+    }
+
+    /// An unchanged password revokes nothing, so an import can be repeated.
+    async fn import_one(&self, jid: BareJid, secret: String) -> Result<BareJid, UserError> {
+        let reply = self.host.query(account::look_up(&jid)).await?;
+        let (exists, keys) = (account::exists(&reply), authpassword::read(&secret));
+        let is_unchanged = match (account::credentials(reply).ok().flatten(), &keys) {
+            (None, _) => false,
+            (Some(old), Some(new)) => {
+                Hash::ALL.into_iter().all(|hash| new.keys(hash).is_none() || new.keys(hash) == old.keys(hash))
+            }
+            (Some(old), None) => {
+                let (password, iterations) = (secret.clone(), self.iterations);
+                on_free_core(move || sasl::is_password(&password, Some(&old), iterations)).await
+            }
+        };
+        let credentials = match keys {
+            _ if is_unchanged => return Ok(jid),
+            Some(keys) => Box::new(keys),
+            None => self.derive(&jid, &secret).await?,
+        };
+        let operation =
+            if exists { Operation::SetPassword(credentials, None) } else { Operation::Create(credentials) };
+        self.run(jid, operation).await
     }
 
     /// The address of an account that exists.
@@ -161,28 +174,27 @@ impl Users {
     }
 
     async fn exists(&self, jid: &BareJid) -> Result<bool, UserError> {
-        Ok(account::exists(&self.storage.query(account::look_up(jid)).await?))
+        Ok(account::exists(&self.host.query(account::look_up(jid)).await?))
     }
 
-    /// Derives keys on all cores and writes them in one go.
-    async fn put(&self, mut accounts: Vec<Made>) -> Result<(), UserError> {
-        let share = accounts.len().div_ceil(std::thread::available_parallelism().map_or(1, usize::from));
-        let mut shares = Vec::new();
-        while !accounts.is_empty() {
-            let share: Vec<_> = accounts.drain(..accounts.len().min(share)).collect();
-            let iterations = self.iterations;
-            shares.push(tokio::task::spawn_blocking(move || {
-                share.iter().map(|made| made.writes(iterations)).collect::<Result<Vec<_>, _>>()
-            }));
+    async fn run(&self, jid: BareJid, operation: Operation) -> Result<BareJid, UserError> {
+        match operation.run(&self.host, &jid).await {
+            Ok(()) => Ok(jid),
+            Err(AccountError::Exists) => Err(UserError::Exists(jid)),
+            Err(AccountError::Unknown) => Err(UserError::Unknown(jid)),
+            Err(AccountError::Store(error)) => Err(error.into()),
+            Err(error) => Err(UserError::Unavailable(jid, error)),
         }
-        let mut writes = Vec::new();
-        for share in shares {
-            match share.await {
-                Ok(derived) => writes.extend(derived?.into_iter().flatten()),
-                Err(panic) => std::panic::resume_unwind(panic.into_panic()),
-            }
+    }
+
+    async fn derive(&self, jid: &BareJid, password: &str) -> Result<Box<Credentials>, UserError> {
+        let refused = |error: String| UserError::Password(jid.clone(), error);
+        if password.len() > account::PASSWORD_BYTES_MAX {
+            return Err(refused(format!("it is longer than {} bytes", account::PASSWORD_BYTES_MAX)));
         }
-        Ok(self.storage.write(Batch::unfenced(writes)).await?)
+        let (password, iterations) = (password.to_owned(), self.iterations);
+        let derived = on_free_core(move || Credentials::derive(&password, rand::random(), iterations)).await;
+        derived.map(Box::new).map_err(|error| refused(error.to_string()))
     }
 
     fn account(&self, text: &str) -> Result<BareJid, UserError> {
@@ -202,47 +214,42 @@ fn accounts_of(domain: &str) -> Key {
     Key::new(collection::ACCOUNTS, domain)
 }
 
-/// An account to be written.
-struct Made {
-    jid: BareJid,
-    secret: Secret,
-    /// The account does not exist yet.
-    fresh: bool,
+/// Runs slow work on a thread of its own. At most one such thread runs for each core.
+async fn on_free_core<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    static CORES: LazyLock<Semaphore> =
+        LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)));
+    let _core = CORES.acquire().await;
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 
-/// The secret of a new account.
-enum Secret {
-    Password(String),
-    Keys(Box<Credentials>),
-}
-
-impl Made {
-    fn writes(&self, iterations: u32) -> Result<Vec<Write>, UserError> {
-        let refused = |error: String| UserError::Password(self.jid.clone(), error);
-        let credentials = match &self.secret {
-            Secret::Password(password) if password.len() > account::PASSWORD_BYTES_MAX => {
-                return Err(refused(format!("it is longer than {} bytes", account::PASSWORD_BYTES_MAX)));
+/// Continues unfinished operations on accounts while the node runs.
+pub(crate) async fn resume_operations(system: System) {
+    loop {
+        while system.is_ready().is_err() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        for domain in &system.options().domains {
+            if let Err(error) = accounts::resume(&system.accounts(), &domain.name).await {
+                tracing::debug!(%error, "unfinished operations on accounts will be repeated");
             }
-            Secret::Password(password) => Credentials::derive(password, rand::random(), iterations)
-                .map_err(|error| refused(error.to_string()))?,
-            Secret::Keys(credentials) => Credentials::clone(credentials),
-        };
-        Ok(match self.fresh {
-            true => account::creation(&self.jid, &credentials),
-            false => account::password(&self.jid, &credentials),
-        })
+        }
+        tokio::time::sleep(RESUME_INTERVAL).await;
     }
 }
 
 /// Reads a file of accounts: on each line an address, a space or tab, and the password, which may itself hold spaces.
 ///
 /// # Errors
-/// A line without a password.
+/// A line has no password, or has keys that cannot be read.
 pub fn lines(text: &str) -> Result<Vec<(String, String)>, UserError> {
     let numbered =
         text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
     numbered
         .map(|(index, line)| match line.split_once([' ', '\t']) {
+            Some((_, text)) if authpassword::looks_like_keys(text) && authpassword::read(text).is_none() => {
+                Err(UserError::Keys(index + 1))
+            }
             Some((jid, password)) if !password.is_empty() => Ok((jid.to_owned(), password.to_owned())),
             _ => Err(UserError::Line(index + 1)),
         })
@@ -258,9 +265,9 @@ mod tests {
     #[tokio::test]
     async fn accounts_come_and_go() {
         let users = Users {
-            storage: Arc::new(Memory::default()),
+            host: AccountHost::of_store(std::sync::Arc::new(Memory::default()), Default::default(), None),
             domains: vec!["capulet.lit".into()],
-            iterations: 4_096,
+            iterations: 16,
         };
         users.add("Juliet@capulet.lit", "r0m30").await.unwrap();
         assert!(matches!(users.add("juliet@capulet.lit", "x").await, Err(UserError::Exists(_))));
@@ -274,6 +281,13 @@ mod tests {
         );
         users.remove("nurse@capulet.lit").await.unwrap();
         assert!(matches!(users.set_password("nurse@capulet.lit", "x").await, Err(UserError::Unknown(_))));
+        let both = join_all(["one", "two"].map(|password| users.add("nurse@capulet.lit", password))).await;
+        assert!(matches!(both[..], [Ok(_), Err(UserError::Exists(_))] | [Err(UserError::Exists(_)), Ok(_)]));
+        let keys = format!("SCRAM-SHA-1$16:c2FsdA==${0}=:{0}=", "A".repeat(27));
+        users.import(lines(&format!("paris@capulet.lit {keys}")).unwrap()).await.unwrap();
+        let stored = users.host.query(account::look_up(&"paris@capulet.lit".parse().unwrap())).await.unwrap();
+        assert!(!sasl::is_password(&keys, account::credentials(stored).unwrap().as_ref(), 16));
+        assert!(matches!(lines(&format!("paris@capulet.lit {keys}x")), Err(UserError::Keys(1))));
         assert!(matches!(users.add("romeo@montague.lit", "x").await, Err(UserError::Domain(_))));
         assert!(matches!(users.add("capulet.lit", "x").await, Err(UserError::Jid(..))));
     }

@@ -47,6 +47,9 @@ pub struct Invitation {
     pub name: Option<String>,
     /// The address of the new account.
     pub used_by: Option<String>,
+    /// The resource of the client that made the invitation. Empty for an invitation by an operator.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resource: Option<String>,
 }
 
 /// A user name that only an invitation gives.

@@ -2,6 +2,7 @@
 //!
 //! This crate contains no socket, clock, task or actor. Time, random numbers and ids are arguments.
 
+pub mod accounts;
 pub mod archive;
 pub mod authorization;
 pub mod calls;

@@ -6,6 +6,7 @@
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use crate::accounts::{Operation, Outcome};
 use crate::feature::Features;
 use crate::options::Options;
 use crate::sasl::Credentials;
@@ -80,10 +81,7 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
 
     /// Applies a change and appends it to the log.
     fn commit(&mut self, change: Self::Change, out: &mut Out<Self>) {
-        out.changed = true;
-        if !out.is_unrecorded {
-            out.changes.push(change.clone());
-        }
+        out.record(&change);
         self.apply(change);
     }
 }
@@ -140,6 +138,8 @@ pub type Derived<M> = Box<dyn FnOnce(&mut M, Credentials, &Env<'_>, &mut Out<M>)
 pub type Counted<M> = Box<dyn FnOnce(&mut M, Census, &Env<'_>, &mut Out<M>) + Send>;
 /// Continues after a message to all nodes, with the number of nodes that have not confirmed it in time.
 pub type Told<M> = Box<dyn FnOnce(&mut M, usize, &Env<'_>, &mut Out<M>) + Send>;
+/// Continues with the result of an operation on an account.
+pub type Operated<M> = Box<dyn FnOnce(&mut M, Outcome, &Env<'_>, &mut Out<M>) + Send>;
 
 /// An effect: work for the caller.
 pub enum Effect<M: Machine> {
@@ -164,6 +164,8 @@ pub enum Effect<M: Machine> {
     Derive(Box<str>, Derived<M>),
     /// Send an order to the session of another account.
     Order(BareJid, Order),
+    /// Run an operation on an account.
+    Operate(BareJid, Box<Operation>, Operated<M>),
     /// Tell every node. Continues after the nodes have handled the message.
     Tell(ToNodes, Told<M>),
     /// Count the accounts of a domain that are online, on all nodes.
@@ -271,6 +273,14 @@ impl<M: Machine> Default for Out<M> {
 }
 
 impl<M: Machine> Out<M> {
+    /// Appends a change to the log.
+    pub(crate) fn record(&mut self, change: &M::Change) {
+        self.changed = true;
+        if !self.is_unrecorded {
+            self.changes.push(change.clone());
+        }
+    }
+
     /// Routes a stanza to its receiver.
     pub fn route(&mut self, stanza: Stanza) {
         self.effects.push(Effect::Route(stanza));
@@ -326,6 +336,14 @@ impl<M: Machine> Out<M> {
         F: FnOnce(&mut M, usize, &Env<'_>, &mut Self) + Send + 'static,
     {
         self.effects.push(Effect::Tell(what, Box::new(then)));
+    }
+
+    /// Runs an operation on an account, and continues with `then`.
+    pub fn operate<F>(&mut self, account: BareJid, operation: Operation, then: F)
+    where
+        F: FnOnce(&mut M, Outcome, &Env<'_>, &mut Self) + Send + 'static,
+    {
+        self.effects.push(Effect::Operate(account, Box::new(operation), Box::new(then)));
     }
 
     /// Derives keys from a password, and continues with `then`.

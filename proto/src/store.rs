@@ -322,8 +322,22 @@ pub mod collection {
     pub const HISTORY: Collection = "history";
     /// Map of a queue of a web hook ([`crate::events`]): one field per event (address, time), value JSON.
     pub const EVENTS: Collection = "events";
+    /// Document of an address or an invitation: the lock of an operation ([`crate::accounts`]), JSON.
+    pub const LOCK: Collection = "lock";
+    /// Map of a domain: revocations that no session has confirmed, field = bare JID and device, value JSON.
+    pub const REVOCATIONS: Collection = "revocations";
+    /// Map of a domain: one field per account whose removal is not complete (bare JID), value empty.
+    pub const REMOVALS: Collection = "removals";
+    /// Map of an account: the rooms and accounts that give it a right, field = address, line feed, reason. These holders write it.
+    pub const REFERENCES: Collection = "references";
+    /// Document of the hash of a removed account's address: the time of the removal, in milliseconds since 1970.
+    pub const TOMBSTONE: Collection = "tombstone";
+    /// Log of an account: the paths of its uploaded files.
+    pub const UPLOADS: Collection = "uploads";
+    /// Map of a domain: files of removed accounts that must be deleted, field = due time and path, value empty.
+    pub const DISCARDED_FILES: Collection = "discarded-files";
     /// All there are.
-    pub const ALL: [Collection; 26] = [
+    pub const ALL: [Collection; 33] = [
         CREDENTIALS,
         ACCOUNTS,
         DISABLED,
@@ -350,5 +364,12 @@ pub mod collection {
         PERSISTENT_ROOMS,
         HISTORY,
         EVENTS,
+        LOCK,
+        REVOCATIONS,
+        REMOVALS,
+        REFERENCES,
+        TOMBSTONE,
+        UPLOADS,
+        DISCARDED_FILES,
     ];
 }

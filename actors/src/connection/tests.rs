@@ -149,7 +149,9 @@ async fn a_client_that_authenticated_before_its_credentials_changed_gets_no_sess
         client.write_all(log_in.as_bytes()).await.unwrap();
         hears(&mut client, "<success").await;
         let romeo = jid::BareJid::new("romeo@capulet.lit").unwrap();
-        context.storage.write(Batch::unfenced(account::password(&romeo, &stored))).await.unwrap();
+        let key = account::look_up(&romeo).key().clone();
+        let write = muster_proto::store::Write::Put(key, serde_json::to_vec(&stored).unwrap());
+        context.storage.write(Batch::unfenced(vec![write])).await.unwrap();
         context.known.forget(romeo.as_str());
         client.write_all(bind.as_bytes()).await.unwrap();
         hears(&mut client, answer).await;

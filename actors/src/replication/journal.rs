@@ -105,7 +105,7 @@ impl Item {
             Effect::Order(account, order) => Self::Order(account.clone(), order.clone()),
             Effect::Store(writes, _) | Effect::Persist(writes, _) => Self::Store(writes.clone()),
             Effect::Socket(..) | Effect::Ask(..) | Effect::Derive(..) | Effect::Connect(_) => return None,
-            Effect::Tell(..) | Effect::Census(..) => return None,
+            Effect::Tell(..) | Effect::Operate(..) | Effect::Census(..) => return None,
         })
     }
 
@@ -121,6 +121,7 @@ impl Item {
             | Effect::Persist(..)
             | Effect::Derive(..)
             | Effect::Tell(..)
+            | Effect::Operate(..)
             | Effect::Census(..)
             | Effect::Connect(_) => None,
         }

@@ -4,8 +4,6 @@ use actix_web::HttpResponse;
 use actix_web::web::{Bytes, Data, Json, Path, Query, ReqData};
 use jid::BareJid;
 use muster_actors::System;
-use muster_actors::storage::Batch;
-use muster_proto::features::account;
 use muster_proto::ns;
 use muster_proto::sasl::tokens::ClientTokens;
 use muster_proto::session::Order;
@@ -105,7 +103,7 @@ impl Part {
 pub(super) fn users(shared: &Shared) -> Result<(System, Users), Refused> {
     let system = shared.system().ok_or_else(Refused::starting)?;
     let users =
-        Users { storage: system.storage(), domains: shared.domains.clone(), iterations: system.iterations() };
+        Users { host: system.accounts(), domains: shared.domains.clone(), iterations: system.iterations() };
     Ok((system, users))
 }
 
@@ -127,10 +125,10 @@ pub(super) async fn list(
         part.into_inner().read(&system, directory, caller.permitted(&shared.domains)).await?;
     let is_disabled = |jid: &String| {
         let domain = jid.rsplit_once('@').map_or("", |(_, domain)| domain);
-        users.storage.query(Ask::Field(Key::new(collection::DISABLED, domain), jid.clone()))
+        system.storage().query(Ask::Field(Key::new(collection::DISABLED, domain), jid.clone()))
     };
     let messages = |jid: &String| {
-        which.waiting.map(|_| users.storage.query(Ask::Count(Key::new(collection::OFFLINE, jid.as_str()))))
+        which.waiting.map(|_| system.storage().query(Ask::Count(Key::new(collection::OFFLINE, jid.as_str()))))
     };
     let asked: Vec<_> = found.iter().map(|jid| (is_disabled(jid), messages(jid))).collect();
     let mut accounts = Vec::new();
@@ -172,7 +170,7 @@ pub(super) async fn show(shared: Data<Shared>, jid: Path<String>, details: Query
     let (system, users) = users(&shared)?;
     let jid = users.existing(&jid).await?;
     let key = |name| Key::new(name, jid.as_str());
-    let ask = |query| users.storage.query(query);
+    let ask = |query| system.storage().query(query);
     let archive = details.archive.unwrap_or(true).then(|| ask(Ask::Count(key(collection::ARCHIVE))));
     let devices = ask(Ask::Map(key(collection::TOKENS)));
     let disabled = ask(Ask::Field(Key::new(collection::DISABLED, jid.domain().as_str()), jid.to_string()));
@@ -213,32 +211,19 @@ fn name_nodes(system: &System, clients: &mut Value) {
 
 /// Changes the password of an account, disables it, or enables it.
 pub(super) async fn change(shared: Data<Shared>, jid: Path<String>, change: Json<Change>) -> Answer {
-    let (system, users) = users(&shared)?;
+    let (_, users) = users(&shared)?;
     if let Some(password) = &change.password {
-        let jid = users.set_password(&jid, password).await?;
-        system.order(&jid, Order::EndStreams).await?;
+        users.set_password(&jid, password).await?;
     }
     if let Some(enabled) = change.enabled {
-        let jid = users.existing(&jid).await?;
-        let Reply::Document(Some(stored)) = users.storage.query(account::look_up(&jid)).await? else {
-            return Err(Refused::not_found(format!("{jid} does not exist")));
-        };
-        let writes = account::switch(&jid, &stored, !enabled).ok_or_else(|| {
-            Refused::bad("the credentials of this account cannot be read: set a new password")
-        })?;
-        users.storage.write(Batch::unfenced(writes)).await?;
-        if !enabled {
-            system.order(&jid, Order::EndStreams).await?;
-        }
+        users.set_enabled(&jid, enabled).await?;
     }
     Ok(HttpResponse::Ok().json(json!({})))
 }
 
 /// Deletes an account with all its data, and ends its sessions.
 pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> Answer {
-    let (system, users) = users(&shared)?;
-    let jid = users.close(&jid).await?;
-    system.order(&jid, Order::Remove).await?;
+    users(&shared)?.1.remove(&jid).await?;
     Ok(HttpResponse::Ok().json(json!({})))
 }
 

@@ -3,7 +3,6 @@
 
 use actix_web::HttpResponse;
 use actix_web::web::{self, Data, Json, Query, ReqData};
-use muster_proto::session::Order;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -39,17 +38,13 @@ async fn list(caller: ReqData<Caller>, shared: Data<Shared>) -> Answer {
 /// Changes the password of an account, and ends its streams.
 async fn set_password(caller: ReqData<Caller>, shared: Data<Shared>, account: Json<NewAccount>) -> Answer {
     caller.authorize(&account.jid)?;
-    let (system, users) = users(&shared)?;
-    let jid = users.set_password(&account.jid, &account.password).await?;
-    system.order(&jid, Order::EndStreams).await?;
+    users(&shared)?.1.set_password(&account.jid, &account.password).await?;
     Ok(HttpResponse::Ok().json(json!({})))
 }
 
 /// Deletes an account with all its data, and ends its sessions.
 async fn remove(caller: ReqData<Caller>, shared: Data<Shared>, which: Query<Which>) -> Answer {
     caller.authorize(&which.jid)?;
-    let (system, users) = users(&shared)?;
-    let jid = users.close(&which.jid).await?;
-    system.order(&jid, Order::Remove).await?;
+    users(&shared)?.1.remove(&which.jid).await?;
     Ok(HttpResponse::Ok().json(json!({})))
 }

@@ -71,10 +71,10 @@ impl From<UserError> for Refused {
             UserError::Jid(..) | UserError::Domain(_) | UserError::Line(_) | UserError::Password(..) => {
                 StatusCode::BAD_REQUEST
             }
-            UserError::WhichDomain | UserError::TooMany(..) => StatusCode::BAD_REQUEST,
+            UserError::Keys(_) | UserError::WhichDomain | UserError::TooMany(..) => StatusCode::BAD_REQUEST,
             UserError::Exists(_) => StatusCode::CONFLICT,
             UserError::Unknown(_) => StatusCode::NOT_FOUND,
-            UserError::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
+            UserError::Store(_) | UserError::Unavailable(..) => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self::new(status, error.to_string())
     }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Subcommand;
+use muster_actors::AccountHost;
 use muster_actors::storage::{self, Storage};
 use serde_json::json;
 
@@ -174,7 +175,13 @@ fn import(config: &Config, file: &Path) -> Result<(), Failure> {
 fn in_store<T>(config: &Config, work: impl AsyncFnOnce(Users) -> Result<T, UserError>) -> Result<T, Failure> {
     let domains = config.options.domains.iter().map(|domain| domain.name.clone()).collect();
     let iterations = config.auth.iterations;
-    with_store(config, async |storage| work(Users { storage, domains, iterations }).await.map_err(refused))
+    // The key of a bucket is not read here, so a node deletes the files in a bucket later.
+    let in_folder = config.options.upload.as_deref().filter(|upload| upload.bucket.is_none());
+    let files = in_folder.map(|upload| crate::upload::deleter(config, upload));
+    with_store(config, async |storage| {
+        let host = AccountHost::of_store(storage, config.options.clone(), files);
+        work(Users { host, domains, iterations }).await.map_err(refused)
+    })
 }
 
 /// Works on the store itself.

@@ -19,6 +19,8 @@ use crate::error::StartError;
 const INCOMING: &str = "incoming";
 /// An upload without progress for so long was left behind by a node that died.
 const ABANDONED: Duration = Duration::from_secs(3_600);
+/// The time for which a revoked slot is marked.
+const REVOKED: Duration = Duration::from_secs(86_400);
 
 /// The folder.
 #[derive(Clone)]
@@ -31,6 +33,8 @@ pub(super) struct Folder {
 pub(super) struct Incoming {
     path: PathBuf,
     target: PathBuf,
+    /// The path that exists if the slot is revoked.
+    revoked: PathBuf,
 }
 
 impl Drop for Incoming {
@@ -48,7 +52,29 @@ impl Folder {
     pub(super) fn open(path: &Path, days_max: u64) -> Result<Self, StartError> {
         let made = fs::create_dir_all(path.join(INCOMING));
         made.map_err(|error| StartError::Data { folder: path.to_path_buf(), error })?;
-        Ok(Self { path: path.into(), days_max })
+        Ok(Self::at(path, days_max))
+    }
+
+    /// The folder at this path. Nothing is created.
+    pub(super) fn at(path: &Path, days_max: u64) -> Self {
+        Self { path: path.into(), days_max }
+    }
+
+    /// An empty directory marks a revoked slot. It lies among the incomplete uploads, and is removed after a day.
+    fn revocation_of(&self, place: &Place) -> PathBuf {
+        self.path.join(INCOMING).join(format!("revoked-{}", place.id()))
+    }
+
+    /// Whether the account of this slot was removed.
+    pub(super) fn is_revoked(&self, place: &Place) -> bool {
+        self.revocation_of(place).exists()
+    }
+
+    /// Deletes a file, and revokes its slot. Fails if this machine does not have the folder.
+    pub(super) fn delete(&self, place: &Place) -> io::Result<()> {
+        let except = |kind| move |error: io::Error| if error.kind() == kind { Ok(()) } else { Err(error) };
+        fs::create_dir(self.revocation_of(place)).or_else(except(io::ErrorKind::AlreadyExists))?;
+        fs::remove_file(self.path_of(place)).or_else(except(io::ErrorKind::NotFound))
     }
 
     /// The path of a file.
@@ -59,7 +85,11 @@ impl Folder {
     /// Begins an upload.
     pub(super) fn begin(&self, place: &Place) -> io::Result<(Incoming, File)> {
         let name = format!("{}-{:016x}", place.day(), rand::random::<u64>());
-        let incoming = Incoming { path: self.path.join(INCOMING).join(name), target: self.path_of(place) };
+        let incoming = Incoming {
+            path: self.path.join(INCOMING).join(name),
+            target: self.path_of(place),
+            revoked: self.revocation_of(place),
+        };
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&incoming.path)?;
         Ok((incoming, file))
     }
@@ -82,6 +112,9 @@ impl Folder {
         for entry in fs::read_dir(self.path.join(INCOMING)).into_iter().flatten().flatten() {
             let changed =
                 entry.metadata().and_then(|facts| facts.modified()).unwrap_or_else(|_| SystemTime::now());
+            if changed.elapsed().is_ok_and(|age| age > REVOKED) {
+                let _ = fs::remove_dir(entry.path());
+            }
             if changed.elapsed().is_ok_and(|age| age > ABANDONED) {
                 let _ = fs::remove_file(entry.path());
             }
@@ -101,6 +134,11 @@ impl Incoming {
             return Ok(());
         }
         fs::rename(&self.path, &self.target)?;
+        // The check follows the move, so a simultaneous deletion cannot miss the file.
+        if self.revoked.exists() {
+            fs::remove_file(&self.target)?;
+            return Err(io::Error::other("the account was removed during the upload"));
+        }
         File::open(folder)?.sync_all()
     }
 }
@@ -112,6 +150,17 @@ mod tests {
     use super::*;
 
     const DAY: u64 = 86_400_000;
+
+    #[test]
+    fn a_deleted_file_cannot_be_uploaded_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = Folder::open(dir.path(), 30).unwrap();
+        let place = Place::new("100", &"A".repeat(24), "a.jpg").unwrap();
+        let [(first, file), (second, other)] = [(); 2].map(|()| folder.begin(&place).unwrap());
+        first.publish(&file).unwrap();
+        folder.delete(&place).and_then(|()| folder.delete(&place)).unwrap();
+        assert!(second.publish(&other).is_err() && !folder.path_of(&place).exists());
+    }
 
     #[test]
     fn a_file_is_there_when_it_is_complete_and_until_its_days_are_over() {

@@ -1,5 +1,6 @@
 //! The listeners at which people upload files and get those of others (XEP-0363).
 
+mod deletion;
 mod folder;
 mod requests;
 mod server;
@@ -18,6 +19,7 @@ use tokio::net::TcpSocket;
 use crate::config::{Config, Kind, Listener, ListenerTls};
 use crate::error::StartError;
 use crate::tls::{self, CurrentContext};
+pub(crate) use deletion::deleter;
 use folder::Folder;
 
 /// Connections that the kernel may hold until they are accepted.

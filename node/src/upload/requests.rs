@@ -65,7 +65,7 @@ async fn receive(
     let place = place(address)?;
     let wanted = files.upload.agreed(&place, request.query_string(), muster_actors::now());
     let text = "This address is for another file, or has expired. Please send the file again.\n";
-    let wanted = wanted.ok_or(Refusal(StatusCode::FORBIDDEN, text))?;
+    let wanted = wanted.filter(|_| !folder.is_revoked(&place)).ok_or(Refusal(StatusCode::FORBIDDEN, text))?;
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
     if header(header::CONTENT_LENGTH).and_then(|length| length.parse().ok()) != Some(wanted.bytes) {
         return Err(Refusal(StatusCode::BAD_REQUEST, "The file has not the length that was agreed.\n"));

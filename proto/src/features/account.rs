@@ -1,4 +1,4 @@
-//! Accounts: how they are looked up, created, changed and removed. No other code reads or writes their credentials.
+//! The queries and writes for the credentials of accounts. [`crate::accounts`] has the operations that use the writes.
 //!
 //! Another source of accounts, for example a directory, has to answer [`look_up`] in front of the store, as
 //! `actors/src/storage/credential_cache.rs` does.
@@ -35,37 +35,43 @@ pub fn credentials(reply: Reply) -> Result<Option<Credentials>, StoreError> {
 }
 
 /// Writes that create an account. It begins empty, whatever an earlier account of that name may have left behind.
-pub fn creation(address: &BareJid, credentials: &Credentials) -> Vec<Write> {
-    let mut writes = collection::OF_ACCOUNT
-        .map(|collection| Write::Remove(Key::new(collection, address.as_str())))
-        .to_vec();
+pub(crate) fn creation(address: &BareJid, credentials: &Credentials) -> Vec<Write> {
+    let mut writes: Vec<_> = erasure(address).collect();
     writes.push(Write::SetField(directory(address), address.to_string(), vec![]));
     let (state, json) = notices::OF_NEW_ACCOUNT;
     let features = Key::new(collection::FEATURES, address.as_str());
     writes.push(Write::SetField(features, state.to_owned(), json.to_vec()));
-    writes.extend(password(address, credentials));
+    writes.push(Write::Remove(dashboard_sessions(address)));
+    writes.push(Write::RemoveField(disabled(address), address.to_string()));
+    writes.push(Write::swap(credentials_of(address), None, to_json(credentials)));
     writes
 }
 
-/// Gives an account another password. A disabled account is enabled by that.
-pub fn password(address: &BareJid, credentials: &Credentials) -> Vec<Write> {
-    let json = serde_json::to_vec(credentials).expect("keys are plain data");
-    let credentials = Write::Put(credentials_of(address), json);
-    vec![
-        credentials,
-        Write::RemoveField(disabled(address), address.to_string()),
-        Write::Remove(dashboard_sessions(address)),
-    ]
+/// Writes that remove the data of an account, except its credentials.
+pub(crate) fn erasure(address: &BareJid) -> impl Iterator<Item = Write> {
+    let data = collection::OF_ACCOUNT.into_iter().filter(|name| *name != collection::CREDENTIALS);
+    data.map(|name| Write::Remove(Key::new(name, address.as_str())))
+}
+
+/// Sets another password if the credentials still equal `stored`. A disabled account stays disabled.
+pub(crate) fn password(address: &BareJid, stored: Vec<u8>, new: &Credentials) -> [Write; 2] {
+    let Credentials { disabled, generation, .. } = serde_json::from_slice(&stored).unwrap_or_default();
+    let json = to_json(&Credentials { disabled, generation, ..new.clone() });
+    [Write::swap(credentials_of(address), Some(stored), json), Write::Remove(dashboard_sessions(address))]
+}
+
+fn to_json(credentials: &Credentials) -> Vec<u8> {
+    serde_json::to_vec(credentials).expect("keys are plain data")
 }
 
 /// Adds keys that an account lacks. `stored` is the answer to [`look_up`]. `None`: the password has changed since.
 pub fn upgrade(address: &BareJid, stored: &Reply, keys: &NewKeys) -> Option<Vec<Write>> {
     let Reply::Document(Some(stored)) = stored else { return None };
-    Some(vec![Write::Put(credentials_of(address), keys.add_to(stored)?)])
+    Some(vec![Write::swap(credentials_of(address), Some(stored.clone()), keys.add_to(stored)?)])
 }
 
 /// Disables an account, or enables it again. `stored` are its credentials; `None` if they cannot be read.
-pub fn switch(address: &BareJid, stored: &[u8], disables: bool) -> Option<Vec<Write>> {
+pub(crate) fn switch(address: &BareJid, stored: &[u8], disables: bool) -> Option<Vec<Write>> {
     // Fields of a newer version stay.
     let mut credentials: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(stored).ok()?;
     credentials.insert("disabled".to_owned(), disables.into());
@@ -75,12 +81,16 @@ pub fn switch(address: &BareJid, stored: &[u8], disables: bool) -> Option<Vec<Wr
         true => Write::SetField(directory, name, vec![]),
         false => Write::RemoveField(directory, name),
     };
-    Some(vec![Write::Put(credentials_of(address), json), entry, Write::Remove(dashboard_sessions(address))])
+    Some(vec![
+        Write::swap(credentials_of(address), Some(stored.to_vec()), json),
+        entry,
+        Write::Remove(dashboard_sessions(address)),
+    ])
 }
 
-/// Writes that close an account, so that no client can log in. [`crate::session::Order::Remove`] must follow and
+/// Writes that close an account, so that no client can log in. [`crate::accounts::Operation::Purge`] must follow and
 /// removes the rest.
-pub fn closing(address: &BareJid) -> Vec<Write> {
+pub(crate) fn closing(address: &BareJid) -> Vec<Write> {
     let credentials = credentials_of(address);
     let found = user_search::directory(address.domain().as_str());
     let directories = [directory(address), disabled(address), waiting(address), found];
@@ -91,7 +101,7 @@ pub fn closing(address: &BareJid) -> Vec<Write> {
         .collect()
 }
 
-/// The key of the account's sessions of the dashboard. [`password`], [`switch`] and [`closing`] end them.
+/// The key of the account's sessions of the dashboard. A new password, a change of state and the removal end them.
 pub fn dashboard_sessions(address: &BareJid) -> Key {
     Key::new(collection::DASHBOARD_SESSIONS, address.as_str())
 }

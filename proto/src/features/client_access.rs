@@ -3,17 +3,20 @@
 use minidom::Element;
 
 use super::{is_own, store_error};
+use crate::accounts::Operation;
 use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
-use crate::machine::{Effect, Env, Timestamp};
+use crate::machine::{Env, Timestamp};
 use crate::sasl::tokens::{self, ClientTokens, resource_of};
-use crate::session::{Order, Resource, Session};
+use crate::session::{Resource, Session};
 use crate::stanza::{Condition, Stanza, StanzaError};
-use crate::store::{Query, Reply, Write};
+use crate::store::{Query, Reply};
 use crate::xml::{Build, el};
 use crate::{datetime, ns};
 
 /// How the ids of clients begin that have no token: the name of the resource follows.
 const SESSION: &str = "session/";
+/// No client with a token has a longer id.
+const ID_BYTES_MAX: usize = 64;
 
 /// XEP-0494.
 pub struct ClientAccess;
@@ -40,7 +43,7 @@ fn read(reply: Reply) -> Vec<(String, ClientTokens)> {
 /// Whether a session belongs to the client of these tokens.
 fn is_of(client: &Resource, name: &str, session: &Session, env: &Env<'_>) -> bool {
     let id = resource_of(session.address.as_str(), name, &env.options.sasl_secret);
-    client.jid.resource().as_str().rsplit('/').next() == Some(id.as_str())
+    tokens::is_device(client.jid.resource().as_str(), &id)
 }
 
 fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
@@ -100,32 +103,33 @@ fn describe<'a>(
         .child(bare("user-agent").children_of(names))
 }
 
-/// Revokes the tokens of a client and ends its session. The client may know the password, and the answer warns the user
-/// of this (§3.2).
+/// Revokes the tokens, sessions, push registrations and invitations of a client.
+/// The client may know the password, and the answer warns the user of this (§3.2).
 fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
     let revoke = iq.child("revoke", ns::CLIENT_ACCESS);
     let Some(id) = revoke.as_ref().and_then(|revoke| revoke.attr("id")).filter(|_| is_own(cx, iq)) else {
         return Answer::Error(Condition::BadRequest.into());
     };
-    let session = &*cx.session;
-    let is_meant = |client: &&Resource| match id.strip_prefix(SESSION) {
-        Some(name) => client.jid.resource().as_str() == name,
-        None => is_of(client, id, session, cx.env),
-    };
-    let connected = session.resources.iter().find(is_meant).map(|client| client.jid.resource().to_string());
-    if id.starts_with(SESSION) && connected.is_none() {
-        return Answer::Error(Condition::ItemNotFound.text("This client is not connected any more."));
+    if cx.session.anonymous {
+        return Answer::Error(Condition::NotAllowed.text("A guest has no other clients."));
     }
-    let (iq, address) = (iq.clone(), session.address.clone());
-    let gone = Write::RemoveField(tokens::key(address.as_str()), id.to_owned());
-    cx.out.store(vec![gone], move |_, reply, _, out| {
-        if let Err(error) = reply {
-            return out.refuse(&iq, store_error(&error));
-        }
-        out.refuse(&iq, password_is_known());
-        if let Some(name) = connected {
-            out.effects.push(Effect::Order(address, Order::EndResource(name.into())));
-        }
+    let address = cx.session.address.clone();
+    let device = match id.strip_prefix(SESSION) {
+        Some(name) if cx.session.resource_named(name).is_some() => name.to_owned(),
+        None if id.len() <= ID_BYTES_MAX => resource_of(address.as_str(), id, &cx.env.options.sasl_secret),
+        _ => return Answer::Error(Condition::ItemNotFound.text("This client is not connected any more.")),
+    };
+    // A client that revokes itself gets the answer before its stream ends.
+    let requester = iq.from.as_ref().and_then(|from| from.resource());
+    let is_requester = requester.is_some_and(|name| tokens::is_device(name.as_str(), &device));
+    if is_requester {
+        cx.out.refuse(iq, password_is_known());
+    }
+    let (iq, operation) = (iq.clone(), Operation::RevokeDevice { client: id.to_owned(), device });
+    cx.out.operate(address, operation, move |_, outcome, _, out| match outcome {
+        Ok(()) if is_requester => {}
+        Ok(()) => out.refuse(&iq, password_is_known()),
+        Err(error) => out.refuse(&iq, error),
     });
     Answer::Later
 }

@@ -8,6 +8,7 @@ use minidom::Element;
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
+use crate::accounts::references;
 use crate::feature::{AddressKind, Answer, Feature, Hooks, RoomCx, Spec, State};
 use crate::form::{Field, FieldKind, Form, FormKind};
 use crate::machine::Out;
@@ -15,6 +16,7 @@ use crate::ns;
 use crate::room::Room;
 use crate::room::affiliations::Affiliation;
 use crate::stanza::{Condition, IqType, Stanza, StanzaError};
+use crate::store::Write;
 use crate::xml::{Build, el};
 
 /// Hats of one room.
@@ -146,6 +148,21 @@ pub fn forget(room: &mut Room, user: &BareJid, out: &mut Out<Room>) {
     }
 }
 
+/// The writes that update the index by which the removal of an account finds its hats.
+fn index(cx: &RoomCx<'_, '_>, mut wardrobe: Wardrobe, change: &HatChange) -> Vec<Write> {
+    let users = wardrobe.concerned(change);
+    wardrobe.apply(change.clone());
+    let write =
+        |user| references::write(user, &cx.room.address, references::HAT, wardrobe.worn.contains_key(user));
+    users.iter().filter(|user| references::is_local(user, cx.env.options)).map(write).collect()
+}
+
+/// The writes that remove all hats of a room from that index.
+pub(crate) fn unindex(room: &Room) -> impl Iterator<Item = Write> {
+    let users = room.features.get::<Wardrobe>().into_iter().flat_map(|wardrobe| wardrobe.worn.keys());
+    users.map(|user| references::write(user, &room.address, references::HAT, false))
+}
+
 /// The field of disco#info about hats: a hash that changes with the list (§2).
 pub fn details(room: &Room) -> Option<Field> {
     let wardrobe = room.features.get::<Wardrobe>()?;
@@ -193,7 +210,8 @@ fn command(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> 
     let is_for_all = matches!(change, HatChange::Made(_) | HatChange::Destroyed(_));
     let wearers = wardrobe.concerned(&change);
     cx.room.charge_showing(&wearers, &user, cx.env, cx.out)?;
-    cx.room.save_state::<Wardrobe>(&change, vec![], iq.clone(), cx.env, cx.out, move |room, iq, env, out| {
+    let writes = index(cx, wardrobe, &change);
+    cx.room.save_state::<Wardrobe>(&change, writes, iq.clone(), cx.env, cx.out, move |room, iq, env, out| {
         out.route(iq.result(Some(&answer("completed", None))));
         room.show_again(&wearers, env, out);
         if is_for_all {

@@ -9,6 +9,7 @@ use minidom::Element;
 use serde::{Deserialize, Serialize};
 
 use super::{carbons, client_state, is_own};
+use crate::accounts::Revocation;
 use crate::feature::{AddressKind, Answer, Cx, Event, Feature, Filter, Hooks, Moment, Spec, State, Verdict};
 use crate::form::{Field, Form, FormKind};
 use crate::ns;
@@ -45,6 +46,9 @@ pub struct App {
     /// Errors since the last notification that worked.
     #[serde(default)]
     failures: u32,
+    /// The resource of the client that registered the app last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    resource: Option<String>,
 }
 
 /// The apps of an account, oldest first.
@@ -60,6 +64,8 @@ pub enum Change {
     Disable(Jid, Option<String>),
     /// The app of that number has failed so many times.
     Failed(u64, u32),
+    /// The clients of the apps with these numbers have lost their access.
+    Revoke(Vec<u64>),
 }
 
 impl State for Apps {
@@ -76,6 +82,7 @@ impl State for Apps {
             Change::Disable(service, node) => {
                 self.0.retain(|app| app.service != service || node.is_some() && app.node != node);
             }
+            Change::Revoke(numbers) => self.0.retain(|app| !numbers.contains(&app.number)),
             Change::Failed(number, failures) => {
                 self.0.iter_mut().filter(|app| app.number == number).for_each(|app| app.failures = failures);
                 self.0.retain(|app| app.failures < FAILURES_MAX);
@@ -139,7 +146,8 @@ fn enable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     if let Some(sid) = cx.sid {
         cx.change_client::<OfApp>(sid, &number);
     }
-    let app = App { number, service, node, options, failures: 0 };
+    let resource = iq.from.as_ref().and_then(|from| from.resource()).map(ToString::to_string);
+    let app = App { number, service, node, options, failures: 0, resource };
     // Most clients say this at each log-in.
     if known.as_ref() == Some(&app) {
         return Ok(Answer::Result(None));
@@ -153,6 +161,17 @@ fn disable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let (disable, service) = request(cx, iq, "disable")?;
     save(cx, iq, &Change::Disable(service, disable.attr("node").map(ToOwned::to_owned)));
     Ok(Answer::Later)
+}
+
+/// Removes the apps of clients that have lost their access.
+pub(crate) fn revoke(cx: &mut Cx<'_, '_>, revocation: &Revocation) {
+    let is_revoked = |app: &&App| match client_of(cx.session, app.number) {
+        Some(client) => revocation.ends(client),
+        None => revocation.covers(app.resource.as_deref()),
+    };
+    let apps = cx.session.features.get::<Apps>().into_iter().flat_map(|apps| &apps.0);
+    let change = Change::Revoke(apps.filter(is_revoked).map(|app| app.number).collect());
+    cx.persist::<Apps>(&change);
 }
 
 /// A request by the user, and the service that it names.

@@ -5,13 +5,12 @@
 use jid::BareJid;
 use minidom::Element;
 
-use super::{account, is_own, store_error};
+use super::{account, is_own};
+use crate::accounts::{AccountError, Operation};
 use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::form::Form;
-use crate::machine::Effect;
 use crate::ns;
 use crate::sasl;
-use crate::session::Order;
 use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use crate::xml::{Build, el};
 
@@ -91,19 +90,15 @@ fn change(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<(), Stanz
     check(&password, domain.map_or(0, |domain| domain.password_chars_min))?;
     let (iq, by) = (without_content(iq), cx.sid);
     cx.out.derive(password, move |session, credentials, _, out| {
-        // Otherwise a changed password would restore an account that was removed meanwhile.
-        if !session.exists {
-            let text = "This account does not exist any more.";
-            return out.refuse(&iq, Condition::RegistrationRequired.text(text));
+        if by.is_some_and(|sid| session.resource(sid).is_none()) {
+            return out
+                .refuse(&iq, Condition::NotAuthorized.text("Your session has ended. Please log in again."));
         }
-        out.store(account::password(&session.address, &credentials), move |session, reply, env, out| {
-            match reply {
-                Ok(_) => {
-                    out.route(iq.result(None));
-                    session.end_other_streams(by, env, out);
-                }
-                Err(error) => out.refuse(&iq, store_error(&error)),
-            }
+        let operation = Operation::SetPassword(Box::new(credentials), by);
+        out.operate(session.address.clone(), operation, move |_, outcome, _, out| match outcome {
+            // The client must know that the new password is stored.
+            Ok(()) | Err(AccountError::Unconfirmed) => out.route(iq.result(None)),
+            Err(error) => out.refuse(&iq, error),
         });
     });
     Ok(())
@@ -145,13 +140,17 @@ fn remove(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<(), Stanz
         return Err(Condition::BadRequest.into());
     }
     let iq = iq.clone();
-    cx.out.store(account::closing(&cx.session.address), move |session, reply, _, out| match reply {
-        Ok(_) => {
-            // The result goes first: the order ends the stream that it takes.
-            out.route(iq.result(None));
-            out.effects.push(Effect::Order(session.address.clone(), Order::Remove));
+    cx.out.operate(cx.session.address.clone(), Operation::Close, move |session, closed, _, out| {
+        if let Err(error) = closed {
+            return out.refuse(&iq, error);
         }
-        Err(error) => out.refuse(&iq, store_error(&error)),
+        // The result goes first, because the purge ends the stream.
+        out.route(iq.result(None));
+        out.operate(session.address.clone(), Operation::Purge, |_, purged, _, _| {
+            if let Err(error) = purged {
+                tracing::warn!(?error, "the removal of an account is not complete and will be repeated");
+            }
+        });
     });
     Ok(())
 }

@@ -238,6 +238,13 @@ pub fn forget(room: &mut Room, out: &mut Out<Room>) {
     }
 }
 
+/// Removes the clients of a removed account.
+pub(crate) fn forget(room: &mut Room, user: &BareJid, out: &mut Out<Room>) {
+    if room.features.get::<Watchers>().is_some_and(|watchers| watchers.0.contains_key(user)) {
+        set(room, user.clone(), None, out);
+    }
+}
+
 fn set(room: &mut Room, user: BareJid, watcher: Option<Watcher>, out: &mut Out<Room>) {
     let json = watcher.as_ref().and_then(|watcher| serde_json::to_string(watcher).ok());
     let field = user.to_string();

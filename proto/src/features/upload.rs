@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::info::Info;
 use super::is_own;
+use crate::accounts::files;
 use crate::datetime;
 use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec, State};
 use crate::form::{Field, Form, FormKind};
@@ -15,6 +16,9 @@ use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::upload::{Slot, Upload, Wanted, day};
 use crate::xml::{Build, el};
+
+/// Each slot counts at least as this fraction of the quota, which limits the index of the files of an account.
+const SLOTS_MAX: u64 = 100_000;
 
 /// XEP-0363.
 pub struct FileUpload;
@@ -88,16 +92,19 @@ fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     if bytes > upload.file_bytes_max {
         return Ok(refuse(cx, iq, too_large(upload.file_bytes_max)));
     }
-    if let Some(again) = wait_for_space(cx, &upload, bytes) {
+    let counted = bytes.max(upload.account_bytes_max / SLOTS_MAX);
+    if let Some(again) = wait_for_space(cx, &upload, counted) {
         return Ok(refuse(cx, iq, no_space(&upload, again)));
     }
     let media_type = request.attr("content-type").filter(|kind| !kind.is_empty()).map(ToOwned::to_owned);
     let unique = format!("{}\n{}\n{}", cx.session.address, cx.env.now.0, cx.env.random);
     let slot = upload.slot(name, &Wanted { bytes, media_type }, &unique, cx.env.now);
     let today = day(cx.env.now);
-    let given = Given { day: today, bytes, since: today.saturating_sub(upload.days_max) };
+    let given = Given { day: today, bytes: counted, since: today.saturating_sub(upload.days_max) };
     let iq = iq.clone();
-    cx.save::<Uploaded>(&given, move |_, saved, _, out| match saved {
+    let id = cx.session.next_event(cx.env.now);
+    let writes = files::record(&cx.session.address, id, &slot.place, given.since);
+    cx.save_with::<Uploaded>(&given, writes, move |_, saved, _, out| match saved {
         Ok(()) => out.route(iq.result(Some(&element(&slot)))),
         Err(error) => out.refuse(&iq, error),
     });

@@ -6,10 +6,9 @@ use jid::nickname::Nickname;
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
+use super::Room;
 use super::config::Config;
-use super::{Change, Room};
-use crate::features::hats;
-use crate::machine::{Env, Machine, Out};
+use crate::machine::Env;
 
 /// The lasting relation of a user to a room, in rising order (XEP-0045 §5.2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -132,18 +131,6 @@ impl Room {
             Some(entry) if entry.affiliation == Affiliation::Outcast => Affiliation::Outcast,
             _ => own.map_or(Affiliation::None, |entry| entry.affiliation),
         }
-    }
-
-    /// The account was deleted. A later account with the same address inherits no affiliation, but a ban remains.
-    pub(super) fn disown(&mut self, user: &BareJid, out: &mut Out<Self>) {
-        if self.affiliations.get(user).is_none_or(|entry| entry.affiliation <= Affiliation::None) {
-            return;
-        }
-        if self.config.persistent {
-            out.persist(self.entry_writes(user, None).to_vec());
-        }
-        self.commit(Change::Affiliation(user.clone(), None), out);
-        hats::forget(self, user, out);
     }
 
     /// The address of a member who is not in the room, found by address or registered nickname.

@@ -227,6 +227,7 @@ pub(super) fn traced(trace: Trace, effects: &mut [Effect<Room>]) {
             | Effect::Derive(..)
             | Effect::Order(..)
             | Effect::Tell(..)
+            | Effect::Operate(..)
             | Effect::Census(..)
             | Effect::Connect(_) => {}
         }

@@ -32,7 +32,7 @@ impl Room {
         out: &mut Out<Self>,
     ) {
         let Some(Ok(from)) = stanza.from.clone().map(FullJid::try_from) else {
-            return self.presence_of_account(kind, &stanza, out);
+            return self.presence_of_account(kind, &stanza, env, out);
         };
         match kind {
             PresenceType::Available => self.available(&from, stanza, env, out),
@@ -48,13 +48,19 @@ impl Room {
     }
 
     /// Presence that an account sends for itself, without a client (RFC 6121 §3.1.2).
-    fn presence_of_account(&mut self, kind: PresenceType, stanza: &Stanza, out: &mut Out<Self>) {
-        match (kind, &stanza.from) {
-            (PresenceType::Subscribe, _) => {
+    fn presence_of_account(
+        &mut self,
+        kind: PresenceType,
+        stanza: &Stanza,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        match kind {
+            PresenceType::Subscribe => {
                 let text = "A room has no presence of its own. Enter it instead.";
                 out.refuse(stanza, Condition::NotAllowed.text(text));
             }
-            (PresenceType::Unsubscribed, Some(account)) => self.disown(&account.to_bare(), out),
+            PresenceType::Unsubscribed => self.forget_account(stanza, env, out),
             _ => {}
         }
     }
@@ -101,6 +107,7 @@ impl Room {
             notice.own_codes.push(201);
             occupant_id::prepare(self, env, out);
         }
+        occupant_id::entering(self, &user, stanza, env, out);
         let presence = self.shown_to_others(from, stanza);
         let affiliation = self.affiliation(&user, env);
         let before =

@@ -59,6 +59,15 @@ pub(crate) fn is_mediated(message: &Stanza) -> bool {
 }
 
 impl Room {
+    /// Closes the invitations from and to a removed account.
+    pub(super) fn close_invitations_of(&mut self, user: &BareJid, out: &mut Out<Self>) {
+        let open = self.invitations.0.iter().filter(|it| it.invitee == *user || it.inviter == *user);
+        for invitation in open.cloned().collect::<Vec<_>>() {
+            self.commit(Change::InvitationClosed(invitation), out);
+            self.keep_document(out);
+        }
+    }
+
     /// Handles a message to the room that contains invitations or a refusal.
     pub(super) fn mediate(&mut self, stanza: Stanza, x: &Element, env: &Env<'_>, out: &mut Out<Self>) {
         if let Some(decline) = x.get_child("decline", ns::MUC_USER) {

@@ -26,6 +26,7 @@ pub(crate) mod quota;
 mod refusals;
 mod register;
 mod relay;
+mod removal;
 mod request;
 pub(crate) mod retract;
 mod strangers;
@@ -195,6 +196,12 @@ impl Machine for Room {
         }
         #[cfg(feature = "next-version")]
         crate::next::room(self, env, out);
+    }
+
+    fn commit(&mut self, change: Change, out: &mut Out<Self>) {
+        self.index_references(&change, out);
+        out.record(&change);
+        self.apply(change);
     }
 
     fn apply(&mut self, change: Change) {

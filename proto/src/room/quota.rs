@@ -71,6 +71,13 @@ impl Room {
         self.change_state::<CountsFor>(&creator.map(|creator| payer(&creator, env)), out);
     }
 
+    /// The room does not count for a later account with the address of this removed account.
+    pub(super) fn stop_counting_for(&mut self, user: &BareJid, out: &mut Out<Self>) {
+        if self.features.get::<CountsFor>().is_some_and(|counted| counted.0.as_ref() == Some(user)) {
+            self.remember_state::<CountsFor>(&None, out);
+        }
+    }
+
     /// The write that counts this room.
     pub(super) fn counting(&self) -> Option<Write> {
         let key = rooms_of(self.features.get::<CountsFor>()?.0.as_ref()?);

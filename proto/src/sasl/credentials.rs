@@ -113,6 +113,9 @@ pub struct Credentials {
     /// The hash of the keys that the password had before a login added others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<Hash>,
+    /// Distinguishes the account from removed accounts of the same name. `None`: there were none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<u64>,
     /// An administrator has disabled the account, so no client can log in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,

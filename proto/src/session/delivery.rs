@@ -106,7 +106,7 @@ impl Session {
         out.ask(account::look_up(&self.address), move |session, reply, env, out| match reply {
             Ok(reply) => {
                 if account::exists(&reply) && !session.exists {
-                    session.commit(Change::Exists, out);
+                    session.created(reply, out);
                 }
                 session.arrive(stanza, env, out);
             }

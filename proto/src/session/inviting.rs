@@ -4,6 +4,7 @@ use jid::BareJid;
 
 use super::Session;
 use super::subscription::State;
+use crate::accounts::Operation;
 use crate::invitations::{Invitation, Token};
 use crate::machine::{Env, Out};
 use crate::ns;
@@ -32,8 +33,16 @@ impl Session {
             };
             match found.filter(|invitation| invitation.admits(&contact, env.now)) {
                 Some(invitation) if session.has_room_for(&contact, env) => {
-                    out.persist(invitation.usage(&token, &contact));
-                    session.befriend(contact, env, out);
+                    if invitation.used_by.is_some() {
+                        return session.befriend(contact, env, out);
+                    }
+                    out.operate(contact.clone(), Operation::Redeem(token), move |session, used, env, out| {
+                        match used {
+                            Ok(()) if session.exists => session.befriend(contact, env, out),
+                            Err(_) if session.exists => session.subscription_in(&stanza, env, out),
+                            _ => {}
+                        }
+                    });
                 }
                 _ => session.subscription_in(&stanza, env, out),
             }

@@ -34,12 +34,14 @@ use std::collections::BTreeMap;
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
+use crate::accounts::Revocation;
 use crate::feature::{Event, FeatureChange, States};
-use crate::features::account;
 use crate::features::pubsub::Nodes;
+use crate::features::{account, occupant_id};
 use crate::machine::{Env, Machine, Out, SocketId, Timestamp};
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, collection};
+use crate::wire::VariantSince;
 
 pub(crate) use federation::TWO_WAY;
 pub use managed::{Managed, SmEvent};
@@ -170,12 +172,16 @@ pub type LostAddresses = std::sync::Arc<dyn Fn(&BareJid) -> bool + Send + Sync>;
 pub enum Order {
     /// The account was removed: close every stream and forget it.
     Remove,
-    /// Its password was changed or it was disabled: close every stream with `<not-authorized/>`… and stay.
+    /// Close every stream with `<not-authorized/>`.
     EndStreams,
     /// Close the stream of this resource, if it is bound.
     EndResource(Box<str>),
     /// The server of this remote domain cannot be reached.
     Unreachable(Unreachable),
+    /// Clients have lost their access: end their sessions and their push registrations.
+    Revoke(#[serde(with = "VariantSince::<5>")] Revocation),
+    /// This other account was removed: remove it from the roster and from all nodes.
+    Forget(#[serde(with = "VariantSince::<5>")] BareJid),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
@@ -273,14 +279,16 @@ impl Machine for Session {
     fn new(address: BareJid, replies: Vec<Reply>) -> Self {
         let mut replies = replies.into_iter();
         let mut next = || replies.next().unwrap_or(Reply::Done);
-        let exists = matches!(next(), Reply::Document(Some(_)));
+        let credentials = next();
+        let exists = account::exists(&credentials);
         let (roster, requests) = (Roster::read(next()), roster::read_requests(next()));
         let offline = Offline::read(&next(), &next());
         let archived = offline::newest(&next());
-        let features = match next() {
+        let mut features = match next() {
             Reply::Map(fields) => States::read(fields),
             _ => States::default(),
         };
+        occupant_id::generation(credentials).into_iter().for_each(|change| features.apply(change));
         let under_way = UnderWay::default();
         Self {
             address,
@@ -318,6 +326,8 @@ impl Machine for Session {
                 self.rooms_lost(&lost, env, out);
             }
             Input::Order(Order::Remove) => self.remove(env, out),
+            Input::Order(Order::Revoke(revocation)) => self.revoke(&revocation, env, out),
+            Input::Order(Order::Forget(account)) => self.forget_account(&account, env, out),
             Input::Order(Order::EndStreams) => self.end_streams(env, out),
             Input::Order(Order::EndResource(name)) => self.end_resource(&name, env, out),
             Input::Order(Order::Unreachable(why)) => self.remote_unreachable(why, env, out),

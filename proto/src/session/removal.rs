@@ -3,23 +3,49 @@
 use jid::BareJid;
 
 use super::{Change, Session};
+use crate::accounts::{Revocation, references};
+use crate::feature::Cx;
+use crate::features::{account, occupant_id, pubsub, push};
 use crate::machine::{Effect, Env, Machine, Out};
 use crate::stanza::{PresenceType, Stanza};
-use crate::store::{Key, Query, Reply, Write, collection};
+use crate::store::{Key, Query, Reply, collection};
 use crate::stream::error::{StreamCondition, StreamError};
 
 impl Session {
-    /// The password was changed or the account was disabled: all clients have to log in again.
-    pub(super) fn end_streams(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        self.end_other_streams(None, env, out);
+    /// The account was created after this machine was loaded. `credentials` is the answer to [`account::look_up`].
+    pub(super) fn created(&mut self, credentials: Reply, out: &mut Out<Self>) {
+        self.commit(Change::Exists, out);
+        if let Some(change) = occupant_id::generation(credentials) {
+            self.commit(Change::Feature(change), out);
+        }
     }
 
-    /// A client has changed the password: all other clients have to log in again, so that a stolen session ends.
-    pub(crate) fn end_other_streams(&mut self, by: Option<u64>, env: &Env<'_>, out: &mut Out<Self>) {
+    /// All clients have to log in again.
+    pub(super) fn end_streams(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        self.end_revoked(&Revocation::default(), env, out);
+    }
+
+    /// Clients have lost their access. Push registrations go first, because the end of a session can cause notifications.
+    pub(super) fn revoke(&mut self, revocation: &Revocation, env: &Env<'_>, out: &mut Out<Self>) {
+        push::revoke(&mut Cx::of_account(self, env, out), revocation);
+        self.end_revoked(revocation, env, out);
+        out.persist(vec![revocation.confirmation(&self.address)]);
+    }
+
+    fn end_revoked(&mut self, revocation: &Revocation, env: &Env<'_>, out: &mut Out<Self>) {
         let why = StreamError::because(StreamCondition::NotAuthorized, "please log in again");
-        for sid in self.sids().into_iter().filter(|sid| Some(*sid) != by) {
-            self.end(sid, why.clone(), env, out);
+        for sid in self.sids() {
+            if self.resource(sid).is_some_and(|client| revocation.ends(client)) {
+                self.end(sid, why.clone(), env, out);
+            }
         }
+    }
+
+    /// Another account was removed. Its roster item goes too, because groups and pre-approvals are rights.
+    pub(super) fn forget_account(&mut self, account: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+        pubsub::forget(&mut Cx::of_account(self, env, out), account);
+        self.persist(account.clone(), None, None, env, out);
+        out.persist(vec![references::confirmation(account, &self.address)]);
     }
 
     /// An administrator ends the session of one client (XEP-0133 §4.5).
@@ -50,13 +76,12 @@ impl Session {
         for (kind, contact) in goodbye {
             out.route(Stanza::presence(kind).with_from(self.address.clone()).with_to(contact));
         }
-        // The publish-subscribe service removes the account as well, because a later account can have the same address.
+        // A node with version 4 of the records sends only this order. So the session also notifies the service and the rooms.
         if let Some(domain) = env.options.domain(self.address.domain().as_str()) {
             let gone = Stanza::presence(PresenceType::Unsubscribed).with_from(self.address.clone());
             out.effects
                 .extend(BareJid::new(&domain.pubsub).map(|service| Effect::Route(gone.with_to(service))));
         }
-        // Rooms remove the account as well: see [`crate::room::Room`].
         let memberships = Key::new(collection::MEMBERSHIPS, self.address.as_str());
         out.ask(Query::Map(memberships), |session, reply, _, out| {
             let Ok(Reply::Map(rooms)) = reply else { return };
@@ -66,9 +91,13 @@ impl Session {
             }
         });
         // The keys of the password were removed before (`account::closing`). Those that exist now belong to a new account.
-        let data = collection::OF_ACCOUNT.into_iter().filter(|name| *name != collection::CREDENTIALS);
-        let remove = |collection| Write::Remove(Key::new(collection, self.address.as_str()));
-        out.persist(data.map(remove).collect());
+        let mut writes: Vec<_> = account::erasure(&self.address).collect();
+        writes.extend(pubsub::unindex(&Cx::of_account(self, env, out)));
+        for (contact, _) in self.roster.iter().filter(|(it, _)| references::is_local(it, env.options)) {
+            writes.push(references::write(contact, &self.address, references::CONTACT, false));
+        }
+        writes.push(references::confirmation(&self.address, &self.address));
+        out.persist(writes);
         self.commit(Change::Forgotten, out);
     }
 

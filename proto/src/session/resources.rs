@@ -168,8 +168,8 @@ impl Session {
         }
         // The client has logged in, so the account may have been created after this machine was loaded.
         out.ask(account::look_up(&self.address), move |session, reply, env, out| match reply {
-            Ok(Reply::Document(Some(_))) => {
-                session.commit(Change::Exists, out);
+            Ok(reply @ Reply::Document(Some(_))) => {
+                session.created(reply, out);
                 session.bind(socket, wish, env, out);
             }
             Ok(_) => {

@@ -65,7 +65,7 @@ pub(super) struct Remote {
 }
 
 impl Session {
-    /// A number for an event for programs that is higher than those before.
+    /// A number for an event or an upload that is higher than those before.
     pub(crate) fn next_event(&mut self, now: Timestamp) -> u64 {
         self.under_way.event_last = archive::next_id(self.under_way.event_last, now);
         self.under_way.event_last
@@ -165,6 +165,7 @@ impl Session {
             | Effect::Store(..)
             | Effect::Derive(..)
             | Effect::Tell(..)
+            | Effect::Operate(..)
             | Effect::Census(..) => false,
         };
         if out.effects[first..].iter().all(is_plain) {
@@ -184,6 +185,7 @@ impl Session {
                 Effect::Persist(writes, then) => Effect::Persist(writes, then.map(|then| self.counted(then))),
                 Effect::Derive(password, then) => Effect::Derive(password, self.counted(then)),
                 Effect::Tell(what, then) => Effect::Tell(what, self.counted(then)),
+                Effect::Operate(account, what, then) => Effect::Operate(account, what, self.counted(then)),
                 Effect::Census(domain, then) => Effect::Census(domain, self.counted(then)),
                 effect @ (Effect::Fanout { .. }
                 | Effect::Socket(..)

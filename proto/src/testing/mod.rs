@@ -3,6 +3,7 @@
 //! Machines are created on demand and dropped when idle, so only stored data remains. Every change is also applied to a
 //! second copy of the machine, which must stay equal.
 
+pub(crate) mod accounts;
 mod copies;
 mod fixtures;
 pub mod framer;

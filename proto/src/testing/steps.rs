@@ -81,6 +81,10 @@ impl World {
                     self.tell_nodes(what);
                     self.continue_with(&address, then, 0);
                 }
+                Effect::Operate(account, operation, then) => {
+                    let outcome = self.operate(&account, *operation);
+                    self.continue_with(&address, then, outcome);
+                }
                 Effect::Census(domain, then) => self.continue_with(&address, then, self.census(&domain)),
             }
         }
@@ -118,7 +122,7 @@ impl World {
                 Effect::Socket(socket, what) => self.tell(socket, what),
                 Effect::Order(account, order) => self.order(account, order),
                 Effect::Connect(connect) => self.connects.push(connect),
-                Effect::Tell(..) | Effect::Census(..) => panic!("rooms tell nodes nothing"),
+                Effect::Tell(..) | Effect::Operate(..) | Effect::Census(..) => panic!("not for rooms"),
             }
         }
     }

@@ -67,6 +67,15 @@ impl Bucket {
         )
     }
 
+    /// The URL for the deletion of a file.
+    pub fn deletion(&self, place: &Place, now: Timestamp) -> String {
+        let path = place.path();
+        self.sign(
+            &Permit { method: "DELETE", path: &path, seconds: DOWNLOAD_SECONDS, headers: &[], query: &[] },
+            now,
+        )
+    }
+
     /// Signs a URL ("Authenticating Requests: Using Query Parameters" in the API reference of Amazon S3).
     fn sign(&self, permit: &Permit<'_>, now: Timestamp) -> String {
         // 2013-05-24T00:00:00.000Z becomes 20130524T000000Z.

@@ -90,6 +90,8 @@ pub struct Slot {
     pub put: String,
     /// For everybody who shall see the file.
     pub get: String,
+    /// The file.
+    pub place: Place,
 }
 
 impl Upload {
@@ -104,7 +106,7 @@ impl Upload {
             Some(bucket) => bucket.upload(&place, wanted, SLOT_SECONDS, now),
             None => format!("{get}?{}", self.ticket(&place, wanted, now.0 / 1_000 + SLOT_SECONDS)),
         };
-        Slot { put, get }
+        Slot { put, get, place }
     }
 
     /// The upload that the server has agreed to, from the query of the upload's address. `None`: the signature is
@@ -149,6 +151,17 @@ impl Place {
         (is_id && file_name(name, None) == name).then(|| Self { day, id: id.into(), name: name.into() })
     }
 
+    /// Reads the result of [`Place::path`].
+    pub(crate) fn from_path(path: &str) -> Option<Self> {
+        let mut parts = path.split('/');
+        Self::new(parts.next()?, parts.next()?, &decode(parts.next()?)?)
+    }
+
+    /// The random id of the slot.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
     /// Days from 1970 to the slot of the file.
     pub fn day(&self) -> u64 {
         self.day
@@ -165,7 +178,7 @@ impl Place {
     }
 
     /// The end of its address.
-    fn path(&self) -> String {
+    pub(crate) fn path(&self) -> String {
         format!("{}/{}/{}", self.day, self.id, encode(&self.name))
     }
 }

@@ -3,15 +3,15 @@
 use jid::{BareJid, Jid};
 
 use super::call::Call;
-use super::deletion::Deletion;
-use super::{Command, bad};
+use super::{Command, bad, sequence};
+use crate::accounts::Operation;
 use crate::feature::Cx;
-use crate::features::{account, register};
+use crate::features::register;
 use crate::form::{Field, FieldKind, Form, FormKind};
-use crate::machine::{Effect, Env, Out};
+use crate::machine::{Effect, Env};
 use crate::ns;
 use crate::options::Domain;
-use crate::session::{Order, Session};
+use crate::session::Order;
 use crate::stanza::StanzaError;
 
 /// Makes an account.
@@ -75,19 +75,6 @@ fn password_in(form: &Form) -> Result<Box<str>, StanzaError> {
     Ok(password.into())
 }
 
-/// Asks whether an account exists, then continues.
-fn look(
-    account: &BareJid,
-    call: Call,
-    out: &mut Out<Session>,
-    then: impl FnOnce(bool, Call, &mut Out<Session>) + Send + 'static,
-) {
-    out.ask(account::look_up(account), move |_, reply, _, out| match reply {
-        Ok(reply) => then(account::exists(&reply), call, out),
-        Err(error) => call.away(&error, out),
-    });
-}
-
 impl Command for AddUser {
     fn node(&self) -> &'static str {
         "http://jabber.org/protocol/admin#add-user"
@@ -108,16 +95,9 @@ impl Command for AddUser {
 
     fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let (address, password) = (account_in(&call, form)?, password_in(form)?);
-        look(&address.clone(), call, cx.out, move |exists, call, out| {
-            if exists {
-                return call.failed(&format!("{address} exists already."), out);
-            }
-            out.derive(password, move |_, credentials, _, out| {
-                out.store(account::creation(&address, &credentials), move |_, reply, _, out| match reply {
-                    Ok(_) => call.done("The account was added.", out),
-                    Err(error) => call.away(&error, out),
-                });
-            });
+        cx.out.derive(password, move |_, credentials, _, out| {
+            let operation = Operation::Create(Box::new(credentials));
+            sequence::run(operation, vec![address], "The account was added.", call, out);
         });
         Ok(())
     }
@@ -144,7 +124,7 @@ impl Command for DeleteUser {
                 "You cannot delete the account that you are using; your client can cancel its registration.";
             return Err(bad("bad-payload").text(text));
         }
-        Deletion::new(accounts, call).go_on(cx.out);
+        sequence::run(Operation::Remove, accounts, "The accounts were deleted.", call, cx.out);
         Ok(())
     }
 }
@@ -168,23 +148,14 @@ impl Command for ChangePassword {
 
     fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let (address, password) = (account_in(&call, form)?, password_in(form)?);
-        look(&address.clone(), call, cx.out, move |exists, call, out| {
-            if !exists {
-                return call.failed(&format!("{address} does not exist."), out);
+        let sid = cx.sid;
+        cx.out.derive(password, move |session, credentials, _, out| {
+            if sid.is_some_and(|sid| session.resource(sid).is_none()) {
+                return call.failed("Your session has ended. Please log in again.", out);
             }
-            out.derive(password, move |session, credentials, _, out| {
-                let is_own = session.address == address;
-                out.store(account::password(&address, &credentials), move |_, reply, _, out| match reply {
-                    Ok(_) => {
-                        call.done("The password was changed.", out);
-                        // The old password may have been changed because somebody else knew it.
-                        if !is_own {
-                            out.effects.push(Effect::Order(address, Order::EndStreams));
-                        }
-                    }
-                    Err(error) => call.away(&error, out),
-                });
-            });
+            let operation =
+                Operation::SetPassword(Box::new(credentials), sid.filter(|_| session.address == address));
+            sequence::run(operation, vec![address], "The password was changed.", call, out);
         });
         Ok(())
     }

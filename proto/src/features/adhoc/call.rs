@@ -148,6 +148,11 @@ impl Call {
         out.refuse(&self.iq, store_error(error));
     }
 
+    /// The resource of the requester.
+    pub(super) fn resource(&self) -> Option<&str> {
+        Some(self.iq.from.as_ref()?.resource()?.as_str())
+    }
+
     fn answer(&self, status: &str, payload: impl IntoIterator<Item = Element>, out: &mut Out<Session>) {
         let command = el("command", ns::COMMANDS)
             .with("node", self.node)

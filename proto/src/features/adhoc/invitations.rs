@@ -121,13 +121,18 @@ fn random(env: &Env<'_>, account: &BareJid) -> [u8; 12] {
 /// Stores an invitation of this account and answers with its links.
 fn make(cx: &mut Cx<'_, '_>, call: Call, invitation: Invitation) {
     let token = Token::new(cx.session.address.clone(), random(cx.env, &cx.session.address));
-    let invitation = Invitation { expires: Timestamp(cx.env.now.0 + LIFETIME), ..invitation };
+    let resource = call.resource().map(str::to_owned);
+    let invitation = Invitation { expires: Timestamp(cx.env.now.0 + LIFETIME), resource, ..invitation };
     cx.out.ask(Query::Map(token.key()), move |session, reply, env, out| {
         let fields = match reply {
             Ok(Reply::Map(fields)) => fields,
             Ok(_) => vec![],
             Err(error) => return call.away(&error, out),
         };
+        // The access of the client may have been revoked during the query.
+        if call.resource().and_then(|name| session.resource_named(name)).is_none() {
+            return call.failed("Your session has ended. Please log in again.", out);
+        }
         let has_ended =
             |json: &[u8]| Invitation::read(json).is_none_or(|invitation| invitation.expires <= env.now);
         let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, json)| has_ended(json));

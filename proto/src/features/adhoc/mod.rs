@@ -4,7 +4,6 @@
 
 mod accounts;
 mod call;
-mod deletion;
 mod disabling;
 mod inspection;
 mod invitations;
@@ -12,6 +11,7 @@ mod notices;
 mod online;
 mod persons;
 mod reports;
+mod sequence;
 mod settings;
 
 use std::collections::BTreeSet;

@@ -8,6 +8,7 @@ use super::config::{Access, Config};
 use super::nodes::{Change, Item, LAST_BYTES_MAX, Node, Nodes, content};
 use super::notify::{self, News};
 use super::quota::{fits, fits_others};
+use super::removal;
 use super::rights::is_service;
 use crate::feature::{Cx, FeatureChange};
 use crate::features::{avatars, bookmarks, store_error, vcard4};
@@ -149,7 +150,9 @@ pub(super) fn save(
     writes.extend(change.writes(&cx.session.address));
     let none = Nodes::default();
     let undo = cx.session.features.get::<Nodes>().unwrap_or(&none).undo(&change);
+    let named = removal::named_accounts(cx, &change.node);
     cx.change::<Nodes>(&change);
+    writes.extend(removal::index(cx, &change.node, &named));
     let version = |session: &Session, name: &str| {
         session.features.get::<Nodes>().and_then(|nodes| nodes.get(name)).map(|node| node.version)
     };

@@ -16,6 +16,7 @@ mod notify;
 mod options;
 mod owner;
 mod quota;
+mod removal;
 mod requests;
 mod rights;
 mod subscribe;
@@ -32,6 +33,7 @@ pub use self::edit::{Edit, edit};
 pub use self::items::{all, contents};
 pub use self::nodes::{ITEMS_MAX, Nodes, content};
 pub use self::notify::tell_own_clients;
+pub(crate) use self::removal::{forget, unindex};
 
 /// XEP-0163.
 pub struct Pep;
@@ -110,7 +112,7 @@ pub fn heard(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     match (stanza.kind, &stanza.from) {
         (Kind::Message(_), _) if approval::answered(cx, stanza) => {}
         // Only servers send this: presence of clients does not reach a service.
-        (Kind::Presence(PresenceType::Unsubscribed), Some(from)) => owner::forget(cx, &from.to_bare()),
+        (Kind::Presence(PresenceType::Unsubscribed), Some(from)) => forget(cx, &from.to_bare()),
         (Kind::Message(_), _) => {
             cx.out
                 .refuse(stanza, Condition::ServiceUnavailable.text("Nobody reads messages at this address."));

@@ -183,35 +183,3 @@ fn subscriptions(
     }
     Ok(change)
 }
-
-/// An account is no more: its nodes at the service go, and so do its affiliations and subscriptions.
-pub(super) fn forget(cx: &mut Cx<'_, '_>, who: &BareJid) {
-    let Some(nodes) = cx.session.features.get::<Nodes>() else { return };
-    let change = |(name, node): (&str, &Node)| {
-        if node.config.creator.as_ref() == Some(who) {
-            let event = node.config.notifies_delete.then(|| notify::of_node("delete", name));
-            return (Change::deletion(name, node), News::of(cx, node, event.into_iter().collect()));
-        }
-        let subscribers = node.subscribers.keys().filter(|jid| jid.to_bare() == *who);
-        let change = Change {
-            node: name.to_owned(),
-            members: node
-                .members
-                .get_key_value(who)
-                .map(|(who, _)| (who.clone(), None))
-                .into_iter()
-                .collect(),
-            subscribers: subscribers.map(|jid| (jid.clone(), None)).collect(),
-            ..Change::default()
-        };
-        (change, News::default())
-    };
-    let changes: Vec<_> = nodes.iter().map(change).filter(|(change, _)| !change.is_empty()).collect();
-    for (change, news) in changes {
-        save(cx, change, vec![], move |session, saved, env, out| {
-            if saved.is_ok() {
-                news.send(session, env, out);
-            }
-        });
-    }
-}

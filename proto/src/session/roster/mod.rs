@@ -103,7 +103,8 @@ impl Item {
         ITEM_BYTES + self.name.as_ref().map_or(0, String::len) + groups
     }
 
-    fn to_json(&self) -> Vec<u8> {
+    /// The stored form.
+    pub(crate) fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("an item is text and flags")
     }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use jid::BareJid;
 
 use super::{Item, Roster};
+use crate::accounts::references;
 use crate::feature::Event;
 use crate::features::store_error;
 use crate::machine::{Env, Machine, Out};
@@ -69,6 +70,9 @@ impl Session {
         if old.0 != new.0 {
             let value = new.0.as_ref().map(Item::to_json);
             writes.push(field(collection::ROSTER, &self.address, contact, value));
+            if old.0.is_some() != new.0.is_some() && references::is_local(contact, env.options) {
+                writes.push(references::write(contact, &self.address, references::CONTACT, new.0.is_some()));
+            }
             self.commit(Change::Item(contact.clone(), new.0.clone()), out);
             self.tell_features(None, &Event::Subscription(contact), env, out);
             self.push(contact, env, out);

@@ -151,7 +151,7 @@ fn accounts_are_deleted_with_their_streams_and_subscriptions() {
     assert!(!office.world.store.has(collection::ROSTER, TYBALT));
     assert!(office.world.outside.len() >= 2, "the page is unsubscribed both ways");
     let (kind, text) = note(&office.runs(DELETE, &[("accountjids", &[TYBALT])]));
-    assert_eq!((kind.as_str(), text.as_str()), ("error", "These did not exist: tybalt@capulet.lit."));
+    assert_eq!((kind.as_str(), text.as_str()), ("error", "tybalt@capulet.lit does not exist."));
 }
 
 #[test]

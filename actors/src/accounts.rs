@@ -1,0 +1,125 @@
+//! Runs operations on accounts ([`muster_proto::accounts`]) on a node, or on a store alone.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_cluster::simulation;
+use muster_proto::accounts::{Host, Message};
+use muster_proto::machine::Timestamp;
+use muster_proto::options::Options;
+use muster_proto::store::{Query, Reply, StoreError, Write};
+use muster_proto::upload::Place;
+
+use crate::context::{NodeContext, now};
+use crate::questions::until_safe;
+use crate::replication::completion::DeliveryContext;
+use crate::storage::{Batch, Storage};
+use crate::system::System;
+
+/// Deletes an uploaded file, and can block. A file that does not exist is no error.
+pub type FileDeleter = Arc<dyn Fn(&Place) -> std::io::Result<()> + Send + Sync>;
+
+/// The host of operations on accounts.
+pub struct AccountHost {
+    storage: Arc<dyn Storage>,
+    files: Option<FileDeleter>,
+    process: Process,
+}
+
+enum Process {
+    Node(Arc<NodeContext>),
+    CommandLine(Box<Options>),
+}
+
+impl AccountHost {
+    /// A host without a cluster. Running nodes complete its operations later.
+    pub fn of_store(storage: Arc<dyn Storage>, options: Options, files: Option<FileDeleter>) -> Self {
+        Self { storage, files, process: Process::CommandLine(Box::new(options)) }
+    }
+}
+
+impl NodeContext {
+    /// The host of operations on this node.
+    pub fn accounts(self: &Arc<Self>) -> AccountHost {
+        let files = self.file_deleter.get().cloned();
+        AccountHost { storage: self.storage.clone(), files, process: Process::Node(self.clone()) }
+    }
+}
+
+impl System {
+    /// The host of operations on this node.
+    pub fn accounts(&self) -> AccountHost {
+        self.context().accounts()
+    }
+
+    /// Sets how the files of removed accounts are deleted. Only the first call has an effect.
+    pub fn delete_files_with(&self, deleter: FileDeleter) {
+        self.context().file_deleter.get_or_init(|| deleter);
+    }
+}
+
+impl Host for AccountHost {
+    fn options(&self) -> &Options {
+        match &self.process {
+            Process::Node(context) => &context.options,
+            Process::CommandLine(options) => options,
+        }
+    }
+
+    fn now(&self) -> Timestamp {
+        now()
+    }
+
+    fn random(&self) -> u64 {
+        simulation::random()
+    }
+
+    async fn sleep(&self, time: Duration) {
+        tokio::time::sleep(time).await;
+    }
+
+    async fn query(&self, query: Query) -> Result<Reply, StoreError> {
+        self.storage.query(query).await
+    }
+
+    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        self.storage.write(Batch::unfenced(writes)).await
+    }
+
+    async fn delete_file(&self, place: Place) -> bool {
+        let Some(delete) = self.files.clone() else { return false };
+        let deleted = tokio::task::spawn_blocking(move || delete(&place)).await;
+        let Err(error) = deleted.unwrap_or_else(|panic| Err(panic.into())) else { return true };
+        tracing::error!(%error, "a file of a removed account was not deleted; the deletion will be repeated");
+        false
+    }
+
+    fn has_cluster(&self) -> bool {
+        matches!(self.process, Process::Node(_))
+    }
+
+    async fn deliver(&self, messages: Vec<Message>) -> bool {
+        let Process::Node(context) = &self.process else { return false };
+        let mut routed = vec![];
+        for message in messages {
+            match message {
+                Message::Barrier => context.await_nodes().await,
+                // A node that does not confirm reads the settings from the store later.
+                Message::Nodes(what) => _ = context.tell_nodes(what).await,
+                Message::Order(..) | Message::Stanza(_) => routed.push(message),
+            }
+        }
+        let send = |message| {
+            until_safe(move |completion| {
+                let delivery = DeliveryContext::new(completion, None);
+                match message {
+                    Message::Order(account, order) => context.order(&account, order, delivery),
+                    Message::Stanza(stanza) => context.route(stanza, delivery),
+                    Message::Barrier | Message::Nodes(_) => delivery.completion.settle(),
+                }
+            })
+        };
+        join_all(routed.into_iter().map(send)).await.iter().all(Result::is_ok)
+    }
+}

@@ -1,0 +1,183 @@
+//! Changes that revoke access: a new password, a disabled account, a revoked device.
+//!
+//! The batch that changes the credentials also records a [`Revocation`]. The session of the account ends the streams and the push
+//! registrations, and then removes the record.
+
+use jid::{BareJid, Jid};
+use serde::{Deserialize, Serialize};
+
+use super::{AccountError, Host, Message, Outcome, Pages, fields, value};
+use crate::features::account;
+use crate::invitations::{Invitation, Token};
+use crate::machine::Timestamp;
+use crate::sasl::{Credentials, tokens};
+use crate::session::{Order, Resource};
+use crate::store::{Key, Query, StoreError, Write, collection};
+
+/// The number of attempts to change credentials that other operations change at the same time.
+const ATTEMPTS_MAX: usize = 8;
+
+/// The clients of an account that lose their access.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revocation {
+    /// Only this device: see [`tokens::is_device`].
+    pub device: Option<String>,
+    /// The session with this number continues.
+    pub except: Option<u64>,
+    /// Sessions that began after this time continue. Only a repeated order has a time.
+    pub until: Option<Timestamp>,
+}
+
+impl Revocation {
+    /// Whether the revocation applies to data that this resource has created. Older data names no resource.
+    pub(crate) fn covers(&self, resource: Option<&str>) -> bool {
+        self.device.as_ref().zip(resource).is_none_or(|(device, name)| tokens::is_device(name, device))
+    }
+
+    /// Whether this session ends.
+    pub(crate) fn ends(&self, client: &Resource) -> bool {
+        self.covers(Some(client.jid.resource().as_str()))
+            && self.except != Some(client.sid)
+            && self.until.is_none_or(|until| client.sid / 1_000 <= until.0)
+    }
+
+    /// The write that removes the record.
+    pub(crate) fn confirmation(&self, account: &BareJid) -> Write {
+        Write::RemoveField(records(account.domain().as_str()), self.field(account))
+    }
+
+    fn field(&self, account: &BareJid) -> String {
+        self.device.as_ref().map_or_else(|| account.to_string(), |device| format!("{account}/{device}"))
+    }
+
+    async fn is_recorded(&self, host: &impl Host, account: &BareJid) -> Result<bool, StoreError> {
+        Ok(value(host, Query::Field(records(account.domain().as_str()), self.field(account)))
+            .await?
+            .is_some())
+    }
+
+    /// The writes that record the revocation and remove the invitations.
+    async fn writes(&self, host: &impl Host, account: &BareJid) -> Result<Vec<Write>, StoreError> {
+        let mut writes = self.invitation_writes(host, account).await?;
+        let record = Self { until: Some(host.now()), ..self.clone() };
+        let json = serde_json::to_vec(&record).expect("a revocation is plain data");
+        writes.push(Write::SetField(records(account.domain().as_str()), self.field(account), json));
+        Ok(writes)
+    }
+
+    /// The writes that remove the open invitations and their reserved names.
+    pub(super) async fn invitation_writes(
+        &self,
+        host: &impl Host,
+        account: &BareJid,
+    ) -> Result<Vec<Write>, StoreError> {
+        let removal = |(id, json): (String, Vec<u8>)| {
+            let mut invitation = Invitation::read(&json).filter(|it| it.used_by.is_none())?;
+            // Another invitation may have reserved the name of an expired invitation.
+            invitation.name.take_if(|_| invitation.expires <= host.now());
+            let token = Token { owner: account.clone(), id };
+            self.covers(invitation.resource.as_deref()).then(|| invitation.removal(&token))
+        };
+        let stored = fields(host, Query::Map(Key::new(collection::INVITATIONS, account.as_str()))).await?;
+        Ok(stored.into_iter().filter_map(removal).flatten().collect())
+    }
+
+    /// Sends the recorded revocation to the session.
+    async fn enforce(self, host: &impl Host, account: &BareJid) -> Outcome {
+        if !host.has_cluster() {
+            return Ok(());
+        }
+        let order = |order| Message::Order(account.clone(), order);
+        let mut is_handled = host.deliver(vec![Message::Barrier, order(Order::Revoke(self.clone()))]).await;
+        // An owner with version 4 of the records cannot receive that order.
+        if self == Self::default() && self.is_recorded(host, account).await? {
+            is_handled = host.deliver(vec![order(Order::EndStreams)]).await;
+        }
+        // A session may have made an invitation just before its end.
+        let late = self.invitation_writes(host, account).await?;
+        if !late.is_empty() {
+            host.write(late).await?;
+        }
+        is_handled.then_some(()).ok_or(AccountError::Unconfirmed)
+    }
+}
+
+fn records(domain: &str) -> Key {
+    Key::new(collection::REVOCATIONS, domain)
+}
+
+async fn stored(host: &impl Host, address: &BareJid) -> Result<Vec<u8>, AccountError> {
+    value(host, account::look_up(address)).await?.ok_or(AccountError::Unknown)
+}
+
+fn read(json: &[u8]) -> Credentials {
+    serde_json::from_slice(json).unwrap_or_default()
+}
+
+pub(super) async fn set_password(
+    host: &impl Host,
+    address: &BareJid,
+    new: &Credentials,
+    by: Option<u64>,
+) -> Outcome {
+    let revocation = Revocation { except: by, ..Revocation::default() };
+    // A session must not overwrite a change that revokes this session. So it gets one attempt, and only while no record exists.
+    let is_revoked =
+        async || Ok::<_, StoreError>(by.is_some() && revocation.is_recorded(host, address).await?);
+    for _ in 0..if by.is_some() { 1 } else { ATTEMPTS_MAX } {
+        let was_revoked = is_revoked().await?;
+        let old = stored(host, address).await?;
+        if was_revoked || is_revoked().await? {
+            break;
+        }
+        let mut writes = revocation.writes(host, address).await?;
+        writes.extend(account::password(address, old, new));
+        writes.push(Write::Remove(tokens::key(address.as_str())));
+        host.write(writes).await?;
+        if read(&stored(host, address).await?).fingerprint() == new.fingerprint() {
+            return revocation.enforce(host, address).await;
+        }
+    }
+    Err(AccountError::Busy)
+}
+
+pub(super) async fn set_enabled(host: &impl Host, address: &BareJid, enabled: bool) -> Outcome {
+    let revocation = Revocation::default();
+    for _ in 0..ATTEMPTS_MAX {
+        let mut writes = if enabled { vec![] } else { revocation.writes(host, address).await? };
+        let damaged = || StoreError::Failed("the credentials cannot be read; set a new password".into());
+        writes.extend(account::switch(address, &stored(host, address).await?, !enabled).ok_or_else(damaged)?);
+        host.write(writes).await?;
+        if read(&stored(host, address).await?).disabled != enabled {
+            return if enabled { Ok(()) } else { revocation.enforce(host, address).await };
+        }
+    }
+    Err(AccountError::Busy)
+}
+
+pub(super) async fn revoke_device(
+    host: &impl Host,
+    address: &BareJid,
+    client: String,
+    device: String,
+) -> Outcome {
+    let revocation = Revocation { device: Some(device), ..Revocation::default() };
+    let mut writes = revocation.writes(host, address).await?;
+    writes.push(Write::RemoveField(tokens::key(address.as_str()), client));
+    host.write(writes).await?;
+    revocation.enforce(host, address).await
+}
+
+/// Repeats the revocations that no session has confirmed.
+pub(super) async fn resume(host: &impl Host, domain: &str) -> Result<(), StoreError> {
+    let order = |(name, json): (String, Vec<u8>)| {
+        let revocation = serde_json::from_slice(&json).ok()?;
+        Some(Message::Order(Jid::stored(&name).ok()?.into_bare(), Order::Revoke(revocation)))
+    };
+    let mut pages = Pages::of(records(domain));
+    while let Some(names) = pages.next(host).await? {
+        let page = fields(host, Query::Fields(records(domain), names.into_iter().collect())).await?;
+        host.deliver(page.into_iter().filter_map(order).collect()).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! Atomic creation of accounts, and single use of invitations (XEP-0077, XEP-0401, XEP-0379).
+
+use jid::BareJid;
+
+use super::lock::Lock;
+use super::{AccountError, Host, Outcome, references, removal, value};
+use crate::features::account;
+use crate::invitations::{GRACE, Invitation, Token};
+use crate::machine::Timestamp;
+use crate::sasl::Credentials;
+use crate::session::Item;
+use crate::store::{Key, Query, Write, collection};
+
+/// Creates an account together with further writes.
+pub(super) async fn create(
+    host: &impl Host,
+    address: &BareJid,
+    credentials: &Credentials,
+    more: Vec<Write>,
+) -> Outcome {
+    let lock = Lock::take(host, address.as_str()).await?;
+    let created = async {
+        if value(host, account::look_up(address)).await?.is_some() {
+            return Err(AccountError::Exists);
+        }
+        removal::complete(host, address, &lock).await?;
+        let generation = removal::removed_at(host, address).await?;
+        let credentials = Credentials { generation, ..credentials.clone() };
+        lock.check(host)?;
+        host.write(account::creation(address, &credentials).into_iter().chain(more).collect()).await?;
+        // A slow write can outlast the lock. Then the compare-and-set of the credentials decides.
+        let stored = account::credentials(host.query(account::look_up(address)).await?)?;
+        let is_own = stored.is_some_and(|stored| stored.fingerprint() == credentials.fingerprint());
+        is_own.then_some(()).ok_or(AccountError::Exists)
+    }
+    .await;
+    lock.release(host).await;
+    created
+}
+
+/// The invitation of a token, if the invitation is open at this time and its owner is enabled.
+///
+/// # Errors
+/// [`AccountError::NoInvitation`], or the store failed.
+pub async fn invitation(host: &impl Host, token: &Token, at: Timestamp) -> Result<Invitation, AccountError> {
+    let stored = value(host, Query::Field(token.key(), token.id.clone())).await?;
+    let open = stored.and_then(|json| Invitation::read(&json)).filter(|invitation| invitation.is_open(at));
+    if open.is_some() && token.owner.node().is_some() {
+        let owner = account::credentials(host.query(account::look_up(&token.owner)).await?)?;
+        owner.filter(|owner| !owner.disabled).ok_or(AccountError::NoInvitation)?;
+    }
+    open.ok_or(AccountError::NoInvitation)
+}
+
+/// Creates an account with an invitation. Returns whether the owner of the invitation becomes a contact.
+///
+/// # Errors
+/// The invitation does not permit this account, or the creation failed.
+pub async fn register(
+    host: &impl Host,
+    address: &BareJid,
+    credentials: &Credentials,
+    token: &Token,
+) -> Result<bool, AccountError> {
+    let lock = lock(host, token).await?;
+    let created = async {
+        let invitation = invitation(host, token, Timestamp(host.now().0.saturating_sub(GRACE))).await?;
+        if !invitation.account {
+            return Err(AccountError::NoInvitation);
+        }
+        if let Some(name) = invitation.name.clone().filter(|name| name != address.as_str()) {
+            return Err(AccountError::OtherName(name));
+        }
+        let mut writes = invitation.usage(token, address);
+        let is_contact = invitation.contact && token.owner.node().is_some();
+        if is_contact {
+            // The newcomer requests the presence of the inviting user, and approves the opposite request.
+            let item = Item { ask: true, approved: true, ..Item::default() };
+            let roster = Key::new(collection::ROSTER, address.as_str());
+            writes.push(Write::SetField(roster, token.owner.to_string(), item.to_json()));
+            writes.push(references::write(&token.owner, address, references::CONTACT, true));
+        }
+        lock.check(host)?;
+        create(host, address, credentials, writes).await.map(|()| is_contact)
+    }
+    .await;
+    lock.release(host).await;
+    created
+}
+
+/// Marks an open invitation as used by a new contact.
+pub(super) async fn redeem(host: &impl Host, contact: &BareJid, token: &Token) -> Outcome {
+    let lock = lock(host, token).await?;
+    let used = async {
+        let invitation = invitation(host, token, host.now()).await?;
+        Ok(host.write(invitation.usage(token, contact)).await?)
+    }
+    .await;
+    lock.release(host).await;
+    used
+}
+
+async fn lock(host: &impl Host, token: &Token) -> Result<Lock, AccountError> {
+    Lock::take(host, &format!("{}/{}", token.owner, token.id)).await
+}

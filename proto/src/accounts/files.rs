@@ -1,0 +1,70 @@
+//! The uploaded files of an account (XEP-0363): their index, and their deletion after the removal of the account.
+//!
+//! The removal moves the index to a queue of the domain. So an unavailable file store does not block the name.
+
+use jid::BareJid;
+
+use super::{Host, PAGE, Pages};
+use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
+use crate::upload::Place;
+
+/// A bucket accepts an upload to an open slot after the deletion. So the deletion is repeated after this many milliseconds.
+const REPEAT_AFTER: u64 = 3_600_000;
+/// One call deletes files for this many milliseconds at most.
+const WORK_TIME_MAX: u64 = 3_000;
+const MICROSECONDS_PER_DAY: u64 = 86_400_000_000;
+
+fn index(account: &BareJid) -> Key {
+    Key::new(collection::UPLOADS, account.as_str())
+}
+
+fn queue(domain: &str) -> Key {
+    Key::new(collection::DISCARDED_FILES, domain)
+}
+
+/// The names of the entries begin with the due time, so the queue is sorted by time.
+fn enqueue(domain: &str, due: u64, path: &str) -> Write {
+    Write::SetField(queue(domain), format!("{due:016} {path}"), vec![])
+}
+
+/// The writes that add a slot to the index, and remove the slots before `first_day`. `id` is in microseconds since 1970.
+pub(crate) fn record(account: &BareJid, id: u64, place: &Place, first_day: u64) -> Vec<Write> {
+    let expired = (first_day * MICROSECONDS_PER_DAY).saturating_sub(1);
+    vec![Write::Trim(index(account), expired), Write::Append(index(account), id, place.path().into_bytes())]
+}
+
+/// Queues all files of an account for deletion.
+pub(super) async fn discard(host: &impl Host, account: &BareJid) -> Result<(), StoreError> {
+    let oldest = Query::Page(index(account), Page { limit: PAGE, ..Page::default() });
+    while let Reply::Page(entries) = host.query(oldest.clone()).await?
+        && let Some((last, _)) = entries.last()
+    {
+        let paths = entries.iter().map(|(_, path)| String::from_utf8_lossy(path));
+        host.write(paths.map(|path| enqueue(account.domain().as_str(), 0, &path)).collect()).await?;
+        host.write(vec![Write::Trim(index(account), *last)]).await?;
+    }
+    Ok(())
+}
+
+/// Deletes the queued files that are due. The first failure ends the call, and that file stays in the queue.
+pub(super) async fn delete_due(host: &impl Host, domain: &str) -> Result<(), StoreError> {
+    let (start, mut pages) = (host.now().0, Pages::of(queue(domain)));
+    let has_bucket = host.options().upload.as_ref().is_some_and(|upload| upload.bucket.is_some());
+    while let Some(names) = pages.next(host).await? {
+        for name in names {
+            let (due, path) = name.split_once(' ').unwrap_or_default();
+            let due: u64 = due.parse().unwrap_or_default();
+            if due > start || host.now().0 > start + WORK_TIME_MAX {
+                return Ok(());
+            }
+            if let Some(place) = Place::from_path(path)
+                && !host.delete_file(place).await
+            {
+                return Ok(());
+            }
+            let again = (due == 0 && has_bucket).then(|| enqueue(domain, start + REPEAT_AFTER, path));
+            host.write(again.into_iter().chain([Write::RemoveField(queue(domain), name)]).collect()).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,58 @@
+//! Locks in the store. They serialise operations on one name across nodes and processes.
+
+use super::{AccountError, Host, PAUSE, value};
+use crate::machine::Timestamp;
+use crate::store::{Key, Query, Write, collection};
+
+/// A lock expires after this time, because its holder may have died. In milliseconds.
+const LIFETIME: u64 = 60_000;
+/// The number of attempts to take a lock: about five seconds.
+const ATTEMPTS_MAX: usize = 100;
+
+/// A held lock. Its document has the time of expiry and a random number.
+pub(super) struct Lock {
+    key: Key,
+    expires: Timestamp,
+}
+
+impl Lock {
+    /// Takes the lock of this name. Waits for another holder, and then fails with [`AccountError::Busy`].
+    pub(super) async fn take(host: &impl Host, name: &str) -> Result<Self, AccountError> {
+        for _ in 0..ATTEMPTS_MAX {
+            match Self::try_take(host, name).await {
+                Err(AccountError::Busy) => host.sleep(PAUSE).await,
+                taken => return taken,
+            }
+        }
+        Err(AccountError::Busy)
+    }
+
+    /// Takes the lock of this name without waiting.
+    pub(super) async fn try_take(host: &impl Host, name: &str) -> Result<Self, AccountError> {
+        let key = Key::new(collection::LOCK, name);
+        let found = value(host, Query::Document(key.clone())).await?;
+        let holder = found.as_deref().and_then(|json| serde_json::from_slice::<(Timestamp, u64)>(json).ok());
+        if holder.is_some_and(|(expires, _)| expires > host.now()) {
+            return Err(AccountError::Busy);
+        }
+        let expires = Timestamp(host.now().0 + LIFETIME);
+        let own = format!("[{},{}]", expires.0, host.random()).into_bytes();
+        host.write(vec![Write::swap(key.clone(), found, own.clone())]).await?;
+        let is_held = value(host, Query::Document(key.clone())).await? == Some(own);
+        is_held.then_some(Self { key, expires }).ok_or(AccountError::Busy)
+    }
+
+    /// Fails after half of the lifetime, so that a step that begins now ends before the lock expires.
+    pub(super) fn check(&self, host: &impl Host) -> Result<(), AccountError> {
+        (host.now().0 + LIFETIME / 2 < self.expires.0).then_some(()).ok_or(AccountError::Busy)
+    }
+
+    /// Releases the lock, unless the lock has expired and can have another holder.
+    pub(super) async fn release(self, host: &impl Host) {
+        if host.now() < self.expires
+            && let Err(error) = host.write(vec![Write::Remove(self.key)]).await
+        {
+            tracing::warn!(%error, "a lock was not released; it expires within a minute");
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Operations on accounts: creation, changes of access, and removal.
+//!
+//! Registration, ad-hoc commands, the API and the command line all use these operations. An operation takes several steps, and
+//! reaches the store and the cluster only through a [`Host`]. The store records unfinished work, and [`resume`] completes it.
+
+mod access;
+mod creation;
+pub(crate) mod files;
+mod lock;
+pub(crate) mod references;
+mod removal;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use jid::BareJid;
+
+pub use self::access::Revocation;
+pub use self::creation::{invitation, register};
+use crate::features::{self, store_error};
+use crate::invitations::Token;
+use crate::machine::Timestamp;
+use crate::options::Options;
+use crate::sasl::Credentials;
+use crate::service::ToNodes;
+use crate::session::Order;
+use crate::stanza::{Condition, Stanza, StanzaError};
+use crate::store::{Key, Names, Query, Reply, StoreError, Write};
+use crate::upload::Place;
+
+/// The number of entries that an operation reads and handles at once.
+const PAGE: usize = 256;
+/// The time between two attempts of a step.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// The environment of an operation: a node, or the command line with a store.
+pub trait Host {
+    /// The settings.
+    fn options(&self) -> &Options;
+    /// The current time.
+    fn now(&self) -> Timestamp;
+    /// New random bits.
+    fn random(&self) -> u64;
+    /// Waits for this time.
+    fn sleep(&self, time: Duration) -> impl Future<Output = ()>;
+    /// Queries the store.
+    fn query(&self, query: Query) -> impl Future<Output = Result<Reply, StoreError>>;
+    /// Writes one batch without a fencing token.
+    fn write(&self, writes: Vec<Write>) -> impl Future<Output = Result<(), StoreError>>;
+    /// Deletes an uploaded file. Returns whether the file is gone.
+    fn delete_file(&self, place: Place) -> impl Future<Output = bool>;
+    /// Whether [`Host::deliver`] reaches a cluster.
+    fn has_cluster(&self) -> bool;
+    /// Sends messages, and waits until their receivers have handled or refused them. Returns `false` after a timeout.
+    fn deliver(&self, messages: Vec<Message>) -> impl Future<Output = bool>;
+}
+
+/// A message of an operation to the cluster.
+pub enum Message {
+    /// An order for an account or a service.
+    Order(BareJid, Order),
+    /// A stanza for a room.
+    Stanza(Stanza),
+    /// A message for all nodes.
+    Nodes(ToNodes),
+    /// Delays the following messages until all nodes know the changes of credentials that this node has written.
+    Barrier,
+}
+
+/// An operation on one account.
+#[derive(Clone, Debug)]
+pub enum Operation {
+    /// Creates the account. At most one of several simultaneous attempts succeeds.
+    Create(Box<Credentials>),
+    /// Sets the password and revokes all access. If the user made the change, the session with this number continues.
+    SetPassword(Box<Credentials>, Option<u64>),
+    /// Enables the account, or disables it and revokes all access.
+    SetEnabled(bool),
+    /// Revokes the access of one device (XEP-0494).
+    RevokeDevice {
+        /// The name of the device's stored tokens.
+        client: String,
+        /// The device: see [`crate::sasl::tokens::is_device`].
+        device: String,
+    },
+    /// Marks an invitation to become a contact as used by this address (XEP-0379).
+    Redeem(Token),
+    /// Removes the credentials, and records that [`Operation::Purge`] must follow.
+    Close,
+    /// Ends the sessions of a closed account, and removes its data and its rights.
+    Purge,
+    /// Closes and purges the account.
+    Remove,
+}
+
+/// The reason why an operation failed. The texts are for users and administrators.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AccountError {
+    /// The account exists already.
+    #[error("This user name is taken.")]
+    Exists,
+    /// The account does not exist.
+    #[error("This account does not exist.")]
+    Unknown,
+    /// The invitation is used, expired or revoked.
+    #[error("This invitation is not valid.")]
+    NoInvitation,
+    /// The invitation reserves another address.
+    #[error("This invitation is for {0}.")]
+    OtherName(String),
+    /// Another operation is in progress.
+    #[error("Another change of this account is in progress. Please try again in a minute.")]
+    Busy,
+    /// The previous account of this name is not purged yet.
+    #[error(
+        "A running server must first finish the removal of the previous account of this name. Please try again later."
+    )]
+    NotPurged,
+    /// The owner of the account did not answer in time.
+    #[error(
+        "The change is stored, but not yet in force everywhere. The server completes it as soon as possible."
+    )]
+    Unconfirmed,
+    /// The store failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl From<AccountError> for StanzaError {
+    fn from(error: AccountError) -> Self {
+        let condition = match &error {
+            AccountError::Store(error) => return store_error(error),
+            AccountError::NoInvitation => return features::register::no_invitation(),
+            AccountError::Exists => Condition::Conflict,
+            AccountError::Unknown => Condition::RegistrationRequired,
+            AccountError::OtherName(_) => Condition::NotAllowed,
+            AccountError::Busy | AccountError::NotPurged | AccountError::Unconfirmed => {
+                Condition::ResourceConstraint
+            }
+        };
+        condition.text(error.to_string())
+    }
+}
+
+/// The result of an operation.
+pub type Outcome = Result<(), AccountError>;
+
+impl Operation {
+    /// Runs the operation.
+    ///
+    /// # Errors
+    /// See [`AccountError`]. After an error of the store the operation may have taken effect.
+    pub async fn run(self, host: &impl Host, account: &BareJid) -> Outcome {
+        match self {
+            Self::Create(credentials) => creation::create(host, account, &credentials, vec![]).await,
+            Self::SetPassword(credentials, by) => access::set_password(host, account, &credentials, by).await,
+            Self::SetEnabled(enabled) => access::set_enabled(host, account, enabled).await,
+            Self::RevokeDevice { client, device } => {
+                access::revoke_device(host, account, client, device).await
+            }
+            Self::Redeem(token) => creation::redeem(host, account, &token).await,
+            Self::Close => removal::close(host, account).await,
+            Self::Purge => removal::purge(host, account).await,
+            Self::Remove => {
+                removal::close(host, account).await?;
+                removal::purge(host, account).await
+            }
+        }
+    }
+}
+
+/// Continues the operations of a domain that a fault has interrupted, or that the command line began without a node.
+///
+/// # Errors
+/// The store failed. The work stays recorded.
+pub async fn resume(host: &impl Host, domain: &str) -> Result<(), StoreError> {
+    access::resume(host, domain).await?;
+    removal::resume(host, domain).await?;
+    files::delete_due(host, domain).await
+}
+
+/// The value of a document or a field.
+async fn value(host: &impl Host, query: Query) -> Result<Option<Vec<u8>>, StoreError> {
+    Ok(if let Reply::Document(value) = host.query(query).await? { value } else { None })
+}
+
+/// The fields of a map.
+async fn fields(host: &impl Host, query: Query) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+    Ok(if let Reply::Map(fields) = host.query(query).await? { fields } else { vec![] })
+}
+
+/// Reads the field names of a map page by page.
+struct Pages {
+    key: Key,
+    after: String,
+}
+
+impl Pages {
+    fn of(key: Key) -> Self {
+        Self { key, after: String::new() }
+    }
+
+    async fn next(&mut self, host: &impl Host) -> Result<Option<Vec<String>>, StoreError> {
+        let wanted = Names { after: self.after.clone(), limit: PAGE, ..Names::default() };
+        let page = fields(host, Query::Names(self.key.clone(), wanted)).await?;
+        let Some((last, _)) = page.last() else { return Ok(None) };
+        self.after.clone_from(last);
+        Ok(Some(page.into_iter().map(|(name, _)| name).collect()))
+    }
+}

@@ -1,0 +1,69 @@
+//! Removed accounts. A later account with the same address inherits no right in the room, but a ban remains.
+
+use std::sync::Arc;
+
+use jid::BareJid;
+
+use super::affiliations::Affiliation;
+use super::{Change, Room};
+use crate::accounts::references;
+use crate::features::{hats, room_activity};
+use crate::machine::{Effect, Env, Machine, Out};
+use crate::session::LostAddresses;
+use crate::stanza::Stanza;
+use crate::store::{Write, collection};
+
+impl Room {
+    /// Handles the notice that its sender was removed.
+    pub(super) fn forget_account(&mut self, notice: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(user) = notice.from.as_ref().map(jid::Jid::to_bare) else { return };
+        // The change that is being written can contain the account.
+        if self.writing.is_busy() {
+            return self.wait(notice.clone(), out);
+        }
+        if self.has_user(&user) {
+            let user = user.clone();
+            let lost: LostAddresses = Arc::new(move |other| *other == user);
+            self.lose(&lost, env, out);
+        }
+        if self.affiliations.get(&user).is_some_and(|entry| entry.affiliation != Affiliation::Outcast) {
+            if self.config.persistent {
+                out.persist(self.entry_writes(&user, None).to_vec());
+            }
+            self.commit(Change::Affiliation(user.clone(), None), out);
+        }
+        hats::forget(self, &user, out);
+        room_activity::forget(self, &user, out);
+        self.close_invitations_of(&user, out);
+        if references::is_local(&user, env.options) {
+            self.stop_counting_for(&user, out);
+            out.persist(vec![references::confirmation(&user, &self.address)]);
+        }
+    }
+
+    /// Updates the index by which a removal finds this room, before a change is applied.
+    pub(super) fn index_references(&self, change: &Change, out: &mut Out<Self>) {
+        let write =
+            |user: &BareJid, exists| references::write(user, &self.address, references::AFFILIATION, exists);
+        let all = |exists| self.affiliations.keys().map(move |user| write(user, exists));
+        let writes: Vec<Write> = match change {
+            Change::Affiliation(user, entry) if !self.config.persistent => vec![write(user, entry.is_some())],
+            Change::Configured(new) if new.persistent != self.config.persistent => {
+                all(!new.persistent).collect()
+            }
+            Change::Destroyed => {
+                all(false).filter(|_| !self.config.persistent).chain(hats::unindex(self)).collect()
+            }
+            _ => return,
+        };
+        let is_reference = |write: &Write| write.key().collection == collection::REFERENCES;
+        match out.effects.last_mut() {
+            _ if writes.is_empty() => {}
+            // A request with many affiliations causes one batch.
+            Some(Effect::Persist(batch, _)) if batch.first().is_some_and(is_reference) => {
+                batch.extend(writes)
+            }
+            _ => out.persist(writes),
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Runs operations on accounts in the test environment.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use jid::BareJid;
+
+use super::World;
+use crate::accounts::{Host, Message, Operation, Outcome};
+use crate::machine::Timestamp;
+use crate::options::Options;
+use crate::store::{Query, Reply, StoreError, Write};
+use crate::upload::Place;
+
+/// A host that yields before each request to the store, so that tests can interleave and interrupt operations.
+pub(crate) struct TestHost<'a> {
+    world: RefCell<&'a mut World>,
+    options: Options,
+    random: Cell<u64>,
+    /// See [`Host::has_cluster`].
+    pub(crate) has_cluster: bool,
+    /// All receivers refuse their messages.
+    pub(crate) is_overloaded: bool,
+    /// The deleted files.
+    pub(crate) deleted: RefCell<Vec<Place>>,
+}
+
+impl World {
+    /// Runs an operation to its end.
+    ///
+    /// # Errors
+    /// The error of the operation.
+    pub fn operate(&mut self, account: &BareJid, operation: Operation) -> Outcome {
+        finish(operation.run(&self.host(), account))
+    }
+
+    pub(crate) fn host(&mut self) -> TestHost<'_> {
+        TestHost {
+            options: self.options.clone(),
+            world: RefCell::new(self),
+            random: Cell::new(0),
+            has_cluster: true,
+            is_overloaded: false,
+            deleted: RefCell::default(),
+        }
+    }
+}
+
+/// Polls a future until it is ready.
+pub(crate) fn finish<T>(future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    loop {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return output;
+        }
+    }
+}
+
+async fn yield_once() {
+    let mut has_yielded = false;
+    poll_fn(|_| if std::mem::replace(&mut has_yielded, true) { Poll::Ready(()) } else { Poll::Pending })
+        .await;
+}
+
+impl Host for TestHost<'_> {
+    fn options(&self) -> &Options {
+        &self.options
+    }
+
+    fn now(&self) -> Timestamp {
+        self.world.borrow().now
+    }
+
+    fn random(&self) -> u64 {
+        self.random.replace(self.random.get() + 1)
+    }
+
+    async fn sleep(&self, _: Duration) {}
+
+    async fn query(&self, query: Query) -> Result<Reply, StoreError> {
+        yield_once().await;
+        self.world.borrow().store.ask(&query)
+    }
+
+    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        yield_once().await;
+        self.world.borrow_mut().store.write(&writes).map(drop)
+    }
+
+    async fn delete_file(&self, place: Place) -> bool {
+        self.deleted.borrow_mut().push(place);
+        true
+    }
+
+    fn has_cluster(&self) -> bool {
+        self.has_cluster
+    }
+
+    async fn deliver(&self, messages: Vec<Message>) -> bool {
+        let mut world = self.world.borrow_mut();
+        for message in messages.into_iter().filter(|_| self.has_cluster && !self.is_overloaded) {
+            match message {
+                Message::Order(account, order) => world.order(account, order),
+                Message::Stanza(stanza) => world.route(stanza),
+                Message::Nodes(what) => world.tell_nodes(what),
+                Message::Barrier => {}
+            }
+        }
+        world.run();
+        true
+    }
+}
