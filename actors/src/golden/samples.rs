@@ -90,6 +90,7 @@ pub(super) fn writes() -> Vec<Write> {
         Write::Trim(key(), 5),
         Write::RemoveEntry(key(), 5),
         Write::Remove(key()),
+        Write::swap(key(), Some(b"old".to_vec()), b"new".to_vec()),
     ]
 }
 
@@ -100,6 +101,12 @@ pub(super) fn orders() -> Vec<Order> {
         Order::EndStreams,
         Order::EndResource("balcony".into()),
         Order::Unreachable(session::Unreachable { from: "capulet.lit".into(), error }),
+        Order::Revoke(muster_proto::accounts::Revocation {
+            device: Some("phone".into()),
+            except: Some(5),
+            until: Some(muster_proto::machine::Timestamp(7)),
+        }),
+        Order::Forget(bare(JULIET)),
     ]
 }
 
@@ -108,7 +115,9 @@ pub(super) fn items() -> Vec<Item> {
     items.extend([
         Item::Route(message()),
         Item::Fanout(presence(), vec![Jid::new(ROMEO).unwrap()]),
-        Item::Store(writes()),
+        // Version 4 knows the first seven kinds of writes.
+        Item::Store(writes()[..7].to_vec()),
+        Item::Store(writes()[7..].to_vec()),
     ]);
     items
 }

@@ -26,6 +26,7 @@ const PAGES: &[Page] = pages![
     "operations" "Operations" "docs/operations.md",
     "kubernetes" "Kubernetes" "docs/kubernetes.md",
     "web" "Web" "docs/web.md",
+    "accounts" "Accounts" "docs/accounts.md",
     "invitations" "Invitations" "docs/invitations.md",
     "dashboard" "Dashboard" "docs/dashboard.md",
     "api" "HTTP API" "docs/api.md",

@@ -35,3 +35,34 @@ fn of_bucket(bucket: Bucket) -> FileDeleter {
         }
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+
+    use super::*;
+
+    #[test]
+    fn a_bucket_gets_a_signed_request_and_its_refusal_is_an_error() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let server = std::thread::spawn(move || {
+            [204, 403].map(|status| {
+                let (mut tcp, _) = listener.accept().unwrap();
+                let head: String = BufReader::new(&tcp)
+                    .lines()
+                    .map(Result::unwrap)
+                    .take_while(|line| !line.is_empty())
+                    .collect();
+                write!(tcp, "HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").unwrap();
+                head
+            })
+        });
+        let delete =
+            of_bucket(Bucket { url, region: "r".into(), access_key: "a".into(), secret_key: "s".into() });
+        let place = muster_proto::upload::Place::new("100", &"A".repeat(24), "a.jpg").unwrap();
+        assert!(delete(&place).is_ok() && delete(&place).is_err());
+        let [head, _] = server.join().unwrap();
+        assert!(head.starts_with("DELETE /100/AAAA") && head.contains("X-Amz-Signature="), "{head}");
+    }
+}

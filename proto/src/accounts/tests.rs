@@ -200,8 +200,7 @@ fn world_with_rights() -> World {
         let item = format!("<item affiliation='owner' nick='j' jid='{JULIET}'/>");
         sets(&mut world, romeo, room, &format!("<query xmlns='{}'>{item}</query>", ns::MUC_ADMIN));
     }
-    let hat =
-        form(&[("hats#title", "Host"), ("hats#uri", "urn:host"), ("hat", "urn:host"), ("hats#jid", JULIET)]);
+    let hat = form(&[("hats#title", "Host"), ("hats#uri", "urn:host"), ("hats#jid", JULIET)]);
     for step in ["create", "assign"] {
         sets(&mut world, romeo, &hats, &command(&format!("urn:xmpp:hats:commands:{step}"), &hat));
     }

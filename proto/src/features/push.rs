@@ -146,7 +146,7 @@ fn enable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     if let Some(sid) = cx.sid {
         cx.change_client::<OfApp>(sid, &number);
     }
-    let resource = iq.from.as_ref().and_then(|from| from.resource()).map(ToString::to_string);
+    let resource = iq.from.as_ref().and_then(|from| from.resource()).map(|name| name.to_string());
     let app = App { number, service, node, options, failures: 0, resource };
     // Most clients say this at each log-in.
     if known.as_ref() == Some(&app) {

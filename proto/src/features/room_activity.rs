@@ -239,7 +239,7 @@ pub fn forget(room: &mut Room, out: &mut Out<Room>) {
 }
 
 /// Removes the clients of a removed account.
-pub(crate) fn forget(room: &mut Room, user: &BareJid, out: &mut Out<Room>) {
+pub(crate) fn forget_account(room: &mut Room, user: &BareJid, out: &mut Out<Room>) {
     if room.features.get::<Watchers>().is_some_and(|watchers| watchers.0.contains_key(user)) {
         set(room, user.clone(), None, out);
     }

@@ -80,7 +80,7 @@ fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
         return Err(Condition::Forbidden.text("Only people with an account on this server can send files."));
     }
     let request = iq.child("request", ns::HTTP_UPLOAD).ok_or(Condition::BadRequest)?;
-    let bytes = request.attr("size").and_then(|size| size.parse().ok()).filter(|bytes| *bytes > 0);
+    let bytes = request.attr("size").and_then(|size| size.parse::<u64>().ok()).filter(|bytes| *bytes > 0);
     let (Some(name), Some(bytes)) = (request.attr("filename"), bytes) else {
         return Err(Condition::BadRequest.text("The request must name a file and its size."));
     };

@@ -33,7 +33,7 @@ impl Room {
             self.commit(Change::Affiliation(user.clone(), None), out);
         }
         hats::forget(self, &user, out);
-        room_activity::forget(self, &user, out);
+        room_activity::forget_account(self, &user, out);
         self.close_invitations_of(&user, out);
         if references::is_local(&user, env.options) {
             self.stop_counting_for(&user, out);
