@@ -114,7 +114,7 @@ pub(super) async fn list(
     part: Query<Part>,
     which: Query<Which>,
 ) -> Answer {
-    let (system, users) = users(&shared)?;
+    let (system, _) = users(&shared)?;
     let directory = match (which.enabled, which.waiting) {
         (None, None) => collection::ACCOUNTS,
         (Some(false), None) => collection::DISABLED,

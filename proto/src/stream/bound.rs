@@ -20,7 +20,8 @@ impl Stream {
         match resource(&stanza, &who.account) {
             Ok(resource) => {
                 // The server can override the requested resource (RFC 6120 §7.7.1).
-                let resource = match (resource, who.device.as_deref()) {
+                let resource = match (resource, self.shown.as_ref().and_then(|shown| shown.device.as_deref()))
+                {
                     (Some(name), Some(device)) if !is_device(&name, device) => {
                         Some(format!("{name}/{device}"))
                     }

@@ -99,8 +99,9 @@ impl Stream {
         let (wish, nonce) = (std::mem::take(&mut wishes.token), self.chance.draw(env));
         wishes.invalidates = wish.invalidate;
         let has_token = wish.request.is_some() || matches!(exchange.mechanism(), Mechanism::Token(_));
-        if let (Peer::LoggedIn(who), Some(client), true) = (&mut self.peer, wishes.client(), has_token) {
-            who.device = Some(resource_of(who.account.as_str(), &client, &env.options.sasl_secret).into());
+        if let (Peer::LoggedIn(who), Some(client), true) = (&self.peer, wishes.client(), has_token) {
+            self.shown.get_or_insert_default().device =
+                Some(resource_of(who.account.as_str(), &client, &env.options.sasl_secret));
         }
         let (stored, given) = exchange.renew_tokens(wish, nonce, env.now, env.options.token_days_max);
         if let (Some(tokens), Some(client), Some(account)) = (stored, wishes.client(), self.account()) {
@@ -187,6 +188,7 @@ impl Stream {
 
     /// XEP-0198 §9.2: no features follow.
     fn goes_on(&mut self, mut wishes: Box<Wishes>, how: Resumption, out: &mut Output<'_>) -> State {
+        self.shown = None;
         let (previd, _) = wishes.resume.take().unwrap_or_default();
         let (jid, resumed) = self.resumed_as(previd, how);
         wishes.answers.push(resumed);
@@ -202,6 +204,7 @@ impl Stream {
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> State {
+        self.shown = None;
         let answer = answer.unwrap_or_else(|| {
             // An owner of the version before has bound the resource and done nothing else.
             let manages = wishes.bind.as_ref().is_some_and(|bind| bind.has_child("enable", ns::SM));

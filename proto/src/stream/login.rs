@@ -22,6 +22,15 @@ pub(super) struct LogIn {
     wishes: Option<Box<Wishes>>,
 }
 
+/// The tokens that a client has shown before its session.
+#[derive(Debug, Default)]
+pub(super) struct Shown {
+    /// The invitation to create an account.
+    pub(super) invitation: Option<crate::invitations::Token>,
+    /// The last part of the resource of a client with a token (XEP-0484). A revocation finds the session by this part.
+    pub(super) device: Option<String>,
+}
+
 impl LogIn {
     /// The task that the client wants to do and its account needs.
     fn take_upgrade(&mut self) -> Option<Upgrade> {
@@ -186,7 +195,7 @@ impl Stream {
                 if let Some(keys) = log_in.exchange.take_new_keys() {
                     out.push(Effect::SaveKeys { account: account.clone(), keys });
                 }
-                self.peer = Peer::LoggedIn(Who { account, anonymous, device: None });
+                self.peer = Peer::LoggedIn(Who { account, anonymous });
                 if let Channel::Tls(facts) = &mut self.channel {
                     *facts = None;
                 }

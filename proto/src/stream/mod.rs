@@ -264,8 +264,8 @@ pub struct Stream {
     lang: Option<Box<str>>,
     /// Failed log-ins.
     failures: u32,
-    /// The invitation to make an account that the client has shown.
-    invitation: Option<Box<Token>>,
+    /// Rare results of the negotiation. The box keeps the stream small.
+    shown: Option<Box<login::Shown>>,
     /// The number of pings so far. The id of a ping contains its number.
     pings: u32,
     /// The client has not answered the last ping.
@@ -354,8 +354,6 @@ struct Named {
 struct Who {
     account: BareJid,
     anonymous: bool,
-    /// The last part of the resource of a client with a token. The revocation of the token finds the session by this part.
-    device: Option<Box<str>>,
 }
 
 impl Stream {
@@ -382,7 +380,7 @@ impl Stream {
             peer: Peer::Unknown,
             lang: None,
             failures: 0,
-            invitation: None,
+            shown: None,
             pings: 0,
             is_pinged: false,
             is_silent: false,

@@ -41,6 +41,10 @@ pub(super) fn features(domain: &Domain) -> Vec<Element> {
 }
 
 impl Stream {
+    fn invitation(&self) -> Option<&Token> {
+        self.shown.as_ref()?.invitation.as_ref()
+    }
+
     /// A client that is not logged in sends a stanza. Only a registration is accepted, and only where it is allowed.
     pub(super) fn stranger(
         &mut self,
@@ -69,7 +73,7 @@ impl Stream {
                 Ok(state)
             }
             (Kind::Iq(IqType::Get | IqType::Set), ns::REGISTER)
-                if !domain.registration && self.invitation.is_none() =>
+                if !domain.registration && self.invitation().is_none() =>
             {
                 let text =
                     "To make an account here you need an invitation. Please ask somebody who has an account.";
@@ -86,7 +90,7 @@ impl Stream {
             (Kind::Iq(IqType::Set), ns::REGISTER) => {
                 match wish(&iq, domain).and_then(|wish| unreserved(wish, env)) {
                     Ok((account, password)) => {
-                        let invitation = self.invitation.as_deref().cloned();
+                        let invitation = self.invitation().cloned();
                         out.push(Effect::Register(Newcomer { account, password, invitation }));
                         Ok(State::Registering(Box::new(without_content(iq))))
                     }
@@ -109,7 +113,7 @@ impl Stream {
     ) -> State {
         match found {
             Ok(token) => {
-                self.invitation = Some(Box::new(token));
+                self.shown.get_or_insert_default().invitation = Some(token);
                 out.stanza(&iq.result(None));
             }
             Err(error) => out.answer_error(iq, error),
@@ -126,7 +130,7 @@ impl Stream {
     ) -> State {
         match made {
             Ok(()) => {
-                self.invitation = None;
+                self.shown = None;
                 out.stanza(&iq.result(None));
             }
             Err(error) => out.answer_error(iq, error),

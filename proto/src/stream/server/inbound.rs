@@ -131,7 +131,7 @@ impl Stream {
             return self.failed_to_prove(env);
         };
         out.element(&el("success", ns::SASL));
-        self.peer = Peer::LoggedIn(super::Who { account: peer, anonymous: false, device: None });
+        self.peer = Peer::LoggedIn(super::Who { account: peer, anonymous: false });
         self.restart();
         Ok(State::Reopening)
     }

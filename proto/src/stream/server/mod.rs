@@ -171,7 +171,7 @@ impl Stream {
             reader.set_bytes_max(env.options.limits.stanza_bytes_max);
             reader.skip_excess(self.profile);
         }
-        self.peer = Peer::LoggedIn(Who { account: domain, anonymous: false, device: None });
+        self.peer = Peer::LoggedIn(Who { account: domain, anonymous: false });
         if let Channel::Tls(facts) = &mut self.channel {
             *facts = None;
         }
