@@ -2,7 +2,7 @@
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked -p muster
+RUN make build
 
 FROM debian:bookworm-slim
 RUN apt-get update \

@@ -18,10 +18,15 @@ PEERS     ?=
 TARGET  := $(or $(CARGO_TARGET_DIR),target)
 # Two builds of the server: one that is soon ready, and one that is optimised as a whole, for releases and measurements.
 QUICK   := $(TARGET)/quick/muster
+CHAOS   := $(TARGET)/debug/muster-chaos
 RELEASE := $(TARGET)/release/muster
 TOOLS   := $(TARGET)/tools
 # The files of the chat, which builds of the server put into it.
 WEB     := $(abspath $(TARGET))/web
+export MUSTER_WEB := $(WEB)/chat
+# All builds select the whole workspace and one test. So cargo chooses the same features each time, and compiles dependencies once.
+BUILD   := cargo build --workspace --locked --test tidy
+TEST    := cargo test --workspace --locked
 SUDO    := $(if $(filter 0,$(shell id -u)),,sudo)
 # What is installed when it is missing: only on Debian and its kin, and only then.
 define need
@@ -51,7 +56,7 @@ needs-postgres:
 
 .PHONY: build
 build: needs web ## Build the server for a release or a package: target/release/muster
-	MUSTER_WEB=$(WEB)/chat cargo build --release --locked -p muster
+	cargo build --release --locked -p muster
 
 .PHONY: install
 install: ## Install what `make build` built, with a systemd unit and /etc/muster/muster.toml; DESTDIR= for packages
@@ -71,7 +76,13 @@ $(WEB)/chat/chat.html.gz: $(wildcard node/web/*)
 
 .PHONY: quick
 quick: needs web
-	MUSTER_WEB=$(WEB)/chat cargo build --profile quick --locked -p muster
+	$(BUILD) --bin muster
+	@# A plain `cargo test` replaces the program in debug/ by an unoptimised one.
+	@mkdir -p $(dir $(QUICK)) && { [ $(QUICK) -ef $(TARGET)/debug/muster ] || ln -f $(TARGET)/debug/muster $(QUICK); }
+
+.PHONY: harness
+harness: quick
+	$(BUILD) --bin muster-chaos
 
 .PHONY: up
 up: quick $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) ## Start a cluster with accounts romeo, juliet and admin; Ctrl-C stops it
@@ -83,61 +94,77 @@ up: quick $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) ## Start a clus
 down: ## Stop what `make up DETACH=1` started in DIR
 	@exec $(QUICK) down --dir $(DIR)
 
+# Parts that are joined by + mostly wait, and run at the same time.
 .PHONY: test
 test: ## Run every test
-	@tests/run check test-code test-simulation test-chaos test-interop test-browser
+	@tests/run needs-all needs-clients+check test-programs test-code test-simulation test-chaos+test-clients
 
 .PHONY: test-fast
 test-fast: ## Run every test but long simulations, chaos, and other people's clients
 	@tests/run check test-code
 
-# The parts of `make test`. Each can be run by itself. All of them select targets of the whole workspace, one test among them, so
-# that cargo chooses the same features everywhere and compiles dependencies once.
+.PHONY: t
+t: needs web ## Run the unit tests and in-memory scenes whose names contain T, without lints: make t T=blocking
+	$(TEST) -q --lib -- $(T)
+	$(TEST) -q --test scenes -- $(T) --skip ::node --skip ::cluster
+
+# The parts of `make test`. Each can be run by itself.
 # Nodes that can be broken on purpose, and the records of the version to come.
 FOR_TESTS := --features muster/sabotage$(,)muster/next-version$(,)muster-simulation/sabotage$(,)muster-simulation/next-version
 
+.PHONY: needs-all
+needs-all: needs web manifests
+
+.PHONY: needs-clients
+needs-clients: needs-redis needs-postgres
+	$(call need,command -v chromium,chromium)
+	tests/interop/run /dev/null none
+
+.PHONY: test-programs
+test-programs: needs web
+	$(BUILD) --bin muster --bin muster-chaos --test '*'
+	$(BUILD) $(FOR_TESTS) --bin muster-sabotaged --bin muster-next --test broken --test upgrades
+
 .PHONY: test-code
-test-code: needs needs-redis needs-postgres
-	SEEDS=100 cargo test --workspace --locked
+test-code: quick needs-redis needs-postgres
+	$(TEST) --lib
+	$(TEST) --doc
+	SEEDS=100 $(TEST) --profile dev --test '*'
 
 .PHONY: test-simulation
-test-simulation: needs
-	SEEDS=1000 cargo test --workspace --locked --test seeds every_history
-	cargo test --workspace --locked $(FOR_TESTS) --test broken --test upgrades
+test-simulation: needs web
+	FIRST=100 SEEDS=900 $(TEST) --profile dev --test seeds every_history
+	$(TEST) --profile dev $(FOR_TESTS) --test broken --test upgrades
 
 .PHONY: test-chaos
-test-chaos: needs needs-redis
-	cargo build --workspace --locked --test tidy --bin muster --bin muster-chaos
-	$(TARGET)/debug/muster-chaos run --muster $(TARGET)/debug/muster --out $(TARGET)/chaos --seed 1 --minutes 1.2
-	$(TARGET)/debug/muster-chaos run --muster $(TARGET)/debug/muster --out $(TARGET)/chaos/abuse --seed 1 --minutes 0.35 \
-	  --fault calm --load pairs,rooms,abuse --latency 10000
-	$(TARGET)/debug/muster-chaos run --federated --muster $(TARGET)/debug/muster --out $(TARGET)/chaos/federated --nodes 2 --load pairs \
-	  --fault apart --seed 1 --minutes 0.05
-	cargo build --workspace --locked $(FOR_TESTS) --test broken --bin muster-sabotaged --bin muster-next
-	$(TARGET)/debug/muster-chaos run --muster $(TARGET)/debug/muster --other $(TARGET)/debug/muster-next --fault upgrade \
-	  --out $(TARGET)/chaos/upgrade --seed 1 --minutes 0.1
-	$(TARGET)/debug/muster-chaos prove --minutes 0.35 --muster $(TARGET)/debug/muster-sabotaged --out $(TARGET)/chaos/prove
+test-chaos: test-programs quick needs-redis
+	$(CHAOS) run --muster $(QUICK) --out $(TARGET)/chaos --seed 1 --minutes 1.2
+	$(CHAOS) run --muster $(QUICK) --out $(TARGET)/chaos/abuse --seed 1 --minutes 0.35 --fault calm --load pairs,rooms,abuse --latency 10000
+	$(CHAOS) run --federated --muster $(QUICK) --out $(TARGET)/chaos/federated --nodes 2 --load pairs --fault apart --seed 1 --minutes 0.05
+	$(CHAOS) run --muster $(QUICK) --other $(TARGET)/debug/muster-next --fault upgrade --out $(TARGET)/chaos/upgrade --seed 1 --minutes 0.1
+	$(CHAOS) prove --minutes 0.35 --muster $(TARGET)/debug/muster-sabotaged --out $(TARGET)/chaos/prove
+
+.PHONY: test-clients
+test-clients: test-interop test-browser
 
 .PHONY: test-interop
-test-interop: needs
-	cargo build --workspace --locked --test tidy --bin muster
-	tests/interop/run $(TARGET)/debug/muster
+test-interop: quick
+	tests/interop/run $(QUICK)
 
 .PHONY: test-browser
-test-browser: needs web ## Chat in Chromium between two nodes, one of which is killed
+test-browser: quick ## Chat in Chromium between two nodes, one of which is killed
 	$(call need,command -v chromium,chromium)
-	MUSTER_WEB=$(WEB)/chat cargo build --workspace --locked --test tidy --bin muster
-	tests/interop/browser $(TARGET)/debug/muster
+	tests/interop/browser $(QUICK)
 
 # In thousands, or one of them aloud with what its nodes log.
 .PHONY: simulate
-simulate: needs ## Play SEEDS (2000) histories of a whole cluster from FIRST (0), or replay one: SEED=n
+simulate: needs web ## Play SEEDS (2000) histories of a whole cluster from FIRST (0), or replay one: SEED=n
 	$(if $(SEED),SEED=$(SEED)) $(if $(SEEDS),SEEDS=$(SEEDS)) $(if $(FIRST),FIRST=$(FIRST)) \
-	  cargo test --locked -p muster-simulation --test seeds every_history -- --nocapture
+	  $(TEST) --profile dev --test seeds every_history -- --nocapture
 
 .PHONY: fuzz
-fuzz: needs ## Try random words for SECONDS (60) for each kind
-	FUZZ_SECONDS=$(or $(SECONDS),60) cargo test --locked -p muster-tests --test scenes fuzz
+fuzz: needs web ## Try random words for SECONDS (60) for each kind
+	FUZZ_SECONDS=$(or $(SECONDS),60) $(TEST) --profile dev --test scenes fuzz
 	FUZZ_SECONDS=$(or $(SECONDS),60) cargo test --locked -p muster-cluster -p muster-actors --lib fuzz
 
 # libFuzzer needs only this instrumentation, which stable Rust has. With --target, build scripts do not get the flags.
@@ -152,10 +179,10 @@ fuzz-xml: needs ## Fuzz parse, tree and write by coverage, with an allocation li
 	  $(or $(INPUT),$(TARGET)/fuzz/corpus proto/fuzz/seeds)
 
 .PHONY: check
-check: needs manifests ## Look at everything without running it: format, lints, house rules, documentation, manifests
+check: needs web manifests ## Look at everything without running it: format, lints, house rules, documentation, manifests
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets --locked -- -D warnings
-	cargo test -q --workspace --locked --test tidy
+	$(TEST) -q --test tidy
 	RUSTDOCFLAGS="-D warnings" cargo doc -q --workspace --no-deps --document-private-items --locked
 	@if timeout 60 cargo deny fetch db >/dev/null 2>&1; then $(MAKE) --no-print-directory audit; \
 	  else echo "dependencies were not audited: cargo-deny or its list of advisories is not available"; fi
@@ -200,9 +227,8 @@ bench: build needs-peers ## Measure Muster beside a bare relay and PEERS="ejabbe
 	  --servers muster,muster-2,muster-3,muster-5,muster-mam,muster-domains,floor $(addprefix --servers ,$(PEERS) $(addsuffix -mam,$(PEERS)))
 
 .PHONY: abuse
-abuse: needs ## Let hostile clients loose beside ordinary ones for MINUTES, and check that those notice nothing
-	cargo build --profile quick --locked -p muster -p muster-chaos
-	@exec $(TARGET)/quick/muster-chaos run --muster $(QUICK) --out var/abuse --minutes $(MINUTES) --fault calm --load pairs,rooms,abuse
+abuse: harness ## Let hostile clients loose beside ordinary ones for MINUTES, and check that those notice nothing
+	@exec $(CHAOS) run --muster $(QUICK) --out var/abuse --minutes $(MINUTES) --fault calm --load pairs,rooms,abuse
 
 MINUTES ?= 5
 UPGRADE_FROM ?=
@@ -211,9 +237,8 @@ LOAD    ?= all
 SEED    ?=
 
 .PHONY: chaos
-chaos: needs needs-redis $(if $(filter postgres,$(STORE)),needs-postgres) $(if $(UPGRADE_FROM),build-older) ## Break a cluster on purpose for MINUTES (5), FAULT=mix LOAD=all NODES=3 STORE=sqlite|redis|sentinel|postgres SEED= UPGRADE_FROM=<git revision>; see its report
-	cargo build --profile quick --locked -p muster -p muster-chaos
-	@exec $(TARGET)/quick/muster-chaos run --muster $(if $(UPGRADE_FROM),$(OLDER)/target/quick/muster --other $(QUICK),$(QUICK)) --out var/chaos --minutes $(MINUTES) --nodes $(NODES) \
+chaos: harness needs-redis $(if $(filter postgres,$(STORE)),needs-postgres) $(if $(UPGRADE_FROM),build-older) ## Break a cluster on purpose for MINUTES (5), FAULT=mix LOAD=all NODES=3 STORE=sqlite|redis|sentinel|postgres SEED= UPGRADE_FROM=<git revision>; see its report
+	@exec $(CHAOS) run --muster $(if $(UPGRADE_FROM),$(OLDER)/target/quick/muster --other $(QUICK),$(QUICK)) --out var/chaos --minutes $(MINUTES) --nodes $(NODES) \
 	  --store $(STORE) --fault $(FAULT) --load $(LOAD) $(if $(SEED),--seed $(SEED))
 
 OLDER := $(TARGET)/older
@@ -222,7 +247,7 @@ OLDER := $(TARGET)/older
 build-older:
 	@rm -rf $(OLDER)/source && mkdir -p $(OLDER)/source
 	git archive $(UPGRADE_FROM) | tar -xm -C $(OLDER)/source
-	cargo build --profile quick --locked -p muster --manifest-path $(OLDER)/source/Cargo.toml --target-dir $(OLDER)/target
+	CARGO_TARGET_DIR=$(abspath $(OLDER))/target $(MAKE) -C $(OLDER)/source quick
 
 N    ?= 1020000
 RATE ?= 16000

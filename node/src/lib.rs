@@ -2,6 +2,7 @@
 
 pub mod api;
 pub mod archives;
+pub mod assets;
 mod authpassword;
 pub mod cli;
 pub mod config;

@@ -1,5 +1,7 @@
 //! The muster binary: everything it does is in the library.
 
+mod embedded;
+
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -11,5 +13,6 @@ use muster::cli::{Cli, run};
 static MEMORY: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    embedded::ASSETS.install();
     run(Cli::parse())
 }

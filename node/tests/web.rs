@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+#[path = "../src/embedded.rs"]
+mod embedded;
+
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
@@ -260,6 +263,7 @@ fn head(mut stream: impl Read + Write, request: &str, headers: &str) -> String {
 
 #[test]
 fn only_built_in_pages_run_scripts() {
+    embedded::ASSETS.install();
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, _) = node(folder.path());
     for request in

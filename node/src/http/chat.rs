@@ -7,9 +7,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use super::asset;
 use super::page::html;
 use super::site::Site;
-
-/// Files by name. Those that end in `.gz` are compressed.
-const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/chat.rs"));
+use crate::assets::Assets;
 
 /// Scripts come from here only. Pictures and sounds that people send come from anywhere, and a WebSocket may lead to another node.
 const POLICY: &str = "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; style-src 'self' 'unsafe-inline'; \
@@ -42,6 +40,6 @@ pub(super) async fn settings(site: Data<Site>) -> HttpResponse {
 
 fn find(request: &HttpRequest, name: &str) -> Option<HttpResponse> {
     let is_it = |file: &str| file == name || file.strip_suffix(".gz") == Some(name);
-    let (file, bytes) = FILES.iter().find(|(file, _)| is_it(file))?;
+    let (file, bytes) = Assets::installed().chat.iter().find(|(file, _)| is_it(file))?;
     Some(asset::answer(request, name, bytes, file.len() > name.len(), POLICY))
 }

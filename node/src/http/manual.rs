@@ -5,52 +5,12 @@ use actix_web::web::Path;
 use pulldown_cmark::{CowStr, Event, Options, Parser, Tag, TagEnd};
 
 use super::page::html;
-
-struct Page {
-    /// The last part of its address.
-    name: &'static str,
-    title: &'static str,
-    /// Markdown, or the configuration file.
-    text: &'static str,
-}
-
-macro_rules! pages {
-    ($($name:literal $title:literal $file:literal),* $(,)?) => {
-        &[$(Page { name: $name, title: $title, text: include_str!(concat!("../../../", $file)) }),*]
-    };
-}
-
-const PAGES: &[Page] = pages![
-    "readme" "First steps" "README.md",
-    "settings" "Settings" "muster.toml",
-    "operations" "Operations" "docs/operations.md",
-    "kubernetes" "Kubernetes" "docs/kubernetes.md",
-    "web" "Web" "docs/web.md",
-    "accounts" "Accounts" "docs/accounts.md",
-    "invitations" "Invitations" "docs/invitations.md",
-    "dashboard" "Dashboard" "docs/dashboard.md",
-    "api" "HTTP API" "docs/api.md",
-    "events" "Events for programs" "docs/events.md",
-    "security" "Security" "docs/security.md",
-    "metrics" "Metrics" "docs/metrics.md",
-    "addresses" "Addresses" "docs/addresses.md",
-    "federation" "Other servers" "docs/federation.md",
-    "components" "Gateways and bots" "docs/components.md",
-    "pubsub" "Publish-subscribe" "docs/pubsub.md",
-    "archive" "Archives" "docs/archive.md",
-    "storage" "Storage" "docs/storage.md",
-    "files" "Files that people send" "docs/files.md",
-    "faults" "Faults" "docs/faults.md",
-    "performance" "Performance" "docs/performance.md",
-    "compliance" "Specifications" "docs/compliance.md",
-    "architecture" "Architecture" "ARCHITECTURE.md",
-    "changelog" "Changes" "CHANGELOG.md",
-];
+use crate::assets::{Assets, Page};
 
 /// The list of all pages.
 pub(super) async fn contents() -> HttpResponse {
     let link = |page: &Page| format!("<a href=\"/manual/{}\"><b>{}</b></a>\n", page.name, page.title);
-    let links: String = PAGES.iter().map(link).collect();
+    let links: String = Assets::installed().manual.iter().map(link).collect();
     let body = format!(
         "<nav><a href=\"/\">Muster</a></nav>\n<h1>Manual</h1>\n<div class=\"cards\">\n{links}</div>\n"
     );
@@ -59,7 +19,7 @@ pub(super) async fn contents() -> HttpResponse {
 
 /// A page of the manual.
 pub(super) async fn page(name: Path<String>) -> HttpResponse {
-    let Some(page) = PAGES.iter().find(|page| page.name == name.as_str()) else {
+    let Some(page) = Assets::installed().manual.iter().find(|page| page.name == name.as_str()) else {
         return HttpResponse::NotFound().body("the manual has no such page; /manual lists all\n");
     };
     let mut body = "<nav><a href=\"/\">Muster</a> / <a href=\"/manual\">Manual</a></nav>\n".to_owned();
@@ -68,18 +28,21 @@ pub(super) async fn page(name: Path<String>) -> HttpResponse {
             let text = page.text.replace('&', "&amp;").replace('<', "&lt;");
             body.push_str(&format!("<h1>{}</h1>\n<pre><code>{text}</code></pre>\n", page.title));
         }
-        _ => pulldown_cmark::html::push_html(&mut body, events(page.text).into_iter()),
+        _ => pulldown_cmark::html::push_html(
+            &mut body,
+            events(page.text, Assets::installed().manual).into_iter(),
+        ),
     }
     html(&format!("{} – Muster manual", page.title), &body)
 }
 
 /// The text with links to other files of the sources turned into links to their pages.
-fn events(text: &str) -> Vec<Event<'_>> {
+fn events<'a>(text: &'a str, pages: &[Page]) -> Vec<Event<'a>> {
     let mut in_dead_link = false;
     let mut events = Vec::new();
     for event in Parser::new_ext(text, Options::ENABLE_TABLES) {
         match event {
-            Event::Start(Tag::Link { link_type, dest_url, title, id }) => match address(&dest_url) {
+            Event::Start(Tag::Link { link_type, dest_url, title, id }) => match address(&dest_url, pages) {
                 Some(dest_url) => events.push(Event::Start(Tag::Link { link_type, dest_url, title, id })),
                 None => in_dead_link = true,
             },
@@ -93,14 +56,14 @@ fn events(text: &str) -> Vec<Event<'_>> {
 }
 
 /// Where a link leads from a page of the manual, if it leads anywhere.
-fn address<'a>(target: &str) -> Option<CowStr<'a>> {
+fn address<'a>(target: &str, pages: &[Page]) -> Option<CowStr<'a>> {
     if target.contains("://") || target.starts_with('#') {
         return Some(target.to_owned().into());
     }
     let file = target.split('#').next()?.rsplit('/').next()?;
     let name =
         if file == "muster.toml" { "settings".to_owned() } else { file.strip_suffix(".md")?.to_lowercase() };
-    PAGES.iter().any(|page| page.name == name).then(|| format!("/manual/{name}").into())
+    pages.iter().any(|page| page.name == name).then(|| format!("/manual/{name}").into())
 }
 
 #[cfg(test)]
@@ -112,7 +75,8 @@ mod tests {
         let mut html = String::new();
         let text =
             "[a](docs/operations.md#health) [b](muster.toml) [c](LICENSE) [d](https://xmpp.org) ![e](e.svg)";
-        pulldown_cmark::html::push_html(&mut html, events(text).into_iter());
+        let pages = ["operations", "settings"].map(|name| Page { name, title: "", text: "" });
+        pulldown_cmark::html::push_html(&mut html, events(text, &pages).into_iter());
         assert_eq!(
             html,
             "<p><a href=\"/manual/operations\">a</a> <a href=\"/manual/settings\">b</a> c \

@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used)] // all of it is a test
 
 mod membership;
+#[path = "../../src/embedded.rs"]
+mod embedded;
 
 use std::io::Write;
 use std::net::TcpListener;
@@ -150,6 +152,7 @@ fn health_is_for_everybody_and_administration_for_those_with_the_token() {
         let request = agent.get(format!("http://{address}{path}")).header("authorization", token);
         request.call().unwrap().status().as_u16()
     };
+    embedded::ASSETS.install();
     for path in ["/", "/manual", "/manual/readme", "/live", "/ready", "/metrics"] {
         assert_eq!(status(path, ""), 200, "{path}");
     }

@@ -1,5 +1,7 @@
 //! Tests the simulation itself: it must find the faults of nodes that are broken on purpose.
 
+#![cfg(feature = "sabotage")]
+
 use std::time::Duration;
 
 use muster_actors::sabotage;

@@ -1,6 +1,8 @@
 //! Clusters with nodes of two versions. Each restarted node changes its version, so every history upgrades some nodes
 //! and downgrades others. Faults and invariants are the same as in all histories.
 
+#![cfg(feature = "next-version")]
+
 use std::time::Duration;
 
 use muster_simulation::{Act, Fault, Script, play_script};
