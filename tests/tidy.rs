@@ -162,6 +162,54 @@ fn what_is_dangerous_stays_in_its_place() {
     assert_none(faults);
 }
 
+/// The arguments of the call whose opening parenthesis is the first one in the text.
+fn arguments(text: &str) -> &str {
+    let mut depth = 0;
+    let end = text.find(|char| {
+        depth += i32::from(char == '(') - i32::from(char == ')');
+        char == ')' && depth == 0
+    });
+    &text[..end.map_or(text.len(), |end| end + 1)]
+}
+
+/// The lines with writes that can fail and whose errors reach nobody.
+fn ignored_writes(text: &str) -> Vec<usize> {
+    const REPORTS: [&str; 4] = ["refuse(", "store_error(", "answer(", "fail("];
+    let of_machines = ["out.store(", ".save(", ".save::<", ".save_with::<"]
+        .into_iter()
+        .flat_map(|call| text.match_indices(call))
+        .filter(|(at, _)| {
+            let call = arguments(&text[*at..]);
+            call.contains('|') && !REPORTS.iter().any(|report| call.contains(report))
+        });
+    let of_tasks = text.match_indices(".write(Batch").filter(|(at, _)| {
+        let before = text[..*at].rsplit([';', '{', '}']).next().unwrap();
+        let after = text[*at + arguments(&text[*at..]).len()..].split([';', '{', '}']).next().unwrap();
+        ["_ =", "drop(", "if let Err"].iter().any(|word| before.contains(word))
+            || [".ok()", ".is_ok()", ".is_err()", ".unwrap_or"].iter().any(|word| after.contains(word))
+    });
+    of_machines.chain(of_tasks).map(|(at, _)| text[..=at].lines().count()).collect()
+}
+
+#[test]
+fn no_failed_write_is_ignored() {
+    for wrong in [
+        "out.store(w, |_, _, _, _| {})",
+        "cx.save::<S>(c, |_, r, _, _| warn!(r))",
+        "let _ = s.write(Batch::new()).await;",
+    ] {
+        assert_eq!(ignored_writes(wrong), [1], "{wrong}");
+    }
+    let mut faults = Vec::new();
+    for (name, text) in
+        sources().into_iter().filter(|(name, _)| !name.contains("test") && !name.contains("/contract/"))
+    {
+        let advice = "return the error to the requester, or use `persist`, which cannot fail";
+        faults.extend(ignored_writes(&text).iter().map(|line| format!("{name}:{line}: {advice}")));
+    }
+    assert_none(faults);
+}
+
 #[test]
 fn every_feature_is_in_the_list() {
     let list = std::fs::read_to_string(root().join("proto/src/features/mod.rs")).unwrap();

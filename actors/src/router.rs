@@ -124,7 +124,7 @@ impl NodeContext {
                 let goes_to = self.handovers.goes_to((M::ROLE, slot.0)).filter(|to| !self.is_dead(*to));
                 return self.call_elsewhere(goes_to.unwrap_or(owner), &table, address, call);
             }
-            match M::registry(self).call(self, slot.0, address, call, || self.acts_by(&table)) {
+            match M::registry(self).call(self, slot.0, address, call, false, || self.acts_by(&table)) {
                 Ok(()) => return,
                 Err((full, true)) => return self.refuse_call(full, Condition::ResourceConstraint),
                 Err((again, false)) => call = again,
@@ -139,7 +139,7 @@ impl NodeContext {
         if let Some(other) = owner.filter(|owner| *owner != self.me()) {
             return self.call_elsewhere(other, &table, address, call);
         }
-        if let Err((call, _)) = M::registry(self).call(self, slot.0, address, call, || true) {
+        if let Err((call, _)) = M::registry(self).call(self, slot.0, address, call, true, || true) {
             drop(call);
             self.count_dropped("parked");
         }
@@ -152,7 +152,7 @@ impl NodeContext {
             Parked::Waits => return,
             Parked::Full(call) | Parked::Here(call) => call,
         };
-        if let Err((call, _)) = M::registry(self).call(self, slot, address, call, || true) {
+        if let Err((call, _)) = M::registry(self).call(self, slot, address, call, true, || true) {
             drop(call);
             self.count_dropped("delivery");
         }

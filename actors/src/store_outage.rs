@@ -23,7 +23,9 @@ const REPORT_TIME_MAX: Duration = Duration::from_secs(3);
 /// An outage counts as recent for as long as it has lasted, but at most for five minutes.
 const RECENT_TICKS_MAX: u64 = 600;
 /// The bytes that the clients of this node's accounts can send beyond their windows during one outage.
-const READ_AHEAD_BYTES_MAX: usize = 256 << 20;
+const READ_AHEAD_BYTES_MAX: usize = 512 << 20;
+/// The share of one account or remote domain. From half of either limit on, its messages are refused.
+const ACCOUNT_BYTES_MAX: usize = 24 << 20;
 
 /// The state of an outage of the store.
 #[derive(Default)]
@@ -65,9 +67,17 @@ impl StoreOutage {
         JournalTime { now, keeps_sources: self.is_recent() }
     }
 
-    /// Reserves memory for an input beyond the window of its socket. Returns `false` at the limit.
-    pub fn read_ahead(&self, bytes: usize) -> bool {
-        self.read_ahead_bytes.fetch_add(bytes, Ordering::Relaxed) < READ_AHEAD_BYTES_MAX
+    /// Reserves memory for inputs beyond the window of a socket. The account holds `account_bytes` in all. Returns `false`
+    /// at a limit.
+    pub fn read_ahead(&self, account_bytes: usize, bytes: usize) -> bool {
+        account_bytes < ACCOUNT_BYTES_MAX
+            && self.read_ahead_bytes.fetch_add(bytes, Ordering::Relaxed) < READ_AHEAD_BYTES_MAX
+    }
+
+    /// Whether an account that holds this memory for unacknowledged inputs may send no more messages.
+    pub fn is_share_spent(&self, account_bytes: usize) -> bool {
+        account_bytes >= ACCOUNT_BYTES_MAX / 2
+            || self.read_ahead_bytes.load(Ordering::Relaxed) >= READ_AHEAD_BYTES_MAX / 2
     }
 }
 
@@ -94,7 +104,7 @@ impl NodeContext {
 
     /// The state of the queue on the node that owns an account, as last reported.
     pub fn queue_state_of(&self, account: &Jid) -> QueueState {
-        if !self.store_outage.is_ongoing() || !self.is_account(account) {
+        if !self.is_account(account) {
             return QueueState::Normal;
         }
         let (table, account) = (self.table(), account.to_bare());

@@ -8,6 +8,7 @@ use muster_proto::machine::Timestamp;
 use muster_proto::sasl::tokens::{self, ClientTokens};
 use muster_proto::store::{Query, Reply, StoreError};
 use muster_proto::stream::Input;
+use muster_proto::write_queue::QueueState;
 
 use super::Socket;
 use crate::sabotage;
@@ -56,6 +57,10 @@ async fn save(
     has_used_token: bool,
     now: Timestamp,
 ) -> Result<(), StoreError> {
+    // A login does not wait for the end of an outage.
+    if tokens.is_some() && storage.queue_state() != QueueState::Normal {
+        return Err(StoreError::Away("it accepts no writes".to_owned()));
+    }
     let stored = match storage.query(Query::Map(tokens::key(account.as_str()))).await? {
         Reply::Map(stored) => stored,
         _ => vec![],

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use actix::{AsyncContext, Context};
+use muster_proto::archive::{self, Preference};
 use muster_proto::machine::{Out, SocketId, ToSocket};
 use muster_proto::session::is_ahead;
 use muster_proto::stanza::Stanza;
@@ -23,12 +24,9 @@ const ASK_WAIT_MAX: Duration = Duration::from_millis(250);
 /// After this time without further inputs, the socket is told that all inputs were handled. Until then it keeps them.
 const TELL_WAIT: Duration = Duration::from_secs(2);
 
-/// The approximate memory of an unacknowledged input without its content, in bytes.
-const INPUT_BYTES: usize = 512;
-
-/// Repeated inputs of clients. Each waits for the pending effects up to a number.
+/// Repeated inputs of clients. Each has the number of the last pending effects that it waits for, and its session.
 #[derive(Default)]
-pub(super) struct RepeatedInputs(VecDeque<(u32, Completion)>);
+pub(super) struct RepeatedInputs(VecDeque<((u32, u64), Completion)>);
 
 impl<M: EntityKind> EntityActor<M> {
     /// Handles an input once, in its order.
@@ -45,7 +43,7 @@ impl<M: EntityKind> EntityActor<M> {
             (ClientInput::Asks { sid }, Some(said)) => {
                 let index = self.unacked.wait(sid, said, input);
                 self.pump(sid, ctx);
-                self.extend_window(sid, 0, ctx);
+                self.extend_window(sid, ctx);
                 if self.unacked.is_waiting(sid, index) {
                     self.asking.push_back((Instant::now() + ASK_WAIT_MAX, sid, index));
                     self.hurry_later(ctx);
@@ -82,8 +80,7 @@ impl<M: EntityKind> EntityActor<M> {
         ctx: &mut Context<Self>,
     ) {
         let is_alone = self.context.is_alone();
-        // A room can postpone a message. Then its sender must wait, too.
-        if is_alone && number.is_none() && !M::is_groupchat(&input) {
+        if is_alone && number.is_none() && !self.can_wait(&input) && self.unacked.is_clear() {
             self.feed(input, DeliveryContext::said(said.0, said.1), false, ctx);
             if is_due(said.1) {
                 self.context.tell(said.0, ToSocket::Handled(said.1));
@@ -114,22 +111,32 @@ impl<M: EntityKind> EntityActor<M> {
             None => self.journal.see(key, self.context.store_outage.journal_time(now())),
         });
         if is_known && let Some(newest) = self.journal.all_pending().next_back() {
-            self.repeated.get_or_insert_default().0.push_back((newest.number, delivery.completion.clone()));
+            let repeated = &mut self.repeated.get_or_insert_default().0;
+            // Inputs are acknowledged in order, so the first one holds back the others.
+            if repeated.back().is_none_or(|(last, _)| *last != (newest.number, sid)) {
+                repeated.push_back(((newest.number, sid), delivery.completion.clone()));
+            }
         }
         match if is_known && !is_handled_again { M::known(input) } else { Some(input) } {
             Some(input) => self.feed(input, delivery, false, ctx),
             None => self.came_before(delivery, ctx),
         }
         self.pump(sid, ctx);
-        self.extend_window(sid, bytes, ctx);
+        self.extend_window(sid, ctx);
         self.tell_later(ctx);
     }
 
+    /// Whether an input can wait for a room or for an archive. Then its sender must wait, too.
+    fn can_wait(&self, input: &M::Input) -> bool {
+        let is_archived = self.context.options.archive != Preference::Never || self.writes.is_some();
+        M::is_groupchat(input) || is_archived && M::stanza(input).is_some_and(archive::is_worth_it)
+    }
+
     /// During an outage of the store no input becomes safe. The socket may read more inputs all the same.
-    fn extend_window(&mut self, sid: u64, bytes: usize, ctx: &mut Context<Self>) {
+    fn extend_window(&mut self, sid: u64, ctx: &mut Context<Self>) {
         if self.context.store_outage.is_ongoing()
-            && let Some((socket, said)) = self.unacked.newest_of_many(sid)
-            && self.context.store_outage.read_ahead(INPUT_BYTES + bytes)
+            && let Some(((socket, said), bytes)) = self.unacked.take_new(sid)
+            && self.context.store_outage.read_ahead(self.unacked.bytes(), bytes)
         {
             self.step(ctx, DeliveryContext::default(), |_, _, out| {
                 out.socket(socket, ToSocket::Received(said))
@@ -141,7 +148,8 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn settle_repeated(&mut self) {
         let Some(repeated) = &mut self.repeated else { return };
         let oldest = self.journal.all_pending().next().map(|pending| pending.number);
-        let is_safe = |(number, _): &mut (u32, _)| oldest.is_none_or(|oldest| is_ahead(oldest, *number));
+        let is_safe =
+            |((number, _), _): &mut ((u32, u64), _)| oldest.is_none_or(|oldest| is_ahead(oldest, *number));
         while let Some((_, completion)) = repeated.0.pop_front_if(is_safe) {
             completion.settle();
         }
@@ -234,7 +242,7 @@ impl<M: EntityKind> EntityActor<M> {
             owner.tell_all(true, ctx);
             owner.unacked.tidy();
             // A window can have filled up before the outage was noticed.
-            owner.unacked.sids().into_iter().for_each(|sid| owner.extend_window(sid, 0, ctx));
+            owner.unacked.sids().into_iter().for_each(|sid| owner.extend_window(sid, ctx));
             owner.tell_later(ctx);
             owner.settle(ctx);
         });

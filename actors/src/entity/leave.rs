@@ -9,7 +9,8 @@ impl<M: EntityKind> EntityActor<M> {
     /// Sends the machine to the new owner of its slot.
     pub(super) fn leave(&mut self, to: u64, ctx: &mut Context<Self>) {
         let State::Ready(machine) = std::mem::replace(&mut self.state, State::Gone) else { return };
-        let is_nothing = machine.is_idle() && self.journal.is_blank();
+        let journal = self.journal_with_writes();
+        let is_nothing = machine.is_idle() && journal.is_blank();
         if is_nothing {
             self.replica.end::<M>(&self.context, &self.address);
             return self.left(ctx);
@@ -17,10 +18,13 @@ impl<M: EntityKind> EntityActor<M> {
         // This node keeps a replica, too, because the machine could be lost with the new owner before that has a
         // backup. The replica must exist before the new owner can confirm.
         let replicas = M::replicas(&self.context);
-        let (journal, formers) = (self.journal.clone(), self.replica.keepers());
-        let known = EntitySnapshot { machine: machine.clone(), journal, formers };
+        let known = EntitySnapshot {
+            machine: machine.clone(),
+            journal: journal.clone(),
+            formers: self.replica.keepers(),
+        };
         let is_kept = replicas.keep(to, (self.context.epoch(), 0), self.address.clone(), known).is_some();
-        let Err((machine, condition)) = machine.give(&self.context, to, &self.journal) else {
+        let Err((machine, condition)) = machine.give(&self.context, to, &journal) else {
             if !is_kept {
                 self.replica.end::<M>(&self.context, &self.address);
             }
@@ -37,6 +41,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn left(&mut self, ctx: &mut Context<Self>) {
+        self.detach_writes();
         self.retire(ctx);
         self.take_postponed(ctx);
         for (input, delivery) in std::mem::take(&mut self.resuming) {

@@ -409,11 +409,11 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         }
         self.all_are_answered(ctx);
-        if !self.held.is_empty() || self.writes.is_some() {
+        if !self.held.is_empty() {
             return;
         }
         if let Some((to, since)) = self.leaving {
-            let is_safe = self.journal.is_clear() && self.unacked.is_clear();
+            let is_safe = self.writes.is_none() && self.journal.is_clear() && self.unacked.is_clear();
             if is_safe || since.elapsed() >= LEAVE_WAIT_MAX {
                 self.tell_all_safe(ctx);
                 if self.held.is_empty() {

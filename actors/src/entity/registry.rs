@@ -47,7 +47,8 @@ impl<M: EntityKind> EntityRegistry<M> {
     }
 
     /// Calls the entity at this address and starts it if needed. `still_ours` is evaluated under the lock of the shard,
-    /// so no call can follow the one that tells the entity to leave.
+    /// so no call can follow the one that tells the entity to leave. A call that `has_waited` in another bounded queue is
+    /// not refused.
     ///
     /// # Errors
     /// Gives the call back. `true`: the mailbox is full. `false`: this node no longer owns the slot.
@@ -57,6 +58,7 @@ impl<M: EntityKind> EntityRegistry<M> {
         slot: u16,
         address: &BareJid,
         call: Call<M>,
+        has_waited: bool,
         still_ours: impl FnOnce() -> bool,
     ) -> Result<(), (Call<M>, bool)> {
         let shard = self.shard(slot);
@@ -65,7 +67,7 @@ impl<M: EntityKind> EntityRegistry<M> {
             return Err((call, false));
         }
         let bound = match &call {
-            Call::Input(input, _) if M::stanza(input).is_some() => {
+            Call::Input(input, _) if !has_waited && M::stanza(input).is_some() => {
                 let bound = if context.store_outage.is_recent() { OUTAGE_MAILBOX_MAX } else { MAILBOX_MAX };
                 // A room that is flooded with messages still hears its moderators, and occupants who leave.
                 if M::MULTIPLIES && !M::is_groupchat(input) { bound + MAILBOX_MAX } else { bound }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use muster_proto::machine::SocketId;
+use muster_proto::session::is_ahead;
 
 use crate::replication::completion::Open;
 
@@ -11,8 +12,10 @@ use crate::replication::completion::Open;
 const TELL_EVERY: u64 = 16;
 /// A socket is informed at once of a handled stanza of this size in bytes, because large ones fill its window.
 const LARGE: usize = 16 * 1024;
-/// The inputs of one client that can wait for the store. At this limit its socket is not read.
-const WAITING_MAX: usize = 32_768;
+/// More inputs than a socket sends without an outage of the store.
+const MANY: usize = 256;
+/// The approximate memory of an input without its content, in bytes.
+const INPUT_BYTES: usize = 512;
 
 /// The inputs of all clients of an account. Clients do not wait for each other.
 pub struct UnackedInputs<I> {
@@ -27,6 +30,10 @@ struct Lane<I> {
     entries: VecDeque<Entry<I>>,
     /// The last safe input that was not reported yet. All earlier ones are safe as well.
     done: Option<Done>,
+    /// The approximate memory of all entries.
+    bytes: usize,
+    /// The part of it that has arrived since the window of the socket was last extended.
+    new_bytes: usize,
 }
 
 struct Entry<I> {
@@ -34,6 +41,8 @@ struct Entry<I> {
     number: Option<u32>,
     /// Whether the socket is informed when it is safe.
     is_due: bool,
+    /// The approximate memory of the input, here and at its socket.
+    bytes: usize,
     state: State<I>,
 }
 
@@ -90,21 +99,37 @@ impl<I> UnackedInputs<I> {
         open: Arc<Open>,
     ) {
         let is_due = is_due(said.1) || bytes >= LARGE;
-        self.push(sid, Entry { said, number, is_due, state: State::Open(open) });
+        self.push(sid, Entry { said, number, is_due, bytes: INPUT_BYTES + bytes, state: State::Open(open) });
     }
 
     /// Adds an input that waits until all earlier ones are safe. Returns its index for [`UnackedInputs::hurry`].
     pub fn wait(&mut self, sid: u64, said: (SocketId, u64), input: I) -> u64 {
         let is_due = is_due(said.1);
-        self.push(sid, Entry { said, number: None, is_due, state: State::Waits(Box::new(input)) })
+        self.push(
+            sid,
+            Entry { said, number: None, is_due, bytes: INPUT_BYTES, state: State::Waits(Box::new(input)) },
+        )
     }
 
     fn push(&mut self, sid: u64, entry: Entry<I>) -> u64 {
         let index = self.lanes.iter().position(|lane| lane.sid == sid).unwrap_or_else(|| {
-            self.lanes.push(Lane { sid, first: 0, entries: VecDeque::new(), done: None });
+            self.lanes.push(Lane {
+                sid,
+                first: 0,
+                entries: VecDeque::new(),
+                done: None,
+                bytes: 0,
+                new_bytes: 0,
+            });
             self.lanes.len() - 1
         });
         let lane = &mut self.lanes[index];
+        // A client repeats all unacknowledged stanzas with each resumption. During an outage these can be thousands.
+        if lane.entries.len() > MANY && lane.entries.back().is_some_and(|last| last.said.0 != entry.said.0) {
+            lane.forget_repeated();
+        }
+        lane.bytes += entry.bytes;
+        lane.new_bytes = lane.bytes.min(lane.new_bytes + entry.bytes);
         lane.entries.push_back(entry);
         lane.first + lane.entries.len() as u64 - 1
     }
@@ -146,11 +171,16 @@ impl<I> UnackedInputs<I> {
         self.lanes.iter().map(|lane| lane.sid).collect()
     }
 
-    /// The newest input of a session, if its socket waits for a report and more inputs are allowed.
-    pub fn newest_of_many(&self, sid: u64) -> Option<(SocketId, u64)> {
-        let entries = &self.lanes.iter().find(|lane| lane.sid == sid)?.entries;
-        let is_due = entries.len() < WAITING_MAX && entries.iter().any(|entry| entry.is_due);
-        entries.back().filter(|_| is_due).map(|entry| entry.said)
+    /// The approximate memory of all inputs.
+    pub fn bytes(&self) -> usize {
+        self.lanes.iter().map(|lane| lane.bytes).sum()
+    }
+
+    /// The newest input of a session and the bytes since the last call, if its socket waits for a report of new inputs.
+    pub fn take_new(&mut self, sid: u64) -> Option<((SocketId, u64), usize)> {
+        let lane = self.lanes.iter_mut().find(|lane| lane.sid == sid)?;
+        let is_due = lane.new_bytes > 0 && lane.entries.iter().any(|entry| entry.is_due);
+        Some((lane.entries.back().filter(|_| is_due)?.said, std::mem::take(&mut lane.new_bytes)))
     }
 
     /// All inputs whose effects are not safe, with their sessions.
@@ -197,6 +227,22 @@ impl<I> UnackedInputs<I> {
 }
 
 impl<I> Lane<I> {
+    /// Removes the requests of the old connection, and its safe repetitions.
+    fn forget_repeated(&mut self) {
+        // Indexes of the removed requests must not name later entries.
+        self.first += self.entries.len() as u64;
+        let mut highest = None;
+        self.entries.retain(|entry| {
+            let is_new =
+                entry.number.is_some_and(|number| highest.is_none_or(|highest| is_ahead(number, highest)));
+            if is_new {
+                highest = entry.number;
+            }
+            is_new || matches!(&entry.state, State::Open(open) if !open.is_safe())
+        });
+        self.bytes = self.entries.iter().map(|entry| entry.bytes).sum();
+    }
+
     /// Removes safe inputs.
     fn collect(&mut self) {
         let is_safe = |entry: &mut Entry<I>| match &entry.state {
@@ -205,6 +251,7 @@ impl<I> Lane<I> {
         };
         while let Some(entry) = self.entries.pop_front_if(is_safe) {
             self.first += 1;
+            self.bytes -= entry.bytes;
             let number = entry.number.or_else(|| self.done.and_then(|done| done.number));
             let is_due = entry.is_due || self.done.is_some_and(|done| done.is_due);
             self.done = Some(Done { sid: self.sid, number, said: entry.said, is_due });
@@ -268,6 +315,22 @@ mod tests {
         assert_eq!(unacked.tell_all().collect::<Vec<_>>(), [done(5, 21)]);
         unacked.tidy();
         assert!(unacked.is_clear() && unacked.is_empty() && unacked.lanes.capacity() == 0);
+    }
+
+    #[test]
+    fn silence_and_resumptions_during_an_outage_take_no_more_memory() {
+        let mut unacked = UnackedInputs::default();
+        let unstored: Vec<_> = (1..=300).map(|number| said(&mut unacked, 5, number)).collect();
+        let bytes = unacked.bytes();
+        assert_eq!([unacked.take_new(5), unacked.take_new(5)], [Some(((SOCKET, 300), bytes)), None]);
+        for (socket, number) in (2..9).flat_map(|socket| (1..=300).map(move |number| (socket, number))) {
+            let (completion, open) = Open::new();
+            unacked.open(5, (SocketId { node: 1, number: socket }, number.into()), Some(number), 100, open);
+            completion.settle();
+        }
+        assert_eq!((unacked.bytes(), unacked.tell_all().count()), (2 * bytes, 0));
+        unstored.into_iter().for_each(Completion::settle);
+        assert_eq!(unacked.tell_all().next().unwrap().number, Some(300));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The writes of accepted inputs ([`Effect::Persist`](muster_proto::machine::Effect::Persist)). None of them is given up.
+//! The writes of accepted inputs ([`Effect::Persist`]). None of them is given up.
 //!
 //! The queue of the store repeats a write while the store is unavailable. The entity repeats a write that the store has
 //! answered with an error. Queries do not wait here, so an outage does not delay their errors.
@@ -9,13 +9,15 @@ use std::task::{self, Poll, ready};
 use std::time::Duration;
 
 use actix::{ActorFuture, AsyncContext, Context};
-use muster_proto::machine::{Persisted, Then};
+use muster_proto::machine::{Effect, Persisted, Then};
 use muster_proto::store::{Reply, StoreError, Write};
 use muster_proto::write_queue::QueueState;
 use tokio::time::{Sleep, sleep};
 
 use super::{EntityActor, EntityKind};
+use crate::context::now;
 use crate::replication::completion::{Completion, DeliveryContext};
+use crate::replication::journal::DeliveryJournal;
 use crate::storage::{Batch, Pending, Retry};
 
 /// The shortest and the longest pause before a failed write is repeated.
@@ -79,8 +81,41 @@ impl<M: EntityKind> EntityActor<M> {
         if self.writes.as_ref().is_some_and(|writes| writes.is_rejected) {
             return QueueState::Overfull;
         }
-        let receiver = stanza.to.as_ref().filter(|_| is_of_client);
-        receiver.map_or(own, |receiver| own.max(self.context.queue_state_of(receiver)))
+        let outage = &self.context.store_outage;
+        match &stanza.to {
+            _ if !is_of_client || !outage.is_ongoing() => own,
+            _ if outage.is_share_spent(self.unacked.bytes()) => own.max(QueueState::Full),
+            receiver => {
+                receiver.as_ref().map_or(own, |receiver| own.max(self.context.queue_state_of(receiver)))
+            }
+        }
+    }
+
+    /// The journal for a new owner. It has all unconfirmed writes, also those of steps without changes.
+    pub(super) fn journal_with_writes(&self) -> DeliveryJournal {
+        let mut journal = self.journal.clone();
+        if let Some(accepted) = &self.writes {
+            let effect = |write: &AcceptedWrite<M>| Effect::<M>::Persist(write.writes.clone(), None);
+            journal.pending(&accepted.queue.iter().map(effect).collect::<Vec<_>>(), now());
+        }
+        journal
+    }
+
+    /// The new owner repeats the unconfirmed writes. Their inputs wait until the store answers this node's attempt.
+    pub(super) fn detach_writes(&mut self) {
+        let Some(accepted) = self.writes.take() else { return };
+        actix_rt::spawn(async move {
+            for AcceptedWrite { answer, done, next, .. } in accepted.queue {
+                // This node is stopping. The senders repeat their inputs.
+                if let Err(StoreError::Away(_)) = answer.await {
+                    return;
+                }
+                done.settle();
+                if let AfterWrite::Input(delivery, _) = next {
+                    delivery.completion.settle();
+                }
+            }
+        });
     }
 
     fn written(&mut self, AcceptedWrite { done, next, .. }: AcceptedWrite<M>, ctx: &mut Context<Self>) {
@@ -139,6 +174,7 @@ impl<M: EntityKind> ActorFuture<EntityActor<M>> for Confirmations {
             }
             let Some(first) = accepted.queue.front_mut() else { break };
             if let Err(error) = ready!(Pin::new(&mut first.answer).poll(task)) {
+                first.answer = Pending::ready(Err(error.clone()));
                 accepted.pause =
                     Some(Box::pin(sleep(PAUSE.1.min(PAUSE.0 * (1 << accepted.failures.min(8))))));
                 accepted.failures += 1;

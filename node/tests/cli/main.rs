@@ -2,9 +2,9 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
-mod membership;
 #[path = "../../src/embedded.rs"]
 mod embedded;
+mod membership;
 
 use std::io::Write;
 use std::net::TcpListener;

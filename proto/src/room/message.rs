@@ -113,7 +113,7 @@ impl Room {
             deliver(said.clone(), self.occupants.receivers(), out);
             self.remember(&said, id, env, out);
             self.commit(Change::Subject(Subject { message: Some(said), at: Some(env.now) }), out);
-            self.keep_document(out);
+            self.keep_subject(out);
         } else {
             self.publish(said, author.as_deref(), env, out);
         }

@@ -251,6 +251,12 @@ impl Room {
         self.write_stale(out);
     }
 
+    /// Writes a new subject without waiting for the write of an earlier one, so that a successor can repeat the write.
+    pub(super) fn keep_subject(&mut self, out: &mut Out<Self>) {
+        self.writing.refreshing = false;
+        self.keep_document(out);
+    }
+
     fn write_stale(&mut self, out: &mut Out<Self>) {
         let is_writing = self.writing.busy || self.writing.refreshing;
         if !self.writing.stale || is_writing || !self.config.persistent {

@@ -174,7 +174,10 @@ impl Session {
                 // must know that, or a new owner would deliver the message again.
                 let is_in_no_room =
                     |sid: &u64| self.resource(*sid).is_some_and(|client| client.directed.is_empty());
-                if stanza.kind == Kind::Message(MessageType::Groupchat) && sids.iter().any(is_in_no_room) {
+                // The same holds during an outage of the store, after which a room can repeat many messages.
+                if stanza.kind == Kind::Message(MessageType::Groupchat)
+                    && (env.queue != QueueState::Normal || sids.iter().any(is_in_no_room))
+                {
                     self.commit(Change::Refused, out);
                 }
                 self.hand_out(sids, &stanza, env, out)
@@ -232,7 +235,7 @@ impl Session {
         // While older messages are being written to the store or read from it, newer ones wait behind them (RFC 6120
         // §10.1). Stored messages go to all readers, so only a message for all readers can wait.
         let is_for_readers = || sids == self.readers();
-        let queues = self.has_older_messages() && self.is_worth_keeping(stanza) && is_for_readers();
+        let queues = self.has_older_messages(env) && self.is_worth_keeping(stanza) && is_for_readers();
         if queues && self.has_room(stanza, env) {
             self.keep(stanza.clone(), env, out);
             return vec![];

@@ -13,13 +13,14 @@ use crate::store::{Key, Page, Query, Reply, collection};
 use crate::stream::StreamError;
 use crate::stream::error::StreamCondition;
 use crate::stream::management::{enable, enabled, failed};
+use crate::write_queue::QueueState;
 use crate::xml::{self, Build, el, writer};
 use crate::{archive, ns};
 
 impl Session {
     /// Reads the start of the archive and then binds the resource: the client is told the range of its archive.
     pub(super) fn bind_inline(&mut self, socket: SocketId, wish: Wish, env: &Env<'_>, out: &mut Out<Self>) {
-        if self.archived == 0 {
+        if self.archived == 0 || env.queue != QueueState::Normal {
             return self.bind(socket, wish, env, out);
         }
         let oldest = Page { limit: 1, ..Page::default() };
@@ -43,7 +44,9 @@ impl Session {
         out: &mut Out<Self>,
     ) -> Box<str> {
         let ends = oldest.map(|oldest| (oldest, self.archived));
-        let mut bound = el("bound", ns::BIND2).child(archive::ends(ends));
+        // An archive that could not be read is not reported as empty.
+        let is_known = ends.is_some() || self.archived == 0;
+        let mut bound = el("bound", ns::BIND2).children_of(is_known.then(|| archive::ends(ends)));
         let wishes = xml::parse(wishes.as_bytes());
         for wish in wishes.iter().flat_map(Element::children) {
             let mut cx = Cx { place: AddressKind::Account, session: self, sid: Some(sid), env, out };

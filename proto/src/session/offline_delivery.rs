@@ -11,6 +11,7 @@ use crate::features::bind::ReadsArchive;
 use crate::machine::{Env, Machine, Out, Timestamp, ToSocket};
 use crate::stanza::{Facts, Stanza};
 use crate::store::{Page, Query, Reply, Write};
+use crate::write_queue::QueueState;
 
 /// The maximum number of messages in one read from the store.
 const PAGE_MESSAGES_MAX: usize = 100;
@@ -81,9 +82,9 @@ impl Session {
             return;
         }
         let (after, takes_more) = (self.offline.taken, first.iter().any(|sid| self.takes_more(*sid)));
+        let reads_unwritten = takes_more && self.are_all_unwritten();
         let delivery = &mut self.under_way.delivery;
-        delivery.reads_unwritten =
-            takes_more && delivery.unwritten_after(after).len() as u64 >= self.offline.count;
+        delivery.reads_unwritten = reads_unwritten;
         if !takes_more || delivery.reads_unwritten {
             delivery.paused = Some((first, until));
             return;
@@ -113,6 +114,11 @@ impl Session {
         }
     }
 
+    /// Whether all waiting messages are still in memory.
+    fn are_all_unwritten(&self) -> bool {
+        self.under_way.delivery.unwritten_after(self.offline.taken).len() as u64 >= self.offline.count
+    }
+
     /// The store has written the messages up to this id.
     pub(super) fn offline_written(&mut self, id: u64, out: &mut Out<Self>) {
         let unwritten = &mut self.under_way.delivery.unwritten;
@@ -134,9 +140,10 @@ impl Session {
     }
 
     /// Whether a new message must wait behind stored ones. It does not wait for messages that cannot be read.
-    pub(super) fn has_older_messages(&self) -> bool {
+    pub(super) fn has_older_messages(&self, env: &Env<'_>) -> bool {
         let delivery = &self.under_way.delivery;
-        delivery.retry_at.is_none()
+        let is_readable = delivery.retry_at.is_none() && env.queue == QueueState::Normal;
+        (is_readable || self.are_all_unwritten())
             && (delivery.is_active || self.offline.count > 0 && self.under_way.is_keeping())
     }
 

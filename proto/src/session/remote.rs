@@ -12,9 +12,8 @@ use crate::feature::{AddressKind, Cx, Filter, States, Verdict};
 use crate::features::reports;
 use crate::machine::{Env, Machine, Out, Resumption, SocketId, Timestamp, ToSocket};
 use crate::options::RemoteKind;
-use crate::stanza::{Condition, ErrorType, Kind, MessageType, PresenceType, Stanza, StanzaError};
+use crate::stanza::{Condition, ErrorType, Kind, PresenceType, Stanza, StanzaError};
 use crate::stream::error::{StreamCondition, StreamError};
-use crate::write_queue;
 
 /// How long stanzas wait for a component that has lost its connection.
 const AWAY_SECONDS_MAX: u32 = 30;
@@ -131,9 +130,8 @@ impl Session {
                 return self.end(sid, StreamError::because(StreamCondition::PolicyViolation, why), env, out);
             }
         }
-        if env.queue.refuses(&stanza) && stanza.kind != Kind::Message(MessageType::Groupchat) {
-            self.commit(Change::Refused, out);
-            return out.refuse(&stanza, write_queue::refusal());
+        if let Err(error) = self.check_storable(&stanza, env, out) {
+            return out.refuse(&stanza, error);
         }
         if reports::report_in(&stanza).is_some() && !self.takes_report(false, env) {
             let text = "Your server has sent too many reports. Please try again in an hour.";

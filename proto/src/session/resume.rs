@@ -14,6 +14,8 @@ use crate::stream::error::{StreamCondition, StreamError};
 const LONG_SECONDS: u64 = 60;
 /// The maximum extension, in milliseconds.
 const MORE_MILLIS_MAX: u64 = 60_000;
+/// The extension for a session whose stanzas are not stored yet: six hours.
+const UNSTORED_MILLIS_MAX: u64 = 6 * 3_600_000;
 
 impl Session {
     /// Handles an event of a managed client in the order of its stanzas.
@@ -349,10 +351,17 @@ impl Session {
         self.detached().filter(|(_, detached)| is_due(detached.until)).map(|(sid, _)| sid).collect()
     }
 
+    /// The sessions without a connection. One whose stanzas wait for the store ends later, because its client would send
+    /// them again in a new session.
     fn detached(&self) -> impl Iterator<Item = (u64, Detached)> {
-        self.resources
-            .iter()
-            .filter_map(|resource| Some((resource.sid, resource.managed.as_ref()?.detached?)))
+        self.resources.iter().filter_map(|resource| {
+            let managed = resource.managed.as_ref()?;
+            let mut detached = managed.detached?;
+            if self.address.node().is_some() && self.came(resource.sid, managed.heard).last != managed.heard {
+                detached.until.0 += UNSTORED_MILLIS_MAX;
+            }
+            Some((resource.sid, detached))
+        })
     }
 
     fn managed(&self, sid: u64) -> Option<(SocketId, &Managed)> {

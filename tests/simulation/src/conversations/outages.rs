@@ -187,3 +187,26 @@ fn the_id_of_a_message_that_a_crash_has_lost_works_for_catching_up() {
         );
     });
 }
+
+#[test]
+fn a_node_that_cannot_write_hands_its_writes_over() {
+    for place in [1, 2] {
+        on_three_nodes(0, 6, 0, async move |scene, mut clients| {
+            let before = meet(&mut clients).await;
+            scene.store.cut(place, true);
+            for number in 1..6 {
+                clients[0].send(&message("chat", &format!("u{number}@{DOMAIN}/r"), number)).await.unwrap();
+                wait_for(&mut clients[number], "<body>").await;
+            }
+            scene.nodes.drain(place).await;
+            assert_eq!(acknowledged(&mut clients[0]).await, before + 5);
+            for (number, client) in clients.iter_mut().enumerate().skip(1) {
+                assert!(!drain(client).await.iter().any(|element| element.has("<body>")));
+                assert_eq!(
+                    scene.store.log(Key::new(collection::ARCHIVE, format!("u{number}@{DOMAIN}"))).await.len(),
+                    1
+                );
+            }
+        });
+    }
+}
