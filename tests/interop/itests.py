@@ -15,8 +15,8 @@ HERE = Path(__file__).parent
 TRIES = 3
 
 
-def not_yet():
-    lines = (HERE / "itests-not-yet.txt").read_text().splitlines()
+def listed(file):
+    lines = (HERE / file).read_text().splitlines()
     return dict(line.split(maxsplit=1) for line in lines if line and not line.startswith("#"))
 
 
@@ -48,19 +48,18 @@ def main(folder):
     os.chdir(folder)
     sys.path.insert(0, os.getcwd())
     logging.disable(100)
-    excused = not_yet()
+    excused, repeated = listed("itests-not-yet.txt"), listed("itests-repeated.txt")
     found = [test for path in sorted(Path("itests").glob("test_*.py"))
              for test in tests(import_module(f"itests.{path.stem}").suite)]
     names = {name(test) for test in found}
     passed, run = set(), found
-    # Some tests take a late presence of a step before for the one that they wait for. A surprising result must come three times.
     for _ in range(TRIES):
         if run:
             # A test that has run cannot run again: each try takes new ones.
             run = [type(test)(test.id().rsplit(".", 1)[1]) for test in run]
             result = unittest.TextTestRunner(verbosity=2, resultclass=Bounded).run(unittest.TestSuite(run))
             passed = passed - {name(test) for test in run} | {name(test) for test in result.passed}
-            run = [test for test in run if (name(test) in passed) == (name(test) in excused)]
+            run = [test for test in run if name(test) not in passed and name(test).split(".")[0] in repeated]
     wrong = [f"{unknown}: listed as not yet, but there is no such test" for unknown in excused if unknown not in names]
     wrong += [f"{one}: fails" for one in sorted(names - passed) if one not in excused]
     wrong += [f"{one}: passes; remove its line from itests-not-yet.txt" for one in sorted(passed) if one in excused]
