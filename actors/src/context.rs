@@ -26,6 +26,7 @@ use crate::federation::Dialer;
 use crate::handover::Handovers;
 use crate::nodes::Censuses;
 use crate::pacer::Pacer;
+use crate::poison::Quarantine;
 use crate::questions::Questions;
 use crate::redacted::Redacted;
 use crate::replication::repair::ReplicaRepair;
@@ -70,6 +71,8 @@ pub struct NodeContext {
     pub pacer: Pacer,
     /// Addresses whose entities panicked.
     pub panic_guard: PanicGuard,
+    /// Inputs that have ended processes.
+    pub quarantine: Quarantine,
     /// Limits for connections and log-in attempts.
     pub rate_limits: RateLimits,
     /// Questions for operators.
@@ -147,6 +150,7 @@ impl NodeContext {
             backpressure: Backpressure::default(),
             pacer: Pacer::new(parts.executors.len()),
             panic_guard,
+            quarantine: Quarantine::default(),
             login_admission: parts.rate_limits.login_admission(),
             rate_limits: parts.rate_limits,
             questions: Questions::default(),

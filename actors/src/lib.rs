@@ -15,6 +15,7 @@ mod key_derivation;
 mod metrics;
 mod nodes;
 mod pacer;
+mod poison;
 mod questions;
 mod redacted;
 pub mod redis_stream;

@@ -104,6 +104,11 @@ fn describe_limits() {
     );
     describe_counter!("muster_dropped_total", Unit::Count, "Things dropped on purpose, by what they were.");
     describe_counter!(
+        "muster_poison_refused_total",
+        Unit::Count,
+        "Possible poison messages that were refused, by reason."
+    );
+    describe_counter!(
         "muster_panics_total",
         Unit::Count,
         "Steps that panicked: each is a bug; please report it."

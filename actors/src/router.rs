@@ -19,7 +19,7 @@ use crate::transport::deliveries::RoutedMessage;
 use crate::transport::message::NodeMessage;
 
 /// The kind of idempotency keys for errors about refused stanzas.
-const REFUSED: u64 = 0;
+pub const REFUSED: u64 = 0;
 
 impl NodeContext {
     /// Routes a stanza to the owner of the address in `to`. An unreachable address is answered with an error.

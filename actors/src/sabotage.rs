@@ -1,6 +1,8 @@
 //! Ways to break a server on purpose, for `muster-chaos prove`, which must detect each of them. They exist only in
 //! builds with the feature `sabotage`, which no release has. In other builds each question is `false` at compile time.
 
+use crate::entity::{ClientInput, EntityKind};
+
 /// Effects are released before the backup has their changes.
 pub const ACKS_BEFORE_BACKUP: &str = "acks-before-backup";
 /// An owner without a lease continues, and does not wait for its backup.
@@ -9,6 +11,22 @@ pub const FENCE_OFF: &str = "fence-off";
 pub const TOKENS_STAY: &str = "tokens-stay";
 /// Repeated messages are handled again.
 pub const DEDUP_OFF: &str = "dedup-off";
+/// A stanza with the text `abort-at-sender`, `abort-at-session` or `abort-at-room` ends the process that handles it there.
+pub const POISON: &str = "poison";
+
+/// Ends the process if [`POISON`] is on and the input is marked for this entity.
+pub(crate) fn abort_if_marked<M: EntityKind>(input: &M::Input) {
+    if is_on(POISON)
+        && let Some(stanza) = M::stanza(input)
+    {
+        let place = if M::spoken(input) == ClientInput::Other { M::NAME } else { "sender" };
+        if String::from_utf8_lossy(&stanza.inner).contains(&format!("abort-at-{place}")) {
+            // The kernel ends a process without memory by this signal. It leaves no core dump.
+            let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
+            std::process::abort();
+        }
+    }
+}
 
 #[cfg(feature = "sabotage")]
 thread_local! {

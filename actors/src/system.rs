@@ -4,6 +4,7 @@ mod leaving;
 mod members;
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,6 +30,7 @@ use crate::executor::Executor;
 use crate::federation::{Dialer, Federation};
 use crate::metrics;
 use crate::nodes::follow_settings;
+use crate::poison::follow_quarantine;
 use crate::status::{NodeStatus, RingSample, RingStatus, Status};
 use crate::storage::{self, CredentialCache, Remembered, Storage};
 use crate::transport::dispatcher::Dispatcher;
@@ -45,6 +47,8 @@ pub struct Setup {
     pub options: Options,
     /// Threads for actors, at least one.
     pub arbiters: usize,
+    /// The node's data folder. It must exist.
+    pub data: PathBuf,
     /// The store.
     pub storage: storage::Config,
     /// Limits for credentials that are cached while the store is unreachable.
@@ -114,6 +118,9 @@ impl System {
             copies_min: setup.copies_min,
             log_jids: setup.log_jids,
         }));
+        context.quarantine.open(&setup.data);
+        context.quarantine.refresh(storage.as_ref(), crate::now()).await;
+        actix_rt::spawn(follow_quarantine(Arc::downgrade(&context)));
         if let Some(federation) = setup.federation {
             // The context is new: nothing is set yet.
             let _ = context.dialer.set(Dialer::new(federation));
@@ -348,6 +355,7 @@ impl System {
             tracing::warn!(%error, "this node could not remove itself from the view");
         }
         self.context.storage.close().await;
+        self.context.quarantine.close();
         self.arbiters.iter().for_each(|arbiter| {
             arbiter.stop();
         });

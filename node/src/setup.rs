@@ -48,6 +48,7 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
     Ok(Setup {
         options,
         arbiters: if config.node.arbiters == 0 { cores } else { config.node.arbiters },
+        data: config.node.data.clone(),
         storage: config.storage.clone(),
         remembered: Remembered {
             accounts_max: config.auth.remembered_max,

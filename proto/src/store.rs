@@ -336,8 +336,10 @@ pub mod collection {
     pub const UPLOADS: Collection = "uploads";
     /// Map of a domain: files of removed accounts that must be deleted, field = due time and path, value empty.
     pub const DISCARDED_FILES: Collection = "discarded-files";
+    /// Map of the owner `cluster`: one field per recent crash of a node, with hashes of the inputs in progress, value JSON.
+    pub const CRASHES: Collection = "crashes";
     /// All there are.
-    pub const ALL: [Collection; 33] = [
+    pub const ALL: [Collection; 34] = [
         CREDENTIALS,
         ACCOUNTS,
         DISABLED,
@@ -371,5 +373,6 @@ pub mod collection {
         TOMBSTONE,
         UPLOADS,
         DISCARDED_FILES,
+        CRASHES,
     ];
 }

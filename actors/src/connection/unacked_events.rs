@@ -14,6 +14,7 @@ use muster_proto::stream::{StreamCondition, StreamError};
 use super::Socket;
 use super::read_rate::ReadRate;
 use crate::entity::Call;
+use crate::poison::{INPUT_DEATHS_MAX, Reason};
 use crate::replication::completion::DeliveryContext;
 
 /// The capacity that an idle connection keeps.
@@ -50,6 +51,8 @@ struct Unacked {
     number: u64,
     /// The sizes of all stanzas up to this one. It goes round.
     bytes: u32,
+    /// The number of owners that died before they confirmed it.
+    deaths: u8,
     said: Said,
 }
 
@@ -87,7 +90,7 @@ impl UnackedEvents {
         let size = said.stanza().map_or(0, Stanza::content_bytes);
         let before = self.words.back().map_or(0, |unacked| unacked.bytes);
         let bytes = before.wrapping_add(u32::try_from(size).unwrap_or(u32::MAX));
-        self.words.push_back(Unacked { number, bytes, said });
+        self.words.push_back(Unacked { number, bytes, deaths: 0, said });
     }
 
     /// The session has answered the request.
@@ -177,9 +180,23 @@ impl Socket {
         self.context.call::<Session>(&account, Call::Input(input, DeliveryContext::default()));
     }
 
+    /// Counts the death of an owner for each unconfirmed event, and refuses the stanzas that reach their repetition limit.
+    fn count_death(&mut self) {
+        let Some(account) = self.stream.account() else { return };
+        for Unacked { deaths, said, .. } in &mut self.unhandled.words {
+            *deaths = deaths.saturating_add(1);
+            if let Some(stanza) = said.stanza().filter(|_| *deaths >= INPUT_DEATHS_MAX) {
+                let (from, reason) = ((account, self.id), Reason::Repetitions);
+                *said =
+                    Said::SmEvent(self.context.refuse_poison_of_socket(from, said.number(), stanza, reason));
+            }
+        }
+    }
+
     /// The owner of the session has died. The connection continues with the next owner, and the client notices nothing.
     pub(super) fn owner_lost(&mut self, ctx: &mut Context<Self>) {
         if self.sid.is_some() {
+            self.count_death();
             self.reattach();
             return self.say_again(ctx);
         }

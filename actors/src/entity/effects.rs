@@ -246,6 +246,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         if let State::Inherited(machine, envelopes) = std::mem::replace(&mut self.state, State::Gone) {
             self.state = State::Ready(machine);
+            self.refuse_poisonous_effects();
             self.copy();
             self.resume(ctx);
             envelopes.into_iter().for_each(|envelope| self.receive(envelope, ctx));
@@ -255,7 +256,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Repeats the pending effects of a previous owner.
     fn resume(&mut self, ctx: &mut Context<Self>) {
         let all_pending: Vec<PendingEffects> = self.journal.all_pending().cloned().collect();
-        for PendingEffects { number, items } in all_pending {
+        for PendingEffects { number, items, .. } in all_pending {
             let delivery = self.pending_delivery(number, Completion::default());
             let mut names = Names::default();
             for item in items {

@@ -9,6 +9,7 @@ use muster_proto::stanza::{Condition, Kind, MessageType, Stanza};
 
 use crate::context::NodeContext;
 use crate::entity::registry::EntityRegistry;
+use crate::poison::Fingerprint;
 use crate::replication::completion::DeliveryContext;
 use crate::replication::journal::{DeliveryJournal, JournalDelta};
 use crate::replication::replicas::Replicas;
@@ -59,6 +60,17 @@ pub trait EntityKind: Machine<Input: Unpin> + Clone + Send + Unpin {
         condition: Condition,
         delivery: &DeliveryContext,
     );
+
+    /// The fingerprint of an input for the entity at `address`. None: the input is never repeated.
+    fn fingerprint(address: &BareJid, input: &Self::Input) -> Option<Fingerprint>;
+
+    /// Refuses an input that is in quarantine. Returns the input that the machine gets in its place.
+    fn refuse_poison(
+        context: &Arc<NodeContext>,
+        address: &BareJid,
+        input: Self::Input,
+        delivery: &DeliveryContext,
+    ) -> Option<Self::Input>;
 
     /// Converts an input into a message that this node keeps until the owner on another node confirms it.
     ///

@@ -13,6 +13,7 @@ mod kind;
 mod leave;
 pub mod mailbox;
 pub mod panic_guard;
+mod poison;
 pub mod registry;
 mod room;
 mod session;
@@ -290,6 +291,7 @@ impl<M: EntityKind> EntityActor<M> {
         if (self.halted && self.held.len() >= HALTED_MAX) || self.replica.waits_in_vain() {
             return self.context.refuse::<M>(input, Condition::ResourceConstraint, delivery);
         }
+        let Some((input, delivery)) = self.check_quarantine(input, delivery) else { return };
         let request = M::stanza(&input).filter(|stanza| stanza.is_request()).cloned();
         let queue = self.queue_state(&input, delivery.said.is_some());
         let done = counting.then(|| self.unacked.tell_all());
@@ -300,6 +302,7 @@ impl<M: EntityKind> EntityActor<M> {
             // If the input is repeated to another owner, nothing may be left to count there. The keys of its effects must be
             // the same nevertheless.
             out.counted = std::mem::take(&mut out.changed);
+            crate::sabotage::abort_if_marked::<M>(&input);
             machine.handle(input, &Env { queue, ..*env }, out);
         });
         if let (false, Some(request)) = (stepped, request) {
@@ -317,6 +320,7 @@ impl<M: EntityKind> EntityActor<M> {
     ) -> bool {
         let State::Ready(machine) = &mut self.state else { return false };
         let context = self.context.clone();
+        let _in_progress = context.quarantine.record(delivery.fingerprint);
         let mut out = Out { is_unrecorded: self.replica.is_unwatched(&context), ..Out::default() };
         let env = context.env();
         let stepped =

@@ -110,8 +110,9 @@ impl<M: EntityKind> EntityRegistry<M> {
         context: &Arc<NodeContext>,
         slot: u16,
         address: &BareJid,
-        known: EntitySnapshot<M>,
+        mut known: EntitySnapshot<M>,
     ) {
+        known.journal.count_death();
         let shard = self.shard(slot);
         let mut actors = shard.actors();
         if !actors.get(address).is_some_and(Mailbox::connected) {

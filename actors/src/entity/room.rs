@@ -12,6 +12,7 @@ use crate::context::NodeContext;
 use crate::entity::EntityKind;
 use crate::entity::kind::LARGE;
 use crate::entity::registry::EntityRegistry;
+use crate::poison::{Fingerprint, Reason};
 use crate::replication::completion::DeliveryContext;
 use crate::replication::journal::{DeliveryJournal, JournalDelta};
 use crate::replication::replicas::Replicas;
@@ -50,6 +51,20 @@ impl EntityKind for Room {
         if let Input::Stanza(stanza) = input {
             context.route_error(&stanza, condition, delivery);
         }
+    }
+
+    fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
+        Self::stanza(input).map(|stanza| Fingerprint::of_stanza(address, stanza))
+    }
+
+    fn refuse_poison(
+        context: &Arc<NodeContext>,
+        _address: &BareJid,
+        input: Input,
+        delivery: &DeliveryContext,
+    ) -> Option<Input> {
+        context.refuse_poison(Self::stanza(&input)?, Reason::Quarantine, delivery);
+        None
     }
 
     fn routed(address: &BareJid, input: Input) -> Result<RoutedMessage, Input> {

@@ -13,6 +13,7 @@ use crate::context::NodeContext;
 use crate::entity::kind::LARGE;
 use crate::entity::registry::EntityRegistry;
 use crate::entity::{ClientInput, EntityKind};
+use crate::poison::{Fingerprint, Reason};
 use crate::replication::completion::DeliveryContext;
 use crate::replication::journal::{DeliveryJournal, JournalDelta};
 use crate::replication::replicas::Replicas;
@@ -82,6 +83,47 @@ impl EntityKind for Session {
             }
             Input::Closed { .. } | Input::NodeLost(_) | Input::AddressesLost(_) | Input::Order(_) => {}
         }
+    }
+
+    fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
+        Some(match input {
+            Input::Stanza(stanza)
+            | Input::Client { stanza, .. }
+            | Input::SmEvent { word: SmEvent::Stanza(_, stanza), .. } => {
+                Fingerprint::of_stanza(address, stanza)
+            }
+            Input::Enter { ask, .. } => Fingerprint::of_event(address, ask),
+            Input::SmEvent { sid, word, .. } => Fingerprint::of_event(address, &(sid, word)),
+            Input::Reattach { sid, socket, .. } => Fingerprint::of_event(address, &(sid, socket)),
+            Input::Closed { socket, .. } => Fingerprint::of_event(address, socket),
+            Input::Order(order) => Fingerprint::of_event(address, order),
+            Input::NodeLost(_) | Input::AddressesLost(_) => return None,
+        })
+    }
+
+    fn refuse_poison(
+        context: &Arc<NodeContext>,
+        address: &BareJid,
+        input: Input,
+        delivery: &DeliveryContext,
+    ) -> Option<Input> {
+        let (sid, socket, number, stanza) = match (input, delivery.said) {
+            (Input::SmEvent { sid, socket, word: SmEvent::Stanza(number, stanza) }, _) => {
+                (sid, socket, Some(number), stanza)
+            }
+            (Input::Client { sid, stanza }, Some((socket, _))) => (sid, socket, None, stanza),
+            (Input::Stanza(stanza), _) => {
+                context.refuse_poison(&stanza, Reason::Quarantine, delivery);
+                return None;
+            }
+            (input, _) => {
+                context.report_poison(Some(address), None, Reason::Quarantine);
+                <Self as EntityKind>::refuse(context, input, Condition::InternalServerError, delivery);
+                return None;
+            }
+        };
+        let word = context.refuse_poison_of_socket((address, socket), number, &stanza, Reason::Quarantine);
+        Some(Input::SmEvent { sid, socket, word })
     }
 
     fn routed(address: &BareJid, input: Input) -> Result<RoutedMessage, Input> {

@@ -6,6 +6,7 @@ use actix::{AsyncContext, Context};
 
 use super::{EntityActor, EntityKind, State};
 use crate::context::now;
+use crate::poison::Fingerprint;
 use crate::replication::completion::DeliveryContext;
 
 /// Shortest time to the next timer. It also limits the rate after a panic.
@@ -41,9 +42,14 @@ impl<M: EntityKind> EntityActor<M> {
         if M::MULTIPLIES && self.context.is_strained() {
             return;
         }
-        if machine.next_timer().is_some_and(|timer_due| timer_due <= now()) {
+        let Some(due) = machine.next_timer().filter(|due| *due <= now()) else { return };
+        // Each successor inherits the timer. A timer in quarantine is postponed.
+        let fingerprint =
+            self.context.quarantine.is_active().then(|| Fingerprint::of_event(&self.address, &due));
+        if !self.context.quarantine.contains(fingerprint) {
+            let delivery = DeliveryContext { fingerprint, ..DeliveryContext::default() };
             self.tell_all_safe(ctx);
-            self.step(ctx, DeliveryContext::default(), |machine, env, out| machine.on_timer(env, out));
+            self.step(ctx, delivery, |machine, env, out| machine.on_timer(env, out));
         }
     }
 }

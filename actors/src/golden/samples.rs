@@ -125,7 +125,7 @@ pub(super) fn items() -> Vec<Item> {
 fn delta() -> JournalDelta {
     JournalDelta {
         seen: key(),
-        pending: Some(PendingEffects { number: 9, items: items() }),
+        pending: Some(PendingEffects { number: 9, items: items(), deaths: 0 }),
         done: vec![7, 8],
     }
 }

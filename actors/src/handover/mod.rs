@@ -263,6 +263,7 @@ impl NodeContext {
     fn adopt_next(self: &Arc<Self>, new: Arc<Table>) {
         let old = self.table();
         let difference = Difference::between(&old, &new, self.me());
+        self.quarantine.note_table(&old, &new);
         self.expect_slots(&difference, new.epoch());
         let (sessions, rooms) = self.succeed(&difference);
         self.change_table(&new, &difference.dead);

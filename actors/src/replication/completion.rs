@@ -12,6 +12,8 @@ use muster_cluster::hash64;
 use muster_proto::machine::SocketId;
 use serde::{Deserialize, Serialize};
 
+use crate::poison::Fingerprint;
+
 /// Identifies a message. A repeated message has the same key, and its receiver drops it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct IdempotencyKey {
@@ -53,6 +55,10 @@ pub struct DeliveryContext {
     pub turn: u32,
     /// Another node forwarded the input.
     pub is_sent_on: bool,
+    /// The number of owners that died before they confirmed the input to this node.
+    pub deaths: u8,
+    /// Identifies the input in the crash log, while inputs are recorded.
+    pub fingerprint: Option<Fingerprint>,
 }
 
 impl DeliveryContext {

@@ -73,6 +73,9 @@ pub struct PendingEffects {
     /// Messages to others, and writes to the store.
     #[serde(serialize_with = "wire::known")]
     pub items: Vec<Item>,
+    /// The number of owners that died while these effects were pending.
+    #[serde(default, with = "wire::Since::<5>")]
+    pub deaths: u8,
 }
 
 /// An effect that must survive the death of its owner.
@@ -160,7 +163,7 @@ impl DeliveryJournal {
         let next = self.last.wrapping_add(1);
         let begins = self.last == 0 || is_ahead(clock, next.wrapping_add(BEHIND_MAX));
         self.last = if begins { clock } else { next };
-        let pending = PendingEffects { number: self.last, items };
+        let pending = PendingEffects { number: self.last, items, deaths: 0 };
         self.all_pending.push_back(pending.clone());
         Some(pending)
     }
@@ -170,6 +173,11 @@ impl DeliveryJournal {
         if let Some(at) = self.all_pending.iter().position(|pending| pending.number == number) {
             self.all_pending.remove(at);
         }
+    }
+
+    /// The owner has died with the effects that are pending now.
+    pub fn count_death(&mut self) {
+        self.all_pending.iter_mut().for_each(|pending| pending.deaths = pending.deaths.saturating_add(1));
     }
 
     /// The pending effects, in order.

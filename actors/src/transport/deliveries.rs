@@ -18,6 +18,7 @@ use crate::context::NodeContext;
 use crate::entity::{Call, EntityKind};
 use crate::executor::Executor;
 use crate::handover::MessageOrigin;
+use crate::poison::{INPUT_DEATHS_MAX, Reason};
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::transport::message::{Attempt, NodeMessage, SessionMessage};
 
@@ -281,19 +282,20 @@ impl NodeContext {
     /// table.
     pub fn change_table(self: &Arc<Self>, new: &Arc<Table>, dead: &HashSet<u64>) {
         let is_new_here = self.table().view().member_of(Incarnation(self.me())).is_none();
-        let (mut refused, mut void) = (Vec::new(), Vec::new());
+        let (mut refused, mut void, mut exhausted) = (Vec::new(), Vec::new(), Vec::new());
         {
             let mut owed = lock(&self.deliveries.owed);
             if is_new_here {
                 // Messages of a previous incarnation of this node are void: other nodes own its sessions now.
                 void.extend(owed.values_mut().map(Owed::clear));
             }
-            let orphans: Vec<InFlight> = dead
+            let mut orphans: Vec<InFlight> = dead
                 .iter()
                 .filter_map(|node| owed.remove(node))
                 .flat_map(|owed| owed.parcels.into_iter().flatten())
                 .flat_map(InFlight::for_each_receiver)
                 .collect();
+            exhausted.extend(orphans.extract_if(.., InFlight::count_death));
             let (here, elsewhere): (Vec<_>, Vec<_>) =
                 orphans.into_iter().partition(|in_flight| in_flight.routed.owner(new) == Some(self.me()));
             for in_flight in here {
@@ -320,6 +322,12 @@ impl NodeContext {
             }
         }
         drop(void);
+        for InFlight { routed, delivery, .. } in exhausted {
+            if let Some(stanza) = routed.stanza() {
+                self.refuse_poison(stanza, Reason::Repetitions, &delivery);
+            }
+            delivery.completion.settle();
+        }
         for (routed, delivery) in refused {
             self.hand_in(routed, delivery);
         }
@@ -373,6 +381,15 @@ impl NodeContext {
 }
 
 impl RoutedMessage {
+    fn stanza(&self) -> Option<&Stanza> {
+        match self {
+            Self::Session(_, SessionMessage::Stanza(stanza))
+            | Self::Room(_, stanza)
+            | Self::Fanout(stanza, _) => Some(stanza),
+            Self::Session(..) => None,
+        }
+    }
+
     fn owner(&self, table: &Table) -> Option<u64> {
         let (role, address) = match self {
             Self::Session(address, _) => (Session::ROLE, address),
@@ -384,6 +401,14 @@ impl RoutedMessage {
 }
 
 impl InFlight {
+    /// Counts the death of the receiving node. Returns whether the message has reached its repetition limit.
+    ///
+    /// Only the quarantine refuses an order or the end of a connection, because neither has a sender who could repeat it.
+    fn count_death(&mut self) -> bool {
+        self.delivery.deaths = self.delivery.deaths.saturating_add(1);
+        self.delivery.deaths >= INPUT_DEATHS_MAX && self.routed.stanza().is_some()
+    }
+
     /// Splits a message to many receivers, because they may have different owners now.
     fn for_each_receiver(self) -> Vec<Self> {
         let RoutedMessage::Fanout(stanza, to) = self.routed else { return vec![self] };

@@ -1,0 +1,44 @@
+//! Keeps poison messages away from the machine of an entity: see [`crate::poison`].
+
+use super::{EntityActor, EntityKind};
+use crate::poison::{EFFECT_DEATHS_MAX, Reason};
+use crate::replication::completion::DeliveryContext;
+use crate::replication::journal::Item;
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Returns the input with its fingerprint. An input in quarantine is refused; then its replacement is returned, if it needs one.
+    pub(super) fn check_quarantine(
+        &self,
+        input: M::Input,
+        mut delivery: DeliveryContext,
+    ) -> Option<(M::Input, DeliveryContext)> {
+        if !self.context.quarantine.is_active() {
+            return Some((input, delivery));
+        }
+        let fingerprint = M::fingerprint(&self.address, &input);
+        if !self.context.quarantine.contains(fingerprint) {
+            delivery.fingerprint = fingerprint;
+            return Some((input, delivery));
+        }
+        let Some(replacement) = M::refuse_poison(&self.context, &self.address, input, &delivery) else {
+            delivery.completion.settle();
+            return None;
+        };
+        Some((replacement, delivery))
+    }
+
+    /// Refuses the pending effects that have reached their repetition limit.
+    pub(super) fn refuse_poisonous_effects(&mut self) {
+        let exhausted = self.journal.all_pending().filter(|pending| pending.deaths >= EFFECT_DEATHS_MAX);
+        for pending in exhausted.cloned().collect::<Vec<_>>() {
+            self.journal.done(pending.number);
+            for item in &pending.items {
+                if let Item::Route(stanza) = item {
+                    self.context.refuse_poison(stanza, Reason::Repetitions, &DeliveryContext::default());
+                } else {
+                    self.context.report_poison(Some(&self.address), None, Reason::Repetitions);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Finds the inputs that were being handled at several deaths. Nodes share their crash logs through the store.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use muster_cluster::{State, Table};
+use muster_proto::machine::Timestamp;
+use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
+
+use super::Fingerprint;
+use super::crash_log::{Crash, CrashLog};
+use crate::context::{NodeContext, now};
+use crate::storage::{Batch, Storage};
+
+/// An input is refused after this number of processes has died while handling it. One such death can be a coincidence.
+const CRASHES_MAX: usize = 2;
+/// How long a death counts, in milliseconds.
+pub(super) const RETENTION_MS: u64 = 3_600_000;
+/// How long inputs are recorded after a single death, in milliseconds. After a second one they are recorded for [`RETENTION_MS`].
+const RECORDING_MS: u64 = 60_000;
+/// Interval between queries for the crashes of other nodes, while inputs are recorded.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// The timeout for one exchange with the store.
+const STORE_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// The inputs that this node refuses. Without a recent death, an input costs one atomic load.
+#[derive(Default)]
+pub struct Quarantine {
+    is_active: AtomicBool,
+    log: OnceLock<CrashLog>,
+    refused: ArcSwap<HashSet<Fingerprint>>,
+    deaths: Mutex<Deaths>,
+}
+
+#[derive(Default)]
+struct Deaths {
+    last: Option<Timestamp>,
+    recording_until: Timestamp,
+    /// Crashes of all nodes during which inputs were being handled, by id.
+    crashes: BTreeMap<String, Crash>,
+}
+
+/// An input is recorded as being handled until this is dropped.
+pub struct InProgress<'a>(&'a CrashLog);
+
+impl Drop for InProgress<'_> {
+    fn drop(&mut self) {
+        self.0.record(None);
+    }
+}
+
+fn is_recent(at: Timestamp, now: Timestamp) -> bool {
+    now.0.abs_diff(at.0) < RETENTION_MS
+}
+
+impl Quarantine {
+    /// Opens the crash log in the node's data folder. Without one, the node still refuses what other nodes have found.
+    pub fn open(&self, folder: &Path) {
+        match CrashLog::open(folder, now()) {
+            Ok(log) => {
+                self.log.get_or_init(|| log).crashes.iter().for_each(|crash| self.note_death(crash.at))
+            }
+            Err(error) => {
+                tracing::error!(folder = %folder.display(), %error, "this node cannot record poison messages");
+            }
+        }
+    }
+
+    /// The process ends in order.
+    pub fn close(&self) {
+        self.log.get().into_iter().for_each(CrashLog::close);
+    }
+
+    /// Begins to record inputs if a member has died between two tables. A member that has drained does not count.
+    pub fn note_table(&self, old: &Table, new: &Table) {
+        let mut were_up = old.view().members.iter().filter(|member| member.state == State::Up);
+        let has_died =
+            were_up.any(|member| new.member_of(member.incarnation).is_none_or(|it| it.state == State::Down));
+        if has_died && self.log.get().is_some() {
+            self.note_death(now());
+        }
+    }
+
+    fn note_death(&self, at: Timestamp) {
+        let mut deaths = self.deaths();
+        let is_repeated = deaths.last.replace(at).is_some_and(|last| is_recent(last, at));
+        deaths.recording_until = Timestamp(at.0 + if is_repeated { RETENTION_MS } else { RECORDING_MS });
+        self.is_active.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether inputs need fingerprints now.
+    pub fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Relaxed)
+    }
+
+    /// Whether the input must be refused.
+    pub fn contains(&self, input: Option<Fingerprint>) -> bool {
+        input.is_some_and(|input| self.refused.load().contains(&input))
+    }
+
+    /// Records that this thread handles the input.
+    pub fn record(&self, input: Option<Fingerprint>) -> Option<InProgress<'_>> {
+        let log = input.and_then(|_| self.log.get())?;
+        log.record(input);
+        Some(InProgress(log))
+    }
+
+    /// Exchanges crashes with the store, and decides which inputs are refused. The node's own crashes count without the store, too.
+    pub async fn refresh(&self, storage: &dyn Storage, now: Timestamp) {
+        let exchanged = tokio::time::timeout(STORE_TIME_MAX, self.exchange(storage, now)).await;
+        if !matches!(exchanged, Ok(Ok(()))) {
+            tracing::debug!(
+                ?exchanged,
+                "crashes were not exchanged with the store; the next refresh tries again"
+            );
+        }
+        let mut deaths = self.deaths();
+        deaths.crashes.extend(self.own_crashes(now).map(|crash| (crash.id.clone(), crash.clone())));
+        deaths.crashes.retain(|_, crash| is_recent(crash.at, now));
+        let mut counts: HashMap<Fingerprint, usize> = HashMap::new();
+        for crash in deaths.crashes.values() {
+            // Several threads of one process can handle copies of one message.
+            for input in crash.inputs.iter().collect::<HashSet<_>>() {
+                *counts.entry(*input).or_default() += 1;
+            }
+        }
+        counts.retain(|_, count| *count >= CRASHES_MAX);
+        self.is_active.store(now < deaths.recording_until || !counts.is_empty(), Ordering::Relaxed);
+        self.refused.store(Arc::new(counts.into_keys().collect()));
+    }
+
+    /// Reads the crashes of all nodes, adds missing ones of this node, and removes old ones.
+    async fn exchange(&self, storage: &dyn Storage, now: Timestamp) -> Result<(), StoreError> {
+        let key = Key::new(collection::CRASHES, "cluster");
+        let Reply::Map(fields) = storage.query(Query::Map(key.clone())).await? else { return Ok(()) };
+        let missing = self.own_crashes(now).filter(|crash| fields.iter().all(|(id, _)| *id != crash.id));
+        let add = |crash: &Crash| {
+            Some(Write::SetField(key.clone(), crash.id.clone(), serde_json::to_vec(crash).ok()?))
+        };
+        let mut writes: Vec<Write> = missing.filter_map(add).collect();
+        for (id, json) in fields {
+            match serde_json::from_slice::<Crash>(&json) {
+                Ok(crash) if is_recent(crash.at, now) => drop(self.deaths().crashes.insert(id, crash)),
+                _ => writes.push(Write::RemoveField(key.clone(), id)),
+            }
+        }
+        if writes.is_empty() { Ok(()) } else { storage.write(Batch::unfenced(writes)).await }
+    }
+
+    fn own_crashes(&self, now: Timestamp) -> impl Iterator<Item = &Crash> {
+        let all = self.log.get().into_iter().flat_map(|log| &log.crashes);
+        all.filter(move |crash| !crash.inputs.is_empty() && is_recent(crash.at, now))
+    }
+
+    fn deaths(&self) -> MutexGuard<'_, Deaths> {
+        self.deaths.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Keeps the quarantine up to date while the node runs. A restarted node changes the view after it has published its crash.
+pub async fn follow_quarantine(context: Weak<NodeContext>) {
+    let mut epoch = 0;
+    while let Some(context) = context.upgrade() {
+        let previous = std::mem::replace(&mut epoch, context.epoch());
+        if previous != epoch || context.quarantine.is_active() {
+            context.quarantine.refresh(context.storage.as_ref(), now()).await;
+        }
+        drop(context);
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+    }
+}

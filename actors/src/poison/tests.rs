@@ -1,0 +1,209 @@
+//! Each path that repeats an input has a limit, and the quarantine finds exactly the input that ended processes.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jid::BareJid;
+use muster_cluster::map::HashSet;
+use muster_cluster::{Role, Slot, State};
+use muster_proto::feature::Features;
+use muster_proto::machine::{Effect, Machine, Timestamp};
+use muster_proto::options::Limits;
+use muster_proto::session::Session;
+use muster_proto::stanza::Stanza;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::quarantine::RETENTION_MS;
+use super::{EFFECT_DEATHS_MAX, Fingerprint, INPUT_DEATHS_MAX, Quarantine};
+use crate::connection::registry::SocketCall;
+use crate::context::{NodeContext, now};
+use crate::entity::EntitySnapshot;
+use crate::replication::completion::DeliveryContext;
+use crate::replication::journal::DeliveryJournal;
+use crate::storage::{Memory, Storage};
+use crate::testing;
+
+const ROMEO: &str = "romeo@capulet.lit/orchard";
+const IN_DOUBT: &str = "may not have been delivered";
+
+fn romeo() -> BareJid {
+    "romeo@capulet.lit".parse().unwrap()
+}
+
+fn slot(address: &str) -> Slot {
+    Slot::of(address.as_bytes())
+}
+
+fn xml(to: &str, id: &str) -> String {
+    format!("<message xmlns='jabber:client' from='{ROMEO}' to='{to}' id='{id}'><body>{id}!</body></message>")
+}
+
+fn message(to: &str, id: &str) -> Stanza {
+    Stanza::parse(xml(to, id).as_bytes()).unwrap()
+}
+
+fn fingerprint(id: &str) -> Option<Fingerprint> {
+    Some(Fingerprint::of_stanza(&romeo(), &message(ROMEO, id)))
+}
+
+async fn start(folder: &Path, storage: &dyn Storage) -> Quarantine {
+    let quarantine = Quarantine::default();
+    quarantine.open(folder);
+    quarantine.refresh(storage, now()).await;
+    quarantine
+}
+
+/// A process handles one message, dies during the next, and is restarted.
+async fn crash(folder: &Path, storage: &dyn Storage) -> Quarantine {
+    let process = start(folder, storage).await;
+    drop(process.record(fingerprint("honest")));
+    std::mem::forget(process.record(fingerprint("poison")));
+    start(folder, storage).await
+}
+
+/// Sends text, and returns what arrives up to the expected text.
+async fn exchange(client: &mut TcpStream, text: &str, expected: &str) -> String {
+    client.write_all(text.as_bytes()).await.unwrap();
+    let mut read = String::new();
+    while !read.ends_with(expected) {
+        let byte = tokio::time::timeout(Duration::from_secs(10), client.read_u8()).await;
+        let Ok(Ok(byte)) = byte else { panic!("{expected} is missing in {read}") };
+        read.push(byte.into());
+    }
+    read
+}
+
+async fn node_with_romeo(is_managed: bool) -> (Arc<NodeContext>, TcpStream) {
+    let context = testing::context(Features::new(muster_proto::features::all()), Limits::default()).await;
+    let (_, client) = testing::connection(&context);
+    client.set_nonblocking(true).unwrap();
+    let mut client = TcpStream::from_std(client).unwrap();
+    let header = "<stream:stream to='capulet.lit' version='1.0' xmlns='jabber:client' \
+                  xmlns:stream='http://etherx.jabber.org/streams'>";
+    let auth = "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>AHJvbWVvAHIwbTMw</auth>";
+    let bind = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>orchard</resource></bind>";
+    exchange(&mut client, &format!("{header}{auth}{header}<iq type='set' id='b'>{bind}</iq>"), "</iq>").await;
+    if is_managed {
+        exchange(&mut client, "<enable xmlns='urn:xmpp:sm:3'/>", "<enabled").await;
+    }
+    (context, client)
+}
+
+#[tokio::test]
+async fn an_input_is_in_quarantine_after_two_crashes_on_any_nodes_until_they_expire() {
+    let (storage, folders) = (Memory::default(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let first = crash(folders[0].path(), &storage).await;
+    assert!(first.is_active() && !first.contains(fingerprint("poison")));
+    crash(folders[1].path(), &storage).await;
+    first.refresh(&storage, now()).await;
+    assert!(first.contains(fingerprint("poison")) && !first.contains(fingerprint("honest")));
+    first.refresh(&storage, Timestamp(now().0 + RETENTION_MS)).await;
+    assert!(!first.is_active() && !first.contains(fingerprint("poison")));
+}
+
+#[tokio::test]
+async fn a_node_counts_its_own_crashes_without_the_store() {
+    let folder = tempfile::tempdir().unwrap();
+    crash(folder.path(), &Memory::default()).await;
+    assert!(crash(folder.path(), &Memory::default()).await.contains(fingerprint("poison")));
+}
+
+#[tokio::test]
+async fn inputs_are_recorded_after_a_death_but_not_after_a_planned_stop() {
+    let (storage, folder) = (Memory::default(), tempfile::tempdir().unwrap());
+    start(folder.path(), &storage).await.close();
+    let quarantine = start(folder.path(), &storage).await;
+    let table = |state| testing::table(1, &[("other", 8, state)]);
+    quarantine.note_table(&table(State::Draining), &table(State::Down));
+    assert!(!quarantine.is_active());
+    quarantine.note_table(&table(State::Up), &table(State::Down));
+    assert!(quarantine.is_active());
+}
+
+#[test]
+fn a_stanza_in_quarantine_is_refused_and_counted_and_the_next_one_is_delivered() {
+    for is_managed in [false, true] {
+        actix::System::new().block_on(async {
+            let (context, mut client) = node_with_romeo(is_managed).await;
+            for _ in 0..2 {
+                crash(tempfile::tempdir().unwrap().path(), context.storage.as_ref()).await;
+            }
+            context.quarantine.refresh(context.storage.as_ref(), now()).await;
+            let read =
+                exchange(&mut client, &(xml(ROMEO, "poison") + &xml(ROMEO, "honest")), "honest!").await;
+            assert!(read.contains("policy-violation") && !read.contains("poison!"), "{read}");
+            if is_managed {
+                exchange(&mut client, "<r xmlns='urn:xmpp:sm:3'/>", "h='2'").await;
+            }
+            for to in ["juliet@capulet.lit", "hall@conference.capulet.lit"] {
+                context.route(message(to, "poison"), DeliveryContext::default());
+                exchange(&mut client, "", "policy-violation").await;
+            }
+        });
+    }
+}
+
+#[test]
+fn an_unconfirmed_delivery_is_refused_at_the_third_death_of_its_owner() {
+    actix::System::new().block_on(async {
+        let (context, mut client) = node_with_romeo(false).await;
+        let table =
+            |other| Arc::new(testing::table(other, &[("alone", 7, State::Up), ("other", other, State::Up)]));
+        let (alone, first) = (context.table(), table(10));
+        let is_remote = |to: &String| first.owner(Role::Sessions, slot(to)).unwrap().incarnation.0 != 7;
+        let to = (0..).map(|number| format!("user{number}@capulet.lit")).find(is_remote).unwrap();
+        context.set_table(first);
+        context.route(message(&to, "poison"), DeliveryContext::default());
+        for (dead, next) in [(10, table(11)), (11, table(12)), (12, alone)] {
+            assert_eq!(context.deliveries.count(), 1);
+            context.change_table(&next, &HashSet::from_iter([dead]));
+        }
+        exchange(&mut client, "", IN_DOUBT).await;
+    });
+}
+
+#[test]
+fn a_socket_repeats_a_stanza_after_two_deaths_and_refuses_it_after_three() {
+    for (deaths, expected) in [(INPUT_DEATHS_MAX - 1, "first!"), (INPUT_DEATHS_MAX, IN_DOUBT)] {
+        actix::System::new().block_on(async {
+            let (context, mut client) = node_with_romeo(false).await;
+            let alone = context.table();
+            context.set_table(Arc::new(testing::table(2, &[("other", 8, State::Up)])));
+            // The stream answers this request itself, after its socket has handled all earlier calls.
+            let barrier =
+                "<iq type='set' id='barrier'><session xmlns='urn:ietf:params:xml:ns:xmpp-session'/></iq>";
+            exchange(&mut client, &xml(ROMEO, "first"), "").await;
+            for death in 1..=deaths {
+                exchange(&mut client, barrier, "barrier").await;
+                if death == deaths {
+                    context.set_table(alone.clone());
+                }
+                context
+                    .sockets
+                    .tell_all(|| SocketCall::SlotsLost(Arc::new(vec![true; usize::from(u16::MAX)])));
+            }
+            exchange(&mut client, "", expected).await;
+            exchange(&mut client, &xml(ROMEO, "second"), "second!").await;
+        });
+    }
+}
+
+#[test]
+fn a_pending_effect_is_repeated_until_its_limit_and_then_refused() {
+    for (deaths, expected) in [(EFFECT_DEATHS_MAX - 1, "effect!"), (EFFECT_DEATHS_MAX, IN_DOUBT)] {
+        actix::System::new().block_on(async {
+            let (context, mut client) = node_with_romeo(false).await;
+            let juliet: BareJid = "juliet@capulet.lit".parse().unwrap();
+            let mut journal = DeliveryJournal::default();
+            journal.pending(&[Effect::<Session>::Route(message(ROMEO, "effect"))], now());
+            (1..deaths).for_each(|_| journal.count_death());
+            let machine = Box::new(Session::new(juliet.clone(), vec![]));
+            let replica = EntitySnapshot { machine, journal, formers: vec![] };
+            context.sessions.inherit(&context, slot(juliet.as_str()).0, &juliet, replica);
+            context.resume_pending::<Session>(&[juliet]);
+            exchange(&mut client, "", expected).await;
+        });
+    }
+}
