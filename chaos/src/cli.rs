@@ -39,13 +39,13 @@ struct Run {
     /// Nodes of the cluster: 2, 3 or 5
     #[arg(long, default_value_t = 3)]
     nodes: usize,
-    /// Minutes of faults
+    /// Minutes of faults. Without `mix`, each named fault happens at least once
     #[arg(long, default_value_t = 2.0)]
     minutes: f64,
     /// The store of accounts and messages
     #[arg(long, value_enum, default_value = "sqlite")]
     store: Store,
-    /// Faults, separated by commas; `mix` selects all that fit
+    /// Faults, separated by commas; `mix` selects all short single faults that fit
     #[arg(long, value_delimiter = ',', default_value = "mix")]
     fault: Vec<String>,
     /// Loads, separated by commas; `all` selects all
@@ -60,6 +60,9 @@ struct Run {
     /// Start a second cluster of as many nodes, whose users write to those of the first. Faults happen in both
     #[arg(long)]
     federated: bool,
+    /// The duration of the faults with `outage` in their names
+    #[arg(long, default_value_t = 60)]
+    outage_seconds: u32,
     #[command(flatten)]
     place: Where,
 }
@@ -143,6 +146,11 @@ impl Run {
         if self.federated {
             loads.push("domains".to_owned());
         }
+        let mut environment = Vec::new();
+        if self.fault.iter().any(|fault| fault == faults::POISON.name) {
+            loads.push("poison".to_owned());
+            environment.push(("MUSTER_SABOTAGE".to_owned(), "poison".to_owned()));
+        }
         Plan {
             seed: self.seed.unwrap_or_else(|| u64::from(rand::random::<u32>())),
             nodes: self.nodes,
@@ -152,7 +160,8 @@ impl Run {
             loads,
             factor: self.factor,
             latency_ms_max: self.latency,
-            environment: Vec::new(),
+            environment,
+            outage_seconds: self.outage_seconds.into(),
             federated: self.federated,
         }
     }
@@ -180,7 +189,7 @@ impl Run {
 
 fn list(out: &mut impl Write) -> std::io::Result<()> {
     writeln!(out, "Faults:")?;
-    for fault in faults::ALL {
+    for fault in faults::all() {
         writeln!(out, "  {:<18} {}", fault.name, fault.what)?;
     }
     writeln!(out, "\nLoads:")?;

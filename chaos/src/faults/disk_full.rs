@@ -9,18 +9,22 @@ pub(super) const DISK_FULL: Fault = Fault {
     what: "no node can make a file longer than 4 KiB for some seconds: writes to the SQLite file fail",
     nodes_min: 1,
     stores: &[Store::Sqlite],
-    strike,
+    strike: |strike| during(strike, |strike| strike.last()),
 };
 
 /// Less than a page and a frame of the write-ahead log, so the store can write nothing.
 const FILE_BYTES_MAX: u64 = 4096;
 
-fn strike(strike: &mut Strike<'_>) -> anyhow::Result<()> {
+/// Runs `meanwhile` while the disk is full.
+pub(super) fn during(
+    strike: &mut Strike<'_>,
+    meanwhile: impl FnOnce(&mut Strike<'_>) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     strike.step("the disk is full");
     for node in strike.site.running() {
         strike.site.nodes[node].limit_files(Some(FILE_BYTES_MAX))?;
     }
-    strike.last()?;
+    meanwhile(strike)?;
     strike.step("there is room again");
     for node in strike.site.running() {
         strike.site.nodes[node].limit_files(None)?;

@@ -3,13 +3,16 @@
 mod apart;
 mod calm;
 mod crash;
+mod crash_all;
 mod cut;
 mod disk_full;
 mod drain;
 mod isolate;
 mod join;
 mod one_way;
+mod outage;
 mod pause;
+mod poison;
 mod rolling;
 mod slow;
 mod store_failover;
@@ -22,6 +25,7 @@ mod strike;
 mod takeover;
 mod upgrade;
 
+pub(crate) use poison::POISON;
 pub use strike::Strike;
 
 use crate::site::{Order, Store};
@@ -51,8 +55,8 @@ impl Fault {
     }
 }
 
-/// All of them.
-pub const ALL: &[Fault] = &[
+/// The short single faults, from which `mix` selects.
+const MIXED: &[Fault] = &[
     crash::CRASH,
     pause::PAUSE,
     isolate::ISOLATE,
@@ -71,16 +75,31 @@ pub const ALL: &[Fault] = &[
     store_hung::STORE_HUNG,
     store_locked::STORE_LOCKED,
     disk_full::DISK_FULL,
-    calm::CALM,
 ];
+
+/// The faults that run only if they are named.
+const BY_NAME: &[Fault] = &[
+    calm::CALM,
+    outage::STORE_OUTAGE,
+    outage::DISK_OUTAGE,
+    outage::OUTAGE_CRASH,
+    outage::OUTAGE_CRASH_ALL,
+    crash_all::CRASH_ALL,
+    POISON,
+];
+
+/// All faults.
+pub fn all() -> impl Iterator<Item = &'static Fault> {
+    MIXED.iter().chain(BY_NAME)
+}
 
 /// The faults that `mix` selects for such a cluster.
 pub fn mixed(order: &Order) -> impl Iterator<Item = &'static Fault> {
-    ALL.iter().filter(|fault| fault.fits(order) && fault.name != calm::CALM.name)
+    MIXED.iter().filter(|fault| fault.fits(order))
 }
 
 /// The fault of that name.
 #[must_use]
 pub fn named(name: &str) -> Option<&'static Fault> {
-    ALL.iter().find(|fault| fault.name == name)
+    all().find(|fault| fault.name == name)
 }

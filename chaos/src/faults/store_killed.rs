@@ -8,15 +8,19 @@ pub(super) const STORE_KILLED: Fault = Fault {
     what: "the server of the store is killed (SIGKILL), and started again some seconds later",
     nodes_min: 1,
     stores: &[Store::Redis, Store::Postgres],
-    strike,
+    strike: |strike| during(strike, |strike| strike.last()),
 };
 
-fn strike(strike: &mut Strike<'_>) -> anyhow::Result<()> {
+/// Runs `meanwhile` while the store is dead.
+pub(super) fn during(
+    strike: &mut Strike<'_>,
+    meanwhile: impl FnOnce(&mut Strike<'_>) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     strike.step("the store is killed");
     if let Some(server) = &mut strike.site.server {
         server.kill()?;
     }
-    strike.last()?;
+    meanwhile(strike)?;
     strike.step("the store is started again");
     if let Some(server) = &mut strike.site.server {
         server.heal()?;

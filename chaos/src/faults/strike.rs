@@ -1,11 +1,12 @@
 //! A fault in progress: the cluster, the random decisions, and the record.
 
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use crate::history::{Chronicle, Complaint, Incident, Step};
+use crate::history::{Chronicle, Complaint, History, Incident, Step};
 use crate::interrupt;
 use crate::site::{DOMAIN, Site};
 
@@ -22,6 +23,8 @@ pub struct Strike<'a> {
     pub site: &'a mut Site,
     /// The source of all random decisions.
     pub chance: &'a mut StdRng,
+    /// The duration of a long outage.
+    pub outage_seconds: f64,
     chronicle: &'a Chronicle,
     incident: usize,
 }
@@ -33,6 +36,7 @@ impl<'a> Strike<'a> {
         site: &'a mut Site,
         chance: &'a mut StdRng,
         chronicle: &'a Chronicle,
+        outage_seconds: f64,
     ) -> Self {
         let mut history = chronicle.write();
         let incident = history.incidents.len();
@@ -46,7 +50,7 @@ impl<'a> Strike<'a> {
             steps: Vec::new(),
         });
         drop(history);
-        Self { site, chance, chronicle, incident }
+        Self { site, chance, outage_seconds, chronicle, incident }
     }
 
     fn record(&self, change: impl FnOnce(&mut Incident, Duration)) {
@@ -64,6 +68,23 @@ impl<'a> Strike<'a> {
             }
             incident.steps.push(Step { at, what });
         });
+    }
+
+    /// Locks the record of the run.
+    pub(super) fn history(&self) -> MutexGuard<'_, History> {
+        self.chronicle.write()
+    }
+
+    /// Records that this is more than a single fault, so sessions and rooms may be lost.
+    pub(super) fn mark_multiple(&self) {
+        self.history().has_multiple_faults = true;
+    }
+
+    /// Records that poison has ended a node.
+    pub(super) fn poisoned(&self, node: usize) {
+        self.hits(node);
+        self.step(format!("{} has died", self.name(node)));
+        self.history().poison_deaths.push(self.chronicle.now());
     }
 
     /// Records an affected node.

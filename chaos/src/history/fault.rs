@@ -31,3 +31,25 @@ pub struct Step {
     /// The step.
     pub what: String,
 }
+
+/// A poison message that a client is repeating.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Poison {
+    /// The entity whose owner dies.
+    pub target: Target,
+    /// Whether the client has received the final error.
+    pub is_refused: bool,
+}
+
+/// The entity whose owner a poison message ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum Target {
+    /// The session of the sender. The socket repeats the message.
+    Sender,
+    /// The session of the receiver. The node of the sender's session repeats the message.
+    Receiver,
+    /// A room.
+    Room,
+    /// The session of an occupant. The message is a pending effect of the room.
+    Occupant,
+}

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::LifeId;
+use super::{History, LifeId};
 use crate::client::ClientId;
 
 /// The place of a message in the history.
@@ -53,4 +53,58 @@ pub struct Receipt {
     pub life: LifeId,
     /// When.
     pub at: Duration,
+}
+
+/// A message archive (XEP-0313).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
+pub enum Archive {
+    /// The archive of a client's account.
+    Account(ClientId),
+    /// The archive of a room.
+    Room(usize),
+}
+
+impl Message {
+    /// The archive of the receiving account or room.
+    #[must_use]
+    pub fn receiver_archive(&self) -> Archive {
+        if self.kind == Kind::Room { Archive::Room(self.to) } else { Archive::Account(self.to) }
+    }
+}
+
+impl History {
+    /// The archives in which a message is expected after a restart of all nodes.
+    #[must_use]
+    pub fn archives_of(&self, message: &Message) -> Vec<Archive> {
+        match message.kind {
+            Kind::Pair | Kind::Offline => vec![Archive::Account(message.from), message.receiver_archive()],
+            Kind::Room if self.persistent_rooms.contains_key(&message.to) => vec![message.receiver_archive()],
+            Kind::Room | Kind::Far => vec![],
+        }
+    }
+
+    /// Whether a message was found in the archive of its receiver.
+    #[must_use]
+    pub fn is_archived_for_receiver(&self, message: MessageId) -> bool {
+        let wanted = self.messages[message].receiver_archive();
+        self.rest.archives.iter().any(|(archive, found)| *archive == wanted && found.contains(&message))
+    }
+
+    /// Whether the message was in flight when poison ended a node. Such deaths can lose an owner, its backup and their idempotency keys.
+    #[must_use]
+    pub fn may_be_handled_twice(&self, message: &Message) -> bool {
+        /// Sockets and backups keep a message for so long after its acknowledgement.
+        const KEPT: Duration = Duration::from_secs(3);
+        let Some((_, written)) = message.written else { return false };
+        let in_flight = written..message.acked_at.map_or(Duration::MAX, |acked| acked + KEPT);
+        self.poison_deaths.iter().any(|death| in_flight.contains(death))
+    }
+
+    /// Whether multiple faults have ended a session of the receiver that may have held the message. Its client then queries the archive.
+    #[must_use]
+    pub fn needs_catch_up(&self, message: &Message) -> bool {
+        let mut lost = self.refusals.iter().map(|refusal| (&self.lives[refusal.life], refusal.at));
+        self.has_multiple_faults
+            && lost.any(|(life, at)| life.client == message.to && at > message.composed_at)
+    }
 }

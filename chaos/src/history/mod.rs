@@ -5,12 +5,13 @@ mod lives;
 mod messages;
 mod samples;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-pub use fault::{Incident, Step};
+pub use fault::{Incident, Poison, Step, Target};
 pub use lives::{Absence, Life, LifeId, Refusal};
-pub use messages::{Kind, Message, MessageId, Receipt};
+pub use messages::{Archive, Kind, Message, MessageId, Receipt};
 pub use samples::{NodeSample, Sample};
 use serde::Serialize;
 
@@ -24,6 +25,18 @@ pub struct History {
     pub messages: Vec<Message>,
     /// Received messages, in order.
     pub receipts: Vec<Receipt>,
+    /// The archive ids in received messages (XEP-0359).
+    pub archive_ids: Vec<(Archive, String)>,
+    /// Refused messages whose error says that they may have been delivered.
+    pub in_doubt: BTreeSet<MessageId>,
+    /// The addresses of persistent rooms, by number.
+    pub persistent_rooms: BTreeMap<usize, String>,
+    /// Whether faults have overlapped.
+    pub has_multiple_faults: bool,
+    /// The poison message that is being sent.
+    pub poison: Option<Poison>,
+    /// When poison ended nodes.
+    pub poison_deaths: Vec<Duration>,
     /// Sessions, in the order in which they began.
     pub lives: Vec<Life>,
     /// Times in which a session had no connection.
@@ -115,8 +128,10 @@ pub struct Rest {
     pub pushes: Vec<(ClientId, Option<u64>)>,
     /// Log-ins with tokens, if there were any.
     pub tokens: Option<TokenLogIns>,
-    /// Archives of clients that write in pairs, after a restart of all nodes: the messages in order.
-    pub archives: Vec<(ClientId, Vec<MessageId>)>,
+    /// Archives after a restart of all nodes: the messages in order.
+    pub archives: Vec<(Archive, Vec<MessageId>)>,
+    /// Received archive ids that a query did not accept as `after`.
+    pub refused_ids: Vec<(Archive, String)>,
     /// Whether all nodes were restarted.
     pub restarted: bool,
     /// For each session that lives: how many stanzas it sent, and how many the server says that it handled.

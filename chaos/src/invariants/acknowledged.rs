@@ -5,17 +5,18 @@ use crate::history::{History, Kind};
 
 pub(super) const KEPT: Invariant = Invariant {
     name: "acknowledged-is-kept",
-    what: "a message that the server acknowledged arrives at whom it is for, or is refused",
+    what: "a message that the server acknowledged arrives at whom it is for, or is refused; if multiple faults end that session, it is in the archive",
     source: "XEP-0198 §4: an acknowledgement takes over responsibility; ARCHITECTURE.md, managed streams",
     check,
 };
 
 fn check(history: &History, _: &Terms) -> Vec<String> {
-    let lost = history.messages.iter().enumerate().filter(|(_, message)| {
+    let lost = history.messages.iter().enumerate().filter(|(number, message)| {
         message.kind != Kind::Room
             && message.acked_at.is_some()
             && message.arrived_at.is_none()
             && message.refused_at.is_none()
+            && !(history.needs_catch_up(message) && history.is_archived_for_receiver(*number))
     });
     let say = |(number, message): (usize, &crate::history::Message)| {
         format!(

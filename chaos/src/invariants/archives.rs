@@ -3,39 +3,52 @@
 use std::collections::HashMap;
 
 use super::{Invariant, Terms};
-use crate::client::ClientId;
-use crate::history::{History, Kind, MessageId};
+use crate::history::{Archive, History, MessageId};
 
 pub(super) const COMPLETE: Invariant = Invariant {
     name: "archived-once",
-    what: "after a restart of everything, each acknowledged message of a pair is in both archives, once and in order",
+    what: "after a restart of everything, each acknowledged message is in the archives of both accounts or of its persistent room, once and in order",
     source: "XEP-0313 §5.1; docs/archive.md",
     check,
 };
+
+pub(super) const IDS_WORK: Invariant = Invariant {
+    name: "archive-ids-work",
+    what: "after a restart of everything, each archive id that a client has received works as `after` in a query",
+    source: "XEP-0313 §3.5, §4.3; docs/faults.md",
+    check: ids_work,
+};
+
+fn ids_work(history: &History, _: &Terms) -> Vec<String> {
+    if history.archive_ids.is_empty() && !history.rest.archives.is_empty() {
+        return vec!["no message had an archive id".to_owned()];
+    }
+    let refused = history.rest.refused_ids.iter();
+    refused.map(|(archive, id)| format!("the archive of {archive:?} does not accept the id {id}")).collect()
+}
 
 fn check(history: &History, _: &Terms) -> Vec<String> {
     if !history.rest.restarted {
         return Vec::new();
     }
     let archives: HashMap<_, _> =
-        history.rest.archives.iter().map(|(client, found)| (*client, found)).collect();
+        history.rest.archives.iter().map(|(owner, found)| (*owner, found)).collect();
     let mut found: Vec<String> = history
         .rest
         .archives
         .iter()
-        .flat_map(|(client, archive)| disorder(history, *client, archive))
+        .flat_map(|(owner, archive)| disorder(history, *owner, archive))
         .collect();
     for (number, message) in history.messages.iter().enumerate() {
-        if message.kind != Kind::Pair || message.acked_at.is_none() || message.refused_at.is_some() {
+        if message.acked_at.is_none() || message.refused_at.is_some() {
             continue;
         }
-        for client in [message.from, message.to] {
-            match archives.get(&client) {
+        for owner in history.archives_of(message) {
+            match archives.get(&owner) {
                 Some(archive) if archive.contains(&number) => {}
-                Some(_) => found.push(format!(
-                    "message {number} was acknowledged, and is not archived for client {client}"
-                )),
-                None => found.push(format!("the archive of client {client} could not be read")),
+                Some(_) => found
+                    .push(format!("message {number} was acknowledged, and is not archived for {owner:?}")),
+                None => found.push(format!("the archive of {owner:?} could not be read")),
             }
         }
     }
@@ -45,14 +58,16 @@ fn check(history: &History, _: &Terms) -> Vec<String> {
 }
 
 /// Messages that are there twice, or before an earlier one of the same sender.
-fn disorder(history: &History, client: ClientId, archive: &[MessageId]) -> Vec<String> {
+fn disorder(history: &History, owner: Archive, archive: &[MessageId]) -> Vec<String> {
     let (mut last, mut found) = (HashMap::new(), Vec::new());
     for number in archive {
-        let Some(message) = history.messages.get(*number).filter(|message| message.kind == Kind::Pair) else {
+        let Some(message) =
+            history.messages.get(*number).filter(|message| !history.may_be_handled_twice(message))
+        else {
             continue;
         };
         if let Some(before) = last.insert(message.from, *number).filter(|before| *before >= *number) {
-            found.push(format!("message {number} comes after {before} in the archive of client {client}"));
+            found.push(format!("message {number} comes after {before} in the archive of {owner:?}"));
         }
     }
     found
@@ -61,6 +76,7 @@ fn disorder(history: &History, client: ClientId, archive: &[MessageId]) -> Vec<S
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::Kind;
     use crate::invariants::testing::{message, terms};
     use std::time::Duration;
 
@@ -72,10 +88,11 @@ mod tests {
         for (archive, wrong) in
             [(vec![0, 1, 2], 0), (vec![0, 2], 1), (vec![0, 1, 1, 2], 1), (vec![1, 0, 2], 1)]
         {
-            history.rest.archives = vec![(0, vec![0, 1, 2]), (1, archive.clone())];
+            history.rest.archives =
+                vec![(Archive::Account(0), vec![0, 1, 2]), (Archive::Account(1), archive.clone())];
             assert_eq!(check(&history, &terms()).len(), wrong, "{archive:?}");
         }
         history.rest.archives.pop();
-        assert_eq!(check(&history, &terms()), ["the archive of client 1 could not be read"]);
+        assert_eq!(check(&history, &terms()), ["the archive of Account(1) could not be read"]);
     }
 }

@@ -20,6 +20,9 @@ fn check(history: &History, _: &Terms) -> Vec<String> {
     for receipt in history.receipts.iter().filter(|receipt| is_within(receipt.message)) {
         if let Some(before) = seen.insert((receipt.life, receipt.message), receipt.at) {
             let message = &history.messages[receipt.message];
+            if history.may_be_handled_twice(message) {
+                continue;
+            }
             found.push(format!(
                 "message {} from client {} came twice to client {}: at {:.3} s and {:.3} s",
                 receipt.message,

@@ -11,6 +11,7 @@ mod occupants;
 mod order;
 mod ordinary;
 mod pushes;
+mod refusals;
 mod room_messages;
 mod room_order;
 mod service;
@@ -22,6 +23,7 @@ mod writers;
 
 use std::time::Duration;
 
+pub(crate) use refusals::POISON_CONTAINED;
 pub(crate) use tokens::TOKENS;
 
 use crate::history::History;
@@ -67,6 +69,9 @@ pub const ALL: &[Invariant] = &[
     stored::OFFLINE,
     stored::ENDS,
     archives::COMPLETE,
+    archives::IDS_WORK,
+    refusals::REACH_NOBODY,
+    refusals::CONTAINED,
     pushes::ONE,
     tokens::HOLD,
     memory::BOUNDED,

@@ -12,8 +12,8 @@ pub(super) const KEPT: Invariant = Invariant {
     check,
 };
 
-fn check(history: &History, _: &Terms) -> Vec<String> {
-    let mut found = complaints(history, KEPT.name);
+fn check(history: &History, terms: &Terms) -> Vec<String> {
+    let mut found = if terms.single { complaints(history, KEPT.name) } else { Vec::new() };
     for room in &history.rest.rooms {
         let Some(are) = &room.are else {
             if !room.should.is_empty() {

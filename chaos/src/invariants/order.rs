@@ -21,6 +21,12 @@ fn check(history: &History, _: &Terms) -> Vec<String> {
         if message.kind == Kind::Room || !seen.insert((receipt.life, receipt.message)) {
             continue;
         }
+        // A new session gets messages to its full address at once, and stored messages after its presence.
+        let is_stored =
+            history.needs_catch_up(message) && message.composed_at < history.lives[receipt.life].from;
+        if is_stored || history.may_be_handled_twice(message) {
+            continue;
+        }
         let before = last.insert((said_in, receipt.life), receipt.message);
         if let Some(before) = before.filter(|before| *before > receipt.message) {
             last.insert((said_in, receipt.life), before);

@@ -183,7 +183,10 @@ impl Play {
         let history = self.chronicle.write();
         let missing = history.messages.iter().any(|message| {
             let awaited = message.kind != Kind::Room && message.refused_at.is_none();
-            awaited && message.acked_at.is_some() && message.arrived_at.is_none()
+            awaited
+                && message.acked_at.is_some()
+                && message.arrived_at.is_none()
+                && !history.needs_catch_up(message)
         });
         !owed && !missing
     }

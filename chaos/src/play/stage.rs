@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
+use memchr::memmem::find;
+
 use super::session::{Place, Session};
 use crate::client::{ClientId, Clients};
 use crate::history::{Chronicle, Complaint, History, Kind, LifeId, Message, MessageId, Receipt};
+use crate::invariants::POISON_CONTAINED;
 use crate::load::body::{Letter, Reader};
 
 /// All clients and the history, for one moment.
@@ -126,9 +129,19 @@ impl Stage<'_> {
         let found = history.messages.get_mut(message)?;
         if refused {
             found.refused_at.get_or_insert(at);
+            if find(stanza, b"may not have been delivered").is_some() {
+                history.in_doubt.insert(message);
+            } else if find(stanza, b"do not send it again").is_some() {
+                let what = format!("the honest message {message} is in quarantine");
+                history.complaints.push(Complaint { at, about: POISON_CONTAINED, what });
+            }
             return None;
         }
         found.arrived_at.get_or_insert(at);
+        let archive = found.receiver_archive();
+        let archive_id =
+            find(stanza, b"<stanza-id").and_then(|at| crate::client::attribute(&stanza[at..], "id"));
+        history.archive_ids.extend(archive_id.map(|id| (archive, id)));
         history.receipts.push(Receipt { message, life, at });
         Some(message)
     }

@@ -6,6 +6,7 @@ mod churn;
 mod offline;
 mod pairs;
 mod phones;
+mod poison;
 mod rooms;
 mod tokens;
 
@@ -80,7 +81,7 @@ impl Size {
 }
 
 /// All kinds.
-pub const ALL: [Kind; 10] = [
+pub const ALL: [Kind; 11] = [
     Kind {
         name: "pairs",
         what: "pairs who write to each other, both managed",
@@ -129,6 +130,12 @@ pub const ALL: [Kind; 10] = [
         name: "abuse",
         what: "hostile clients that ask as much of the server as they can",
         make: abuse::make,
+        by_name: true,
+    },
+    Kind {
+        name: "poison",
+        what: "the client of the fault `poison`, which adds this load",
+        make: poison::make,
         by_name: true,
     },
 ];

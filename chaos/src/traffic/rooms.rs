@@ -75,10 +75,16 @@ impl Rooms {
         match attribute(stanza, "type").as_deref() {
             None => {
                 self.inside[index] = true;
-                // XEP-0045 §10.1.2: who makes a room opens it as it is.
+                // XEP-0045 §10.1.2: who makes a room opens it.
                 if find(stanza, b"code='201'").or_else(|| find(stanza, b"code=\"201\"")).is_some() {
                     let room = &self.rooms[index / OCCUPANTS].address;
-                    let form = "<x xmlns='jabber:x:data' type='submit'/>";
+                    // Only a persistent room has an archive that survives a restart. Every second room is temporary.
+                    let mut fields = "";
+                    if (index / OCCUPANTS).is_multiple_of(2) {
+                        fields = "<field var='muc#roomconfig_persistentroom'><value>1</value></field>";
+                        stage.history().persistent_rooms.insert(index / OCCUPANTS, room.clone());
+                    }
+                    let form = format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>");
                     let query = format!("<query xmlns='http://jabber.org/protocol/muc#owner'>{form}</query>");
                     stage.say(id, format!("<iq type='set' id='open' to='{room}'>{query}</iq>"));
                 }

@@ -72,7 +72,13 @@ fn work(
     }
     let end = Instant::now() + Duration::from_secs_f64(plan.minutes * 60.0);
     let mut bag: Vec<&Fault> = Vec::new();
-    while !faults.is_empty() && Instant::now() < end && !signals.broken.load(Ordering::Relaxed) {
+    // Each named fault happens once, even if the time is over.
+    let mut required = if plan.faults.iter().any(|name| name == "mix") { 0 } else { faults.len() };
+    while !faults.is_empty()
+        && (required > 0 || Instant::now() < end)
+        && !signals.broken.load(Ordering::Relaxed)
+    {
+        required = required.saturating_sub(1);
         interrupt::rest(Duration::from_secs_f64(chance.random_range(CALM)))?;
         // Each fault comes once before any is repeated.
         if bag.is_empty() {
@@ -80,7 +86,8 @@ fn work(
         }
         let fault = bag.swap_remove(chance.random_range(0..bag.len()));
         let at = if sites.len() > 1 { chance.random_range(0..sites.len()) } else { 0 };
-        let mut strike = Strike::begin(fault.name, &mut sites[at], &mut chance, chronicle);
+        let mut strike =
+            Strike::begin(fault.name, &mut sites[at], &mut chance, chronicle, plan.outage_seconds);
         (fault.strike)(&mut strike).with_context(|| format!("the fault {}", fault.name))?;
         strike.wait_until_whole()?;
         strike.whole();

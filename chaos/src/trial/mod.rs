@@ -1,5 +1,6 @@
 //! One run: a cluster with traffic, faults, recovery, a restart of all nodes, and the verdict.
 
+mod archives;
 mod breaking;
 mod federation;
 mod newcomers;
@@ -51,6 +52,9 @@ pub struct Plan {
     /// Whether a second cluster of as many nodes federates with the first.
     #[serde(default)]
     pub federated: bool,
+    /// The duration of a long outage of the store.
+    #[serde(default)]
+    pub outage_seconds: f64,
 }
 
 /// The latency that two idle cores achieve with an optimised build.

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::archives::ArchiveReader;
 use crate::client::{ClientId, Clients, Load, attribute};
-use crate::history::{History, Kind, MessageId};
+use crate::history::History;
 use crate::load::body;
 use crate::traffic::changes;
 
@@ -26,9 +27,7 @@ pub(super) struct Readers {
     unread_items: BTreeSet<ClientId>,
     items: Vec<(ClientId, usize, u64)>,
     read_items: Vec<ClientId>,
-    /// Clients whose archives are not completely read yet.
-    unread_archives: BTreeSet<ClientId>,
-    archives: BTreeMap<ClientId, Vec<MessageId>>,
+    archives: BTreeMap<ClientId, ArchiveReader>,
     bodies: body::Reader,
     for_absent: BTreeSet<String>,
     again: Vec<(Duration, ClientId)>,
@@ -40,7 +39,6 @@ pub(super) struct Readers {
 impl Readers {
     /// Readers for the accounts with changed rosters, and for the offline account.
     pub(super) fn new(history: &History, nodes: usize, absent: ClientId) -> Self {
-        let pairs = history.messages.iter().filter(|message| message.kind == Kind::Pair);
         Self {
             nodes,
             unread: history.changes.iter().map(|change| change.client).collect(),
@@ -51,8 +49,7 @@ impl Readers {
             unread_items: history.publications.iter().map(|change| change.client).collect(),
             items: Vec::new(),
             read_items: Vec::new(),
-            unread_archives: pairs.flat_map(|message| [message.from, message.to]).collect(),
-            archives: BTreeMap::new(),
+            archives: ArchiveReader::all(history),
             bodies: body::Reader::default(),
             for_absent: BTreeSet::new(),
             again: Vec::new(),
@@ -68,36 +65,22 @@ impl Readers {
         rest.read_by_absent = self.for_absent.len();
         (rest.rosters, rest.rosters_read) = (self.found, self.read);
         (rest.items, rest.items_read) = (self.items, self.read_items);
-        let is_read = |(client, _): &(ClientId, Vec<MessageId>)| !self.unread_archives.contains(client);
-        rest.archives = self.archives.into_iter().filter(is_read).collect();
+        self.archives.into_values().for_each(|archive| archive.conclude(rest));
     }
 
-    /// Reads the archive of a client from its start.
     fn read_archive(&mut self, id: ClientId, clients: &mut Clients) {
-        self.archives.insert(id, Vec::new());
-        Self::request_archive(id, "", clients);
+        if let Some(archive) = self.archives.get_mut(&id) {
+            archive.query(id, clients);
+        }
     }
 
-    /// Requests a page of a client's archive (XEP-0313 §4), the first one or the one after this entry.
-    fn request_archive(id: ClientId, after: &str, clients: &mut Clients) {
-        let after = if after.is_empty() { String::new() } else { format!("<after>{after}</after>") };
-        let query = format!(
-            "<iq type='set' id='archive'><query xmlns='urn:xmpp:mam:2'>\
-             <set xmlns='http://jabber.org/protocol/rsm'><max>100</max>{after}</set></query></iq>"
-        );
-        clients.send(id, query.as_bytes());
-    }
-
-    /// A page of a client's archive has ended.
+    /// A page of an archive has ended. Progress extends the time limit, because archives grow with the run.
     fn archive_page(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
-        let text = String::from_utf8_lossy(stanza);
-        let last = text.split_once("<last>").and_then(|(_, rest)| rest.split_once("</last>"));
-        match last {
-            Some((last, _)) if !text.contains("complete='true'") => Self::request_archive(id, last, clients),
-            _ if text.contains("<fin") => {
-                self.unread_archives.remove(&id);
-            }
-            _ => self.busy.push((clients.now() + AGAIN, id)),
+        if self.archives.get_mut(&id).is_some_and(|archive| archive.answered(stanza)) {
+            self.until = Some(clients.now() + TIME_MAX);
+            self.read_archive(id, clients);
+        } else {
+            self.busy.push((clients.now() + AGAIN, id));
         }
     }
 
@@ -154,9 +137,7 @@ impl Load for Readers {
         if self.unread_items.contains(&id) {
             Self::request_items(id, clients);
         }
-        if self.unread_archives.contains(&id) {
-            self.read_archive(id, clients);
-        }
+        self.read_archive(id, clients);
     }
 
     fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
@@ -172,8 +153,9 @@ impl Load for Readers {
                 self.for_absent.extend(body.map(|(body, _)| body.to_owned()));
             }
             Some(b'm') => {
-                let message = self.bodies.read(stanza).and_then(|(_, number)| usize::try_from(number).ok());
-                self.archives.entry(id).or_default().extend(message);
+                if let Some(archive) = self.archives.get_mut(&id) {
+                    archive.entry(stanza, &self.bodies);
+                }
             }
             _ => {}
         }
@@ -186,8 +168,8 @@ impl Load for Readers {
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
         let now = clients.now();
         if self.until.is_none() {
-            let readers = [&self.unread, &self.unread_items, &self.unread_archives];
-            let all: BTreeSet<_> = readers.into_iter().flatten().copied().chain([self.absent]).collect();
+            let readers = self.unread.iter().chain(&self.unread_items).chain(self.archives.keys());
+            let all: BTreeSet<_> = readers.copied().chain([self.absent]).collect();
             self.again = all.into_iter().map(|id| (now, id)).collect();
         }
         let until = *self.until.get_or_insert(now + TIME_MAX);
@@ -201,7 +183,7 @@ impl Load for Readers {
         due.into_iter().for_each(|(_, id)| self.read_archive(id, clients));
         let over = self.unread.is_empty()
             && self.unread_items.is_empty()
-            && self.unread_archives.is_empty()
+            && self.archives.values().all(ArchiveReader::is_done)
             && self.for_absent.len() >= self.expected;
         (!over && now <= until).then_some(LOOK)
     }

@@ -75,7 +75,10 @@ pub fn pass(plan: &Plan, history: &History, out: &Path) -> anyhow::Result<Vec<&'
 }
 
 fn judge(plan: &Plan, history: &History) -> Vec<Finding> {
-    let terms = Terms { single: true, latency_max: Duration::from_millis(plan.latency_ms_max) };
+    let terms = Terms {
+        single: !history.has_multiple_faults,
+        latency_max: Duration::from_millis(plan.latency_ms_max),
+    };
     let judge = |invariant: &invariants::Invariant| {
         let mut violations = (invariant.check)(history, &terms);
         let far = history.far.iter().flat_map(|far| (invariant.check)(far, &terms));

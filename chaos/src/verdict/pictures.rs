@@ -149,6 +149,6 @@ pub fn resumption(felt: &BTreeMap<&'static str, Felt>) -> String {
 
 /// The same colour for a fault wherever it is drawn.
 fn colour(fault: &str) -> &'static str {
-    let place = crate::faults::ALL.iter().position(|known| known.name == fault).unwrap_or_default();
+    let place = crate::faults::all().position(|known| known.name == fault).unwrap_or_default();
     COLOURS[(place + 1) % COLOURS.len()]
 }

@@ -1,0 +1,65 @@
+//! An error means that a message was not delivered, and only poison is treated as poison.
+
+use super::{Invariant, Terms, complaints};
+use crate::history::{History, Kind};
+
+/// The name of the promise about poison messages.
+pub(crate) const POISON_CONTAINED: &str = "poison-is-contained";
+
+pub(super) const REACH_NOBODY: Invariant = Invariant {
+    name: "refused-reaches-nobody",
+    what: "a refused message reaches no client and is not in its receiver's archive, unless the error says that this is unknown",
+    source: "RFC 6120 §8.3; docs/faults.md",
+    check: reach_nobody,
+};
+
+pub(super) const CONTAINED: Invariant = Invariant {
+    name: POISON_CONTAINED,
+    what: "a poison message is refused, counted and logged after a bounded number of deaths; other deaths refuse nothing",
+    source: "docs/faults.md, poison messages",
+    check: contained,
+};
+
+fn reach_nobody(history: &History, _: &Terms) -> Vec<String> {
+    let wrong = history.messages.iter().enumerate().filter(|(number, message)| {
+        // A server cannot know what another server has read from a connection that was lost.
+        let is_known = message.kind != Kind::Far && !history.in_doubt.contains(number);
+        message.refused_at.is_some()
+            && is_known
+            && !history.may_be_handled_twice(message)
+            && (message.arrived_at.is_some() || history.is_archived_for_receiver(*number))
+    });
+    wrong
+        .map(|(number, message)| {
+            format!("message {number} was refused, and reached its receiver: {message:?}")
+        })
+        .collect()
+}
+
+fn contained(history: &History, _: &Terms) -> Vec<String> {
+    let mut found = complaints(history, POISON_CONTAINED);
+    if history.poison_deaths.is_empty() {
+        found.extend(history.in_doubt.iter().map(|number| format!("message {number} was taken for poison")));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::history::Archive;
+    use crate::invariants::testing::{message, terms};
+
+    #[test]
+    fn a_refused_message_that_arrived_or_was_archived_is_found() {
+        let mut history = History { messages: vec![message(Kind::Pair); 3], ..History::default() };
+        history.messages.iter_mut().for_each(|message| message.refused_at = Some(Duration::ZERO));
+        history.messages[0].arrived_at = Some(Duration::ZERO);
+        history.rest.archives = vec![(Archive::Account(1), vec![1])];
+        assert_eq!(reach_nobody(&history, &terms()).len(), 2);
+        history.in_doubt.insert(0);
+        assert_eq!((reach_nobody(&history, &terms()).len(), contained(&history, &terms()).len()), (1, 1));
+    }
+}

@@ -1,0 +1,77 @@
+//! The client of the fault `poison`. It repeats its stanza after each resumption and in each new session, between honest messages.
+
+use std::time::Duration;
+
+use memchr::memmem::find;
+
+use super::{Size, Traffic};
+use crate::client::{ClientId, attribute};
+use crate::history::{Kind, Target};
+use crate::load::body::Letter;
+use crate::play::Stage;
+
+const EVERY: Duration = Duration::from_secs(1);
+const MESSAGE_BYTES: usize = 220;
+
+/// A sender, and the receiver with the next number.
+struct Poisoner {
+    sender: ClientId,
+    room: String,
+    next: Duration,
+}
+
+pub(super) fn make(sender: ClientId, size: &Size) -> Box<dyn Traffic> {
+    Box::new(Poisoner { sender, room: format!("poison@{}", size.conference), next: Duration::ZERO })
+}
+
+impl Poisoner {
+    fn send(&self, target: Target, stage: &mut Stage<'_>) {
+        let receiver = stage.full(self.sender + 1);
+        let (to, kind, place) = match target {
+            Target::Sender => (&receiver, "chat", "sender"),
+            Target::Receiver => (&receiver, "chat", "session"),
+            Target::Room => (&self.room, "groupchat", "room"),
+            Target::Occupant => (&self.room, "groupchat", "session"),
+        };
+        if target == Target::Occupant {
+            // The room may have been lost since the last attempt.
+            let muc = "<x xmlns='http://jabber.org/protocol/muc'><history maxstanzas='0'/></x>";
+            stage.say(self.sender, format!("<presence to='{to}/poisoner'>{muc}</presence>"));
+        }
+        let poison = format!(
+            "<message to='{to}' type='{kind}' id='{target:?}'><body>abort-at-{place}</body></message>"
+        );
+        let mut honest = Letter::new(&receiver, "chat", MESSAGE_BYTES);
+        stage.compose(Kind::Pair, self.sender, self.sender + 1, &mut honest);
+        stage.say(self.sender, poison);
+        stage.compose(Kind::Pair, self.sender, self.sender + 1, &mut honest);
+    }
+}
+
+impl Traffic for Poisoner {
+    fn clients(&self) -> usize {
+        2
+    }
+
+    fn bound(&mut self, id: ClientId, stage: &mut Stage<'_>) {
+        stage.say(id, "<presence/>");
+    }
+
+    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut Stage<'_>) {
+        stage.receive(id, stanza);
+        if let Some(poison) = &mut stage.history().poison {
+            poison.is_refused |= attribute(stanza, "id") == Some(format!("{:?}", poison.target))
+                && find(stanza, b"<policy-violation").is_some();
+        }
+    }
+
+    fn tick(&mut self, stage: &mut Stage<'_>) {
+        stage.open(self.sender);
+        stage.open(self.sender + 1);
+        let Some(poison) = stage.history().poison.filter(|poison| !poison.is_refused) else { return };
+        if stage.now >= self.next && stage.is_in(self.sender) && stage.under_way(self.sender) == 0 {
+            self.next = stage.now + EVERY;
+            self.send(poison.target, stage);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Reads the archives of accounts and rooms (XEP-0313 §4), and tries the archive ids that clients have received.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::client::{ClientId, Clients};
+use crate::history::{Archive, History, MessageId, Rest};
+use crate::load::body;
+
+/// Reads one archive, one query at a time.
+pub(super) struct ArchiveReader {
+    archive: Archive,
+    /// The `to` attribute of the queries.
+    to: String,
+    messages: Vec<MessageId>,
+    /// The messages of the page that is arriving.
+    page: Vec<MessageId>,
+    /// The id after which the next query begins.
+    after: Option<String>,
+    /// Whether the last page has arrived. Later queries try ids.
+    is_read: bool,
+    /// Received ids that were not tried yet.
+    untried: BTreeSet<String>,
+    refused: Vec<String>,
+}
+
+impl ArchiveReader {
+    /// A reader for each archive, by the client that runs it. An occupant reads the archive of its room.
+    pub(super) fn all(history: &History) -> BTreeMap<ClientId, Self> {
+        let mut clients = BTreeMap::new();
+        for message in &history.messages {
+            for archive in history.archives_of(message) {
+                clients.insert(
+                    archive,
+                    if let Archive::Account(owner) = archive { owner } else { message.from },
+                );
+            }
+        }
+        clients.into_iter().map(|(archive, client)| (client, Self::new(archive, history))).collect()
+    }
+
+    fn new(archive: Archive, history: &History) -> Self {
+        let to = match archive {
+            Archive::Account(_) => String::new(),
+            Archive::Room(room) => format!(" to='{}'", history.persistent_rooms[&room]),
+        };
+        let received = history.archive_ids.iter().filter(|(of, _)| *of == archive);
+        let untried = received.map(|(_, id)| id.clone()).collect();
+        Self {
+            archive,
+            to,
+            messages: vec![],
+            page: vec![],
+            after: None,
+            is_read: false,
+            untried,
+            refused: vec![],
+        }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.is_read && self.after.is_none()
+    }
+
+    /// Sends the next query, or repeats the last one.
+    pub(super) fn query(&mut self, client: ClientId, clients: &mut Clients) {
+        if self.is_done() {
+            return;
+        }
+        self.page.clear();
+        let after = self.after.as_ref().map(|id| format!("<after>{id}</after>")).unwrap_or_default();
+        let (to, max) = (&self.to, if self.is_read { 1 } else { 100 });
+        let query = format!(
+            "<iq type='set' id='archive'{to}><query xmlns='urn:xmpp:mam:2'>\
+             <set xmlns='http://jabber.org/protocol/rsm'><max>{max}</max>{after}</set></query></iq>"
+        );
+        clients.send(client, query.as_bytes());
+    }
+
+    /// An entry of the archive has arrived.
+    pub(super) fn entry(&mut self, stanza: &[u8], bodies: &body::Reader) {
+        self.page.extend(bodies.read(stanza).and_then(|(_, number)| usize::try_from(number).ok()));
+    }
+
+    /// A query was answered. Returns false if it must be repeated later.
+    pub(super) fn answered(&mut self, stanza: &[u8]) -> bool {
+        let text = String::from_utf8_lossy(stanza);
+        if !text.contains("<fin") {
+            if !self.is_read || text.contains("type='wait'") {
+                return false;
+            }
+            self.refused.extend(self.after.take());
+        }
+        if !self.is_read {
+            self.messages.append(&mut self.page);
+            let last = text.split_once("<last>").and_then(|(_, rest)| rest.split_once("</last>"));
+            self.after = last.map(|(last, _)| last.to_owned());
+            self.is_read = self.after.is_none() || text.contains("complete='true'");
+        }
+        if self.is_read {
+            self.after = self.untried.pop_first();
+        }
+        true
+    }
+
+    /// Records the results. An unfinished archive counts as unreadable.
+    pub(super) fn conclude(self, rest: &mut Rest) {
+        if self.is_done() {
+            rest.archives.push((self.archive, self.messages));
+        }
+        rest.refused_ids.extend(self.refused.into_iter().map(|id| (self.archive, id)));
+    }
+}
