@@ -1,7 +1,9 @@
 //! Each message to an absent phone causes one push notification.
 
+use std::time::Duration;
+
 use super::{Invariant, Terms};
-use crate::history::History;
+use crate::history::{History, Message};
 
 pub(super) const ONE: Invariant = Invariant {
     name: "pushed-once",
@@ -10,6 +12,16 @@ pub(super) const ONE: Invariant = Invariant {
     check,
 };
 
+/// The app's server is a service of the cluster. It cannot store notifications during a long outage, and loses them when all nodes die.
+fn is_countable(history: &History, message: &Message) -> bool {
+    const IN_FLIGHT: Duration = Duration::from_secs(2);
+    let is_severe = |fault: &str| fault.contains("outage") || ["crash-all", "poison"].contains(&fault);
+    history.incidents.iter().filter(|incident| is_severe(incident.fault)).all(|incident| {
+        message.composed_at + IN_FLIGHT < incident.from
+            || incident.whole.is_some_and(|whole| whole < message.composed_at)
+    })
+}
+
 fn check(history: &History, _: &Terms) -> Vec<String> {
     let mut found = vec![];
     for (phone, count) in &history.rest.pushes {
@@ -17,6 +29,7 @@ fn check(history: &History, _: &Terms) -> Vec<String> {
         let written = to_phone().filter(|message| message.written.is_some());
         let acked =
             written.clone().filter(|message| message.acked_at.is_some() && message.refused_at.is_none());
+        let acked = acked.filter(|message| is_countable(history, message));
         let (least, most) = (acked.count() as u64, written.count() as u64);
         match count {
             None => found.push(format!("the notifications of client {phone} could not be counted")),
