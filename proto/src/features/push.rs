@@ -281,6 +281,8 @@ fn answered(cx: &mut Cx<'_, '_>, answer: &mut Stanza) -> Verdict {
     let Some(app) = app else { return Verdict::Pass };
     let failures = match kind {
         IqType::Result => 0,
+        // This server gives that error itself while its store is unavailable, so it says nothing about the app.
+        _ if is_overload(answer) => app.failures,
         _ if is_temporary(answer) => app.failures + 1,
         _ => FAILURES_MAX,
     };
@@ -288,6 +290,10 @@ fn answered(cx: &mut Cx<'_, '_>, answer: &mut Stanza) -> Verdict {
         cx.persist::<Apps>(&Change::Failed(app.number, failures));
     }
     Verdict::Drop
+}
+
+fn is_overload(answer: &Stanza) -> bool {
+    answer.child("error", ns::CLIENT).is_some_and(|error| error.has_child("resource-constraint", ns::STANZAS))
 }
 
 /// Whether the same notification may work later.

@@ -98,7 +98,7 @@ fn only_what_the_user_should_see_now_is_told() {
 fn an_app_whose_server_refuses_notifications_is_disabled() {
     let (mut world, phone, romeo) = verona();
     world.word(phone, SmEvent::Active(false));
-    let wait = "type='error'><error type='wait'><resource-constraint xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></iq>";
+    let wait = "type='error'><error type='wait'><recipient-unavailable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></iq>";
     for _ in 0..super::FAILURES_MAX - 1 {
         world.says(romeo, CHAT);
         let notification = pushed(&mut world).pop().expect("it is still enabled");
@@ -115,10 +115,22 @@ fn an_app_whose_server_refuses_notifications_is_disabled() {
     answers(
         &mut world,
         &notification,
-        &wait.replace("wait", "cancel").replace("resource-constraint", "item-not-found"),
+        &wait.replace("wait", "cancel").replace("recipient-unavailable", "item-not-found"),
     );
     world.says(romeo, CHAT);
     assert!(pushed(&mut world).is_empty());
+}
+
+#[test]
+fn an_outage_of_the_store_does_not_disable_an_app() {
+    let (mut world, phone, romeo) = verona();
+    world.word(phone, SmEvent::Active(false));
+    let busy = "type='error'><error type='wait'><resource-constraint xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></iq>";
+    for _ in 0..2 * super::FAILURES_MAX {
+        world.says(romeo, CHAT);
+        let notification = pushed(&mut world).pop().expect("it is still enabled");
+        answers(&mut world, &notification, busy);
+    }
 }
 
 #[test]
