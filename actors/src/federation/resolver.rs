@@ -109,16 +109,29 @@ impl Resolver {
         if found.is_empty() && has_failed { Err(LookupFailed) } else { Ok(found) }
     }
 
+    /// Whether the DNSSEC validation of this server counts.
+    fn trusts(&self, server: &SocketAddr) -> bool {
+        self.are_trusted || server.ip().is_loopback()
+    }
+
+    /// The name servers for a type of record. A fallback from a trusted server to an untrusted one would switch DANE off.
+    fn servers_for(&self, kind: RecordType) -> Vec<SocketAddr> {
+        let is_first_trusted = self.servers.first().is_some_and(|server| self.trusts(server));
+        // TLSA records are only requested after a validated answer, so a trusted server exists.
+        let needs_trust = kind == RecordType::TLSA || (kind == RecordType::SRV && is_first_trusted);
+        self.servers.iter().copied().filter(|server| !needs_trust || self.trusts(server)).collect()
+    }
+
     /// Queries the name servers in turn, and caches the first answer.
     async fn fetch(&self, query: Query) -> Result<Message, LookupFailed> {
         let kind = query.query_type();
-        for server in self.servers.repeat(ROUNDS) {
+        for server in self.servers_for(kind).repeat(ROUNDS) {
             let mut result = send(server, ConnectionConfig::udp(), &query).await;
             if result.as_ref().is_ok_and(|message| message.metadata.truncation) {
                 result = send(server, ConnectionConfig::tcp(), &query).await;
             }
             let Some(mut message) = result.ok().filter(is_complete) else { continue };
-            message.metadata.authentic_data &= self.are_trusted || server.ip().is_loopback();
+            message.metadata.authentic_data &= self.trusts(&server);
             message.answers.retain(|record| record.record_type() == kind);
             (message.authorities, message.additionals) = (vec![], vec![]);
             // TLSA records are not cached, so that a replaced certificate counts at once.
@@ -189,5 +202,16 @@ mod tests {
         assert_eq!((read.servers, read.are_trusted), (servers, false));
         assert!(Resolver::parse(&format!("{text} trust-ad"), cache()).are_trusted);
         assert_eq!(Resolver::parse("", cache()).servers, [(Ipv4Addr::LOCALHOST, PORT).into()]);
+    }
+
+    #[test]
+    fn lookups_for_dane_do_not_fall_back_to_an_untrusted_server() {
+        let counts = |text: &str| {
+            let resolver = Resolver::parse(text, cache());
+            [RecordType::SRV, RecordType::TLSA, RecordType::A].map(|kind| resolver.servers_for(kind).len())
+        };
+        assert_eq!(counts("nameserver 127.0.0.1\nnameserver 192.0.2.1"), [1, 1, 2]);
+        assert_eq!(counts("nameserver 192.0.2.1\nnameserver 127.0.0.1"), [2, 1, 2]);
+        assert_eq!(counts("nameserver 127.0.0.1\nnameserver 192.0.2.1\noptions trust-ad"), [2, 2, 2]);
     }
 }
