@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use jid::BareJid;
 use muster_cluster::simulation;
-use muster_proto::accounts::{Host, Message};
+use muster_proto::accounts::{Host, Message, Operation, Outcome};
 use muster_proto::machine::Timestamp;
 use muster_proto::options::Options;
 use muster_proto::store::{Query, Reply, StoreError, Write};
@@ -44,6 +45,36 @@ impl NodeContext {
     pub fn accounts(self: &Arc<Self>) -> AccountHost {
         let files = self.file_deleter.get().cloned();
         AccountHost { storage: self.storage.clone(), files, process: Process::Node(self.clone()) }
+    }
+
+    /// Runs an operation that the account `who` has requested, and writes the audit log.
+    pub(crate) async fn operate(
+        self: Arc<Self>,
+        who: BareJid,
+        account: BareJid,
+        operation: Operation,
+    ) -> Outcome {
+        let change = match &operation {
+            Operation::Create(_) => Some("create"),
+            Operation::SetPassword(..) => Some("set password"),
+            Operation::SetEnabled(true) => Some("enable"),
+            Operation::SetEnabled(false) => Some("disable"),
+            Operation::RevokeDevice { .. } => Some("revoke device"),
+            Operation::Close | Operation::Remove => Some("remove"),
+            Operation::Purge | Operation::Redeem(_) => None,
+        };
+        let outcome = operation.run(&self.accounts(), &account).await;
+        if let Some(change) = change {
+            self.audit(&who, &account, change, &outcome);
+        }
+        outcome
+    }
+
+    /// Writes a change of an account to the audit log. An operation that has failed may still have taken effect.
+    pub(crate) fn audit(&self, who: &BareJid, account: &BareJid, change: &str, outcome: &Outcome) {
+        let (who, account) = (self.redacted(who), self.redacted(account));
+        let confirmed = outcome.is_ok();
+        tracing::info!(target: "muster::audit", %who, %account, change, confirmed, "change of an account");
     }
 }
 

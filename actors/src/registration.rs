@@ -76,7 +76,7 @@ impl NodeContext {
                 }
             }
         }
-        tracing::info!(jid = %self.redacted(&account), "an account was registered");
+        self.audit(&account, &account, "register", &Ok(()));
         metrics::counter!("muster_registrations_total").increment(1);
         Ok(())
     }

@@ -145,8 +145,8 @@ impl<M: EntityKind> EntityActor<M> {
                 self.continue_after(self.context.tell_nodes(what), then, delivery, ctx)
             }
             Effect::Operate(account, operation, then) => {
-                let host = self.context.accounts();
-                self.continue_after(async move { operation.run(&host, &account).await }, then, delivery, ctx)
+                let outcome = self.context.clone().operate(self.address.clone(), account, *operation);
+                self.continue_after(outcome, then, delivery, ctx)
             }
             Effect::Census(domain, then) => {
                 self.continue_after(self.context.census(&domain), then, delivery, ctx)
