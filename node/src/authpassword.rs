@@ -8,13 +8,41 @@ const ITERATIONS_MAX: u32 = 1_000_000;
 
 /// Whether a text looks like SCRAM keys or another common password hash. Such a text must never become a password.
 pub(crate) fn looks_like_keys(text: &str) -> bool {
-    const PARTS: [&str; 4] = ["SCRAM-SHA", "SCRAM_SHA", "{SCRAM", "SCRAM=="];
-    const PREFIXES: [&str; 10] =
-        ["$2A$", "$2B$", "$2Y$", "$5$", "$6$", "$ARGON2", "$PBKDF2", "{SSHA", "{SHA", "{CRYPT}"];
+    const PARTS: [&str; 5] = ["CRYPT}$", "SCRAM-SHA", "SCRAM_SHA", "{SCRAM", "SCRAM=="];
+    const PREFIXES: [&str; 21] = [
+        "$2A$",
+        "$2B$",
+        "$2Y$",
+        "$5$",
+        "$6$",
+        "$ARGON2",
+        "$PBKDF2",
+        "{SSHA",
+        "{SHA",
+        "{CRYPT}",
+        "$1$",
+        "$7$",
+        "$Y$",
+        "$APR1$",
+        "$SCRYPT$",
+        "$SCRAM$",
+        "PBKDF2_SHA",
+        "{PBKDF2",
+        "{ARGON2",
+        "{MD5",
+        "{SMD5",
+    ];
     let text = text.trim().to_ascii_uppercase();
     PARTS.iter().any(|part| text.contains(part))
         || PREFIXES.iter().any(|prefix| text.starts_with(prefix))
         || (text.starts_with("SCRAM") && text.contains('$') && text.contains(':'))
+        || has_two_keys(&text)
+}
+
+/// Whether a text has two hashes in Base64, as the stored key and the server key are in the tables of other servers.
+fn has_two_keys(text: &str) -> bool {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"+/=".contains(c));
+    words.filter(|word| matches!(word.len(), 28 | 44 | 88) && word.ends_with('=')).count() >= 2
 }
 
 /// Reads sets of keys such as `SCRAM-SHA-1$ROUNDS:SALT$STORED:SERVER`, for SHA-1, SHA-256 and SHA-512 in any order.
@@ -76,6 +104,10 @@ mod tests {
             format!("{sha1} SCRAM-SHA-256$1:$:"),
             format!("'{sha1}'"),
             sha1.to_lowercase(),
+            sha1.replace("SCRAM-SHA-1$", ""),
+            sha256.replace("SCRAM-SHA-256$", "scram:").replace('$', ","),
+            "$y$j9T$salt$hash".to_owned(),
+            "pbkdf2_sha256$600000$salt$hash".to_owned(),
             sha1.replace("SHA-1", "MD5"),
             sha1.replace("$2:", "$4000000000:"),
         ];
