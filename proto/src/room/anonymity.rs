@@ -10,8 +10,8 @@ use crate::ns;
 use crate::stanza::{Condition, Facts, IqType, Kind, Stanza};
 use crate::xml::{Build, el};
 
-/// Attributes in which clients and servers name the sender, as in `<delay/>` and in items of service discovery.
-const ADDRESS_ATTRIBUTES: [&str; 4] = ["by", "from", "jid", "publisher"];
+/// Attributes in which clients and servers name the sender, as in `<delay/>`, in Jingle and in items of service discovery.
+const ADDRESS_ATTRIBUTES: [&str; 6] = ["by", "from", "initiator", "jid", "publisher", "responder"];
 
 /// Replaces the address of `user`, or of its server, by the occupant JID `alias`. Text that the person wrote stays.
 pub(super) fn hide_sender(stanza: &mut Stanza, user: &BareJid, alias: &Jid) {

@@ -134,6 +134,7 @@ fn relayed_stanzas_do_not_name_an_anonymous_occupant() {
     let message = |to: &str, kind: &str, name: &str| {
         format!("<message to='{to}' type='{kind}'><{name}>Hail</{name}>{stamps}</message>")
     };
+    let jingle = |party: &str| format!("<jingle xmlns='urn:xmpp:jingle:1' sid='1' {party}='{OUTSIDER}'/>");
     let relayed = [
         (
             OUTSIDER,
@@ -145,6 +146,8 @@ fn relayed_stanzas_do_not_name_an_anonymous_occupant() {
         (OUTSIDER, message(ROOM, "groupchat", "subject"), "Hail"),
         (OUTSIDER, message("{room}/third", "chat", "body"), "Hail"),
         (OUTSIDER, iq("set", &items), "item"),
+        (OUTSIDER, iq("set", &jingle("initiator")), "initiator"),
+        (OUTSIDER, iq("set", &jingle("responder")), "responder"),
         (OUTSIDER, iq("result", &items), "item"),
         (OUTSIDER, iq("result", &vcard), "AAAA"),
         (
