@@ -58,7 +58,8 @@ impl Room {
     fn registration(&self, iq: &Stanza, user: &BareJid, env: &Env<'_>) -> Result<Item, StanzaError> {
         let query = iq.child("query", ns::REGISTER).ok_or_else(|| malformed("it is empty"))?;
         let listed = self.affiliations.get(user).map(|entry| entry.affiliation).unwrap_or_default();
-        let self_registered = self.affiliations.get(user).is_none_or(|entry| entry.self_registered);
+        let self_registered = self.affiliations.get(user).is_none_or(|entry| entry.self_registered)
+            && !self.is_service_admin(user, env);
         let change = |affiliation, nick| Item::Affiliation {
             user: user.clone(),
             affiliation,
