@@ -19,7 +19,7 @@ impl Room {
         let Some(user) = notice.from.as_ref().map(jid::Jid::to_bare) else { return };
         // The change that is being written can contain the account.
         if self.writing.is_busy() {
-            return self.wait(notice.clone(), out);
+            return self.wait(notice.clone(), env, out);
         }
         if self.has_user(&user) {
             let user = user.clone();
