@@ -174,7 +174,7 @@ fn arguments(text: &str) -> &str {
 
 /// The lines with writes that can fail and whose errors reach nobody.
 fn ignored_writes(text: &str) -> Vec<usize> {
-    const REPORTS: [&str; 4] = ["refuse(", "store_error(", "answer(", "fail("];
+    const REPORTS: [&str; 4] = ["refuse(", "store_error(", "answer(", ".away("];
     let of_machines = ["out.store(", ".save(", ".save::<", ".save_with::<"]
         .into_iter()
         .flat_map(|call| text.match_indices(call))
