@@ -136,6 +136,8 @@ test-simulation: needs web
 	FIRST=100 SEEDS=900 $(TEST) --profile dev --test seeds every_history
 	$(TEST) --profile dev $(FOR_TESTS) --test broken --test upgrades
 
+EACH_ONCE := --seed 1 --minutes 0.01 --factor 0.4
+
 .PHONY: test-chaos
 test-chaos: test-programs quick needs-redis
 	$(CHAOS) run --muster $(QUICK) --out $(TARGET)/chaos --seed 1 --minutes 1.2
@@ -143,6 +145,15 @@ test-chaos: test-programs quick needs-redis
 	$(CHAOS) run --federated --muster $(QUICK) --out $(TARGET)/chaos/federated --nodes 2 --load pairs --fault apart --seed 1 --minutes 0.05
 	$(CHAOS) run --muster $(QUICK) --other $(TARGET)/debug/muster-next --fault upgrade --out $(TARGET)/chaos/upgrade --seed 1 --minutes 0.1
 	$(CHAOS) prove --minutes 0.35 --muster $(TARGET)/debug/muster-sabotaged --out $(TARGET)/chaos/prove
+	$(CHAOS) run --muster $(TARGET)/debug/muster-sabotaged --out $(TARGET)/chaos/poison $(EACH_ONCE) --fault poison --load pairs,rooms
+	$(CHAOS) run --muster $(QUICK) --out $(TARGET)/chaos/outage $(EACH_ONCE) --fault outage-crash,crash-all
+
+OUTAGE_SECONDS ?= 600
+OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sqlite,$(STORE)),$(,)disk-outage)
+
+.PHONY: test-outages
+test-outages: harness $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) ## Outages of STORE for OUTAGE_SECONDS (600) each, with and without deaths of nodes
+	$(CHAOS) run --muster $(QUICK) --out var/outages $(EACH_ONCE) --store $(STORE) --fault $(OUTAGES) --outage-seconds $(OUTAGE_SECONDS)
 
 .PHONY: test-clients
 test-clients: test-interop test-browser
