@@ -16,27 +16,28 @@ pub(super) enum Origin {
 
 /// Notes the line of every key: `node.id`, `listener.0.address`.
 pub(super) fn note_lines(text: &str, table: &DeTable<'_>, faults: &mut Faults) {
+    let lines = Lines::new(text);
     for (key, value) in table.iter() {
         let name = key.get_ref().as_ref();
-        faults.came_from(name, Origin::Line(line_of(text, key.span().start)));
-        note_value(text, name, value, faults);
+        faults.came_from(name, Origin::Line(lines.of(key.span().start)));
+        note_value(&lines, name, value, faults);
     }
 }
 
-fn note_value(text: &str, path: &str, value: &Spanned<DeValue<'_>>, faults: &mut Faults) {
+fn note_value(lines: &Lines, path: &str, value: &Spanned<DeValue<'_>>, faults: &mut Faults) {
     match value.get_ref() {
         DeValue::Table(table) => {
             for (key, value) in table.iter() {
                 let path = format!("{path}.{}", key.get_ref());
-                faults.came_from(&path, Origin::Line(line_of(text, key.span().start)));
-                note_value(text, &path, value, faults);
+                faults.came_from(&path, Origin::Line(lines.of(key.span().start)));
+                note_value(lines, &path, value, faults);
             }
         }
         DeValue::Array(array) => {
             for (index, value) in array.iter().enumerate() {
                 let path = format!("{path}.{index}");
-                faults.came_from(&path, Origin::Line(line_of(text, value.span().start)));
-                note_value(text, &path, value, faults);
+                faults.came_from(&path, Origin::Line(lines.of(value.span().start)));
+                note_value(lines, &path, value, faults);
             }
         }
         DeValue::String(_)
@@ -49,5 +50,18 @@ fn note_value(text: &str, path: &str, value: &Spanned<DeValue<'_>>, faults: &mut
 
 /// The line of a byte of the text, from 1.
 pub(super) fn line_of(text: &str, offset: usize) -> usize {
-    text.as_bytes().iter().take(offset).filter(|byte| **byte == b'\n').count() + 1
+    Lines::new(text).of(offset)
+}
+
+/// The offsets of the line ends in a text.
+struct Lines(Vec<usize>);
+
+impl Lines {
+    fn new(text: &str) -> Self {
+        Self(text.match_indices('\n').map(|(at, _)| at).collect())
+    }
+
+    fn of(&self, offset: usize) -> usize {
+        self.0.partition_point(|end| *end < offset) + 1
+    }
 }
