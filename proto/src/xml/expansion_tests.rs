@@ -161,3 +161,19 @@ fn small_requests_do_not_multiply_large_content() {
     let storage = "<storage xmlns='storage:bookmarks'><conference jid='a@b' name='new'/></storage>";
     assert!(set(format!("<query xmlns='{}'>{storage}</query>", ns::PRIVATE)).contains("<policy-violation"));
 }
+
+#[test]
+fn a_client_leaves_room_for_the_attributes_that_the_server_adds() {
+    for (profile, count, passes) in
+        [(Profile::Client, 59, true), (Profile::Client, 60, false), (Profile::Server, 64, true)]
+    {
+        let text = format!("<message{}/>", (0..count).map(|n| format!(" a{n}=''")).collect::<String>());
+        let mut reader = reader();
+        reader.skip_excess(profile);
+        assert_eq!(
+            matches!(reader.read(&mut text.as_bytes()), Ok(Some(Event::Stanza(_)))),
+            passes,
+            "{count}"
+        );
+    }
+}

@@ -15,6 +15,8 @@ const WRAPPER_DEPTH: usize = 6;
 const WRAPPER_BYTES: usize = 32 * 1024;
 /// Bytes that another server may add to the stanza of a client: addresses and stamps.
 const STAMP_BYTES: usize = 8 * 1024;
+/// Attributes that are reserved for the server: `from`, `to`, `id`, `xml:lang` and `xmlns`.
+const STAMP_ATTRIBUTES: usize = 5;
 /// The maximum number of namespace declarations in scope, over all depths.
 const SCOPES_MAX: usize = 256;
 
@@ -60,7 +62,7 @@ pub(super) enum Source {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     bytes_max: u32,
-    pub(super) attributes_max: u32,
+    attributes_max: u32,
     pub(super) depth_max: u16,
     pub(super) source: Source,
 }
@@ -102,6 +104,15 @@ impl Bounds {
     /// The maximum size of any child of the stream, in bytes.
     pub(super) fn bytes_max(&self) -> usize {
         self.bytes_max as usize + if self.is_shared() { WRAPPER_BYTES } else { 0 }
+    }
+
+    /// The maximum number of attributes of one element.
+    pub(super) fn attributes_max(&self) -> usize {
+        let max = self.attributes_max as usize;
+        match self.source {
+            Source::Peer(Profile::Client | Profile::Component) => max - STAMP_ATTRIBUTES.min(max / 4),
+            _ => max,
+        }
     }
 
     /// The maximum number of namespace declarations in scope. The writer can add declarations to an accepted stanza.
@@ -240,7 +251,7 @@ impl Outbound {
         // Each level needs a `<` and each attribute a `=`, so ordinary stanzas need no parsing.
         let count = |byte| memchr::memchr_iter(byte, stanza).count();
         let is_flat = count(b'<') <= usize::from(bounds.depth_max);
-        if is_flat && count(b'=') <= SCOPES_MAX.min(bounds.attributes_max as usize) {
+        if is_flat && count(b'=') <= SCOPES_MAX.min(bounds.attributes_max()) {
             return Ok(());
         }
         super::unit::Unit::default().read(stanza, &Vec::new(), bounds).map(drop)

@@ -258,7 +258,7 @@ impl Unit {
             return Err(limits::too_deep());
         }
         let mut attributes = std::mem::take(&mut self.attributes);
-        let tag = token::start_tag(bytes, span, &mut attributes, bounds.attributes_max as usize)?;
+        let tag = token::start_tag(bytes, span, &mut attributes, bounds.attributes_max())?;
         self.open.push(Open { name: tag.name, scopes: self.scopes.len() });
         self.elements += 1;
         for attribute in &attributes {
