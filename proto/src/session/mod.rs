@@ -235,7 +235,7 @@ pub enum Change {
     Request(BareJid, Option<Stanza>),
     /// A message was kept under this id.
     Kept(u64),
-    /// The message could not be stored. Only owners of version 4 record this.
+    /// A kept message no longer waits: it was delivered before the store had written it.
     Lost,
     /// So many kept messages, up to this id, were handed over.
     Taken(u64, u64),

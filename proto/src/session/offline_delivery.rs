@@ -21,6 +21,8 @@ const FIRST_PAGE_MESSAGES: usize = 8;
 const AHEAD_BYTES: usize = 256 * 1024;
 /// The time after which a failed query for stored messages is repeated, in milliseconds.
 const RETRY_MILLIS: u64 = 2_000;
+/// How long new messages wait behind stored messages that cannot be read, in milliseconds.
+const UNREADABLE_MILLIS_MAX: u64 = 20_000;
 
 /// The state of a delivery. It is not replicated: another owner determines it again.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +35,8 @@ pub(super) struct Delivery {
     pub(super) unwritten: VecDeque<(u64, Stanza)>,
     /// The last query for stored messages has failed. It is repeated at this time.
     pub(super) retry_at: Option<Timestamp>,
+    /// The time of the first of the failed queries.
+    failed_since: Timestamp,
     /// The delivery waits until a client has read most of its messages. These clients get the messages up to that id.
     paused: Option<(Vec<u64>, u64)>,
     /// The number of bytes that were sent since a client had confirmed everything.
@@ -49,6 +53,11 @@ impl Delivery {
     /// The time of the next query after a failed one.
     pub(super) fn timer(&self) -> Option<Timestamp> {
         self.retry_at.filter(|_| !self.is_active)
+    }
+
+    /// Whether the stored messages have been unreadable for so long that new messages overtake them.
+    fn is_overtaken(&self) -> bool {
+        self.retry_at.is_some_and(|at| at.0 >= self.failed_since.0 + UNREADABLE_MILLIS_MAX)
     }
 
     /// The unwritten messages with higher ids.
@@ -92,11 +101,7 @@ impl Session {
         let page =
             Page { after: Some(after), limit: self.under_way.delivery.page_messages(), ..Page::default() };
         out.ask(Query::Page(self.offline_key(), page), move |session, reply, env, out| {
-            let Ok(Reply::Page(messages)) = reply else {
-                let delivery = &mut session.under_way.delivery;
-                (delivery.is_active, delivery.retry_at) = (false, Some(Timestamp(env.now.0 + RETRY_MILLIS)));
-                return;
-            };
+            let Ok(Reply::Page(messages)) = reply else { return session.page_failed(env, out) };
             session.page_read(after, &messages, first, until, env, out);
         });
     }
@@ -139,12 +144,32 @@ impl Session {
         }
     }
 
-    /// Whether a new message must wait behind stored ones. It does not wait for messages that cannot be read.
+    /// Whether a new message must wait behind stored ones (RFC 6120 §10.1).
     pub(super) fn has_older_messages(&self, env: &Env<'_>) -> bool {
         let delivery = &self.under_way.delivery;
-        let is_readable = delivery.retry_at.is_none() && env.queue == QueueState::Normal;
-        (is_readable || self.are_all_unwritten())
-            && (delivery.is_active || self.offline.count > 0 && self.under_way.is_keeping())
+        let is_delayed = self.under_way.is_keeping() || env.queue != QueueState::Normal;
+        !delivery.is_overtaken() && (delivery.is_active || self.offline.count > 0 && is_delayed)
+    }
+
+    /// A page could not be read. In a long outage, the messages that are still in memory are delivered first.
+    fn page_failed(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        let readers = self.readers();
+        let delivery = &mut self.under_way.delivery;
+        delivery.is_active = false;
+        if delivery.retry_at.replace(Timestamp(env.now.0 + RETRY_MILLIS)).is_none() {
+            delivery.failed_since = env.now;
+        }
+        if !delivery.is_overtaken() || readers.is_empty() {
+            return;
+        }
+        let delivered = delivery.unwritten.len() - delivery.unwritten_after(self.offline.taken).len();
+        for (id, message) in delivery.unwritten.split_off(delivered) {
+            self.commit(Change::Lost, out);
+            out.persist(vec![Write::RemoveEntry(self.offline_key(), id)]);
+            self.together(out, |session, out| {
+                readers.iter().for_each(|sid| session.deliver(*sid, message.clone(), env, out));
+            });
+        }
     }
 
     /// Delivers the page of messages that follows the id `after`.

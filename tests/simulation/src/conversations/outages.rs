@@ -210,3 +210,23 @@ fn a_node_that_cannot_write_hands_its_writes_over() {
         });
     }
 }
+
+#[test]
+fn new_messages_overtake_unreadable_offline_messages_only_in_a_long_outage() {
+    for (seconds, order) in [(12, ["m0", "m1", "m2"]), (60, ["m1", "m2", "m0"])] {
+        on_three_nodes(0, 2, 0, async move |scene, mut clients| {
+            clients[0].send(&message("chat", RECEIVER, 0)).await.unwrap();
+            drain(&mut clients[0]).await;
+            scene.store.set_away(true);
+            clients[0].send(&message("chat", RECEIVER, 1)).await.unwrap();
+            clients[1].send("<presence/>").await.unwrap();
+            sleep(Duration::from_secs(seconds - 1)).await;
+            clients[0].send(&message("chat", RECEIVER, 2)).await.unwrap();
+            sleep(Duration::from_secs(1)).await;
+            scene.store.heal();
+            let received = drain(&mut clients[1]).await;
+            let messages = received.iter().filter(|element| element.has("<body>"));
+            assert_eq!(messages.filter_map(|message| message.attr("id")).collect::<Vec<_>>(), order);
+        });
+    }
+}
