@@ -7,7 +7,7 @@ use muster_proto::features::account;
 use muster_proto::invitations::{Invitation, OPEN_OF_ADMIN_MAX, Token};
 use muster_proto::machine::Timestamp;
 use muster_proto::options::{Domain, Options};
-use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
+use muster_proto::store::{Collection, Key, Query, Reply, StoreError, Write, collection};
 use serde::{Deserialize, Serialize};
 
 use crate::api::Wish;
@@ -28,11 +28,16 @@ pub struct Links {
     pub expires: String,
 }
 
-/// Makes an invitation to have an account.
+/// Makes an invitation to have an account. It ends when its `issuer`, an administrator, loses access.
 ///
 /// # Errors
 /// It names no domain or account of the configuration, or an account that exists.
-pub(crate) async fn make(storage: &dyn Storage, options: &Options, wish: &Wish) -> Result<Links, UserError> {
+pub(crate) async fn make(
+    storage: &dyn Storage,
+    options: &Options,
+    wish: &Wish,
+    issuer: Option<&BareJid>,
+) -> Result<Links, UserError> {
     let (domain, owner, name) = addresses(options, wish)?;
     for (jid, must_exist) in [(name.as_ref(), false), (wish.from.is_some().then_some(&owner), true)] {
         let Some(jid) = jid else { continue };
@@ -52,8 +57,13 @@ pub(crate) async fn make(storage: &dyn Storage, options: &Options, wish: &Wish) 
         resource: Some(String::new()),
     };
     let token = Token::new(owner, rand::random());
-    let mut writes = forget_old(storage, &token, now).await?;
+    let mut writes = forget_old(storage, collection::INVITATIONS, &token.owner, now).await?;
     writes.extend(invitation.creation(&token));
+    if let Some(issuer) = issuer {
+        let issued = Key::new(collection::ISSUED_INVITATIONS, issuer.as_str());
+        writes.extend(forget_old(storage, collection::ISSUED_INVITATIONS, issuer, now).await?);
+        writes.push(Write::SetField(issued, token.path(), invitation.to_json()));
+    }
     storage.write(Batch::unfenced(writes)).await?;
     let (uri, page) = (invitation.uri(&token), token.web_page(domain));
     Ok(Links { uri, page, expires: datetime::stamp(invitation.expires) })
@@ -109,14 +119,20 @@ pub(crate) async fn find(
 }
 
 /// Removes what has expired.
-async fn forget_old(storage: &dyn Storage, token: &Token, now: Timestamp) -> Result<Vec<Write>, UserError> {
-    let Reply::Map(fields) = storage.query(Query::Map(token.key())).await? else { return Ok(vec![]) };
+async fn forget_old(
+    storage: &dyn Storage,
+    collection: Collection,
+    owner: &BareJid,
+    now: Timestamp,
+) -> Result<Vec<Write>, UserError> {
+    let key = Key::new(collection, owner.as_str());
+    let Reply::Map(fields) = storage.query(Query::Map(key.clone())).await? else { return Ok(vec![]) };
     let is_old = |json: &[u8]| Invitation::read(json).is_none_or(|invitation| invitation.expires <= now);
     let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, json)| is_old(json));
     if open.len() >= OPEN_OF_ADMIN_MAX {
-        return Err(UserError::TooMany(token.owner.clone(), open.len()));
+        return Err(UserError::TooMany(owner.clone(), open.len()));
     }
-    Ok(old.into_iter().map(|(id, _)| Write::RemoveField(token.key(), id)).collect())
+    Ok(old.into_iter().map(|(id, _)| Write::RemoveField(key.clone(), id)).collect())
 }
 
 fn malformed(text: &str, error: &jid::Error) -> UserError {

@@ -85,6 +85,17 @@ impl Token {
         Some(Self { owner: owner.ok()?, id: id.to_owned() })
     }
 
+    /// The owner and the id, which are unique in all domains together.
+    pub fn path(&self) -> String {
+        format!("{}/{}", self.owner, self.id)
+    }
+
+    /// Reads the result of [`Token::path`].
+    pub fn from_path(path: &str) -> Option<Self> {
+        let (owner, id) = path.split_once('/')?;
+        Some(Self { owner: BareJid::stored(owner).ok()?, id: id.to_owned() })
+    }
+
     /// Where the invitations of its owner are stored.
     pub fn key(&self) -> Key {
         Key::new(collection::INVITATIONS, self.owner.as_str())

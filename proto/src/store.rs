@@ -338,8 +338,10 @@ pub mod collection {
     pub const DISCARDED_FILES: Collection = "discarded-files";
     /// Map of the owner `cluster`: one field per recent crash of a node, with hashes of the inputs in progress, value JSON.
     pub const CRASHES: Collection = "crashes";
+    /// Map of an administrator: the invitations made for other owners, field = owner, slash, id; value = the invitation as JSON.
+    pub const ISSUED_INVITATIONS: Collection = "issued-invitations";
     /// All there are.
-    pub const ALL: [Collection; 34] = [
+    pub const ALL: [Collection; 35] = [
         CREDENTIALS,
         ACCOUNTS,
         DISABLED,
@@ -374,5 +376,6 @@ pub mod collection {
         UPLOADS,
         DISCARDED_FILES,
         CRASHES,
+        ISSUED_INVITATIONS,
     ];
 }

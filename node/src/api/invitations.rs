@@ -48,7 +48,8 @@ pub(super) async fn invite(caller: ReqData<Caller>, shared: Data<Shared>, wish: 
     let system = shared.system().ok_or_else(Refused::starting)?;
     let (_, owner, name) = invitations::addresses(system.options(), &wish)?;
     [owner].iter().chain(&name).try_for_each(|address| caller.authorize(address.as_str()))?;
-    let links = invitations::make(&*system.storage(), system.options(), &wish).await?;
+    let issuer = caller.session().map(|session| &session.account);
+    let links = invitations::make(&*system.storage(), system.options(), &wish, issuer).await?;
     Ok(HttpResponse::Created().json(links))
 }
 

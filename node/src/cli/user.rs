@@ -121,7 +121,7 @@ fn invite(config: &Config, wish: &Wish) -> Result<(), Failure> {
     let links: Links = match Remote::find(config)? {
         Some(node) => serde_json::from_value(node.post("/invitations", wish)?.done()?).map_err(refused)?,
         None => with_store(config, async |storage| {
-            invitations::make(&*storage, &config.options, wish).await.map_err(refused)
+            invitations::make(&*storage, &config.options, wish, None).await.map_err(refused)
         })?,
     };
     if let Some(page) = &links.page {

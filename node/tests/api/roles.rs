@@ -301,3 +301,18 @@ fn the_audit_log_names_every_account() {
     assert!(succeeds(&mut World::new(api.options()), "capulet@capulet.lit", "set", "capulet.lit", &disable));
     assert!(many.iter().all(|jid| is_logged("capulet@capulet.lit", jid)));
 }
+
+#[test]
+fn invitations_from_the_dashboard_end_with_the_access_of_their_administrator() {
+    let (api, jid) = (Api::with(ROLES), "root@montague.lit");
+    api.add(jid);
+    let open = || {
+        api.does("GET", "/invitations", "/invitations", Value::Null)["invitations"].as_array().unwrap().len()
+    };
+    for (method, change) in [("PATCH", json!({ "password": PASSWORD })), ("DELETE", Value::Null)] {
+        let invite = r#"POST /invitations {"domain":"capulet.lit","days":1}"#;
+        assert_eq!((api.send(&api.log_in(jid), invite).0, open()), (201, 1));
+        api.does(method, "/accounts/{jid}", &format!("/accounts/{jid}"), change);
+        assert_eq!(open(), 0, "{method}");
+    }
+}

@@ -71,15 +71,28 @@ impl Revocation {
         host: &impl Host,
         account: &BareJid,
     ) -> Result<Vec<Write>, StoreError> {
-        let removal = |(id, json): (String, Vec<u8>)| {
+        let removal = |(token, json): (Token, Vec<u8>)| {
             let mut invitation = Invitation::read(&json).filter(|it| it.used_by.is_none())?;
             // Another invitation may have reserved the name of an expired invitation.
             invitation.name.take_if(|_| invitation.expires <= host.now());
-            let token = Token { owner: account.clone(), id };
             self.covers(invitation.resource.as_deref()).then(|| invitation.removal(&token))
         };
         let stored = fields(host, Query::Map(Key::new(collection::INVITATIONS, account.as_str()))).await?;
-        Ok(stored.into_iter().filter_map(removal).flatten().collect())
+        let own = stored.into_iter().map(|(id, json)| (Token { owner: account.clone(), id }, json));
+        let mut writes: Vec<_> = own.filter_map(removal).flatten().collect();
+        if self.device.is_some() {
+            return Ok(writes);
+        }
+        let issued = Key::new(collection::ISSUED_INVITATIONS, account.as_str());
+        for (field, _) in fields(host, Query::Map(issued.clone())).await? {
+            if let Some(token) = Token::from_path(&field)
+                && let Some(json) = value(host, Query::Field(token.key(), token.id.clone())).await?
+            {
+                writes.extend(removal((token, json)).into_iter().flatten());
+            }
+            writes.push(Write::RemoveField(issued.clone(), field));
+        }
+        Ok(writes)
     }
 
     /// Sends the recorded revocation to the session.

@@ -101,5 +101,5 @@ pub(super) async fn redeem(host: &impl Host, contact: &BareJid, token: &Token) -
 }
 
 async fn lock(host: &impl Host, token: &Token) -> Result<Lock, AccountError> {
-    Lock::take(host, &format!("{}/{}", token.owner, token.id)).await
+    Lock::take(host, &token.path()).await
 }
