@@ -123,7 +123,7 @@ needs-clients: needs-redis needs-postgres
 .PHONY: test-programs
 test-programs: needs web
 	$(BUILD) --bin muster --bin muster-chaos --test '*'
-	$(BUILD) $(FOR_TESTS) --bin muster-sabotaged --bin muster-next --test broken --test upgrades
+	cargo build --workspace --locked $(FOR_TESTS) --bin muster-sabotaged --bin muster-next --test broken --test upgrades
 
 .PHONY: test-code
 test-code: quick needs-redis needs-postgres
