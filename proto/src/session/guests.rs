@@ -6,7 +6,7 @@ use minidom::Element;
 use super::Session;
 use crate::machine::Env;
 use crate::ns;
-use crate::stanza::{Condition, Facts, Kind, Stanza, StanzaError};
+use crate::stanza::{Condition, Facts, IqType, Kind, Stanza, StanzaError};
 use crate::xml::el;
 
 impl Session {
@@ -23,7 +23,7 @@ impl Session {
     /// Checks a stanza of a guest. A request to enter a room gets a mark, because rooms cannot recognise guests by their addresses.
     ///
     /// # Errors
-    /// `not-allowed`: the stanza would reach another server.
+    /// `not-allowed`: the stanza would reach another server, or register with a room.
     pub(super) fn restrict_guest(&self, stanza: &mut Stanza, env: &Env<'_>) -> Result<(), StanzaError> {
         if !self.anonymous {
             return Ok(());
@@ -33,6 +33,12 @@ impl Session {
         }
         let is_local =
             stanza.to.as_ref().is_none_or(|to| env.options.conference(to.domain().as_str()).is_some());
+        // A registration would outlast the guest.
+        let registers = stanza.kind == Kind::Iq(IqType::Set)
+            && stanza.payload.as_ref().is_some_and(|payload| &*payload.ns == ns::REGISTER);
+        if is_local && registers {
+            return Err(Condition::NotAllowed.text("You need an account to register a nickname."));
+        }
         if is_local && matches!(stanza.kind, Kind::Presence(_)) && stanza.facts.contains(Facts::MUC) {
             let mut children = stanza.children();
             for x in children.iter_mut().filter(|child| child.is("x", ns::MUC)) {

@@ -116,3 +116,12 @@ fn guests_reach_other_servers_only_if_the_configuration_allows_it() {
     world.says(guest, message);
     assert_eq!(world.outside.len(), 1);
 }
+
+#[test]
+fn guests_do_not_register_with_rooms() {
+    let mut world = World::default();
+    let guest = world.connect(&"guest@montague.lit".parse().unwrap(), Some("r"), true);
+    let query = format!("<query xmlns='{}'/>", ns::REGISTER);
+    world.says(guest, &format!("<iq to='r@conference.montague.lit' id='1' type='set'>{query}</iq>"));
+    assert_eq!(refusal(&mut world, guest), Condition::NotAllowed);
+}
