@@ -123,7 +123,7 @@ impl Session {
     }
 
     /// Whether the queue of a disconnected client is full. Stanzas of strangers are refused then, so that they cannot end its session.
-    pub(super) fn has_full_queue(&self, env: &Env<'_>) -> bool {
+    pub(crate) fn has_full_queue(&self, env: &Env<'_>) -> bool {
         self.resources.iter().filter_map(|resource| resource.managed.as_ref()).any(|managed| {
             managed.missed().is_some_and(|missed| {
                 missed >= env.options.limits.resume_queue_max || managed.bytes >= self.unacked_bytes_max(env)

@@ -14,6 +14,7 @@ use crate::feature::{Cx, Event, Verdict};
 use crate::machine::{Effect, Env, Out};
 use crate::ns;
 use crate::session::Session;
+use crate::session::strangers::Relation;
 use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::xml::{self, Build, el};
 
@@ -70,6 +71,8 @@ pub(super) struct News {
     strangers: Vec<Jid>,
     /// Another user has caused the events and has paid for them.
     is_paid: bool,
+    /// That user is a stranger to the account.
+    is_from_stranger: bool,
 }
 
 impl News {
@@ -99,6 +102,7 @@ impl News {
             subscribers,
             strangers,
             is_paid: false,
+            is_from_stranger: false,
         }
     }
 
@@ -110,6 +114,7 @@ impl News {
         let receivers = self.subscribers.len() + self.strangers.len() + self.contacts.len();
         let bytes = self.bytes() * (receivers + cx.session.resources.len());
         self.is_paid = !cx.session.is_own(by);
+        self.is_from_stranger = self.is_paid && cx.session.relation(Some(by)) == Relation::Stranger;
         match !self.is_paid || cx.session.may_publish(&by.to_bare(), bytes, cx.env, cx.out) {
             true => Ok(()),
             false => {
@@ -138,7 +143,16 @@ impl News {
     fn deliver(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
         self.subscribers.append(&mut self.strangers);
         for event in self.events {
-            let own: Vec<_> = session.available().map(|client| (client.sid, client.jid.clone())).collect();
+            // A stranger must not end a disconnected session.
+            let is_full = self.is_from_stranger && session.has_full_queue(env);
+            if is_full {
+                self.subscribers.retain(|jid| !session.is_own(jid));
+            }
+            let own: Vec<_> = session
+                .available()
+                .filter(|client| !is_full || client.managed.as_ref().is_none_or(|it| it.is_attached()))
+                .map(|client| (client.sid, client.jid.clone()))
+                .collect();
             for (sid, jid) in own {
                 session.deliver(sid, event.clone().with_to(jid), env, out);
             }

@@ -6,6 +6,7 @@ use jid::{BareJid, Jid};
 
 use super::{MINUTE, Session, WORK_PERIOD, points, sent, work};
 use crate::machine::{Env, Out};
+use crate::ns;
 use crate::session::remote::is_attached;
 use crate::session::strangers::Relation;
 use crate::stanza::{Condition, IqType, Kind, MessageType, Stanza, StanzaError};
@@ -148,8 +149,13 @@ impl Session {
                     .any(|client| is_attached(client) && stanza.to.as_ref() == Some(&client.jid))
         };
         let is_full = self.has_full_queue(env) && !is_awaited();
-        let is_counted =
-            |from: &Jid| !self.is_own(from) && !env.features.hides_presence(self, &from.to_bare());
+        // The account itself asks its user to approve the subscription of a stranger (XEP-0060 §8.6).
+        let is_form =
+            || stanza.kind == Kind::Message(MessageType::Normal) && stanza.child("x", ns::DATA).is_some();
+        let is_counted = |from: &Jid| match self.is_own(from) {
+            true => is_full && from.is_bare() && is_form(),
+            false => !env.features.hides_presence(self, &from.to_bare()),
+        };
         if (copies == 0 && !is_full && !stanza.is_request()) || !stanza.from.as_ref().is_some_and(is_counted)
         {
             return true;

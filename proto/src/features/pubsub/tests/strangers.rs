@@ -92,3 +92,25 @@ fn items_of_strangers_do_not_stop_the_owner_from_publishing() {
         assert!(asks(&mut world, juliet, "set", place, &item(5)).contains("type='result'"));
     }
 }
+
+#[test]
+fn requests_and_items_of_strangers_do_not_end_a_disconnected_session() {
+    let account = PLACES[0];
+    let subscribe = |jid: &str| format!("<subscribe node='{NODE}' jid='{jid}'/>");
+    for (setting, publishes) in [(("access_model", "authorize"), false), (("publish_model", "open"), true)] {
+        let mut world = World::default();
+        world.options.limits.resume_queue_max = 3;
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        let create = format!("<create node='{NODE}'/><configure>{}</configure>", form(&[setting]));
+        asks(&mut world, juliet, "set", account, &create);
+        asks(&mut world, juliet, "set", account, &subscribe(account));
+        world.enables(juliet, true, None);
+        world.leaves(juliet);
+        for number in 0..10 {
+            let from = format!("u{number}@evil.lit");
+            let request = if publishes { publish("a", &from) } else { subscribe(&from) };
+            assert!(is_accepted(&mut world, &from, account, &request), "{request}");
+        }
+        assert!(world.session(account).is_some_and(|session| session.resources.len() == 1));
+    }
+}
