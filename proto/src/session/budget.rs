@@ -376,6 +376,9 @@ impl Session {
             Effect::Socket(_, ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza)) => Some(stanza),
             _ => None,
         });
+        let request = Kind::Presence(PresenceType::Subscribe);
+        let is_free = told.clone().any(|stanza| stanza.kind == request) && self.takes_free_login(env);
+        let told = told.filter(|stanza| !is_free || stanza.kind != request);
         let (count, bytes) =
             told.fold((0, 0), |(count, bytes), stanza| (count + 1, bytes + stanza.content_bytes() as u64));
         let points = count / points::STANZAS + bytes / points::SENT_BYTES;

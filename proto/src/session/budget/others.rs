@@ -25,6 +25,9 @@ const ITEMS_FREE: usize = 8 * 1024;
 /// Notifications of one account to servers of apps, for each [`Relation`]. More would not wake a phone faster.
 const NOTIFICATIONS: Rate = Rate { tokens: 120, period: MINUTE };
 
+/// Logins at which the account does not pay for the subscription requests that wait for its answer.
+const FREE_LOGINS: Rate = Rate { tokens: 6, period: MINUTE };
+
 /// The remaining budget of all senders with one [`Relation`] to the user.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SenderBudget {
@@ -36,6 +39,8 @@ pub(super) struct SenderBudget {
     events: TokenBucket,
     /// Bytes of the answers that clients of the account must give (RFC 6120 §8.2.3).
     answers: TokenBucket,
+    /// Logins that repeat subscription requests.
+    logins: TokenBucket,
     /// The number of requests that no client has answered.
     unanswered: u16,
 }
@@ -59,6 +64,11 @@ impl Session {
             out.excess = Some(self.excess(self.address.clone(), "work_per_minute_max", true, env));
         }
         may
+    }
+
+    /// Whether a client gets the waiting subscription requests without charge once more.
+    pub(super) fn takes_free_login(&mut self, env: &Env<'_>) -> bool {
+        self.budget_of(Relation::Stranger).logins.take(1, &FREE_LOGINS, Duration::from_millis(env.now.0))
     }
 
     /// Does work that another user has paid for. The account is not charged.

@@ -125,3 +125,16 @@ fn guests_do_not_register_with_rooms() {
     world.says(guest, &format!("<iq to='r@conference.montague.lit' id='1' type='set'>{query}</iq>"));
     assert_eq!(refusal(&mut world, guest), Condition::NotAllowed);
 }
+
+#[test]
+fn waiting_subscription_requests_cost_nothing_at_a_login() {
+    let mut world = World::default();
+    world.enter(JULIET);
+    flood(&mut world, 200, |from| format!("<presence from='{from}' to='{BARE}' type='subscribe'/>"));
+    world.wait(60);
+    world.options.limits.work_per_minute_max = 60;
+    let phone = world.enter("juliet@capulet.lit/phone");
+    world.hears(phone);
+    world.says(phone, "<iq id='1' type='get'><query xmlns='jabber:iq:roster'/></iq>");
+    assert_eq!(world.hears(phone)[0].kind.type_name(), Some("result"));
+}
