@@ -4,11 +4,12 @@
 //! lists the user as a member or more. The room tells the client about the next message, once. So a message costs nothing
 //! more in rooms without such clients, and little in others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
+use super::pubsub::Nodes;
 use super::store_error;
 use crate::feature::{AddressKind, Answer, Cx, Feature, Filter, Hooks, Moment, RoomCx, Spec, State, Verdict};
 use crate::machine::{Env, Out};
@@ -152,7 +153,15 @@ fn register(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
         let client = from.resource().map(|resource| resource.as_str().to_owned());
         let payload = el("watch", ns::RAI).with_some("client", client);
         let rooms = rooms.iter().filter_map(|(room, _)| BareJid::stored(room).ok());
-        let here = rooms.filter(|room| room.domain() == service.domain()).take(ROOMS_MAX);
+        let mut here: Vec<_> = rooms.filter(|room| room.domain() == service.domain()).collect();
+        if here.len() > ROOMS_MAX {
+            // Strangers can grant memberships, but only the user adds bookmarks.
+            let node = session.features.get::<Nodes>().and_then(|nodes| nodes.get(ns::BOOKMARKS));
+            let bookmarks: BTreeSet<_> =
+                node.into_iter().flat_map(|node| &node.items).map(|item| item.id.as_str()).collect();
+            here.sort_by_key(|room| !bookmarks.contains(room.as_str()));
+            here.truncate(ROOMS_MAX);
+        }
         let mut count = 0;
         for room in here {
             let iq = Stanza::iq(IqType::Set, "watch", Some(&payload)).with_from(session.address.clone());
@@ -360,5 +369,25 @@ mod tests {
         let watch = format!("<watch xmlns='{}' client='phone'/>", ns::RAI);
         world.says(romeo, &format!("<iq to='{ROOM}' type='set' id='w'>{watch}</iq>"));
         assert!(world.hears_xml(romeo).concat().contains("<not-allowed "));
+    }
+
+    #[test]
+    fn other_memberships_do_not_displace_a_bookmarked_room() {
+        let (mut world, juliet, romeo) = world();
+        for number in 0..ROOMS_MAX {
+            let key = Key::new(collection::MEMBERSHIPS, "romeo@montague.lit");
+            let room = format!("a{number}@conference.capulet.lit");
+            world.store.write(&[crate::store::Write::SetField(key, room, vec![])]).unwrap();
+        }
+        let item = format!("<item id='{ROOM}'><conference xmlns='{}'/></item>", ns::BOOKMARKS);
+        let publish = format!("<publish node='{}'>{item}</publish>", ns::BOOKMARKS);
+        world.says(
+            romeo,
+            &format!("<iq type='set' id='b'><pubsub xmlns='{}'>{publish}</pubsub></iq>", ns::PUBSUB),
+        );
+        subscribes(&mut world, romeo);
+        world.hears(romeo);
+        says(&mut world, juliet);
+        assert_eq!(indicators(&mut world, romeo), 1);
     }
 }
