@@ -149,9 +149,20 @@ impl Rules {
     }
 }
 
-/// The last two labels of a name. For most domains they are the registered name, whose owner can create any number of subdomains.
+/// Common suffixes under which registries sell names. A pattern would also match domains that one person owns.
+const PUBLIC_SUFFIXES: &[&str] = &[
+    "ac.uk", "co.uk", "me.uk", "org.uk", "com.au", "edu.au", "id.au", "net.au", "org.au", "co.nz", "net.nz",
+    "org.nz", "ac.jp", "co.jp", "ne.jp", "or.jp", "com.br", "net.br", "org.br", "ac.at", "co.at", "or.at",
+    "co.id", "co.il", "co.in", "co.kr", "co.za", "org.za", "com.ar", "com.cn", "com.mx", "com.pl", "com.tr",
+    "com.tw", "com.ua", "org.ua",
+];
+
+/// The last two labels of a name, or three with a suffix like `co.uk`. For most domains they are the registered name, whose owner can
+/// create any number of subdomains.
 pub fn parent_domain(domain: &str) -> &str {
-    domain.rmatch_indices('.').nth(1).map_or(domain, |(dot, _)| &domain[dot + 1..])
+    let start = |labels: usize| domain.rmatch_indices('.').nth(labels - 1).map_or(0, |(dot, _)| dot + 1);
+    let two = &domain[start(2)..];
+    if PUBLIC_SUFFIXES.contains(&two) { &domain[start(3)..] } else { two }
 }
 
 /// Whether an address is a unicast address of the Internet (RFC 6890).
@@ -234,5 +245,13 @@ mod tests {
             assert_eq!(rules.refusal(domain).condition, Condition::NotAllowed);
         }
         assert_eq!(Rules::default().refusal("b.example").condition, Condition::RemoteServerNotFound);
+    }
+
+    #[test]
+    fn a_public_suffix_is_no_parent_domain() {
+        assert_eq!(
+            ["a.b.co.uk", "b.co.uk", "co.uk", "a.co.de", "lit"].map(parent_domain),
+            ["b.co.uk", "b.co.uk", "co.uk", "co.de", "lit"]
+        );
     }
 }
