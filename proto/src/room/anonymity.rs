@@ -11,7 +11,7 @@ use crate::stanza::{Condition, Facts, IqType, Kind, Stanza};
 use crate::xml::{Build, el};
 
 /// Attributes in which clients and servers name the sender, as in `<delay/>`, in Jingle and in items of service discovery.
-const ADDRESS_ATTRIBUTES: [&str; 6] = ["by", "from", "initiator", "jid", "publisher", "responder"];
+const ADDRESS_ATTRIBUTES: [&str; 7] = ["by", "from", "initiator", "jid", "publisher", "responder", "to"];
 
 /// Replaces the address of `user`, or of its server, by the occupant JID `alias`. Text that the person wrote stays.
 pub(super) fn hide_sender(stanza: &mut Stanza, user: &BareJid, alias: &Jid) {
@@ -28,16 +28,34 @@ pub(super) fn hide_sender(stanza: &mut Stanza, user: &BareJid, alias: &Jid) {
     }
 }
 
-/// The same for the answer to an IQ. An error keeps only its condition, and a vCard only its picture.
+/// The same for the answer to an IQ. An error keeps only its condition, and a vCard only its picture. A vCard4 keeps nothing.
 pub(super) fn hide_answerer(answer: &mut Stanza, user: &BareJid, alias: &Jid) {
     if answer.kind == Kind::Iq(IqType::Error) {
         let error = condition_only(answer.child("error", ns::CLIENT).as_ref());
         answer.set_children([&error]);
     } else if let Some(vcard) = answer.child("vCard", ns::VCARD) {
         answer.set_children([&picture_only(&vcard)]);
+    } else if answer.child("vcard", ns::VCARD4).is_some() {
+        answer.set_children([&el("vcard", ns::VCARD4)]);
     } else {
         hide_sender(answer, user, alias);
     }
+}
+
+/// Replaces addresses outside the room in the time stamps of a stored message. The room may have become anonymous since.
+pub(super) fn hide_stamps(message: &mut Stanza) {
+    if !message.facts.contains(Facts::DELAY) {
+        return;
+    }
+    let Some(alias) = message.from.clone() else { return };
+    let mut children = message.children();
+    for stamp in children.iter_mut().filter(|child| child.is("delay", ns::DELAY)) {
+        let from = stamp.attr("from").and_then(|from| Jid::new(from).ok()).map(Jid::into_bare);
+        if let Some(user) = from.filter(|user| *user != alias.to_bare()) {
+            replace(stamp, &user, &alias);
+        }
+    }
+    message.set_children(&children);
 }
 
 fn names(text: &str, user: &BareJid) -> bool {
@@ -46,7 +64,7 @@ fn names(text: &str, user: &BareJid) -> bool {
 }
 
 /// Returns the number of replaced attributes.
-fn replace(element: &mut Element, user: &BareJid, alias: &Jid) -> usize {
+pub(super) fn replace(element: &mut Element, user: &BareJid, alias: &Jid) -> usize {
     let mut count = 0;
     for ((_, name), value) in element.attrs_mut().iter_mut() {
         if ADDRESS_ATTRIBUTES.contains(&name.as_str()) && names(value, user) {

@@ -4,8 +4,8 @@ use jid::nickname::Nickname;
 use jid::{BareJid, FullJid};
 use minidom::Element;
 
-use super::affiliations::{Affiliation, Entry};
-use super::anonymity::hide_sender;
+use super::affiliations::{Affiliation, Entry, Role};
+use super::anonymity::{hide_sender, hide_stamps};
 use super::broadcast::{Audience, Notice, status, unavailable};
 use super::config::{Config, Whois};
 use super::history::{Wanted, delay};
@@ -135,7 +135,10 @@ impl Room {
     /// The subject for new occupants. The room always sends it, also if it is empty (§7.2.15).
     fn subject_message(&self) -> Stanza {
         let none = || Stanza::message(MessageType::Groupchat).with(&el("subject", ns::CLIENT));
-        let message = self.subject.message.clone().unwrap_or_else(none);
+        let mut message = self.subject.message.clone().unwrap_or_else(none);
+        if !self.sees_jids(Role::None) {
+            hide_stamps(&mut message);
+        }
         let message = if message.from.is_some() { message } else { message.with_from(self.address.clone()) };
         match self.subject.at {
             Some(at) => message.with(&delay(&self.address, at)),

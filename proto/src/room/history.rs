@@ -7,6 +7,7 @@ use minidom::Element;
 use serde::{Deserialize, Serialize};
 
 use super::affiliations::Role;
+use super::anonymity::hide_stamps;
 use super::message::changes_subject;
 use super::{Change, Room};
 use crate::archive::{self, Preference};
@@ -45,9 +46,12 @@ pub struct Past {
 
 impl Past {
     /// The message as a new occupant gets it.
-    fn delayed(&self, room: &BareJid) -> Stanza {
+    fn delayed(&self, room: &BareJid, is_anonymous: bool) -> Stanza {
         let mut stanza = self.stanza.clone();
         remove_author(&mut stanza);
+        if is_anonymous {
+            hide_stamps(&mut stanza);
+        }
         stanza.with(&delay(room, self.at))
     }
 }
@@ -91,7 +95,7 @@ impl History {
     }
 
     /// The newest messages that match all limits, oldest first.
-    fn select(&self, room: &BareJid, wanted: Wanted, stanzas_max: usize) -> Vec<&Past> {
+    fn select(&self, room: &BareJid, wanted: Wanted, stanzas_max: usize, is_anonymous: bool) -> Vec<&Past> {
         let stanzas_max = wanted.stanzas_max.map_or(stanzas_max, |wish| wish.min(stanzas_max));
         // The newcomer gets the subject by itself (XEP-0045 §7.2.15).
         let messages = self.messages.iter().rev().filter(|past| !changes_subject(&past.stanza));
@@ -99,7 +103,9 @@ impl History {
         let fits = |past: &&Past| {
             // The limit counts the characters of the complete stanza, not bytes (XEP-0045 §7.2.14).
             chars = chars.saturating_add(match wanted.chars_max {
-                Some(_) => String::from_utf8_lossy(&past.delayed(room).to_xml()).chars().count(),
+                Some(_) => {
+                    String::from_utf8_lossy(&past.delayed(room, is_anonymous).to_xml()).chars().count()
+                }
                 None => 0,
             });
             wanted.chars_max.is_none_or(|max| chars <= max && max > 0)
@@ -211,12 +217,15 @@ impl Room {
     /// Removes the real JID of the author from an archived message if the requester may not see it now.
     pub(crate) fn hide_author(&self, asker: Option<&Jid>, entry: &mut Vec<u8>) {
         let role = asker.and_then(|asker| self.occupants.at(asker)).map_or(Role::None, |who| who.role);
-        let has_author = || std::str::from_utf8(entry).is_ok_and(|xml| xml.contains(ns::MUC_USER));
+        let has_author = || {
+            std::str::from_utf8(entry).is_ok_and(|xml| xml.contains(ns::MUC_USER) || xml.contains(ns::DELAY))
+        };
         if !self.sees_jids(role)
             && has_author()
             && let Ok(mut message) = Stanza::parse(entry)
         {
             remove_author(&mut message);
+            hide_stamps(&mut message);
             *entry = message.to_xml();
         }
     }
@@ -243,8 +252,9 @@ impl Room {
 
     /// Sends a new occupant the recent messages.
     pub(super) fn send_history(&self, seat: &FullJid, wanted: Wanted, out: &mut Out<Self>) {
-        for past in self.history.select(&self.address, wanted, self.config.history_max) {
-            out.route(past.delayed(&self.address).with_to(seat.clone()));
+        let is_anonymous = !self.sees_jids(Role::None);
+        for past in self.history.select(&self.address, wanted, self.config.history_max, is_anonymous) {
+            out.route(past.delayed(&self.address, is_anonymous).with_to(seat.clone()));
         }
     }
 }

@@ -8,6 +8,7 @@ use minidom::Element;
 use serde::{Deserialize, Serialize};
 
 use super::affiliations::{Affiliation, Entry, Role};
+use super::anonymity::replace;
 use super::occupants::Occupant;
 use super::refusals::{malformed, not_inside, too_many_people};
 use super::{Change, Room};
@@ -160,8 +161,12 @@ impl Room {
         let invitation = Invitation { invitee: to.to_bare(), inviter: from.to_bare() };
         self.commit(Change::Invited(invitation), out);
         self.keep_document(out);
-        let from = self.shown_inviter(from);
-        let invite = el("invite", ns::MUC_USER).with("from", from.as_str()).children_of(children.cloned());
+        let shown = self.shown_inviter(from);
+        let mut invite =
+            el("invite", ns::MUC_USER).with("from", shown.as_str()).children_of(children.cloned());
+        if !self.sees_jids(Role::None) {
+            replace(&mut invite, &from.to_bare(), &shown);
+        }
         let password = self.config.password.as_ref();
         let password = password.map(|password| el("password", ns::MUC_USER).text_of(password));
         let x = el("x", ns::MUC_USER).child(invite).children_of(password);

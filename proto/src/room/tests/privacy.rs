@@ -156,6 +156,9 @@ fn relayed_stanzas_do_not_name_an_anonymous_occupant() {
             "gone",
         ),
         (OUTSIDER, invite(HAG), "thane"),
+        (OUTSIDER, invite(HAG).replace("</invite>", &format!("{stamps}</invite>")), "delay"),
+        (OUTSIDER, iq("set", &jingle("to")), "jingle"),
+        (OUTSIDER, iq("result", &format!("<vcard xmlns='{}'><fn>macbeth</fn></vcard>", ns::VCARD4)), "vcard"),
         (OUTSIDER, format!("<iq to='{ROOM}' id='1' type='set'>{}</iq>", register("thane")), "member"),
         (HAG, join("third"), "Hail"),
         (HAG, format!("<iq to='{ROOM}' id='1' type='set'><query xmlns='{}'/></iq>", ns::MAM), "Hail"),
@@ -225,4 +228,18 @@ fn self_registration_does_not_survive_a_lockdown() {
     scene.sets(CRONE, "<item affiliation='outcast' jid='glamis.lit'/>");
     scene.says(OUTSIDER, &join("king"));
     assert_eq!(scene.hears(OUTSIDER), ["presence error forbidden"]);
+}
+
+#[test]
+fn old_time_stamps_name_nobody_after_a_room_becomes_anonymous() {
+    let mut scene = Scene::open(&[PERSISTENT, ("muc#roomconfig_whois", "anyone")]);
+    for text in ["<body>Hail</body>", "<subject>Spells</subject>"] {
+        let stamp = format!("<delay xmlns='{}' from='{CRONE}'/>", ns::DELAY);
+        scene.says(CRONE, &format!("<message to='{ROOM}' type='groupchat'>{text}{stamp}</message>"));
+    }
+    scene.configures(CRONE, &[("muc#roomconfig_whois", "moderators")]);
+    scene.says(HAG, &join("third"));
+    scene.asks(HAG, "set", &format!("<query xmlns='{}'/>", ns::MAM));
+    let got = received(&mut scene, HAG);
+    assert!(got.contains("Hail") && got.contains("Spells") && !got.contains("crone1"), "{got}");
 }
