@@ -20,6 +20,9 @@ use crate::xml::{Build, el};
 /// The maximum number of invitations in one message.
 const INVITES_MAX: usize = 20;
 
+/// The maximum length of the id of that message, in bytes. Each invitation repeats it.
+const ID_BYTES_MAX: usize = 1_024;
+
 /// The number of invitations that a room remembers. Beyond it the room removes the oldest.
 const OPEN_MAX: usize = 100;
 
@@ -82,6 +85,10 @@ impl Room {
         if invites.len() > INVITES_MAX {
             let text = format!("You can invite {INVITES_MAX} people at once.");
             return out.refuse(&stanza, Condition::BadRequest.text(text));
+        }
+        if stanza.id.as_ref().is_some_and(|id| id.len() > ID_BYTES_MAX) {
+            return out
+                .refuse(&stanza, Condition::PolicyViolation.text("The id of this invitation is too long."));
         }
         match self.invitees(&stanza, &invites, env) {
             Ok(invitees) => self.invite(stanza, invitees, env, out),

@@ -139,3 +139,11 @@ fn in_a_members_only_room_an_invitation_makes_a_member() {
     assert_eq!(scene.hears("hecate@shakespeare.lit").len(), 1);
     scene.enter(HECATE, "hecate");
 }
+
+#[test]
+fn an_invitation_with_a_long_id_is_refused() {
+    let mut scene = Scene::open(&[]);
+    scene.says(CRONE, &invite(HECATE).replace("i1", &"i".repeat(1_025)));
+    assert_eq!(scene.hears(CRONE), ["message error policy-violation"]);
+    assert!(scene.hears(HECATE).is_empty());
+}
