@@ -106,7 +106,8 @@ impl<M: EntityKind> EntityActor<M> {
         delivery.completion.settle();
     }
 
-    fn release_later(&mut self, ctx: &mut Context<Self>) {
+    /// Checks again soon whether effects can be performed, and whether the entity can move.
+    pub(super) fn release_later(&mut self, ctx: &mut Context<Self>) {
         if !std::mem::replace(&mut self.halted, true) {
             ctx.run_later(RELEASE_AGAIN, |owner, ctx| {
                 owner.halted = false;

@@ -420,7 +420,9 @@ impl<M: EntityKind> EntityActor<M> {
             let is_safe = self.writes.is_none() && self.journal.is_clear() && self.unacked.is_clear();
             if is_safe || since.elapsed() >= LEAVE_WAIT_MAX {
                 self.tell_all_safe(ctx);
-                if self.held.is_empty() {
+                if self.awaits_writes() {
+                    self.release_later(ctx);
+                } else if self.held.is_empty() {
                     self.leave(to, ctx);
                 }
             }

@@ -71,7 +71,16 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Writes with the fencing token of this owner.
     pub(super) fn write(&self, writes: Vec<Write>, retry: Retry) -> Pending<()> {
-        self.context.storage.write(Batch { retry, ..Batch::fenced(self.slot, self.context.epoch(), writes) })
+        // The entity may move before this write is done. With the older epoch it cannot overwrite data of the new owner.
+        let may_be_late = self.leaving.is_some() && self.context.storage.queue_state() != QueueState::Normal;
+        let epoch = self.context.epoch().saturating_sub(may_be_late.into());
+        self.context.storage.write(Batch { retry, ..Batch::fenced(self.slot, epoch, writes) })
+    }
+
+    /// Whether a handover waits for writes. It does not wait for a store that accepts none.
+    pub(super) fn awaits_writes(&self) -> bool {
+        self.writes.as_ref().is_some_and(|writes| !writes.is_rejected)
+            && self.context.storage.queue_state() == QueueState::Normal
     }
 
     /// The worst state of the queues that an input would add to: that of this node, and that of the receiver's node.
