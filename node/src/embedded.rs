@@ -22,17 +22,17 @@ const PAGES: &[Page] = pages![
     "invitations" "Invitations" "docs/invitations.md",
     "dashboard" "Dashboard" "docs/dashboard.md",
     "api" "HTTP API" "docs/api.md",
-    "events" "Events for programs" "docs/events.md",
+    "events" "Webhooks and events" "docs/events.md",
     "security" "Security" "docs/security.md",
     "metrics" "Metrics" "docs/metrics.md",
     "addresses" "Addresses" "docs/addresses.md",
-    "federation" "Other servers" "docs/federation.md",
+    "federation" "Federation" "docs/federation.md",
     "components" "Gateways and bots" "docs/components.md",
     "pubsub" "Publish-subscribe" "docs/pubsub.md",
     "archive" "Archives" "docs/archive.md",
     "storage" "Storage" "docs/storage.md",
-    "files" "Files that people send" "docs/files.md",
-    "faults" "Faults" "docs/faults.md",
+    "files" "File uploads" "docs/files.md",
+    "faults" "Fault tolerance" "docs/faults.md",
     "performance" "Performance" "docs/performance.md",
     "compliance" "Specifications" "docs/compliance.md",
     "architecture" "Architecture" "ARCHITECTURE.md",
@@ -47,7 +47,7 @@ macro_rules! files {
 
 const FILES: &[(&str, &[u8])] = files!(
     "index.html" "admin.css" "api.js" "cluster.js" "dom.js" "health.js" "invitations.js" "list.js"
-    "main.js" "parts.js" "people.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "words.js"
+    "main.js" "parts.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "users.js" "words.js"
 );
 
 #[cfg(test)]

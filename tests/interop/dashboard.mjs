@@ -28,9 +28,9 @@ for (const node of ["node-0", "node-1", "node-2"]) await row(node, "up");
 await picture("dashboard");
 console.log("an administrator sees three nodes");
 
-await page.click('a[href="#/people"]');
-await page.click('a[href="#/people/invitations"]');
-await page.click('button:has-text("Invite somebody")');
+await page.click('a[href="#/users"]');
+await page.click('a[href="#/users/invitations"]');
+await page.click('button:has-text("Invite a user")');
 await page.fill("dialog input[name=name]", "nurse");
 await page.press("dialog input[name=name]", "Enter");
 await page.waitForSelector('.entry:has-text("nurse@")');

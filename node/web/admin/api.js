@@ -2,7 +2,7 @@
 
 export const session = { name: null, scopes: [], cluster: false, csrf: null, domains: [], development: false, others: [] };
 
-/** Whether who is logged in may do something. */
+/** Whether the logged-in administrator has a scope. */
 export const may = (scope) => session.scopes.includes(scope);
 
 /** A request that was not done: `status` 0 means that no node answered. */
@@ -21,7 +21,7 @@ export async function call(method, path, body) {
     const signal = AbortSignal.timeout(15_000);
     answer = await fetch(`/api/v1${path}`, { method, headers, body: body && JSON.stringify(body), signal });
   } catch {
-    throw new Refused(0, "The node does not answer.");
+    throw new Refused(0, "The node is unavailable.");
   }
   const content = await answer.json().catch(() => ({}));
   if (!answer.ok) throw new Refused(answer.status, sentence(content.error ?? `The node answered with status ${answer.status}`));
@@ -45,7 +45,7 @@ export async function logOut() {
   Object.assign(session, { name: null, scopes: [], csrf: null });
 }
 
-/** Goes on at a node that answers. The session holds there, too. */
+/** Moves the page to an available node. The session is valid there, too. */
 export async function moveOn() {
   for (const other of session.others) {
     try {

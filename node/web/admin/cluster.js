@@ -1,17 +1,17 @@
-// The cluster: who owns which part of it, the nodes, and what happened to them.
+// The cluster: the ring, the nodes and their recent events.
 
 import { call, get, session } from "./api.js";
 import { h, update } from "./dom.js";
 import { action, ask, attempt, table } from "./parts.js";
 import { ring } from "./ring.js";
-import { age, clock, count, duration, plural } from "./words.js";
+import { age, clock, count, duration } from "./words.js";
 
 const STATES = { joining: "joining", up: "up", draining: "drained", down: "down" };
 const WHAT = {
-  joined: (event) => (event.took_ms ? "took its slots in" : "takes its slots"),
-  drains: (event) => (event.took_ms ? "handed everything over in" : "hands everything over"),
-  left: () => "ended in order",
-  failed: () => "failed; others took over in",
+  joined: (event) => (event.took_ms ? "joined in" : "is joining"),
+  drains: (event) => (event.took_ms ? "was drained in" : "is draining"),
+  left: () => "shut down gracefully",
+  failed: () => "failed; the failover took",
 };
 
 /** Changes once a minute at most, so that nothing moves. */
@@ -44,10 +44,10 @@ export function cluster(main) {
   const isSelf = (node) => node.name === seen.seen_by;
 
   function actions(node) {
-    if (pending.has(node.name)) return h("span", { class: "soft" }, "one moment");
+    if (pending.has(node.name)) return h("span", { class: "soft" }, "in progress");
     const drain = () => ask({
       title: `Drain ${node.name}?`,
-      text: "Its accounts and rooms move to other nodes. Its clients connect again there, and no message is lost. Afterwards you can stop it, or let it return.",
+      text: "Its accounts and rooms move to other nodes. Its clients reconnect there, and no message is lost. Afterwards you can stop the node, or end the drain.",
       button: "Drain",
       work: () => act(node, "drain", (now) => now.state === "draining"),
     });
@@ -61,11 +61,11 @@ export function cluster(main) {
     });
     return [
       node.state === "up" && seen.nodes.filter((node) => node.state === "up").length > 1 && action("nodes", "Drain", drain, "", node.name),
-      node.state === "draining" && action("nodes", "Return", () => act(node, "return", (now) => now.state === "up"), "", node.name),
+      node.state === "draining" && action("nodes", "End drain", () => act(node, "return", (now) => now.state === "up"), "", node.name),
       session.development && node.state !== "down"
         && action("nodes", "Kill", () => act(node, "kill", (now) => now.state === "down", `${node.name} was killed.`), "", node.name),
       session.development && node.state === "down"
-        && action("nodes", "Start", () => act(node, "start", (now) => now.state !== "down", `${node.name} starts.`), "", node.name),
+        && action("nodes", "Start", () => act(node, "start", (now) => now.state !== "down", `${node.name} is starting.`), "", node.name),
       node.removable && action("nodes", "Remove", remove, "", node.name),
     ];
   }
@@ -76,7 +76,7 @@ export function cluster(main) {
     return h("tr", { "data-key": node.name, "data-node": node.name, "data-state": node.state },
       h("th", { scope: "row" },
         h("span", { class: `dot node-${index % 8}`, "aria-hidden": "true" }), node.name,
-        isSelf(node) && [" ", h("small", null, "this one")]),
+        isSelf(node) && [" ", h("small", null, "this node")]),
       h("td", { class: "state-cell" }, h("span", { class: `state ${node.state}` }, STATES[node.state]),
         isThere && [" ", h("small", null, since(node.since))]),
       figure(node.connections), figure(node.sessions), figure(node.rooms),
@@ -89,11 +89,11 @@ export function cluster(main) {
   function headline() {
     const up = seen.nodes.filter((node) => node.state === "up").length;
     const down = seen.nodes.filter((node) => node.state === "down");
-    if (!seen.store) return ["The store does not answer", "Sessions go on. See Health for what to do."];
-    if (down.length) return [`${up} of ${seen.nodes.length} nodes are up`, `The accounts and rooms of ${down.map((node) => node.name).join(" and ")} are at the others.`];
-    if (seen.slots_moving) return ["Accounts and rooms move", "Clients notice nothing."];
-    if (up < seen.nodes.length) return [`${up} of ${seen.nodes.length} nodes are up`, "The others own nothing now."];
-    return [up === 1 ? "The node is up" : `All ${up} nodes are up`, up === 1 ? "Add a node to survive its end." : "Any one of them may fail: nobody would notice."];
+    if (!seen.store) return ["The store is unavailable", "Sessions continue. See Health for what to do."];
+    if (down.length) return [`${up} of ${seen.nodes.length} nodes are up`, `The accounts and rooms of ${down.map((node) => node.name).join(" and ")} have moved to the other nodes.`];
+    if (seen.slots_moving) return ["Accounts and rooms are moving", "Clients are not affected."];
+    if (up < seen.nodes.length) return [`${up} of ${seen.nodes.length} nodes are up`, "The other nodes own no slots."];
+    return [up === 1 ? "The node is up" : `All ${up} nodes are up`, up === 1 ? "Add a node for high availability." : "The cluster tolerates the failure of any one node."];
   }
 
   function draw() {
@@ -111,13 +111,13 @@ export function cluster(main) {
             h("div", null, h("dt", null, "slots moving"), h("dd", null, count(seen.slots_moving)))))),
       h("h2", null, "Nodes"),
       table("Nodes", ["Node", "State", "Clients", "Sessions", "Rooms", "Share", "Zone", "Version", ""], seen.nodes.map(row)),
-      h("h2", null, "Lately"),
+      h("h2", null, "Recent events"),
       events.length
         ? h("ol", { class: "events" }, events.slice(0, 12).map((event) =>
           h("li", { "data-key": `${event.node}${event.incarnation}${event.what}`, class: event.what },
             h("time", null, clock(event.at)), h("span", null, h("b", null, event.node), ` ${WHAT[event.what](event)}`,
               event.took_ms ? h("b", null, ` ${duration(event.took_ms)}`) : ""))))
-        : h("p", { class: "soft" }, `Nothing has happened to the ${plural(seen.nodes.length, "node")} since this page can tell.`));
+        : h("p", { class: "soft" }, "No events are recorded."));
   }
 
   return { look, every: 1_000 };

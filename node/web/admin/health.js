@@ -1,4 +1,4 @@
-// What needs attention, with what to do, and the certificates.
+// Errors and warnings with their fixes, and the certificates.
 
 import { get } from "./api.js";
 import { h, update } from "./dom.js";
@@ -8,7 +8,7 @@ import { plural } from "./words.js";
 
 const expiry = (days) => (days < 0 ? `expired ${plural(-days, "day")} ago` : `in ${plural(days, "day")}`);
 
-const head = (view) => views("Health", `#/health${view}`, ["#/health", "Now"], ["#/health/settings", "Settings"]);
+const head = (view) => views("Health", `#/health${view}`, ["#/health", "Status"], ["#/health/settings", "Settings"]);
 
 export function health(main, entry) {
   if (entry === "settings") return settings(main, [h("h1", null, "Settings"), head("/settings")]);
@@ -17,18 +17,18 @@ export function health(main, entry) {
     const certificates = Object.entries(nodes).flatMap(([node, health]) =>
       (health?.certificates ?? []).map((certificate) => ({ node, ...certificate })));
     certificates.sort((one, other) => one.days - other.days);
-    // Nodes often have the same ones, or some that were made together.
+    // Nodes often share certificates, or have certificates that were created together.
     const groups = Object.values(Object.groupBy(certificates, ({ days, for: seen }) => `${days} ${seen}`));
     const errors = warnings.filter(({ level }) => level === "error").length;
     update(main,
-      h("div", { role: "status" }, h("h1", null, errors ? `${plural(errors, "thing")} to do now` : warnings.length ? `${plural(warnings.length, "thing")} to look at` : "All is well")),
+      h("div", { role: "status" }, h("h1", null, errors ? plural(errors, "error") : warnings.length ? plural(warnings.length, "warning") : "The cluster is healthy")),
       head(""),
-      !warnings.length && h("p", { class: "soft" }, "All nodes answer, the store answers, and no certificate expires soon."),
+      !warnings.length && h("p", { class: "soft" }, "All nodes and the store are available, and no certificate expires soon."),
       h("ul", { class: "warnings" }, warnings.map(({ level, what, fix }) =>
         h("li", { "data-key": what, class: level }, h("b", null, what), fix && h("p", null, fix)))),
       certificates.length > 0 && [
         h("h2", null, "Certificates"),
-        table("Certificates", ["Expires", "Seen by", "Nodes", "Files"], groups.map((group) => {
+        table("Certificates", ["Expires", "Used for", "Nodes", "Files"], groups.map((group) => {
           const [{ days, until, for: seen }] = group;
           return h("tr", { "data-key": `${days} ${seen}` },
             h("th", { scope: "row", class: days < 14 ? "bad" : "" }, expiry(days)),

@@ -1,4 +1,4 @@
-// Invitations: made, copied and revoked.
+// Invitations: created, copied and revoked.
 
 import { call, session } from "./api.js";
 import { h } from "./dom.js";
@@ -16,13 +16,13 @@ async function copy(link) {
   }
 }
 
-/** Asks for whom the invitation is, and makes it. */
+/** Shows the form for an invitation, and creates it. */
 export async function invite() {
   const made = await ask({
-    title: "Invite somebody", text: "Who opens the link chooses a password and has an account.", button: "Invite",
+    title: "Invite a user", text: "The invited user opens the link and chooses a password for the new account.", button: "Invite",
     fields: [
-      { label: "User name", name: "name", hint: "If it is empty, the newcomer chooses it." },
-      { label: "First contact", name: "from", placeholder: `juliet@${session.domains[0]}`, hint: "This person and the newcomer become contacts. May be empty." },
+      { label: "User name", name: "name", hint: "Optional. By default the invited user chooses it." },
+      { label: "First contact", name: "from", placeholder: `juliet@${session.domains[0]}`, hint: "Optional. This user and the invited user become contacts." },
       session.domains.length > 1 && { label: "Domain", name: "domain", value: session.domains[0], required: true },
       { label: "Valid for days", name: "days", type: "number", min: 1, max: 365, value: 7, required: true },
     ].filter(Boolean),
@@ -35,7 +35,7 @@ export async function invite() {
   return made;
 }
 
-/** The invitations of an account, or those that administrators made for the domains. */
+/** The invitations of an account, or those that administrators created for the domains. */
 export function invitations(owner) {
   const shown = list({
     path: "/invitations", query: owner ? { owner } : {}, key: "invitations", id: "token",
@@ -44,7 +44,7 @@ export function invitations(owner) {
       const what = one.used_by ? `${one.used_by} has used it` : one.name ?? (one.account ? "A new account" : "A contact");
       const revoke = async () => {
         const path = `/invitations/${one.token}`;
-        if (await confirm("Revoke the invitation?", "Its link stops working. Accounts that were made with it stay.", "Revoke", "DELETE", path, "The invitation was revoked.")) shown.refresh();
+        if (await confirm("Revoke the invitation?", "Its link stops working. Accounts that were created with it remain.", "Revoke", "DELETE", path, "The invitation was revoked.")) shown.refresh();
       };
       return h("div", { class: "entry" },
         h("span", null, what, " ", h("small", null, `until ${date(Date.parse(one.expires) / 1000)}`)),

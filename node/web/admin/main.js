@@ -1,21 +1,21 @@
-// Log-in, navigation, and the page that is shown.
+// Login, navigation, and the page that is shown.
 
 import { logIn, logOut, moveOn, session, whoAmI } from "./api.js";
 import { cluster } from "./cluster.js";
 import { h, update } from "./dom.js";
 import { health } from "./health.js";
 import { attempt } from "./parts.js";
-import { people } from "./people.js";
 import { rooms } from "./rooms.js";
 import { traffic } from "./traffic.js";
+import { users } from "./users.js";
 
-const PAGES = { cluster: ["Cluster", cluster], people: ["People", people], rooms: ["Rooms", rooms], traffic: ["Traffic", traffic], health: ["Health", health] };
+const PAGES = { cluster: ["Cluster", cluster], users: ["Users", users], rooms: ["Rooms", rooms], traffic: ["Traffic", traffic], health: ["Health", health] };
 const top = document.getElementById("top");
 const main = document.getElementById("main");
 let timer, shown = 0;
 
 /** The administrator of a domain does not see the pages about the cluster. */
-const pages = () => (session.cluster ? PAGES : { people: PAGES.people, rooms: PAGES.rooms });
+const pages = () => (session.cluster ? PAGES : { users: PAGES.users, rooms: PAGES.rooms });
 
 function place() {
   const [, name, entry] = location.hash.split("/");

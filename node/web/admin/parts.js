@@ -1,4 +1,4 @@
-// What several pages use: notices, questions, buttons and lists that grow.
+// Shared parts of the pages: notices, dialogs, buttons and tables.
 
 import { call, may } from "./api.js";
 import { h, update } from "./dom.js";
@@ -27,7 +27,7 @@ export async function attempt(work, done) {
   }
 }
 
-/** A button that changes something. Who may only look does not see it. `of` tells screen readers what it is for. */
+/** A button that changes something. Viewers do not see it. `of` tells screen readers what it is for. */
 export const action = (scope, text, onclick, kind = "", of = null) =>
   may(scope) && h("button", { type: "button", class: kind, "aria-label": of && `${text} ${of}`, onclick }, text);
 
@@ -51,14 +51,14 @@ export function ask({ title, text, fields = [], button, kind = "main", work, don
         submit.disabled = false;
       },
     },
-    h("h2", { id: "question" }, title),
+    h("h2", { id: "dialog-title" }, title),
     text && h("p", null, text),
     fields.map(({ label, hint, ...field }) =>
       h("label", null, label, h("input", { autocomplete: "off", ...field }), hint && h("small", null, hint))),
     error,
     h("div", { class: "buttons" }, h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"), submit));
     dialog.replaceChildren(form);
-    dialog.setAttribute("aria-labelledby", "question");
+    dialog.setAttribute("aria-labelledby", "dialog-title");
     dialog.onclose = () => resolve(null);
     dialog.showModal();
     (form.querySelector("input") ?? submit).focus();

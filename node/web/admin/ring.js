@@ -1,4 +1,4 @@
-// The ring: the outer arcs are what each node owns, the inner ones where the second copies are.
+// The ring: the outer arcs are what each node owns, the inner ones where the replicas are.
 
 import { h } from "./dom.js";
 

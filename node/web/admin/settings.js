@@ -1,4 +1,4 @@
-// What is set at the nodes, and where each value comes from.
+// The settings of the nodes, and the source of each value.
 
 import { get } from "./api.js";
 import { h, update } from "./dom.js";
@@ -41,7 +41,7 @@ export function settings(main, head) {
         : h("p", { class: "soft" }, `No setting has “${wanted}” in its name.`),
       h("p", { class: "soft" }, `${plural(seen.settings.length, "setting")}. To change one, edit `,
         [...new Set(Object.values(seen.files))].map((file, index) => [index ? ", " : "", h("code", null, file)]),
-        " and start the node again. The manual explains each."));
+        " and restart the node. The manual explains each setting."));
   }
 
   /** `listener.0` becomes `listener 1`. */
@@ -51,7 +51,7 @@ export function settings(main, head) {
     seen = await get("/cluster/settings");
     if (!body.isConnected && !main.childNodes.length) {
       update(main, head);
-      main.append(h("div", { class: "tools" }, search, h("label", { class: "check" }, everything, "with defaults")), body);
+      main.append(h("div", { class: "tools" }, search, h("label", { class: "check" }, everything, "show defaults")), body);
     }
     draw();
   }

@@ -13,12 +13,12 @@ const perSecond = (value) => `${count(value < 10 ? Math.round(value * 10) / 10 :
 const CHARTS = [
   ["Messages", (at) => at("messages"), sum, perSecond],
   ["Connections", (at) => at("connections"), sum, count],
-  ["Log-ins", (at) => at("log_ins"), sum, perSecond],
-  ["Failed log-ins", (at) => at("log_in_failures"), sum, perSecond],
+  ["Logins", (at) => at("log_ins"), sum, perSecond],
+  ["Failed logins", (at) => at("log_in_failures"), sum, perSecond],
   ["Errors", (at) => at("refused") + at("store_errors"), sum, perSecond],
-  ["Answer of the store", (at) => (at("store_requests") ? (1000 * at("store_seconds")) / at("store_requests") : 0), (all) => Math.max(...all), (ms) => (ms ? duration(ms) : "–")],
-  ["Between nodes", (at) => at("link_bytes"), sum, (value) => `${bytes(value)}/s`],
-  ["Processor", (at) => at("cpu"), sum, (value) => `${count(Math.round(value * 100))} % of a core`],
+  ["Store latency", (at) => (at("store_requests") ? (1000 * at("store_seconds")) / at("store_requests") : 0), (all) => Math.max(...all), (ms) => (ms ? duration(ms) : "–")],
+  ["Traffic between nodes", (at) => at("link_bytes"), sum, (value) => `${bytes(value)}/s`],
+  ["CPU", (at) => at("cpu"), sum, (value) => `${count(Math.round(value * 100))} % of a core`],
   ["Memory", (at) => at("memory"), sum, bytes],
 ];
 
@@ -43,7 +43,7 @@ function chart([title, figure, join, read], nodes, length) {
     h("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img", "aria-label": `${title}: ${read(now)} now, ${read(most)} at most in the last hour` },
       h("path", { "data-key": "area", class: "area", d: `${path}L${WIDTH} ${HEIGHT}L0 ${HEIGHT}Z` }),
       h("path", { "data-key": "line", class: "line", d: path })),
-    h("small", null, most ? `at most ${read(most)}` : "nothing"));
+    h("small", null, most ? `at most ${read(most)}` : "none"));
 }
 
 export function traffic(main) {
@@ -55,7 +55,7 @@ export function traffic(main) {
     update(main,
       h("h1", null, "Traffic"),
       length < 2
-        ? h("p", { class: "soft" }, "The nodes have just started. The first figures come in half a minute.")
+        ? h("p", { class: "soft" }, "The nodes have just started. The first data appears in half a minute.")
         : [
           h("p", { class: "soft" }, `All nodes together, from ${clock((until - length * step) * 1000)} to ${clock(until * 1000)}.`),
           h("div", { class: "charts" }, CHARTS.map((which) => chart(which, known, length))),

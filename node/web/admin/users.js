@@ -1,4 +1,4 @@
-// Accounts: found, looked at, and helped.
+// The pages that list, show and change accounts.
 
 import { call, get, may, session } from "./api.js";
 import { h, update } from "./dom.js";
@@ -10,48 +10,48 @@ import { ago, count, date, plural } from "./words.js";
 const at = (jid) => `/accounts/${encodeURIComponent(jid)}`;
 
 /** An entry with an @ is an account; the others are views of many. */
-export function people(main, entry) {
-  if (entry?.includes("@")) return person(main, entry);
+export function users(main, entry) {
+  if (entry?.includes("@")) return user(main, entry);
   if (entry === "waiting") return waiting(main);
   if (entry === "invitations" && may("accounts")) return invited(main);
   return all(main, entry === "disabled");
 }
 
 const head = (view, ...buttons) => [
-  h("div", { class: "title" }, h("h1", null, "People"), h("div", { class: "buttons" }, buttons)),
-  views("People", `#/people${view}`,
-    ["#/people", "All"], ["#/people/disabled", "Disabled"], ["#/people/waiting", "Waiting"],
-    may("accounts") && ["#/people/invitations", "Invitations"]),
+  h("div", { class: "title" }, h("h1", null, "Users"), h("div", { class: "buttons" }, buttons)),
+  views("Users", `#/users${view}`,
+    ["#/users", "All"], ["#/users/disabled", "Disabled"], ["#/users/waiting", "Queued messages"],
+    may("accounts") && ["#/users/invitations", "Invitations"]),
 ];
 
 function all(main, onlyDisabled) {
   const accounts = list({
-    path: "/accounts", query: onlyDisabled ? { enabled: false } : {}, key: "accounts", placeholder: "Find an address",
+    path: "/accounts", query: onlyDisabled ? { enabled: false } : {}, key: "accounts", placeholder: "Search by address",
     empty: onlyDisabled ? "No account is disabled." : "There is no account yet.",
-    row: ({ jid, enabled }) => h("a", { href: `#/people/${encodeURIComponent(jid)}` }, jid, !enabled && h("small", null, "disabled")),
+    row: ({ jid, enabled }) => h("a", { href: `#/users/${encodeURIComponent(jid)}` }, jid, !enabled && h("small", null, "disabled")),
   });
   const add = async () => {
     const made = await ask({
-      title: "Add an account", button: "Add",
+      title: "Create an account", button: "Create",
       fields: [
         { label: "Address", name: "jid", required: true, placeholder: `juliet@${session.domains[0]}` },
         { label: "Password", name: "password", type: "password", required: true, autocomplete: "new-password" },
       ],
       work: ({ jid, password }) => call("POST", "/accounts", { jid: jid.includes("@") ? jid : `${jid}@${session.domains[0]}`, password }),
-      done: "The account was added.",
+      done: "The account was created.",
     });
     if (made) accounts.refresh();
   };
-  update(main, head(onlyDisabled ? "/disabled" : "", action("accounts", "Add an account", add, "main")));
+  update(main, head(onlyDisabled ? "/disabled" : "", action("accounts", "Create an account", add, "main")));
   main.append(accounts.search, accounts.body);
   return {};
 }
 
 /** Stored messages, and sessions whose clients do not confirm what they get. */
 function waiting(main) {
-  const link = (jid, ...more) => h("a", { href: `#/people/${encodeURIComponent(jid)}` }, jid, more);
-  const away = list({
-    path: "/accounts", query: { waiting: true }, key: "accounts", placeholder: "Find an address", empty: "No message waits in the store.",
+  const link = (jid, ...more) => h("a", { href: `#/users/${encodeURIComponent(jid)}` }, jid, more);
+  const offline = list({
+    path: "/accounts", query: { waiting: true }, key: "accounts", placeholder: "Search by address", empty: "There are no offline messages.",
     row: ({ jid, messages }) => link(jid, h("small", null, plural(messages, "message"))),
   });
   const stuck = h("div");
@@ -60,30 +60,30 @@ function waiting(main) {
     const { sessions } = await get("/cluster/waiting");
     if (!main.childNodes.length) {
       update(main, head("/waiting"));
-      main.append(stuck, h("h2", null, "In the store"), h("p", { class: "soft" }, "These people get their messages when they log in."), away.search, away.body);
+      main.append(stuck, h("h2", null, "Offline messages"), h("p", { class: "soft" }, "These users get their messages when they log in."), offline.search, offline.body);
     }
     const entry = ({ jid, messages, since, connected }) => h("li", { "data-key": jid }, link(jid,
-      h("small", null, `${plural(messages, "message")}, the oldest from ${ago(since)}; ${connected ? "connected, does not confirm" : "no connection, may come back"}`)));
+      h("small", null, `${plural(messages, "message")}, the oldest from ${ago(since)}; ${connected ? "connected, not acknowledging" : "disconnected, resumable"}`)));
     update(stuck,
-      h("h2", null, "On the way"),
-      h("p", { class: "soft" }, "Clients that have not confirmed their messages. The longest queues come first."),
+      h("h2", null, "Unacknowledged messages"),
+      h("p", { class: "soft" }, "Clients that have not acknowledged their messages. The longest queues come first."),
       sessions.length
         ? h("div", { class: "list" }, h("ul", null, sessions.map(entry)))
-        : h("p", null, "Every client has what it was sent."));
+        : h("p", null, "All clients have acknowledged their messages."));
   }
   return { look, every: 10_000 };
 }
 
 function invited(main) {
   const shown = invitations();
-  update(main, head("/invitations", action("accounts", "Invite somebody", () => invite().then((made) => made && shown.refresh()), "main")));
+  update(main, head("/invitations", action("accounts", "Invite a user", () => invite().then((made) => made && shown.refresh()), "main")));
   main.append(shown.body);
   return {};
 }
 
-const SHOWS = { away: "away", xa: "away for long", dnd: "do not disturb", chat: "wants to talk" };
+const SHOWS = { away: "away", xa: "extended away", dnd: "do not disturb", chat: "free to chat" };
 
-function person(main, jid) {
+function user(main, jid) {
   let account = null, roster = null;
   async function look() {
     // The messages of a large archive are counted once.
@@ -99,7 +99,7 @@ function person(main, jid) {
 
   const client = (client) => h("tr", { "data-key": client.resource },
     h("th", { scope: "row" }, client.resource),
-    h("td", { class: "state-cell" }, client.resumable_until ? "no connection; may come back" : client.available ? SHOWS[client.show] ?? "available" : "connected"),
+    h("td", { class: "state-cell" }, client.resumable_until ? "disconnected, resumable" : client.available ? SHOWS[client.show] ?? "available" : "connected"),
     h("td", null, client.node ?? "–"),
     h("td", { class: "wide" }, client.software ?? "–"),
     h("td", { class: "number" }, count(client.unacknowledged)),
@@ -114,34 +114,34 @@ function person(main, jid) {
   });
 
   const remove = async () => {
-    const text = "The account, its messages, contacts, files and settings are deleted, and its contacts are told. This cannot be undone.";
-    if (await confirm(`Delete ${jid}?`, text, "Delete", "DELETE", at(jid), `${jid} was deleted.`)) location.hash = "#/people";
+    const text = "The account, its messages, contacts, files and settings are deleted, and its contacts are notified. This cannot be undone.";
+    if (await confirm(`Delete ${jid}?`, text, "Delete", "DELETE", at(jid), `${jid} was deleted.`)) location.hash = "#/users";
   };
 
   function draw() {
     const { clients, devices } = account;
     update(main,
-      h("p", null, h("a", { href: "#/people" }, "People")),
+      h("p", null, h("a", { href: "#/users" }, "Users")),
       h("div", { class: "title" },
         h("h1", null, jid),
         may("accounts") && h("div", { class: "buttons" },
           action("accounts", "Password", password),
           account.enabled
-            ? action("accounts", "Disable", () => change({ enabled: false }, "Nobody can log in to it now."))
-            : action("accounts", "Enable", () => change({ enabled: true }, "The account works again.")),
+            ? action("accounts", "Disable", () => change({ enabled: false }, "The account was disabled."))
+            : action("accounts", "Enable", () => change({ enabled: true }, "The account was enabled.")),
           action("accounts", "Delete", remove, "danger"))),
-      !account.enabled && h("p", { class: "error" }, "This account is disabled: nobody can log in to it."),
+      !account.enabled && h("p", { class: "error" }, "This account is disabled. Logins are refused."),
       facts(
-        ["last active", account.last_active ? ago(account.last_active) : "not known"],
-        ["messages that wait", count(account.waiting)],
-        ["messages in the archive", count(account.archived ?? 0)],
+        ["last active", account.last_active ? ago(account.last_active) : "unknown"],
+        ["offline messages", count(account.waiting)],
+        ["archived messages", count(account.archived ?? 0)],
         ["contacts", count(account.contacts)]),
-      h("h2", null, "Connected now"),
+      h("h2", null, "Sessions"),
       clients.length
-        ? table("Clients", ["Client", "State", "Node", "Software", "Unconfirmed", ""], clients.map(client))
+        ? table("Clients", ["Client", "State", "Node", "Software", "Unacknowledged", ""], clients.map(client))
         : h("p", { class: "soft" }, "No client is connected."),
       devices.length > 0 && [
-        h("h2", null, "Devices that stay logged in"),
+        h("h2", null, "Devices with a login token"),
         h("ul", { class: "plain" }, devices.map((device) =>
           h("li", null, [device.software, device.device].filter(Boolean).join(" on ") || "a client without a name",
             h("small", null, `since ${date(device.since)}`)))),
