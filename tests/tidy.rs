@@ -247,3 +247,35 @@ fn names_are_nouns_of_the_field() {
     }
     assert_none(faults);
 }
+
+/// The directories of `node/src`. Each imports only from those before it.
+const NODE_LAYERS: [&str; 5] = ["config", "runtime", "admin", "http", "cli"];
+
+/// The imports in a file of `node/src` that name no permitted layer. `path` is relative to that directory.
+fn upward_imports(path: &str, text: &str) -> Vec<String> {
+    let (layer, _) = path.split_once('/').unwrap_or_default();
+    let permitted = NODE_LAYERS.iter().position(|name| *name == layer).map_or(0, |own| own + 1);
+    // So many `super` lead from this file to the root of the crate.
+    let to_root = "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());
+    let code = text.lines().take_while(|line| *line != "mod tests {").collect::<Vec<_>>().join("\n");
+    let targets = text.split("crate::").skip(1).chain(code.split(&to_root).skip(1));
+    let names = targets.map(|rest| rest.split([':', ';', ' ', ',']).next().unwrap());
+    names.filter(|name| !NODE_LAYERS[..permitted].contains(name)).map(str::to_owned).collect()
+}
+
+#[test]
+fn the_layers_of_node_import_in_one_direction() {
+    const ROOT: [&str; 5] = ["lib.rs", "main.rs", "embedded.rs", "next.rs", "sabotaged.rs"];
+    let text = "use crate::config::Config; use crate::http::Site; use super::super::cli; use crate::Node;";
+    assert_eq!(upward_imports("admin/users.rs", text), ["http", "Node", "cli"]);
+    let mut faults = Vec::new();
+    for (name, text) in sources() {
+        let Some(path) = name.strip_prefix("node/src/").filter(|path| !ROOT.contains(path)) else { continue };
+        if !NODE_LAYERS.iter().any(|layer| path.starts_with(&format!("{layer}/"))) {
+            faults.push(format!("{name}: move it into one of {NODE_LAYERS:?}"));
+        }
+        let advice = format!("each of {NODE_LAYERS:?} imports only from those before it");
+        faults.extend(upward_imports(path, &text).iter().map(|target| format!("{name}: {target}: {advice}")));
+    }
+    assert_none(faults);
+}

@@ -1,30 +1,14 @@
 //! A node: its configuration, its listeners, its metrics and its command line.
+//!
+//! The modules are layers: `config`, `runtime`, `admin`, `http`, `cli`. Each imports only from those before it.
 
-pub mod api;
-pub mod archives;
-pub mod assets;
-mod authpassword;
+mod admin;
 pub mod cli;
 pub mod config;
-mod data_folder;
-mod drain;
-pub mod error;
-mod events;
 mod http;
-mod invitations;
-mod life;
-pub mod listen;
-pub mod log;
-pub mod metrics;
-mod pace;
-mod replaced;
-mod running;
-pub mod setup;
-mod shared;
-pub mod tls;
-mod upload;
-mod users;
+mod runtime;
 
+pub use cli::serve::{Command, Node, Running};
 pub use config::Config;
-pub use error::StartError;
-pub use running::{Command, Node, Running};
+pub use http::assets;
+pub use runtime::error::StartError;

@@ -6,7 +6,7 @@ use clap::{Subcommand, ValueEnum};
 use muster_proto::{archive, datetime};
 
 use super::{ConfigFile, Failure, refused, user};
-use crate::archives::{ArchiveError, ArchiveSize, Archives};
+use crate::admin::archives::{ArchiveError, ArchiveSize, Archives};
 
 #[derive(Subcommand)]
 pub(super) enum Command {

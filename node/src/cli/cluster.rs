@@ -10,7 +10,7 @@ use super::remote::{Remote, escaped};
 use super::serve::is_store_missing;
 use super::user::with_store;
 use super::{ConfigFile, Failure, refused, shell};
-use crate::{data_folder, setup};
+use crate::runtime::{data_dir, setup};
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -108,7 +108,7 @@ fn recover(file: &ConfigFile, is_copy: bool) -> Result<(), Failure> {
         return Err(refused(format!("{} does not exist: restore it first", config.storage.path.display())));
     }
     let mut cluster = setup::cluster(&config).map_err(refused)?;
-    cluster.lock = data_folder::inspect_lock(&config);
+    cluster.lock = data_dir::inspect_lock(&config);
     let removed = with_store(&config, async |storage| {
         admission::recover(&cluster, &*storage.register(), is_copy).await.map_err(refused)
     })?;

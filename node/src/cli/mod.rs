@@ -13,13 +13,11 @@ mod archive;
 mod cluster;
 mod password;
 mod remote;
-mod serve;
+pub(crate) mod serve;
 mod shell;
 mod unix;
 mod up;
 mod user;
-
-pub(crate) use up::{launch, running};
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -27,7 +25,7 @@ use std::process::ExitCode;
 use clap::{Args, Parser, Subcommand};
 
 use crate::config::Config;
-use crate::error::StartError;
+use crate::runtime::error::StartError;
 
 /// The configuration is wrong (EX_USAGE of sysexits.h).
 pub const EXIT_CONFIG: u8 = 64;
@@ -85,7 +83,7 @@ enum Failure {
     #[error("{0}")]
     Config(#[from] crate::config::ConfigError),
     #[error("{0}")]
-    Start(#[from] crate::error::StartError),
+    Start(#[from] crate::runtime::error::StartError),
     #[error("{0}")]
     Refused(String),
 }

@@ -11,8 +11,8 @@ use ureq::unversioned::resolver::DefaultResolver;
 
 use super::unix::UnixConnector;
 use super::{ConfigFile, Failure, refused, shell};
-use crate::api::{PATH, Refusal};
 use crate::config::Config;
+use crate::http::api::{PATH, Refusal};
 
 /// How long a node may take to do something; a drain or a large import takes longest.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(600);

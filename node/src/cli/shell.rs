@@ -1,16 +1,8 @@
 //! Commands that this program shows for a person to copy into a shell.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-/// The path of this program.
-pub(super) fn program() -> PathBuf {
-    let path = std::env::current_exe().unwrap_or_else(|_| "muster".into());
-    // The kernel says this of a program whose file was replaced by a newer build.
-    match path.to_string_lossy().strip_suffix(" (deleted)") {
-        Some(path) => path.into(),
-        None => path,
-    }
-}
+use crate::admin::dev_cluster::program;
 
 /// The command that starts the node of a configuration file.
 pub(super) fn serve(config: &Path) -> String {

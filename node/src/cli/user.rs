@@ -11,10 +11,11 @@ use serde_json::json;
 use super::password::PasswordSource;
 use super::remote::{Remote, escaped};
 use super::{ConfigFile, Failure, refused};
-use crate::api::{NewAccount, Wish};
+use crate::admin::invitations::{self, Links, NewInvitation};
+use crate::admin::users::{self, UserError, Users};
 use crate::config::Config;
-use crate::invitations::{self, Links};
-use crate::users::{self, UserError, Users};
+use crate::http::api::NewAccount;
+use crate::runtime::file_store;
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -80,7 +81,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Remove { jid, file } => remove(&file.load()?, &jid),
         Command::Password { jid, password, file } => set_password(&file.load()?, &jid, password.read()?),
         Command::Invite { name, from, domain, days, file } => {
-            invite(&file.load()?, &Wish { name, from, domain, days })
+            invite(&file.load()?, &NewInvitation { name, from, domain, days })
         }
         Command::List { file } => list(&file.load()?),
         Command::Import { accounts, file } => import(&file.load()?, &accounts),
@@ -117,7 +118,7 @@ fn set_password(config: &Config, jid: &str, password: String) -> Result<(), Fail
     Ok(())
 }
 
-fn invite(config: &Config, wish: &Wish) -> Result<(), Failure> {
+fn invite(config: &Config, wish: &NewInvitation) -> Result<(), Failure> {
     let links: Links = match Remote::find(config)? {
         Some(node) => serde_json::from_value(node.post("/invitations", wish)?.done()?).map_err(refused)?,
         None => with_store(config, async |storage| {
@@ -177,7 +178,7 @@ fn in_store<T>(config: &Config, work: impl AsyncFnOnce(Users) -> Result<T, UserE
     let iterations = config.auth.iterations;
     // The key of a bucket is not read here, so a node deletes the files in a bucket later.
     let in_folder = config.options.upload.as_deref().filter(|upload| upload.bucket.is_none());
-    let files = in_folder.map(|upload| crate::upload::deleter(config, upload));
+    let files = in_folder.map(|upload| file_store::deleter(config, upload));
     with_store(config, async |storage| {
         let host = AccountHost::of_store(storage, config.options.clone(), files);
         work(Users { host, domains, iterations }).await.map_err(refused)

@@ -7,7 +7,7 @@ use muster_proto::authorization::ClusterRoles;
 use serde::{Deserialize, Serialize};
 
 use super::fault::Faults;
-use crate::api::check_tokens;
+use super::tokens;
 
 /// The HTTP API and the dashboard.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ impl Admin {
             let fix = "name a shorter path, such as /run/muster/admin";
             faults.at("admin.socket", "is longer than 107 bytes", fix);
         }
-        if let Some(error) = self.tokens_file.as_deref().and_then(|file| check_tokens(file).err()) {
+        if let Some(error) = self.tokens_file.as_deref().and_then(|file| tokens::check(file).err()) {
             let fix =
                 "write lines such as: grafana read 4f1c… (openssl rand -hex 32), and chmod 600 the file";
             faults.at("admin.tokens_file", format!("cannot be used: {error}"), fix);

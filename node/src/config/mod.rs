@@ -19,6 +19,7 @@ mod service;
 mod settings;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tokens;
 mod upload;
 mod urls;
 

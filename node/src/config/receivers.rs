@@ -2,11 +2,17 @@
 
 use std::path::PathBuf;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use muster_actors::redis_stream;
 use muster_proto::events::{EventKind, Receiver};
 use serde::{Deserialize, Serialize};
 
 use super::fault::Faults;
-use crate::events;
+use super::read_secret;
+
+/// The minimum length of a webhook's key, in bytes.
+const KEY_BYTES_MIN: usize = 24;
 
 /// A program that is told by HTTP what happens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +28,23 @@ pub struct Webhook {
     pub events: Vec<EventKind>,
     /// Those of which accounts, rooms and domains; `*` is all.
     pub addresses: Vec<String>,
+}
+
+impl Webhook {
+    /// Reads the signing key from `secret_file`: base64, with or without the prefix `whsec_`.
+    ///
+    /// # Errors
+    /// The file is not named, cannot be read, or holds a short key.
+    pub(crate) fn key(&self) -> Result<Vec<u8>, String> {
+        let file = self.secret_file.as_deref().ok_or("is missing")?;
+        let text = read_secret(file).map_err(|error| error.to_string())?;
+        let text = String::from_utf8_lossy(&text).trim().to_owned();
+        let key = STANDARD.decode(text.strip_prefix("whsec_").unwrap_or(&text)).unwrap_or_default();
+        if key.len() < KEY_BYTES_MIN {
+            return Err(format!("{} does not hold {KEY_BYTES_MIN} bytes in base64", file.display()));
+        }
+        Ok(key)
+    }
 }
 
 /// A stream of Redis that events are added to.
@@ -58,6 +81,19 @@ impl Default for RedisStream {
     }
 }
 
+impl RedisStream {
+    /// A client for the stream, not yet connected.
+    ///
+    /// # Errors
+    /// The URL or the password file is unusable. The text never contains the password.
+    pub(crate) fn client(&self) -> Result<redis_stream::RedisStream, String> {
+        let password = self.password_file.as_deref().map(read_secret).transpose();
+        let password = password.map_err(|error| error.to_string())?;
+        let password = password.map(|password| String::from_utf8_lossy(&password).trim().to_owned());
+        redis_stream::RedisStream::new(&self.url, password.as_deref(), &self.key, self.length_max)
+    }
+}
+
 /// The events and addresses that each receiver gets.
 pub fn receivers(webhooks: &[Webhook], streams: &[RedisStream]) -> Vec<Receiver> {
     let receiver = |name: &String, kinds: &[EventKind], addresses: &[String]| Receiver {
@@ -76,8 +112,7 @@ pub(super) fn check(webhooks: &[Webhook], streams: &[RedisStream], faults: &mut 
             let fix = "write an address with https://, or http:// and localhost";
             faults.at(&path("url"), "would send messages in the clear, or nowhere", fix);
         }
-        let secret = webhook.secret_file.as_deref().map(events::read_key);
-        if let Some(Err(error)) = secret.or(Some(Err("is missing".to_owned()))) {
+        if let Err(error) = webhook.key() {
             faults.at(
                 &path("secret_file"),
                 error,
@@ -87,7 +122,7 @@ pub(super) fn check(webhooks: &[Webhook], streams: &[RedisStream], faults: &mut 
     }
     for (index, stream) in streams.iter().enumerate() {
         let path = |key: &str| format!("redis_stream.{index}.{key}");
-        if let Err(error) = events::check_stream(stream) {
+        if let Err(error) = stream.client() {
             let fix = "write for example redis://127.0.0.1:6379, or rediss:// for TLS, and name a readable password_file";
             faults.at(&path("url"), error, fix);
         }

@@ -4,10 +4,10 @@ use actix_web::http::header::CACHE_CONTROL;
 use actix_web::web::{Data, Path};
 use actix_web::{HttpRequest, HttpResponse};
 
-use super::asset;
 use super::page::html;
 use super::site::Site;
-use crate::assets::Assets;
+use super::static_file;
+use crate::http::assets::Assets;
 
 /// Scripts come from here only. Pictures and sounds that people send come from anywhere, and a WebSocket may lead to another node.
 const POLICY: &str = "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; style-src 'self' 'unsafe-inline'; \
@@ -41,5 +41,5 @@ pub(super) async fn settings(site: Data<Site>) -> HttpResponse {
 fn find(request: &HttpRequest, name: &str) -> Option<HttpResponse> {
     let is_it = |file: &str| file == name || file.strip_suffix(".gz") == Some(name);
     let (file, bytes) = Assets::installed().chat.iter().find(|(file, _)| is_it(file))?;
-    Some(asset::answer(request, name, bytes, file.len() > name.len(), POLICY))
+    Some(static_file::answer(request, name, bytes, file.len() > name.len(), POLICY))
 }

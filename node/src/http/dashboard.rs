@@ -3,9 +3,9 @@
 use actix_web::web::{Data, Path};
 use actix_web::{HttpRequest, HttpResponse};
 
-use super::asset;
 use super::site::Site;
-use crate::assets::Assets;
+use super::static_file;
+use crate::http::assets::Assets;
 
 /// The page.
 pub(super) async fn page(request: HttpRequest, site: Data<Site>) -> HttpResponse {
@@ -27,5 +27,5 @@ fn answer(request: &HttpRequest, site: &Site, name: &str) -> HttpResponse {
          frame-ancestors 'none'; base-uri 'none'",
         site.others.join(" ")
     );
-    asset::answer(request, name, bytes, false, &policy)
+    static_file::answer(request, name, bytes, false, &policy)
 }

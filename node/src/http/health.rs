@@ -4,8 +4,8 @@ use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::web::Data;
 
-use crate::metrics;
-use crate::shared::Shared;
+use crate::http::state::Shared;
+use crate::runtime::metrics;
 
 /// All metrics.
 pub(crate) async fn metrics(shared: Data<Shared>) -> HttpResponse {

@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use super::page::{escaped, html};
 use super::site::Site;
-use crate::shared::Shared;
+use crate::http::state::Shared;
 
 /// Where people get an app that understands invitations.
 const APPS: &str = "<p>Apps: <a href=\"https://conversations.im\">Conversations</a> (Android), <a href=\"https://monal-im.org\">Monal</a> \

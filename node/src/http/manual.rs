@@ -5,7 +5,7 @@ use actix_web::web::Path;
 use pulldown_cmark::{CowStr, Event, Options, Parser, Tag, TagEnd};
 
 use super::page::html;
-use crate::assets::{Assets, Page};
+use crate::http::assets::{Assets, Page};
 
 /// The list of all pages.
 pub(super) async fn contents() -> HttpResponse {

@@ -1,6 +1,7 @@
 //! HTTP: the services of each listener, their access rules and their paths.
 
-mod asset;
+pub(crate) mod api;
+pub mod assets;
 mod bodies;
 mod bosh;
 mod chat;
@@ -16,6 +17,9 @@ mod places;
 pub(crate) mod probes;
 mod server;
 mod site;
+pub(crate) mod state;
+mod static_file;
+pub(crate) mod upload;
 mod websocket;
 
 use std::io;
@@ -31,12 +35,11 @@ use actix_web::middleware::{DefaultHeaders, Next, from_fn};
 use actix_web::web::{self, Data, ServiceConfig};
 use actix_web::{App, Error, HttpResponse};
 
-use crate::api;
 use crate::config::Service;
-use crate::shared::Shared;
 pub(crate) use connection::Connection;
 pub(crate) use places::Places;
 pub(crate) use site::Site;
+use state::Shared;
 
 /// Bytes that a BOSH request may have beside one large stanza.
 const BOSH_BYTES_MORE: usize = 64 * 1024;

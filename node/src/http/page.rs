@@ -5,7 +5,7 @@ use actix_web::{HttpResponse, Route, guard, web};
 
 use super::Site;
 use crate::config::Service;
-use crate::shared::Shared;
+use crate::http::state::Shared;
 
 const LAYOUT: &str = include_str!("page.html");
 

@@ -16,7 +16,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::health;
-use crate::shared::Shared;
+use crate::http::state::Shared;
 
 /// How long a request may take to come.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(2);

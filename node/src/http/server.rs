@@ -17,7 +17,7 @@ use super::connection::Connection;
 use super::places::Places;
 use super::site::Site;
 use super::{app, http2, websocket};
-use crate::shared::Shared;
+use crate::http::state::Shared;
 
 /// Connections at once to each listener: each takes a descriptor that a client could use. WebSockets count with the clients. One address
 /// has half of them at most.

@@ -19,8 +19,8 @@ use tokio::time::timeout;
 use super::connection::Connection;
 use super::site::{Site, text};
 use crate::config::Service;
-use crate::listen;
-use crate::shared::Shared;
+use crate::http::state::Shared;
+use crate::runtime::listen;
 
 /// Where clients find it.
 pub(super) const PATH: &str = "/xmpp-websocket";

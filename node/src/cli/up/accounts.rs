@@ -3,9 +3,9 @@
 use super::folder::write_secret;
 use super::plan::Plan;
 use super::{Failure, refused};
-use crate::api::NewAccount;
+use crate::admin::users;
 use crate::cli::remote::{Answer, Remote, escaped};
-use crate::users;
+use crate::http::api::NewAccount;
 
 const NAMES: [&str; 3] = ["romeo", "juliet", "admin"];
 

@@ -7,7 +7,6 @@ mod folder;
 mod nodes;
 mod plan;
 mod postgres;
-mod process;
 mod redis;
 mod report;
 
@@ -20,11 +19,11 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::serve::is_store_missing;
 use super::{Failure, refused, shell};
-use crate::{Config, setup};
+use crate::admin::dev_cluster;
+use crate::config::Config;
+use crate::runtime::setup;
 use nodes::Nodes;
-pub(crate) use nodes::launch;
 use plan::Plan;
-pub(crate) use process::running;
 
 /// The `[storage]` section for one file that all nodes share.
 const SQLITE: &str = "[storage]\npath = \"../muster.db\"\n";
@@ -90,12 +89,12 @@ enum Store {
 /// Starts, reports, and waits for Ctrl-C.
 pub(super) fn up(up: &Up) -> Result<(), Failure> {
     let plan = Plan::new(up)?;
-    if let Some(running) = process::any_running(&plan.dir) {
+    if let Some(running) = dev_cluster::any_running(&plan.dir) {
         return Err(refused(format!(
             "a cluster runs in {} already (process {running}). Stop it with `{} down --dir {0}`, or start another one in \
              another folder on other ports: DIR=var/other{} (--dir, --port)",
             plan.dir.display(),
-            shell::word(&shell::program()),
+            shell::word(&dev_cluster::program()),
             plan.free_port().map(|port| format!(" PORT={port}")).unwrap_or_default()
         )));
     }
@@ -122,7 +121,11 @@ pub(super) fn up(up: &Up) -> Result<(), Failure> {
             return Err(failure);
         }
         if up.detach {
-            say!("Stop it with: {} down --dir {}", shell::word(&shell::program()), shell::word(&plan.dir));
+            say!(
+                "Stop it with: {} down --dir {}",
+                shell::word(&dev_cluster::program()),
+                shell::word(&plan.dir)
+            );
             report::print_link(&plan);
             return Ok(());
         }
@@ -142,7 +145,7 @@ pub(super) fn up(up: &Up) -> Result<(), Failure> {
 
 /// Ends every process of the cluster, including nodes that were started again by hand.
 async fn stop(plan: &Plan, nodes: &mut Nodes) {
-    process::stop_all(&plan.dir).await;
+    dev_cluster::stop_all(&plan.dir).await;
     nodes.reap();
 }
 
@@ -201,7 +204,7 @@ pub(super) fn down(down: &Down) -> Result<(), Failure> {
         return Err(refused(format!("{} is not there: nothing was started in it", dir.display())));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(refused)?;
-    let stopped = runtime.block_on(process::stop_all(&dir));
+    let stopped = runtime.block_on(dev_cluster::stop_all(&dir));
     say!("{stopped} processes stopped");
     Ok(())
 }

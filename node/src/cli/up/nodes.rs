@@ -1,16 +1,13 @@
 //! The processes that `muster up` starts and watches.
 
-use std::fs::OpenOptions;
-use std::io;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use super::folder::configure;
 use super::plan::Plan;
-use super::process::any_running;
 use super::{Failure, refused};
+use crate::admin::dev_cluster::{any_running, launch, spawn};
 use crate::cli::shell;
 
 /// How long the cluster may take to become ready, and how much longer for each node: each is a change of the view for all.
@@ -112,22 +109,6 @@ impl Nodes {
             let _ = started.child.wait();
         }
     }
-}
-
-fn spawn(folder: &Path, mut command: Command) -> io::Result<Child> {
-    let out = OpenOptions::new().create(true).append(true).open(folder.join("log"))?;
-    let err = out.try_clone()?;
-    // In a process group of its own, so that Ctrl-C reaches it once, in order, through us.
-    let child = command.stdin(Stdio::null()).stdout(out).stderr(err).process_group(0).spawn()?;
-    std::fs::write(folder.join("pid"), format!("{}\n", child.id()))?;
-    Ok(child)
-}
-
-/// Starts the node whose configuration is in this folder.
-pub(crate) fn launch(folder: &Path) -> io::Result<Child> {
-    let mut command = Command::new(shell::program());
-    command.arg("serve").arg("--config").arg(folder.join("muster.toml"));
-    spawn(folder, command)
 }
 
 fn is_ready(address: std::net::SocketAddr, why: &mut String) -> bool {

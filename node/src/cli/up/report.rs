@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::plan::{NodePlan, Plan};
+use crate::admin::dev_cluster;
 use crate::cli::shell;
 
 /// Prints it.
@@ -46,7 +47,7 @@ pub(super) fn print_link(plan: &Plan) {
 /// How to use the command line, and to start a killed node again.
 fn print_commands(first: &NodePlan, last: &NodePlan) {
     let config = |node: &NodePlan| node.folder.join("muster.toml");
-    let program = shell::program();
+    let program = dev_cluster::program();
     let folder = program.parent().unwrap_or(&program);
     say!("To use the command line in another terminal:");
     say!("  export PATH={}:$PATH MUSTER_CONFIG={}", shell::word(folder), shell::word(&config(first)));

@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::site::{Site, text};
 use super::websocket;
-use crate::shared::Shared;
+use crate::http::state::Shared;
 use body::Body;
 use session::{Call, Session};
 

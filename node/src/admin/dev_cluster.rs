@@ -1,0 +1,109 @@
+//! The processes of a development cluster (`muster up`): starts, finds and ends them.
+
+use std::fs::OpenOptions;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+/// How long a process may take to end by itself.
+const END_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// The folders of servers that end after the nodes.
+const STORES: [&str; 2] = ["redis", "postgres"];
+
+/// Starts a process with its log and its pid file in this directory.
+pub(crate) fn spawn(folder: &Path, mut command: Command) -> io::Result<Child> {
+    let out = OpenOptions::new().create(true).append(true).open(folder.join("log"))?;
+    let err = out.try_clone()?;
+    // In a process group of its own, so that Ctrl-C reaches it once, in order, through us.
+    let child = command.stdin(Stdio::null()).stdout(out).stderr(err).process_group(0).spawn()?;
+    std::fs::write(folder.join("pid"), format!("{}\n", child.id()))?;
+    Ok(child)
+}
+
+/// Starts the node whose configuration is in this folder.
+pub(crate) fn launch(folder: &Path) -> io::Result<Child> {
+    let mut command = Command::new(program());
+    command.arg("serve").arg("--config").arg(folder.join("muster.toml"));
+    spawn(folder, command)
+}
+
+/// The path of this program.
+pub(crate) fn program() -> PathBuf {
+    let path = std::env::current_exe().unwrap_or_else(|_| "muster".into());
+    // The kernel says this of a program whose file was replaced by a newer build.
+    match path.to_string_lossy().strip_suffix(" (deleted)") {
+        Some(path) => path.into(),
+        None => path,
+    }
+}
+
+/// The running processes of a cluster, each with its folder. It does not matter who started them.
+///
+/// A node is identified by its configuration file, so one that was started by hand is found, too. The servers of the
+/// store are identified by their working folders.
+pub(crate) fn running(dir: &Path) -> Vec<(Pid, PathBuf)> {
+    let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
+    let mut found: Vec<_> =
+        pids.filter_map(|pid| Some((Pid::from_raw(pid)?, folder_of(pid, dir)?))).collect();
+    found.sort_by(|(_, one), (_, other)| one.cmp(other));
+    found
+}
+
+/// The folder in `dir` that a process runs for.
+fn folder_of(pid: i32, dir: &Path) -> Option<PathBuf> {
+    let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let command = String::from_utf8_lossy(&command);
+    let cwd = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
+    let folder = if command.starts_with("redis-server") {
+        cwd
+    } else if command.split('\0').next().is_some_and(|program| program.ends_with("/postgres")) {
+        cwd.parent()?.to_path_buf()
+    } else {
+        let mut words = command.split('\0').skip_while(|word| *word != "serve");
+        words.next()?;
+        let config = words.find(|word| word.ends_with("muster.toml"))?;
+        // An option may be joined to its value: `--config=FILE`.
+        let config = config.strip_prefix("--config=").unwrap_or(config);
+        cwd.join(config).parent()?.to_path_buf()
+    };
+    let real = |path: &Path| path.canonicalize().ok();
+    (real(folder.parent()?)? == real(dir)?).then_some(folder)
+}
+
+/// A process of this cluster that runs.
+pub(crate) fn any_running(dir: &Path) -> Option<i32> {
+    running(dir).first().map(|(pid, _)| pid.as_raw_pid())
+}
+
+/// Ends all processes of a cluster, nodes first, and returns how many.
+pub(crate) async fn stop_all(dir: &Path) -> usize {
+    let (stores, nodes): (Vec<_>, Vec<_>) =
+        running(dir).into_iter().partition(|(_, folder)| STORES.iter().any(|store| folder.ends_with(store)));
+    let mut stopped = 0;
+    for group in [nodes, stores] {
+        stopped += stop(group, dir).await;
+    }
+    stopped
+}
+
+/// Returns how many of the processes ended. Those of other users do not.
+async fn stop(mut group: Vec<(Pid, PathBuf)>, dir: &Path) -> usize {
+    group.retain(|(pid, _)| kill_process(*pid, Signal::TERM).is_ok());
+    let deadline = Instant::now() + END_TIME_MAX;
+    for (pid, folder) in &group {
+        while folder_of(pid.as_raw_pid(), dir).is_some() {
+            if Instant::now() >= deadline {
+                let _ = kill_process(*pid, Signal::KILL);
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        let _ = std::fs::remove_file(folder.join("pid"));
+    }
+    group.len()
+}

@@ -1,0 +1,169 @@
+//! Invitations that an operator makes, through a node or straight in the store.
+
+use jid::BareJid;
+use muster_actors::storage::{Batch, Storage};
+use muster_proto::datetime;
+use muster_proto::features::account;
+use muster_proto::invitations::{Invitation, OPEN_OF_ADMIN_MAX, Token};
+use muster_proto::machine::Timestamp;
+use muster_proto::options::{Domain, Options};
+use muster_proto::store::{Collection, Key, Query, Reply, StoreError, Write, collection};
+use serde::{Deserialize, Serialize};
+
+use crate::admin::users::UserError;
+
+const DAY: u64 = 24 * 60 * 60 * 1_000;
+/// Longest life of an invitation, in days.
+const DAYS_MAX: u16 = 365;
+
+/// The request for an invitation.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct NewInvitation {
+    /// The user name that the newcomer gets.
+    pub name: Option<String>,
+    /// The account that becomes a contact of the newcomer.
+    pub from: Option<String>,
+    /// The domain, if there are several.
+    pub domain: Option<String>,
+    /// Days for which it is valid.
+    pub days: u16,
+}
+
+/// The links of an invitation.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Links {
+    /// For apps.
+    pub uri: String,
+    /// For everybody, if the domain has a web page.
+    pub page: Option<String>,
+    /// Until when they are valid.
+    pub expires: String,
+}
+
+/// Makes an invitation to have an account. It ends when its `issuer`, an administrator, loses access.
+///
+/// # Errors
+/// It names no domain or account of the configuration, or an account that exists.
+pub(crate) async fn make(
+    storage: &dyn Storage,
+    options: &Options,
+    wish: &NewInvitation,
+    issuer: Option<&BareJid>,
+) -> Result<Links, UserError> {
+    let (domain, owner, name) = addresses(options, wish)?;
+    for (jid, must_exist) in [(name.as_ref(), false), (wish.from.is_some().then_some(&owner), true)] {
+        let Some(jid) = jid else { continue };
+        match (account::exists(&storage.query(account::look_up(jid)).await?), must_exist) {
+            (true, false) => return Err(UserError::Exists(jid.clone())),
+            (false, true) => return Err(UserError::Unknown(jid.clone())),
+            _ => {}
+        }
+    }
+    let now = muster_actors::now();
+    let invitation = Invitation {
+        expires: Timestamp(now.0 + u64::from(wish.days.clamp(1, DAYS_MAX)) * DAY),
+        account: true,
+        contact: wish.from.is_some(),
+        name: name.map(|name| name.to_string()),
+        used_by: None,
+        resource: Some(String::new()),
+    };
+    let token = Token::new(owner, rand::random());
+    let mut writes = forget_old(storage, collection::INVITATIONS, &token.owner, now).await?;
+    writes.extend(invitation.creation(&token));
+    if let Some(issuer) = issuer {
+        let issued = Key::new(collection::ISSUED_INVITATIONS, issuer.as_str());
+        writes.extend(forget_old(storage, collection::ISSUED_INVITATIONS, issuer, now).await?);
+        writes.push(Write::SetField(issued, token.path(), invitation.to_json()));
+    }
+    storage.write(Batch::unfenced(writes)).await?;
+    let (uri, page) = (invitation.uri(&token), token.web_page(domain));
+    Ok(Links { uri, page, expires: datetime::stamp(invitation.expires) })
+}
+
+/// The domain of a new invitation, its owner, and the address that it reserves.
+pub(crate) fn addresses<'a>(
+    options: &'a Options,
+    wish: &NewInvitation,
+) -> Result<(&'a Domain, BareJid, Option<BareJid>), UserError> {
+    let owner = match &wish.from {
+        Some(from) => account(from, options)?,
+        None => {
+            BareJid::new(&domain(wish, options)?.name).map_err(|error| malformed("the domain", &error))?
+        }
+    };
+    let domain = options.domain(owner.domain().as_str());
+    let domain = domain.ok_or_else(|| UserError::Domain(owner.domain().to_string()))?;
+    let name = match &wish.name {
+        Some(name) => Some(BareJid::of(name, &domain.name).map_err(|error| malformed(name, &error))?),
+        None => None,
+    };
+    Ok((domain, owner, name))
+}
+
+/// The valid and the used invitations of an account or a domain, without those that have expired.
+pub(crate) async fn list(
+    storage: &dyn Storage,
+    owner: &BareJid,
+) -> Result<Vec<(Token, Invitation)>, StoreError> {
+    let key = Key::new(collection::INVITATIONS, owner.as_str());
+    let Reply::Map(fields) = storage.query(Query::Map(key)).await? else { return Ok(vec![]) };
+    let now = muster_actors::now();
+    let read = |(id, json): (String, Vec<u8>)| {
+        let invitation = Invitation::read(&json).filter(|invitation| invitation.expires > now)?;
+        Some((Token { owner: owner.clone(), id }, invitation))
+    };
+    Ok(fields.into_iter().filter_map(read).collect())
+}
+
+/// Finds the invitation of a token in one of these domains.
+pub(crate) async fn find(
+    storage: &dyn Storage,
+    domains: &[String],
+    token: &str,
+) -> Result<Option<(Token, Invitation)>, StoreError> {
+    for token in domains.iter().filter_map(|domain| Token::parse(token, domain)) {
+        let found = storage.query(Query::Field(token.key(), token.id.clone())).await?;
+        let Reply::Document(Some(json)) = found else { continue };
+        return Ok(Some((token, Invitation::read(&json).unwrap_or_default())));
+    }
+    Ok(None)
+}
+
+/// Removes what has expired.
+async fn forget_old(
+    storage: &dyn Storage,
+    collection: Collection,
+    owner: &BareJid,
+    now: Timestamp,
+) -> Result<Vec<Write>, UserError> {
+    let key = Key::new(collection, owner.as_str());
+    let Reply::Map(fields) = storage.query(Query::Map(key.clone())).await? else { return Ok(vec![]) };
+    let is_old = |json: &[u8]| Invitation::read(json).is_none_or(|invitation| invitation.expires <= now);
+    let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, json)| is_old(json));
+    if open.len() >= OPEN_OF_ADMIN_MAX {
+        return Err(UserError::TooMany(owner.clone(), open.len()));
+    }
+    Ok(old.into_iter().map(|(id, _)| Write::RemoveField(key.clone(), id)).collect())
+}
+
+fn malformed(text: &str, error: &jid::Error) -> UserError {
+    UserError::Jid(text.to_owned(), format!(" ({error})"))
+}
+
+fn account(text: &str, options: &Options) -> Result<BareJid, UserError> {
+    let jid = BareJid::new(text).map_err(|error| malformed(text, &error))?;
+    match (jid.node(), options.domain(jid.domain().as_str())) {
+        (Some(_), Some(_)) => Ok(jid),
+        (None, _) => Err(UserError::Jid(text.to_owned(), String::new())),
+        (_, None) => Err(UserError::Domain(jid.domain().to_string())),
+    }
+}
+
+fn domain<'a>(wish: &NewInvitation, options: &'a Options) -> Result<&'a Domain, UserError> {
+    match (&wish.domain, options.domains.as_slice()) {
+        (None, [only]) => Ok(only),
+        (None, _) => Err(UserError::WhichDomain),
+        (Some(name), _) => options.domain(name).ok_or_else(|| UserError::Domain(name.clone())),
+    }
+}

@@ -1,0 +1,183 @@
+//! Recent events of the cluster's nodes, as this node has observed them.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use muster_actors::System;
+use muster_cluster::{Incarnation, LinkStatus, MemberStatus, State};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::AdminState;
+
+/// The interval between two checks of the members.
+const STEP: Duration = Duration::from_millis(200);
+/// The number of remembered events.
+const EVENTS_MAX: usize = 100;
+
+/// An event of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Event {
+    /// The time, in milliseconds since 1970.
+    pub(crate) at: u64,
+    pub(crate) node: String,
+    /// Distinguishes two runs of a node.
+    pub(crate) incarnation: u64,
+    pub(crate) what: What,
+    /// The duration in milliseconds: from the loss of the link until other nodes had taken over, or until all slots had
+    /// moved. `None`: it is not finished.
+    pub(crate) took_ms: Option<u64>,
+}
+
+/// The kind of an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum What {
+    /// The node received its slots.
+    Joined,
+    /// The node hands over its slots.
+    Drains,
+    /// The node stopped in order.
+    Left,
+    /// The node died, and other nodes took over its slots.
+    Failed,
+}
+
+/// The last events, oldest first.
+#[derive(Default)]
+pub(crate) struct Events(Mutex<VecDeque<Event>>);
+
+/// The last observed state of a member.
+#[derive(Clone, Copy)]
+struct Seen {
+    incarnation: Incarnation,
+    state: State,
+    lost: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Watch {
+    seen: HashMap<String, Seen>,
+    /// When the present move of slots started.
+    moving: Option<Instant>,
+}
+
+/// Observes the members as long as the node runs.
+pub(crate) async fn follow(system: System, state: Arc<AdminState>) {
+    let mut watch = Watch::default();
+    let mut tick = tokio::time::interval(STEP);
+    loop {
+        tick.tick().await;
+        let fresh: Vec<_> = system.members().iter().filter_map(|member| watch.look(member)).collect();
+        if !fresh.is_empty() {
+            watch.moving = Some(Instant::now());
+            state.events.add(fresh);
+        }
+        if let Some(since) = watch.moving.filter(|since| since.elapsed() > STEP && system.slots_moving() == 0)
+        {
+            watch.moving = None;
+            state.events.moved(since.elapsed());
+        }
+    }
+}
+
+impl Watch {
+    fn look(&mut self, member: &MemberStatus) -> Option<Event> {
+        let now = Instant::now();
+        let (node, state) = (member.member.node.to_string(), member.member.state);
+        let is_lost = member.link == LinkStatus::Lost;
+        let before = self.seen.get(&node).copied();
+        let lost = is_lost.then(|| before.and_then(|before| before.lost).unwrap_or(now));
+        let incarnation = member.member.incarnation;
+        self.seen.insert(node.clone(), Seen { incarnation, state, lost });
+        // Members that exist when this node starts are not new.
+        let before = before?;
+        if before.state == state && before.incarnation == incarnation {
+            return None;
+        }
+        let (what, took) = match (before.state, state) {
+            (_, State::Up) => (What::Joined, None),
+            (_, State::Draining) => (What::Drains, None),
+            (State::Up, State::Down) => {
+                (What::Failed, Some(before.lost.map_or(STEP, |lost| now.duration_since(lost))))
+            }
+            (State::Draining, State::Down) => (What::Left, Some(Duration::ZERO)),
+            _ => return None,
+        };
+        let at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Some(Event { at: millis(at), node, incarnation: incarnation.0, what, took_ms: took.map(millis) })
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Events {
+    fn events(&self) -> MutexGuard<'_, VecDeque<Event>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add(&self, fresh: Vec<Event>) {
+        let mut events = self.events();
+        events.extend(fresh);
+        let surplus = events.len().saturating_sub(EVENTS_MAX);
+        events.drain(..surplus);
+    }
+
+    /// All slots have arrived.
+    fn moved(&self, took: Duration) {
+        for event in self.events().iter_mut().filter(|event| event.took_ms.is_none()) {
+            event.took_ms = Some(millis(took));
+        }
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        serde_json::to_value(&*self.events()).unwrap_or_default()
+    }
+}
+
+/// The events that several nodes have observed, each once, newest first. The longest duration counts.
+pub(crate) fn merged(answers: Vec<(String, Value)>) -> Vec<Event> {
+    let mut all: Vec<Event> = Vec::new();
+    for event in answers
+        .into_iter()
+        .flat_map(|(_, seen)| serde_json::from_value::<Vec<Event>>(seen).unwrap_or_default())
+    {
+        let is_it = |other: &&mut Event| {
+            (&other.node, other.incarnation, other.what) == (&event.node, event.incarnation, event.what)
+        };
+        match all.iter_mut().find(is_it) {
+            Some(known) => {
+                known.at = known.at.min(event.at);
+                known.took_ms = known.took_ms.zip(event.took_ms).map(|(one, other)| one.max(other));
+            }
+            None => all.push(event),
+        }
+    }
+    all.sort_by_key(|event| std::cmp::Reverse(event.at));
+    all.truncate(EVENTS_MAX);
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_several_nodes_saw_is_one_event() {
+        let event = |at, node: &str, took_ms| Event {
+            at,
+            node: node.into(),
+            incarnation: 7,
+            what: What::Failed,
+            took_ms,
+        };
+        let seen = |events: Vec<Event>| (String::new(), serde_json::to_value(events).unwrap());
+        let one = seen(vec![event(1_000, "a", Some(900)), event(5_000, "b", Some(100))]);
+        let other = seen(vec![event(1_100, "a", Some(1_200))]);
+        let all = merged(vec![one, other, ("c".into(), Value::Null)]);
+        assert_eq!(all, [event(5_000, "b", Some(100)), event(1_000, "a", Some(1_200))]);
+    }
+}

@@ -1,0 +1,25 @@
+//! Administrative operations and the state of the dashboard. The HTTP API and the command line both call them.
+
+pub(crate) mod archives;
+mod auth_password;
+pub(crate) mod dev_cluster;
+pub(crate) mod health;
+pub(crate) mod invitations;
+pub(crate) mod member_events;
+pub(crate) mod rpc;
+pub(crate) mod sessions;
+pub(crate) mod settings;
+pub(crate) mod traffic;
+pub(crate) mod users;
+pub(crate) mod waiting;
+
+/// What one node remembers for administrators.
+#[derive(Default)]
+pub(crate) struct AdminState {
+    /// The metrics of the last hour.
+    traffic: traffic::Traffic,
+    /// Recent events of the cluster's members.
+    events: member_events::Events,
+    /// The sessions of the dashboard.
+    pub(crate) sessions: sessions::SessionStore,
+}

@@ -1,0 +1,115 @@
+//! Questions between nodes, so that each node can show the whole cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_actors::System;
+use muster_cluster::State;
+use serde_json::Value;
+
+use super::waiting::Waiting;
+use super::{AdminState, health, member_events, settings, traffic};
+use crate::config::Config;
+use crate::runtime::drain;
+
+/// A question between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Topic {
+    Events,
+    Traffic,
+    Health,
+    Settings,
+    Waiting,
+    Drain,
+    Return,
+    /// A session of the dashboard has ended.
+    Logout,
+}
+
+impl Topic {
+    const ALL: [Self; 8] = [
+        Self::Events,
+        Self::Traffic,
+        Self::Health,
+        Self::Settings,
+        Self::Waiting,
+        Self::Drain,
+        Self::Return,
+        Self::Logout,
+    ];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Events => "events",
+            Self::Traffic => "traffic",
+            Self::Health => "health",
+            Self::Settings => "settings",
+            Self::Waiting => "waiting",
+            Self::Drain => "drain",
+            Self::Return => "return",
+            Self::Logout => "logout",
+        }
+    }
+}
+
+/// Records the figures of this node, and answers the questions of all nodes.
+pub(crate) async fn answer_nodes(system: System, state: Arc<AdminState>, config: Config) {
+    actix_rt::spawn(traffic::sample(state.clone()));
+    actix_rt::spawn(member_events::follow(system.clone(), state.clone()));
+    let waiting = Arc::new(Waiting::default());
+    let mut questions = system.questions();
+    while let Some(question) = questions.recv().await {
+        let topic = Topic::ALL.into_iter().find(|topic| topic.name() == &*question.text);
+        let answer = match topic {
+            Some(Topic::Events) => state.events.to_json(),
+            Some(Topic::Traffic) => state.traffic.to_json(),
+            Some(Topic::Health) => health::of_node(&system, &config),
+            Some(Topic::Settings) => settings::of_node(&config),
+            Some(Topic::Waiting) => {
+                actix_rt::spawn(waiting.clone().answer(system.clone(), question));
+                continue;
+            }
+            Some(Topic::Drain) => {
+                let (system, node) = (system.clone(), config.node.clone());
+                actix_rt::spawn(async move {
+                    if drain::drain(&system, &node).await.is_err() {
+                        tracing::warn!("the drain takes longer than node.drain_seconds_max");
+                    }
+                });
+                Value::Null
+            }
+            Some(Topic::Return) => {
+                let system = system.clone();
+                actix_rt::spawn(async move {
+                    if let Err(error) = system.come_back().await {
+                        tracing::warn!(%error, "the drain could not be ended");
+                    }
+                });
+                Value::Null
+            }
+            Some(Topic::Logout) => {
+                state.sessions.clear_cache();
+                Value::Null
+            }
+            // A newer node can ask questions that this version does not know.
+            None => Value::Null,
+        };
+        question.answer(answer.to_string());
+    }
+}
+
+/// The answers of all running nodes, each with the node's name; `Null` if there is no answer.
+pub(crate) async fn ask_all(system: &System, topic: Topic) -> Vec<(String, Value)> {
+    /// The maximum delay that a node which has just died causes.
+    const TIME_MAX: Duration = Duration::from_secs(2);
+    let members = system.members().into_iter().map(|seen| seen.member);
+    let asked = members.filter(|member| member.state != State::Down).map(|member| async move {
+        let answer =
+            tokio::time::timeout(TIME_MAX, system.ask_node(member.incarnation.0, topic.name())).await;
+        let answer = answer.ok().and_then(Result::ok);
+        let answer = answer.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or(Value::Null);
+        (member.node.to_string(), answer)
+    });
+    join_all(asked).await
+}

@@ -1,0 +1,251 @@
+//! Sessions of the dashboard. They are in the store, so a session that ends is invalid on all nodes at once.
+//!
+//! Administrators need the dashboard most while the store is unavailable. For that time each node caches the sessions
+//! that it has served lately.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jid::BareJid;
+use muster_actors::storage::{Batch, Storage};
+use muster_proto::features::account;
+use muster_proto::machine::Timestamp;
+use muster_proto::store::{Query, Reply, StoreError, Write};
+use openssl::sha::sha256;
+use serde::{Deserialize, Serialize};
+
+/// The time until an administrator has to log in again, in seconds.
+pub(crate) const SESSION_SECONDS: u32 = 8 * 60 * 60;
+/// The number of sessions of one account. A further login ends the oldest session.
+const SESSIONS_MAX: usize = 32;
+/// The time for which a session stays in the cache after its last request, in milliseconds.
+const CACHE_MILLIS: u64 = 5 * 60 * 1_000;
+/// The number of cached sessions. A further one replaces the least recently used.
+const CACHED_MAX: usize = 1_024;
+
+/// The content of the cookie. The store has only a hash of it.
+#[derive(Clone)]
+pub(crate) struct SessionToken {
+    pub(crate) account: BareJid,
+    secret: [u8; 32],
+}
+
+impl SessionToken {
+    pub(crate) fn new(account: BareJid) -> Self {
+        Self { account, secret: rand::random() }
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (account, secret) = text.split_once('.')?;
+        let account = String::from_utf8(URL_SAFE_NO_PAD.decode(account).ok()?).ok()?;
+        let secret = URL_SAFE_NO_PAD.decode(secret).ok()?.try_into().ok()?;
+        Some(Self { account: BareJid::new(&account).ok()?, secret })
+    }
+
+    /// The value that the dashboard must send with each change.
+    pub(crate) fn csrf(&self) -> String {
+        self.hash(b"csrf")
+    }
+
+    fn id(&self) -> String {
+        self.hash(b"id")
+    }
+
+    /// A hash of the answer to [`account::look_up`]. `None`: the account does not exist.
+    fn fingerprint(&self, credentials: &Reply) -> Option<String> {
+        let Reply::Document(Some(stored)) = credentials else { return None };
+        Some(self.hash(stored))
+    }
+
+    fn hash(&self, bytes: &[u8]) -> String {
+        let account = sha256(self.account.as_str().as_bytes());
+        URL_SAFE_NO_PAD.encode(sha256(&[account, sha256(bytes), self.secret].concat()))
+    }
+}
+
+impl fmt::Display for SessionToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", URL_SAFE_NO_PAD.encode(self.account.as_str()), URL_SAFE_NO_PAD.encode(self.secret))
+    }
+}
+
+/// A stored session.
+#[derive(Clone, Serialize, Deserialize)]
+struct Session {
+    expires: Timestamp,
+    /// The fingerprint of the credentials at login. It also ends a session whose login overlapped a change of password.
+    credentials: Option<String>,
+}
+
+/// The state of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Validity {
+    /// The store has the session.
+    Confirmed,
+    /// The store is unavailable, and the cache has the session.
+    Cached,
+    /// The session has ended, or is unknown.
+    Ended,
+}
+
+/// Begins, checks and ends sessions.
+#[derive(Default)]
+pub(crate) struct SessionStore {
+    /// Sessions by id, each with the time of its last request.
+    cache: Mutex<HashMap<String, (Session, Timestamp)>>,
+}
+
+impl SessionStore {
+    /// Begins a session. `credentials` is the answer to [`account::look_up`] that the password was checked against.
+    /// While the store is unavailable, the session exists only in the cache.
+    pub(crate) async fn begin(
+        &self,
+        storage: &dyn Storage,
+        token: &SessionToken,
+        credentials: &Reply,
+        now: Timestamp,
+    ) -> Result<(), StoreError> {
+        let expires = Timestamp(now.0 + u64::from(SESSION_SECONDS) * 1_000);
+        let session = Session { expires, credentials: token.fingerprint(credentials) };
+        let key = || account::dashboard_sessions(&token.account);
+        match storage.query(Query::Map(key())).await {
+            Err(StoreError::Away(_)) => {}
+            reply => {
+                let mut others = if let Reply::Map(fields) = reply? { fields } else { vec![] };
+                others.sort_by_cached_key(|(_, json)| Reverse(read(json).map(|other| other.expires)));
+                let oldest = others.into_iter().skip(SESSIONS_MAX - 1);
+                let mut writes: Vec<_> = oldest.map(|(id, _)| Write::RemoveField(key(), id)).collect();
+                let json = serde_json::to_vec(&session).expect("a session is text and a number");
+                writes.push(Write::SetField(key(), token.id(), json));
+                storage.write(Batch::unfenced(writes)).await?;
+            }
+        }
+        self.remember(token.id(), session, now);
+        Ok(())
+    }
+
+    /// Checks the session of a request.
+    pub(crate) async fn check(
+        &self,
+        storage: &dyn Storage,
+        token: &SessionToken,
+        now: Timestamp,
+    ) -> Result<Validity, StoreError> {
+        let id = token.id();
+        let stored = storage.query(Query::Field(account::dashboard_sessions(&token.account), id.clone()));
+        let credentials = token.fingerprint(&storage.query(account::look_up(&token.account)).await?);
+        let (session, validity) = match stored.await {
+            Ok(Reply::Document(Some(json))) => (read(&json), Validity::Confirmed),
+            Ok(_) => (None, Validity::Ended),
+            Err(StoreError::Away(_)) => {
+                let cached = self.cache().get(&id).cloned().filter(|(_, used)| now.0 < used.0 + CACHE_MILLIS);
+                (cached.map(|(session, _)| session), Validity::Cached)
+            }
+            Err(error) => return Err(error),
+        };
+        let is_valid =
+            |it: &Session| it.expires > now && credentials.is_some() && it.credentials == credentials;
+        let Some(session) = session.filter(is_valid) else {
+            self.cache().remove(&id);
+            return Ok(Validity::Ended);
+        };
+        self.remember(id, session, now);
+        Ok(validity)
+    }
+
+    /// Ends a session. Afterwards all nodes must clear their caches.
+    pub(crate) async fn end(&self, storage: &dyn Storage, token: &SessionToken) -> Result<(), StoreError> {
+        self.cache().remove(&token.id());
+        let removal = Write::RemoveField(account::dashboard_sessions(&token.account), token.id());
+        storage.write(Batch::unfenced(vec![removal])).await
+    }
+
+    /// Clears the cache. Each valid session returns to it with its next request.
+    pub(crate) fn clear_cache(&self) {
+        self.cache().clear();
+    }
+
+    fn remember(&self, id: String, session: Session, now: Timestamp) {
+        let mut cache = self.cache();
+        cache.insert(id, (session, now));
+        if cache.len() > CACHED_MAX
+            && let Some(oldest) = cache.iter().min_by_key(|(_, (_, used))| *used).map(|(id, _)| id.clone())
+        {
+            cache.remove(&oldest);
+        }
+    }
+
+    fn cache(&self) -> MutexGuard<'_, HashMap<String, (Session, Timestamp)>> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn read(json: &[u8]) -> Option<Session> {
+    serde_json::from_slice(json).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use muster_actors::storage::{CredentialCache, Memory, Remembered};
+
+    use super::*;
+
+    const NOW: Timestamp = Timestamp(1_000);
+
+    fn admin() -> BareJid {
+        BareJid::new("admin@capulet.lit").unwrap()
+    }
+
+    async fn storage() -> CredentialCache {
+        let limits = Remembered { accounts_max: 10, time_max: Duration::MAX };
+        let storage = CredentialCache::new(Arc::new(Memory::default()), limits);
+        let account = Write::Put(account::look_up(&admin()).key().clone(), b"{}".to_vec());
+        storage.write(Batch::unfenced(vec![account])).await.unwrap();
+        storage
+    }
+
+    async fn log_in(node: &SessionStore, storage: &dyn Storage, now: Timestamp) -> SessionToken {
+        let (token, credentials) =
+            (SessionToken::new(admin()), storage.query(account::look_up(&admin())).await);
+        node.begin(storage, &token, &credentials.unwrap(), now).await.unwrap();
+        token
+    }
+
+    #[tokio::test]
+    async fn a_session_begins_and_ends_on_all_nodes() {
+        let (storage, one, other) = (storage().await, SessionStore::default(), SessionStore::default());
+        let check = async |token, now| other.check(&storage, token, now).await.unwrap();
+        let (token, oldest) = (log_in(&one, &storage, NOW).await, log_in(&one, &storage, Timestamp(0)).await);
+        for _ in 1..SESSIONS_MAX {
+            log_in(&one, &storage, NOW).await;
+        }
+        assert_eq!(check(&oldest, NOW).await, Validity::Ended);
+        assert_eq!(
+            check(&token, Timestamp(NOW.0 + u64::from(SESSION_SECONDS) * 1_000)).await,
+            Validity::Ended
+        );
+        assert_eq!(check(&token, NOW).await, Validity::Confirmed);
+        one.end(&storage, &token).await.unwrap();
+        assert_eq!(check(&token, NOW).await, Validity::Ended);
+    }
+
+    #[tokio::test]
+    async fn only_sessions_in_use_work_while_the_store_is_unavailable() {
+        let (storage, node) = (storage().await, SessionStore::default());
+        let check = async |token, now| node.check(&storage, token, now).await.unwrap();
+        let (before, ended) = (log_in(&node, &storage, NOW).await, log_in(&node, &storage, NOW).await);
+        node.end(&storage, &ended).await.unwrap();
+        storage.close().await;
+        let during = log_in(&node, &storage, NOW).await;
+        assert_eq!([check(&before, NOW).await, check(&during, NOW).await], [Validity::Cached; 2]);
+        assert_eq!(check(&ended, NOW).await, Validity::Ended);
+        assert_eq!(check(&before, Timestamp(NOW.0 + CACHE_MILLIS)).await, Validity::Ended);
+    }
+}

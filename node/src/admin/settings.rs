@@ -1,0 +1,105 @@
+//! The settings of all nodes with their sources, side by side.
+
+use std::collections::HashMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::config::{Config, Setting, Source};
+
+/// Sections that should be the same at all nodes.
+const COMMON: [&str; 7] =
+    ["admin.admins", "admin.viewers", "archive.", "component.", "domain.", "limits.", "rooms."];
+/// Keys in them that name places of one machine.
+const OWN: [&str; 2] = [".secret_file", ".web_url"];
+
+/// The answer of a node.
+#[derive(Serialize, Deserialize)]
+struct OfNode {
+    file: String,
+    settings: Vec<Setting>,
+}
+
+/// A setting of the cluster.
+#[derive(Debug, PartialEq, Serialize)]
+struct Merged {
+    key: String,
+    /// One entry if all nodes agree.
+    values: Vec<Of>,
+}
+
+/// A value with the nodes that have it.
+#[derive(Debug, PartialEq, Serialize)]
+struct Of {
+    value: Value,
+    source: Source,
+    place: Option<String>,
+    nodes: Vec<String>,
+}
+
+pub(crate) fn of_node(config: &Config) -> Value {
+    json!({ "file": config.file.display().to_string(), "settings": config.settings })
+}
+
+/// A hash of the settings that should be the same at all nodes.
+pub(crate) fn fingerprint(config: &Config) -> String {
+    let is_common = |setting: &&Setting| {
+        let key = setting.key.as_str();
+        COMMON.iter().any(|section| key.starts_with(section)) && !OWN.iter().any(|name| key.ends_with(name))
+    };
+    let common = config.settings.iter().filter(is_common).map(|setting| (&setting.key, &setting.value));
+    let hash = openssl::sha::sha256(json!(common.collect::<Vec<_>>()).to_string().as_bytes());
+    hash[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Joins equal values. The settings stay in the order of the first node.
+fn merged(nodes: impl Iterator<Item = (String, Vec<Setting>)>) -> Vec<Merged> {
+    let (mut all, mut places) = (Vec::<Merged>::new(), HashMap::new());
+    for (node, settings) in nodes {
+        for Setting { key, value, source, place } in settings {
+            let index = *places.entry(key.clone()).or_insert(all.len());
+            if index == all.len() {
+                all.push(Merged { key, values: vec![] });
+            }
+            let values = &mut all[index].values;
+            match values.iter_mut().find(|of| of.value == value && of.source == source) {
+                Some(of) => of.nodes.push(node.clone()),
+                None => values.push(Of { value, source, place, nodes: vec![node.clone()] }),
+            }
+        }
+    }
+    all
+}
+
+/// Merges the answers of all nodes.
+pub(crate) fn of_cluster(answers: Vec<(String, Value)>) -> Value {
+    let read = |(node, answer)| Some((node, serde_json::from_value::<OfNode>(answer).ok()?));
+    let nodes: Vec<_> = answers.into_iter().filter_map(read).collect();
+    let files: serde_json::Map<_, _> =
+        nodes.iter().map(|(node, of)| (node.clone(), of.file.as_str().into())).collect();
+    let settings = merged(nodes.into_iter().map(|(node, of)| (node, of.settings)));
+    json!({ "files": files, "settings": settings })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_that_agree_are_one_entry() {
+        let setting = |key: &str, value: i32, line: u8| Setting {
+            key: key.to_owned(),
+            value: value.into(),
+            source: Source::File,
+            place: Some(format!("line {line}")),
+        };
+        let nodes = [
+            ("a".to_owned(), vec![setting("node.weight", 100, 2), setting("limits.depth_max", 64, 9)]),
+            ("b".to_owned(), vec![setting("node.weight", 200, 2), setting("limits.depth_max", 64, 7)]),
+        ];
+        let seen = merged(nodes.into_iter());
+        let nodes = |index: usize| seen[index].values.iter().map(|of| of.nodes.join(" ")).collect::<Vec<_>>();
+        assert_eq!((seen[0].key.as_str(), nodes(0)), ("node.weight", vec!["a".into(), "b".into()]));
+        assert_eq!((seen[1].key.as_str(), nodes(1)), ("limits.depth_max", vec!["a b".into()]));
+    }
+}

@@ -1,0 +1,130 @@
+//! Figures of the last hour of this node, from the counters of `/metrics`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+use super::AdminState;
+use crate::runtime::metrics;
+
+/// The interval between two samples.
+const STEP: Duration = Duration::from_secs(10);
+/// The number of samples in an hour.
+const SAMPLES: usize = 360;
+
+/// The calculation of a figure from a metric.
+#[derive(Clone, Copy)]
+enum Figure {
+    /// The value itself.
+    Level,
+    /// Its increase in a second.
+    Rate,
+}
+
+/// The figures: name, metric with label, and calculation.
+const FIGURES: [(&str, &str, Figure); 13] = [
+    ("messages", "muster_stanzas_total{kind=\"message\"", Figure::Rate),
+    ("presences", "muster_stanzas_total{kind=\"presence\"", Figure::Rate),
+    ("requests", "muster_stanzas_total{kind=\"iq\"", Figure::Rate),
+    ("log_ins", "muster_log_ins_total", Figure::Rate),
+    ("log_in_failures", "muster_log_in_failures_total", Figure::Rate),
+    ("refused", "muster_refused_total", Figure::Rate),
+    ("store_requests", "muster_storage_seconds_count", Figure::Rate),
+    ("store_seconds", "muster_storage_seconds_sum", Figure::Rate),
+    ("store_errors", "muster_storage_errors_total", Figure::Rate),
+    ("link_bytes", "muster_link_bytes_total", Figure::Rate),
+    ("cpu", "process_cpu_seconds_total", Figure::Rate),
+    ("memory", "process_resident_memory_bytes", Figure::Level),
+    ("connections", "muster_connections", Figure::Level),
+];
+
+/// The samples of the last hour, oldest first.
+#[derive(Default)]
+pub(crate) struct Traffic(Mutex<History>);
+
+#[derive(Default)]
+struct History {
+    /// When the last sample was taken, in seconds since 1970.
+    at: u64,
+    last: BTreeMap<&'static str, f64>,
+    samples: VecDeque<[f32; FIGURES.len()]>,
+}
+
+/// Takes samples as long as the node runs.
+pub(crate) async fn sample(state: Arc<AdminState>) {
+    let mut tick = tokio::time::interval(STEP);
+    loop {
+        tick.tick().await;
+        state.traffic.add(&metrics::render());
+    }
+}
+
+/// The sum of all series of a metric. `name` may end within the labels.
+fn sum(text: &str, name: &str) -> f64 {
+    let value = |line: &str| {
+        let rest = line.strip_prefix(name)?;
+        let is_it = name.contains('{') || rest.starts_with([' ', '{']);
+        is_it.then(|| rest.rsplit_once(' ')?.1.parse::<f64>().ok())?
+    };
+    text.lines().filter_map(value).sum()
+}
+
+impl Traffic {
+    #[allow(clippy::cast_possible_truncation)] // a drawing needs no more digits
+    fn add(&self, text: &str) {
+        let mut history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_first = history.last.is_empty();
+        let mut figures = [0.0; FIGURES.len()];
+        for ((name, metric, how), figure) in FIGURES.iter().zip(&mut figures) {
+            let value = sum(text, metric);
+            let before = history.last.insert(name, value).unwrap_or(value);
+            *figure = match how {
+                Figure::Level => value as f32,
+                Figure::Rate => ((value - before).max(0.0) / STEP.as_secs_f64()) as f32,
+            };
+        }
+        history.at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        if is_first {
+            return;
+        }
+        if history.samples.len() >= SAMPLES {
+            history.samples.pop_front();
+        }
+        history.samples.push_back(figures);
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        let history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let series = FIGURES.iter().enumerate().map(|(index, (name, ..))| {
+            let values =
+                history.samples.iter().map(|sample| (f64::from(sample[index]) * 100.0).round() / 100.0);
+            ((*name).to_owned(), values.collect::<Vec<_>>().into())
+        });
+        let series: serde_json::Map<String, Value> = series.collect();
+        json!({ "until": history.at, "step": STEP.as_secs(), "series": series })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counters_become_rates_and_gauges_stay() {
+        let traffic = Traffic::default();
+        let text = |messages: u32| {
+            format!(
+                "# TYPE muster_stanzas_total counter\nmuster_stanzas_total{{kind=\"message\"}} {messages}\n\
+                 muster_stanzas_total{{kind=\"iq\"}} 7\nmuster_connections 3\nmuster_connections_refused_total 9\n"
+            )
+        };
+        traffic.add(&text(100));
+        traffic.add(&text(150));
+        let seen = traffic.to_json();
+        assert_eq!(seen["series"]["messages"], json!([5.0]));
+        assert_eq!(seen["series"]["requests"], json!([0.0]));
+        assert_eq!(seen["series"]["connections"], json!([3.0]));
+    }
+}

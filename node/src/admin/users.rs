@@ -1,0 +1,301 @@
+//! Accounts as an administrator names them: text in, checked against the domains of the configuration, into the store.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jid::BareJid;
+use muster_actors::{AccountHost, System};
+use muster_proto::accounts::{self, AccountError, Host, Operation};
+use muster_proto::features::account;
+use muster_proto::sasl::{self, Credentials, Hash};
+use muster_proto::store::{Key, Query, Reply, StoreError, collection};
+use tokio::sync::Semaphore;
+
+use crate::admin::auth_password;
+
+/// Accounts derived and written at once by an import.
+const CHUNK: usize = 512;
+/// The interval at which a node continues unfinished operations on accounts.
+const RESUME_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Why something was not done to an account.
+#[derive(Debug, thiserror::Error)]
+pub enum UserError {
+    /// The address is not that of an account.
+    #[error("{0:?} is not the address of an account, such as romeo@example.org{1}")]
+    Jid(String, String),
+    /// The domain of the address is not served here.
+    #[error("{0:?} is not a domain of this server: add it as a [[domain]]")]
+    Domain(String),
+    /// A line of a file is not `JID password`.
+    #[error("line {0} is not an address, a space and a password")]
+    Line(usize),
+    /// A line of a file looks like keys and cannot be read.
+    #[error(
+        "line {0} looks like a password hash, but not like SCRAM-SHA-1$ROUNDS:SALT$STORED:SERVER (RFC 5803; also SHA-256, SHA-512)"
+    )]
+    Keys(usize),
+    /// The operation cannot be completed now.
+    #[error("{0}: {1}")]
+    Unavailable(BareJid, AccountError),
+    /// The account exists already.
+    #[error("{0} exists already; `muster user password` gives it another password")]
+    Exists(BareJid),
+    /// The account does not exist.
+    #[error("{0} does not exist")]
+    Unknown(BareJid),
+    /// The password cannot be used.
+    #[error("the password of {0} cannot be used: {1}")]
+    Password(BareJid, String),
+    /// The domain is missing, and there are several.
+    #[error("there are several domains: say which one with --domain")]
+    WhichDomain,
+    /// The account has the maximum of valid invitations.
+    #[error("{0} has {1} invitations that are valid; please wait until some have expired")]
+    TooMany(BareJid, usize),
+    /// The store.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// The accounts of some domains.
+pub struct Users {
+    /// Runs the operations.
+    pub host: AccountHost,
+    /// Which domains.
+    pub domains: Vec<String>,
+    /// Rounds of PBKDF2 for new passwords.
+    pub iterations: u32,
+}
+
+impl Users {
+    /// All of them, sorted.
+    ///
+    /// # Errors
+    /// The store cannot be asked.
+    pub async fn list(&self) -> Result<Vec<String>, UserError> {
+        let mut all = Vec::new();
+        for domain in &self.domains {
+            if let Reply::Map(fields) = self.host.query(Query::Map(accounts_of(domain))).await? {
+                all.extend(fields.into_iter().map(|(jid, _)| jid));
+            }
+        }
+        all.sort();
+        Ok(all)
+    }
+
+    /// Adds one.
+    ///
+    /// # Errors
+    /// It exists, or its address or password cannot be used.
+    pub async fn add(&self, jid: &str, password: &str) -> Result<BareJid, UserError> {
+        let jid = self.account(jid)?;
+        if self.exists(&jid).await? {
+            return Err(UserError::Exists(jid));
+        }
+        let credentials = self.derive(&jid, password).await?;
+        self.run(jid, Operation::Create(credentials)).await
+    }
+
+    /// Gives one another password.
+    ///
+    /// # Errors
+    /// It does not exist, or the password cannot be used.
+    pub async fn set_password(&self, jid: &str, password: &str) -> Result<BareJid, UserError> {
+        let jid = self.existing(jid).await?;
+        let credentials = self.derive(&jid, password).await?;
+        self.run(jid, Operation::SetPassword(credentials, None)).await
+    }
+
+    /// Enables or disables an account.
+    ///
+    /// # Errors
+    /// The account does not exist, or the change is not confirmed.
+    pub async fn set_enabled(&self, jid: &str, enabled: bool) -> Result<BareJid, UserError> {
+        self.run(self.account(jid)?, Operation::SetEnabled(enabled)).await
+    }
+
+    /// Removes an account with its data and its rights.
+    ///
+    /// # Errors
+    /// The account does not exist, or the change is not confirmed.
+    pub async fn remove(&self, jid: &str) -> Result<BareJid, UserError> {
+        self.run(self.account(jid)?, Operation::Remove).await
+    }
+
+    /// Adds the accounts that [`lines`] has read, or sets their passwords. The last line of an account counts. Returns the number of lines.
+    ///
+    /// # Errors
+    /// One account cannot be imported. Other accounts may have been imported.
+    pub async fn import(&self, accounts: Vec<(String, String)>) -> Result<usize, UserError> {
+        let count = accounts.len();
+        let parsed = accounts.into_iter().map(|(jid, secret)| Ok((self.account(&jid)?, secret)));
+        let mut parsed = parsed.collect::<Result<BTreeMap<_, _>, UserError>>()?.into_iter();
+        while parsed.len() > 0 {
+            let chunk = parsed.by_ref().take(CHUNK).map(|(jid, secret)| self.import_one(jid, secret));
+            join_all(chunk).await.into_iter().try_for_each(|imported| imported.map(drop))?;
+        }
+        Ok(count)
+    }
+
+    /// An unchanged password revokes nothing, so an import can be repeated.
+    async fn import_one(&self, jid: BareJid, secret: String) -> Result<BareJid, UserError> {
+        let reply = self.host.query(account::look_up(&jid)).await?;
+        let (exists, keys) = (account::exists(&reply), auth_password::read(&secret));
+        let is_unchanged = match (account::credentials(reply).ok().flatten(), &keys) {
+            (None, _) => false,
+            (Some(old), Some(new)) => {
+                Hash::ALL.into_iter().all(|hash| new.keys(hash).is_none() || new.keys(hash) == old.keys(hash))
+            }
+            (Some(old), None) => {
+                let (password, iterations) = (secret.clone(), self.iterations);
+                on_free_core(move || sasl::is_password(&password, Some(&old), iterations)).await
+            }
+        };
+        let credentials = match keys {
+            _ if is_unchanged => return Ok(jid),
+            Some(keys) => Box::new(keys),
+            None => self.derive(&jid, &secret).await?,
+        };
+        let operation =
+            if exists { Operation::SetPassword(credentials, None) } else { Operation::Create(credentials) };
+        self.run(jid, operation).await
+    }
+
+    /// The address of an account that exists.
+    ///
+    /// # Errors
+    /// It does not exist, or is not of these domains.
+    pub async fn existing(&self, jid: &str) -> Result<BareJid, UserError> {
+        let jid = self.account(jid)?;
+        if self.exists(&jid).await? { Ok(jid) } else { Err(UserError::Unknown(jid)) }
+    }
+
+    async fn exists(&self, jid: &BareJid) -> Result<bool, UserError> {
+        Ok(account::exists(&self.host.query(account::look_up(jid)).await?))
+    }
+
+    async fn run(&self, jid: BareJid, operation: Operation) -> Result<BareJid, UserError> {
+        match operation.run(&self.host, &jid).await {
+            Ok(()) => Ok(jid),
+            Err(AccountError::Exists) => Err(UserError::Exists(jid)),
+            Err(AccountError::Unknown) => Err(UserError::Unknown(jid)),
+            Err(AccountError::Store(error)) => Err(error.into()),
+            Err(error) => Err(UserError::Unavailable(jid, error)),
+        }
+    }
+
+    async fn derive(&self, jid: &BareJid, password: &str) -> Result<Box<Credentials>, UserError> {
+        let refused = |error: String| UserError::Password(jid.clone(), error);
+        if password.len() > account::PASSWORD_BYTES_MAX {
+            return Err(refused(format!("it is longer than {} bytes", account::PASSWORD_BYTES_MAX)));
+        }
+        let (password, iterations) = (password.to_owned(), self.iterations);
+        let derived = on_free_core(move || Credentials::derive(&password, rand::random(), iterations)).await;
+        derived.map(Box::new).map_err(|error| refused(error.to_string()))
+    }
+
+    fn account(&self, text: &str) -> Result<BareJid, UserError> {
+        let jid =
+            BareJid::new(text).map_err(|error| UserError::Jid(text.to_owned(), format!(" ({error})")))?;
+        if jid.node().is_none() {
+            return Err(UserError::Jid(text.to_owned(), String::new()));
+        }
+        match self.domains.iter().any(|domain| domain == jid.domain().as_str()) {
+            true => Ok(jid),
+            false => Err(UserError::Domain(jid.domain().to_string())),
+        }
+    }
+}
+
+fn accounts_of(domain: &str) -> Key {
+    Key::new(collection::ACCOUNTS, domain)
+}
+
+/// Runs slow work on a thread of its own. At most one such thread runs for each core.
+async fn on_free_core<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    static CORES: LazyLock<Semaphore> =
+        LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)));
+    let _core = CORES.acquire().await;
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+}
+
+/// Continues unfinished operations on accounts while the node runs.
+pub(crate) async fn resume_operations(system: System) {
+    loop {
+        while system.is_ready().is_err() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        for domain in &system.options().domains {
+            if let Err(error) = accounts::resume(&system.accounts(), &domain.name).await {
+                tracing::debug!(%error, "unfinished operations on accounts will be repeated");
+            }
+        }
+        tokio::time::sleep(RESUME_INTERVAL).await;
+    }
+}
+
+/// Reads a file of accounts: on each line an address, a space or tab, and the password, which may itself hold spaces.
+///
+/// # Errors
+/// A line has no password, or has keys that cannot be read.
+pub fn lines(text: &str) -> Result<Vec<(String, String)>, UserError> {
+    let numbered =
+        text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
+    numbered
+        .map(|(index, line)| match line.split_once([' ', '\t']) {
+            Some((_, text))
+                if auth_password::looks_like_keys(text) && auth_password::read(text).is_none() =>
+            {
+                Err(UserError::Keys(index + 1))
+            }
+            Some((jid, password)) if !password.is_empty() => Ok((jid.to_owned(), password.to_owned())),
+            _ => Err(UserError::Line(index + 1)),
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_actors::storage::Memory;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn accounts_come_and_go() {
+        let users = Users {
+            host: AccountHost::of_store(std::sync::Arc::new(Memory::default()), Default::default(), None),
+            domains: vec!["capulet.lit".into()],
+            iterations: 16,
+        };
+        users.add("Juliet@capulet.lit", "r0m30").await.unwrap();
+        assert!(matches!(users.add("juliet@capulet.lit", "x").await, Err(UserError::Exists(_))));
+        users
+            .import(lines("nurse@capulet.lit a b\n\n# no one\ntybalt@capulet.lit c\n").unwrap())
+            .await
+            .unwrap();
+        assert_eq!(
+            users.list().await.unwrap(),
+            ["juliet@capulet.lit", "nurse@capulet.lit", "tybalt@capulet.lit"]
+        );
+        users.remove("nurse@capulet.lit").await.unwrap();
+        assert!(matches!(users.set_password("nurse@capulet.lit", "x").await, Err(UserError::Unknown(_))));
+        let both = join_all(["one", "two"].map(|password| users.add("nurse@capulet.lit", password))).await;
+        assert!(matches!(both[..], [Ok(_), Err(UserError::Exists(_))] | [Err(UserError::Exists(_)), Ok(_)]));
+        let keys = format!("SCRAM-SHA-1$16:c2FsdA==${0}=:{0}=", "A".repeat(27));
+        users.import(lines(&format!("paris@capulet.lit {keys}")).unwrap()).await.unwrap();
+        let stored = users.host.query(account::look_up(&"paris@capulet.lit".parse().unwrap())).await.unwrap();
+        assert!(!sasl::is_password(&keys, account::credentials(stored).unwrap().as_ref(), 16));
+        assert!(matches!(lines(&format!("paris@capulet.lit {keys}x")), Err(UserError::Keys(1))));
+        assert!(matches!(users.add("romeo@montague.lit", "x").await, Err(UserError::Domain(_))));
+        assert!(matches!(users.add("capulet.lit", "x").await, Err(UserError::Jid(..))));
+    }
+
+    #[test]
+    fn a_line_without_a_password_is_named() {
+        assert!(matches!(lines("a@b c\nd@e\n"), Err(UserError::Line(2))));
+    }
+}

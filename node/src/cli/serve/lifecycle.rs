@@ -1,0 +1,323 @@
+//! A node's life, in order: ports, health, certificates, actors; then connections, until it is told to stop.
+
+use std::net::{SocketAddr, TcpListener as StdListener, TcpStream};
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_actors::{Admission, ClientListener, Federation, System};
+use muster_cluster::priority;
+use muster_proto::federation::Rules;
+use muster_proto::stream::Profile;
+use openssl::ssl::SslContext;
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, oneshot};
+
+use super::Command;
+use crate::admin::{rpc, users};
+use crate::config::{Config, Kind, Listener, ListenerTls, Tls};
+use crate::http::state::Shared;
+use crate::http::{self, Site, upload};
+use crate::runtime::data_dir::DataDir;
+use crate::runtime::error::StartError;
+use crate::runtime::pace::Pace;
+use crate::runtime::tls::TlsError;
+use crate::runtime::{drain, events, file_store, listen, log, metrics, replaced, setup, tls};
+
+type Orders = mpsc::UnboundedReceiver<Command>;
+type Bound = oneshot::Sender<Vec<(Kind, SocketAddr)>>;
+
+/// Lives.
+pub(crate) async fn live(
+    config: Config,
+    folder: &DataDir,
+    shared: Arc<Shared>,
+    mut orders: Orders,
+    bound: Bound,
+) -> Result<(), StartError> {
+    listen::raise_descriptor_limit();
+    metrics::start(&config.metrics.buckets_seconds);
+    upload::describe();
+    let clients = Clients::bind(&config)?;
+    let sites = bind_http(&config)?;
+    let mut addresses = clients.addresses();
+    addresses.extend(sites.iter().filter_map(|(_, socket)| Some((Kind::Http, socket.local_addr().ok()?))));
+    let mut listeners: Vec<_> = sites.iter().map(|(site, _)| site.listener.clone()).collect();
+    let socket = config.admin.socket.as_deref().map(listen::bind_unix).transpose()?;
+    let health = http::serve(sites, socket, &shared).map_err(StartError::Thread)?;
+    let probes = bind_all(&config, Kind::Health)?;
+    addresses.extend(probes.iter().filter_map(|socket| Some((Kind::Health, socket.local_addr().ok()?))));
+    let _probes = http::probes::serve(probes, &shared).map_err(StartError::Thread)?;
+    actix_rt::spawn(heartbeat(shared.clone()));
+    actix_rt::spawn(metrics::upkeep());
+    let uploads = upload::bind(&config)?;
+    addresses.extend(uploads.addresses());
+    let mut setup = setup::setup(&config)?;
+    setup.cluster.lock = folder.lock.clone();
+    let uploads = uploads.serve(&config, setup.options.upload.as_ref())?;
+    setup.federation = federation(&config)?;
+    let outgoing = setup.federation.iter().flat_map(|it| [it.starttls.clone(), it.direct.clone()]);
+    listeners.extend(outgoing);
+    // The caller may have gone already.
+    let _ = bound.send(addresses);
+
+    let system = tokio::select! {
+        system = System::start(setup) => system?,
+        () = until_stop(&mut orders) => return Err(StartError::Stopped),
+    };
+    if let Some(files) = &system.options().upload {
+        system.delete_files_with(file_store::deleter(&config, files));
+    }
+    actix_rt::spawn(users::resume_operations(system.clone()));
+    shared.run(system.clone());
+    events::start(&system, &config);
+    actix_rt::spawn(rpc::answer_nodes(system.clone(), shared.admin.clone(), config.clone()));
+    tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
+    // This thread accepts all waiting connections at once, so it gives way to the others. Threads that it has started
+    // before keep their priority.
+    priority::give_way();
+    listeners.extend(clients.accept(&system));
+    let end = tokio::select! {
+        () = follow(&config, &listeners, &uploads, &system, &mut orders) => Ok(()),
+        started = system.replaced() => {
+            system.storage().close().await;
+            system.kill();
+            Err(started.map_or_else(StartError::Conflict, |started| replaced::remember(&config, started)))
+        }
+    };
+    uploads.stop().await;
+    for server in health {
+        server.stop(false).await;
+    }
+    end
+}
+
+/// Does as told until the end.
+async fn follow(
+    config: &Config,
+    listeners: &[Arc<ClientListener>],
+    uploads: &upload::Serving,
+    system: &System,
+    orders: &mut Orders,
+) {
+    let mut seen = tls::changed_at(config);
+    let mut look = tokio::time::interval(Duration::from_secs(config.tls.reload_seconds));
+    loop {
+        tokio::select! {
+            _ = look.tick() => {
+                let now = tls::changed_at(config);
+                if now != seen {
+                    seen = now;
+                    reload_certificates(config, listeners, uploads, system);
+                }
+            }
+            order = orders.recv() => match order {
+                Some(Command::Reload) => {
+                    reload_certificates(config, listeners, uploads, system);
+                    reload_settings(config);
+                }
+                Some(Command::Stop) => {
+                    let more = async { while orders.recv().await.is_some_and(|more| more == Command::Reload) {} };
+                    return drain::leave(system, &config.node, more).await;
+                }
+                Some(Command::Kill) | None => return system.kill(),
+            },
+        }
+    }
+}
+
+fn reload_certificates(
+    config: &Config,
+    listeners: &[Arc<ClientListener>],
+    uploads: &upload::Serving,
+    system: &System,
+) {
+    if config.tls.certificate.is_some() {
+        let servers = || tls::server_context(&config.tls, config.federation.ca.as_deref());
+        let contexts = tls::context(&config.tls)
+            .and_then(|xmpp| Ok((xmpp, tls::web_context(&config.tls)?, servers()?)))
+            .map_err(StartError::from)
+            .and_then(|contexts| uploads.reload(config).map(|()| contexts));
+        match contexts {
+            Ok((xmpp, http, servers)) => {
+                for listener in listeners {
+                    let context = match (listener.tls, listener.profile) {
+                        (muster_actors::ListenerTls::WebSocket, _) => &http,
+                        (_, Profile::Server) => &servers,
+                        _ => &xmpp,
+                    };
+                    listener.reload(context.clone());
+                }
+                tracing::info!("certificates were reloaded; new connections use them");
+            }
+            Err(error) => tracing::error!(%error, "the new certificate is not used; the old one stays"),
+        }
+        tls::concerns(config).iter().for_each(|concern| tracing::error!("{concern}"));
+    }
+    let links = setup::links(config).map_err(StartError::from);
+    match links.and_then(|links| Ok(links.map(|links| system.reload_links(&links)).transpose()?)) {
+        Ok(None) => {}
+        Ok(Some(())) => tracing::info!("certificates of links read again: new links use them"),
+        Err(error) => tracing::error!(%error, "the new certificate of links is not used; the old one stays"),
+    }
+}
+
+/// Reads the configuration again, and uses the log level and the rules for other servers.
+fn reload_settings(config: &Config) {
+    match Config::load(&config.file) {
+        Ok(new) => {
+            log::set_level(&new.log.level);
+            let (rules, before) = (new.options.federation.rules(), config.options.federation.rules());
+            match config.federates() {
+                _ if rules == before => {}
+                true => {
+                    // The actors have the same handle.
+                    config.options.federation.replace(Rules::clone(&rules));
+                    tracing::info!("the rules for other servers were reloaded");
+                }
+                false => tracing::warn!("communication with other servers begins after a restart"),
+            }
+        }
+        Err(error) => tracing::error!("the configuration is not read again:\n{error}"),
+    }
+}
+
+async fn until_stop(orders: &mut Orders) {
+    while orders.recv().await == Some(Command::Reload) {}
+}
+
+async fn heartbeat(shared: Arc<Shared>) {
+    let mut tick = tokio::time::interval(Duration::from_millis(500));
+    loop {
+        tick.tick().await;
+        shared.beat();
+    }
+}
+
+fn bind(listener: &Listener) -> Result<TcpListener, StartError> {
+    let failed = |error| StartError::Bind { address: listener.address, kind: listener.kind, error };
+    listen::bind(listener.address).map_err(failed)
+}
+
+fn bind_http(config: &Config) -> Result<Vec<(Arc<Site>, StdListener)>, StartError> {
+    let context = context(config, &[Kind::Http], tls::web_context)?;
+    let sites = config.listeners(Kind::Http).map(|listener| {
+        let tls = muster_actors::ListenerTls::WebSocket;
+        let sockets = Arc::new(ClientListener::new(tls, listener.guarded, context.clone()));
+        Arc::new(Site::new(config, listener, sockets))
+    });
+    Ok(sites.zip(bind_all(config, Kind::Http)?).collect())
+}
+
+fn bind_all(config: &Config, kind: Kind) -> Result<Vec<StdListener>, StartError> {
+    let bound = config.listeners(kind).map(|listener| {
+        let failed = |error| StartError::Bind { address: listener.address, kind: listener.kind, error };
+        bind(listener)?.into_std().map_err(failed)
+    });
+    bound.collect()
+}
+
+/// The door of a client listener.
+struct Door {
+    system: System,
+    listener: Arc<ClientListener>,
+    /// How many clients there may be.
+    most: usize,
+}
+
+impl listen::Admit for Door {
+    type Place = Admission;
+
+    fn is_full(&self, waiting: usize) -> bool {
+        self.system.connections() + waiting >= self.most
+    }
+
+    fn admit(&self, peer: SocketAddr) -> Option<(Admission, Duration)> {
+        self.system.admit(peer, &self.listener)
+    }
+
+    fn take(&self, socket: TcpStream, place: Admission) {
+        self.system.accept(socket, place, &self.listener);
+    }
+}
+
+/// The TLS context for listeners of a kind, if any of them uses TLS.
+fn context(
+    config: &Config,
+    kinds: &[Kind],
+    build: fn(&Tls) -> Result<SslContext, TlsError>,
+) -> Result<Option<SslContext>, StartError> {
+    let is_encrypted = config
+        .listeners
+        .iter()
+        .any(|listener| kinds.contains(&listener.kind) && listener.encryption() != ListenerTls::None);
+    Ok(is_encrypted.then(|| build(&config.tls)).transpose()?)
+}
+
+/// How other servers are reached, if they are.
+fn federation(config: &Config) -> Result<Option<Federation>, StartError> {
+    if !config.federates() {
+        return Ok(None);
+    }
+    let context = tls::server_context(&config.tls, config.federation.ca.as_deref())?;
+    let outgoing = |tls| {
+        let listener = ClientListener::new(tls, false, Some(context.clone()));
+        Arc::new(listener.with_profile(Profile::Server))
+    };
+    Ok(Some(Federation {
+        starttls: outgoing(muster_actors::ListenerTls::StartTls),
+        direct: outgoing(muster_actors::ListenerTls::Direct),
+    }))
+}
+
+/// The listeners for streams, and who connects to them.
+fn streams(config: &Config) -> impl Iterator<Item = (&Listener, Profile)> {
+    config.listeners.iter().filter_map(|listener| match listener.kind {
+        Kind::Client => Some((listener, Profile::Client)),
+        Kind::Component => Some((listener, Profile::Component)),
+        Kind::Server => Some((listener, Profile::Server)),
+        Kind::Http | Kind::Health | Kind::Upload | Kind::Link | Kind::Gossip => None,
+    })
+}
+
+/// The listeners for streams, bound and not yet accepting.
+struct Clients(Vec<(Kind, TcpListener, Arc<ClientListener>)>);
+
+impl Clients {
+    fn bind(config: &Config) -> Result<Self, StartError> {
+        let context = context(config, &[Kind::Client, Kind::Component], tls::context)?;
+        let servers = match config.listeners(Kind::Server).next() {
+            Some(_) => Some(tls::server_context(&config.tls, config.federation.ca.as_deref())?),
+            None => None,
+        };
+        tls::concerns(config).iter().for_each(|concern| tracing::error!("{concern}"));
+        let bound = streams(config).map(|(listener, profile)| {
+            let tls = match listener.encryption() {
+                ListenerTls::StartTls => muster_actors::ListenerTls::StartTls,
+                ListenerTls::Direct => muster_actors::ListenerTls::Direct,
+                ListenerTls::None => muster_actors::ListenerTls::None,
+            };
+            let context = if profile == Profile::Server { &servers } else { &context };
+            let facts = ClientListener::new(tls, listener.guarded, context.clone()).with_profile(profile);
+            Ok((listener.kind, bind(listener)?, Arc::new(facts)))
+        });
+        bound.collect::<Result<_, _>>().map(Self)
+    }
+
+    fn addresses(&self) -> Vec<(Kind, SocketAddr)> {
+        self.0.iter().filter_map(|(kind, socket, _)| Some((*kind, socket.local_addr().ok()?))).collect()
+    }
+
+    /// Starts to accept.
+    fn accept(self, system: &System) -> Vec<Arc<ClientListener>> {
+        let most = listen::connections_max();
+        let pace = Arc::new(Pace::new(system.log_ins_per_second()));
+        let mut listeners = Vec::new();
+        for (_, socket, listener) in self.0 {
+            let pace = listener.guarded.then(|| pace.clone());
+            listeners.push(listener.clone());
+            let door = Door { system: system.clone(), listener, most };
+            actix_rt::spawn(listen::accept_all(socket, pace, door));
+        }
+        listeners
+    }
+}

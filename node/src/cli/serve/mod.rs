@@ -1,0 +1,91 @@
+//! `muster serve` and `muster check`.
+
+mod lifecycle;
+mod node;
+
+use muster_actors::storage;
+use muster_cluster::admission;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::user::with_store;
+use super::{ConfigFile, Failure, refused};
+use crate::config::Config;
+use crate::runtime::error::StartError;
+use crate::runtime::{data_dir, log, setup, tls};
+pub use node::{Command, Node, Running};
+
+/// Runs a node until a signal ends it.
+pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
+    let config = file.load()?;
+    log::start(&config.log, &config.node.id);
+    // Signals are caught before the node starts, so that none ends it half-way.
+    let signals = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(refused)?;
+    let (mut term, mut int, mut hup) = signals.block_on(async {
+        let caught = |kind| signal(kind).map_err(refused);
+        Ok::<_, Failure>((
+            caught(SignalKind::terminate())?,
+            caught(SignalKind::interrupt())?,
+            caught(SignalKind::hangup())?,
+        ))
+    })?;
+    let running = Node::start(config)?;
+    let commands = running.commands();
+    signals.block_on(async {
+        let ended = commands.closed();
+        tokio::pin!(ended);
+        loop {
+            let command = tokio::select! {
+                _ = term.recv() => Command::Stop,
+                _ = int.recv() => Command::Stop,
+                _ = hup.recv() => Command::Reload,
+                () = &mut ended => return,
+            };
+            tracing::info!(?command, "signal");
+            // A node that has ended needs no command.
+            let _ = commands.send(command);
+        }
+    });
+    match running.wait() {
+        // The node was told to stop.
+        Err(StartError::Stopped) => Ok(()),
+        ended => Ok(ended?),
+    }
+}
+
+/// Prints everything that is wrong with the configuration.
+pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
+    let config = file.load()?;
+    for concern in tls::concerns(&config) {
+        say!("warning: {concern}");
+    }
+    match check_store(&config) {
+        Err(Failure::Refused(why)) => {
+            say!("warning: the configuration was not compared with the store: {why}")
+        }
+        checked => checked?,
+    }
+    say!("{}: no faults", file.config.display());
+    Ok(())
+}
+
+/// Checks that the store does not belong to other nodes. [`Failure::Refused`] means that the store is unavailable.
+fn check_store(config: &Config) -> Result<(), Failure> {
+    if is_store_missing(config) {
+        return Ok(());
+    }
+    let mut cluster = setup::cluster(config).map_err(StartError::from)?;
+    cluster.lock = data_dir::inspect_lock(config);
+    // The view is in the main store. Opening the store for archives could create its file.
+    let mut config = config.clone();
+    config.storage.archive = None;
+    with_store(&config, async |storage| match admission::check(&cluster, &*storage.register()).await {
+        Ok(()) => Ok(()),
+        Err(muster_cluster::StartError::Register(error)) => Err(refused(error)),
+        Err(error) => Err(StartError::from(muster_actors::StartError::from(error)).into()),
+    })
+}
+
+/// Whether opening the store would create its file.
+pub(super) fn is_store_missing(config: &Config) -> bool {
+    config.storage.kind == storage::Kind::Sqlite && matches!(config.storage.path.try_exists(), Ok(false))
+}

@@ -1,0 +1,177 @@
+//! Authentication and permissions of callers: tokens of the node and of programs, and administrators who have logged
+//! in.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use actix_web::body::{BoxBody, MessageBody};
+use actix_web::dev::{ServiceRequest, ServiceResponse};
+use actix_web::error::ErrorInternalServerError;
+use actix_web::http::header::{AUTHORIZATION, CONTENT_TYPE};
+use actix_web::http::{Method, StatusCode};
+use actix_web::middleware::Next;
+use actix_web::web::{Data, Path};
+use actix_web::{Error, FromRequest, HttpMessage, HttpRequest, ResponseError};
+use muster_proto::authorization::Target;
+use muster_proto::options::Options;
+use muster_proto::token_bucket::{Rate, TokenBucket};
+use serde::Deserialize;
+
+use super::caller::{Caller, Credential};
+use super::refused::Refused;
+use super::{Extent, Operation, Scope, sessions};
+use crate::config::{Config, tokens};
+use crate::http::state::Shared;
+
+/// The number of requests of one caller, at once and in each second.
+const RATE: Rate = Rate { tokens: 200, period: Duration::from_secs(1) };
+/// The number of callers with their own limit.
+const CALLERS_MAX: usize = 10_000;
+
+/// The configuration of access.
+pub(crate) struct Access {
+    /// The file with the tokens of programs.
+    tokens: Option<PathBuf>,
+    /// The roles of accounts. This copy shares the settings that commands change with the actors.
+    pub(super) options: Arc<Options>,
+    /// The folder of a development cluster.
+    pub(super) cluster_folder: Option<PathBuf>,
+    used: Mutex<HashMap<String, TokenBucket>>,
+    since: Instant,
+}
+
+impl Access {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            tokens: config.admin.tokens_file.clone(),
+            options: Arc::new(config.options.clone()),
+            cluster_folder: config.admin.cluster_folder.clone(),
+            used: Mutex::default(),
+            since: Instant::now(),
+        }
+    }
+
+    fn is_too_much(&self, caller: &str) -> bool {
+        let now = self.since.elapsed();
+        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        if used.len() >= CALLERS_MAX {
+            used.retain(|_, bucket| !bucket.is_full(now));
+        }
+        !used.entry(caller.to_owned()).or_default().take(1, &RATE, now)
+    }
+}
+
+/// The address in the path of a request.
+#[derive(Deserialize)]
+struct Addressed {
+    jid: String,
+}
+
+/// Calls a handler if the caller has the permission, and logs all changes.
+pub(super) async fn check(
+    operation: &'static Operation,
+    request: ServiceRequest,
+    next: Next<impl MessageBody + 'static>,
+) -> Result<ServiceResponse<BoxBody>, Error> {
+    let Some((scope, extent)) = operation.permission else {
+        return Ok(next.call(request).await?.map_into_boxed_body());
+    };
+    let caller = match admit(scope, request.request()).await {
+        Ok(caller) => caller,
+        Err(refused) => return Ok(request.into_response(refused.error_response())),
+    };
+    let method = request.method().clone();
+    // The token of an invitation is a secret.
+    let path = match request.match_info().get("token") {
+        Some(_) => format!("{}{}", super::PATH, operation.path),
+        None => request.path().to_owned(),
+    };
+    let verdict = authorize(&caller, scope, extent, request.request()).await;
+    request.extensions_mut().insert(caller.clone());
+    let answer = async move {
+        match verdict {
+            Ok(()) => next.call(request).await.map(ServiceResponse::map_into_boxed_body),
+            Err(refused) => Ok(request.into_response(refused.error_response())),
+        }
+    };
+    if method == Method::GET {
+        return answer.await;
+    }
+    // A change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
+    let change = actix_rt::spawn(async move {
+        let answer = answer.await;
+        let status = answer.as_ref().map_or(StatusCode::INTERNAL_SERVER_ERROR, ServiceResponse::status);
+        caller.audit(&method, &path, status);
+        answer
+    });
+    change.await.map_err(ErrorInternalServerError)?
+}
+
+async fn authorize(
+    caller: &Caller,
+    scope: Scope,
+    extent: Extent,
+    request: &HttpRequest,
+) -> Result<(), Refused> {
+    if !caller.has_scope(scope) {
+        return Err(caller.forbidden(&format!("it needs the scope {:?}", scope.name())));
+    }
+    match extent {
+        Extent::Cluster => caller.require(Target::Cluster),
+        Extent::Path => {
+            let path = Path::<Addressed>::extract(request).await;
+            caller.authorize(&path.map_err(|error| Refused::bad(error.to_string()))?.jid)
+        }
+        Extent::Handler => Ok(()),
+    }
+}
+
+async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, Refused> {
+    let Some(shared) = request.app_data::<Data<Shared>>() else { return Err(Refused::starting()) };
+    let caller = Caller::new(identify(shared, scope, request).await?, scope, shared.access.options.clone());
+    if shared.access.is_too_much(caller.name()) {
+        let why = format!("more than {} requests in a second", RATE.tokens);
+        return Err(Refused::new(StatusCode::TOO_MANY_REQUESTS, why));
+    }
+    Ok(caller)
+}
+
+async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Result<Credential, Refused> {
+    let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
+    if let Some(given) = header(AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer ")) {
+        return program(shared, given.trim());
+    }
+    let session = sessions::current(shared, scope, request).await?;
+    if *request.method() == Method::GET {
+        return Ok(Credential::Session(session));
+    }
+    // Another web site can make a browser send the cookie. But it does not know this token, and cannot send JSON
+    // without a preflight request.
+    let csrf = session.csrf();
+    let is_ours = header("x-csrf-token").is_some_and(|given| {
+        csrf.len() == given.len() && openssl::memcmp::eq(csrf.as_bytes(), given.as_bytes())
+    });
+    let is_json = header(CONTENT_TYPE.as_str()).is_none_or(|kind| kind.starts_with("application/json"));
+    if !is_ours || !is_json {
+        let why = "the request did not come from the dashboard: load the page again";
+        return Err(Refused::new(StatusCode::FORBIDDEN, why));
+    }
+    Ok(Credential::Session(session))
+}
+
+fn program(shared: &Shared, given: &str) -> Result<Credential, Refused> {
+    let is_node =
+        given.len() == shared.token.len() && openssl::memcmp::eq(given.as_bytes(), shared.token.as_bytes());
+    if is_node {
+        return Ok(Credential::Token { name: "node token".to_owned(), scopes: Scope::ALL.to_vec() });
+    }
+    let found = shared.access.tokens.as_deref().and_then(|file| tokens::find(file, given));
+    let (name, scopes) = found.ok_or_else(|| {
+        let why =
+            "the token is wrong: use one of [admin] tokens_file, or that in admin-token in the data folder";
+        Refused::new(StatusCode::UNAUTHORIZED, why)
+    })?;
+    Ok(Credential::Token { name: format!("token {name}"), scopes })
+}

@@ -1,0 +1,243 @@
+//! Accounts: lists, details, creation, changes and deletion.
+
+use actix_web::HttpResponse;
+use actix_web::web::{Bytes, Data, Json, Path, Query, ReqData};
+use jid::BareJid;
+use muster_actors::System;
+use muster_proto::ns;
+use muster_proto::sasl::tokens::ClientTokens;
+use muster_proto::session::Order;
+use muster_proto::stanza::{IqType, Stanza};
+use muster_proto::store::{Key, Names, Query as Ask, Reply, collection};
+use muster_proto::xml::el;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::Answer;
+use super::caller::Caller;
+use super::refused::{Refused, accepted};
+use crate::admin::users::{self, Users};
+use crate::http::state::Shared;
+
+/// The default and the maximum number of entries on one page.
+pub(super) const PAGE: usize = 50;
+pub(super) const PAGE_MAX: usize = 1_000;
+
+/// A new account.
+#[derive(Serialize, Deserialize)]
+pub struct NewAccount {
+    /// The address.
+    pub jid: String,
+    /// The password in clear text.
+    pub password: String,
+}
+
+/// The parameters of a page in a list that is sorted by address.
+#[derive(Deserialize)]
+pub(super) struct Part {
+    /// Only addresses with this prefix.
+    #[serde(default)]
+    prefix: String,
+    /// Only addresses after this one, the last of the previous page.
+    #[serde(default)]
+    after: String,
+    /// The maximum number of entries.
+    limit: Option<usize>,
+    /// Only addresses of this domain.
+    domain: Option<String>,
+}
+
+/// Which accounts are listed.
+#[derive(Deserialize)]
+pub(super) struct Which {
+    /// `false`: only disabled ones.
+    enabled: Option<bool>,
+    /// `true`: only those that stored messages wait for.
+    waiting: Option<bool>,
+}
+
+/// The parts of an account's details that the caller requests.
+#[derive(Deserialize)]
+pub(super) struct Details {
+    /// Whether the messages of the archive are counted, which takes long for a large one. Default: yes.
+    archive: Option<bool>,
+}
+
+/// A change of an account.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Change {
+    password: Option<String>,
+    enabled: Option<bool>,
+}
+
+impl Part {
+    /// A page of addresses from the directories of these names, and whether there are more.
+    pub(super) async fn read(
+        self,
+        system: &System,
+        directory: &'static str,
+        names: Vec<String>,
+    ) -> Result<(Vec<String>, bool), Refused> {
+        let limit = self.limit.unwrap_or(PAGE).clamp(1, PAGE_MAX);
+        let domain = self.domain;
+        let mut found = Vec::new();
+        // Each directory is sorted. One entry more than requested is read from each.
+        for name in names.into_iter().filter(|name| domain.as_ref().is_none_or(|domain| domain == name)) {
+            let (prefix, after) = (self.prefix.to_lowercase(), self.after.clone());
+            let names = Names { prefix, after, limit: limit + 1 };
+            let Reply::Map(some) =
+                system.storage().query(Ask::Names(Key::new(directory, name), names)).await?
+            else {
+                continue;
+            };
+            found.extend(some.into_iter().map(|(jid, _)| jid));
+        }
+        found.sort_unstable();
+        let has_more = found.len() > limit;
+        found.truncate(limit);
+        Ok((found, has_more))
+    }
+}
+
+pub(super) fn users(shared: &Shared) -> Result<(System, Users), Refused> {
+    let system = shared.system().ok_or_else(Refused::starting)?;
+    let users =
+        Users { host: system.accounts(), domains: shared.domains.clone(), iterations: system.iterations() };
+    Ok((system, users))
+}
+
+/// A page of accounts.
+pub(super) async fn list(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    part: Query<Part>,
+    which: Query<Which>,
+) -> Answer {
+    let (system, _) = users(&shared)?;
+    let directory = match (which.enabled, which.waiting) {
+        (None, None) => collection::ACCOUNTS,
+        (Some(false), None) => collection::DISABLED,
+        (None, Some(true)) => collection::WAITING,
+        _ => return Err(Refused::bad("either enabled=false or waiting=true can be given")),
+    };
+    let (found, has_more) =
+        part.into_inner().read(&system, directory, caller.permitted(&shared.domains)).await?;
+    let is_disabled = |jid: &String| {
+        let domain = jid.rsplit_once('@').map_or("", |(_, domain)| domain);
+        system.storage().query(Ask::Field(Key::new(collection::DISABLED, domain), jid.clone()))
+    };
+    let messages = |jid: &String| {
+        which.waiting.map(|_| system.storage().query(Ask::Count(Key::new(collection::OFFLINE, jid.as_str()))))
+    };
+    let asked: Vec<_> = found.iter().map(|jid| (is_disabled(jid), messages(jid))).collect();
+    let mut accounts = Vec::new();
+    for (jid, (disabled, messages)) in found.iter().zip(asked) {
+        let mut account = json!({ "jid": jid, "enabled": disabled.await? == Reply::Document(None) });
+        if let Some(messages) = messages {
+            // An entry can be older than the last message that was fetched or removed.
+            let Reply::Count(count @ 1..) = messages.await? else { continue };
+            account["messages"] = count.into();
+        }
+        accounts.push(account);
+    }
+    let next = found.last().filter(|_| has_more);
+    Ok(HttpResponse::Ok().json(json!({ "accounts": accounts, "next": next })))
+}
+
+/// Creates an account.
+pub(super) async fn create(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    account: Json<NewAccount>,
+) -> Answer {
+    caller.authorize(&account.jid)?;
+    let jid = users(&shared)?.1.add(&account.jid, &account.password).await?;
+    Ok(HttpResponse::Created().json(json!({ "jid": jid.as_str() })))
+}
+
+/// Creates the accounts of a file. Existing accounts get the passwords in the file.
+pub(super) async fn import(caller: ReqData<Caller>, shared: Data<Shared>, text: Bytes) -> Answer {
+    let text = std::str::from_utf8(&text).map_err(|_| Refused::bad("the file is not UTF-8"))?;
+    let accounts = users::lines(text)?;
+    accounts.iter().try_for_each(|(jid, _)| caller.authorize(jid))?;
+    let added = users(&shared)?.1.import(accounts).await?;
+    Ok(HttpResponse::Ok().json(json!({ "added": added })))
+}
+
+/// The details of an account: its state, its clients and its devices.
+pub(super) async fn show(shared: Data<Shared>, jid: Path<String>, details: Query<Details>) -> Answer {
+    let (system, users) = users(&shared)?;
+    let jid = users.existing(&jid).await?;
+    let key = |name| Key::new(name, jid.as_str());
+    let ask = |query| system.storage().query(query);
+    let archive = details.archive.unwrap_or(true).then(|| ask(Ask::Count(key(collection::ARCHIVE))));
+    let devices = ask(Ask::Map(key(collection::TOKENS)));
+    let disabled = ask(Ask::Field(Key::new(collection::DISABLED, jid.domain().as_str()), jid.to_string()));
+    let mut account = inspect(&system, &jid, "account").await?;
+    name_nodes(&system, &mut account["clients"]);
+    account["jid"] = jid.as_str().into();
+    account["enabled"] = (disabled.await? == Reply::Document(None)).into();
+    if let Some(archive) = archive {
+        account["archived"] =
+            if let Reply::Count(count) = archive.await? { count.into() } else { Value::Null };
+    }
+    let devices = if let Reply::Map(fields) = devices.await? { fields } else { vec![] };
+    let device = |(_, stored): (String, Vec<u8>)| {
+        let tokens: ClientTokens = serde_json::from_slice(&stored).ok()?;
+        Some(json!({ "software": tokens.software, "device": tokens.device, "since": tokens.since.0 / 1_000 }))
+    };
+    account["devices"] = devices.into_iter().filter_map(device).collect();
+    Ok(HttpResponse::Ok().json(account))
+}
+
+/// Asks an account or a room for its details.
+pub(super) async fn inspect(system: &System, jid: &BareJid, name: &'static str) -> Result<Value, Refused> {
+    let question = Stanza::iq(IqType::Get, "", Some(&el(name, ns::INSPECTION))).with_to(jid.clone());
+    let answer = accepted(system.ask(question, None).await?.ok_or_else(Refused::starting)?)?;
+    let text = answer.child(name, ns::INSPECTION).map(|payload| payload.text()).unwrap_or_default();
+    serde_json::from_str(&text).map_err(|error| Refused::bad(error.to_string()))
+}
+
+/// Replaces the incarnations of nodes by their names.
+fn name_nodes(system: &System, clients: &mut Value) {
+    let members = system.members();
+    for client in clients.as_array_mut().into_iter().flatten() {
+        let held = |incarnation: u64| members.iter().find(|seen| seen.member.incarnation.0 == incarnation);
+        let node = client["node"].as_u64().and_then(held).map(|seen| seen.member.node.to_string());
+        client["node"] = node.into();
+    }
+}
+
+/// Changes the password of an account, disables it, or enables it.
+pub(super) async fn change(shared: Data<Shared>, jid: Path<String>, change: Json<Change>) -> Answer {
+    let (_, users) = users(&shared)?;
+    if let Some(password) = &change.password {
+        users.set_password(&jid, password).await?;
+    }
+    if let Some(enabled) = change.enabled {
+        users.set_enabled(&jid, enabled).await?;
+    }
+    Ok(HttpResponse::Ok().json(json!({})))
+}
+
+/// Deletes an account with all its data, and ends its sessions.
+pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> Answer {
+    users(&shared)?.1.remove(&jid).await?;
+    Ok(HttpResponse::Ok().json(json!({})))
+}
+
+/// Ends all sessions of an account.
+pub(super) async fn end_sessions(shared: Data<Shared>, jid: Path<String>) -> Answer {
+    let (system, users) = users(&shared)?;
+    system.order(&users.existing(&jid).await?, Order::EndStreams).await?;
+    Ok(HttpResponse::Ok().json(json!({})))
+}
+
+/// Ends the session of one client.
+pub(super) async fn end_session(shared: Data<Shared>, path: Path<(String, String)>) -> Answer {
+    let (system, users) = users(&shared)?;
+    let (jid, resource) = path.into_inner();
+    system.order(&users.existing(&jid).await?, Order::EndResource(resource.into())).await?;
+    Ok(HttpResponse::Ok().json(json!({})))
+}

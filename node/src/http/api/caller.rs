@@ -1,0 +1,133 @@
+//! The authenticated sender of a request: its rights, and the audit log of its changes.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix_web::http::{Method, StatusCode};
+use jid::BareJid;
+use muster_proto::authorization::{Principal, Scope, Target};
+use muster_proto::options::Options;
+
+use super::refused::Refused;
+use crate::admin::sessions::SessionToken;
+
+/// The number of addresses in one line of the audit log. A larger change has several lines.
+const SUBJECTS_PER_LINE: usize = 100;
+
+/// The verified credential of a request.
+#[derive(Clone)]
+pub(super) enum Credential {
+    /// The token of a program or of the node.
+    Token { name: String, scopes: Vec<Scope> },
+    /// A session of the dashboard.
+    Session(SessionToken),
+}
+
+/// The sender of one request.
+#[derive(Clone)]
+pub(super) struct Caller {
+    pub(super) credential: Credential,
+    /// The scope of the requested operation.
+    scope: Scope,
+    options: Arc<Options>,
+    /// The addresses that the request acts on. Clones share them.
+    subjects: Rc<RefCell<Vec<BareJid>>>,
+}
+
+impl Caller {
+    pub(super) fn new(credential: Credential, scope: Scope, options: Arc<Options>) -> Self {
+        Self { credential, scope, options, subjects: Rc::default() }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        match &self.credential {
+            Credential::Token { name, .. } => name,
+            Credential::Session(session) => session.account.as_str(),
+        }
+    }
+
+    /// The session of the dashboard. `None`: the caller is a program.
+    pub(super) fn session(&self) -> Option<&SessionToken> {
+        match &self.credential {
+            Credential::Token { .. } => None,
+            Credential::Session(session) => Some(session),
+        }
+    }
+
+    fn principal(&self) -> Principal<'_> {
+        match &self.credential {
+            Credential::Token { scopes, .. } => Principal::Token(scopes),
+            Credential::Session(session) => Principal::Account(&session.account),
+        }
+    }
+
+    /// Whether the caller has a scope in at least one domain.
+    pub(super) fn has_scope(&self, scope: Scope) -> bool {
+        let mut domains = self.options.domains.iter();
+        domains.any(|domain| self.options.allows(self.principal(), scope, Target::Domain(&domain.name)))
+    }
+
+    /// Whether the caller may perform the requested operation on a target.
+    pub(super) fn may(&self, target: Target<'_>) -> bool {
+        self.options.allows(self.principal(), self.scope, target)
+    }
+
+    /// Whether a list for the caller may contain this account.
+    pub(super) fn may_list(&self, account: &str) -> bool {
+        account.split_once('@').is_some_and(|(_, domain)| self.may(Target::Domain(domain)))
+    }
+
+    /// The domains or services among `names` in which the caller may perform the requested operation.
+    pub(super) fn permitted(&self, names: &[String]) -> Vec<String> {
+        names.iter().filter(|name| self.may(Target::Domain(name))).cloned().collect()
+    }
+
+    /// Refuses the request with status 403 unless the caller may perform it on this target.
+    pub(super) fn require(&self, target: Target<'_>) -> Result<(), Refused> {
+        let why = match target {
+            _ if self.may(target) => return Ok(()),
+            Target::Cluster => "it is for administrators of the cluster ([admin] admins)".to_owned(),
+            Target::Domain(name) => format!("it is for administrators of {name}"),
+            Target::Address(address) => {
+                self.require(Target::Domain(address.domain().as_str()))?;
+                format!("{address} has more rights; ask an administrator of the cluster")
+            }
+        };
+        Err(self.forbidden(&why))
+    }
+
+    pub(super) fn forbidden(&self, why: &str) -> Refused {
+        Refused::new(StatusCode::FORBIDDEN, format!("{} may not do this: {why}", self.name()))
+    }
+
+    /// Checks that the caller may act on an account, a room or a domain, and names the address in the audit log.
+    pub(super) fn authorize(&self, address: &str) -> Result<(), Refused> {
+        let address = BareJid::new(address).map_err(|error| {
+            Refused::bad(format!("{address:?} is not the address of an account or a room ({error})"))
+        })?;
+        let verdict = self.require(Target::Address(&address));
+        self.record(address);
+        verdict
+    }
+
+    /// Names an address in the audit log.
+    pub(super) fn record(&self, address: BareJid) {
+        self.subjects.borrow_mut().push(address);
+    }
+
+    /// Writes the audit log of the request.
+    pub(super) fn audit(&self, method: &Method, path: &str, status: StatusCode) {
+        let log = |subject: Option<String>| {
+            let (who, status) = (self.name(), status.as_u16());
+            tracing::info!(target: "muster::audit", who, %method, path, subject, status, "administration");
+        };
+        let subjects = self.subjects.take();
+        if subjects.is_empty() {
+            log(None);
+        }
+        for line in subjects.chunks(SUBJECTS_PER_LINE) {
+            log(Some(line.iter().map(|address| address.as_str()).collect::<Vec<_>>().join(" ")));
+        }
+    }
+}

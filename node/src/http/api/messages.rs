@@ -1,0 +1,119 @@
+//! Messages that programs send to accounts and rooms.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use actix_web::web::{Data, Json, ReqData};
+use actix_web::{HttpRequest, HttpResponse};
+use jid::{BareJid, Jid};
+use muster_proto::authorization::Target;
+use muster_proto::ns;
+use muster_proto::stanza::{MessageType, Stanza};
+use muster_proto::xml::{Build, el};
+use openssl::sha::sha256;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::Answer;
+use super::accounts::users;
+use super::caller::Caller;
+use super::refused::{Refused, accepted};
+use crate::http::state::Shared;
+
+/// The time for which this node remembers the key of a message. The receiver's owner and its backup remember it as
+/// long.
+const REMEMBERED: Duration = Duration::from_secs(600);
+/// The number of remembered keys. Beyond it the oldest are removed.
+const KEYS_MAX: usize = 10_000;
+
+/// A message.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Message {
+    /// An account, one of its clients, or a room.
+    to: String,
+    body: String,
+    subject: Option<String>,
+    /// The local account that appears as the sender; in a room, the name. `None`: the server, or the room itself.
+    from: Option<String>,
+}
+
+/// Messages that were sent before.
+#[derive(Default)]
+pub(crate) struct Sent(Mutex<HashMap<String, Instant>>);
+
+impl Sent {
+    fn knows(&self, key: &str) -> bool {
+        let sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        sent.get(key).is_some_and(|at| at.elapsed() < REMEMBERED)
+    }
+
+    fn note(&self, key: String) {
+        let mut sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if sent.len() >= KEYS_MAX {
+            sent.retain(|_, at| at.elapsed() < REMEMBERED);
+            let oldest = sent.iter().min_by_key(|(_, at)| **at).map(|(key, _)| key.clone());
+            oldest.filter(|_| sent.len() >= KEYS_MAX).map(|key| sent.remove(&key));
+        }
+        sent.insert(key, Instant::now());
+    }
+}
+
+/// Sends a message, and answers when it is safe: replicated, stored or delivered.
+pub(super) async fn send(
+    request: HttpRequest,
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    message: Json<Message>,
+) -> Answer {
+    let (system, users) = users(&shared)?;
+    let to = Jid::new(&message.to)
+        .map_err(|error| Refused::bad(format!("{:?} is no address: {error}", message.to)))?;
+    caller.record(to.to_bare());
+    if system.options().host(to.domain().as_str()).is_some() {
+        caller.require(Target::Domain(to.domain().as_str()))?;
+    }
+    let key = request.headers().get("idempotency-key").and_then(|key| key.to_str().ok());
+    // The key of an administrator must not suppress a message of another domain.
+    let account = caller.session().map(|session| format!("{}\n", session.account)).unwrap_or_default();
+    let key = key.map(|key| format!("{account}{key} {}", message.to));
+    // A repeated message has the same id, so that clients can recognise it, too.
+    let id =
+        sha256(key.as_deref().map_or_else(|| rand::random::<[u8; 16]>().to_vec(), Into::into).as_slice());
+    let id: String = id[..12].iter().map(|byte| format!("{byte:02x}")).collect();
+    let answer = |is_repeated: bool| HttpResponse::Ok().json(json!({ "id": id, "repeated": is_repeated }));
+    if key.as_ref().is_some_and(|key| shared.sent.knows(key)) {
+        return Ok(answer(true));
+    }
+    let is_room = shared.conferences.iter().any(|name| name == to.domain().as_str());
+    let kind = if is_room { MessageType::Groupchat } else { MessageType::Chat };
+    let subject = message.subject.as_deref().map(|subject| el("subject", ns::CLIENT).text_of(subject));
+    let stanza = Stanza::message(kind).with_to(to.clone()).with_id(&id);
+    let stanza = subject
+        .iter()
+        .fold(stanza, Stanza::with)
+        .with(&el("body", ns::CLIENT).text_of(message.body.as_str()));
+    if is_room {
+        let name = message.from.as_ref().map(|name| el("nick", ns::NICK).text_of(name.as_str()));
+        let stanza = name.iter().fold(stanza, Stanza::with);
+        system.ask(stanza, key.as_deref()).await?.map(accepted).transpose()?;
+    } else {
+        if shared.domains.iter().any(|name| name == to.domain().as_str()) {
+            users.existing(to.to_bare().as_str()).await?;
+        }
+        let from = match &message.from {
+            Some(from) => {
+                caller.authorize(from)?;
+                users.existing(from).await?
+            }
+            None => {
+                let domain = caller.permitted(&shared.domains).into_iter().next().unwrap_or_default();
+                BareJid::new(&domain).map_err(|error| Refused::bad(error.to_string()))?
+            }
+        };
+        system.send(stanza.with_from(from), key.as_deref()).await?;
+    }
+    key.into_iter().for_each(|key| shared.sent.note(key));
+    Ok(answer(false))
+}

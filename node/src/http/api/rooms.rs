@@ -1,0 +1,105 @@
+//! Rooms: lists, details, creation and destruction.
+
+use actix_web::HttpResponse;
+use actix_web::web::{Data, Json, Path, Query, ReqData};
+use jid::BareJid;
+use muster_actors::System;
+use muster_actors::storage::Pending;
+use muster_proto::ns;
+use muster_proto::room::Listing;
+use muster_proto::stanza::{IqType, Stanza};
+use muster_proto::store::{Key, Query as Ask, Reply, collection};
+use muster_proto::xml::{Build, el};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::Answer;
+use super::accounts::{Part, inspect};
+use super::caller::Caller;
+use super::refused::{Refused, accepted};
+use crate::http::state::Shared;
+
+/// A new room.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewRoom {
+    jid: String,
+    #[serde(default)]
+    name: String,
+    owner: Option<String>,
+    public: Option<bool>,
+    members_only: Option<bool>,
+}
+
+fn system(shared: &Shared) -> Result<System, Refused> {
+    shared.system().ok_or_else(Refused::starting)
+}
+
+fn room(shared: &Shared, jid: &str) -> Result<BareJid, Refused> {
+    let room = BareJid::new(jid).ok().filter(|room| room.node().is_some());
+    room.filter(|room| shared.conferences.iter().any(|name| name == room.domain().as_str())).ok_or_else(
+        || {
+            let example = shared.conferences.first().map_or("", |name| name);
+            Refused::bad(format!("{jid:?} is not the address of a room, such as hall@{example}"))
+        },
+    )
+}
+
+/// A page of rooms: all persistent rooms, and public rooms in use.
+pub(super) async fn list(caller: ReqData<Caller>, shared: Data<Shared>, part: Query<Part>) -> Answer {
+    let system = system(&shared)?;
+    let (found, has_more) =
+        part.into_inner().read(&system, collection::ROOMS, caller.permitted(&shared.conferences)).await?;
+    let storage = system.storage();
+    let listing = |jid: &String| {
+        let domain = jid.rsplit_once('@').map_or("", |(_, domain)| domain);
+        storage.query(Ask::Field(Key::new(collection::ROOMS, domain), jid.clone()))
+    };
+    let asked: Vec<Pending<Reply>> = found.iter().map(listing).collect();
+    let mut rooms = Vec::new();
+    for (jid, listing) in found.iter().zip(asked) {
+        let Reply::Document(Some(listing)) = listing.await? else { continue };
+        let listing = Listing::from_json(&listing);
+        rooms.push(
+            json!({ "jid": jid, "name": listing.name, "public": listing.public, "open": listing.is_open }),
+        );
+    }
+    let next = found.last().filter(|_| has_more);
+    Ok(HttpResponse::Ok().json(json!({ "rooms": rooms, "next": next })))
+}
+
+/// The details of a room, without its messages.
+pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> Answer {
+    let room = room(&shared, &jid)?;
+    Ok(HttpResponse::Ok().json(inspect(&system(&shared)?, &room, "room").await?))
+}
+
+/// Creates a persistent room.
+pub(super) async fn create(caller: ReqData<Caller>, shared: Data<Shared>, new: Json<NewRoom>) -> Answer {
+    let room = room(&shared, &new.jid)?;
+    caller.authorize(room.as_str())?;
+    let owner = new.owner.as_deref().map(BareJid::new).transpose();
+    let owner = owner.map_err(|error| Refused::bad(format!("the owner is no address: {error}")))?;
+    owner.iter().for_each(|owner| caller.record(owner.clone()));
+    let wish = el("room", ns::INSPECTION)
+        .with("name", new.name.as_str())
+        .with_some("owner", owner.as_ref().map(|owner| owner.as_str()))
+        .with_some("public", new.public.map(|public| public.to_string()))
+        .with_some("members-only", new.members_only.map(|only| only.to_string()));
+    set(&shared, &room, &wish).await?;
+    Ok(HttpResponse::Created().json(json!({ "jid": room.as_str() })))
+}
+
+/// Destroys a room (XEP-0045 §10.9).
+pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> Answer {
+    let room = room(&shared, &jid)?;
+    let reason = el("reason", ns::MUC_OWNER).text_of("An administrator has removed this room.");
+    let destroy = el("destroy", ns::MUC_OWNER).child(reason);
+    set(&shared, &room, &el("query", ns::MUC_OWNER).child(destroy)).await?;
+    Ok(HttpResponse::Ok().json(json!({})))
+}
+
+async fn set(shared: &Shared, room: &BareJid, payload: &minidom::Element) -> Result<(), Refused> {
+    let request = Stanza::iq(IqType::Set, "", Some(payload)).with_to(room.clone());
+    accepted(system(shared)?.ask(request, None).await?.ok_or_else(Refused::starting)?).map(drop)
+}

@@ -1,0 +1,138 @@
+//! Login to the dashboard with an administrator's account, and logout.
+
+use actix_web::cookie::{Cookie, SameSite, time};
+use actix_web::http::StatusCode;
+use actix_web::web::{Data, Json, ReqData};
+use actix_web::{HttpRequest, HttpResponse};
+use jid::BareJid;
+use muster_actors::now;
+use muster_proto::authorization::Target;
+use muster_proto::features::account;
+use muster_proto::sasl;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::caller::{Caller, Credential};
+use super::refused::Refused;
+use super::{Answer, Scope};
+use crate::admin::rpc::{Topic, ask_all};
+use crate::admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
+use crate::config::Service;
+use crate::http::Site;
+use crate::http::state::Shared;
+
+const COOKIE: &str = "muster-admin";
+
+/// The session of this browser, for an operation of this scope.
+pub(super) async fn current(
+    shared: &Shared,
+    scope: Scope,
+    request: &HttpRequest,
+) -> Result<SessionToken, Refused> {
+    let nobody = || Refused::new(StatusCode::UNAUTHORIZED, "please log in");
+    let token =
+        request.cookie(COOKIE).and_then(|cookie| SessionToken::parse(cookie.value())).ok_or_else(nobody)?;
+    let storage = shared.system().ok_or_else(Refused::starting)?.storage();
+    match shared.admin.sessions.check(&*storage, &token, now()).await? {
+        Validity::Ended => Err(nobody()),
+        Validity::Cached if scope != Scope::Read => {
+            let why = "the dashboard cannot make changes while the store is unavailable";
+            Err(Refused::new(StatusCode::SERVICE_UNAVAILABLE, why))
+        }
+        Validity::Confirmed | Validity::Cached => Ok(token),
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct LogIn {
+    jid: String,
+    password: String,
+}
+
+/// Logs in.
+pub(super) async fn log_in(
+    request: HttpRequest,
+    shared: Data<Shared>,
+    site: Data<Site>,
+    given: Json<LogIn>,
+) -> Answer {
+    let peer = request.peer_addr().map(|peer| peer.ip());
+    let peer = peer.filter(|peer| site.serves(Service::Dashboard) && (site.is_secure || peer.is_loopback()));
+    let Some(peer) = peer else {
+        let why = "passwords are not accepted here: the listener needs TLS and \"dashboard\" in serves";
+        return Err(Refused::new(StatusCode::FORBIDDEN, why));
+    };
+    let LogIn { jid, password } = given.into_inner();
+    let jid = if jid.contains('@') { jid } else { format!("{jid}@{}", shared.domains[0]) };
+    let account = BareJid::new(&jid).map_err(|_| wrong())?;
+    let system = shared.system().ok_or_else(Refused::starting)?;
+    let wait = system.log_in_attempt(peer, &account).ok_or_else(|| {
+        Refused::new(StatusCode::TOO_MANY_REQUESTS, "too many log-ins have failed: please wait a minute")
+    })?;
+    tokio::time::sleep(wait).await;
+    let credentials = system.storage().query(account::look_up(&account)).await?;
+    let stored = account::credentials(credentials.clone())?;
+    let (keys, iterations) = (stored.clone(), system.iterations());
+    let check = move || sasl::is_password(&password, keys.as_ref(), iterations);
+    let is_right = tokio::task::spawn_blocking(check).await.unwrap_or(false);
+    let stored = stored.filter(|stored| is_right && !stored.disabled);
+    tracing::info!(target: "muster::audit", who = %account, %peer, right = stored.is_some(), "log-in to the dashboard");
+    stored.ok_or_else(wrong)?;
+    system.log_in_succeeded(peer, &account);
+    let token = SessionToken::new(account.clone());
+    let caller = Caller::new(Credential::Session(token.clone()), Scope::Read, shared.access.options.clone());
+    if !caller.has_scope(Scope::Read) {
+        let why = format!(
+            "{account} is no administrator: name it in admins of [admin] or a [[domain]], or in [admin] viewers"
+        );
+        return Err(Refused::new(StatusCode::FORBIDDEN, why));
+    }
+    shared.admin.sessions.begin(&*system.storage(), &token, &credentials, now()).await?;
+    let mut answer = HttpResponse::Ok();
+    Ok(answer
+        .cookie(cookie(token.to_string(), SESSION_SECONDS.into(), site.is_secure))
+        .json(described(&caller, &shared, &site)))
+}
+
+fn wrong() -> Refused {
+    Refused::new(StatusCode::UNAUTHORIZED, "the account or the password is wrong")
+}
+
+fn cookie(value: String, seconds: i64, is_secure: bool) -> Cookie<'static> {
+    Cookie::build(COOKIE, value)
+        .path("/")
+        .http_only(true)
+        .secure(is_secure)
+        .same_site(SameSite::Strict)
+        .max_age(time::Duration::seconds(seconds))
+        .finish()
+}
+
+fn described(caller: &Caller, shared: &Shared, site: &Site) -> serde_json::Value {
+    let scopes = Scope::ALL.into_iter().filter(|scope| caller.has_scope(*scope));
+    json!({
+        "name": caller.name(),
+        "scopes": scopes.map(Scope::name).collect::<Vec<_>>(),
+        "cluster": caller.may(Target::Cluster),
+        "csrf": caller.session().map(SessionToken::csrf),
+        "domains": caller.permitted(&shared.domains),
+        "rooms": caller.permitted(&shared.conferences),
+        "others": site.others,
+        "development": shared.access.cluster_folder.is_some(),
+    })
+}
+
+/// The account that is logged in.
+pub(super) async fn show(caller: ReqData<Caller>, shared: Data<Shared>, site: Data<Site>) -> Answer {
+    Ok(HttpResponse::Ok().json(described(&caller, &shared, &site)))
+}
+
+/// Ends the session on all nodes, and removes the cookie from the browser.
+pub(super) async fn log_out(caller: ReqData<Caller>, shared: Data<Shared>, site: Data<Site>) -> Answer {
+    if let Some(session) = caller.session() {
+        let system = shared.system().ok_or_else(Refused::starting)?;
+        shared.admin.sessions.end(&*system.storage(), session).await?;
+        ask_all(&system, Topic::Logout).await;
+    }
+    Ok(HttpResponse::Ok().cookie(cookie(String::new(), 0, site.is_secure)).json(json!({})))
+}

@@ -1,0 +1,138 @@
+//! The listeners at which people upload files and get those of others (XEP-0363).
+
+mod requests;
+mod server;
+
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_web::dev::ServerHandle;
+use actix_web::web;
+use arc_swap::ArcSwap;
+use metrics::{Unit, describe_counter};
+use muster_proto::upload::Upload;
+use tokio::net::TcpSocket;
+
+use crate::config::{Config, Kind, Listener, ListenerTls};
+use crate::runtime::error::StartError;
+use crate::runtime::file_store::Folder;
+use crate::runtime::tls::{self, CurrentContext};
+
+/// Connections that the kernel may hold until they are accepted.
+const BACKLOG: u32 = 1024;
+/// How often expired files are removed.
+const SWEEP_EVERY: Duration = Duration::from_secs(3_600);
+
+/// The listeners, bound and not yet answering.
+pub(crate) struct Bound(Vec<(TcpListener, Listener)>);
+
+/// The listeners that answer.
+pub(crate) struct Serving {
+    servers: Vec<ServerHandle>,
+    context: Option<CurrentContext>,
+}
+
+/// Resources that requests need.
+struct Files {
+    upload: Arc<Upload>,
+    /// `None` if a store of another kind has the files.
+    folder: Option<Folder>,
+}
+
+/// Tells the recorder what each metric means.
+pub(crate) fn describe() {
+    describe_counter!("muster_uploads_total", Unit::Count, "Files that people have uploaded to this node.");
+    describe_counter!(
+        "muster_uploaded_bytes_total",
+        Unit::Bytes,
+        "Bytes of files that people have uploaded to this node."
+    );
+}
+
+/// Binds the listeners.
+///
+/// # Errors
+/// An address cannot be used.
+pub(crate) fn bind(config: &Config) -> Result<Bound, StartError> {
+    let bound = config.listeners(Kind::Upload).map(|listener| {
+        let failed = |error| StartError::Bind { address: listener.address, kind: listener.kind, error };
+        Ok((bind_shared(listener.address).map_err(failed)?, listener.clone()))
+    });
+    Ok(Bound(bound.collect::<Result<_, StartError>>()?))
+}
+
+/// Nodes of one machine can have the same address: the kernel spreads connections over them, and a file's address stays valid when
+/// one of them is gone.
+fn bind_shared(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    socket.set_reuseaddr(true)?;
+    socket.set_reuseport(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)?.into_std()
+}
+
+impl Bound {
+    /// Where they listen.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = (Kind, SocketAddr)> {
+        self.0.iter().filter_map(|(socket, _)| Some((Kind::Upload, socket.local_addr().ok()?)))
+    }
+
+    /// Answers from now on.
+    ///
+    /// # Errors
+    /// The certificate, the folder or a thread cannot be used.
+    pub(crate) fn serve(self, config: &Config, upload: Option<&Arc<Upload>>) -> Result<Serving, StartError> {
+        let mut serving = Serving { servers: Vec::new(), context: None };
+        let Some(upload) = upload else { return Ok(serving) };
+        let folder = match upload.bucket {
+            Some(_) => None,
+            None => Some(Folder::open(&config.upload.folder, upload.days_max)?),
+        };
+        if let Some(folder) = folder.clone() {
+            actix_rt::spawn(sweep(folder));
+        }
+        let files = web::Data::new(Files { upload: upload.clone(), folder });
+        for (socket, listener) in self.0 {
+            let is_encrypted = listener.encryption() != ListenerTls::None;
+            if is_encrypted && serving.context.is_none() {
+                serving.context = Some(Arc::new(ArcSwap::from_pointee(tls::http_context(&config.tls)?)));
+            }
+            let context = serving.context.clone().filter(|_| is_encrypted);
+            let server = server::start(socket, files.clone(), context).map_err(StartError::Thread)?;
+            serving.servers.push(server.handle());
+            actix_rt::spawn(server);
+        }
+        Ok(serving)
+    }
+}
+
+impl Serving {
+    /// Uses the certificate that is in the files now for new connections.
+    ///
+    /// # Errors
+    /// It cannot be used; the old one stays.
+    pub(crate) fn reload(&self, config: &Config) -> Result<(), StartError> {
+        if let Some(context) = &self.context {
+            context.store(Arc::new(tls::http_context(&config.tls)?));
+        }
+        Ok(())
+    }
+
+    /// Ends uploads and downloads.
+    pub(crate) async fn stop(self) {
+        for server in self.servers {
+            server.stop(false).await;
+        }
+    }
+}
+
+async fn sweep(folder: Folder) {
+    let mut tick = tokio::time::interval(SWEEP_EVERY);
+    loop {
+        tick.tick().await;
+        let folder = folder.clone();
+        // A panic there ends this sweep only.
+        let _ = actix_rt::task::spawn_blocking(move || folder.sweep(muster_actors::now())).await;
+    }
+}

@@ -1,0 +1,84 @@
+//! The node's data folder: its lock, and the secrets that the node generates.
+
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+
+use muster_cluster::ProcessLock;
+
+use crate::config::Config;
+use crate::runtime::error::StartError;
+
+/// The data folder of a running node.
+pub(crate) struct DataDir {
+    directory: File,
+    /// The lock on the folder. None: the file system has no locks.
+    pub(crate) lock: Option<ProcessLock>,
+    /// The token of the admin API.
+    pub(crate) token: String,
+}
+
+impl DataDir {
+    /// Creates and locks the folder, and writes a new admin token. Generates the node's secret if none exists.
+    pub(crate) fn open(config: &Config) -> Result<Self, StartError> {
+        Self::prepare(config).map_err(|error| StartError::Data { folder: config.node.data.clone(), error })
+    }
+
+    fn prepare(config: &Config) -> io::Result<Self> {
+        std::fs::create_dir_all(&config.node.data)?;
+        let directory = File::open(&config.node.data)?;
+        let is_held = match directory.try_lock() {
+            Ok(()) => Some(true),
+            Err(TryLockError::WouldBlock) => Some(false),
+            Err(TryLockError::Error(_)) => None,
+        };
+        let token = match std::fs::read_to_string(config.admin_token_file()) {
+            // Another process uses the folder. A new token would lock the command line out of that process.
+            Ok(token) if is_held == Some(false) && !token.is_empty() => token,
+            _ => write_random(&config.admin_token_file())?,
+        };
+        let secret = config.generated_secret_file();
+        if config.secret_file() == secret && !secret.try_exists()? {
+            write_random(&secret)?;
+            directory.sync_all()?;
+        }
+        let lock = lock_id(config).zip(is_held).map(|(id, is_held)| ProcessLock { id, is_held });
+        Ok(Self { directory, lock, token })
+    }
+}
+
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        // A child process shares the descriptor between fork and exec, so closing alone may keep the lock.
+        let _ = self.directory.unlock();
+    }
+}
+
+/// The lock of the folder for a command that starts no node. The command does not keep the lock.
+pub(crate) fn inspect_lock(config: &Config) -> Option<ProcessLock> {
+    let is_held = File::open(&config.node.data).ok()?.try_lock().is_ok();
+    Some(ProcessLock { id: lock_id(config)?, is_held })
+}
+
+/// Identifies the folder within the running kernel. A copy of the folder has another id.
+fn lock_id(config: &Config) -> Option<String> {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let folder = std::fs::metadata(&config.node.data).ok()?;
+    Some(format!("{}:{}:{}", boot.trim(), folder.dev(), folder.ino()))
+}
+
+/// Writes 256 random bits in hexadecimal to a file that only this user can read, and returns the text.
+fn write_random(path: &Path) -> io::Result<String> {
+    let mut bytes = [0; 32];
+    openssl::rand::rand_priv_bytes(&mut bytes)?;
+    let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    // The file is written under another name and renamed, so that neither a reader nor a restart finds half of it.
+    let fresh = path.with_extension("new");
+    let _ = std::fs::remove_file(&fresh);
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&fresh)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    std::fs::rename(fresh, path)?;
+    Ok(text)
+}

@@ -1,0 +1,246 @@
+//! Sends events to programs: to web hooks, and to streams of Redis.
+//!
+//! Each queue has one sender in the cluster: the owner of the queue's name on the ring. After its death the next owner
+//! continues. An event is removed after the receiver has accepted it, so it can be sent twice, with the same id.
+
+mod redis_stream;
+mod webhook;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use jid::Jid;
+use metrics::{Unit, describe_counter};
+use muster_actors::storage::Batch;
+use muster_actors::{System, now};
+use muster_proto::events::{self, QUEUES, parse_field};
+use muster_proto::store::{Key, Names, Query, Reply, StoreError, Write};
+use openssl::sha::sha256;
+
+use crate::config::Config;
+use redis_stream::RedisStream;
+use webhook::Webhook;
+
+/// The interval at which an empty queue is read again.
+const LOOK_AGAIN: Duration = Duration::from_millis(500);
+/// The time limit for the answer of a receiver.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(15);
+/// The longest time between two attempts.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(300);
+/// The time after which an unaccepted event is dropped, in milliseconds: one day.
+const AGE_MAX: u64 = 24 * 60 * 60 * 1_000;
+/// The number of events in one read.
+const PAGE: usize = 100;
+
+/// Registers the metrics of events.
+pub(crate) fn describe() {
+    describe_counter!(
+        "muster_events_sent_total",
+        Unit::Count,
+        "Events that programs have accepted, by receiver."
+    );
+    describe_counter!(
+        "muster_events_refused_total",
+        Unit::Count,
+        "Attempts to send an event that a program did not accept, by receiver."
+    );
+    describe_counter!(
+        "muster_events_dropped_total",
+        Unit::Count,
+        "Events dropped because a program accepted none for a day, by receiver."
+    );
+}
+
+/// Where events go.
+enum Receiver {
+    Webhook(Webhook),
+    RedisStream(RedisStream),
+}
+
+/// An event that waits in a queue.
+struct Event {
+    /// The name of its field in the queue.
+    field: String,
+    /// The account or room.
+    address: String,
+    /// Whether it is older than [`AGE_MAX`].
+    is_old: bool,
+    /// The event in JSON.
+    json: Vec<u8>,
+}
+
+impl Event {
+    /// The same each time that the event is sent to this receiver: 32 hexadecimal digits.
+    fn id(&self, receiver: &str) -> String {
+        let hash = sha256(format!("{receiver}-{}", self.field).as_bytes());
+        hash[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+}
+
+impl Receiver {
+    fn name(&self) -> &str {
+        match self {
+            Self::Webhook(webhook) => &webhook.name,
+            Self::RedisStream(stream) => &stream.name,
+        }
+    }
+
+    /// The number of events that the receiver takes at once. It accepts all of them or none.
+    fn together(&self) -> usize {
+        match self {
+            Self::Webhook(_) => 1,
+            Self::RedisStream(_) => PAGE,
+        }
+    }
+
+    /// Sends events and waits until they are accepted.
+    async fn send(self: &Arc<Self>, events: &Arc<Vec<Event>>) -> Result<(), String> {
+        match &**self {
+            Self::RedisStream(stream) => stream.send(events).await,
+            Self::Webhook(_) => {
+                let (receiver, events) = (self.clone(), events.clone());
+                let send = move || match &*receiver {
+                    Self::Webhook(webhook) => events.iter().try_for_each(|event| webhook.send(event)),
+                    Self::RedisStream(_) => Ok(()),
+                };
+                tokio::task::spawn_blocking(send).await.unwrap_or_else(|panic| Err(panic.to_string()))
+            }
+        }
+    }
+}
+
+/// Sends events as long as the node runs.
+pub(crate) fn start(system: &System, config: &Config) {
+    let webhooks = config.webhooks.iter().filter_map(Webhook::new).map(Receiver::Webhook);
+    let streams = config.redis_streams.iter().filter_map(RedisStream::new).map(Receiver::RedisStream);
+    for receiver in webhooks.chain(streams).map(Arc::new) {
+        for number in 0..QUEUES {
+            actix_rt::spawn(send_all(system.clone(), config.node.id.clone(), receiver.clone(), number));
+        }
+    }
+}
+
+async fn send_all(system: System, me: String, receiver: Arc<Receiver>, number: u8) {
+    let mut waiting = Waiting::default();
+    let name = Jid::new(&format!("{}.{number}", receiver.name())).ok();
+    loop {
+        tokio::time::sleep(LOOK_AGAIN).await;
+        let owner = name.as_ref().and_then(|name| system.ring(name).owner);
+        if owner.as_deref() != Some(me.as_str()) || system.is_ready().is_err() {
+            waiting = Waiting::default();
+            continue;
+        }
+        let queue = events::queue(receiver.name(), number);
+        if let Err(error) = send_queue(&system, &receiver, &queue, &mut waiting).await {
+            tracing::debug!(receiver = receiver.name(), %error, "events cannot be read now");
+        }
+    }
+}
+
+/// Addresses whose events wait because the receiver has refused one: the number of attempts, and the time of the next
+/// one.
+#[derive(Default)]
+struct Waiting(HashMap<String, (u32, Instant)>);
+
+impl Waiting {
+    fn waits(&self, address: &str) -> bool {
+        self.0.get(address).is_some_and(|(_, until)| *until > Instant::now())
+    }
+
+    fn failed(&mut self, address: &str) -> Duration {
+        let attempts = self.0.get(address).map_or(0, |(attempts, _)| *attempts);
+        let wait = Duration::from_secs(1 << attempts.min(9)).min(RETRY_TIME_MAX);
+        self.0.insert(address.to_owned(), (attempts + 1, Instant::now() + wait));
+        wait
+    }
+}
+
+/// Sends the events of a queue, in order for each address.
+async fn send_queue(
+    system: &System,
+    receiver: &Arc<Receiver>,
+    queue: &Key,
+    waiting: &mut Waiting,
+) -> Result<(), StoreError> {
+    let mut after = String::new();
+    loop {
+        let names = Names { after: after.clone(), limit: PAGE, ..Names::default() };
+        let Reply::Map(fields) = system.storage().query(Query::Names(queue.clone(), names)).await? else {
+            return Ok(());
+        };
+        let Some((last, _)) = fields.last() else { return Ok(()) };
+        after.clone_from(last);
+        let fields: Vec<_> = fields.into_iter().map(|(field, _)| field).collect();
+        for fields in fields.chunks(receiver.together()) {
+            let events = read(system, queue, fields, waiting).await?;
+            if !events.is_empty() {
+                send(system, receiver, queue, events, waiting).await?;
+            }
+        }
+    }
+}
+
+/// Reads those events whose addresses do not wait.
+async fn read(
+    system: &System,
+    queue: &Key,
+    fields: &[String],
+    waiting: &Waiting,
+) -> Result<Vec<Event>, StoreError> {
+    let mut events = vec![];
+    for field in fields {
+        let Some((address, at)) = parse_field(field).filter(|(address, _)| !waiting.waits(address)) else {
+            continue;
+        };
+        let query = Query::Field(queue.clone(), field.clone());
+        if let Reply::Document(Some(json)) = system.storage().query(query).await? {
+            let is_old = now().0.saturating_sub(at.0) > AGE_MAX;
+            events.push(Event { field: field.clone(), address: address.to_owned(), is_old, json });
+        }
+    }
+    Ok(events)
+}
+
+/// Sends events, and removes them from the queue when they are accepted or too old.
+async fn send(
+    system: &System,
+    receiver: &Arc<Receiver>,
+    queue: &Key,
+    events: Vec<Event>,
+    waiting: &mut Waiting,
+) -> Result<(), StoreError> {
+    let events = Arc::new(events);
+    let name = receiver.name();
+    let count = |metric: &'static str, number: usize| {
+        metrics::counter!(metric, "receiver" => name.to_owned()).increment(number as u64);
+    };
+    let is_done: &dyn Fn(&Event) -> bool = match receiver.send(&events).await {
+        Ok(()) => {
+            count("muster_events_sent_total", events.len());
+            for event in &*events {
+                waiting.0.remove(&event.address);
+            }
+            &|_| true
+        }
+        Err(error) => {
+            count("muster_events_refused_total", events.len());
+            let mut addresses: Vec<_> = events.iter().map(|event| &event.address).collect();
+            addresses.dedup();
+            let seconds = addresses.into_iter().map(|address| waiting.failed(address).as_secs()).max();
+            tracing::warn!(receiver = name, error, seconds, "events were not accepted; trying again");
+            let dropped = events.iter().filter(|event| event.is_old).count();
+            if dropped > 0 {
+                count("muster_events_dropped_total", dropped);
+                tracing::error!(receiver = name, dropped, "events are dropped after a day of attempts");
+            }
+            &|event| event.is_old
+        }
+    };
+    let done = events.iter().filter(|event| is_done(event));
+    let writes: Vec<_> = done.map(|event| Write::RemoveField(queue.clone(), event.field.clone())).collect();
+    match writes.is_empty() {
+        true => Ok(()),
+        false => system.storage().write(Batch::unfenced(writes)).await.map(drop),
+    }
+}

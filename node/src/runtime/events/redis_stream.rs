@@ -1,0 +1,30 @@
+//! Streams of Redis. Each event is an entry with the fields `id`, `address` and `event`.
+
+use muster_actors::redis_stream;
+
+use super::{ANSWER_TIME_MAX, Event};
+use crate::config;
+
+/// One stream.
+pub(super) struct RedisStream {
+    pub(super) name: String,
+    stream: redis_stream::RedisStream,
+}
+
+impl RedisStream {
+    pub(super) fn new(stream: &config::RedisStream) -> Option<Self> {
+        let opened =
+            stream.client().map_err(|error| tracing::error!(error, "a stream gets no events")).ok()?;
+        Some(Self { name: stream.name.clone(), stream: opened })
+    }
+
+    /// Adds all events or none.
+    pub(super) async fn send(&self, events: &[Event]) -> Result<(), String> {
+        let ids: Vec<_> = events.iter().map(|event| event.id(&self.name)).collect();
+        let entries = events.iter().zip(&ids).map(|(event, id)| {
+            vec![("id", id.as_bytes()), ("address", event.address.as_bytes()), ("event", &event.json[..])]
+        });
+        let entries: Vec<_> = entries.collect();
+        self.stream.add(&entries, ANSWER_TIME_MAX).await
+    }
+}

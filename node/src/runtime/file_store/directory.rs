@@ -1,0 +1,187 @@
+//! Files in a folder that all nodes of a machine share. It has a folder for each day, with one file for each upload.
+//!
+//! An upload is written to another place and moved when it is complete and on the disk, so no client sees a part of a
+//! file.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use muster_proto::machine::Timestamp;
+use muster_proto::upload::{Place, day};
+
+use crate::runtime::error::StartError;
+
+/// The folder of uploads that are not complete.
+const INCOMING: &str = "incoming";
+/// An upload without progress for so long was left behind by a node that died.
+const ABANDONED: Duration = Duration::from_secs(3_600);
+/// The time for which a revoked slot is marked.
+const REVOKED: Duration = Duration::from_secs(86_400);
+
+/// The folder.
+#[derive(Clone)]
+pub(crate) struct Folder {
+    path: Arc<Path>,
+    days_max: u64,
+}
+
+/// An upload that is not complete. Its file goes with it.
+pub(crate) struct Incoming {
+    path: PathBuf,
+    target: PathBuf,
+    /// The path that exists if the slot is revoked.
+    revoked: PathBuf,
+}
+
+impl Drop for Incoming {
+    fn drop(&mut self) {
+        // After a complete upload the file has been moved.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+impl Folder {
+    /// Makes the folder if there is none.
+    ///
+    /// # Errors
+    /// This user cannot write there.
+    pub(crate) fn open(path: &Path, days_max: u64) -> Result<Self, StartError> {
+        let made = fs::create_dir_all(path.join(INCOMING));
+        made.map_err(|error| StartError::Data { folder: path.to_path_buf(), error })?;
+        Ok(Self::at(path, days_max))
+    }
+
+    /// The folder at this path. Nothing is created.
+    pub(crate) fn at(path: &Path, days_max: u64) -> Self {
+        Self { path: path.into(), days_max }
+    }
+
+    /// An empty directory marks a revoked slot. It lies among the incomplete uploads, and is removed after a day.
+    fn revocation_of(&self, place: &Place) -> PathBuf {
+        self.path.join(INCOMING).join(format!("revoked-{}", place.id()))
+    }
+
+    /// Whether the account of this slot was removed.
+    pub(crate) fn is_revoked(&self, place: &Place) -> bool {
+        self.revocation_of(place).exists()
+    }
+
+    /// Deletes a file, and revokes its slot. Fails if this machine does not have the folder.
+    pub(crate) fn delete(&self, place: &Place) -> io::Result<()> {
+        let except = |kind| move |error: io::Error| if error.kind() == kind { Ok(()) } else { Err(error) };
+        fs::create_dir(self.revocation_of(place)).or_else(except(io::ErrorKind::AlreadyExists))?;
+        fs::remove_file(self.path_of(place)).or_else(except(io::ErrorKind::NotFound))
+    }
+
+    /// The path of a file.
+    pub(crate) fn path_of(&self, place: &Place) -> PathBuf {
+        self.path.join(place.day().to_string()).join(place.file())
+    }
+
+    /// Begins an upload.
+    pub(crate) fn begin(&self, place: &Place) -> io::Result<(Incoming, File)> {
+        let name = format!("{}-{:016x}", place.day(), rand::random::<u64>());
+        let incoming = Incoming {
+            path: self.path.join(INCOMING).join(name),
+            target: self.path_of(place),
+            revoked: self.revocation_of(place),
+        };
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&incoming.path)?;
+        Ok((incoming, file))
+    }
+
+    /// Removes expired files, and the remains of interrupted uploads. Another node may do the same at this time.
+    pub(crate) fn sweep(&self, now: Timestamp) {
+        for entry in fs::read_dir(&*self.path).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            let of_day = name.to_str().and_then(|name| name.parse::<u64>().ok());
+            if of_day.is_some_and(|of_day| of_day + self.days_max < day(now)) {
+                match fs::remove_dir_all(entry.path()) {
+                    Ok(()) => tracing::info!(folder = %entry.path().display(), "expired files were removed"),
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    Err(error) => {
+                        tracing::error!(%error, folder = %entry.path().display(), "expired files could not be removed");
+                    }
+                }
+            }
+        }
+        for entry in fs::read_dir(self.path.join(INCOMING)).into_iter().flatten().flatten() {
+            let changed =
+                entry.metadata().and_then(|facts| facts.modified()).unwrap_or_else(|_| SystemTime::now());
+            if changed.elapsed().is_ok_and(|age| age > REVOKED) {
+                let _ = fs::remove_dir(entry.path());
+            }
+            if changed.elapsed().is_ok_and(|age| age > ABANDONED) {
+                let _ = fs::remove_file(entry.path());
+            }
+        }
+    }
+}
+
+impl Incoming {
+    /// Makes a complete upload visible. It survives a loss of power from then on.
+    pub(crate) fn publish(self, file: &File) -> io::Result<()> {
+        let folder = self.target.parent().unwrap_or(Path::new("."));
+        fs::create_dir_all(folder)?;
+        file.sync_all()?;
+        // A client that did not get the answer uploads the file again. The existing file stays, because others may have
+        // seen it.
+        if self.target.exists() {
+            return Ok(());
+        }
+        fs::rename(&self.path, &self.target)?;
+        // The check follows the move, so a simultaneous deletion cannot miss the file.
+        if self.revoked.exists() {
+            fs::remove_file(&self.target)?;
+            return Err(io::Error::other("the account was removed during the upload"));
+        }
+        File::open(folder)?.sync_all()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    const DAY: u64 = 86_400_000;
+
+    #[test]
+    fn a_deleted_file_cannot_be_uploaded_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = Folder::open(dir.path(), 30).unwrap();
+        let place = Place::new("100", &"A".repeat(24), "a.jpg").unwrap();
+        let [(first, file), (second, other)] = [(); 2].map(|()| folder.begin(&place).unwrap());
+        first.publish(&file).unwrap();
+        folder.delete(&place).and_then(|()| folder.delete(&place)).unwrap();
+        assert!(second.publish(&other).is_err() && !folder.path_of(&place).exists());
+    }
+
+    #[test]
+    fn a_file_is_there_when_it_is_complete_and_until_its_days_are_over() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = Folder::open(dir.path(), 30).unwrap();
+        let place = Place::new("100", &"A".repeat(24), "a.jpg").unwrap();
+        let (incoming, mut file) = folder.begin(&place).unwrap();
+        file.write_all(b"half").unwrap();
+        assert!(!folder.path_of(&place).exists());
+        drop(incoming);
+        let left = fs::read_dir(dir.path().join(INCOMING)).unwrap().count();
+        assert_eq!(left, 0, "an upload that ends too early leaves nothing");
+        let (incoming, mut file) = folder.begin(&place).unwrap();
+        file.write_all(b"whole").unwrap();
+        incoming.publish(&file).unwrap();
+        let (again, mut file) = folder.begin(&place).unwrap();
+        file.write_all(b"other").unwrap();
+        again.publish(&file).unwrap();
+        folder.sweep(Timestamp(130 * DAY));
+        assert_eq!(fs::read(folder.path_of(&place)).unwrap(), b"whole");
+        folder.sweep(Timestamp(131 * DAY));
+        assert!(!dir.path().join("100").exists());
+    }
+}

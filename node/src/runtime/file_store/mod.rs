@@ -1,0 +1,70 @@
+//! The store of uploaded files: a directory or a bucket. This file deletes the files of removed accounts from either.
+
+mod directory;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_actors::{FileDeleter, now};
+use muster_proto::upload::{Bucket, Upload};
+use ureq::tls::{RootCerts, TlsConfig, TlsProvider};
+
+use crate::config::Config;
+pub(crate) use directory::Folder;
+
+/// The timeout of a request to the bucket.
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// The function that deletes a file from the configured file store.
+pub(crate) fn deleter(config: &Config, upload: &Upload) -> FileDeleter {
+    if let Some(bucket) = &upload.bucket {
+        return of_bucket(bucket.clone());
+    }
+    let folder = Folder::at(&config.upload.folder, upload.days_max);
+    Arc::new(move |place| folder.delete(place))
+}
+
+fn of_bucket(bucket: Bucket) -> FileDeleter {
+    let tls = TlsConfig::builder().provider(TlsProvider::NativeTls).root_certs(RootCerts::PlatformVerifier);
+    let config = ureq::Agent::config_builder().timeout_global(Some(REQUEST_TIME_MAX)).tls_config(tls.build());
+    let agent: ureq::Agent = config.max_redirects(0).http_status_as_error(false).build().into();
+    Arc::new(move |place| {
+        let answer = agent.delete(bucket.deletion(place, now())).call().map_err(io::Error::other)?;
+        match answer.status().as_u16() {
+            200..300 | 404 => Ok(()),
+            status => Err(io::Error::other(format!("the bucket answered DELETE with status {status}"))),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+
+    use super::*;
+
+    #[test]
+    fn a_bucket_gets_a_signed_request_and_its_refusal_is_an_error() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let server = std::thread::spawn(move || {
+            [204, 403].map(|status| {
+                let (mut tcp, _) = listener.accept().unwrap();
+                let head: String = BufReader::new(&tcp)
+                    .lines()
+                    .map(Result::unwrap)
+                    .take_while(|line| !line.is_empty())
+                    .collect();
+                write!(tcp, "HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").unwrap();
+                head
+            })
+        });
+        let delete =
+            of_bucket(Bucket { url, region: "r".into(), access_key: "a".into(), secret_key: "s".into() });
+        let place = muster_proto::upload::Place::new("100", &"A".repeat(24), "a.jpg").unwrap();
+        assert!(delete(&place).is_ok() && delete(&place).is_err());
+        let [head, _] = server.join().unwrap();
+        assert!(head.starts_with("DELETE /100/AAAA") && head.contains("X-Amz-Signature="), "{head}");
+    }
+}

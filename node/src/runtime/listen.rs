@@ -1,0 +1,294 @@
+//! Listening sockets. They are bound before anything else starts, and accept connections also when file descriptors run
+//! out.
+
+use std::fs::Permissions;
+use std::io;
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use metrics::{Unit, counter, describe_counter};
+use rustix::io::Errno;
+use rustix::net::sockopt;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::task::JoinSet;
+
+use crate::runtime::error::StartError;
+use crate::runtime::pace::Pace;
+
+/// The number of connections that the kernel queues until they are accepted.
+const BACKLOG: u32 = 4096;
+/// File descriptors that clients cannot use: for HTTP connections and for links to up to a hundred nodes.
+const RESERVE: usize = 896;
+/// The pause after an error for want of file descriptors.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The size of the kernel's send buffer for each client, in bytes. It takes about twice as much memory.
+const SEND_BUFFER_BYTES: usize = 128 * 1024;
+/// The time without traffic after which the kernel checks the peer.
+const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(120);
+/// The interval between two checks.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// A random extension of these times, up to this number of seconds. It depends on the port of the peer.
+const KEEP_ALIVE_SPREAD_SECONDS: u16 = 31;
+/// The number of unanswered checks after which the connection is closed.
+const KEEP_ALIVE_COUNT: u32 = 4;
+/// The interval at which the same error is logged again.
+const LOG_EVERY: Duration = Duration::from_secs(60);
+
+/// Describes the metrics to the recorder.
+pub fn describe() {
+    describe_counter!(
+        "muster_accept_errors_total",
+        Unit::Count,
+        "Times that no connection could be accepted, mostly for want of file descriptors."
+    );
+}
+
+/// Raises the soft limit of open files to the hard limit, because each connection needs a file descriptor.
+pub fn raise_descriptor_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    if limit.current == limit.maximum {
+        return tracing::info!(limit = limit.current, "open files: the limit is at its maximum");
+    }
+    match setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }) {
+        Ok(()) => {
+            tracing::info!(from = limit.current, to = limit.maximum, "open files: the soft limit was raised")
+        }
+        Err(error) => {
+            tracing::warn!(%error, limit = limit.current, "open files: the soft limit could not be raised");
+        }
+    }
+}
+
+/// Binds an address.
+///
+/// # Errors The address is in use, or does not belong to this machine.
+pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    // A restarted node takes its port back while old connections linger in TIME_WAIT.
+    socket.set_reuseaddr(true)?;
+    // Accepted connections inherit it. If it cannot be set, the kernel's own limit holds.
+    let _ = sockopt::set_socket_send_buffer_size(&socket, SEND_BUFFER_BYTES);
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// Binds a Unix socket that only this user can connect to. A socket of a dead node is replaced.
+///
+/// # Errors The socket cannot be bound, or another process uses it.
+pub fn bind_unix(path: &Path) -> Result<UnixListener, StartError> {
+    let failed = |error| StartError::Socket { path: path.to_path_buf(), error };
+    let is_left_behind = std::fs::symlink_metadata(path).is_ok_and(|facts| facts.file_type().is_socket());
+    if is_left_behind {
+        if UnixStream::connect(path).is_ok() {
+            return Err(failed(io::ErrorKind::AddrInUse.into()));
+        }
+        std::fs::remove_file(path).map_err(failed)?;
+    }
+    let listener = UnixListener::bind(path).map_err(failed)?;
+    std::fs::set_permissions(path, Permissions::from_mode(0o600)).map_err(failed)?;
+    Ok(listener)
+}
+
+/// The maximum number of clients. Each needs a file descriptor, and some are reserved for probes, links and the store.
+pub fn connections_max() -> usize {
+    let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
+    limit.map_or(usize::MAX, without_reserve)
+}
+
+fn without_reserve(limit: usize) -> usize {
+    limit.saturating_sub(RESERVE).max(limit / 2)
+}
+
+/// The number of connections on one listener that are delayed because of their address. Further ones are closed.
+const DELAYED_MAX: usize = 1024;
+
+/// Decides about new connections.
+pub trait Admit: 'static {
+    /// The place of an accepted connection.
+    type Place: 'static;
+
+    /// Whether no connection can be accepted, given the number of delayed ones. Then new connections are closed at
+    /// once, so that the clients try another node.
+    fn is_full(&self, waiting: usize) -> bool;
+
+    /// A place for a connection from this address, and its delay. `None` refuses the connection.
+    fn admit(&self, peer: SocketAddr) -> Option<(Self::Place, Duration)>;
+
+    /// Takes over a connection.
+    fn take(&self, socket: TcpStream, place: Self::Place);
+}
+
+/// Accepts connections until the future is dropped. The limits for each address are checked first, so that one address
+/// cannot use up the common rate.
+pub async fn accept_all<A: Admit>(listener: TcpListener, pace: Option<Arc<Pace>>, admission: A) {
+    let mut logged: Option<Instant> = None;
+    let mut complain = |error: &dyn std::fmt::Display| {
+        counter!("muster_accept_errors_total").increment(1);
+        if logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
+            logged = Some(Instant::now());
+            tracing::error!(%error, "new connections are refused: raise the limit of open files (LimitNOFILE, ulimit -n)");
+        }
+    };
+    let admission = Rc::new(admission);
+    // The tasks end with this future.
+    let mut delayed = JoinSet::new();
+    loop {
+        while delayed.try_join_next().is_some() {}
+        match listener.accept().await.and_then(|(socket, peer)| Ok((socket.into_std()?, peer))) {
+            Ok(_) if admission.is_full(delayed.len()) => {
+                complain(&"as many clients as there are descriptors for")
+            }
+            Ok((socket, peer)) => {
+                let Some((place, wait)) = admission.admit(peer) else { continue };
+                // If the connection is closed already, the next read notices it.
+                let _ = keep_alive(&socket, peer);
+                if !wait.is_zero() {
+                    if delayed.len() < DELAYED_MAX {
+                        let (admission, pace) = (admission.clone(), pace.clone());
+                        delayed.spawn_local(async move {
+                            tokio::time::sleep(wait).await;
+                            turn(pace.as_deref()).await;
+                            admission.take(socket, place);
+                        });
+                    }
+                    continue;
+                }
+                turn(pace.as_deref()).await;
+                admission.take(socket, place);
+            }
+            Err(error) => {
+                if !is_exhaustion(&error) {
+                    counter!("muster_accept_errors_total").increment(1);
+                    continue;
+                }
+                complain(&error);
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+async fn turn(pace: Option<&Pace>) {
+    if let Some(pace) = pace {
+        pace.turn().await;
+    }
+}
+
+/// Turns on TCP keep-alive, which detects vanished peers within three to five and a half minutes. It does not wake this
+/// process, and does not use a phone's radio while other data is sent.
+///
+/// The kernel groups distant timers, and would check thousands of clients at the same moment. That exceeds the packet
+/// queue, and the dropped checks would be repeated together. So each connection has its own interval.
+fn keep_alive(socket: &TcpStream, peer: SocketAddr) -> rustix::io::Result<()> {
+    let spread = spread(peer);
+    sockopt::set_tcp_keepidle(socket, KEEP_ALIVE_IDLE + spread)?;
+    sockopt::set_tcp_keepintvl(socket, KEEP_ALIVE_INTERVAL + spread)?;
+    sockopt::set_tcp_keepcnt(socket, KEEP_ALIVE_COUNT)?;
+    sockopt::set_socket_keepalive(socket, true)
+}
+
+fn spread(peer: SocketAddr) -> Duration {
+    Duration::from_secs(u64::from(peer.port() % KEEP_ALIVE_SPREAD_SECONDS))
+}
+
+fn is_exhaustion(error: &io::Error) -> bool {
+    let exhausted = [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM];
+    Errno::from_io_error(error).is_some_and(|errno| exhausted.contains(&errno))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+    use tokio::task::LocalSet;
+
+    use super::*;
+
+    /// Admits all connections or none, and reports their addresses.
+    struct Door {
+        is_full: bool,
+        wait: Duration,
+        came: UnboundedSender<TcpStream>,
+    }
+
+    impl Admit for Door {
+        type Place = ();
+
+        fn is_full(&self, _: usize) -> bool {
+            self.is_full
+        }
+
+        fn admit(&self, _: SocketAddr) -> Option<((), Duration)> {
+            Some(((), self.wait))
+        }
+
+        fn take(&self, socket: TcpStream, (): ()) {
+            self.came.send(socket).unwrap();
+        }
+    }
+
+    /// A listener for tests: its address, and the admitted connections.
+    fn listening(is_full: bool, wait: Duration) -> (SocketAddr, UnboundedReceiver<TcpStream>) {
+        let listener = bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let address = listener.local_addr().unwrap();
+        let (came, accepted) = unbounded_channel();
+        tokio::task::spawn_local(accept_all(listener, None, Door { is_full, wait, came }));
+        (address, accepted)
+    }
+
+    #[tokio::test]
+    async fn the_kernel_asks_whether_a_silent_client_is_there() {
+        let test = async {
+            let (address, mut accepted) = listening(false, Duration::from_millis(10));
+            let client = TcpStream::connect(address).unwrap();
+            let socket = accepted.recv().await.unwrap();
+            assert!(sockopt::socket_keepalive(&socket).unwrap());
+            assert_eq!(sockopt::socket_send_buffer_size(&socket).unwrap(), 2 * SEND_BUFFER_BYTES);
+            let spread_of = |port| spread(SocketAddr::from(([192, 0, 2, 1], port)));
+            let own = spread_of(client.local_addr().unwrap().port());
+            assert_eq!(sockopt::tcp_keepidle(&socket).unwrap(), KEEP_ALIVE_IDLE + own);
+            assert_eq!(sockopt::tcp_keepintvl(&socket).unwrap(), KEEP_ALIVE_INTERVAL + own);
+            assert_ne!(spread_of(50_000), spread_of(50_001), "not all at once");
+        };
+        LocalSet::new().run_until(test).await;
+    }
+
+    #[tokio::test]
+    async fn connections_above_the_limit_are_closed_at_once() {
+        let test = async {
+            let (address, mut accepted) = listening(true, Duration::ZERO);
+            let mut client = tokio::net::TcpStream::connect(address).await.unwrap();
+            let read = tokio::io::AsyncReadExt::read(&mut client, &mut [0]).await;
+            assert!(matches!(read, Ok(0) | Err(_)), "its connection ends");
+            assert!(accepted.try_recv().is_err());
+        };
+        LocalSet::new().run_until(test).await;
+    }
+
+    #[test]
+    fn only_its_user_can_connect_to_a_unix_socket_and_a_dead_one_is_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("admin");
+        let first = bind_unix(&path).unwrap();
+        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert!(bind_unix(&path).is_err(), "somebody answers there");
+        drop(first);
+        drop(bind_unix(&path).unwrap());
+        let file = folder.path().join("file");
+        std::fs::write(&file, "not a socket").unwrap();
+        assert!(bind_unix(&file).is_err());
+        assert!(file.exists(), "a file that is no socket is not removed");
+    }
+
+    #[test]
+    fn want_of_descriptors_is_waited_out_and_a_lost_connection_is_not() {
+        assert!(is_exhaustion(&io::Error::from(Errno::MFILE)));
+        assert!(!is_exhaustion(&io::Error::from(Errno::CONNABORTED)));
+        assert_eq!((without_reserve(80), without_reserve(1024)), (40, 512));
+    }
+}

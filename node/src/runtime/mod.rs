@@ -1,0 +1,14 @@
+//! What a node needs to run its actors: sockets, certificates, files, logs, metrics and the delivery of events.
+
+pub(crate) mod data_dir;
+pub(crate) mod drain;
+pub(crate) mod error;
+pub(crate) mod events;
+pub(crate) mod file_store;
+pub(crate) mod listen;
+pub(crate) mod log;
+pub(crate) mod metrics;
+pub(crate) mod pace;
+pub(crate) mod replaced;
+pub(crate) mod setup;
+pub(crate) mod tls;

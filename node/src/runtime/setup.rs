@@ -1,0 +1,163 @@
+//! Prepares the options and resources of the actors from the configuration.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jid::BareJid;
+use muster_actors::Setup;
+use muster_actors::storage::Remembered;
+use muster_cluster::{Endpoint, Network, NodeId, NodeIdError, Roles, Secret, TlsMaterial};
+use muster_proto::events::Events;
+use muster_proto::options::Component;
+use muster_proto::upload::Upload;
+use openssl::sha::sha256;
+
+use crate::config::{Config, Kind, Role, SecretError, read_secret, receivers};
+use crate::runtime::replaced;
+
+/// Why the configuration cannot be acted on: it changed since it was checked.
+#[derive(Debug, thiserror::Error)]
+pub enum SetupError {
+    /// node.id.
+    #[error("node.id: {0}")]
+    NodeId(#[from] NodeIdError),
+    /// A file that holds a secret.
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    /// Another file.
+    #[error("{path} cannot be read: {error}", path = path.display())]
+    Unreadable {
+        /// Which file.
+        path: std::path::PathBuf,
+        /// The system's message.
+        error: std::io::Error,
+    },
+}
+
+/// Reads secrets and certificates from their files.
+///
+/// # Errors One of them cannot be read.
+pub fn setup(config: &Config) -> Result<Setup, SetupError> {
+    let mut options = config.options.clone();
+    options.components = components(config)?;
+    options.sasl_secret = common_secret(config, "sasl")?;
+    options.upload = options.upload.map(|upload| with_secrets(&upload, config)).transpose()?;
+    let secret = config.calls.secret_file.as_ref().map(|file| read_secret(file)).transpose()?;
+    options.calls = config.calls.servers(secret.map(trimmed)).map(Arc::new);
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    Ok(Setup {
+        options,
+        arbiters: if config.node.arbiters == 0 { cores } else { config.node.arbiters },
+        data: config.node.data.clone(),
+        storage: config.storage.clone(),
+        remembered: Remembered {
+            accounts_max: config.auth.remembered_max,
+            time_max: Duration::from_secs(config.auth.remembered_seconds_max),
+        },
+        cluster: cluster(config)?,
+        guards: config.guards.clone(),
+        fenced_time_max: Duration::from_secs(config.cluster.fenced_seconds_max),
+        copies_min: config.cluster.min_copies,
+        log_jids: config.log.jids,
+        federation: None,
+        more_features: match receivers(&config.webhooks, &config.redis_streams) {
+            none if none.is_empty() => vec![],
+            receivers => vec![Box::new(Events(receivers))],
+        },
+    })
+}
+
+/// The node's settings for its cluster.
+pub(crate) fn cluster(config: &Config) -> Result<muster_cluster::Config, SetupError> {
+    let node = &config.node;
+    let roles = node.roles.iter().fold(Roles::empty(), |roles, role| {
+        roles
+            | match role {
+                Role::Edge => Roles::EDGE,
+                Role::Core => Roles::CORE,
+                Role::Sessions => Roles::SESSIONS,
+                Role::Rooms => Roles::ROOMS,
+            }
+    });
+    Ok(muster_cluster::Config {
+        zone: node.zone.clone(),
+        roles,
+        weight: node.weight,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        network: network(config)?,
+        started: replaced::started(config),
+        ..muster_cluster::Config::alone(NodeId::new(&node.id)?)
+    })
+}
+
+fn network(config: &Config) -> Result<Option<Network>, SetupError> {
+    let of = |kind| config.listeners(kind).next().map(|listener| listener.address);
+    let (Some(link), Some(gossip)) = (of(Kind::Link), of(Kind::Gossip)) else { return Ok(None) };
+    let cluster = &config.cluster;
+    let (Some(tls), Some(key_file)) = (links(config)?, &cluster.key_file) else { return Ok(None) };
+    let endpoint = |bind: std::net::SocketAddr| Endpoint {
+        bind,
+        advertise: cluster.advertise.map(|address| (address, bind.port()).into()),
+    };
+    Ok(Some(Network {
+        cluster_id: cluster.name.clone(),
+        gossip: endpoint(gossip),
+        link: endpoint(link),
+        seeds: cluster.seeds.clone(),
+        gossip_key: Secret(trimmed(read_secret(key_file)?)),
+        tls,
+    }))
+}
+
+/// The certificates of links, if there are any.
+///
+/// # Errors
+/// A file cannot be read.
+pub fn links(config: &Config) -> Result<Option<TlsMaterial>, SetupError> {
+    let cluster = &config.cluster;
+    let (Some(ca), Some(certificate), Some(key)) = (&cluster.ca, &cluster.certificate, &cluster.key) else {
+        return Ok(None);
+    };
+    let read = |path: &std::path::PathBuf| {
+        std::fs::read(path).map_err(|error| SetupError::Unreadable { path: path.clone(), error })
+    };
+    Ok(Some(TlsMaterial { ca: read(ca)?, chain: read(certificate)?, key: Secret(read_secret(key)?) }))
+}
+
+fn components(config: &Config) -> Result<Vec<Component>, SetupError> {
+    let component = |component: &crate::config::Component| {
+        let file = component.secret_file.as_deref().unwrap_or(std::path::Path::new(""));
+        let name =
+            BareJid::new(&component.name).map_or_else(|_| component.name.clone(), |jid| jid.to_string());
+        let rights = component.rights.clone();
+        let secret = trimmed(read_secret(file)?);
+        Ok(Component { name, secret, rights, unconfirmed: component.unconfirmed })
+    };
+    config.components.iter().map(component).collect()
+}
+
+/// The secrets of uploads: the one that signs slots, and the one of the bucket's key.
+fn with_secrets(upload: &Upload, config: &Config) -> Result<Arc<Upload>, SetupError> {
+    let mut upload = upload.clone();
+    upload.secret = common_secret(config, "upload")?;
+    if let (Some(bucket), Some(file)) = (&mut upload.bucket, &config.upload.secret_key_file) {
+        bucket.secret_key = String::from_utf8_lossy(&trimmed(read_secret(file)?)).into_owned();
+    }
+    Ok(Arc::new(upload))
+}
+
+/// A secret for one purpose, the same on every node and after every restart. Login tokens, the salts of unknown accounts
+/// and upload slots depend on that.
+pub(crate) fn common_secret(config: &Config, purpose: &str) -> Result<[u8; 32], SetupError> {
+    let mut text = format!("muster {purpose} ").into_bytes();
+    text.extend(trimmed(read_secret(&config.secret_file())?));
+    Ok(sha256(&text))
+}
+
+/// A file written by hand ends with a line end that is no part of the secret.
+fn trimmed(mut secret: Vec<u8>) -> Vec<u8> {
+    while secret.last().is_some_and(|byte| b"\r\n".contains(byte)) {
+        secret.pop();
+    }
+    secret
+}
