@@ -25,12 +25,12 @@ pub fn describe() {
     describe_gauge!(
         "muster_copies",
         Unit::Count,
-        "Second copies of sessions and rooms that this node keeps for others."
+        "Replicas of sessions and rooms that this node keeps for other nodes."
     );
     describe_counter!(
         "muster_copies_failed_total",
         Unit::Count,
-        "Copies that could not be sent: what they are of has one copy until its next change."
+        "Replicas that could not be sent; the entity has no replica until its next change."
     );
     describe_gauge!(
         "muster_deliveries_unconfirmed",
@@ -40,16 +40,16 @@ pub fn describe() {
     describe_counter!(
         "muster_deliveries_known_total",
         Unit::Count,
-        "Deliveries that came a second time after a node died, and were dropped."
+        "Duplicate deliveries that were dropped after a failover."
     );
     describe_gauge!(
         "muster_under_replicated_slots",
         Unit::Count,
-        "Slots of this node with a session or room whose second copy is lost and not made anew yet."
+        "Slots of this node with a session or room whose replica is lost and not rebuilt yet."
     );
-    describe_gauge!("muster_slots_arriving", Unit::Count, "Slots on their way to this node.");
-    describe_gauge!("muster_slots_leaving", Unit::Count, "Slots on their way from this node.");
-    describe_gauge!("muster_epoch", Unit::Count, "Epoch of the view that this node acts by.");
+    describe_gauge!("muster_slots_arriving", Unit::Count, "Slots that are moving to this node.");
+    describe_gauge!("muster_slots_leaving", Unit::Count, "Slots that are moving from this node.");
+    describe_gauge!("muster_epoch", Unit::Count, "Epoch of the view that this node has applied.");
     describe_counter!(
         "muster_stanzas_total",
         Unit::Count,
@@ -59,12 +59,12 @@ pub fn describe() {
     describe_counter!(
         "muster_reads_delayed_total",
         Unit::Count,
-        "Times that a client was not read at once, as there was too much to do."
+        "Reads from clients that were delayed because the node was overloaded."
     );
     describe_counter!(
         "muster_rooms_delayed_total",
         Unit::Count,
-        "Times that a room did not take what it was told at once, as links had much to carry."
+        "Times that a room delayed its input because links were congested."
     );
     describe_counter!(
         "muster_bursts_slowed_total",
@@ -79,7 +79,7 @@ fn describe_limits() {
     describe_counter!(
         "muster_over_budget_total",
         Unit::Count,
-        "Stanzas of accounts over a budget, by the key of the budget and whether they were delayed or refused."
+        "Stanzas of accounts over a rate limit, by its setting and whether they were delayed or refused."
     );
     describe_counter!(
         "muster_archive_removed_total",
@@ -96,13 +96,17 @@ fn describe_limits() {
         Unit::Count,
         "Stanzas refused for their size, depth or expansion, by direction."
     );
-    describe_counter!("muster_slow_clients_total", Unit::Count, "Clients cut off because they did not read.");
+    describe_counter!(
+        "muster_slow_clients_total",
+        Unit::Count,
+        "Clients disconnected because they did not read."
+    );
     describe_counter!(
         "muster_refused_total",
         Unit::Count,
         "Stanzas refused because their owner could not take them, by condition."
     );
-    describe_counter!("muster_dropped_total", Unit::Count, "Things dropped on purpose, by what they were.");
+    describe_counter!("muster_dropped_total", Unit::Count, "Items dropped on purpose, by kind.");
     describe_counter!(
         "muster_poison_refused_total",
         Unit::Count,
@@ -117,12 +121,12 @@ fn describe_limits() {
 
 /// Registers the metrics of log-ins.
 fn describe_log_ins() {
-    describe_counter!("muster_log_ins_total", Unit::Count, "Successful log-ins.");
-    describe_counter!("muster_log_in_failures_total", Unit::Count, "Failed log-ins.");
+    describe_counter!("muster_logins_total", Unit::Count, "Successful logins.");
+    describe_counter!("muster_login_failures_total", Unit::Count, "Failed logins.");
     describe_counter!(
-        "muster_log_ins_throttled_total",
+        "muster_logins_throttled_total",
         Unit::Count,
-        "Log-ins refused because too many failed before."
+        "Logins refused by the rate limit for failed logins."
     );
     describe_counter!(
         "muster_connections_refused_total",
@@ -132,24 +136,24 @@ fn describe_log_ins() {
     describe_counter!(
         "muster_registrations_total",
         Unit::Count,
-        "Accounts that strangers registered (XEP-0077)."
+        "Accounts created by in-band registration (XEP-0077)."
     );
     describe_counter!(
         "muster_registrations_refused_total",
         Unit::Count,
-        "Registrations refused because their address has made too many accounts."
+        "Registrations refused because their address has created too many accounts."
     );
     describe_counter!("muster_tls_failures_total", Unit::Count, "TLS handshakes with clients that failed.");
-    describe_gauge!("muster_log_ins_waiting", Unit::Count, "Log-ins that wait for their turn.");
+    describe_gauge!("muster_logins_waiting", Unit::Count, "Logins that wait in the queue.");
     describe_counter!(
-        "muster_log_ins_refused_total",
+        "muster_logins_refused_total",
         Unit::Count,
-        "Log-ins told to come again later because too many waited."
+        "Logins refused because the queue was full."
     );
     describe_counter!(
         "muster_keys_recalled_total",
         Unit::Count,
-        "Log-ins checked with remembered keys because the store did not answer."
+        "Logins checked with cached keys because the store was unavailable."
     );
 }
 
@@ -176,7 +180,7 @@ pub fn over_budget(context: &NodeContext, excess: &Excess) {
     counter!("muster_over_budget_total", "limit" => excess.limit, "what" => what).increment(1);
     if excess.is_logged {
         let (jid, limit) = (context.redacted(&excess.account), excess.limit);
-        tracing::info!(%jid, limit, "an account is over its budget; its stanzas are refused for a while");
+        tracing::info!(%jid, limit, "an account exceeds a rate limit; its stanzas are refused for a while");
     }
 }
 
@@ -212,6 +216,6 @@ pub fn gauges(context: &NodeContext, load: Load) {
     gauge!("muster_under_replicated_slots").set(load.lacking as f64);
     gauge!("muster_slots_arriving").set(context.handovers.arriving_count() as f64);
     gauge!("muster_slots_leaving").set(context.handovers.leaving_count() as f64);
-    gauge!("muster_log_ins_waiting").set(context.login_admission.waiting() as f64);
+    gauge!("muster_logins_waiting").set(context.login_admission.waiting() as f64);
     gauge!("muster_epoch").set(context.epoch() as f64);
 }

@@ -170,7 +170,7 @@ impl NodeContext {
         let question = Question { text, number, from, context: Arc::downgrade(self) };
         let is_taken = self.questions.asked.get().is_some_and(|asked| asked.try_send(question).is_ok());
         if !is_taken {
-            self.count_dropped("question");
+            self.count_dropped("admin_request");
         }
     }
 }

@@ -40,7 +40,7 @@ impl NodeContext {
         if let Some(peer) = from.filter(|peer| !self.rate_limits.register(*peer)) {
             metrics::counter!("muster_registrations_refused_total").increment(1);
             tracing::info!(%peer, "too many accounts were registered from one address");
-            let text = "Too many accounts were made from your address. Please try again tomorrow.";
+            let text = "Too many accounts were created from your address. Please try again tomorrow.";
             return Err(Condition::ResourceConstraint.text(text));
         }
         let made = self.make(newcomer).await;
@@ -89,7 +89,7 @@ impl NodeContext {
         let is_for_another =
             |it: &Reservation| it.expires > now() && token.is_none_or(|token| token.id != it.id);
         match reserved.is_some_and(|it| is_for_another(&it)) {
-            true => Err(Condition::Conflict.text("This user name is reserved for somebody.")),
+            true => Err(Condition::Conflict.text("This user name is reserved.")),
             false => Ok(()),
         }
     }

@@ -372,7 +372,7 @@ impl System {
     /// Requests slots as soon as the other nodes can be informed of the move.
     async fn join(self) {
         match self.cluster.join().await {
-            Ok(()) => tracing::info!("this node is a member of the cluster; slots are on their way"),
+            Ok(()) => tracing::info!("this node is a member of the cluster; slots are moving to it"),
             Err(error) => tracing::warn!(%error, "this node could not join the cluster"),
         }
     }

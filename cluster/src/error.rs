@@ -125,7 +125,7 @@ impl<M: std::fmt::Debug> std::error::Error for SendError<M> {}
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MoveError {
     /// Other nodes declared this incarnation down, or a newer one took its place.
-    #[error("this incarnation was put out of the cluster")]
+    #[error("this incarnation was removed from the cluster")]
     Ousted,
     /// The cluster was stopped.
     #[error("the cluster is stopped")]
@@ -138,7 +138,7 @@ pub enum MoveError {
     NoMember(NodeId),
     /// That node is not down.
     #[error(
-        "{0} is not down. Stop the node first. If most nodes are gone for good, run `muster cluster recover`"
+        "{0} is not down. Stop the node first. If most nodes are permanently gone, run `muster cluster recover`"
     )]
     NotDown(NodeId),
 }

@@ -36,11 +36,11 @@ pub(crate) fn describe() {
     describe_counter!(REGISTER_ERRORS, Unit::Count, "Calls to the view register that failed");
     describe_counter!(PROPOSALS, Unit::Count, "Views proposed, by outcome (agreed, outrun, unknown)");
     describe_counter!(SUSPICIONS, Unit::Count, "Members that this node began to suspect");
-    describe_counter!(STALLS, Unit::Count, "Times this node itself stood still for over half a second");
+    describe_counter!(STALLS, Unit::Count, "Times that this node was stalled for over half a second");
     describe_gauge!(LEASE, Unit::Count, "1 if this node may act as an owner, 0 if it is fenced");
     describe_counter!(FENCED, Unit::Count, "Times that this node lost its lease");
-    describe_gauge!(LINKS, Unit::Count, "Links to other nodes that stand");
-    describe_counter!(LOST, Unit::Count, "Links that broke");
+    describe_gauge!(LINKS, Unit::Count, "Established links to other nodes");
+    describe_counter!(LOST, Unit::Count, "Links that were lost");
     describe_counter!(REFUSED, Unit::Count, "Link peers refused, by reason");
     describe_counter!(MESSAGES, Unit::Count, "Messages over links, by direction");
     describe_counter!(BYTES, Unit::Bytes, "Bytes over links before encryption, by direction");

@@ -85,7 +85,7 @@ pub enum NodeIdError {
     #[error("a node id has 1 to 63 characters, not {0}")]
     Length(usize),
     /// A character that DNS names cannot have, or an upper-case letter.
-    #[error("a node id is made of a-z, 0-9, '.' and '-', not {0:?}")]
+    #[error("a node id consists of a-z, 0-9, '.' and '-', not {0:?}")]
     Character(char),
 }
 

@@ -71,7 +71,7 @@ impl MemoryRegister {
 
     fn reached(&self) -> Result<std::sync::MutexGuard<'_, Held>, RegisterError> {
         let held = self.lock();
-        if held.away { Err(RegisterError("away".into())) } else { Ok(held) }
+        if held.away { Err(RegisterError("unavailable".into())) } else { Ok(held) }
     }
 }
 

@@ -34,12 +34,12 @@ impl Tls {
         if !names(own, node, cluster) {
             return Err(StartError::CertificateName(node.clone(), cluster.to_owned()));
         }
-        let authorities = certificates("authority", &material.ca)?;
+        let authorities = certificates("certificate authority", &material.ca)?;
         let key = PKey::private_key_from_pem(&material.key.0).map_err(because("private key"))?;
 
-        let mut store = X509StoreBuilder::new().map_err(because("authority"))?;
+        let mut store = X509StoreBuilder::new().map_err(because("certificate authority"))?;
         for authority in authorities {
-            store.add_cert(authority).map_err(because("authority"))?;
+            store.add_cert(authority).map_err(because("certificate authority"))?;
         }
         let mut builder = basics().map_err(because("settings"))?;
         builder.set_cert_store(store.build());

@@ -1,5 +1,5 @@
 # Pods start together: each finds the others by the headless service, and is ready when it is a member of the view.
-# An ordinal is a node's name for ever, so its slots wait for it (or move when it is gone for good).
+# An ordinal is a node's name for ever, so its slots wait for it (or move when it is permanently gone).
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

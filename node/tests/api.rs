@@ -256,7 +256,7 @@ fn only_those_who_may_get_an_answer() {
     };
     assert_eq!(log_in("admin", "wrong").0, 401);
     assert_eq!(log_in("nobody", "secret").0, 401);
-    assert_eq!(log_in("romeo", "secret").0, 403, "he is no administrator");
+    assert_eq!(log_in("romeo", "secret").0, 403, "he is not an administrator");
     let Answer(status, nurse, cookie) = log_in("nurse", "secret");
     assert_eq!((status, &nurse["scopes"]), (200, &json!(["read"])));
     assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");

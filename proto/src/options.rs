@@ -398,7 +398,7 @@ impl Options {
     pub fn refusal(&self, domain: &str) -> StanzaError {
         match self.host(domain) {
             // RFC 6121 §8.5.1.
-            Some(_) => Condition::ServiceUnavailable.text("This service has nobody of that name."),
+            Some(_) => Condition::ServiceUnavailable.text("This address does not exist at this service."),
             None => self.federation.rules().refusal(domain),
         }
     }

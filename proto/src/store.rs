@@ -239,7 +239,7 @@ impl Query {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// The store cannot be reached, or its queue is full. Trying again later may help.
-    #[error("the store is not reachable: {0}")]
+    #[error("the store is unavailable: {0}")]
     Away(String),
     /// A newer owner of the slot has written. The writer is no longer the owner and must stop.
     #[error("the slot has a newer owner")]

@@ -55,7 +55,7 @@ impl Socket {
                 }));
             }
             Effect::LoggedIn(account) => {
-                metrics::counter!("muster_log_ins_total").increment(1);
+                metrics::counter!("muster_logins_total").increment(1);
                 if self.take_attempt().as_ref() == Some(&account) {
                     self.context.rate_limits.succeeded(self.peer(), &account);
                 }
@@ -139,11 +139,11 @@ impl Socket {
         let (jid, stream) =
             (account.map(|account| self.context.redacted(account).to_string()), self.stream.id());
         let reason = &*refusal.reason;
-        tracing::info!(peer = %self.peer(), jid, mechanism, reason, %stream, "log-in failed");
+        tracing::info!(peer = %self.peer(), jid, mechanism, reason, %stream, "login failed");
         // Only what can be a guess counts against the address and the account.
         let is_guess = matches!(refusal.failure, Failure::NotAuthorized | Failure::InvalidAuthzid);
         if is_guess {
-            metrics::counter!("muster_log_in_failures_total").increment(1);
+            metrics::counter!("muster_login_failures_total").increment(1);
         }
         self.note_token(None);
         let is_judged = is_guess || refusal.failure == Failure::AccountDisabled;
@@ -173,8 +173,8 @@ impl Socket {
                 });
             }
             Err(TooManyFailures) => {
-                metrics::counter!("muster_log_ins_throttled_total").increment(1);
-                let throttled = Err(StoreError::Away("too many failed log-ins".into()));
+                metrics::counter!("muster_logins_throttled_total").increment(1);
+                let throttled = Err(StoreError::Away("too many failed logins".into()));
                 self.feed(Input::Credentials(throttled), ctx);
             }
         }
@@ -196,7 +196,7 @@ impl Socket {
             }));
         });
         if !entered {
-            let full = Err(StoreError::Away("too many log in".into()));
+            let full = Err(StoreError::Away("too many logins".into()));
             self.feed(Input::Credentials(full), ctx);
         }
     }
@@ -213,7 +213,7 @@ impl Socket {
         };
         let entered = self.enter(want, ctx, move |socket, ctx| socket.ask_if_still_valid(ask, ctx));
         if !entered {
-            let why = "too many log in; please come back a little later";
+            let why = "too many logins; please try again later";
             self.end(StreamError::because(StreamCondition::ResourceConstraint, why), ctx);
         }
     }
@@ -244,7 +244,7 @@ impl Socket {
                 }));
             }
             Entry::Full => {
-                metrics::counter!("muster_log_ins_refused_total").increment(1);
+                metrics::counter!("muster_logins_refused_total").increment(1);
                 return false;
             }
         }

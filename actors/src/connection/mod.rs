@@ -259,7 +259,7 @@ impl Socket {
             Poll::Pending => return false,
             Poll::Ready(Err(error)) => Some(error.to_string()),
             Poll::Ready(Ok(())) if self.is_pinned() == Some(false) => {
-                Some("the certificate is none of those that DNS names (TLSA)".to_owned())
+                Some("the certificate matches no TLSA record".to_owned())
             }
             Poll::Ready(Ok(())) => None,
         };

@@ -18,7 +18,7 @@ impl Socket {
         let saved = save(self.context.storage.clone(), account, keys);
         ctx.spawn(saved.into_actor(self).map(|saved, socket, ctx| {
             if let Err(error) = &saved {
-                tracing::warn!(%error, "new keys of an account could not be stored; its next log-in tries it again");
+                tracing::warn!(%error, "new keys of an account could not be stored; its next login tries again");
             }
             socket.feed(Input::KeysSaved(saved), ctx);
             socket.wake();

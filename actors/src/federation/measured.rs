@@ -81,11 +81,7 @@ pub(crate) fn limited(excess: &Excess) {
     counter!("muster_federation_limited_total", "domain" => label(domain), "limit" => limit, "what" => what)
         .increment(1);
     if excess.is_logged {
-        tracing::info!(
-            domain,
-            limit,
-            "a domain sends more than its limit; its stanzas are refused for a while"
-        );
+        tracing::info!(domain, limit, "a domain exceeds a rate limit; its stanzas are refused for a while");
     }
 }
 

@@ -144,7 +144,7 @@ impl NodeContext {
             Waiting::Session | Waiting::Nobody => &dialer.places,
         };
         let Some(place) = places.take(attempt.outgoing.to.as_str()) else {
-            return attempt.failed("too many connections are being made");
+            return attempt.failed("too many connections are being opened");
         };
         attempt.place = Some(place);
         self.dial_after(pause, attempt, None);

@@ -76,7 +76,7 @@ impl CrashLog {
     /// Records that the process ends in order.
     pub(super) fn close(&self) {
         if let Err(error) = fs::remove_file(&self.path) {
-            tracing::warn!(file = %self.path.display(), %error, "the next start will take this stop for a crash");
+            tracing::warn!(file = %self.path.display(), %error, "the next start will count this stop as a crash");
         }
     }
 }

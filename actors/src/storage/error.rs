@@ -6,12 +6,12 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The folder of the database file is not there.
-    #[error("storage.path: the folder {0} does not exist; create it, or name another file")]
+    #[error("storage.path: the directory {0} does not exist; create it, or name another file")]
     NoFolder(PathBuf),
     /// The database file, or its folder, may not be written.
     #[error(
         "storage.path: {path} cannot be opened for writing ({reason}); give this user the right to write the file \
-         and its folder"
+         and its directory"
     )]
     Permission {
         /// The file.
@@ -24,7 +24,7 @@ pub enum StartError {
     Full(PathBuf),
     /// The file is not an SQLite database, or is damaged.
     #[error(
-        "storage.path: {path} is not a whole database ({reason}); put it aside and restore it from a backup"
+        "storage.path: {path} is not a valid database ({reason}); move it elsewhere and restore it from a backup"
     )]
     Corrupt {
         /// The file.
@@ -96,7 +96,7 @@ pub enum StartError {
         reason: &'static str,
     },
     /// Redis refuses the user or the password.
-    #[error("storage.password_file: Redis refuses the log-in: {0}")]
+    #[error("storage.password_file: Redis refuses the login: {0}")]
     Refused(String),
     /// Redis cannot be reached.
     #[error("storage.addresses: Redis at {addresses} cannot be reached: {reason}")]
@@ -110,9 +110,7 @@ pub enum StartError {
     #[error("storage.url: {0}; an example is postgres://muster@db1:5432,db2:5432/muster")]
     Url(String),
     /// PostgreSQL refuses the user, the password or the database.
-    #[error(
-        "storage.url: PostgreSQL refuses the log-in: {0}; check user, database and storage.password_file"
-    )]
+    #[error("storage.url: PostgreSQL refuses the login: {0}; check user, database and storage.password_file")]
     PostgresRefuses(String),
     /// PostgreSQL cannot be reached.
     #[error("storage.url: no PostgreSQL server that accepts writes can be reached: {0}")]

@@ -18,15 +18,11 @@ const REACHABLE: &str = "muster_storage_reachable";
 
 /// Describes the metrics of the store.
 pub fn describe() {
-    describe_histogram!(
-        SECONDS,
-        Unit::Seconds,
-        "Time from asking the store to its answer, by op (query, write)."
-    );
+    describe_histogram!(SECONDS, Unit::Seconds, "Latency of requests to the store, by op (query, write).");
     describe_counter!(
         ERRORS,
         Unit::Count,
-        "Requests that the store did not serve, by kind (away, stale, failed)."
+        "Requests that the store did not serve, by kind (unavailable, stale, failed)."
     );
     describe_gauge!(WAITING, Unit::Count, "Requests that wait for the store.");
     super::retrying::describe();
@@ -70,7 +66,7 @@ impl Meters {
         METERS.get_or_init(|| Self {
             query: metrics::histogram!(SECONDS, "op" => "query"),
             write: metrics::histogram!(SECONDS, "op" => "write"),
-            away: metrics::counter!(ERRORS, "kind" => "away"),
+            away: metrics::counter!(ERRORS, "kind" => "unavailable"),
             stale: metrics::counter!(ERRORS, "kind" => "stale"),
             failed: metrics::counter!(ERRORS, "kind" => "failed"),
             waiting: metrics::gauge!(WAITING),

@@ -18,7 +18,7 @@ impl System {
         if self.cluster.status().missing_majority().is_empty() {
             return "no lease: this node does not reach most of the others, or was paused";
         }
-        "no lease: most members of the stored view do not answer. Start them, or check the network. If they are gone for \
-         good, as after a restore onto other or fewer nodes, run `muster cluster recover`"
+        "no lease: most members of the stored view do not answer. Start them, or check the network. If they are gone \
+         permanently, as after a restore onto other or fewer nodes, run `muster cluster recover`"
     }
 }

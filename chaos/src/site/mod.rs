@@ -169,7 +169,7 @@ impl Site {
         import.args(["user", "import"]).arg(&file).arg("--config").arg(&self.nodes[0].config);
         let done = import.output().context("muster cannot be run")?;
         if !done.status.success() {
-            bail!("the accounts could not be made: {}", String::from_utf8_lossy(&done.stderr));
+            bail!("the accounts could not be created: {}", String::from_utf8_lossy(&done.stderr));
         }
         Ok(())
     }
@@ -295,7 +295,7 @@ impl Site {
             };
             let moving = status.slots_arriving + status.slots_leaving;
             if moving > 0 {
-                return Some(format!("{moving} slots are on their way at {}", node.name));
+                return Some(format!("{moving} slots are moving to it at {}", node.name));
             }
             let bare =
                 node.eye.metrics().ok().and_then(|metrics| metrics.sum("muster_under_replicated_slots"));

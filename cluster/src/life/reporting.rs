@@ -50,8 +50,8 @@ impl Life<'_> {
         if !missing.is_empty() && self.resources.quiet.due("majority").is_some() {
             tracing::error!(
                 ?missing,
-                "most members of the stored view do not answer; start them, or check the network. If they are gone for \
-                 good, as after a restore onto other or fewer nodes, run `muster cluster recover`"
+                "most members of the stored view do not answer; start them, or check the network. If they are gone \
+                 permanently, as after a restore onto other or fewer nodes, run `muster cluster recover`"
             );
         }
     }

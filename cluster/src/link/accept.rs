@@ -48,7 +48,7 @@ pub(crate) async fn listen(context: Arc<LinkContext>, listener: Arc<TcpListener>
         let source = from.ip().to_canonical();
         match greetings.enter(source, is_member(&context, source), context.now()) {
             Some(permit) => drop(connections.spawn_local(serve_tcp(context.clone(), tcp, from, permit))),
-            None => context.refused("busy", from, &"too many greetings at once"),
+            None => context.refused("busy", from, &"too many handshakes at once"),
         }
     }
 }

@@ -244,7 +244,7 @@ impl Remote {
 /// Why a connection ended or could not be established.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
-    #[error("nobody listens there")]
+    #[error("nothing listens at the address")]
     Closed,
     #[error(transparent)]
     Io(#[from] std::io::Error),
@@ -266,7 +266,7 @@ pub(crate) enum LinkError {
     Refusing(Refusal),
     #[error("took too long")]
     Timeout,
-    #[error("made way for another connection")]
+    #[error("closed in favour of a newer connection")]
     Displaced,
     #[error("was reset")]
     Reset,

@@ -48,22 +48,22 @@ fn settings_differ(nodes: &[(String, Value)]) -> bool {
 pub(crate) fn warnings(status: &Status, nodes: &[(String, Value)]) -> Vec<Value> {
     let mut warnings = Vec::new();
     if !status.register_reachable {
-        let fix = "Sessions go on. Check the store and the network to it; log-ins of new users and changes wait until then.";
-        warnings.push(warning("error", "The store does not answer.".to_owned(), fix));
+        let fix = "Sessions continue. Check the store and the network to it; logins of new users and changes wait until then.";
+        warnings.push(warning("error", "The store is unavailable.".to_owned(), fix));
     }
     for seen in &status.nodes {
         let member = &seen.seen.member;
         if member.state == State::Down {
-            let what = format!("{} is down. Its accounts and rooms are at other nodes.", member.node);
-            let fix = "Start it again on its machine: muster serve. Its log says why it ended. If it is gone for good, \
+            let what = format!("{} is down. Its accounts and rooms have moved to other nodes.", member.node);
+            let fix = "Start it again on its machine: muster serve. Its log says why it ended. If it is permanently gone, \
                        remove it on the page Cluster, or with: muster node remove.";
             warnings.push(warning("error", what, fix));
         }
         let lacking = seen.seen.gossip.as_ref().map_or(0, |gossip| gossip.load.lacking);
         if lacking > 0 {
-            let what = format!("{lacking} slots of {} have one copy.", member.node);
+            let what = format!("{lacking} slots of {} have no replica.", member.node);
             let fix =
-                "Wait until the second copies are made before you stop a node. If it lasts, add a node.";
+                "Wait until the replicas are built before you stop a node. If this persists, add a node.";
             warnings.push(warning("warning", what, fix));
         }
     }
@@ -79,12 +79,12 @@ pub(crate) fn warnings(status: &Status, nodes: &[(String, Value)]) -> Vec<Value>
     }
     for (node, health) in nodes {
         if health.is_null() {
-            let fix = "It may run an older version, or be about to end. Look at its log.";
+            let fix = "It may run an older version, or be shutting down. Check its log.";
             warnings.push(warning("warning", format!("{node} does not answer."), fix));
         }
         if let Some(why) = health["ready"].as_str() {
             let fix = "Load balancers send no clients there until it is ready.";
-            warnings.push(warning("warning", format!("{node} takes no clients: {why}."), fix));
+            warnings.push(warning("warning", format!("{node} accepts no clients: {why}."), fix));
         }
         for text in health["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
             warnings.push(warning("warning", format!("{node}: {text}."), ""));

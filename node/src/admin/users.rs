@@ -41,7 +41,7 @@ pub enum UserError {
     #[error("{0}: {1}")]
     Unavailable(BareJid, AccountError),
     /// The account exists already.
-    #[error("{0} exists already; `muster user password` gives it another password")]
+    #[error("{0} exists already; `muster user password` changes its password")]
     Exists(BareJid),
     /// The account does not exist.
     #[error("{0} does not exist")]
@@ -50,7 +50,7 @@ pub enum UserError {
     #[error("the password of {0} cannot be used: {1}")]
     Password(BareJid, String),
     /// The domain is missing, and there are several.
-    #[error("there are several domains: say which one with --domain")]
+    #[error("there are several domains: choose one with --domain")]
     WhichDomain,
     /// The account has the maximum of valid invitations.
     #[error("{0} has {1} invitations that are valid; please wait until some have expired")]

@@ -17,7 +17,7 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
-    /// Write everything that is stored of one person to standard output, without the password
+    /// Export all data of one user to standard output, without the password
     Export {
         /// The address of the account
         address: String,
@@ -38,7 +38,7 @@ pub(super) enum Command {
 
 #[derive(Clone, Copy, ValueEnum)]
 pub(super) enum Format {
-    /// A line of JSON for each thing
+    /// One line of JSON for each record
     Json,
     /// XML that other servers can import (XEP-0227)
     #[value(name = "xep-0227")]

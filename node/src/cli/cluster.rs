@@ -47,7 +47,7 @@ pub(super) enum NodeCommand {
         #[command(flatten)]
         file: ConfigFile,
     },
-    /// Remove a stopped node from the cluster for good. Run it on a node that is up
+    /// Remove a stopped node from the cluster permanently. Run it on a node that is up
     Remove {
         /// The id of the stopped node
         node: String,
@@ -66,10 +66,12 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
                     say!("{}", table(&status).trim_end());
                     for node in nodes_down(&status) {
                         say!("{}", way_back(&file.absolute(), &node));
-                        say!("If it is gone for good: muster node remove {node}");
+                        say!("If it is permanently gone: muster node remove {node}");
                     }
                     if status["missing_majority"].as_array().is_some_and(|nodes| !nodes.is_empty()) {
-                        say!("Most members do not answer. If they are gone for good: muster cluster recover");
+                        say!(
+                            "Most members do not answer. If they are permanently gone: muster cluster recover"
+                        );
                     }
                 }
             }
@@ -176,7 +178,7 @@ fn table(status: &Value) -> String {
     let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
     let widths: Vec<_> = (0..COLUMNS.len()).map(width).collect();
     let register =
-        if status["register_reachable"] == Value::Bool(true) { "" } else { ", the store does not answer" };
+        if status["register_reachable"] == Value::Bool(true) { "" } else { ", the store is unavailable" };
     let mut out = format!("epoch {}, seen by {}{register}\n", text(&status["epoch"]), text(&status["me"]));
     for row in &rows {
         let cells: Vec<_> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();

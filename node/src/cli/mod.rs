@@ -45,14 +45,14 @@ pub struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run a node in the foreground until SIGTERM (hands over, then ends). SIGHUP reads certificates and log level again
+    /// Run a node in the foreground until SIGTERM (drains, then exits). SIGHUP reloads certificates and the log level
     Serve(ConfigFile),
-    /// Tell everything that is wrong with a configuration, and what to do about it
+    /// Report every error in a configuration, with its fix
     Check(ConfigFile),
     /// Accounts: add, invite, remove, password, list, import
     #[command(subcommand)]
     User(user::Command),
-    /// Message archives: sizes, everything that is stored of one person, removal
+    /// Message archives: sizes, export of a user's data, removal
     #[command(subcommand)]
     Archive(archive::Command),
     /// The cluster as this machine's node sees it, and its recovery after a restore

@@ -132,7 +132,7 @@ fn answer(response: Result<ureq::http::Response<ureq::Body>, ureq::Error>) -> Re
         return body
             .read_json()
             .map(Answer::Done)
-            .map_err(|error| refused(format!("the node answered nonsense: {error}")));
+            .map_err(|error| refused(format!("the response of the node is invalid: {error}")));
     }
     let why =
         body.read_json::<Refusal>().map_or_else(|_| format!("HTTP status {status}"), |refusal| refusal.error);

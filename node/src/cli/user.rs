@@ -28,14 +28,14 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
-    /// Remove an account and all that is stored of it; its streams end
+    /// Remove an account and all its data; its sessions end
     Remove {
         /// Its address
         jid: String,
         #[command(flatten)]
         file: ConfigFile,
     },
-    /// Give an account another password, read from standard input; its streams end
+    /// Set the password of an account, read from standard input; its sessions end
     Password {
         /// Its address
         jid: String,
@@ -44,12 +44,12 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
-    /// Make a link that brings one newcomer to an account
+    /// Create an invitation link for one new user
     Invite {
-        /// The user name that the newcomer gets; without it the newcomer chooses
+        /// The user name of the new account; by default the invited user chooses it
         #[arg(long)]
         name: Option<String>,
-        /// The account that becomes a contact of the newcomer
+        /// The account that becomes a contact of the invited user
         #[arg(long, value_name = "JID")]
         from: Option<String>,
         /// The domain, if there are several
@@ -66,7 +66,7 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
-    /// Add many accounts, or give them other passwords: a line each, address, space, password (or SCRAM keys, RFC 5803)
+    /// Add many accounts, or set their passwords. Each line has address, space, password (or SCRAM keys, RFC 5803)
     Import {
         /// The file; - reads standard input
         accounts: PathBuf,
@@ -114,7 +114,7 @@ fn set_password(config: &Config, jid: &str, password: String) -> Result<(), Fail
         }
         None => drop(in_store(config, async |users| users.set_password(jid, &password).await)?),
     }
-    say!("{jid}: has another password");
+    say!("{jid}: has a new password");
     Ok(())
 }
 

@@ -111,7 +111,7 @@ fn listeners(sections: &Sections, faults: &mut Faults) {
         }
         if listener.kind == Kind::Component && listener.encryption() == ListenerTls::StartTls {
             let fix = "use \"none\" on a network that you trust, or \"direct\"";
-            faults.at(&format!("{path}.tls"), "components do not know \"starttls\"", fix);
+            faults.at(&format!("{path}.tls"), "components do not support \"starttls\"", fix);
         }
         if listener.kind == Kind::Http {
             http(listener, &path, in_clear, faults);
@@ -128,7 +128,11 @@ fn listeners(sections: &Sections, faults: &mut Faults) {
             }
         }
         if listener.kind == Kind::Server && listener.encryption() == ListenerTls::None {
-            faults.at(&format!("{path}.tls"), "servers talk over TLS only", "use \"starttls\" or \"direct\"");
+            faults.at(
+                &format!("{path}.tls"),
+                "server connections require TLS",
+                "use \"starttls\" or \"direct\"",
+            );
         }
     }
     for kind in [Kind::Link, Kind::Gossip] {
@@ -180,7 +184,7 @@ fn pair(
 ) {
     let mut missing = |name: &str, file: &Option<std::path::PathBuf>| {
         if wanted && file.is_none() {
-            let fix = "name a PEM file; certbot makes one, see \"One real server\" in the README";
+            let fix = "name a PEM file; certbot creates one, see \"A production server\" in the README";
             faults.at(&format!("{section}.{name}"), "is needed by the listeners", fix);
         }
     };
@@ -202,7 +206,7 @@ fn pair(
         && !leaf.public_key().is_ok_and(|public| public.public_eq(&key))
     {
         let what = format!("is not the key of the certificate in {}", certificate.display());
-        faults.at(&key_path, what, "give the two files that were made together");
+        faults.at(&key_path, what, "give the two files that belong together");
     }
 }
 
@@ -306,7 +310,7 @@ fn cluster(sections: &Sections, faults: &mut Faults) {
     let has = |kind| sections.listener.iter().any(|listener| listener.kind == kind);
     let (link, gossip) = (has(Kind::Link), has(Kind::Gossip));
     if link != gossip {
-        let fix = "add the other one, or remove both for a node that stands alone";
+        let fix = "add the other one, or remove both for a stand-alone node";
         faults.at("listener", "kinds \"link\" and \"gossip\" go together", fix);
     }
     pair("cluster", link, &cluster.certificate, &cluster.key, faults);

@@ -176,7 +176,7 @@ pub(super) fn check(federation: &Federation, peers: &[Peer], faults: &mut Faults
             faults.at(&format!("peer.{index}.name"), what, example);
         }
         if peer.tls == ListenerTls::None {
-            faults.at(&format!("peer.{index}.tls"), "servers talk over TLS only", "leave it out");
+            faults.at(&format!("peer.{index}.tls"), "server connections require TLS", "leave it out");
         }
         let path = format!("peer.{index}.address");
         match peer.address.is_empty() {

@@ -75,7 +75,7 @@ fn a_listener_without_tls_is_refused_off_loopback_and_for_servers_anywhere() {
         + "[[listener]]\nkind = \"server\"\naddress = \"127.0.0.1:5269\"\ntls = \"none\"\n";
     let faults = parse(&text, &[]).unwrap_err().to_string();
     assert!(faults.contains("muster.toml:6: listener.0.tls"), "{faults}");
-    assert!(faults.contains("listener.1.tls: servers talk over TLS only"), "{faults}");
+    assert!(faults.contains("listener.1.tls: server connections require TLS"), "{faults}");
 }
 
 #[test]

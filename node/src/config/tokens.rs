@@ -25,7 +25,8 @@ fn parse(line: &str) -> Result<Token<'_>, String> {
     };
     let scope = |name: &str| {
         let known = Scope::ALL.into_iter().find(|scope| scope.name() == name);
-        known.ok_or_else(|| format!("{name:?} is no scope: read, accounts, rooms, messages, nodes, or all"))
+        known
+            .ok_or_else(|| format!("{name:?} is not a scope: read, accounts, rooms, messages, nodes, or all"))
     };
     let scopes = match scopes {
         "all" => Scope::ALL.to_vec(),

@@ -131,7 +131,7 @@ pub(super) async fn register(
     };
     match made {
         Ok(()) => welcome(&account),
-        Err(error) => refuse(error.text.as_deref().unwrap_or("The account could not be made.")),
+        Err(error) => refuse(error.text.as_deref().unwrap_or("The account could not be created.")),
     }
 }
 

@@ -23,7 +23,7 @@ const CARDS: &[Card] = &[
         service: Service::Dashboard,
         path: "/admin",
         title: "Dashboard",
-        text: "See the cluster, people and rooms, as an administrator",
+        text: "Manage the cluster, users and rooms, as an administrator",
     },
     Card {
         service: Service::Manual,
@@ -41,7 +41,7 @@ const CARDS: &[Card] = &[
         service: Service::Metrics,
         path: "/metrics",
         title: "/metrics",
-        text: "Everything that is measured, for Prometheus",
+        text: "All metrics, for Prometheus",
     },
 ];
 

@@ -49,7 +49,7 @@ pub(super) async fn upgrade(
             return Err(("400 Bad Request", "the client did not wait for the answer"));
         }
         let place = place(&shared).zip(request.peer_addr());
-        let (system, peer) = place.ok_or(("503 Service Unavailable", "this node takes no clients now"))?;
+        let (system, peer) = place.ok_or(("503 Service Unavailable", "this node accepts no clients now"))?;
         let admitted = system.admit(peer, &site.listener);
         let admitted = admitted.ok_or(("429 Too Many Requests", "too many connections from this address"))?;
         Ok((answer, system, admitted))
@@ -92,7 +92,7 @@ fn accept(head: &RequestHead, site: &Site) -> Result<String, Refusal> {
     if head.method != Method::GET || text(headers, SEC_WEBSOCKET_VERSION) != Some("13") {
         return Err((
             "426 Upgrade Required\r\nsec-websocket-version: 13",
-            "only version 13 of WebSocket is spoken",
+            "only version 13 of WebSocket is supported",
         ));
     }
     let mut offered = headers.get_all(SEC_WEBSOCKET_PROTOCOL).filter_map(|value| value.to_str().ok());

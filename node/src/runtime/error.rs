@@ -34,7 +34,7 @@ pub enum StartError {
     #[error(transparent)]
     Setup(#[from] SetupError),
     /// The data folder, or the folder for uploads, cannot be written.
-    #[error("the folder {folder} cannot be used: {error} (create it, and let the user that runs muster write to it)", folder = folder.display())]
+    #[error("the directory {folder} cannot be used: {error} (create it, and let the user that runs muster write to it)", folder = folder.display())]
     Data {
         /// Which folder.
         folder: std::path::PathBuf,
@@ -75,7 +75,7 @@ impl From<muster_actors::StartError> for StartError {
 fn socket_hint(error: &std::io::Error) -> &'static str {
     match error.kind() {
         std::io::ErrorKind::AddrInUse => " (another muster answers there, or it is a file of another kind)",
-        std::io::ErrorKind::NotFound => " (create its folder)",
+        std::io::ErrorKind::NotFound => " (create its directory)",
         _ => "",
     }
 }

@@ -45,7 +45,7 @@ pub fn describe() {
     describe_counter!(
         "muster_accept_errors_total",
         Unit::Count,
-        "Times that no connection could be accepted, mostly for want of file descriptors."
+        "Failures to accept a connection, mostly for lack of file descriptors."
     );
 }
 

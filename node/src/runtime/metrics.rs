@@ -37,9 +37,9 @@ fn describe() {
         "Days until the certificate that clients see expires; negative when it has."
     );
     describe_gauge!("process_start_time_seconds", Unit::Seconds, "When the process started, since 1970.");
-    describe_counter!("process_cpu_seconds_total", Unit::Seconds, "Processor time used, user and system.");
+    describe_counter!("process_cpu_seconds_total", Unit::Seconds, "CPU time used, user and system.");
     describe_gauge!("process_resident_memory_bytes", Unit::Bytes, "Memory in use.");
-    describe_gauge!("process_max_fds", Unit::Count, "Most file descriptors that may be open.");
+    describe_gauge!("process_max_fds", Unit::Count, "Limit of open file descriptors.");
     describe_gauge!("process_open_fds", Unit::Count, "Open file descriptors.");
 }
 
@@ -48,7 +48,7 @@ pub fn render() -> String {
     let mut text = HANDLE.get().and_then(Option::as_ref).map(PrometheusHandle::render).unwrap_or_default();
     if let Some((cpu, resident, files)) = process() {
         text.push_str(&format!(
-            "# HELP process_cpu_seconds_total Processor time used, user and system.\n\
+            "# HELP process_cpu_seconds_total CPU time used, user and system.\n\
              # TYPE process_cpu_seconds_total counter\nprocess_cpu_seconds_total {cpu}\n\
              # HELP process_resident_memory_bytes Memory in use.\n\
              # TYPE process_resident_memory_bytes gauge\nprocess_resident_memory_bytes {resident}\n\

@@ -88,7 +88,7 @@ fn acceptor(tls: &Tls, protocol: &'static [u8]) -> Result<SslAcceptorBuilder, Tl
     let key_pem = read_secret(key)?;
     build(tls, protocol, chain, &key_pem).map_err(|error| TlsError::Refused {
         what: format!(
-            "certificate {} and key {} cannot be used together (give the two files that were made for each other)",
+            "certificate {} and key {} cannot be used together (give the two files that belong together)",
             certificate.display(),
             key.display()
         ),
@@ -103,7 +103,7 @@ fn acceptor(tls: &Tls, protocol: &'static [u8]) -> Result<SslAcceptorBuilder, Tl
 pub fn server_context(tls: &Tls, ca: Option<&Path>) -> Result<SslContext, TlsError> {
     let mut acceptor = acceptor(tls, SERVERS)?;
     trust_servers(&mut acceptor, ca).map_err(|error| TlsError::Refused {
-        what: "the authorities of servers cannot be used".into(),
+        what: "the certificate authorities for federation cannot be used".into(),
         error,
     })?;
     Ok(acceptor.build().into_context())
@@ -199,7 +199,7 @@ pub fn concerns(config: &Config) -> Vec<String> {
     gauge!("muster_certificate_days_left").set(f64::from(days));
     if days < 0 {
         concerns.push(format!(
-            "the certificate in {file} expired on {}: clients refuse it; put a new one there, it is taken up without a restart",
+            "the certificate in {file} expired on {}: clients refuse it; replace the file, which is reloaded without a restart",
             leaf.not_after()
         ));
     } else if days < WARN_DAYS {
@@ -221,7 +221,7 @@ pub fn concerns(config: &Config) -> Vec<String> {
     for name in domains.chain(upload_host(config)) {
         if !names.iter().any(|known| covers(known, &jid::dns_name(name))) {
             concerns.push(format!(
-                "the certificate in {file} does not name {name}: clients refuse it; make one with that subjectAltName"
+                "the certificate in {file} does not name {name}: clients refuse it; create one with that subjectAltName"
             ));
         }
     }

@@ -13,8 +13,8 @@ const perSecond = (value) => `${count(value < 10 ? Math.round(value * 10) / 10 :
 const CHARTS = [
   ["Messages", (at) => at("messages"), sum, perSecond],
   ["Connections", (at) => at("connections"), sum, count],
-  ["Logins", (at) => at("log_ins"), sum, perSecond],
-  ["Failed logins", (at) => at("log_in_failures"), sum, perSecond],
+  ["Logins", (at) => at("logins"), sum, perSecond],
+  ["Failed logins", (at) => at("login_failures"), sum, perSecond],
   ["Errors", (at) => at("refused") + at("store_errors"), sum, perSecond],
   ["Store latency", (at) => (at("store_requests") ? (1000 * at("store_seconds")) / at("store_requests") : 0), (all) => Math.max(...all), (ms) => (ms ? duration(ms) : "–")],
   ["Traffic between nodes", (at) => at("link_bytes"), sum, (value) => `${bytes(value)}/s`],

@@ -119,7 +119,7 @@ pub enum AccountError {
     NotPurged,
     /// The owner of the account did not answer in time.
     #[error(
-        "The change is stored, but not yet in force everywhere. The server completes it as soon as possible."
+        "The change is stored, but not yet applied everywhere. The server completes it as soon as possible."
     )]
     Unconfirmed,
     /// The store failed.

@@ -385,7 +385,7 @@ impl Search {
                 true => self.finish(true, machine, env, out),
                 false if self.may_go_on(machine, env) => self.read(machine, env, out),
                 false => {
-                    let text = "Another search of yours takes long. Please wait until it has ended.";
+                    let text = "Your previous search is still running. Please wait until it ends.";
                     out.refuse(&self.iq, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
                 }
             }

@@ -138,7 +138,7 @@ fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
 fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let new = addresses(cx, iq, "block")?;
     if new.is_empty() {
-        return Err(StanzaError::from(Condition::BadRequest).text("There is no address to block."));
+        return Err(StanzaError::from(Condition::BadRequest).text("The request names no address to block."));
     }
     let known = cx.session.features.get::<Blocked>().into_iter().flat_map(|blocked| &blocked.0);
     let (count, bytes) =
@@ -197,8 +197,9 @@ fn addresses(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<Vec<Jid>, Stanz
     items
         .map(|item| {
             let jid = item.attr("jid").ok_or(Condition::BadRequest)?;
-            Jid::new(jid)
-                .map_err(|_| StanzaError::from(Condition::JidMalformed).text(format!("{jid} is no address.")))
+            Jid::new(jid).map_err(|_| {
+                StanzaError::from(Condition::JidMalformed).text(format!("{jid} is not an address."))
+            })
         })
         .collect()
 }

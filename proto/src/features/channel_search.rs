@@ -178,7 +178,7 @@ fn search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
             return Err(fault(error, "conflicting-fields"));
         }
         (false, true) => {
-            return Err(fault(Condition::BadRequest.text("Say what to search for."), "no-search-conditions"));
+            return Err(fault(Condition::BadRequest.text("Enter a search term."), "no-search-conditions"));
         }
         _ => {}
     }

@@ -113,9 +113,9 @@ const COMMANDS: [(&str, &str); 6] = [
     ("urn:xmpp:hats:commands:create", "Create a hat, or change it"),
     ("urn:xmpp:hats:commands:destroy", "Destroy a hat"),
     ("urn:xmpp:hats:commands:list", "List all hats"),
-    ("urn:xmpp:hats:commands:assign", "Give a hat to somebody"),
-    ("urn:xmpp:hats:commands:unassign", "Take a hat from somebody"),
-    ("urn:xmpp:hats:commands:list-assigned", "List who wears which hat"),
+    ("urn:xmpp:hats:commands:assign", "Assign a hat to a user"),
+    ("urn:xmpp:hats:commands:unassign", "Remove a hat from a user"),
+    ("urn:xmpp:hats:commands:list-assigned", "List the assigned hats"),
 ];
 
 impl Feature for Hats {
@@ -230,7 +230,7 @@ fn ask(step: &str, wardrobe: &Wardrobe) -> Element {
     let form = Form::new(FormKind::Form, ns::HATS_COMMANDS);
     let options: Vec<_> = wardrobe.hats.iter().map(|hat| (hat.uri.as_str(), hat.title.as_str())).collect();
     let hat = Field::choice("hats#uri", &options).label("Hat").required();
-    let user = Field::new(FieldKind::JidSingle, "hats#jid").label("Address of the person").required();
+    let user = Field::new(FieldKind::JidSingle, "hats#jid").label("Address of the user").required();
     let form = match step {
         "create" => form
             .title("Create a hat")
@@ -238,7 +238,7 @@ fn ask(step: &str, wardrobe: &Wardrobe) -> Element {
             .field(Field::text("hats#uri").label("URI that names the hat").required())
             .field(Field::text("hats#hue").label("Colour, as an angle from 0 to 360")),
         "destroy" => form.title("Destroy a hat").field(hat),
-        _ => form.title("Who wears the hat?").field(user).field(hat),
+        _ => form.title("User of the hat").field(user).field(hat),
     };
     form.to_element()
 }
@@ -272,13 +272,13 @@ fn read(step: &str, form: &Form, wardrobe: &Wardrobe) -> Result<HatChange, Stanz
         return Ok(HatChange::Destroyed(uri));
     }
     let user = form.jids("hats#jid")?.into_iter().next();
-    let user = user.ok_or_else(|| Condition::BadRequest.text("The form names nobody."))?.into_bare();
+    let user = user.ok_or_else(|| Condition::BadRequest.text("The form names no user."))?.into_bare();
     if step == "unassign" {
         return Ok(HatChange::Unassigned(user, uri));
     }
     if wardrobe.worn.len() >= WEARERS_MAX && !wardrobe.worn.contains_key(&user) {
         return Err(
-            Condition::ResourceConstraint.text(format!("{WEARERS_MAX} people can wear hats in a room."))
+            Condition::ResourceConstraint.text(format!("{WEARERS_MAX} users can have hats in a room."))
         );
     }
     Ok(HatChange::Assigned(user, uri))
@@ -290,7 +290,7 @@ fn list(wardrobe: &Wardrobe) -> Element {
 
 fn assigned(wardrobe: &Wardrobe) -> Element {
     let worn = |user| wardrobe.of(user).map(move |hat| (Some(user), hat));
-    table("Who wears which hat", wardrobe.worn.keys().flat_map(worn))
+    table("Assigned hats", wardrobe.worn.keys().flat_map(worn))
 }
 
 /// A result with several items (XEP-0004 §3.4).

@@ -77,7 +77,7 @@ pub(super) fn info(cx: &Cx<'_, '_>, node: Option<&str>) -> Result<Element, Stanz
 fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let upload = cx.env.options.upload.clone().ok_or(Condition::ServiceUnavailable)?;
     if !is_own(cx, iq) || cx.session.anonymous {
-        return Err(Condition::Forbidden.text("Only people with an account on this server can send files."));
+        return Err(Condition::Forbidden.text("Only users of this server can send files."));
     }
     let request = iq.child("request", ns::HTTP_UPLOAD).ok_or(Condition::BadRequest)?;
     let bytes = request.attr("size").and_then(|size| size.parse::<u64>().ok()).filter(|bytes| *bytes > 0);

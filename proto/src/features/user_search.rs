@@ -160,12 +160,12 @@ fn find(all: Vec<(String, Vec<u8>)>, wanted: &[(&str, String)]) -> Vec<(String, 
 
 fn instructions() -> Element {
     el("instructions", ns::SEARCH)
-        .text_of("Fill in one or more fields. People are found by the beginning of a word.")
+        .text_of("Fill in one or more fields. Users are found by the beginning of a word.")
 }
 
 fn fields() -> Element {
     let plain = FIELDS.iter().map(|(name, _)| Element::bare(*name, ns::SEARCH));
-    let form = Form::new(crate::form::FormKind::Form, ns::SEARCH).title("Search for People");
+    let form = Form::new(crate::form::FormKind::Form, ns::SEARCH).title("Search for Users");
     let form = FIELDS
         .iter()
         .fold(form, |form, (name, label)| form.field(crate::form::Field::text(*name).label(*label)));

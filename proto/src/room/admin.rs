@@ -179,14 +179,14 @@ impl Room {
                         let nick = self.prepared(&nick)?;
                         (self.occupants.named(&nick).ok_or_else(no_occupant)?.user.clone(), None)
                     }
-                    (None, None) => return Err(malformed("it names nobody")),
+                    (None, None) => return Err(malformed("it names no user")),
                 };
                 let nick = nick.map(|nick| self.prepared(&nick)).transpose()?;
                 Ok(Item::Affiliation { user, affiliation, nick, reason, self_registered: false })
             }
             (None, Some(role)) => {
                 let role = Role::parse(role).ok_or_else(|| malformed("there is no such role"))?;
-                let nick = self.prepared(&nick.ok_or_else(|| malformed("it names nobody"))?)?;
+                let nick = self.prepared(&nick.ok_or_else(|| malformed("it names no user"))?)?;
                 Ok(Item::Role { nick, role, reason })
             }
             _ => Err(malformed("it must change either an affiliation or a role")),

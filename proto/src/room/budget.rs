@@ -173,7 +173,7 @@ impl Room {
         let minutes = self.common(user, env).changes.wait(cost, &rate, now).as_secs() / 60 + 1;
         out.excess = self.budget.excess(user.clone(), PRESENCES_LIMIT, env);
         let text = format!(
-            "Everybody in this room is told of each changed person, and many were changed lately. Please try again in {minutes} min."
+            "This room has reached its rate limit for changes of occupants. Please try again in {minutes} min."
         );
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }
@@ -266,7 +266,7 @@ impl Room {
             return Ok(());
         }
         out.excess = self.budget.excess(from.to_bare(), "room_sent_bytes_per_minute_max", env);
-        let text = "You have sent too much to the many people in this room. Please wait a minute.";
+        let text = "You have sent too much to the many occupants of this room. Please wait a minute.";
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }
 }

@@ -250,12 +250,12 @@ impl Config {
             )
             .field(
                 Field::text(field("slow_mode_duration"))
-                    .label("Seconds that people wait between two messages (0: they need not)")
+                    .label("Seconds between two messages of a user (0: no limit)")
                     .value(self.slow_mode_seconds.to_string()),
             )
             .field(flag(
                 "forwardmentions",
-                "Forward messages to members who are mentioned and not there?",
+                "Forward messages to members who are mentioned and absent?",
                 self.forward_mentions,
             ))
             .field(
@@ -372,7 +372,7 @@ fn max_users(limits: &Limits) -> Field {
         .filter(|step| *step <= limits.room_occupants_max)
         .map(|n| (n.to_string(), n.to_string()))
         .collect();
-    options.push(("none".into(), "No limit but the service's".into()));
+    options.push(("none".into(), "The limit of the service".into()));
     let options: Vec<(&str, &str)> =
         options.iter().map(|(value, label)| (value.as_str(), label.as_str())).collect();
     Field::choice("muc#roomconfig_maxusers", &options).label("Most occupants")

@@ -281,7 +281,7 @@ fn no_nickname() -> StanzaError {
 }
 
 pub(super) fn nickname_taken() -> StanzaError {
-    Condition::Conflict.text("Somebody else has this nickname, or one that looks the same.")
+    Condition::Conflict.text("Another user has this nickname, or one that looks the same.")
 }
 
 fn room_full() -> StanzaError {

@@ -80,10 +80,10 @@ impl Room {
         let invites: Vec<_> =
             x.children().filter(|child| child.is("invite", ns::MUC_USER)).cloned().collect();
         if invites.is_empty() {
-            return out.refuse(&stanza, malformed("it invites nobody"));
+            return out.refuse(&stanza, malformed("it names no invitee"));
         }
         if invites.len() > INVITES_MAX {
-            let text = format!("You can invite {INVITES_MAX} people at once.");
+            let text = format!("You can invite {INVITES_MAX} users at once.");
             return out.refuse(&stanza, Condition::BadRequest.text(text));
         }
         if stanza.id.as_ref().is_some_and(|id| id.len() > ID_BYTES_MAX) {
@@ -109,13 +109,13 @@ impl Room {
             || self.config.allow_invites
             || sender.affiliation >= Affiliation::Admin;
         if !may {
-            return Err(Condition::Forbidden.text("You may not invite people to this room."));
+            return Err(Condition::Forbidden.text("You may not invite users to this room."));
         }
         let to = |invite: &Element| {
-            let to = Jid::new(invite.attr("to").ok_or_else(|| malformed("it invites nobody"))?)?;
+            let to = Jid::new(invite.attr("to").ok_or_else(|| malformed("it names no invitee"))?)?;
             let user = to.to_bare();
             if self.config.members_only && self.affiliation(&user, env) == Affiliation::Outcast {
-                return Err(Condition::NotAllowed.text("This person is banned from the room."));
+                return Err(Condition::NotAllowed.text("This user is banned from the room."));
             }
             Ok((to, invite.clone()))
         };
@@ -257,7 +257,7 @@ impl Room {
         let invitation = self.invitations.0.iter().rev().find(|invitation| invitation.invitee == invitee);
         let Some(invitation) = invitation.cloned() else { return };
         let back = el("invite", ns::MUC_USER).with("to", invitee.as_str());
-        let text = "This person cannot be invited: the address does not exist, or it accepts no invitations.";
+        let text = "This user cannot be invited: the address does not exist, or it accepts no invitations.";
         let mut error = Stanza::message(MessageType::Error)
             .with_from(self.address.clone())
             .with(&el("x", ns::MUC_USER).child(back))

@@ -26,7 +26,7 @@ impl Room {
             Item::Affiliation { user: target, affiliation, nick, .. } => {
                 let wish = nick.as_ref().map(|nick| Nickname::new(nick)).filter(|wish| !wish.is_empty());
                 if wish.is_some_and(|wish| self.is_reserved(&wish, target)) {
-                    return Err(Condition::Conflict.text("This nickname belongs to somebody else."));
+                    return Err(Condition::Conflict.text("This nickname belongs to another user."));
                 }
                 self.judge_affiliation(target, *affiliation, user, env)
             }
@@ -93,7 +93,7 @@ impl Room {
         }
         // Administrators of the service own the room, also if no list names them.
         if self.is_service_admin(target, env) && new < Affiliation::Owner && target != user {
-            return Err(Condition::NotAllowed.text("This person administers the server and owns every room."));
+            return Err(Condition::NotAllowed.text("This user administers the server and owns every room."));
         }
         Ok(())
     }
@@ -137,7 +137,7 @@ fn admins_only() -> StanzaError {
 }
 
 fn higher_rank() -> StanzaError {
-    Condition::NotAllowed.text("You may not do that to somebody of this rank.")
+    Condition::NotAllowed.text("You may not do that to a user of this rank.")
 }
 
 /// Whether the JID is the domain of the user.

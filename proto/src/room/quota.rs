@@ -106,7 +106,7 @@ fn is_used_up(reply: &Reply, env: &Env<'_>) -> bool {
 
 fn too_many(env: &Env<'_>) -> StanzaError {
     let text = format!(
-        "You have made {} persistent rooms, which is the limit of this server. Please destroy a room that is not needed any more.",
+        "You have created {} persistent rooms, which is the limit of this server. Please destroy a room that is not needed any more.",
         env.options.limits.persistent_rooms_max
     );
     Condition::ResourceConstraint.text(text)

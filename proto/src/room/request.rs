@@ -43,7 +43,7 @@ impl Room {
     fn ask_for_voice(&self, visitor: &Occupant, out: &mut Out<Self>) {
         let form = Form::new(FormKind::Form, ns::MUC_REQUEST)
             .title("Voice request")
-            .instructions("To let this person speak, tick the box and submit the form.")
+            .instructions("To let this user speak, tick the box and submit the form.")
             .field(
                 Field::choice("muc#role", &[("participant", "Participant")])
                     .label("Requested role")
@@ -55,7 +55,7 @@ impl Room {
                     .value(visitor.shown().jid.to_string()),
             )
             .field(Field::text("muc#roomnick").label("Room nickname").value(visitor.nick()))
-            .field(Field::boolean("muc#request_allow", false).label("Grant voice to this person?"));
+            .field(Field::boolean("muc#request_allow", false).label("Grant voice to this user?"));
         let message =
             Stanza::message(MessageType::Normal).with_from(self.address.clone()).with(&form.to_element());
         let moderators = self.occupants.iter().filter(|occupant| occupant.role == Role::Moderator);

@@ -21,7 +21,7 @@ pub const ITERATIONS_MIN: u32 = 4_096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PasswordError {
     /// The password contains control characters or other characters that are not text.
-    #[error("it has characters that nobody can type")]
+    #[error("it contains prohibited characters")]
     Prohibited,
     /// The password is empty.
     #[error("it is empty")]

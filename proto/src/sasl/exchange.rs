@@ -160,7 +160,7 @@ impl Exchange {
                     self.state = State::Tokens(proof);
                     Ok(Step::Tokens(account, client))
                 }
-                _ => Err(Failure::NotAuthorized.because("the client does not say its id")),
+                _ => Err(Failure::NotAuthorized.because("the client sends no id")),
             },
             _ => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
         };
@@ -279,7 +279,7 @@ impl Exchange {
             (Binding::Cannot, false) => Vec::new(),
             // An attacker has removed `-PLUS` from the offered mechanisms (RFC 5802 §6).
             (Binding::NotOffered, false) if self.at.binding_offered => {
-                let why = "the client did not see that channel binding is offered: somebody may change what is sent";
+                let why = "the client did not see that channel binding is offered: possible downgrade attack";
                 return Err(Failure::NotAuthorized.because(why));
             }
             (Binding::NotOffered, false) => Vec::new(),

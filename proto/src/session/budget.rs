@@ -279,9 +279,7 @@ impl Session {
                 Some(_) if limit == PER_DAY => {
                     "You have sent as much as this server allows in a day. Please try again later."
                 }
-                Some(_) => {
-                    "You have asked too much of this server in a short time. Please try again in a minute."
-                }
+                Some(_) => "You have exceeded the rate limit of this server. Please try again in a minute.",
                 None => "Your server sends more than this server accepts. Please try again in a minute.",
             };
             return Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
@@ -306,7 +304,7 @@ impl Session {
         let times = times.saturating_mul(self.resources.len() as u64);
         self.slow_down(sid, PAUSE_AFTER_REFUSAL * u32::try_from(times).unwrap_or(u32::MAX), out);
         if is_flood {
-            let why = "you go on sending although the server has refused thousands of your stanzas";
+            let why = "you keep sending although the server has refused thousands of your stanzas";
             self.end(sid, StreamError::because(StreamCondition::PolicyViolation, why), env, out);
         }
     }

@@ -48,7 +48,7 @@ impl Session {
         }
         // RFC 6120 §8.2.3: a request has an id and asks something.
         if stanza.is_request() && (stanza.id.is_none() || stanza.payload.is_none()) {
-            let text = "A request needs an id, and something that it asks for.";
+            let text = "A request needs an id and a payload.";
             return self.bounce(sid, &stanza, Condition::BadRequest.text(text), env, out);
         }
         if let Err(error) = self.check_storable(&stanza, env, out) {
@@ -80,7 +80,7 @@ impl Session {
             (Kind::Message(kind), Way::Host(_)) => {
                 // RFC 6121 §8.4: no person reads messages to a server.
                 if !matches!(kind, MessageType::Error | MessageType::Headline) {
-                    let text = "Nobody reads messages at this address.";
+                    let text = "This address does not accept messages.";
                     let error = Condition::ServiceUnavailable.text(text);
                     self.bounce(sid, &stanza, error, env, out);
                 }

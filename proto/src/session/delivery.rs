@@ -89,7 +89,7 @@ fn fate_at_bare(kind: Kind, resources: &[Resource]) -> Fate {
 /// The error is the same whether the account exists or not, so that accounts cannot be found by guessing (RFC 6121
 /// §8.5.1, §8.5.2.2.1).
 pub(super) fn nobody_there() -> StanzaError {
-    let text = "This message was not delivered: nobody is there to receive it.";
+    let text = "This message was not delivered: the recipient is unavailable.";
     Condition::ServiceUnavailable.text(text)
 }
 

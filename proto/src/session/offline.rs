@@ -100,8 +100,7 @@ impl Session {
             return;
         }
         if !self.has_room(&stanza, env) {
-            let text =
-                "This message was not delivered: the recipient is away, and too many messages wait already.";
+            let text = "This message was not delivered: the recipient is offline, and has too many offline messages.";
             let error = Condition::ServiceUnavailable.text(text);
             return self.refuse_message(&stanza, error, out);
         }

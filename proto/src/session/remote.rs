@@ -126,7 +126,7 @@ impl Session {
                 }
             }
             None => {
-                let why = "this server does not talk to yours";
+                let why = "this server does not federate with yours";
                 return self.end(sid, StreamError::because(StreamCondition::PolicyViolation, why), env, out);
             }
         }

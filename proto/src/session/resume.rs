@@ -141,7 +141,7 @@ impl Session {
             // The client has requested management, and the answer is on its way.
             (Some(Some(managed)), None) if managed.is_attached() => {}
             _ => {
-                let why = "the node that held this session is gone; please come back";
+                let why = "the node that held this session is gone; please reconnect";
                 let why = StreamError::because(StreamCondition::SystemShutdown, why);
                 out.socket(socket, ToSocket::Interrupt(why));
             }
@@ -296,7 +296,8 @@ impl Session {
     pub(super) fn expire(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
         let Some((socket, managed)) = self.managed(sid) else { return };
         if managed.is_attached() {
-            let why = StreamError::because(StreamCondition::PolicyViolation, "too much is not acknowledged");
+            let why =
+                StreamError::because(StreamCondition::PolicyViolation, "too many unacknowledged stanzas");
             out.socket(socket, ToSocket::End(why));
         }
         if self.address.node().is_none() {

@@ -69,14 +69,14 @@ conditions! {
     FeatureNotImplemented "feature-not-implemented" Cancel "This is not available here.",
     Forbidden "forbidden" Auth "You may not do that.",
     Gone "gone" Cancel "This address is no longer in use.",
-    InternalServerError "internal-server-error" Cancel "The server has made a mistake. Please try again later.",
+    InternalServerError "internal-server-error" Cancel "The server had an internal error. Please try again later.",
     ItemNotFound "item-not-found" Cancel "This does not exist.",
     JidMalformed "jid-malformed" Modify "This is not a valid address.",
     NotAcceptable "not-acceptable" Modify "This is not possible here.",
     NotAllowed "not-allowed" Cancel "Nobody may do that here.",
     NotAuthorized "not-authorized" Auth "You have to prove that you may do that.",
     PolicyViolation "policy-violation" Modify "The rules of this server do not allow that.",
-    RecipientUnavailable "recipient-unavailable" Wait "This person cannot be reached at the moment.",
+    RecipientUnavailable "recipient-unavailable" Wait "This user cannot be reached at the moment.",
     Redirect "redirect" Modify "This has moved to another address.",
     RegistrationRequired "registration-required" Auth "Only members may do that.",
     RemoteServerNotFound "remote-server-not-found" Cancel "The server of this address cannot be found.",
@@ -85,7 +85,7 @@ conditions! {
     ServiceUnavailable "service-unavailable" Cancel "This is not available.",
     SubscriptionRequired "subscription-required" Auth "Only subscribers may do that.",
     UndefinedCondition "undefined-condition" Modify "Something went wrong.",
-    UnexpectedRequest "unexpected-request" Wait "This came at the wrong moment.",
+    UnexpectedRequest "unexpected-request" Wait "This request is not expected now.",
 }
 
 impl Condition {

@@ -241,7 +241,7 @@ impl Stream {
         out.element(&el("failure", ns).child(Element::bare(failure.name(), ns::SASL)));
         self.failures += 1;
         if self.failures >= env.options.limits.login_attempts_max {
-            return Err(StreamError::because(StreamCondition::PolicyViolation, "too many failed log-ins"));
+            return Err(StreamError::because(StreamCondition::PolicyViolation, "too many failed logins"));
         }
         Ok(if self.channel == Channel::Clear { State::Clear } else { State::LogIn })
     }

@@ -76,7 +76,7 @@ impl Stream {
                 if !domain.registration && self.invitation().is_none() =>
             {
                 let text =
-                    "To make an account here you need an invitation. Please ask somebody who has an account.";
+                    "You need an invitation to create an account here. Please ask a user of this server.";
                 out.answer_error(&without_content(iq), Condition::NotAllowed.text(text));
                 Ok(state)
             }

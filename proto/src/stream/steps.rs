@@ -64,7 +64,7 @@ impl Stream {
             (_, Input::End(error)) => Err(error),
             (state @ (State::Open(..) | State::Enabling(..)), Input::Timeout(Timeout::Login)) => Ok(state),
             (_, Input::Timeout(Timeout::Login)) => {
-                Err(StreamError::because(StreamCondition::ConnectionTimeout, "no log-in for too long"))
+                Err(StreamError::because(StreamCondition::ConnectionTimeout, "the login has timed out"))
             }
             (state, Input::Timeout(Timeout::Idle)) => self.idle(state, env, out),
             (State::Securing, Input::Encrypted(facts)) => {

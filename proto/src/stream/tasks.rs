@@ -43,7 +43,7 @@ impl Stream {
     ) -> State {
         let data = data.map(|data| el("additional-data", ns::SASL2).text_of(data));
         let tasks = el("tasks", ns::SASL2).child(el("task", ns::SASL2).text_of(TASK));
-        let text = "Your account gets keys for a stronger log-in.";
+        let text = "Your account gets keys for a stronger login.";
         let text = el("text", ns::SASL2).text_of(text);
         out.element(&el("continue", ns::SASL2).children_of(data).child(tasks).child(text));
         State::Tasked(Box::new(Task { log_in, upgrade, is_started: false }))
@@ -98,7 +98,7 @@ impl Stream {
         let step = match saved {
             Ok(true) | Err(_) => Step::Success { account, anonymous: false, data: None },
             Ok(false) => {
-                let why = "the password has changed during the log-in";
+                let why = "the password has changed during the login";
                 Step::Failure(Failure::NotAuthorized.because(why), Some(account))
             }
         };

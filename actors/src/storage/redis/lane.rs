@@ -277,7 +277,7 @@ impl Lane {
         let reachable = outcome.is_ok();
         if self.reachable.swap(reachable, Ordering::Relaxed) != reachable {
             match outcome {
-                Ok(_) => tracing::info!("Redis is reached again"),
+                Ok(_) => tracing::info!("Redis is reachable again"),
                 Err(reason) => tracing::warn!(%reason, "Redis cannot be reached"),
             }
         }

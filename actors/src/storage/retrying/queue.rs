@@ -191,7 +191,7 @@ impl Queue {
         // A single large batch is accepted if no other request waits.
         if full && what.has_timeout() && !self.entries.is_empty() {
             self.report.refused(self.bytes, self.entries.len());
-            return Err(StoreError::Away("too much waits for it".to_owned()));
+            return Err(StoreError::Away("its queue is full".to_owned()));
         }
         self.last += 1;
         for slot in &slots {
@@ -395,7 +395,7 @@ impl Queue {
         }
         let mut expired = Expired::default();
         for id in over {
-            self.give_up(id, "it has not come back in time", &mut expired);
+            self.give_up(id, "it has not recovered in time", &mut expired);
         }
         expired
     }

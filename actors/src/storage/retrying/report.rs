@@ -17,18 +17,18 @@ const AGAIN: Duration = Duration::from_secs(10);
 
 /// Describes the metrics of the queue.
 pub(in crate::storage) fn describe() {
-    describe_gauge!(BYTES, Unit::Bytes, "Bytes of questions and writes that wait for the store.");
-    describe_gauge!(OLDEST, Unit::Seconds, "Age of the oldest question or write that waits for the store.");
+    describe_gauge!(BYTES, Unit::Bytes, "Bytes of queries and writes that wait for the store.");
+    describe_gauge!(OLDEST, Unit::Seconds, "Age of the oldest query or write that waits for the store.");
     describe_counter!(
         RETRIES,
         Unit::Count,
         "Attempts to write that the store did not answer; they are repeated."
     );
-    describe_counter!(LATE, Unit::Count, "Writes that the store took after it had not answered at first.");
+    describe_counter!(LATE, Unit::Count, "Writes that succeeded after a retry.");
     describe_counter!(
         LOST,
         Unit::Count,
-        "Writes whose senders were told to wait, by why (full, time, stale, failed)."
+        "Writes refused with a temporary error, by reason (full, time, stale, failed)."
     );
     describe_counter!(
         "muster_storage_rewritten_total",

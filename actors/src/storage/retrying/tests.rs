@@ -164,7 +164,7 @@ fn too_much_and_too_long_are_refused_and_never_acknowledged() {
         store.be(Mood::Away);
         let written: Vec<_> = (0..2_000).map(|n| subject.0.write(append(&format!("{n}@x"), n))).collect();
         let refused = subject.0.write(append("late@x", 1)).now_or_never().expect("it is refused at once");
-        assert_eq!(refused, Err(StoreError::Away("too much waits for it".to_owned())));
+        assert_eq!(refused, Err(StoreError::Away("its queue is full".to_owned())));
         for outcome in join_all(written).await {
             assert!(matches!(outcome, Err(StoreError::Away(_))), "{outcome:?}");
         }

@@ -223,7 +223,7 @@ impl Server {
         Engine::new(&Targets::of(&self.plain), manners, site.accounts_count)?.run(&mut register)?;
         let report = register.report();
         if report.failed > 0 {
-            bail!("{} accounts could not be made: {}", report.failed, report.why.unwrap_or_default());
+            bail!("{} accounts could not be created: {}", report.failed, report.why.unwrap_or_default());
         }
         Ok(())
     }

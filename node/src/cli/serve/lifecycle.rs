@@ -156,7 +156,7 @@ fn reload_certificates(
     let links = setup::links(config).map_err(StartError::from);
     match links.and_then(|links| Ok(links.map(|links| system.reload_links(&links)).transpose()?)) {
         Ok(None) => {}
-        Ok(Some(())) => tracing::info!("certificates of links read again: new links use them"),
+        Ok(Some(())) => tracing::info!("link certificates were reloaded; new links use them"),
         Err(error) => tracing::error!(%error, "the new certificate of links is not used; the old one stays"),
     }
 }
@@ -177,7 +177,7 @@ fn reload_settings(config: &Config) {
                 false => tracing::warn!("communication with other servers begins after a restart"),
             }
         }
-        Err(error) => tracing::error!("the configuration is not read again:\n{error}"),
+        Err(error) => tracing::error!("the configuration was not reloaded:\n{error}"),
     }
 }
 

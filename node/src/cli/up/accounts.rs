@@ -42,7 +42,7 @@ pub(super) async fn create(plan: &Plan) -> Result<Vec<(String, String)>, Failure
                 drop(node.patch(&format!("/accounts/{}", escaped(jid)), &change)?.done()?);
             }
             Answer::Not(409, _) => {}
-            Answer::Not(_, why) => return Err(refused(format!("{jid} could not be made: {why}"))),
+            Answer::Not(_, why) => return Err(refused(format!("{jid} could not be created: {why}"))),
         }
     }
     accounts.retain(|(jid, _)| ours(jid));

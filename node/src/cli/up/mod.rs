@@ -42,10 +42,10 @@ pub(super) struct Up {
     /// The domain of the accounts
     #[arg(long, default_value = "localhost")]
     domain: String,
-    /// The folder of everything it makes; kept and used again
+    /// The directory for certificates, configuration and data; it is kept and reused
     #[arg(long, default_value = "var/up")]
     dir: PathBuf,
-    /// One more listener per node without TLS, and no limits per address: for load tests
+    /// One more listener per node without TLS, and no rate limits per IP address: for load tests
     #[arg(long)]
     plaintext: bool,
     /// Components that may connect: "gateway bot" allows gateway.DOMAIN and bot.DOMAIN. DIR/components has their secrets
@@ -71,7 +71,7 @@ pub(super) struct Up {
 /// Stop a cluster that was started with --detach.
 #[derive(Args)]
 pub(super) struct Down {
-    /// Its folder
+    /// The directory of the cluster
     #[arg(long, default_value = "var/up")]
     dir: PathBuf,
 }
@@ -92,7 +92,7 @@ pub(super) fn up(up: &Up) -> Result<(), Failure> {
     if let Some(running) = dev_cluster::any_running(&plan.dir) {
         return Err(refused(format!(
             "a cluster runs in {} already (process {running}). Stop it with `{} down --dir {0}`, or start another one in \
-             another folder on other ports: DIR=var/other{} (--dir, --port)",
+             another directory on other ports: DIR=var/other{} (--dir, --port)",
             plan.dir.display(),
             shell::word(&dev_cluster::program()),
             plan.free_port().map(|port| format!(" PORT={port}")).unwrap_or_default()
@@ -201,7 +201,7 @@ async fn recover(plan: &Plan, storage: &str) -> Result<(), Failure> {
 pub(super) fn down(down: &Down) -> Result<(), Failure> {
     let dir = std::path::absolute(&down.dir).map_err(refused)?;
     if !dir.is_dir() {
-        return Err(refused(format!("{} is not there: nothing was started in it", dir.display())));
+        return Err(refused(format!("{} does not exist: no cluster was started there", dir.display())));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(refused)?;
     let stopped = runtime.block_on(dev_cluster::stop_all(&dir));

@@ -60,7 +60,7 @@ fn create(folder: &Path, data: &Path, password: &Path) -> Result<(), Failure> {
     }
     let hint = match is_root() {
         true => {
-            ". PostgreSQL does not run as root, and its user postgres may not be able to read this folder: choose \
+            ". PostgreSQL does not run as root, and its user postgres may not be able to read this directory: choose \
                  another one, for example DIR=/var/tmp/muster"
         }
         false => "",

@@ -132,7 +132,7 @@ async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, Refused> {
     let Some(shared) = request.app_data::<Data<Shared>>() else { return Err(Refused::starting()) };
     let caller = Caller::new(identify(shared, scope, request).await?, scope, shared.access.options.clone());
     if shared.access.is_too_much(caller.name()) {
-        let why = format!("more than {} requests in a second", RATE.tokens);
+        let why = format!("rate limit exceeded: more than {} requests in a second", RATE.tokens);
         return Err(Refused::new(StatusCode::TOO_MANY_REQUESTS, why));
     }
     Ok(caller)
@@ -170,7 +170,7 @@ fn program(shared: &Shared, given: &str) -> Result<Credential, Refused> {
     let found = shared.access.tokens.as_deref().and_then(|file| tokens::find(file, given));
     let (name, scopes) = found.ok_or_else(|| {
         let why =
-            "the token is wrong: use one of [admin] tokens_file, or that in admin-token in the data folder";
+            "the token is wrong: use one of [admin] tokens_file, or that in admin-token in the data directory";
         Refused::new(StatusCode::UNAUTHORIZED, why)
     })?;
     Ok(Credential::Token { name: format!("token {name}"), scopes })

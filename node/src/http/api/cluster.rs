@@ -46,7 +46,7 @@ pub(super) async fn drain(shared: Data<Shared>) -> Answer {
     match crate::runtime::drain::drain(&system(&shared)?, &shared.node).await {
         Ok(()) => Ok(HttpResponse::Ok().json(json!({ "drained": true }))),
         Err(_) => {
-            let why = "the drain goes on, longer than node.drain_seconds_max";
+            let why = "the drain continues beyond node.drain_seconds_max";
             Err(Refused::new(StatusCode::GATEWAY_TIMEOUT, why))
         }
     }

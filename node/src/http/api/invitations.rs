@@ -80,7 +80,7 @@ pub(super) async fn list(caller: ReqData<Caller>, shared: Data<Shared>, part: Qu
     let mut found = Vec::new();
     for owner in owners {
         let owner = BareJid::new(&owner)
-            .map_err(|error| Refused::bad(format!("the owner is no address: {error}")))?;
+            .map_err(|error| Refused::bad(format!("the owner is not an address: {error}")))?;
         caller.authorize(owner.as_str())?;
         found.extend(invitations::list(&*storage, &owner).await?);
     }

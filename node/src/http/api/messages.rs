@@ -69,7 +69,7 @@ pub(super) async fn send(
 ) -> Answer {
     let (system, users) = users(&shared)?;
     let to = Jid::new(&message.to)
-        .map_err(|error| Refused::bad(format!("{:?} is no address: {error}", message.to)))?;
+        .map_err(|error| Refused::bad(format!("{:?} is not an address: {error}", message.to)))?;
     caller.record(to.to_bare());
     if system.options().host(to.domain().as_str()).is_some() {
         caller.require(Target::Domain(to.domain().as_str()))?;

@@ -145,7 +145,7 @@ pub(crate) fn routes(app: &mut ServiceConfig) {
         app.service(resource.app_data(PayloadConfig::new(IMPORT_BYTES_MAX)));
     }
     app.service(scope.default_service(web::to(|| async {
-        Answer::Err(Refused::new(StatusCode::NOT_FOUND, "there is nothing here: see /api/v1/openapi.json"))
+        Answer::Err(Refused::new(StatusCode::NOT_FOUND, "unknown path: see /api/v1/openapi.json"))
     })));
 }
 

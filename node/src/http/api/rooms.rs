@@ -79,7 +79,7 @@ pub(super) async fn create(caller: ReqData<Caller>, shared: Data<Shared>, new: J
     let room = room(&shared, &new.jid)?;
     caller.authorize(room.as_str())?;
     let owner = new.owner.as_deref().map(BareJid::new).transpose();
-    let owner = owner.map_err(|error| Refused::bad(format!("the owner is no address: {error}")))?;
+    let owner = owner.map_err(|error| Refused::bad(format!("the owner is not an address: {error}")))?;
     owner.iter().for_each(|owner| caller.record(owner.clone()));
     let wish = el("room", ns::INSPECTION)
         .with("name", new.name.as_str())

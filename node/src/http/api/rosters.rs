@@ -65,7 +65,7 @@ pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> Answer {
 
 fn named(contact: &str) -> Result<String, Refused> {
     let jid =
-        Jid::new(contact).map_err(|error| Refused::bad(format!("{contact:?} is no address: {error}")))?;
+        Jid::new(contact).map_err(|error| Refused::bad(format!("{contact:?} is not an address: {error}")))?;
     Ok(jid.into_bare().to_string())
 }
 

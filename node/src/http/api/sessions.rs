@@ -67,7 +67,7 @@ pub(super) async fn log_in(
     let account = BareJid::new(&jid).map_err(|_| wrong())?;
     let system = shared.system().ok_or_else(Refused::starting)?;
     let wait = system.log_in_attempt(peer, &account).ok_or_else(|| {
-        Refused::new(StatusCode::TOO_MANY_REQUESTS, "too many log-ins have failed: please wait a minute")
+        Refused::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
     })?;
     tokio::time::sleep(wait).await;
     let credentials = system.storage().query(account::look_up(&account)).await?;
@@ -76,14 +76,14 @@ pub(super) async fn log_in(
     let check = move || sasl::is_password(&password, keys.as_ref(), iterations);
     let is_right = tokio::task::spawn_blocking(check).await.unwrap_or(false);
     let stored = stored.filter(|stored| is_right && !stored.disabled);
-    tracing::info!(target: "muster::audit", who = %account, %peer, right = stored.is_some(), "log-in to the dashboard");
+    tracing::info!(target: "muster::audit", who = %account, %peer, right = stored.is_some(), "login to the dashboard");
     stored.ok_or_else(wrong)?;
     system.log_in_succeeded(peer, &account);
     let token = SessionToken::new(account.clone());
     let caller = Caller::new(Credential::Session(token.clone()), Scope::Read, shared.access.options.clone());
     if !caller.has_scope(Scope::Read) {
         let why = format!(
-            "{account} is no administrator: name it in admins of [admin] or a [[domain]], or in [admin] viewers"
+            "{account} is not an administrator: name it in admins of [admin] or a [[domain]], or in [admin] viewers"
         );
         return Err(Refused::new(StatusCode::FORBIDDEN, why));
     }

@@ -42,11 +42,11 @@ struct Files {
 
 /// Tells the recorder what each metric means.
 pub(crate) fn describe() {
-    describe_counter!("muster_uploads_total", Unit::Count, "Files that people have uploaded to this node.");
+    describe_counter!("muster_uploads_total", Unit::Count, "Files that users have uploaded to this node.");
     describe_counter!(
         "muster_uploaded_bytes_total",
         Unit::Bytes,
-        "Bytes of files that people have uploaded to this node."
+        "Bytes of files that users have uploaded to this node."
     );
 }
 

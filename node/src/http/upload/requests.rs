@@ -68,10 +68,10 @@ async fn receive(
     let wanted = wanted.filter(|_| !folder.is_revoked(&place)).ok_or(Refusal(StatusCode::FORBIDDEN, text))?;
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
     if header(header::CONTENT_LENGTH).and_then(|length| length.parse().ok()) != Some(wanted.bytes) {
-        return Err(Refusal(StatusCode::BAD_REQUEST, "The file has not the length that was agreed.\n"));
+        return Err(Refusal(StatusCode::BAD_REQUEST, "The file does not have the announced length.\n"));
     }
     if !wanted.is_of(header(header::CONTENT_TYPE)) {
-        return Err(Refusal(StatusCode::BAD_REQUEST, "The file has not the type that was agreed.\n"));
+        return Err(Refusal(StatusCode::BAD_REQUEST, "The file does not have the announced type.\n"));
     }
     save(folder, &place, &wanted, body).await.map_err(|error| {
         tracing::warn!(%error, "an upload failed");
@@ -80,7 +80,7 @@ async fn receive(
                 Refusal(StatusCode::INSUFFICIENT_STORAGE, "The server has no space left.\n")
             }
             io::ErrorKind::UnexpectedEof | io::ErrorKind::TimedOut => {
-                Refusal(StatusCode::BAD_REQUEST, "The file did not arrive as a whole.\n")
+                Refusal(StatusCode::BAD_REQUEST, "The upload is incomplete.\n")
             }
             _ => Refusal(StatusCode::INTERNAL_SERVER_ERROR, "The server cannot save this file.\n"),
         }

@@ -21,7 +21,7 @@ pub(super) struct Webhook {
 
 impl Webhook {
     pub(super) fn new(webhook: &config::Webhook) -> Option<Self> {
-        let key = webhook.key().map_err(|error| tracing::error!(error, "a web hook gets no events")).ok()?;
+        let key = webhook.key().map_err(|error| tracing::error!(error, "a webhook gets no events")).ok()?;
         let tls =
             TlsConfig::builder().provider(TlsProvider::NativeTls).root_certs(RootCerts::PlatformVerifier);
         let agent = ureq::Agent::config_builder()

@@ -180,7 +180,7 @@ impl Command for EndSession {
         let jids = jids_in(form)?;
         let accounts = jids.iter().map(|jid| call.account(jid)).collect::<Result<Vec<_>, _>>()?;
         // The answer goes first: one's own session may be among them.
-        call.done("The sessions were told to end.", cx.out);
+        call.done("The sessions are being ended.", cx.out);
         for (account, jid) in accounts.into_iter().zip(jids) {
             let order = jid.resource().map(|name| Order::EndResource(name.as_str().into()));
             cx.out.effects.push(Effect::Order(account, order.unwrap_or(Order::EndStreams)));

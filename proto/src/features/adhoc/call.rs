@@ -102,7 +102,7 @@ impl Call {
     /// `bad-payload`, naming the first that is not.
     pub(super) fn account(&self, jid: &Jid) -> Result<BareJid, StanzaError> {
         let is_account = jid.node().is_some() && jid.domain().as_str() == self.domain;
-        let refusal = || bad("bad-payload").text(format!("{jid} is no account of {}", self.domain));
+        let refusal = || bad("bad-payload").text(format!("{jid} is not an account of {}", self.domain));
         is_account.then(|| jid.to_bare()).ok_or_else(refusal)
     }
 

@@ -40,7 +40,7 @@ impl Command for Invite {
     }
 
     fn name(&self) -> &'static str {
-        "Invite Somebody"
+        "Invite a User"
     }
 
     fn is_for(&self, account: &BareJid, domain: &Domain, _: &Env<'_>) -> bool {
@@ -65,7 +65,7 @@ impl Command for CreateAccount {
     }
 
     fn name(&self) -> &'static str {
-        "Invite Somebody to Have an Account"
+        "Invite a User to Create an Account"
     }
 
     fn is_for(&self, account: &BareJid, domain: &Domain, env: &Env<'_>) -> bool {
@@ -73,10 +73,9 @@ impl Command for CreateAccount {
     }
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let form = Form::new(FormKind::Form, self.node()).title("Inviting Somebody to Have an Account");
-        let form = form.instructions(
-            "The person who opens the link chooses the password, and the user name if you leave it empty.",
-        );
+        let form = Form::new(FormKind::Form, self.node()).title("Inviting a User to Create an Account");
+        let form = form
+            .instructions("The invited user chooses the password, and the user name if you leave it empty.");
         let contact = Field::boolean("roster-subscription", true).label("Become contacts");
         Some(form.field(Field::text("username").label("User name")).field(contact))
     }
@@ -140,7 +139,8 @@ fn make(cx: &mut Cx<'_, '_>, call: Call, invitation: Invitation) {
         let is_admin = domain.is_some_and(|domain| env.options.administers(&session.address, &domain.name));
         let most = if is_admin { OPEN_OF_ADMIN_MAX } else { OPEN_MAX };
         if open.len() >= most {
-            let text = format!("You have made {most} invitations in the last days. Please try again later.");
+            let text =
+                format!("You have created {most} invitations in the last days. Please try again later.");
             return call.failed(&text, out);
         }
         let mut writes = invitation.creation(&token);
@@ -159,7 +159,7 @@ fn store(call: Call, token: Token, invitation: Invitation, writes: Vec<Write>, o
         let mut form = Form::new(FormKind::Result, INVITATION);
         form = form.field(field("uri", "Link for apps", invitation.uri(&token)));
         if let Some(page) = page {
-            form = form.field(field("landing-url", "Link for everybody", page));
+            form = form.field(field("landing-url", "Link for browsers", page));
         }
         form = form.field(field("expire", "Valid until", datetime::stamp(invitation.expires)));
         call.report(form.to_element(), out);

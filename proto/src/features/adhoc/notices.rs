@@ -90,7 +90,7 @@ impl Command for Announce {
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let field = Field::new(FieldKind::TextMulti, "announcement").label("Announcement").required();
-        let instructions = "Fill out this form to make an announcement to everybody who is online.";
+        let instructions = "Fill out this form to make an announcement to all online users.";
         Some(form("Making an Announcement", instructions).field(field))
     }
 

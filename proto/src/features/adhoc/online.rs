@@ -91,7 +91,9 @@ impl Command for Online {
     fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let most = match form.value("max_items") {
             None | Some("" | "none") => LIST_MAX,
-            Some(number) => number.parse().map_err(|_| bad("bad-payload").text("max_items is no number"))?,
+            Some(number) => {
+                number.parse().map_err(|_| bad("bad-payload").text("max_items is not a number"))?
+            }
         };
         let this = *self;
         let domain = call.domain().into();

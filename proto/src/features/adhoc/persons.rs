@@ -160,7 +160,7 @@ impl Command for Statistics {
                         call.report(report(contacts, waiting, told), out);
                     }
                     (Err(error), _) | (_, Err(error)) => call.away(&error, out),
-                    _ => call.failed("The store does not say.", out),
+                    _ => call.failed("The store is unavailable.", out),
                 });
             });
         });
@@ -171,10 +171,10 @@ impl Command for Statistics {
 fn report(contacts: u64, waiting: u64, told: Told) -> Element {
     let number = |var, label, number: u64| Field::text(var).label(label).value(number.to_string());
     let clients = Field::new(FieldKind::TextMulti, "onlineresources").label("Clients that are online");
-    let log_in = Field::text("lastlogin").label("Last log-in").values(told.log_in);
+    let log_in = Field::text("lastlogin").label("Last login").values(told.log_in);
     Form::new(FormKind::Result, ns::ADMIN)
         .field(number("rostersize", "The number of contacts", contacts))
-        .field(number("offlinemessages", "The number of messages that wait", waiting))
+        .field(number("offlinemessages", "The number of offline messages", waiting))
         .field(clients.values(told.clients))
         .field(log_in)
         .to_element()

@@ -143,7 +143,9 @@ impl Command for List {
     fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let most = match form.value("max_items") {
             None | Some("" | "none") => LIST_MAX,
-            Some(number) => number.parse().map_err(|_| bad("bad-payload").text("max_items is no number"))?,
+            Some(number) => {
+                number.parse().map_err(|_| bad("bad-payload").text("max_items is not a number"))?
+            }
         };
         let field = Field::new(FieldKind::TextMulti, self.var).label(self.label);
         let directory = Key::new(self.directory, call.domain());

@@ -32,7 +32,7 @@ pub(super) struct EditList {
 pub(super) static BLACKLIST: EditList = EditList {
     node: "http://jabber.org/protocol/admin#edit-blacklist",
     name: "Edit Blacklist",
-    instructions: "Nobody here can talk with these addresses and domains.",
+    instructions: "Local users cannot talk with these addresses and domains.",
     var: "blacklistjids",
     field: "blocked",
     get: |settings| &settings.blocked,
@@ -42,7 +42,7 @@ pub(super) static BLACKLIST: EditList = EditList {
 pub(super) static WHITELIST: EditList = EditList {
     node: "http://jabber.org/protocol/admin#edit-whitelist",
     name: "Edit Whitelist",
-    instructions: "If the list has entries, people here can talk with these addresses and domains and with nobody else outside.",
+    instructions: "If the list has entries, these are the only remote addresses and domains that local users can reach.",
     var: "whitelistjids",
     field: "allowed",
     get: |settings| &settings.allowed,
@@ -118,7 +118,8 @@ impl Command for EditList {
     }
 
     fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let jids = form.jids(self.var).map_err(|_| bad("bad-payload").text("One of these is no address."))?;
+        let jids =
+            form.jids(self.var).map_err(|_| bad("bad-payload").text("One entry is not a valid address."))?;
         if jids.len() > LIST_MAX {
             return Err(bad("bad-payload").text(format!("The list may have {LIST_MAX} entries.")));
         }
@@ -130,7 +131,7 @@ impl Command for EditList {
             _ => jids.iter().map(ToString::to_string).collect(),
         };
         if self.field == "blocked" && list.iter().any(|entry| *entry == call.domain()) {
-            return Err(bad("bad-payload").text("This is the domain of everybody here."));
+            return Err(bad("bad-payload").text("This is the server's own domain."));
         }
         // An administrator from the configuration is not stored, and so loses the right when the operator removes the name.
         let domain = cx.env.options.domain(call.domain()).filter(|_| self.field == "admins");

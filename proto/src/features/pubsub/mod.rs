@@ -115,7 +115,7 @@ pub fn heard(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
         (Kind::Presence(PresenceType::Unsubscribed), Some(from)) => forget(cx, &from.to_bare()),
         (Kind::Message(_), _) => {
             cx.out
-                .refuse(stanza, Condition::ServiceUnavailable.text("Nobody reads messages at this address."));
+                .refuse(stanza, Condition::ServiceUnavailable.text("This address does not accept messages."));
         }
         _ => {}
     }

@@ -66,7 +66,7 @@ pub(super) fn may_read(session: &Session, env: &Env<'_>, node: &Node, who: &Jid)
         Access::Roster if is_in_group(&node.config.groups) => Ok(()),
         Access::Authorize if is_subscribed(node, who) => Ok(()),
         Access::Presence => {
-            let text = "Only people who may see when this user is online can read this.";
+            let text = "Only contacts who may see this user's presence can read this.";
             Err(error(Condition::NotAuthorized, "presence-subscription-required", text))
         }
         Access::Roster => {
@@ -78,7 +78,7 @@ pub(super) fn may_read(session: &Session, env: &Env<'_>, node: &Node, who: &Jid)
             Err(error(Condition::NotAuthorized, "not-subscribed", text))
         }
         Access::Whitelist => {
-            Err(error(Condition::NotAllowed, "closed-node", "Only people on a list can read this."))
+            Err(error(Condition::NotAllowed, "closed-node", "Only listed users can read this."))
         }
     }
 }
@@ -115,8 +115,6 @@ pub(super) fn may_create(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<Option<BareJid>
     }
     match cx.env.options.domain(from.domain().as_str()) {
         Some(_) => Ok(Some(from.to_bare())),
-        None => {
-            Err(Condition::Forbidden.text("Only people with an account on this server can create nodes."))
-        }
+        None => Err(Condition::Forbidden.text("Only users of this server can create nodes.")),
     }
 }

@@ -29,7 +29,7 @@ impl Stream {
         self.domain = Some(to.as_str().into());
         let peer = domain_in(header.from.as_deref());
         if peer.as_ref().is_some_and(|peer| !is_welcome(env.options, peer)) {
-            let why = "this server does not talk to yours";
+            let why = "this server does not federate with yours";
             return Err(StreamError::because(StreamCondition::PolicyViolation, why));
         }
         self.greet(peer.as_ref(), env, out);
@@ -79,7 +79,7 @@ impl Stream {
                 Ok(State::Securing)
             }
             _ if is_clear => {
-                Err(StreamError::because(StreamCondition::PolicyViolation, "this server talks over TLS only"))
+                Err(StreamError::because(StreamCondition::PolicyViolation, "this server requires TLS"))
             }
             // XEP-0288 §2.2: the other server announces this before it authenticates.
             (state @ State::Server(Step::Unproven), "bidi", ns::BIDI) => {

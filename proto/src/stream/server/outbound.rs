@@ -45,7 +45,7 @@ impl Stream {
             (State::Server(Step::External), "failure", ns::SASL) => Ok(self.dial_back(&call, env, out)),
             (State::Server(Step::Dialback), "result", ns::DIALBACK) => match element.attr("type") {
                 Some("valid") => Ok(self.enter(call.to, &call.from, env, out)),
-                _ => Err(refused("the other server does not believe that this is our domain")),
+                _ => Err(refused("the other server has refused the authentication of our domain")),
             },
             (State::Server(Step::Dialback), "verify", ns::DIALBACK) => {
                 out.push(Effect::Verified(element.attr("type") == Some("valid")));

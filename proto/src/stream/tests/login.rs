@@ -125,7 +125,7 @@ fn a_store_that_is_away_is_not_a_wrong_password() {
     scene.says(&auth("PLAIN", b"\0juliet\0r0m30"));
     scene.next();
     scene.answers(Input::Credentials(Err(StoreError::Away("gone".into()))));
-    assert_eq!(scene.fails_to_log_in().2, "the store is not reachable: gone");
+    assert_eq!(scene.fails_to_log_in().2, "the store is unavailable: gone");
     assert_eq!(scene.hears(), failure("temporary-auth-failure"));
     assert!(scene.effects.is_empty());
 }

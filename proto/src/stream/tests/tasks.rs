@@ -99,7 +99,7 @@ fn a_password_that_changes_meanwhile_ends_the_log_in() {
     scene.hears();
     upgrades(&mut scene);
     scene.answers(Input::KeysSaved(Ok(false)));
-    assert_eq!(scene.fails_to_log_in().2, "the password has changed during the log-in");
+    assert_eq!(scene.fails_to_log_in().2, "the password has changed during the login");
     assert!(scene.hears().contains("<not-authorized "));
     // The store is away: the client logs in without new keys.
     let mut scene = Scene::on(Channel::Plain);
