@@ -50,3 +50,15 @@ pub async fn in_turn<T: Send + 'static>(
     let _turn = turns.acquire().await;
     spawn_blocking(work).await
 }
+
+/// Prints the figure of `docs/storage.md`.
+#[test]
+#[ignore = "measures; proves nothing"]
+fn cost() {
+    const COUNT: u32 = 300;
+    let start = std::time::Instant::now();
+    for _ in 0..COUNT {
+        derive("wherefore art thou", muster_proto::sasl::ITERATIONS).unwrap();
+    }
+    println!("keys of one password: {:.2?}", start.elapsed() / COUNT);
+}

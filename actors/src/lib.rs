@@ -1,6 +1,4 @@
-//! Connections, sessions and rooms as supervised actors, and their store. Decisions are made in `proto`.
-
-pub mod storage;
+//! Connections, sessions and rooms as supervised actors. Decisions are made in `proto`.
 
 mod accounts;
 mod connection;
@@ -18,7 +16,6 @@ mod pacer;
 mod poison;
 mod questions;
 mod redacted;
-pub mod redis_stream;
 mod registration;
 mod replication;
 mod router;
@@ -40,6 +37,7 @@ pub use connection::listener::{ClientListener, ListenerTls};
 pub use connection::rate_limit::{Admission, Guards, network};
 pub use context::now;
 pub use federation::Federation;
+pub use muster_storage::{self as storage, redis_stream};
 pub use questions::{AskError, Question};
 pub use status::{NodeStatus, RingSample, RingStatus, Status};
 pub use system::{Setup, StartError, System};

@@ -25,7 +25,7 @@ fn message() -> String {
 }
 
 fn open() -> Reader {
-    let mut reader = Reader::new(&Limits::default());
+    let mut reader = Reader::new(&Limits::default().xml());
     reader.read(&mut HEADER.as_bytes()).unwrap();
     reader
 }

@@ -12,30 +12,27 @@ pub mod export;
 pub mod feature;
 pub mod features;
 pub mod federation;
-pub mod form;
 #[cfg(test)]
 mod golden;
 pub mod invitations;
 pub mod machine;
 #[cfg(feature = "next-version")]
 pub mod next;
-pub mod ns;
 pub mod options;
 pub mod room;
 pub mod sasl;
 pub mod service;
 pub mod session;
-pub mod stanza;
-pub mod store;
 pub mod stream;
 #[doc(hidden)]
 pub mod testing;
 pub mod token_bucket;
 pub mod upload;
-pub mod wire;
 pub mod write_queue;
-pub mod xml;
 
 pub use jid::{BareJid, FullJid, Jid};
 pub use minidom::Element;
+pub use muster_store as store;
+pub use muster_wire as wire;
+pub use muster_xml::{self as xml, form, ns, stanza};
 pub use stanza::Stanza;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
+use muster_xml::limits::Limits as XmlLimits;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::Preference;
@@ -303,9 +304,9 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            stanza_bytes_max: 256 * 1024,
-            depth_max: 64,
-            attributes_max: 64,
+            stanza_bytes_max: XmlLimits::DEFAULT.stanza_bytes_max,
+            depth_max: XmlLimits::DEFAULT.depth_max,
+            attributes_max: XmlLimits::DEFAULT.attributes_max,
             login_seconds_max: 30,
             login_attempts_max: 5,
             unsent_bytes_max: 1024 * 1024,
@@ -334,6 +335,12 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// The limits that the XML reader applies.
+    pub fn xml(&self) -> XmlLimits {
+        let Self { stanza_bytes_max, depth_max, attributes_max, .. } = *self;
+        XmlLimits { stanza_bytes_max, depth_max, attributes_max }
+    }
+
     /// Time from connecting to a bound or resumed session.
     pub fn login_time(&self) -> Duration {
         Duration::from_secs(self.login_seconds_max)

@@ -15,7 +15,7 @@ pub use account::{Account, Accounts, Far};
 pub use engine::{Clients, Engine, Load};
 pub(crate) use login::attribute;
 pub use login::{Entrance, Manners, Mechanism, Purpose, Ticket};
-use muster_proto::testing::framer::{Frame, Framer};
+use muster_xml::framer::{Frame, Framer};
 pub use sasl::scram_keys;
 pub(crate) use sasl::{hmac_sha256, plain};
 pub use targets::{Distance, Spread, Targets};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use memchr::memchr;
-use muster_proto::testing::framer::{Frame, Framer};
+use muster_xml::framer::{Frame, Framer};
 use openssl::sha::sha1;
 
 use crate::client::{Accounts, attribute};

@@ -8,11 +8,11 @@
 use std::alloc::System;
 
 use cap::Cap;
-use muster_proto::options::Limits;
-use muster_proto::stanza::Condition;
-use muster_proto::stream::Profile;
-use muster_proto::xml::reader::{Event, NONZA_BYTES_MAX, Reader};
-use muster_proto::{Element, Stanza, xml};
+use muster_xml::limits::Limits;
+use muster_xml::stanza::{Condition, Stanza};
+use muster_xml::stream::Profile;
+use muster_xml::reader::{Event, NONZA_BYTES_MAX, Reader};
+use muster_xml::{self as xml, Element};
 
 #[global_allocator]
 static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
@@ -60,7 +60,7 @@ fn tree_bytes_max(bytes: usize) -> usize {
 }
 
 fn stream(bytes: &[u8], peer: Option<Profile>, read_bytes: usize) {
-    let mut reader = Reader::new(&Limits::default());
+    let mut reader = Reader::new(&Limits::DEFAULT);
     match peer {
         Some(peer) => reader.skip_excess(peer),
         None => reader.set_bytes_max(NONZA_BYTES_MAX),

@@ -3,12 +3,12 @@
 //! An archive is a log in the store. The owner of the account or room assigns the ids: strictly increasing microseconds
 //! since 1970. So an id contains the time, and the order of ids is the order of delivery.
 
-pub(crate) mod conversation;
 mod retention;
 mod search;
 mod words;
 
 use jid::{BareJid, Jid};
+pub(crate) use muster_store::conversation::{self, attribute};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::{Env, Machine, Out, Timestamp};
@@ -18,8 +18,8 @@ use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::store::{Query, Reply, StoreError};
 
 pub use retention::{Measured, keep_limits};
+pub(crate) use search::result;
 pub use search::{LongSearch, Search, ends, form, metadata};
-pub(crate) use search::{attribute, result};
 
 /// A day, in the unit of ids.
 const DAY: u64 = 86_400_000_000;

@@ -1,6 +1,5 @@
 //! Queries of an archive (XEP-0313 §4): filters, pages (XEP-0059), and their results.
 
-use std::borrow::Cow;
 use std::sync::{Arc, Weak};
 
 use jid::Jid;
@@ -457,7 +456,7 @@ fn unknown(id: &str) -> StanzaError {
 /// room have no receiver, and all are from the room.
 fn is_with(xml: &[u8], with: &Jid, archive: &Key) -> bool {
     let matches = |name| {
-        let address = attribute(xml, name).unwrap_or_default();
+        let address = conversation::attribute(xml, name).unwrap_or_default();
         match with.resource() {
             Some(_) => address == with.as_str(),
             None => address.split('/').next() == Some(with.as_str()),
@@ -467,17 +466,4 @@ fn is_with(xml: &[u8], with: &Jid, archive: &Key) -> bool {
         true => matches("from") && matches("to"),
         false => matches("from") || matches("to"),
     }
-}
-
-/// An attribute of the outermost element, as [`Stanza::to_xml`] writes it. Only messages that match are parsed.
-pub(crate) fn attribute<'a>(xml: &'a [u8], name: &str) -> Option<Cow<'a, str>> {
-    let head = &xml[..xml.iter().position(|byte| *byte == b'>')?];
-    let head = std::str::from_utf8(head).ok()?;
-    let (_, rest) = head.split_once(&format!(" {name}='"))?;
-    let (value, _) = rest.split_once('\'')?;
-    if !value.contains('&') {
-        return Some(value.into());
-    }
-    let entities = [("&lt;", "<"), ("&gt;", ">"), ("&apos;", "'"), ("&quot;", "\""), ("&amp;", "&")];
-    Some(entities.iter().fold(value.to_owned(), |text, (from, to)| text.replace(from, to)).into())
 }

@@ -236,6 +236,7 @@ pub fn convert_stored(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
 
 #[cfg(test)]
 mod tests {
+    use crate::ns;
     use crate::store::{Key, Write, collection};
     use crate::testing::{Client, World};
 
@@ -337,5 +338,29 @@ mod tests {
         let juliet = world.enter("juliet@capulet.lit/balcony");
         let found = asks(&mut world, juliet, "get", &pubsub("<items node='urn:xmpp:bookmarks:1'/>"));
         assert!(found.contains(&format!("<item id='{ROOM}'><conference")), "{found}");
+    }
+
+    #[test]
+    fn small_requests_do_not_multiply_large_content() {
+        let mut world = World::default();
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        let mut set = |payload: String| {
+            world.says(juliet, &format!("<iq type='set' id='1'>{payload}</iq>"));
+            world.hears_xml(juliet).concat()
+        };
+        assert!(
+            set(format!("<query xmlns='{}' queryid='{}'/>", ns::MAM, "q".repeat(999)))
+                .contains("<bad-request")
+        );
+
+        let (node, extensions) = (ns::BOOKMARKS, "<y/>".repeat(20_000));
+        let item = format!(
+            "<item id='a@b'><conference xmlns='{node}'><extensions>{extensions}</extensions></conference></item>"
+        );
+        set(format!("<pubsub xmlns='{}'><publish node='{node}'>{item}</publish></pubsub>", ns::PUBSUB));
+        let storage = "<storage xmlns='storage:bookmarks'><conference jid='a@b' name='new'/></storage>";
+        assert!(
+            set(format!("<query xmlns='{}'>{storage}</query>", ns::PRIVATE)).contains("<policy-violation")
+        );
     }
 }

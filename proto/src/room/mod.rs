@@ -259,7 +259,9 @@ impl Room {
     /// Handles a stanza, at once or after an answer of the store.
     fn take(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         // A temporary room stores no messages.
-        if env.queue.refuses(&stanza) && (self.config.persistent || env.queue == QueueState::Overfull) {
+        if write_queue::refuses(env.queue, &stanza)
+            && (self.config.persistent || env.queue == QueueState::Overfull)
+        {
             self.commit(Change::Refused(()), out);
             return out.refuse(&stanza, write_queue::refusal());
         }

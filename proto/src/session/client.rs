@@ -98,7 +98,7 @@ impl Session {
         out: &mut Out<Self>,
     ) -> Result<(), StanzaError> {
         // A room decides about its own messages.
-        if env.queue.refuses(stanza) && stanza.kind != Kind::Message(MessageType::Groupchat) {
+        if write_queue::refuses(env.queue, stanza) && stanza.kind != Kind::Message(MessageType::Groupchat) {
             self.commit(Change::Refused, out);
             return Err(write_queue::refusal());
         }

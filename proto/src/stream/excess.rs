@@ -73,10 +73,10 @@ impl Stream {
         let limits = &env.options.limits;
         let bytes_max = match &self.server {
             Some(server) => server.bytes_max.unwrap_or(limits.stanza_bytes_max),
-            None => server_bytes_max(limits),
+            None => server_bytes_max(&limits.xml()),
         };
         Egress {
-            limits: Outbound::new(limits, bytes_max),
+            limits: Outbound::new(&limits.xml(), bytes_max),
             profile: self.profile,
             is_receive_only: self.profile == Profile::Server && !self.is_outgoing() && !self.is_two_way(),
             skipped: VecDeque::new(),
@@ -126,7 +126,8 @@ impl Stream {
 
 /// The limit that this server announces to another one (XEP-0478 §3).
 pub(super) fn announcement(env: &Env<'_>) -> Element {
-    let bytes = el("max-bytes", ns::STREAM_LIMITS).text_of(server_bytes_max(&env.options.limits).to_string());
+    let bytes =
+        el("max-bytes", ns::STREAM_LIMITS).text_of(server_bytes_max(&env.options.limits.xml()).to_string());
     el("limits", ns::STREAM_LIMITS).child(bytes)
 }
 

@@ -30,11 +30,11 @@ use jid::{BareJid, FullJid};
 pub use error::{Ending, StreamCondition, StreamError};
 pub use framing::Framing;
 pub use management::Wrote;
+pub use muster_xml::stream::Profile;
 pub use register::Newcomer;
 
 use crate::invitations::Token;
 use crate::machine::Resumption;
-use crate::ns;
 use crate::sasl::tokens::ClientTokens;
 use crate::sasl::upgrade::NewKeys;
 use crate::sasl::{Credentials, Derivation, Derived, Refusal};
@@ -42,29 +42,6 @@ use crate::session::{SessionRequest, SmEvent};
 use crate::stanza::{Condition, Kind, Stanza, StanzaError};
 use crate::store::StoreError;
 use crate::xml::reader::Reader;
-
-/// The kind of the other side. It decides how that side authenticates, and for which addresses it may send.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Profile {
-    /// A client of an account.
-    #[default]
-    Client,
-    /// An external component, which serves a domain (XEP-0114).
-    Component,
-    /// Another server.
-    Server,
-}
-
-impl Profile {
-    /// The namespace of its stanzas (RFC 6120 §4.8.2).
-    fn content(self) -> &'static str {
-        match self {
-            Self::Client => ns::CLIENT,
-            Self::Component => ns::COMPONENT,
-            Self::Server => ns::SERVER,
-        }
-    }
-}
 
 /// The transport of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -170,8 +170,8 @@ impl Stream {
 
     fn new_reader(&self, env: &Env<'_>) -> Reader {
         let mut reader = match self.framing() {
-            Framing::Document => Reader::new(&env.options.limits),
-            Framing::WebSocket => Reader::of_messages(&env.options.limits),
+            Framing::Document => Reader::new(&env.options.limits.xml()),
+            Framing::WebSocket => Reader::of_messages(&env.options.limits.xml()),
         };
         if self.account().is_none() {
             reader.set_bytes_max(NONZA_BYTES_MAX.min(env.options.limits.stanza_bytes_max));
@@ -275,7 +275,9 @@ impl Stream {
         if !self.greeted {
             self.greet(None, env, out);
         }
-        out.write(|framing, bytes| error.write(framing, bytes));
+        out.write(|framing, bytes| {
+            framing.stream_element("error", bytes, |bytes| error.write_content(bytes))
+        });
         out.close();
         out.push(Effect::Close(Ending::Failed(error)));
         self.state = State::Closed;

@@ -6,7 +6,6 @@
 pub(crate) mod accounts;
 mod copies;
 mod fixtures;
-pub mod framer;
 mod managed;
 mod nodes;
 mod steps;

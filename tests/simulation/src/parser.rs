@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use muster_proto::testing::framer::{Frame, Framer, tag_end};
+use muster_proto::xml::framer::{Frame, Framer, tag_end};
 
 /// A child of the stream, or the start tag of the stream.
 #[derive(Clone, Debug, PartialEq, Eq)]

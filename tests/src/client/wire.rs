@@ -1,7 +1,7 @@
 //! Parses the server's output: the header of the stream, its elements and its end.
 
 use muster_proto::Element;
-use muster_proto::testing::framer::{Frame, Framer};
+use muster_proto::xml::framer::{Frame, Framer};
 
 use super::Mask;
 

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use muster_proto::store::{Key, collection};
+use muster_store::{Key, collection};
 use rusqlite::{Connection, ToSql, params};
 
 use super::Kind;

@@ -15,7 +15,7 @@ pub(super) struct Body {
 impl Body {
     /// Reads a request. Returns `None` if it is invalid. The limits of streams apply to each element.
     pub(super) fn parse(bytes: &[u8], limits: &Limits) -> Option<Self> {
-        let (mut reader, mut rest) = (Reader::new(limits), bytes);
+        let (mut reader, mut rest) = (Reader::new(&limits.xml()), bytes);
         // The stream reads each element again, and answers a stanza that exceeds a limit.
         reader.skip_excess(Profile::Client);
         let Some(Event::Header(header)) = reader.read(&mut rest).ok()? else { return None };

@@ -16,6 +16,7 @@ use jid::BareJid;
 use super::*;
 use crate::feature::Features;
 use crate::machine::{Env, Timestamp};
+use crate::ns;
 use crate::options::{Domain, Options};
 use crate::sasl::Hash;
 

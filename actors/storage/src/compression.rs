@@ -1,0 +1,193 @@
+//! Compresses archived messages before a store gets them, and expands them when they are read.
+//!
+//! A compressed entry is [`MARK`], its tag in four bytes, and a frame of Zstandard. Other entries are XML, which begins with `<`. Both
+//! kinds can be in one archive. Older versions read only XML, so an operator turns compression on when all nodes are newer.
+
+use std::cell::RefCell;
+use std::io;
+use std::sync::{Arc, LazyLock};
+
+use async_trait::async_trait;
+use muster_cluster::ViewRegister;
+use muster_store::{Collection, Key, Query, QueueState, Reply, StoreError, Write, collection};
+use zstd::bulk::{Compressor, Decompressor};
+use zstd::dict::{DecoderDictionary, EncoderDictionary};
+use zstd::zstd_safe::get_frame_content_size;
+
+use super::{Batch, Pending, Storage};
+
+/// The logs with messages.
+const ARCHIVES: [Collection; 2] = [collection::ARCHIVE, collection::HISTORY];
+/// The first byte of a compressed entry.
+const MARK: u8 = 1;
+/// The bytes before the frame.
+const HEAD: usize = 5;
+/// The largest entry in bytes. Stanzas are much smaller.
+const EXPANDED_MAX: usize = 64 << 20;
+/// Higher levels save one byte in a hundred.
+const LEVEL: i32 = 1;
+/// What messages have in common. It never changes, because it is needed to expand what was compressed with it.
+const DICTIONARY: &[u8] = include_bytes!("dictionary.txt");
+
+static ENCODER: LazyLock<EncoderDictionary<'static>> =
+    LazyLock::new(|| EncoderDictionary::copy(DICTIONARY, LEVEL));
+static DECODER: LazyLock<DecoderDictionary<'static>> = LazyLock::new(|| DecoderDictionary::copy(DICTIONARY));
+
+thread_local! {
+    static COMPRESSOR: RefCell<Option<Compressor<'static>>> = const { RefCell::new(None) };
+    static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
+}
+
+/// A store whose archives may be compressed.
+pub struct CompressedArchives {
+    store: Arc<dyn Storage>,
+    /// Whether new messages are compressed.
+    compresses: bool,
+}
+
+impl CompressedArchives {
+    /// Reads both kinds of entries, and writes compressed ones if `compresses` is set.
+    pub fn new(store: Arc<dyn Storage>, compresses: bool) -> Self {
+        Self { store, compresses }
+    }
+}
+
+/// The tag of an entry, compressed or not.
+pub(super) fn tag(log: &Key, entry: &[u8]) -> Option<u32> {
+    match entry {
+        [MARK, a, b, c, d, ..] if log.collection == collection::ARCHIVE => {
+            Some(u32::from_be_bytes([*a, *b, *c, *d]))
+        }
+        _ => log.tag(entry),
+    }
+}
+
+fn compress(log: &Key, xml: &[u8]) -> io::Result<Vec<u8>> {
+    let tag = log.tag(xml).unwrap_or_default();
+    let frame = COMPRESSOR.with_borrow_mut(|compressor| match compressor {
+        Some(compressor) => compressor.compress(xml),
+        None => compressor.insert(Compressor::with_prepared_dictionary(&ENCODER)?).compress(xml),
+    })?;
+    Ok([&[MARK], &tag.to_be_bytes()[..], &frame].concat())
+}
+
+fn expand(entry: &[u8]) -> io::Result<Vec<u8>> {
+    let frame = &entry[HEAD.min(entry.len())..];
+    let bytes = get_frame_content_size(frame).ok().flatten().and_then(|bytes| usize::try_from(bytes).ok());
+    let bytes = bytes.filter(|bytes| *bytes <= EXPANDED_MAX).ok_or(io::ErrorKind::InvalidData)?;
+    DECOMPRESSOR.with_borrow_mut(|decompressor| match decompressor {
+        Some(decompressor) => decompressor.decompress(frame, bytes),
+        None => {
+            decompressor.insert(Decompressor::with_prepared_dictionary(&DECODER)?).decompress(frame, bytes)
+        }
+    })
+}
+
+fn expand_all(reply: Reply) -> Result<Reply, StoreError> {
+    let Reply::Page(mut entries) = reply else { return Ok(reply) };
+    for (id, entry) in entries.iter_mut().filter(|(_, entry)| entry.first() == Some(&MARK)) {
+        let damaged = |error| StoreError::Failed(format!("the archived message {id} is damaged: {error}"));
+        *entry = expand(entry).map_err(damaged)?;
+    }
+    Ok(Reply::Page(entries))
+}
+
+#[async_trait]
+impl Storage for CompressedArchives {
+    fn query(&self, query: Query) -> Pending<Reply> {
+        let is_page = matches!(query, Query::Page(..) | Query::Tagged(..));
+        let is_expanded = is_page && ARCHIVES.contains(&query.key().collection);
+        let stored = self.store.query(query);
+        if !is_expanded {
+            return stored;
+        }
+        let (answer, pending) = Pending::channel();
+        stored.then(move |reply| answer.send(reply.and_then(expand_all)));
+        pending
+    }
+
+    fn write(&self, mut batch: Batch) -> Pending<()> {
+        for write in batch.writes.iter_mut().filter(|_| self.compresses) {
+            if let Write::Append(log, _, entry) = write
+                && ARCHIVES.contains(&log.collection)
+                && let Ok(compressed) = compress(log, entry)
+            {
+                *entry = compressed;
+            }
+        }
+        self.store.write(batch)
+    }
+
+    fn register(&self) -> Arc<dyn ViewRegister> {
+        self.store.register()
+    }
+
+    fn is_reachable(&self) -> bool {
+        self.store.is_reachable()
+    }
+
+    fn waiting(&self) -> usize {
+        self.store.waiting()
+    }
+
+    fn queue_state(&self) -> QueueState {
+        self.store.queue_state()
+    }
+
+    async fn close(&self) {
+        self.store.close().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_store::Page;
+
+    use super::*;
+    use crate::{Memory, contract};
+
+    const XML: &[u8] =
+        b"<message xmlns='jabber:client' to='romeo@x' from='juliet@x/balcony' id='1' type='chat'>\
+        <body>Wherefore art thou?</body><markable xmlns='urn:xmpp:chat-markers:0'/></message>";
+
+    #[test]
+    fn a_store_with_compressed_archives_holds_the_contract() {
+        for compresses in [true, false] {
+            let store = CompressedArchives::new(Arc::new(Memory::default()), compresses);
+            contract::run(contract::holds(Arc::new(store)));
+        }
+    }
+
+    #[test]
+    fn an_archive_has_old_and_compressed_messages() {
+        let memory = Arc::new(Memory::default());
+        let log = || Key::new(collection::ARCHIVE, "romeo@x");
+        contract::run(async {
+            for (id, compresses) in [(1, false), (2, true), (3, false)] {
+                let store = CompressedArchives::new(memory.clone(), compresses);
+                store.write(Batch::unfenced(vec![Write::Append(log(), id, XML.to_vec())])).await.unwrap();
+            }
+            let all = || Page { limit: 9, ..Page::default() };
+            let Ok(Reply::Page(stored)) = memory.query(Query::Page(log(), all())).await else { panic!() };
+            assert_eq!((&stored[0].1[..], stored[1].1[0]), (XML, MARK));
+            assert!(stored[1].1.len() < XML.len() / 2, "{}", stored[1].1.len());
+            let store = CompressedArchives::new(memory, false);
+            let expected = Reply::Page((1..4).map(|id| (id, XML.to_vec())).collect());
+            let tag = log().tag(XML).unwrap();
+            for query in [Query::Page(log(), all()), Query::Tagged(log(), all(), tag)] {
+                assert_eq!(store.query(query).await.as_ref(), Ok(&expected));
+            }
+        });
+    }
+
+    #[test]
+    fn what_was_compressed_once_can_be_read_for_ever() {
+        let stored = "01b95f429928b52ffd20ac0d0200f8726f6d656f40786a756c69657440782f62616c636f6e7957686572616f753f0b00302b8095650078734316770e70501e99d0451bc490076ce116d3bee68a5c40";
+        let stored: Vec<_> = (0..stored.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(&stored[at..at + 2], 16).unwrap())
+            .collect();
+        assert_eq!(expand(&stored).unwrap(), XML);
+        assert!(expand(&stored[..20]).is_err());
+    }
+}

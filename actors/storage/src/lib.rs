@@ -1,0 +1,188 @@
+//! The storage of accounts, rosters, messages and rooms: one trait, and its backends.
+//!
+//! Requests take effect in the order in which [`Storage::query`] and [`Storage::write`] are *called*. When their
+//! answers are awaited does not matter.
+
+mod budget;
+mod compression;
+mod config;
+#[cfg(test)]
+mod contract;
+#[cfg(test)]
+mod cost;
+mod credential_cache;
+mod error;
+pub mod measured;
+mod memory;
+mod pending;
+mod postgres;
+mod redis;
+pub mod redis_stream;
+mod remote;
+mod retrying;
+mod slots;
+mod split;
+mod sqlite;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use muster_cluster::ViewRegister;
+use muster_store::{Query, QueueState, Reply, Write};
+
+pub use compression::CompressedArchives;
+pub use config::{Config, Kind, Synchronous, Topology};
+pub use credential_cache::{CredentialCache, Known, Remembered};
+pub use error::StartError;
+pub use measured::Measured;
+pub use memory::Memory;
+pub use pending::Pending;
+pub use remote::RemoteStore;
+pub use retrying::RetryingStorage;
+pub use split::SplitStorage;
+pub use sqlite::Sqlite;
+
+/// A store. No call blocks, and every answer comes within a limited time, except with [`Retry::UntilWritten`].
+#[async_trait]
+pub trait Storage: Send + Sync + 'static {
+    /// Asks a question. Requests of one slot are served and answered in the order of the calls.
+    fn query(&self, query: Query) -> Pending<Reply>;
+
+    /// Writes a batch atomically. The answer means that it is durable.
+    ///
+    /// A batch is atomic within each slot. If slots lie on several servers (Redis Cluster), the slot of the fence is
+    /// written first, and the others only if the fence holds.
+    fn write(&self, batch: Batch) -> Pending<()>;
+
+    /// The register that holds the view of the cluster.
+    fn register(&self) -> Arc<dyn ViewRegister>;
+
+    /// Whether the last attempt to reach the store succeeded.
+    fn is_reachable(&self) -> bool;
+
+    /// The number of requests that wait for their answers.
+    fn waiting(&self) -> usize;
+
+    /// The state of the queue of writes.
+    fn queue_state(&self) -> QueueState {
+        QueueState::Normal
+    }
+
+    /// Serves earlier requests, then closes. Later calls are answered with [`muster_store::StoreError::Away`].
+    async fn close(&self);
+}
+
+/// A store that recognises repeated batches. [`RetryingStorage`] needs this to repeat them.
+pub trait Backend: Storage {
+    /// Writes a batch as [`Storage::write`] does, but only once. If the store has seen this number, or a higher one, of
+    /// this writer in the slot, it changes nothing and answers that the batch is written. It remembers numbers for an
+    /// hour.
+    fn write_once(&self, mark: Mark, batch: Arc<Batch>) -> Pending<()>;
+}
+
+/// Identifies a batch that may be repeated. The numbers of a writer rise within each slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Mark {
+    /// The writer: a random number of the process.
+    pub writer: u64,
+    /// The number of the batch. Below 2^53.
+    pub number: u64,
+}
+
+/// Writes that take effect together.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Batch {
+    /// The fencing token of the writer. None for administration, which is always allowed.
+    pub fence: Option<FencingToken>,
+    /// The writes, in order.
+    pub writes: Vec<Write>,
+    /// How long the batch is repeated while the store is unavailable.
+    pub retry: Retry,
+}
+
+/// How long a batch is repeated while the store is unavailable.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Retry {
+    /// For `storage.queue_seconds_max`. A full queue refuses the batch.
+    #[default]
+    UntilTimeout,
+    /// Without a time limit, also if the queue is full. The writer has checked [`Storage::queue_state`] before.
+    UntilWritten {
+        /// Other memory that the writer holds until then. It counts for `storage.queue_bytes_max`.
+        held_bytes: usize,
+    },
+}
+
+impl Batch {
+    /// Writes of the owner of a slot.
+    pub fn fenced(slot: u16, epoch: u64, writes: Vec<Write>) -> Self {
+        Self { fence: Some(FencingToken { slot, epoch }), writes, retry: Retry::UntilTimeout }
+    }
+
+    /// Writes of an administrator.
+    pub fn unfenced(writes: Vec<Write>) -> Self {
+        Self { fence: None, writes, retry: Retry::UntilTimeout }
+    }
+}
+
+/// A fencing token. A batch is refused with [`muster_store::StoreError::Stale`] if the store has seen a higher
+/// epoch for this slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FencingToken {
+    /// The slot that the writer owns.
+    pub slot: u16,
+    /// The epoch of the writer's view. Below 2^53.
+    pub epoch: u64,
+}
+
+/// Opens the configured store, or two if archives have their own, and measures them.
+///
+/// # Errors
+/// A store cannot be used; the error names the setting to fix. [`StartError::is_temporary`] tells whether trying again later
+/// may help.
+pub async fn open(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
+    let mut store = open_one(config).await?;
+    if let Some(archive) = &config.archive {
+        store = Arc::new(SplitStorage::new(store, open_one(archive).await?));
+    }
+    Ok(Arc::new(CompressedArchives::new(store, config.compresses_archives)))
+}
+
+async fn open_one(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
+    let store: Arc<dyn Backend> = match config.kind {
+        Kind::Memory => Arc::new(Memory::default()),
+        Kind::Sqlite => Arc::new(Sqlite::open(config)?),
+        Kind::Redis => Arc::new(redis::open(config).await?),
+        Kind::Postgres => Arc::new(postgres::open(config).await?),
+    };
+    let retrying = RetryingStorage::new(store, config.queue_bytes_max, config.queue_time())?;
+    Ok(Arc::new(Measured::new(Arc::new(retrying))))
+}
+
+/// Opens the store that `config` describes, and waits as long as it cannot be reached.
+///
+/// # Errors
+/// Something that trying again will not mend.
+pub async fn open_when_reachable(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
+    const AGAIN_AFTER: Duration = Duration::from_secs(1);
+    const LOG_EVERY: u64 = 60;
+    for attempt in 0_u64.. {
+        match open(config).await {
+            Err(error) if error.is_temporary() => {
+                if attempt.is_multiple_of(LOG_EVERY) {
+                    tracing::error!(attempt, %error, "the store cannot be reached; this node tries again each second and is not ready until then");
+                }
+                tokio::time::sleep(AGAIN_AFTER).await;
+            }
+            opened => {
+                return opened.inspect(|_| {
+                    if attempt > 0 {
+                        tracing::info!(attempt, "the store was reached");
+                    }
+                });
+            }
+        }
+    }
+    unreachable!("a node does not live that many seconds")
+}

@@ -1,0 +1,116 @@
+//! The store against real PostgreSQL servers: the contract, restarts, and failover to a standby.
+
+mod fixture;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use muster_store::{StoreError, Write};
+
+use crate::contract::{self, Subject, all, document, log};
+use crate::{Backend, Batch, Config, Mark, StartError, slots};
+use fixture::Server;
+
+fn config(server: &Server) -> Config {
+    Config { url: server.url(), ..Config::default() }
+}
+
+async fn open(config: &Config) -> Arc<dyn Backend> {
+    Arc::new(super::open(config).await.unwrap())
+}
+
+fn put(owner: &str, value: &str) -> Batch {
+    Batch::unfenced(vec![Write::Put(document(owner), value.into())])
+}
+
+async fn until_reachable(store: &Arc<dyn Backend>) {
+    let until = Instant::now() + Duration::from_secs(20);
+    while !store.is_reachable() {
+        assert!(Instant::now() < until, "the store is not found again");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[test]
+fn postgres_holds_the_contract() {
+    let server = Server::start();
+    contract::run(async { contract::backend_holds(open(&config(&server)).await).await });
+}
+
+#[test]
+fn several_nodes_create_the_tables_at_once() {
+    let server = Server::start();
+    contract::run(async {
+        let config = config(&server);
+        let opened = futures_util::future::join_all((0..4).map(|_| super::open(&config))).await;
+        assert!(opened.iter().all(Result::is_ok));
+        let wrong = Config { url: server.url().replace("muster@", "nobody@"), ..Config::default() };
+        let refusal = super::open(&wrong).await.err().unwrap();
+        assert!(matches!(refusal, StartError::PostgresRefuses(_)), "{refusal}");
+        let wrong = Config { url: "mysql://x".to_owned(), ..Config::default() };
+        assert!(matches!(super::open(&wrong).await, Err(StartError::Url(_))));
+    });
+}
+
+#[test]
+fn a_stale_batch_that_is_repeated_stays_stale() {
+    let server = Server::start();
+    contract::run(async {
+        let store = open(&config(&server)).await;
+        let slot = slots::slot(&document("a@x"));
+        let batch = |epoch, value: &str| {
+            Arc::new(Batch::fenced(slot, epoch, vec![Write::Put(document("a@x"), value.into())]))
+        };
+        assert_eq!(store.write_once(Mark { writer: 1, number: 1 }, batch(7, "new")).await, Ok(()));
+        // Both are in one group: the first is stale, the second is not.
+        let stale = store.write_once(Mark { writer: 2, number: 1 }, batch(6, "old"));
+        let newer = store.write_once(Mark { writer: 2, number: 2 }, batch(8, "newest"));
+        assert_eq!((stale.await, newer.await), (Err(StoreError::Stale), Ok(())));
+        assert_eq!(store.write(put("a@x", "since")).await, Ok(()));
+        let again = store.write_once(Mark { writer: 2, number: 2 }, batch(8, "newest")).await;
+        assert_eq!(again, Ok(()));
+        assert_eq!(Subject(store.clone()).document("a@x").await.as_deref(), Some(&b"since"[..]));
+        let stale = store.write_once(Mark { writer: 3, number: 1 }, batch(6, "old")).await;
+        let again = store.write_once(Mark { writer: 3, number: 1 }, batch(6, "old")).await;
+        assert_eq!((stale, again), (Err(StoreError::Stale), Err(StoreError::Stale)));
+    });
+}
+
+#[test]
+fn a_killed_server_is_found_again_and_has_everything() {
+    let mut server = Server::start();
+    contract::run(async {
+        let store = open(&Config { timeout_ms: 1_000, ..config(&server) }).await;
+        for n in 0..50 {
+            store.write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])])).await.unwrap();
+        }
+        server.kill();
+        assert!(matches!(store.write(put("a@x", "1")).await, Err(StoreError::Away(_))));
+        server.resume();
+        until_reachable(&store).await;
+        assert_eq!(store.write(put("a@x", "2")).await, Ok(()));
+        assert_eq!(Subject(store).page("a@x", all()).await.len(), 50);
+    });
+}
+
+#[test]
+fn a_standby_takes_over_with_all_acknowledged_writes() {
+    let mut primary = Server::start();
+    let standby = primary.standby();
+    contract::run(async {
+        let url = format!("postgres://muster@127.0.0.1:{},127.0.0.1:{}/postgres", primary.port, standby.port);
+        let store = open(&Config { url, timeout_ms: 2_000, ..Config::default() }).await;
+        for n in 0..50 {
+            store.write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])])).await.unwrap();
+        }
+        primary.kill();
+        standby.promote();
+        until_reachable(&store).await;
+        let until = Instant::now() + Duration::from_secs(20);
+        while store.write(put("a@x", "2")).await != Ok(()) {
+            assert!(Instant::now() < until, "the new primary is not found");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        assert_eq!(Subject(store).page("a@x", all()).await.len(), 50);
+    });
+}

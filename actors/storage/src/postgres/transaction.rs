@@ -1,0 +1,90 @@
+//! Writes several batches in one transaction of two round trips: first marks and fences, then the writes of the batches that
+//! passed them.
+
+use muster_store::StoreError;
+use tokio_postgres::Error;
+
+use super::super::{Batch, Mark, slots};
+use super::session::{Session, Step, Value, pipeline};
+use super::statements::{self, Sql, signed};
+
+/// How a batch stands before its writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standing {
+    /// The batch must be written.
+    Due,
+    /// The batch was written before.
+    Known,
+    /// Another node owns the slot.
+    Stale,
+}
+
+/// Writes the batches. Returns the outcome of each.
+///
+/// # Errors
+/// The transaction failed, and none of them was written. After a lost connection the outcome is unknown.
+pub(super) async fn write(
+    session: &Session,
+    batches: &[(&Batch, Option<Mark>)],
+) -> Result<Vec<Result<(), StoreError>>, Error> {
+    let touched: Vec<_> = batches.iter().map(|(batch, _)| slots::of_batch(batch)).collect();
+    let mut steps = vec![session.command("BEGIN")];
+    for ((batch, mark), slots) in batches.iter().zip(&touched) {
+        steps.extend(
+            mark.iter().flat_map(|mark| slots.iter().map(|slot| marked(session, Sql::Mark, *slot, *mark))),
+        );
+        steps.extend(batch.fence.map(|fence| {
+            session.run(Sql::FencingToken, vec![Value::Slot(fence.slot), Value::Number(signed(fence.epoch))])
+        }));
+    }
+    let mut answers = pipeline(steps).await?.into_iter().skip(1);
+    let standings: Vec<_> = batches
+        .iter()
+        .zip(&touched)
+        .map(|((batch, mark), slots)| {
+            // The first slot decides; a batch is marked in all of its slots at once.
+            let marks: Vec<_> = answers.by_ref().take(if mark.is_some() { slots.len() } else { 0 }).collect();
+            let is_known = marks.first().is_some_and(Vec::is_empty);
+            let holds = batch.fence.is_none() || answers.next().is_some_and(|rows| rows[0].get(0));
+            match (is_known, holds) {
+                (true, _) => Standing::Known,
+                (false, true) => Standing::Due,
+                (false, false) => Standing::Stale,
+            }
+        })
+        .collect();
+    let any_stale = standings.contains(&Standing::Stale);
+    let mut steps: Vec<Step<'_>> = Vec::new();
+    for (((batch, mark), slots), standing) in batches.iter().zip(&touched).zip(&standings) {
+        match standing {
+            Standing::Due => {
+                if any_stale {
+                    // A stale batch of the same writer may have taken the mark back.
+                    steps.extend(
+                        mark.iter().flat_map(|mark| {
+                            slots.iter().map(|slot| marked(session, Sql::Mark, *slot, *mark))
+                        }),
+                    );
+                }
+                batch.writes.iter().for_each(|write| statements::apply(session, write, &mut steps));
+            }
+            // If it is repeated, it must be stale again.
+            Standing::Stale => {
+                steps
+                    .extend(mark.iter().flat_map(|mark| {
+                        slots.iter().map(|slot| marked(session, Sql::Unmark, *slot, *mark))
+                    }));
+            }
+            Standing::Known => {}
+        }
+    }
+    steps.push(session.command("COMMIT"));
+    pipeline(steps).await?;
+    let outcome = |standing| if standing == Standing::Stale { Err(StoreError::Stale) } else { Ok(()) };
+    Ok(standings.into_iter().map(outcome).collect())
+}
+
+fn marked(session: &Session, sql: Sql, slot: u16, mark: Mark) -> Step<'_> {
+    let numbers = [mark.writer.cast_signed(), signed(mark.number)].map(Value::Number);
+    session.run(sql, [Value::Slot(slot)].into_iter().chain(numbers).collect())
+}

@@ -1,0 +1,255 @@
+//! The commands for each question and write. A document is a string, a map is a hash, and a log is a sorted set.
+//!
+//! Every key contains its slot as hash tag, for example `m:{1234}:roster:juliet@capulet.lit`. So all keys of a slot lie
+//! on one server of a Redis Cluster. The member of a log is the entry's id in eight bytes and its value; its score is
+//! the id.
+
+use std::collections::{BTreeSet, HashMap};
+
+use muster_store::{Key, Names, Page, Query, Reply, Size, StoreError, Write};
+use redis::{Cmd, Value, cmd};
+
+use super::super::remote::{Request, What};
+use super::super::{Batch, Mark, slots};
+use super::faults;
+use super::register;
+use super::script::{self, By, Which};
+
+/// The key of a record.
+fn name(prefix: &str, key: &Key) -> String {
+    format!("{prefix}:{{{}}}:{}:{}", slots::slot(key), key.collection, key.owner)
+}
+
+/// The commands of a request, in order.
+pub(super) fn of(request: &Request, prefix: &str, by: By) -> Vec<Cmd> {
+    match &request.what {
+        What::Query(query, _) => ask(query, prefix, by),
+        What::Write(batch, mark, _) => vec![write(batch, *mark, prefix, by)],
+        What::Load(_) => {
+            let mut load = cmd("HGET");
+            load.arg(register::key(prefix)).arg("view");
+            vec![load]
+        }
+        What::Swap { expected, epoch, view, .. } => {
+            let mut swap = script::call(Which::Swap, by);
+            swap.arg(1).arg(register::key(prefix)).arg(*expected).arg(*epoch).arg(&view[..]);
+            vec![swap]
+        }
+        What::Claim { holder, epoch, time, .. } => {
+            let mut claim = script::call(Which::Claim, by);
+            claim.arg(2).arg(register::key(prefix)).arg(register::lease_key(prefix));
+            claim.arg(*epoch).arg(*holder).arg(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+            vec![claim]
+        }
+        What::Close(_) => vec![],
+    }
+}
+
+fn ask(query: &Query, prefix: &str, by: By) -> Vec<Cmd> {
+    let on = |command: &str, key: &Key| {
+        let mut command = cmd(command);
+        command.arg(name(prefix, key));
+        command
+    };
+    match query {
+        Query::Document(key) => vec![on("GET", key)],
+        Query::Field(key, field) => {
+            let mut field_of = on("HGET", key);
+            field_of.arg(field);
+            vec![field_of]
+        }
+        Query::Fields(key, names) => {
+            let mut fields_of = on("HMGET", key);
+            fields_of.arg(names);
+            vec![fields_of]
+        }
+        Query::Map(key) => vec![on("HGETALL", key)],
+        // A hash has no order, so all names are read.
+        Query::Names(key, _) => vec![on("HKEYS", key)],
+        // There is no index of tags, because Redis keeps it in memory.
+        Query::Page(key, page) | Query::Tagged(key, page, _) => {
+            let (command, first, last, limit) = range(page);
+            let mut range = on(command, key);
+            range.arg(first).arg(last).arg("LIMIT").arg(0).arg(limit);
+            vec![range]
+        }
+        Query::Size(key, page) => {
+            let (command, first, last, limit) = range(page);
+            let mut size = script::call(Which::Size, by);
+            size.arg(1).arg(name(prefix, key)).arg(command).arg(first).arg(last).arg(limit);
+            vec![size]
+        }
+        // The shape is not known. The wrong one of these commands answers WRONGTYPE, which counts as zero.
+        Query::Count(key) => vec![on("HLEN", key), on("ZCARD", key)],
+    }
+}
+
+/// The command that reads a page, its bounds, and the number of entries. Ids stay below 2^53, which a score represents exactly. A
+/// higher bound has no effect.
+fn range(page: &Page) -> (&'static str, String, String, i64) {
+    let low = page.after.map_or_else(|| "-inf".to_owned(), |after| format!("({after}"));
+    let high = page.before.map_or_else(|| "+inf".to_owned(), |before| format!("({before}"));
+    let limit = i64::try_from(page.limit).unwrap_or(-1);
+    if page.newest { ("ZREVRANGEBYSCORE", high, low, limit) } else { ("ZRANGEBYSCORE", low, high, limit) }
+}
+
+/// The script that writes a batch, once if it has a mark.
+pub(super) fn write(batch: &Batch, mark: Option<Mark>, prefix: &str, by: By) -> Cmd {
+    let mut keys = Vec::with_capacity(batch.writes.len() + 1);
+    let mut arguments: Vec<Vec<u8>> = Vec::with_capacity(batch.writes.len() * 4 + 1);
+    match batch.fence {
+        Some(fence) => {
+            keys.push(format!("{prefix}:{{{}}}:epoch", fence.slot));
+            arguments.push(fence.epoch.to_string().into_bytes());
+        }
+        None => arguments.push(Vec::new()),
+    }
+    let marked = mark.map_or_else(Vec::new, |_| slots::of_batch(batch));
+    arguments.push(mark.map_or_else(String::new, |mark| mark.number.to_string()).into_bytes());
+    arguments.push(marked.len().to_string().into_bytes());
+    for (slot, mark) in marked.iter().zip(mark.iter().cycle()) {
+        keys.push(format!("{prefix}:{{{slot}}}:mark:{:016x}", mark.writer));
+    }
+    for write in &batch.writes {
+        let key = name(prefix, write.key());
+        change(write, |command, parts| {
+            keys.push(key.clone());
+            arguments.push(command.as_bytes().to_vec());
+            arguments.push(parts.len().to_string().into_bytes());
+            arguments.extend(parts.iter().map(|part| part.to_vec()));
+        });
+    }
+    let mut call = script::call(Which::Batch, by);
+    call.arg(keys.len()).arg(keys).arg(arguments);
+    call
+}
+
+/// The commands of a write.
+fn change(write: &Write, mut command: impl FnMut(&str, &[&[u8]])) {
+    match write {
+        Write::Put(_, value) => command("SET", &[value]),
+        Write::Swap(swap) => match &swap.expected {
+            None => command("SETNX", &[&swap.value]),
+            Some(expected) => command("SWAP", &[expected, &swap.value]),
+        },
+        Write::SetField(_, field, value) => command("HSET", &[field.as_bytes(), value]),
+        Write::RemoveField(_, field) => command("HDEL", &[field.as_bytes()]),
+        Write::Append(_, id, value) => {
+            let score = id.to_string().into_bytes();
+            // An id identifies one entry, even if it is written again with another value.
+            command("ZREMRANGEBYSCORE", &[&score, &score]);
+            command("ZADD", &[&score, &[&id.to_be_bytes()[..], value].concat()]);
+        }
+        Write::Trim(_, id) => command("ZREMRANGEBYSCORE", &[b"-inf", id.to_string().as_bytes()]),
+        Write::RemoveEntry(_, id) => {
+            let score = id.to_string().into_bytes();
+            command("ZREMRANGEBYSCORE", &[&score, &score]);
+        }
+        Write::Remove(_) => command("DEL", &[]),
+    }
+}
+
+/// Converts the results of a question's commands.
+pub(super) fn reply(query: &Query, values: Vec<Value>) -> Result<Reply, StoreError> {
+    let mut values = values.into_iter();
+    let mut next = || values.next().ok_or_else(faults::unexpected);
+    match query {
+        Query::Document(_) | Query::Field(..) => optional(next()?).map(Reply::Document),
+        Query::Fields(_, names) => values_of(names, next()?).map(Reply::Map),
+        Query::Map(_) => fields(next()?).map(Reply::Map),
+        Query::Names(_, names) => self::names(next()?, names).map(Reply::Map),
+        Query::Page(_, page) | Query::Tagged(_, page, _) => entries(next()?, page.newest).map(Reply::Page),
+        Query::Count(_) => Ok(Reply::Count(length(next()?)? + length(next()?)?)),
+        Query::Size(..) => size(next()?).map(Reply::Size),
+    }
+}
+
+/// A value, if there is one.
+pub(super) fn optional(value: Value) -> Result<Option<Vec<u8>>, StoreError> {
+    match value {
+        Value::Nil => Ok(None),
+        value => bytes(value).map(Some),
+    }
+}
+
+fn bytes(value: Value) -> Result<Vec<u8>, StoreError> {
+    match value {
+        Value::BulkString(bytes) => Ok(bytes),
+        other => Err(faults::refusal(&other)),
+    }
+}
+
+/// The values of these fields, in the same order.
+fn values_of(names: &BTreeSet<String>, value: Value) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+    let Value::Array(values) = value else { return Err(faults::refusal(&value)) };
+    let field = |(name, value): (&String, Value)| {
+        optional(value).map(|value| value.map(|value| (name.clone(), value))).transpose()
+    };
+    names.iter().zip(values).filter_map(field).collect()
+}
+
+fn fields(value: Value) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+    let found: HashMap<Vec<u8>, Vec<u8>> = match value {
+        value @ Value::ServerError(_) => return Err(faults::refusal(&value)),
+        value => redis::from_redis_value(value).map_err(|_| faults::unexpected())?,
+    };
+    let mut fields = found
+        .into_iter()
+        .map(|(name, value)| Ok((String::from_utf8(name).map_err(|_| faults::unexpected())?, value)))
+        .collect::<Result<Vec<_>, StoreError>>()?;
+    fields.sort_unstable_by(|(left, _), (right, _)| left.cmp(right));
+    Ok(fields)
+}
+
+fn names(value: Value, wanted: &Names) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+    let Value::Array(found) = value else { return Err(faults::refusal(&value)) };
+    let mut names = Vec::new();
+    for name in found {
+        let name = String::from_utf8(bytes(name)?).map_err(|_| faults::unexpected())?;
+        if wanted.has(&name) {
+            names.push((name, vec![]));
+        }
+    }
+    names.sort_unstable();
+    names.truncate(wanted.limit);
+    Ok(names)
+}
+
+fn entries(value: Value, newest: bool) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
+    let Value::Array(members) = value else { return Err(faults::refusal(&value)) };
+    let mut entries = Vec::with_capacity(members.len());
+    for member in members {
+        let mut member = bytes(member)?;
+        let (id, _) = member.split_first_chunk::<8>().ok_or_else(faults::unexpected)?;
+        let id = u64::from_be_bytes(*id);
+        member.drain(..8);
+        entries.push((id, member));
+    }
+    if newest {
+        entries.reverse();
+    }
+    Ok(entries)
+}
+
+fn size(value: Value) -> Result<Size, StoreError> {
+    let Value::Array(_) = value else { return Err(faults::refusal(&value)) };
+    let (entries, bytes, first, last) = redis::from_redis_value(value).map_err(|_| faults::unexpected())?;
+    Ok(Size { entries, bytes, first, last })
+}
+
+fn length(value: Value) -> Result<u64, StoreError> {
+    match value {
+        Value::Int(length) => Ok(length.unsigned_abs()),
+        Value::ServerError(error) if error.code() == "WRONGTYPE" => Ok(0),
+        other => Err(faults::refusal(&other)),
+    }
+}
+
+/// Whether a script returned success.
+pub(super) fn yes(values: Vec<Value>) -> Result<bool, StoreError> {
+    match values.into_iter().next() {
+        Some(Value::Int(answer)) => Ok(answer == 1),
+        Some(other) => Err(faults::refusal(&other)),
+        None => Err(faults::unexpected()),
+    }
+}

@@ -1,0 +1,212 @@
+//! The part that all stores on servers share: it passes requests to lanes and answers them.
+//!
+//! One thread serves all lanes, so no arbiter waits. A lane serves its requests in order, in groups that are as large as the
+//! round trip to the server is long. All requests of a slot use the same lane.
+
+mod across;
+mod register;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use muster_cluster::ViewRegister;
+use muster_store::{Query, Reply, StoreError};
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+
+use super::budget::{self, Budget, Permit};
+use super::pending::Answer;
+use super::{Backend, Batch, Mark, Pending, Storage, slots};
+pub(super) use register::SLOT as REGISTER_SLOT;
+
+/// The longest time for which a node can hold the lease key of the view register.
+pub(super) const KEY_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// A store on a server.
+pub struct RemoteStore {
+    budget: Arc<Budget>,
+    closed: AtomicBool,
+    lanes: Lanes,
+    runtime: Handle,
+}
+
+/// The lanes of a store.
+#[derive(Clone)]
+pub(super) struct Lanes {
+    /// All lanes.
+    pub(super) all: Vec<Lane>,
+    /// The lane of a slot, out of so many.
+    pub(super) of_slot: fn(u16, usize) -> usize,
+    /// Whether one batch may contain several slots. If not, it is split.
+    pub(super) whole: bool,
+}
+
+/// The sending side of a lane.
+#[derive(Clone)]
+pub(super) struct Lane {
+    requests: mpsc::UnboundedSender<Request>,
+    reachable: Arc<AtomicBool>,
+}
+
+/// A request to a lane.
+pub(super) struct Request {
+    /// Its content.
+    pub(super) what: What,
+    /// The slot that contains its keys.
+    pub(super) slot: u16,
+    /// When it was made.
+    pub(super) since: Instant,
+    /// Its share of the queue. The register has none.
+    _permit: Option<Permit>,
+}
+
+/// The content of a request, with the place for its answer.
+pub(super) enum What {
+    /// A question.
+    Query(Query, Answer<Reply>),
+    /// A batch of writes.
+    Write(Arc<Batch>, Option<Mark>, Answer<()>),
+    /// Reads the view register.
+    Load(Answer<Option<Vec<u8>>>),
+    /// Replaces the view in the register.
+    Swap { expected: u64, epoch: u64, view: Vec<u8>, answer: Answer<bool> },
+    /// Takes the lease key.
+    Claim { holder: u64, epoch: u64, time: Duration, answer: Answer<bool> },
+    /// Ends the lane after all earlier requests.
+    Close(oneshot::Sender<()>),
+}
+
+impl RemoteStore {
+    /// A store with these lanes, which run on that runtime.
+    pub(super) fn new(lanes: Lanes, runtime: Handle, queue_bytes_max: usize) -> Self {
+        Self { budget: Budget::new(queue_bytes_max), closed: AtomicBool::new(false), lanes, runtime }
+    }
+
+    fn send(&self, mark: Option<Mark>, batch: Arc<Batch>) -> Pending<()> {
+        let touched = slots::of_batch(&batch);
+        let Some(slot) = touched.first().copied() else {
+            return Pending::ready(Ok(()));
+        };
+        let permit = match self.admit(slot, budget::bytes_of(&batch.writes)) {
+            Ok(permit) => permit,
+            Err(error) => return Pending::ready(Err(error)),
+        };
+        let (answer, pending) = Pending::channel();
+        if self.lanes.whole || touched.len() == 1 {
+            self.lanes.of(slot).send(What::Write(batch, mark, answer), slot, Some(permit));
+        } else {
+            across::write(&self.runtime, &self.lanes, (&batch, mark), &touched, answer, permit);
+        }
+        pending
+    }
+
+    fn admit(&self, slot: u16, bytes: usize) -> Result<Permit, StoreError> {
+        if self.closed.load(Ordering::SeqCst) {
+            return Err(StoreError::Away("it was closed".to_owned()));
+        }
+        if !self.lanes.of(slot).is_reachable() {
+            // The lane reconnects by itself. Until then requests fail at once.
+            return Err(StoreError::Away("the server has not been reached for a while".to_owned()));
+        }
+        self.budget.take(bytes)
+    }
+}
+
+#[async_trait]
+impl Storage for RemoteStore {
+    fn query(&self, query: Query) -> Pending<Reply> {
+        let slot = slots::of_query(&query);
+        let permit = match self.admit(slot, 64 + query.key().owner.len()) {
+            Ok(permit) => permit,
+            Err(error) => return Pending::ready(Err(error)),
+        };
+        let (answer, pending) = Pending::channel();
+        self.lanes.of(slot).send(What::Query(query, answer), slot, Some(permit));
+        pending
+    }
+
+    fn write(&self, batch: Batch) -> Pending<()> {
+        self.send(None, Arc::new(batch))
+    }
+
+    fn register(&self) -> Arc<dyn ViewRegister> {
+        Arc::new(register::Register::new(self.lanes.of(REGISTER_SLOT).clone()))
+    }
+
+    fn is_reachable(&self) -> bool {
+        !self.closed.load(Ordering::SeqCst) && self.lanes.all.iter().all(Lane::is_reachable)
+    }
+
+    fn waiting(&self) -> usize {
+        self.budget.waiting()
+    }
+
+    async fn close(&self) {
+        self.closed.store(true, Ordering::SeqCst);
+        for lane in &self.lanes.all {
+            let (done, ended) = oneshot::channel();
+            lane.send(What::Close(done), 0, None);
+            let _ = ended.await;
+        }
+    }
+}
+
+impl Backend for RemoteStore {
+    fn write_once(&self, mark: Mark, batch: Arc<Batch>) -> Pending<()> {
+        self.send(Some(mark), batch)
+    }
+}
+
+impl Lanes {
+    fn of(&self, slot: u16) -> &Lane {
+        &self.all[(self.of_slot)(slot, self.all.len())]
+    }
+}
+
+impl Lane {
+    /// A lane, the queue of its requests, and the flag that says whether its server is reachable.
+    pub(super) fn new() -> (Self, mpsc::UnboundedReceiver<Request>, Arc<AtomicBool>) {
+        let (requests, queue) = mpsc::unbounded_channel();
+        let reachable = Arc::new(AtomicBool::new(true));
+        (Self { requests, reachable: Arc::clone(&reachable) }, queue, reachable)
+    }
+
+    fn is_reachable(&self) -> bool {
+        self.reachable.load(Ordering::Relaxed)
+    }
+
+    /// Sends a request. A lane that has ended drops it, which answers `Away`.
+    fn send(&self, what: What, slot: u16, permit: Option<Permit>) {
+        let _ = self.requests.send(Request { what, slot, since: Instant::now(), _permit: permit });
+    }
+}
+
+impl Request {
+    /// Its content. The place in the queue is free from now on.
+    pub(super) fn into_what(self) -> What {
+        self.what
+    }
+}
+
+/// Adds waiting requests to the first one, up to `count_max`. Returns the sender of a `Close` request, which ends the group.
+/// Requests behind that were not admitted and are dropped, which answers `Away`.
+pub(super) fn gather(
+    first: Request,
+    queue: &mut mpsc::UnboundedReceiver<Request>,
+    count_max: usize,
+) -> (Vec<Request>, Option<oneshot::Sender<()>>) {
+    let mut group = vec![first];
+    while group.len() < count_max
+        && let Ok(next) = queue.try_recv()
+    {
+        group.push(next);
+    }
+    let closing = group.iter().position(|request| matches!(request.what, What::Close(_)));
+    let close = closing.and_then(|at| match group.drain(at..).next().map(|request| request.what) {
+        Some(What::Close(done)) => Some(done),
+        _ => None,
+    });
+    (group, close)
+}

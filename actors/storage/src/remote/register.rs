@@ -1,0 +1,45 @@
+//! The view register of a store on a server.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use muster_cluster::{RegisterError, ViewRegister};
+
+use super::super::Pending;
+use super::{Lane, What};
+
+/// The slot whose lane serves the register.
+pub(crate) const SLOT: u16 = 0;
+
+/// The view register.
+pub(super) struct Register {
+    lane: Lane,
+}
+
+impl Register {
+    /// Uses this lane.
+    pub(super) fn new(lane: Lane) -> Self {
+        Self { lane }
+    }
+}
+
+#[async_trait]
+impl ViewRegister for Register {
+    async fn load(&self) -> Result<Option<Vec<u8>>, RegisterError> {
+        let (answer, pending) = Pending::channel();
+        self.lane.send(What::Load(answer), SLOT, None);
+        pending.await.map_err(|error| RegisterError(error.to_string()))
+    }
+
+    async fn compare_and_set(&self, expected: u64, epoch: u64, view: Vec<u8>) -> Result<bool, RegisterError> {
+        let (answer, pending) = Pending::channel();
+        self.lane.send(What::Swap { expected, epoch, view, answer }, SLOT, None);
+        pending.await.map_err(|error| RegisterError(error.to_string()))
+    }
+
+    async fn claim(&self, holder: u64, epoch: u64, time: Duration) -> Result<bool, RegisterError> {
+        let (answer, pending) = Pending::channel();
+        self.lane.send(What::Claim { holder, epoch, time, answer }, SLOT, None);
+        pending.await.map_err(|error| RegisterError(error.to_string()))
+    }
+}

@@ -1,0 +1,219 @@
+//! Repeats writes while the store is unavailable, for as long as their [`Retry`] says. A write
+//! is reported as written only when the store has confirmed it.
+//!
+//! Each slot has one batch under way at a time, so a failed batch is repeated before later ones. Batches that wait
+//! behind it are sent together.
+
+mod queue;
+mod report;
+#[cfg(test)]
+mod tests;
+
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use muster_cluster::ViewRegister;
+use muster_store::{Query, QueueState, Reply, StoreError};
+use tokio::time::Instant;
+
+use super::{Backend, Batch, Pending, Retry, StartError, Storage, budget};
+use queue::{Queue, Sent};
+pub(super) use report::describe;
+
+/// Interval at which waiting requests are checked, and the interval while there are none.
+const LOOK: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// How long closing waits for earlier requests.
+const CLOSE_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// The states of the queue, by their numbers.
+const STATES: [QueueState; 4] =
+    [QueueState::Normal, QueueState::Stalled, QueueState::Full, QueueState::Overfull];
+
+/// A store that repeats failed writes.
+pub struct RetryingStorage(Arc<Shared>);
+
+struct Shared {
+    store: Arc<dyn Backend>,
+    queue: Mutex<Queue>,
+    /// The number of the queue's state. Each stanza reads it without the lock.
+    state: AtomicU8,
+    /// Requests may be waiting, so the shorter interval applies.
+    waits: AtomicBool,
+    looker: Mutex<Option<Thread>>,
+}
+
+impl RetryingStorage {
+    /// Repeats writes to this store. A write with a timeout waits at most `time_max`. The queue is full at `bytes_max`.
+    ///
+    /// # Errors
+    /// The thread could not be started.
+    pub fn new(store: Arc<dyn Backend>, bytes_max: usize, time_max: Duration) -> Result<Self, StartError> {
+        let Self(shared) = Self::without_thread(store, bytes_max, time_max);
+        let weak = Arc::downgrade(&shared);
+        let thread = thread::Builder::new().name("store-wait".to_owned()).spawn(move || look_after(&weak));
+        let thread = thread.map_err(StartError::Thread)?.thread().clone();
+        *shared.looker.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
+        Ok(Self(shared))
+    }
+
+    /// As [`RetryingStorage::new`], for a virtual clock. The caller calls [`RetryingStorage::tick`].
+    pub fn without_thread(store: Arc<dyn Backend>, bytes_max: usize, time_max: Duration) -> Self {
+        Self(Arc::new(Shared {
+            store,
+            queue: Mutex::new(Queue::new(bytes_max, time_max)),
+            state: AtomicU8::default(),
+            waits: AtomicBool::new(false),
+            looker: Mutex::new(None),
+        }))
+    }
+
+    /// Repeats the writes that are due, and ends the requests whose timeout has passed.
+    pub fn tick(&self) {
+        self.0.look();
+    }
+}
+
+#[async_trait]
+impl Storage for RetryingStorage {
+    fn query(&self, query: Query) -> Pending<Reply> {
+        let passes = self.0.queue().passes(&query);
+        if passes { self.0.store.query(query) } else { self.0.ask(query) }
+    }
+
+    fn write(&self, batch: Batch) -> Pending<()> {
+        let (answer, pending) = Pending::channel();
+        let sent = {
+            let mut queue = self.0.queue();
+            if let Err(error) = queue.push_write(batch, answer, Instant::now()) {
+                return Pending::ready(Err(error));
+            }
+            self.0.start(&mut queue)
+        };
+        self.0.follow(sent);
+        pending
+    }
+
+    fn register(&self) -> Arc<dyn ViewRegister> {
+        self.0.store.register()
+    }
+
+    fn is_reachable(&self) -> bool {
+        self.0.store.is_reachable()
+    }
+
+    fn waiting(&self) -> usize {
+        self.0.queue().len() + self.0.store.waiting()
+    }
+
+    fn queue_state(&self) -> QueueState {
+        STATES[usize::from(self.0.state.load(Ordering::Relaxed))]
+    }
+
+    async fn close(&self) {
+        let idle = self.0.queue().close();
+        if tokio::time::timeout(CLOSE_TIME_MAX, idle).await.is_err() {
+            self.0.queue().abandon();
+        }
+        self.0.store.close().await;
+    }
+}
+
+impl Shared {
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends the requests that are ready, and publishes the state of the queue.
+    fn start(&self, queue: &mut Queue) -> Vec<Sent> {
+        let sent = queue.start(&*self.store);
+        self.state.store(queue.state() as u8, Ordering::Relaxed);
+        sent
+    }
+
+    fn ask(self: &Arc<Self>, query: Query) -> Pending<Reply> {
+        let (answer, pending) = Pending::channel();
+        let sent = {
+            let mut queue = self.queue();
+            if let Err(error) = queue.push_query(query, answer, Instant::now()) {
+                return Pending::ready(Err(error));
+            }
+            self.start(&mut queue)
+        };
+        self.follow(sent);
+        pending
+    }
+
+    /// Registers for the answers of sent requests. The lock must not be held, because answers may arrive at once.
+    fn follow(self: &Arc<Self>, sent: Vec<Sent>) {
+        for sent in sent {
+            match sent {
+                Sent::Write(id, pending) => {
+                    let shared = Arc::downgrade(self);
+                    pending.then(move |outcome| {
+                        if let Some(shared) = shared.upgrade() {
+                            shared.written(id, outcome);
+                        }
+                    });
+                }
+                Sent::Query(pending, answer) => pending.then(move |reply| answer.send(reply)),
+            }
+        }
+    }
+
+    fn written(self: &Arc<Self>, id: u64, outcome: Result<(), StoreError>) {
+        let away = matches!(outcome, Err(StoreError::Away(_)));
+        let (sent, told) = {
+            let mut queue = self.queue();
+            let told = queue.settle(id, outcome, Instant::now());
+            (self.start(&mut queue), told)
+        };
+        told.into_iter().for_each(|(answer, outcome)| answer.send(outcome));
+        self.follow(sent);
+        if away && !self.waits.swap(true, Ordering::AcqRel) {
+            let looker = self.looker.lock().unwrap_or_else(PoisonError::into_inner);
+            looker.iter().for_each(Thread::unpark);
+        }
+    }
+
+    /// Repeats writes that are due, and gives up those that have waited too long. Returns whether any request waits.
+    fn look(self: &Arc<Self>) -> bool {
+        let (sent, told, waits) = {
+            let mut queue = self.queue();
+            let told = queue.expire(Instant::now());
+            let sent = self.start(&mut queue);
+            queue.report();
+            let waits = queue.len() > 0;
+            self.waits.store(waits, Ordering::Release);
+            (sent, told, waits)
+        };
+        told.tell();
+        self.follow(sent);
+        waits
+    }
+}
+
+fn look_after(shared: &Weak<Shared>) {
+    let mut pause = LOOK.1;
+    loop {
+        thread::park_timeout(pause);
+        let Some(shared) = shared.upgrade() else { return };
+        pause = if shared.look() { LOOK.0 } else { LOOK.1 };
+    }
+}
+
+/// About how many bytes a question keeps in memory.
+fn bytes_of(query: &Query) -> usize {
+    64 + query.key().owner.len()
+}
+
+/// About how many bytes a batch keeps in memory.
+fn bytes_of_batch(batch: &Batch) -> usize {
+    let held_bytes = match batch.retry {
+        Retry::UntilTimeout => 0,
+        Retry::UntilWritten { held_bytes } => held_bytes,
+    };
+    64 + held_bytes + budget::bytes_of(&batch.writes)
+}

@@ -1,0 +1,133 @@
+//! Metrics and log lines about outages of the store.
+
+use std::time::Duration;
+
+use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
+use muster_store::StoreError;
+use tokio::time::Instant;
+
+const BYTES: &str = "muster_storage_queue_bytes";
+const OLDEST: &str = "muster_storage_queue_oldest_seconds";
+const RETRIES: &str = "muster_storage_retries_total";
+const LATE: &str = "muster_storage_writes_late_total";
+const LOST: &str = "muster_storage_writes_refused_total";
+
+/// Interval of log lines during an outage.
+const AGAIN: Duration = Duration::from_secs(10);
+
+/// Describes the metrics of the queue.
+pub(crate) fn describe() {
+    describe_gauge!(BYTES, Unit::Bytes, "Bytes of queries and writes that wait for the store.");
+    describe_gauge!(OLDEST, Unit::Seconds, "Age of the oldest query or write that waits for the store.");
+    describe_counter!(
+        RETRIES,
+        Unit::Count,
+        "Attempts to write that the store did not answer; they are repeated."
+    );
+    describe_counter!(LATE, Unit::Count, "Writes that succeeded after a retry.");
+    describe_counter!(
+        LOST,
+        Unit::Count,
+        "Writes refused with a temporary error, by reason (full, time, stale, failed)."
+    );
+    describe_counter!(
+        "muster_storage_rewritten_total",
+        Unit::Count,
+        "Acknowledged writes repeated after the connection to Redis was lost, by outcome (written, stale, failed)."
+    );
+}
+
+/// The state of an outage.
+#[derive(Default)]
+pub(super) struct Report {
+    outage: Option<Outage>,
+    /// When a refusal because of a full queue was last logged.
+    full: Option<Instant>,
+}
+
+struct Outage {
+    since: Instant,
+    reason: String,
+    told: Instant,
+    late: u64,
+    refused: u64,
+    /// The last answered write succeeded.
+    recovers: bool,
+}
+
+impl Report {
+    /// A write failed and waits for its repetition.
+    pub(super) fn rests(&mut self, reason: &str, now: Instant) {
+        counter!(RETRIES).increment(1);
+        match &mut self.outage {
+            Some(outage) => {
+                reason.clone_into(&mut outage.reason);
+                outage.recovers = false;
+            }
+            None => {
+                tracing::warn!(%reason, "the store does not accept writes; they wait, and everything that needs no store continues");
+                let reason = reason.to_owned();
+                let outage = Outage { since: now, reason, told: now, late: 0, refused: 0, recovers: false };
+                self.outage = Some(outage);
+            }
+        }
+    }
+
+    /// A write was answered finally, perhaps after repetitions.
+    pub(super) fn ended(&mut self, outcome: &Result<(), StoreError>, repeated: bool) {
+        let why = match outcome {
+            Ok(()) => {
+                let Some(outage) = &mut self.outage else { return };
+                outage.recovers = true;
+                if repeated {
+                    counter!(LATE).increment(1);
+                    outage.late += 1;
+                }
+                return;
+            }
+            Err(StoreError::Away(_)) => "time",
+            Err(StoreError::Stale) => "stale",
+            Err(StoreError::Failed(_)) => "failed",
+        };
+        counter!(LOST, "why" => why).increment(1);
+        self.outage.iter_mut().for_each(|outage| outage.refused += 1);
+    }
+
+    /// A request was refused because the queue is full.
+    pub(super) fn refused(&mut self, bytes: usize, waiting: usize) {
+        counter!(LOST, "why" => "full").increment(1);
+        self.outage.iter_mut().for_each(|outage| outage.refused += 1);
+        self.full(bytes, waiting);
+    }
+
+    /// Logs from time to time that the queue is full.
+    pub(super) fn full(&mut self, bytes: usize, waiting: usize) {
+        if self.full.is_none_or(|told| told.elapsed() >= AGAIN) {
+            self.full = Some(Instant::now());
+            tracing::error!(
+                bytes,
+                waiting,
+                "the queue to the store is full (storage.queue_bytes_max); senders are told to wait"
+            );
+        }
+    }
+
+    /// Updates the gauges. Ends the outage when no write waits for a repetition.
+    #[allow(clippy::cast_precision_loss)] // gauges are floating point
+    pub(super) fn look(&mut self, waiting: usize, bytes: usize, oldest: Duration, resting: usize) {
+        gauge!(BYTES).set(bytes as f64);
+        gauge!(OLDEST).set(oldest.as_secs_f64());
+        let Some(outage) = &mut self.outage else { return };
+        let seconds = outage.since.elapsed().as_secs();
+        if outage.recovers && resting == 0 {
+            let (late, refused) = (outage.late, outage.refused);
+            tracing::info!(seconds, late, refused, "the store accepts writes again");
+            self.outage = None;
+        } else if waiting > 0 && outage.told.elapsed() >= AGAIN {
+            outage.told = Instant::now();
+            let (reason, refused) = (&outage.reason, outage.refused);
+            let oldest = oldest.as_secs();
+            tracing::warn!(seconds, waiting, bytes, oldest, refused, %reason, "the store still does not accept writes");
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Two stores: one for message archives, and one for everything else. Archives are large and are read rarely, so they can lie
+//! on cheaper servers than rosters and credentials.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use muster_cluster::ViewRegister;
+use muster_store::{Collection, Query, QueueState, Reply, Write, collection};
+
+use super::{Batch, Pending, Storage};
+
+/// The collections in the store for archives: messages of accounts and of rooms, and their sizes.
+const ARCHIVES: [Collection; 3] = [collection::ARCHIVE, collection::HISTORY, collection::ARCHIVE_SIZE];
+
+/// Two stores that act as one.
+pub struct SplitStorage {
+    main: Arc<dyn Storage>,
+    archive: Arc<dyn Storage>,
+}
+
+impl SplitStorage {
+    /// Archives go to the second store.
+    pub fn new(main: Arc<dyn Storage>, archive: Arc<dyn Storage>) -> Self {
+        Self { main, archive }
+    }
+}
+
+fn is_archive(write: &Write) -> bool {
+    ARCHIVES.contains(&write.key().collection)
+}
+
+#[async_trait]
+impl Storage for SplitStorage {
+    fn query(&self, query: Query) -> Pending<Reply> {
+        match ARCHIVES.contains(&query.key().collection) {
+            true => self.archive.query(query),
+            false => self.main.query(query),
+        }
+    }
+
+    /// A batch is atomic within each store. It is written when both stores have confirmed their parts. If one part fails, the
+    /// writer repeats the batch, and all writes are idempotent.
+    fn write(&self, batch: Batch) -> Pending<()> {
+        if !batch.writes.iter().any(is_archive) {
+            return self.main.write(batch);
+        }
+        let (archive, main): (Vec<_>, Vec<_>) = batch.writes.into_iter().partition(is_archive);
+        let archived = self.archive.write(Batch { writes: archive, ..batch });
+        if main.is_empty() {
+            return archived;
+        }
+        let written = self.main.write(Batch { writes: main, ..batch });
+        let (answer, pending) = Pending::channel();
+        written.then(move |written| archived.then(move |archived| answer.send(written.and(archived))));
+        pending
+    }
+
+    fn register(&self) -> Arc<dyn ViewRegister> {
+        self.main.register()
+    }
+
+    fn is_reachable(&self) -> bool {
+        self.main.is_reachable() && self.archive.is_reachable()
+    }
+
+    fn waiting(&self) -> usize {
+        self.main.waiting() + self.archive.waiting()
+    }
+
+    fn queue_state(&self) -> QueueState {
+        self.main.queue_state().max(self.archive.queue_state())
+    }
+
+    async fn close(&self) {
+        self.main.close().await;
+        self.archive.close().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_store::{Key, StoreError};
+
+    use super::*;
+    use crate::{Memory, contract};
+
+    #[test]
+    fn archives_lie_in_the_second_store_and_everything_else_in_the_first() {
+        let stores = [Arc::new(Memory::default()), Arc::new(Memory::default())];
+        let split = SplitStorage::new(stores[0].clone(), stores[1].clone());
+        let archive = || Key::new(collection::ARCHIVE, "romeo@montague.lit");
+        let vcard = || Key::new(collection::VCARD, "romeo@montague.lit");
+        let count = async |store: &dyn Storage, key| store.query(Query::Count(key)).await;
+        let document = async |store: &dyn Storage| store.query(Query::Document(vcard())).await;
+        contract::run(async {
+            let writes = vec![Write::Append(archive(), 1, vec![1]), Write::Put(vcard(), vec![2])];
+            assert_eq!(split.write(Batch::fenced(3, 5, writes.clone())).await, Ok(()));
+            assert_eq!(count(&split, archive()).await, Ok(Reply::Count(1)));
+            assert_eq!(count(&*stores[0], archive()).await, Ok(Reply::Count(0)));
+            assert_eq!(document(&*stores[0]).await, Ok(Reply::Document(Some(vec![2]))));
+            assert_eq!(document(&*stores[1]).await, Ok(Reply::Document(None)));
+            assert_eq!(split.write(Batch::fenced(3, 4, writes.clone())).await, Err(StoreError::Stale));
+            stores[1].close().await;
+            assert!(matches!(split.write(Batch::fenced(3, 5, writes)).await, Err(StoreError::Away(_))));
+            assert!(!split.is_reachable());
+        });
+    }
+
+    #[test]
+    fn two_stores_hold_the_contract_of_one() {
+        let split = SplitStorage::new(Arc::new(Memory::default()), Arc::new(Memory::default()));
+        contract::run(contract::holds(Arc::new(split)));
+    }
+}

@@ -1,0 +1,187 @@
+//! Records that nodes of different versions exchange, and the rules for changing them.
+//!
+//! During a rolling upgrade a cluster has nodes of two versions. Each node reads and writes its own [`VERSION`] of the
+//! records and the one before. Two nodes use the lower of their versions.
+//!
+//! # What crosses links
+//! Messages, snapshots of machines, their changes, and the journal are positional: the bytes carry no field names. To change
+//! such a type, raise [`NEXT`] once per release and mark what is new with the number of [`VERSION`]:
+//!
+//! - **A new field** gets `#[serde(default, with = "Since::<N>")]`. An older node is not sent the field. Read from an older
+//!   node, the field has its default.
+//! - **A new variant** has one field, with `#[serde(with = "VariantSince::<N>")]`. It cannot be written for an older node:
+//!   the sender gets an error at once. An owner then sends a snapshot in place of the change; a request is refused.
+//! - **A list in a snapshot whose elements may be new variants** is written by [`known`], which leaves those out.
+//!   A snapshot must always be writable, or the older node can neither keep the replica nor take the machine over.
+//! - Nothing else changes: no field or variant is removed, reordered, or gets another type. Once no supported version lacks
+//!   an addition (two versions later), its mark can go.
+//!
+//! State of features needs none of this: `feature/state.rs` sends it as JSON, and carries state along that it does not know.
+//!
+//! # What is stored
+//! Documents are JSON and stanzas are XML, so they name their fields. A new field has `#[serde(default)]`, and no field is
+//! required that an older version did not write. Older versions ignore what they do not know. When an older version replaces
+//! a document, the new fields in it are lost: data of a new feature belongs into a collection of its own.
+//!
+//! `proto/src/golden/` and `actors/src/golden/` have the bytes of every record in both versions; tests compare them.
+
+use std::cell::Cell;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::Error};
+
+/// The version that comes next. The build feature `next-version` has it, with a field and a variant more in each kind of record,
+/// so that tests can run clusters of two versions.
+pub const NEXT: u8 = 6;
+
+/// The version of the records that this build writes. It also reads and writes the one before.
+pub const VERSION: u8 = if cfg!(feature = "next-version") { NEXT } else { NEXT - 1 };
+
+thread_local! {
+    static IN_FORCE: Cell<u8> = const { Cell::new(VERSION) };
+}
+
+/// While it lives, this thread writes and reads records of a version.
+pub struct InForce(u8);
+
+impl InForce {
+    /// Begins with that version.
+    pub fn new(version: u8) -> Self {
+        Self(IN_FORCE.replace(version))
+    }
+}
+
+impl Drop for InForce {
+    fn drop(&mut self) {
+        IN_FORCE.set(self.0);
+    }
+}
+
+/// The version in which this thread writes and reads records: this node's own, unless they cross a link.
+#[inline]
+pub fn version() -> u8 {
+    IN_FORCE.get()
+}
+
+/// Serde adapter for a field that was added in version `N`.
+pub struct Since<const N: u8>;
+
+impl<const N: u8> Since<N> {
+    /// Writes the field unless the reader is older. Formats that name their fields always have it.
+    ///
+    /// # Errors
+    /// The value cannot be written.
+    pub fn serialize<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+        match serializer.is_human_readable() || version() >= N {
+            true => value.serialize(serializer),
+            false => serializer.serialize_unit(),
+        }
+    }
+
+    /// Reads the field unless the writer is older.
+    ///
+    /// # Errors
+    /// The value cannot be read.
+    pub fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
+    where
+        T: Deserialize<'de> + Default,
+        D: Deserializer<'de>,
+    {
+        match deserializer.is_human_readable() || version() >= N {
+            true => T::deserialize(deserializer),
+            false => Ok(T::default()),
+        }
+    }
+}
+
+/// Serde adapter for the only field of a variant that was added in version `N`.
+pub struct VariantSince<const N: u8>;
+
+impl<const N: u8> VariantSince<N> {
+    /// Writes the variant's content.
+    ///
+    /// # Errors
+    /// The reader is older and does not know the variant.
+    pub fn serialize<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+        match version() >= N {
+            true => value.serialize(serializer),
+            false => Err(S::Error::custom("the reader is older than this variant")),
+        }
+    }
+
+    /// Reads the variant's content.
+    ///
+    /// # Errors
+    /// It cannot be read.
+    pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<T, D::Error> {
+        T::deserialize(deserializer)
+    }
+}
+
+/// Serde adapter for a list of bytes. The record has the same form without it, but then each byte is written and read by itself, which
+/// takes a hundred times as long.
+pub mod byte_list {
+    use serde::de::{Error, SeqAccess, Visitor};
+    use serde::{Deserializer, Serializer};
+
+    struct Bytes;
+
+    impl<'de> Visitor<'de> for Bytes {
+        type Value = Vec<u8>;
+
+        fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            formatter.write_str("bytes")
+        }
+
+        fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Vec<u8>, E> {
+            Ok(bytes.to_vec())
+        }
+
+        fn visit_byte_buf<E: Error>(self, bytes: Vec<u8>) -> Result<Vec<u8>, E> {
+            Ok(bytes)
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<u8>, A::Error> {
+            let mut bytes = Vec::new();
+            while let Some(byte) = list.next_element()? {
+                bytes.push(byte);
+            }
+            Ok(bytes)
+        }
+    }
+
+    /// Writes all bytes at once.
+    ///
+    /// # Errors
+    /// They cannot be written.
+    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    /// Reads all bytes at once.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        deserializer.deserialize_byte_buf(Bytes)
+    }
+}
+
+/// Serde adapter for writing a list: leaves out elements that an older reader does not know.
+///
+/// # Errors
+/// An element cannot be written for another reason.
+pub fn known<'a, L, T, S>(list: &'a L, serializer: S) -> Result<S::Ok, S::Error>
+where
+    &'a L: IntoIterator<Item = &'a T>,
+    T: Serialize + 'a,
+    S: Serializer,
+{
+    if version() == VERSION {
+        return serializer.collect_seq(list);
+    }
+    let is_known = |element: &&T| serde_json::to_writer(std::io::sink(), element).is_ok();
+    let known: Vec<&T> = list.into_iter().filter(is_known).collect();
+    known.serialize(serializer)
+}

@@ -1,0 +1,448 @@
+//! A strict streaming reader of streams (RFC 6120 §11): it takes bytes and returns headers, stanzas and other elements.
+//!
+//! Each byte is read once. A stanza that arrives in one piece is not copied except for its children, which stay
+//! unparsed. The size of an incomplete stanza is limited.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+
+use minidom::Element;
+
+use super::chars::{self, is_space, not_well_formed, too_much};
+use super::head;
+use super::limits::{Bounds, Limits, Source};
+use super::skip::{Skip, StartTag};
+use super::unit::{Outer, Unit};
+use super::{token, tree};
+use crate::ns;
+use crate::stanza::{Parts, Stanza, StanzaError};
+use crate::stream::{Profile, StreamCondition, StreamError};
+
+/// The maximum size of a stream header and of elements that are not stanzas, in bytes.
+pub const NONZA_BYTES_MAX: usize = 16 * 1024;
+/// The maximum number of elements inside an element that is not a stanza. A tree takes some hundred times the memory of
+/// its text.
+const NONZA_ELEMENTS_MAX: usize = 256;
+/// The reader skips this number of bytes of a stanza that exceeds the limit. A longer stanza ends the stream.
+const EXCESS_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The same for a stream that many users share.
+const SHARED_EXCESS_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// A client that leaves more elements open in a skipped stanza loses its stream.
+const EXCESS_DEPTH_MAX: u32 = 8_192;
+/// The maximum number and total bytes of the namespace declarations in a stream header. Each stanza can need copies.
+const HEADER_NAMESPACES_MAX: usize = 32;
+const HEADER_NAMESPACE_BYTES_MAX: usize = 512;
+
+/// An event of the stream.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Event {
+    /// The stream was opened.
+    Header(Header),
+    /// A message, presence or IQ.
+    Stanza(Stanza),
+    /// A malformed message, presence or IQ, without the wrong part, and the error for the answer.
+    Bad(Stanza, StanzaError),
+    /// A message, presence or IQ that exceeds a limit: its head, its size in bytes, and the reason. Its content was skipped.
+    TooLarge(Stanza, usize, StreamError),
+    /// Another element.
+    Nonza(Element),
+    /// The stream was closed.
+    End,
+}
+
+/// A stream header (RFC 6120 §4.7), not checked yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Header {
+    /// The local name of the element: `stream`.
+    pub name: String,
+    /// Its namespace: [`crate::ns::STREAM`].
+    pub ns: String,
+    /// The content namespace: [`crate::ns::CLIENT`].
+    pub content: String,
+    /// The domain that the client connects to.
+    pub to: Option<String>,
+    /// The address that the client gives for itself.
+    pub from: Option<String>,
+    /// The id of the stream. Clients send none.
+    pub id: Option<String>,
+    /// The version of XMPP.
+    pub version: Option<String>,
+    /// The default language of the client's stanzas.
+    pub lang: Option<String>,
+    /// Whether the element is empty, so that the stream ends with it.
+    pub is_empty: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// Only white space has arrived.
+    Start,
+    /// The XML declaration has arrived.
+    Declared,
+    /// The stream is open.
+    Open,
+    /// The stream is closed or broken.
+    Over,
+}
+
+thread_local! {
+    /// The parser for one child of a stream. All readers of a thread share it, so an idle connection needs none.
+    static SPARE: Cell<Option<Box<Unit>>> = const { Cell::new(None) };
+    /// The last start tag of a stream. Most clients send the same tag, and their readers share it.
+    static LAST_TAG: RefCell<Arc<StreamTag>> = RefCell::default();
+}
+
+/// The parts of the stream's start tag that its children depend on.
+#[derive(Debug, Default, PartialEq)]
+struct StreamTag {
+    /// The element's name with its prefix.
+    name: Box<str>,
+    outer: Outer,
+}
+
+/// The entry of [`StreamTag::outer`] that names the content namespace of a stream which is not a client's. No prefix can be
+/// written like this. Stanzas in that namespace are read as if they were in `jabber:client` (RFC 6120 §4.8.3).
+pub(super) const CONTENT: &str = "*";
+
+/// Reads one stream.
+#[derive(Debug)]
+pub struct Reader {
+    state: State,
+    bounds: Bounds,
+    /// The received part of the present child, if the child is incomplete.
+    buffer: Vec<u8>,
+    /// The state of the parser for this part.
+    unit: Option<Box<Unit>>,
+    tag: Arc<StreamTag>,
+    /// The stanza that is being skipped.
+    excess: Option<Box<Excess>>,
+}
+
+/// A stanza that exceeds the limit.
+#[derive(Debug)]
+struct Excess {
+    tag: StartTag,
+    /// The head, once the start tag is complete.
+    stanza: Option<Stanza>,
+    reason: StreamError,
+    bytes: usize,
+    skip: Skip,
+}
+
+impl Reader {
+    /// A reader of a new stream.
+    pub fn new(limits: &Limits) -> Self {
+        let bounds = Bounds::new(limits);
+        let (buffer, tag) = (Vec::new(), Arc::default());
+        Self { state: State::Start, bounds, buffer, unit: None, tag, excess: None }
+    }
+
+    /// A reader for elements in separate messages (RFC 7395 §3.3.3), without a stream header.
+    pub fn of_messages(limits: &Limits) -> Self {
+        let tag = StreamTag { name: "".into(), outer: vec![("".into(), ns::CLIENT.into())] };
+        Self { state: State::Open, tag: shared(tag), ..Self::new(limits) }
+    }
+
+    /// Changes the maximum size of a child of the stream. The limit is lower before log-in.
+    pub fn set_bytes_max(&mut self, bytes_max: usize) {
+        self.bounds = self.bounds.with_bytes_max(bytes_max);
+    }
+
+    /// The peer has logged in. Stanzas that exceed a limit do not end the stream: see [`Event::TooLarge`].
+    pub fn skip_excess(&mut self, peer: Profile) {
+        self.bounds = self.bounds.of(Source::Peer(peer));
+    }
+
+    /// Whether the stream is open and no part of the next child has arrived.
+    #[inline]
+    pub fn is_between(&self) -> bool {
+        self.state == State::Open && self.buffer.is_empty() && self.excess.is_none()
+    }
+
+    /// Reads bytes from the front of `input` until an event is complete. Returns `None` when all bytes are read.
+    ///
+    /// # Errors The stream cannot continue. Later input is ignored.
+    pub fn read(&mut self, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
+        let mut unit = self.unit.take().or_else(|| SPARE.take()).unwrap_or_default();
+        let result = self.advance(&mut unit, input);
+        if matches!(result, Err(_) | Ok(Some(Event::End))) {
+            self.state = State::Over;
+            (self.buffer, self.excess) = (Vec::new(), None);
+            unit.reset();
+            *input = &[];
+        }
+        if self.buffer.is_empty() {
+            SPARE.set(Some(unit));
+        } else {
+            self.unit = Some(unit);
+        }
+        result
+    }
+
+    fn advance(&mut self, unit: &mut Unit, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
+        loop {
+            if self.state == State::Over {
+                *input = &[];
+                return Ok(None);
+            }
+            if self.excess.is_some() {
+                return self.skip(unit, input);
+            }
+            if self.buffer.is_empty() {
+                // White space between stanzas keeps the connection alive (RFC 6120 §4.6.1) and is not kept.
+                let space = input.iter().take_while(|byte| is_space(**byte)).count();
+                *input = &input[space..];
+                if input.is_empty() {
+                    return Ok(None);
+                }
+            }
+            let before = self.buffer.len();
+            let bounds = self.bounds();
+            let most = (bounds.bytes_max() + 1).saturating_sub(before);
+            let new = &input[..most.min(input.len())];
+            if before > 0 {
+                self.grow(new);
+            }
+            let bytes = if before > 0 { &self.buffer } else { new };
+            let read = complete(self.state, unit, bytes, &bounds, &self.tag).and_then(|found| {
+                let end = found.as_ref().map_or(bytes.len(), |(end, _)| *end);
+                if end > bounds.bytes_max() { Err(bounds.too_large()) } else { Ok(found) }
+            });
+            let found = match read {
+                Ok(found) => found,
+                Err(error) if self.may_skip(unit, bytes, &error) => {
+                    return self.begin_to_skip(unit, before, error, input);
+                }
+                Err(error) => return Err(error),
+            };
+            let Some((end, found)) = found else {
+                if before == 0 {
+                    self.grow(new);
+                }
+                *input = &input[new.len()..];
+                return Ok(None);
+            };
+            let event = self.finish(found, unit, end, new)?;
+            *input = &input[end - before..];
+            if event.is_some() {
+                return Ok(event);
+            }
+        }
+    }
+
+    /// Whether the stream continues after this error in the present child.
+    fn may_skip(&self, unit: &Unit, bytes: &[u8], error: &StreamError) -> bool {
+        // A client loses its stream for a start tag with too many attributes.
+        let has_head = unit.elements > 0 || *error == self.bounds.too_large() || self.bounds.is_shared();
+        error.condition == StreamCondition::PolicyViolation
+            && self.bounds().source != Source::Stranger
+            && has_head
+            && !bytes.starts_with(b"</")
+    }
+
+    /// Starts to skip the present child, which exceeds a limit. `before` bytes of it arrived before `input`.
+    fn begin_to_skip(
+        &mut self,
+        unit: &mut Unit,
+        before: usize,
+        reason: StreamError,
+        input: &mut &[u8],
+    ) -> Result<Option<Event>, StreamError> {
+        let buffer = std::mem::take(&mut self.buffer);
+        unit.reset();
+        let (tag, skip) = (StartTag::default(), Skip::default());
+        self.excess = Some(Box::new(Excess { tag, stanza: None, reason, bytes: 0, skip }));
+        if self.skip(unit, &mut &buffer[..before])?.is_some() {
+            return Err(not_well_formed("not a start tag"));
+        }
+        self.skip(unit, input)
+    }
+
+    /// Continues to skip a stanza.
+    fn skip(&mut self, unit: &mut Unit, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
+        let Some(mut excess) = self.excess.take() else { return Ok(None) };
+        let end = excess.skip.read(input)?;
+        let (taken, rest) = input.split_at(end.unwrap_or(input.len()));
+        *input = rest;
+        excess.bytes += taken.len();
+        if excess.stanza.is_none()
+            && let Some(tag) = excess.tag.read(taken)
+        {
+            let is_read = unit.read(&tag, &self.tag.outer, &Bounds::LOCAL)?.is_some();
+            let head = if is_read { head::Head::read(unit, &tag, &self.tag.outer)? } else { None };
+            unit.reset();
+            let Some(head) = head else { return Err(excess.reason) };
+            excess.stanza = Some(Parts { extra: None, ..head.stanza }.into());
+        }
+        let (bytes_max, depth_max) = match self.bounds.is_shared() {
+            true => (SHARED_EXCESS_BYTES_MAX, u32::MAX),
+            false => (EXCESS_BYTES_MAX, EXCESS_DEPTH_MAX),
+        };
+        if excess.bytes > self.bounds.bytes_max() + bytes_max || excess.skip.depth > depth_max {
+            return Err(too_much("far larger or deeper than a stanza may be"));
+        }
+        if end.is_some() {
+            let Some(stanza) = excess.stanza else { return Err(excess.reason) };
+            return Ok(Some(Event::TooLarge(stanza, excess.bytes, excess.reason)));
+        }
+        self.excess = Some(excess);
+        Ok(None)
+    }
+
+    fn bounds(&self) -> Bounds {
+        let header = self.bounds.of(Source::Stranger);
+        match self.state {
+            State::Start | State::Declared => header.with_bytes_max(header.bytes_max().min(NONZA_BYTES_MAX)),
+            State::Open | State::Over => self.bounds,
+        }
+    }
+
+    /// Stores bytes of an incomplete child. The buffer doubles its size up to the limit.
+    fn grow(&mut self, new: &[u8]) {
+        let len = self.buffer.len();
+        if self.buffer.capacity() - len < new.len() {
+            let double = len.min((self.bounds.bytes_max() + 1).saturating_sub(len));
+            self.buffer.reserve_exact(new.len().max(double));
+        }
+        self.buffer.extend_from_slice(new);
+    }
+
+    /// Turns a complete child into an event, and prepares the reader for the next.
+    fn finish(
+        &mut self,
+        found: Found,
+        unit: &mut Unit,
+        end: usize,
+        new: &[u8],
+    ) -> Result<Option<Event>, StreamError> {
+        let buffer = std::mem::take(&mut self.buffer);
+        let bytes = if buffer.is_empty() { &new[..end] } else { &buffer[..end] };
+        let event = match found {
+            Found::Declaration => {
+                self.state = State::Declared;
+                None
+            }
+            Found::Header => {
+                self.state = State::Open;
+                Some(Event::Header(self.header(unit, bytes)?))
+            }
+            Found::Footer => Some(Event::End),
+            Found::Child => match head::Head::read(unit, bytes, &self.tag.outer)? {
+                Some(head) => {
+                    let head::Head { mut stanza, error, inner } = head;
+                    stanza.inner = inner.into_bytes(buffer, new);
+                    Some(match error {
+                        None => Event::Stanza(stanza.into()),
+                        Some(error) => Event::Bad(stanza.into(), error),
+                    })
+                }
+                None => Some(Event::Nonza(self.nonza(unit, bytes)?)),
+            },
+        };
+        unit.reset();
+        Ok(event)
+    }
+
+    fn header(&mut self, unit: &Unit, bytes: &[u8]) -> Result<Header, StreamError> {
+        let root = &unit.root;
+        let mut outer = unit.declared(bytes);
+        let declared: usize = outer.iter().map(|(prefix, uri)| prefix.len() + uri.len()).sum();
+        if outer.len() > HEADER_NAMESPACES_MAX || declared > HEADER_NAMESPACE_BYTES_MAX {
+            return Err(too_much("the stream header declares too many or too long namespaces"));
+        }
+        let default = outer.iter_mut().find(|(prefix, _)| prefix.is_empty());
+        let content = default.map(|(_, uri)| match &**uri {
+            ns::SERVER | ns::COMPONENT => std::mem::replace(uri, ns::CLIENT.into()),
+            _ => uri.clone(),
+        });
+        let content = content.unwrap_or_default();
+        if matches!(&*content, ns::SERVER | ns::COMPONENT) {
+            outer.push((CONTENT.into(), content.clone()));
+        }
+        self.tag = shared(StreamTag { name: root.name.whole().of(bytes).into(), outer });
+        let uri = |prefix: &str| self.tag.outer.iter().find(|(declared, _)| **declared == *prefix);
+        let uri = |prefix: &str| uri(prefix).map(|(_, uri)| uri.to_string()).unwrap_or_default();
+        let mut header = Header {
+            name: unit.local(bytes).to_owned(),
+            ns: uri(root.name.prefix.of(bytes)),
+            content: content.into(),
+            is_empty: root.is_empty,
+            ..Header::default()
+        };
+        for attribute in &root.attributes {
+            let field = match attribute.name.whole().of(bytes) {
+                "to" => &mut header.to,
+                "from" => &mut header.from,
+                "id" => &mut header.id,
+                "version" => &mut header.version,
+                "xml:lang" => &mut header.lang,
+                _ => continue,
+            };
+            *field = Some(chars::value(attribute.value.of(bytes))?.into_owned());
+        }
+        Ok(header)
+    }
+
+    fn nonza(&self, unit: &Unit, bytes: &[u8]) -> Result<Element, StreamError> {
+        if bytes.len() > NONZA_BYTES_MAX || unit.elements > NONZA_ELEMENTS_MAX {
+            return Err(too_much("larger than an element may be that is not a stanza"));
+        }
+        let element = head::plain(unit, bytes).or_else(|| tree::build(bytes, &self.tag.outer, |_| false));
+        element.ok_or_else(|| StreamError::because(StreamCondition::BadFormat, "this cannot be read"))
+    }
+}
+
+/// The same tag, shared with the previous stream if both are equal.
+fn shared(tag: StreamTag) -> Arc<StreamTag> {
+    LAST_TAG.with_borrow_mut(|last| {
+        if **last != tag {
+            *last = Arc::new(tag);
+        }
+        last.clone()
+    })
+}
+
+/// A complete part of the stream.
+enum Found {
+    Declaration,
+    Header,
+    Footer,
+    Child,
+}
+
+/// Continues to parse a child, the header or the end of the stream. Returns the part and its end, once complete.
+fn complete(
+    state: State,
+    unit: &mut Unit,
+    bytes: &[u8],
+    bounds: &Bounds,
+    tag: &StreamTag,
+) -> Result<Option<(usize, Found)>, StreamError> {
+    if bytes[0] != b'<' {
+        chars::check(&bytes[..1])?;
+        return Err(match state {
+            State::Start | State::Declared => not_well_formed("this is not XML"),
+            State::Open | State::Over => {
+                StreamError::because(StreamCondition::BadFormat, "text between stanzas")
+            }
+        });
+    }
+    let Some(second) = bytes.get(1) else { return Ok(None) };
+    Ok(match (state, second) {
+        (State::Start, b'?') => token::declaration(bytes)?.map(|end| (end, Found::Declaration)),
+        (State::Start | State::Declared, b'/') => return Err(not_well_formed("this is not a stream")),
+        (State::Start | State::Declared, _) => {
+            unit.read_header(bytes, bounds)?.map(|end| (end, Found::Header))
+        }
+        (State::Open | State::Over, b'/') => match unit.read_footer(bytes)? {
+            Some((end, closed)) if closed == tag.name.as_bytes() => Some((end, Found::Footer)),
+            Some(_) => return Err(not_well_formed("the end of another element than the stream")),
+            None => None,
+        },
+        (State::Open | State::Over, _) => {
+            let Some(end) = unit.read(bytes, &tag.outer, bounds)? else { return Ok(None) };
+            bounds.check(&unit.cost, end, unit.content_end - unit.root.content)?;
+            Some((end, Found::Child))
+        }
+    })
+}

@@ -1,0 +1,290 @@
+//! The house rules that a program can check. If it is not checked here or by a lint, it is not a rule.
+
+#![allow(clippy::unwrap_used)] // all of it is a test
+
+use std::path::{Path, PathBuf};
+
+const FILE_LINES_MAX: usize = 500;
+const FUNCTION_LINES_MAX: usize = 70;
+const CRATES: [&str; 6] = ["proto", "cluster", "actors", "node", "tests", "chaos"];
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap().to_path_buf()
+}
+
+/// Every Rust file of the workspace: its path from the root, and its text.
+fn sources() -> Vec<(String, String)> {
+    fn walk(folder: &Path, found: &mut Vec<PathBuf>) {
+        for entry in std::fs::read_dir(folder).unwrap() {
+            let path = entry.unwrap().path();
+            match path.is_dir() {
+                true if path.ends_with("target") => {}
+                true => walk(&path, found),
+                false if path.extension().is_some_and(|extension| extension == "rs") => found.push(path),
+                false => {}
+            }
+        }
+    }
+    let (root, mut found) = (root(), Vec::new());
+    CRATES.iter().for_each(|name| walk(&root.join(name), &mut found));
+    found.sort();
+    assert!(found.len() > 50, "the sources are not where this test looks");
+    let named = |path: PathBuf| {
+        let name = path.strip_prefix(&root).unwrap().to_string_lossy().into_owned();
+        (name, std::fs::read_to_string(&path).unwrap())
+    };
+    found.into_iter().map(named).collect()
+}
+
+fn assert_none(faults: Vec<String>) {
+    assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+}
+
+#[test]
+fn no_file_is_long() {
+    let long = |(name, text): (String, String)| {
+        let lines = text.lines().count();
+        (lines > FILE_LINES_MAX).then(|| format!("{name}: {lines} lines; split it by noun"))
+    };
+    assert_none(sources().into_iter().filter_map(long).collect());
+}
+
+#[test]
+fn no_function_is_long() {
+    let mut faults = Vec::new();
+    for (name, text) in sources() {
+        let lines: Vec<_> = text.lines().collect();
+        for (start, line) in lines.iter().enumerate().filter(|(_, line)| begins_function(line)) {
+            let indent = &line[..line.len() - line.trim_start().len()];
+            let close = format!("{indent}}}");
+            // Formatted code closes a body with a brace below the `fn`; a declaration or a one-liner ends before that.
+            let body =
+                lines[start..].iter().position(|line| line.ends_with('{') || line.ends_with(['}', ';']));
+            let Some(open) = body.filter(|open| lines[start + open].ends_with('{')) else { continue };
+            let length = lines[start + open..].iter().position(|line| *line == close).unwrap_or(0) + open + 1;
+            if length > FUNCTION_LINES_MAX {
+                faults.push(format!("{name}:{}: {length} lines in one function", start + 1));
+            }
+        }
+    }
+    assert_none(faults);
+}
+
+fn begins_function(line: &str) -> bool {
+    let mut words = line.split_whitespace().skip_while(|word| {
+        ["async", "const", "pub"].contains(word)
+            || word.starts_with("pub(")
+            || *word == "super)"
+            || *word == "crate)"
+    });
+    words.next() == Some("fn")
+}
+
+#[test]
+fn every_file_says_what_it_is() {
+    let silent = |(name, text): (String, String)| {
+        let generated = text.starts_with("#![");
+        (!text.starts_with("//!") && !generated && !name.ends_with("tests.rs"))
+            .then(|| format!("{name}: begin it with //! and one to five lines"))
+    };
+    assert_none(sources().into_iter().filter_map(silent).collect());
+}
+
+/// The crates for I/O and for databases, which the pure crates must not import.
+const IO: &[&str] =
+    &["tokio", "actix", "actix-rt", "openssl", "tokio-openssl", "redis", "rusqlite", "tokio-postgres"];
+
+/// The crates that each crate may import, and those that it must not.
+const ARROWS: &[(&str, &[&str], &[&str])] = &[
+    ("proto/jid", &[], &["tokio", "minidom", "rxml"]),
+    ("proto/wire", &[], IO),
+    ("proto/xml", &["muster-wire"], IO),
+    ("proto/store", &["muster-wire"], IO),
+    ("proto", &["muster-wire", "muster-xml", "muster-store"], IO),
+    ("cluster", &[], &["actix", "actix-rt", "jid", "minidom", "rxml", "xmpp-parsers"]),
+    ("actors/storage", &["muster-store", "muster-cluster"], &["actix", "jid", "minidom"]),
+    (
+        "actors",
+        &["muster-proto", "muster-cluster", "muster-storage"],
+        &["chitchat", "bincode", "actix-web", "clap", "toml", "redis", "rusqlite", "tokio-postgres"],
+    ),
+    (
+        "node",
+        &["muster-proto", "muster-cluster", "muster-actors"],
+        &["chitchat", "bincode", "redis", "rusqlite", "tokio-postgres"],
+    ),
+    ("tests", &["muster", "muster-proto"], &[]),
+    (
+        "tests/simulation",
+        &["muster-proto", "muster-cluster", "muster-actors"],
+        &["actix", "chitchat", "bincode"],
+    ),
+    ("tests/tidy", &[], &[]),
+    ("chaos", &["muster-xml", "muster-store"], &[]),
+];
+
+#[test]
+fn crates_import_only_what_the_arrows_allow() {
+    let mut faults = Vec::new();
+    for (name, ours, never) in ARROWS.iter().copied() {
+        let manifest = std::fs::read_to_string(root().join(name).join("Cargo.toml")).unwrap();
+        let manifest: toml::Table = manifest.parse().unwrap();
+        let Some(dependencies) = manifest.get("dependencies").and_then(toml::Value::as_table) else {
+            continue;
+        };
+        for dependency in dependencies.keys().map(String::as_str) {
+            let is_ours = dependency.starts_with("muster");
+            if (is_ours && !ours.contains(&dependency)) || never.contains(&dependency) {
+                faults
+                    .push(format!("{name}/Cargo.toml: {dependency} is against the arrows (ARCHITECTURE.md)"));
+            }
+        }
+    }
+    assert_none(faults);
+}
+
+/// Code that is permitted in certain files only, with the reason.
+const PLACES: [(&str, &[&str], &str); 3] = [
+    ("chitchat::", &["cluster/src/gossip"], "its messages must not leak: it is pinned and may be replaced"),
+    ("bincode::", &["cluster/src/wire/codec.rs"], "it has no maintainer and needs its decode limit"),
+    (".do_send(", &["actors/src/entity/mailbox.rs"], "it ignores the bound of a mailbox"),
+];
+
+#[test]
+fn what_is_dangerous_stays_in_its_place() {
+    let mut faults = Vec::new();
+    for (name, text) in sources().into_iter().filter(|(name, _)| name != "tests/tidy/tidy.rs") {
+        for (number, line) in
+            text.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//"))
+        {
+            for (word, places, why) in PLACES {
+                if line.contains(word) && !places.iter().any(|place| name.starts_with(place)) {
+                    faults.push(format!(
+                        "{name}:{}: {word} belongs in {}: {why}",
+                        number + 1,
+                        places.join(", ")
+                    ));
+                }
+            }
+        }
+    }
+    assert_none(faults);
+}
+
+/// The arguments of the call whose opening parenthesis is the first one in the text.
+fn arguments(text: &str) -> &str {
+    let mut depth = 0;
+    let end = text.find(|char| {
+        depth += i32::from(char == '(') - i32::from(char == ')');
+        char == ')' && depth == 0
+    });
+    &text[..end.map_or(text.len(), |end| end + 1)]
+}
+
+/// The lines with writes that can fail and whose errors reach nobody.
+fn ignored_writes(text: &str) -> Vec<usize> {
+    const REPORTS: [&str; 4] = ["refuse(", "store_error(", "answer(", ".away("];
+    let of_machines = ["out.store(", ".save(", ".save::<", ".save_with::<"]
+        .into_iter()
+        .flat_map(|call| text.match_indices(call))
+        .filter(|(at, _)| {
+            let call = arguments(&text[*at..]);
+            call.contains('|') && !REPORTS.iter().any(|report| call.contains(report))
+        });
+    let of_tasks = text.match_indices(".write(Batch").filter(|(at, _)| {
+        let before = text[..*at].rsplit([';', '{', '}']).next().unwrap();
+        let after = text[*at + arguments(&text[*at..]).len()..].split([';', '{', '}']).next().unwrap();
+        ["_ =", "drop(", "if let Err"].iter().any(|word| before.contains(word))
+            || [".ok()", ".is_ok()", ".is_err()", ".unwrap_or"].iter().any(|word| after.contains(word))
+    });
+    of_machines.chain(of_tasks).map(|(at, _)| text[..=at].lines().count()).collect()
+}
+
+#[test]
+fn no_failed_write_is_ignored() {
+    for wrong in [
+        "out.store(w, |_, _, _, _| {})",
+        "cx.save::<S>(c, |_, r, _, _| warn!(r))",
+        "let _ = s.write(Batch::new()).await;",
+    ] {
+        assert_eq!(ignored_writes(wrong), [1], "{wrong}");
+    }
+    let mut faults = Vec::new();
+    for (name, text) in
+        sources().into_iter().filter(|(name, _)| !name.contains("test") && !name.contains("/contract/"))
+    {
+        let advice = "return the error to the requester, or use `persist`, which cannot fail";
+        faults.extend(ignored_writes(&text).iter().map(|line| format!("{name}:{line}: {advice}")));
+    }
+    assert_none(faults);
+}
+
+#[test]
+fn every_feature_is_in_the_list() {
+    let list = std::fs::read_to_string(root().join("proto/src/features/mod.rs")).unwrap();
+    let mut faults = Vec::new();
+    for (name, text) in sources() {
+        let Some(file) = name.strip_prefix("proto/src/features/").and_then(|file| file.strip_suffix(".rs"))
+        else {
+            continue;
+        };
+        for line in text.lines().filter_map(|line| line.strip_prefix("impl Feature for ")) {
+            let feature = line.split([' ', '<']).next().unwrap();
+            if !list.contains(&format!("::{feature}")) {
+                faults.push(format!("{name}: {feature} is not in the list of features ({file}::{feature})"));
+            }
+        }
+    }
+    assert_none(faults);
+}
+
+#[test]
+fn names_are_nouns_of_the_field() {
+    const EMPTY: [&str; 5] = ["Manager", "Helper", "Util", "Utils", "Common"];
+    let mut faults = Vec::new();
+    for (name, text) in sources() {
+        for (number, line) in text.lines().enumerate() {
+            let mut words = line.trim_start().trim_start_matches("pub ").split([' ', '<', '(', ';', '{']);
+            if !matches!(words.next(), Some("struct" | "enum" | "trait" | "mod")) {
+                continue;
+            }
+            let noun = words.next().unwrap_or_default();
+            if EMPTY.iter().any(|empty| noun.ends_with(empty)) {
+                faults.push(format!("{name}:{}: {noun} says nothing; name what it is", number + 1));
+            }
+        }
+    }
+    assert_none(faults);
+}
+
+/// The directories of `node/src`. Each imports only from those before it.
+const NODE_LAYERS: [&str; 5] = ["config", "runtime", "admin", "http", "cli"];
+
+/// The imports in a file of `node/src` that name no permitted layer. `path` is relative to that directory.
+fn upward_imports(path: &str, text: &str) -> Vec<String> {
+    let (layer, _) = path.split_once('/').unwrap_or_default();
+    let permitted = NODE_LAYERS.iter().position(|name| *name == layer).map_or(0, |own| own + 1);
+    // So many `super` lead from this file to the root of the crate.
+    let to_root = "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());
+    let code = text.lines().take_while(|line| *line != "mod tests {").collect::<Vec<_>>().join("\n");
+    let targets = text.split("crate::").skip(1).chain(code.split(&to_root).skip(1));
+    let names = targets.map(|rest| rest.split([':', ';', ' ', ',']).next().unwrap());
+    names.filter(|name| !NODE_LAYERS[..permitted].contains(name)).map(str::to_owned).collect()
+}
+
+#[test]
+fn the_layers_of_node_import_in_one_direction() {
+    const ROOT: [&str; 5] = ["lib.rs", "main.rs", "embedded.rs", "next.rs", "sabotaged.rs"];
+    let text = "use crate::config::Config; use crate::http::Site; use super::super::cli; use crate::Node;";
+    assert_eq!(upward_imports("admin/users.rs", text), ["http", "Node", "cli"]);
+    let mut faults = Vec::new();
+    for (name, text) in sources() {
+        let Some(path) = name.strip_prefix("node/src/").filter(|path| !ROOT.contains(path)) else { continue };
+        if !NODE_LAYERS.iter().any(|layer| path.starts_with(&format!("{layer}/"))) {
+            faults.push(format!("{name}: move it into one of {NODE_LAYERS:?}"));
+        }
+        let advice = format!("each of {NODE_LAYERS:?} imports only from those before it");
+        faults.extend(upward_imports(path, &text).iter().map(|target| format!("{name}: {target}: {advice}")));
+    }
+    assert_none(faults);
+}
