@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use jid::BareJid;
 use muster_proto::Element;
+use muster_proto::accounts::records::{exists, look_up};
 use muster_proto::accounts::{self, AccountError, Operation};
-use muster_proto::features::account::{exists, look_up};
-use muster_proto::features::store_error;
 use muster_proto::invitations::{self, Invitation, Reservation, Token};
+use muster_proto::machine::store_error;
 use muster_proto::stanza::{Condition, PresenceType, Stanza, StanzaError};
 use muster_proto::store::{Query, Reply};
 use muster_proto::stream::Newcomer;

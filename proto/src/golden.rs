@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::features::account;
+use crate::accounts::records;
 use crate::ns;
 use crate::sasl::Credentials;
 use crate::store::{Key, Write, collection};
@@ -25,7 +25,7 @@ fn file(version: u8) -> PathBuf {
 fn world() -> World {
     let mut world = World::default();
     let credentials = Credentials::derive("r0m30", std::array::from_fn(|at| at as u8), 16).unwrap();
-    world.store.write(&account::creation(&JULIET.parse().unwrap(), &credentials)).unwrap();
+    world.store.write(&records::creation(&JULIET.parse().unwrap(), &credentials)).unwrap();
     let romeo = world.enter("romeo@montague.lit/orchard");
     let juliet = world.enter("juliet@capulet.lit/balcony");
     world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit'/>");

@@ -12,7 +12,7 @@ use crate::options::Options;
 use crate::sasl::Credentials;
 use crate::service::{Census, ToNodes};
 use crate::session::Order;
-use crate::stanza::{Condition, Stanza, StanzaError};
+use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use crate::store::{Key, Query, Reply, Size, StoreError, Write};
 use crate::stream::StreamError;
 use crate::write_queue::QueueState;
@@ -353,4 +353,14 @@ impl<M: Machine> Out<M> {
     {
         self.effects.push(Effect::Derive(password.into(), Box::new(then)));
     }
+}
+
+/// The error for a client when the store has failed: it should try again.
+pub fn store_error(error: &StoreError) -> StanzaError {
+    let condition = match error {
+        StoreError::Away(_) | StoreError::Stale => Condition::ResourceConstraint,
+        StoreError::Failed(_) => Condition::InternalServerError,
+    };
+    let text = "The server cannot read or save this now. Please try again later.";
+    condition.text(text).of_type(ErrorType::Wait)
 }

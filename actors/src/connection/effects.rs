@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture, fut};
 use jid::BareJid;
 use muster_cluster::Slot;
-use muster_proto::features::account;
+use muster_proto::accounts::records;
 use muster_proto::features::register::no_invitation;
 use muster_proto::invitations::Token;
 use muster_proto::sasl::{Failure, Refusal};
@@ -181,13 +181,13 @@ impl Socket {
     }
 
     fn fetch_keys(&mut self, account: BareJid, ctx: &mut Context<Self>) {
-        let question = account::look_up(&account);
+        let question = records::look_up(&account);
         let entered = self.enter(Want::LogIn, ctx, |socket, ctx| {
             let revision = socket.context.known.revision();
             let answer = socket.context.storage.query(question);
             ctx.spawn(answer.into_actor(socket).map(move |answer, socket, ctx| {
                 socket.set_pass(None);
-                let found = answer.and_then(account::credentials);
+                let found = answer.and_then(records::credentials);
                 if let Ok(Some(credentials)) = &found {
                     socket.note_credentials(revision, credentials);
                 }

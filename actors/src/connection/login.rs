@@ -5,7 +5,7 @@
 
 use actix::{ActorFutureExt, AsyncContext, Context, SpawnHandle, WrapFuture};
 use jid::BareJid;
-use muster_proto::features::account;
+use muster_proto::accounts::records;
 use muster_proto::sasl::{Credentials, tokens};
 use muster_proto::session::SessionRequest;
 use muster_proto::store::{Query, Reply, StoreError};
@@ -81,12 +81,12 @@ impl Socket {
         else {
             return self.ask(request);
         };
-        let stored = self.context.storage.query(account::look_up(account));
+        let stored = self.context.storage.query(records::look_up(account));
         let token = outdated.and_then(|log_in| log_in.token.clone());
         let token = token
             .map(|client| self.context.storage.query(Query::Field(tokens::key(account.as_str()), client)));
         let is_valid = async move {
-            let stored = account::credentials(stored.await?)?;
+            let stored = records::credentials(stored.await?)?;
             let is_revoked = match token {
                 Some(token) => token.await? == Reply::Document(None),
                 None => false,

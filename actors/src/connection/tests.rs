@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use actix::Context;
 use actix::dev::ContextFut;
+use muster_proto::accounts::records;
 use muster_proto::feature::Features;
-use muster_proto::features::account;
 use muster_proto::machine::{SocketId, ToSocket};
 use muster_proto::options::Limits;
 use muster_proto::sasl::Credentials;
@@ -149,7 +149,7 @@ async fn a_client_that_authenticated_before_its_credentials_changed_gets_no_sess
         client.write_all(log_in.as_bytes()).await.unwrap();
         hears(&mut client, "<success").await;
         let romeo = jid::BareJid::new("romeo@capulet.lit").unwrap();
-        let key = account::look_up(&romeo).key().clone();
+        let key = records::look_up(&romeo).key().clone();
         let write = muster_proto::store::Write::Put(key, serde_json::to_vec(&stored).unwrap());
         context.storage.write(Batch::unfenced(vec![write])).await.unwrap();
         context.known.forget(romeo.as_str());

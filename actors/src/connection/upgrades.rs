@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use jid::BareJid;
-use muster_proto::features::account;
+use muster_proto::accounts::records;
 use muster_proto::sasl::upgrade::NewKeys;
 use muster_proto::store::StoreError;
 use muster_proto::stream::Input;
@@ -28,8 +28,8 @@ impl Socket {
 
 /// Reads the credentials again right before the write, because the client may have taken long. `false`: the password has changed.
 async fn save(storage: Arc<dyn Storage>, account: BareJid, keys: NewKeys) -> Result<bool, StoreError> {
-    let stored = storage.query(account::look_up(&account)).await?;
-    let Some(writes) = account::upgrade(&account, &stored, &keys) else { return Ok(false) };
+    let stored = storage.query(records::look_up(&account)).await?;
+    let Some(writes) = records::upgrade(&account, &stored, &keys) else { return Ok(false) };
     storage.write(Batch::unfenced(writes)).await?;
     Ok(true)
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::storage::{Batch, Storage};
+use muster_proto::accounts::records;
 use muster_proto::archive::Measured;
-use muster_proto::features::account;
 use muster_proto::options::Domain;
 use muster_proto::store::{
     Collection, Key, Page, Query, Reply, Size, StoreError, Write as Change, collection,
@@ -221,7 +221,7 @@ impl Archives {
             return Err(ArchiveError::Room(BareJid::new(address).map_err(|_| unknown(address))?));
         }
         let account = BareJid::new(address).map_err(|_| unknown(address))?;
-        match account::exists(&self.storage.query(account::look_up(&account)).await?) {
+        match records::exists(&self.storage.query(records::look_up(&account)).await?) {
             true => Ok(account),
             false => Err(ArchiveError::Unknown(account)),
         }

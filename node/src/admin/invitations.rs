@@ -2,8 +2,8 @@
 
 use jid::BareJid;
 use muster_actors::storage::{Batch, Storage};
+use muster_proto::accounts::records;
 use muster_proto::datetime;
-use muster_proto::features::account;
 use muster_proto::invitations::{Invitation, OPEN_OF_ADMIN_MAX, Token};
 use muster_proto::machine::Timestamp;
 use muster_proto::options::{Domain, Options};
@@ -53,7 +53,7 @@ pub(crate) async fn make(
     let (domain, owner, name) = addresses(options, wish)?;
     for (jid, must_exist) in [(name.as_ref(), false), (wish.from.is_some().then_some(&owner), true)] {
         let Some(jid) = jid else { continue };
-        match (account::exists(&storage.query(account::look_up(jid)).await?), must_exist) {
+        match (records::exists(&storage.query(records::look_up(jid)).await?), must_exist) {
             (true, false) => return Err(UserError::Exists(jid.clone())),
             (false, true) => return Err(UserError::Unknown(jid.clone())),
             _ => {}

@@ -12,7 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jid::BareJid;
 use muster_actors::storage::{Batch, Storage};
-use muster_proto::features::account;
+use muster_proto::accounts::records;
 use muster_proto::machine::Timestamp;
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use openssl::sha::sha256;
@@ -55,7 +55,7 @@ impl SessionToken {
         self.hash(b"id")
     }
 
-    /// A hash of the answer to [`account::look_up`]. `None`: the account does not exist.
+    /// A hash of the answer to [`records::look_up`]. `None`: the account does not exist.
     fn fingerprint(&self, credentials: &Reply) -> Option<String> {
         let Reply::Document(Some(stored)) = credentials else { return None };
         Some(self.hash(stored))
@@ -100,7 +100,7 @@ pub(crate) struct SessionStore {
 }
 
 impl SessionStore {
-    /// Begins a session. `credentials` is the answer to [`account::look_up`] that the password was checked against.
+    /// Begins a session. `credentials` is the answer to [`records::look_up`] that the password was checked against.
     /// While the store is unavailable, the session exists only in the cache.
     pub(crate) async fn begin(
         &self,
@@ -111,7 +111,7 @@ impl SessionStore {
     ) -> Result<(), StoreError> {
         let expires = Timestamp(now.0 + u64::from(SESSION_SECONDS) * 1_000);
         let session = Session { expires, credentials: token.fingerprint(credentials) };
-        let key = || account::dashboard_sessions(&token.account);
+        let key = || records::dashboard_sessions(&token.account);
         match storage.query(Query::Map(key())).await {
             Err(StoreError::Away(_)) => {}
             reply => {
@@ -136,8 +136,8 @@ impl SessionStore {
         now: Timestamp,
     ) -> Result<Validity, StoreError> {
         let id = token.id();
-        let stored = storage.query(Query::Field(account::dashboard_sessions(&token.account), id.clone()));
-        let credentials = token.fingerprint(&storage.query(account::look_up(&token.account)).await?);
+        let stored = storage.query(Query::Field(records::dashboard_sessions(&token.account), id.clone()));
+        let credentials = token.fingerprint(&storage.query(records::look_up(&token.account)).await?);
         let (session, validity) = match stored.await {
             Ok(Reply::Document(Some(json))) => (read(&json), Validity::Confirmed),
             Ok(_) => (None, Validity::Ended),
@@ -160,7 +160,7 @@ impl SessionStore {
     /// Ends a session. Afterwards all nodes must clear their caches.
     pub(crate) async fn end(&self, storage: &dyn Storage, token: &SessionToken) -> Result<(), StoreError> {
         self.cache().remove(&token.id());
-        let removal = Write::RemoveField(account::dashboard_sessions(&token.account), token.id());
+        let removal = Write::RemoveField(records::dashboard_sessions(&token.account), token.id());
         storage.write(Batch::unfenced(vec![removal])).await
     }
 
@@ -206,14 +206,14 @@ mod tests {
     async fn storage() -> CredentialCache {
         let limits = Remembered { accounts_max: 10, time_max: Duration::MAX };
         let storage = CredentialCache::new(Arc::new(Memory::default()), limits);
-        let account = Write::Put(account::look_up(&admin()).key().clone(), b"{}".to_vec());
+        let account = Write::Put(records::look_up(&admin()).key().clone(), b"{}".to_vec());
         storage.write(Batch::unfenced(vec![account])).await.unwrap();
         storage
     }
 
     async fn log_in(node: &SessionStore, storage: &dyn Storage, now: Timestamp) -> SessionToken {
         let (token, credentials) =
-            (SessionToken::new(admin()), storage.query(account::look_up(&admin())).await);
+            (SessionToken::new(admin()), storage.query(records::look_up(&admin())).await);
         node.begin(storage, &token, &credentials.unwrap(), now).await.unwrap();
         token
     }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jid::BareJid;
 use muster_actors::{AccountHost, System};
+use muster_proto::accounts::records;
 use muster_proto::accounts::{self, AccountError, Host, Operation};
-use muster_proto::features::account;
 use muster_proto::sasl::{self, Credentials, Hash};
 use muster_proto::store::{Key, Query, Reply, StoreError, collection};
 use tokio::sync::Semaphore;
@@ -142,9 +142,9 @@ impl Users {
 
     /// An unchanged password revokes nothing, so an import can be repeated.
     async fn import_one(&self, jid: BareJid, secret: String) -> Result<BareJid, UserError> {
-        let reply = self.host.query(account::look_up(&jid)).await?;
-        let (exists, keys) = (account::exists(&reply), auth_password::read(&secret));
-        let is_unchanged = match (account::credentials(reply).ok().flatten(), &keys) {
+        let reply = self.host.query(records::look_up(&jid)).await?;
+        let (exists, keys) = (records::exists(&reply), auth_password::read(&secret));
+        let is_unchanged = match (records::credentials(reply).ok().flatten(), &keys) {
             (None, _) => false,
             (Some(old), Some(new)) => {
                 Hash::ALL.into_iter().all(|hash| new.keys(hash).is_none() || new.keys(hash) == old.keys(hash))
@@ -174,7 +174,7 @@ impl Users {
     }
 
     async fn exists(&self, jid: &BareJid) -> Result<bool, UserError> {
-        Ok(account::exists(&self.host.query(account::look_up(jid)).await?))
+        Ok(records::exists(&self.host.query(records::look_up(jid)).await?))
     }
 
     async fn run(&self, jid: BareJid, operation: Operation) -> Result<BareJid, UserError> {
@@ -189,8 +189,8 @@ impl Users {
 
     async fn derive(&self, jid: &BareJid, password: &str) -> Result<Box<Credentials>, UserError> {
         let refused = |error: String| UserError::Password(jid.clone(), error);
-        if password.len() > account::PASSWORD_BYTES_MAX {
-            return Err(refused(format!("it is longer than {} bytes", account::PASSWORD_BYTES_MAX)));
+        if password.len() > records::PASSWORD_BYTES_MAX {
+            return Err(refused(format!("it is longer than {} bytes", records::PASSWORD_BYTES_MAX)));
         }
         let (password, iterations) = (password.to_owned(), self.iterations);
         let derived = on_free_core(move || Credentials::derive(&password, rand::random(), iterations)).await;
@@ -287,8 +287,8 @@ mod tests {
         assert!(matches!(both[..], [Ok(_), Err(UserError::Exists(_))] | [Err(UserError::Exists(_)), Ok(_)]));
         let keys = format!("SCRAM-SHA-1$16:c2FsdA==${0}=:{0}=", "A".repeat(27));
         users.import(lines(&format!("paris@capulet.lit {keys}")).unwrap()).await.unwrap();
-        let stored = users.host.query(account::look_up(&"paris@capulet.lit".parse().unwrap())).await.unwrap();
-        assert!(!sasl::is_password(&keys, account::credentials(stored).unwrap().as_ref(), 16));
+        let stored = users.host.query(records::look_up(&"paris@capulet.lit".parse().unwrap())).await.unwrap();
+        assert!(!sasl::is_password(&keys, records::credentials(stored).unwrap().as_ref(), 16));
         assert!(matches!(lines(&format!("paris@capulet.lit {keys}x")), Err(UserError::Keys(1))));
         assert!(matches!(users.add("romeo@montague.lit", "x").await, Err(UserError::Domain(_))));
         assert!(matches!(users.add("capulet.lit", "x").await, Err(UserError::Jid(..))));

@@ -6,8 +6,8 @@
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
+use super::records;
 use super::{AccountError, Host, Message, Outcome, Pages, fields, value};
-use crate::features::account;
 use crate::invitations::{Invitation, Token};
 use crate::machine::Timestamp;
 use crate::sasl::{Credentials, tokens};
@@ -120,7 +120,7 @@ fn records(domain: &str) -> Key {
 }
 
 async fn stored(host: &impl Host, address: &BareJid) -> Result<Vec<u8>, AccountError> {
-    value(host, account::look_up(address)).await?.ok_or(AccountError::Unknown)
+    value(host, records::look_up(address)).await?.ok_or(AccountError::Unknown)
 }
 
 fn read(json: &[u8]) -> Credentials {
@@ -144,7 +144,7 @@ pub(super) async fn set_password(
             break;
         }
         let mut writes = revocation.writes(host, address).await?;
-        writes.extend(account::password(address, old, new));
+        writes.extend(records::password(address, old, new));
         writes.push(Write::Remove(tokens::key(address.as_str())));
         host.write(writes).await?;
         if read(&stored(host, address).await?).fingerprint() == new.fingerprint() {
@@ -159,7 +159,7 @@ pub(super) async fn set_enabled(host: &impl Host, address: &BareJid, enabled: bo
     for _ in 0..ATTEMPTS_MAX {
         let mut writes = if enabled { vec![] } else { revocation.writes(host, address).await? };
         let damaged = || StoreError::Failed("the credentials cannot be read; set a new password".into());
-        writes.extend(account::switch(address, &stored(host, address).await?, !enabled).ok_or_else(damaged)?);
+        writes.extend(records::switch(address, &stored(host, address).await?, !enabled).ok_or_else(damaged)?);
         host.write(writes).await?;
         if read(&stored(host, address).await?).disabled != enabled {
             return if enabled { Ok(()) } else { revocation.enforce(host, address).await };

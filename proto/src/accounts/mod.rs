@@ -7,6 +7,7 @@ mod access;
 mod creation;
 pub(crate) mod files;
 mod lock;
+pub mod records;
 pub(crate) mod references;
 mod removal;
 #[cfg(test)]
@@ -18,9 +19,9 @@ use jid::BareJid;
 
 pub use self::access::Revocation;
 pub use self::creation::{invitation, register};
-use crate::features::{self, store_error};
+use crate::features;
 use crate::invitations::Token;
-use crate::machine::Timestamp;
+use crate::machine::{Timestamp, store_error};
 use crate::options::Options;
 use crate::sasl::Credentials;
 use crate::service::ToNodes;

@@ -6,10 +6,10 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jid::BareJid;
 
 use super::lock::Lock;
+use super::records;
 use super::{
     AccountError, Host, Message, Outcome, PAUSE, Pages, Revocation, fields, files, references, value,
 };
-use crate::features::account;
 use crate::options::HostKind;
 use crate::sasl::Hash;
 use crate::service::ToNodes;
@@ -39,11 +39,11 @@ pub(super) async fn removed_at(host: &impl Host, address: &BareJid) -> Result<Op
 pub(super) async fn close(host: &impl Host, address: &BareJid) -> Outcome {
     let lock = Lock::take(host, address.as_str()).await?;
     let closed = async {
-        value(host, account::look_up(address)).await?.ok_or(AccountError::Unknown)?;
+        value(host, records::look_up(address)).await?.ok_or(AccountError::Unknown)?;
         // The record comes first, because a batch is atomic only within one slot.
         let record = Write::SetField(records(address.domain().as_str()), address.to_string(), vec![]);
         host.write(vec![record]).await?;
-        Ok(host.write(account::closing(address)).await?)
+        Ok(host.write(records::closing(address)).await?)
     }
     .await;
     lock.release(host).await;
@@ -84,12 +84,12 @@ pub(super) async fn resume(host: &impl Host, domain: &str) -> Result<(), StoreEr
 /// Removes the data that a node does not need to complete the removal later.
 async fn erase_without_cluster(host: &impl Host, address: &BareJid) -> Outcome {
     const NEEDED: [&str; 3] = [collection::ROSTER, collection::REQUESTS, collection::FEATURES];
-    if value(host, account::look_up(address)).await?.is_some() {
+    if value(host, records::look_up(address)).await?.is_some() {
         return Ok(());
     }
     files::discard(host, address).await?;
     let mut writes = Revocation::default().invitation_writes(host, address).await?;
-    writes.extend(account::erasure(address).filter(|write| !NEEDED.contains(&write.key().collection)));
+    writes.extend(records::erasure(address).filter(|write| !NEEDED.contains(&write.key().collection)));
     Ok(host.write(writes).await?)
 }
 
@@ -117,8 +117,8 @@ pub(super) async fn complete(host: &impl Host, address: &BareJid, lock: &Lock) -
     }
     lock.check(host)?;
     // The sessions could write until they ended.
-    let mut writes = account::closing(address);
-    writes.extend(account::erasure(address));
+    let mut writes = records::closing(address);
+    writes.extend(records::erasure(address));
     writes.push(Revocation::default().confirmation(address));
     writes.push(Write::Put(tombstone(address), host.now().0.to_string().into_bytes()));
     host.write(writes).await?;
@@ -127,7 +127,7 @@ pub(super) async fn complete(host: &impl Host, address: &BareJid, lock: &Lock) -
 
 /// The writes that depend on data that the session removes.
 async fn preparation(host: &impl Host, address: &BareJid) -> Result<Vec<Write>, StoreError> {
-    let mut writes = account::closing(address);
+    let mut writes = records::closing(address);
     writes.extend(Revocation::default().invitation_writes(host, address).await?);
     // Services write no references, and contacts wrote none before version 5 of the records.
     let mut holders = vec![];

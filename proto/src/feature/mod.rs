@@ -6,8 +6,7 @@ pub mod state;
 
 use minidom::Element;
 
-use crate::features::store_error;
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Env, Machine, Out, store_error};
 use crate::options::HostKind;
 use crate::room::Room;
 use crate::session::{Change, Session};

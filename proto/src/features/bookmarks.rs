@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use minidom::Element;
 
 use super::pubsub::{self, Access, Config, Edit, ITEMS_MAX, SendLast};
-use super::{interests, private, store_error};
+use super::{interests, private};
 use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
-use crate::machine::{Env, Out};
+use crate::machine::{Env, Out, store_error};
 use crate::ns;
 use crate::session::Session;
 use crate::stanza::{Condition, Stanza, StanzaError};

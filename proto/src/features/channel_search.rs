@@ -3,10 +3,9 @@
 
 use minidom::Element;
 
-use super::store_error;
 use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::form::{Field, Form, FormKind, wrong};
-use crate::machine::Out;
+use crate::machine::{Out, store_error};
 use crate::ns;
 use crate::room::Listing;
 use crate::session::Session;

@@ -1,6 +1,5 @@
 //! THE list of features. To add one: its file, its `mod`, its line in [`all`]; or one line in [`core_specs`] if it lives elsewhere.
 
-pub mod account;
 pub mod adhoc;
 pub mod archive;
 pub mod avatars;
@@ -24,7 +23,7 @@ mod interests;
 pub mod last_activity;
 pub mod mentions;
 pub mod moderation;
-mod notices;
+pub(crate) mod notices;
 pub mod occupant_id;
 pub mod ping;
 pub mod private;
@@ -39,14 +38,13 @@ pub mod room_avatar;
 pub mod slow_mode;
 pub mod time;
 pub mod upload;
-mod user_search;
+pub(crate) mod user_search;
 pub mod vcard;
 mod vcard4;
 pub mod version;
 
 use crate::feature::{Cx, Feature, Spec};
-use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
-use crate::store::StoreError;
+use crate::stanza::Stanza;
 
 /// Every feature, in the order a stanza meets them.
 pub fn all() -> Vec<Box<dyn Feature>> {
@@ -118,16 +116,6 @@ fn trusts(cx: &Cx<'_, '_>, stanza: &Stanza) -> bool {
     let subscribed =
         |stanza: &Stanza| stanza.from.as_ref().is_some_and(|from| cx.session.roster.is_from(&from.to_bare()));
     cx.session.exists && (is_own(cx, stanza) || subscribed(stanza))
-}
-
-/// The error for a client when the store has failed: it should try again.
-pub fn store_error(error: &StoreError) -> StanzaError {
-    let condition = match error {
-        StoreError::Away(_) | StoreError::Stale => Condition::ResourceConstraint,
-        StoreError::Failed(_) => Condition::InternalServerError,
-    };
-    let text = "The server cannot read or save this now. Please try again later.";
-    condition.text(text).of_type(ErrorType::Wait)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ pub struct Told {
 }
 
 /// The stored state of a new account, so that its user gets the welcome message: see [`Told`].
-pub(super) const OF_NEW_ACCOUNT: (&str, &[u8]) = (Told::NAME, br#"{"is_new":true}"#);
+pub(crate) const OF_NEW_ACCOUNT: (&str, &[u8]) = (Told::NAME, br#"{"is_new":true}"#);
 
 impl State for Told {
     type Change = Self;

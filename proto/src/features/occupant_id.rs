@@ -13,7 +13,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use super::account;
+use crate::accounts::records;
 use crate::accounts::references;
 use crate::feature::{AddressKind, Cx, Feature, FeatureChange, Filter, Hooks, Spec, State, Verdict};
 use crate::machine::{Env, Out};
@@ -94,9 +94,9 @@ impl Feature for OccupantIds {
     }
 }
 
-/// The change that gives a session its generation. `credentials` is the answer to [`account::look_up`].
+/// The change that gives a session its generation. `credentials` is the answer to [`records::look_up`].
 pub(crate) fn generation(credentials: Reply) -> Option<FeatureChange> {
-    Some(FeatureChange::new::<Generation>(&account::credentials(credentials).ok()??.generation?))
+    Some(FeatureChange::new::<Generation>(&records::credentials(credentials).ok()??.generation?))
 }
 
 /// Rooms of all versions remove an `<occupant-id/>` from presence, so that element carries the generation.

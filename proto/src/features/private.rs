@@ -2,9 +2,9 @@
 
 use minidom::Element;
 
-use super::{bookmarks, is_own, store_error};
+use super::{bookmarks, is_own};
 use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
-use crate::machine::Out;
+use crate::machine::{Out, store_error};
 use crate::ns;
 use crate::session::Session;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};

@@ -5,7 +5,8 @@
 use jid::BareJid;
 use minidom::Element;
 
-use super::{account, is_own};
+use super::is_own;
+use crate::accounts::records;
 use crate::accounts::{AccountError, Operation};
 use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::form::Form;
@@ -110,8 +111,8 @@ fn change(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<(), Stanz
 /// `not-acceptable`, with the reason.
 pub fn check(password: &str, chars_min: usize) -> Result<(), StanzaError> {
     let refusal = |text: String| StanzaError::from(Condition::NotAcceptable).text(text);
-    if password.len() > account::PASSWORD_BYTES_MAX {
-        return Err(refusal(format!("A password may have {} bytes.", account::PASSWORD_BYTES_MAX)));
+    if password.len() > records::PASSWORD_BYTES_MAX {
+        return Err(refusal(format!("A password may have {} bytes.", records::PASSWORD_BYTES_MAX)));
     }
     let prepared = sasl::prepare(password)
         .map_err(|error| refusal(format!("This password cannot be used: {error}.")))?;

@@ -10,9 +10,8 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::pubsub::Nodes;
-use super::store_error;
 use crate::feature::{AddressKind, Answer, Cx, Feature, Filter, Hooks, Moment, RoomCx, Spec, State, Verdict};
-use crate::machine::{Env, Out};
+use crate::machine::{Env, Out, store_error};
 use crate::ns;
 use crate::room::affiliations::Affiliation;
 use crate::room::{Room, deliver};

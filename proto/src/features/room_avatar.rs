@@ -5,9 +5,10 @@ use minidom::Element;
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-use super::{store_error, vcard};
+use super::vcard;
 use crate::feature::{AddressKind, Answer, Feature, Hooks, RoomCx, Spec, State};
 use crate::form::{Field, FieldKind};
+use crate::machine::store_error;
 use crate::ns;
 use crate::room::Room;
 use crate::room::affiliations::Affiliation;

@@ -3,10 +3,10 @@
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
-use super::{is_own, store_error};
+use super::is_own;
 use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::form::Form;
-use crate::machine::Out;
+use crate::machine::{Out, store_error};
 use crate::ns;
 use crate::options::Domain;
 use crate::session::Session;
@@ -73,7 +73,7 @@ impl Feature for UserSearch {
 }
 
 /// Where the people of a domain are listed.
-pub(super) fn directory(domain: &str) -> Key {
+pub(crate) fn directory(domain: &str) -> Key {
     Key::new(collection::DIRECTORY, domain)
 }
 

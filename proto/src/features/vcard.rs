@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use minidom::Element;
 
-use super::{avatars, is_own, store_error, user_search, vcard4};
+use super::{avatars, is_own, user_search, vcard4};
 use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
-use crate::machine::Out;
+use crate::machine::{Out, store_error};
 use crate::ns;
 use crate::session::Session;
 use crate::stanza::{Condition, Facts, Payload, Stanza, StanzaError};

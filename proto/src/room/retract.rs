@@ -3,8 +3,7 @@
 use super::history::Past;
 use super::{Change, Room};
 use crate::archive;
-use crate::features::store_error;
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Env, Machine, Out, store_error};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Page, Query, Reply, Write};
 

@@ -1,9 +1,10 @@
 //! Delivery of stanzas to an account: the rules of RFC 6121 §8.5 as one pure function, and its use.
 
 use super::{Change, Resource, Session};
+use crate::accounts::records;
 use crate::feature::{AddressKind, Cx, Event, Filter, Verdict};
-use crate::features::{account, pubsub, reports, store_error};
-use crate::machine::{Env, Machine, Out};
+use crate::features::{pubsub, reports};
+use crate::machine::{Env, Machine, Out, store_error};
 use crate::stanza::{Condition, ErrorType, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::write_queue::{self, QueueState};
 
@@ -103,9 +104,9 @@ impl Session {
             return self.arrive(stanza, env, out);
         }
         // The account may have been created after this machine was loaded.
-        out.ask(account::look_up(&self.address), move |session, reply, env, out| match reply {
+        out.ask(records::look_up(&self.address), move |session, reply, env, out| match reply {
             Ok(reply) => {
-                if account::exists(&reply) && !session.exists {
+                if records::exists(&reply) && !session.exists {
                     session.created(reply, out);
                 }
                 session.arrive(stanza, env, out);

@@ -35,9 +35,10 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::Revocation;
+use crate::accounts::records;
 use crate::feature::{Event, FeatureChange, States};
+use crate::features::occupant_id;
 use crate::features::pubsub::Nodes;
-use crate::features::{account, occupant_id};
 use crate::machine::{Env, Machine, Out, SocketId, Timestamp};
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, collection};
@@ -266,7 +267,7 @@ impl Machine for Session {
         let key = |collection| Key::new(collection, address.as_str());
         let newest = Page { limit: 1, newest: true, ..Page::default() };
         vec![
-            account::look_up(address),
+            records::look_up(address),
             Query::Map(key(collection::ROSTER)),
             Query::Map(key(collection::REQUESTS)),
             Query::Count(key(collection::OFFLINE)),
@@ -280,7 +281,7 @@ impl Machine for Session {
         let mut replies = replies.into_iter();
         let mut next = || replies.next().unwrap_or(Reply::Done);
         let credentials = next();
-        let exists = account::exists(&credentials);
+        let exists = records::exists(&credentials);
         let (roster, requests) = (Roster::read(next()), roster::read_requests(next()));
         let offline = Offline::read(&next(), &next());
         let archived = offline::newest(&next());

@@ -3,16 +3,17 @@
 use jid::BareJid;
 
 use super::{Change, Session};
+use crate::accounts::records;
 use crate::accounts::{Revocation, references};
 use crate::feature::Cx;
-use crate::features::{account, occupant_id, pubsub, push};
+use crate::features::{occupant_id, pubsub, push};
 use crate::machine::{Effect, Env, Machine, Out};
 use crate::stanza::{PresenceType, Stanza};
 use crate::store::{Key, Query, Reply, collection};
 use crate::stream::error::{StreamCondition, StreamError};
 
 impl Session {
-    /// The account was created after this machine was loaded. `credentials` is the answer to [`account::look_up`].
+    /// The account was created after this machine was loaded. `credentials` is the answer to [`records::look_up`].
     pub(super) fn created(&mut self, credentials: Reply, out: &mut Out<Self>) {
         self.commit(Change::Exists, out);
         if let Some(change) = occupant_id::generation(credentials) {
@@ -90,8 +91,8 @@ impl Session {
                 out.route(gone.with_to(room));
             }
         });
-        // The keys of the password were removed before (`account::closing`). Those that exist now belong to a new account.
-        let mut writes: Vec<_> = account::erasure(&self.address).collect();
+        // The keys of the password were removed before (`records::closing`). Those that exist now belong to a new account.
+        let mut writes: Vec<_> = records::erasure(&self.address).collect();
         writes.extend(pubsub::unindex(&Cx::of_account(self, env, out)));
         for (contact, _) in self.roster.iter().filter(|(it, _)| references::is_local(it, env.options)) {
             writes.push(references::write(contact, &self.address, references::CONTACT, false));

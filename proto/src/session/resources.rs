@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use super::resume::is_ahead;
 use super::{Change, Managed, Session, SessionRequest, managed};
+use crate::accounts::records;
 use crate::feature::{Event, States};
 use crate::features::pubsub::Nodes;
-use crate::features::{account, store_error};
-use crate::machine::{Env, Machine, Out, SocketId, ToSocket};
+use crate::machine::{Env, Machine, Out, SocketId, ToSocket, store_error};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::Reply;
 use crate::stream::error::{StreamCondition, StreamError};
@@ -167,7 +167,7 @@ impl Session {
             };
         }
         // The client has logged in, so the account may have been created after this machine was loaded.
-        out.ask(account::look_up(&self.address), move |session, reply, env, out| match reply {
+        out.ask(records::look_up(&self.address), move |session, reply, env, out| match reply {
             Ok(reply @ Reply::Document(Some(_))) => {
                 session.created(reply, out);
                 session.bind(socket, wish, env, out);

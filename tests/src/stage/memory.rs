@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Instant;
 
+use muster_proto::accounts::records;
 use muster_proto::feature::Features;
-use muster_proto::features::account;
 use muster_proto::machine::{Env, ToSocket};
 use muster_proto::options::{Domain, Inviters, Limits, Options};
 use muster_proto::sasl::{Credentials, tokens};
@@ -160,7 +160,7 @@ impl Machines {
                 panic!("there are no streams between servers in memory")
             }
             Effect::Lookup(account) => {
-                let answer = self.world.store.ask(&account::look_up(&account)).and_then(account::credentials);
+                let answer = self.world.store.ask(&records::look_up(&account)).and_then(records::credentials);
                 self.feed(number, Input::Credentials(answer));
             }
             Effect::FindTokens { account, client } => {

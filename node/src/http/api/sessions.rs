@@ -6,8 +6,8 @@ use actix_web::web::{Data, Json, ReqData};
 use actix_web::{HttpRequest, HttpResponse};
 use jid::BareJid;
 use muster_actors::now;
+use muster_proto::accounts::records;
 use muster_proto::authorization::Target;
-use muster_proto::features::account;
 use muster_proto::sasl;
 use serde::Deserialize;
 use serde_json::json;
@@ -70,8 +70,8 @@ pub(super) async fn log_in(
         Refused::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
     })?;
     tokio::time::sleep(wait).await;
-    let credentials = system.storage().query(account::look_up(&account)).await?;
-    let stored = account::credentials(credentials.clone())?;
+    let credentials = system.storage().query(records::look_up(&account)).await?;
+    let stored = records::credentials(credentials.clone())?;
     let (keys, iterations) = (stored.clone(), system.iterations());
     let check = move || sasl::is_password(&password, keys.as_ref(), iterations);
     let is_right = tokio::task::spawn_blocking(check).await.unwrap_or(false);

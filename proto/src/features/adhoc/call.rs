@@ -6,9 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::bad;
 use crate::feature::{Cx, State};
-use crate::features::store_error;
 use crate::form::Form;
-use crate::machine::{Env, Out, Timestamp};
+use crate::machine::{Env, Out, Timestamp, store_error};
 use crate::ns;
 use crate::sasl::Hash;
 use crate::session::Session;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::BareJid;
-use crate::features::account::closing;
+use crate::accounts::records::closing;
 use crate::session::{Input, Order};
 use crate::store::collection;
 use crate::stream::error::StreamCondition;

@@ -5,7 +5,7 @@
 
 use jid::BareJid;
 
-use super::{notices, user_search};
+use crate::features::{notices, user_search};
 use crate::sasl::Credentials;
 use crate::sasl::upgrade::NewKeys;
 use crate::session::offline::waiting;
