@@ -11,6 +11,7 @@ mod samples;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
+use data_encoding::HEXLOWER;
 use muster_cluster::{Message, bench};
 use muster_proto::machine::ToSocket;
 use muster_proto::room::{self, Room};
@@ -36,7 +37,7 @@ fn records(version: u8) -> String {
     for message in samples::all() {
         // A record that is newer than the version cannot be encoded in it.
         if let Some(payload) = NodeMessage::with_version(version, || bench::payload(&message)) {
-            let hex: String = payload.iter().map(|byte| format!("{byte:02x}")).collect();
+            let hex = HEXLOWER.encode(&payload);
             writeln!(text, "{} {hex}", name(&message)).unwrap();
         }
     }
@@ -116,8 +117,7 @@ fn records_on_file_are_read() {
     for (version, text) in on_file() {
         for line in text.lines().filter(|line| !line.contains(": ")) {
             let hex = line.rsplit(' ').next().unwrap();
-            let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-            let payload: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+            let payload = HEXLOWER.decode(hex.as_bytes()).unwrap();
             let again = NodeMessage::with_version(version, || {
                 bench::take::<NodeMessage>(&payload).and_then(|message| bench::payload(&message))
             });

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use data_encoding::HEXLOWER;
 use jid::Jid;
 use openssl::error::ErrorStack;
 use openssl::hash::{DigestBytes, Hasher, MessageDigest};
@@ -23,8 +24,7 @@ impl fmt::Display for Redacted<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(secret) = self.secret else { return out.write_str(self.jid.as_str()) };
         let Ok(hash) = hash(secret, self.jid.to_bare().as_str()) else { return out.write_str("(hidden)") };
-        out.write_str("#")?;
-        hash.iter().take(HASH_BYTES).try_for_each(|byte| write!(out, "{byte:02x}"))
+        write!(out, "#{}", HEXLOWER.encode_display(&hash[..HASH_BYTES]))
     }
 }
 

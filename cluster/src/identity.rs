@@ -1,6 +1,7 @@
 //! The identity of the cluster or stand-alone node that uses a store, and the rule that excludes other nodes. This
 //! module is pure.
 
+use data_encoding::HEXLOWER;
 use openssl::sha::sha256;
 use serde::{Deserialize, Serialize};
 
@@ -67,7 +68,7 @@ impl Identity {
             return Identity::StandAlone { lock: held.map(|lock| lock.id.clone()) };
         };
         let hash = sha256(&[b"muster fingerprint ", &network.gossip_key.0[..]].concat());
-        let key_fingerprint = hash[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        let key_fingerprint = HEXLOWER.encode(&hash[..8]);
         Identity::Cluster { name: network.cluster_id.clone(), key_fingerprint }
     }
 

@@ -5,12 +5,15 @@
 
 use std::fmt::{self, Display, Formatter};
 
+use data_encoding::HEXLOWER;
 use jid::BareJid;
+use percent_encoding::{AsciiSet, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::Timestamp;
 use crate::options::Domain;
 use crate::store::{Key, Write, collection};
+use crate::uri;
 
 /// Milliseconds for which an invitation can be used.
 pub const LIFETIME: u64 = 7 * 24 * 60 * 60 * 1_000;
@@ -61,26 +64,18 @@ pub struct Reservation {
     pub expires: Timestamp,
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 impl Token {
     /// A new token. `random` must come from a cryptographic generator.
     pub fn new(owner: BareJid, random: [u8; ID_DIGITS / 2]) -> Self {
-        Self { owner, id: hex(&random) }
+        Self { owner, id: HEXLOWER.encode(&random) }
     }
 
     /// Reads the token of an invitation to this domain. `None` if it cannot be one.
     pub fn parse(text: &str, domain: &str) -> Option<Self> {
         let text = text.trim().to_ascii_lowercase();
         let (id, name) = text.split_at_checked(ID_DIGITS)?;
-        if !text.bytes().all(|byte| byte.is_ascii_hexdigit()) || name.len() % 2 != 0 {
-            return None;
-        }
-        let byte = |at| u8::from_str_radix(&name[at..at + 2], 16).ok();
-        let name = (0..name.len()).step_by(2).map(byte).collect::<Option<Vec<_>>>()?;
-        let name = String::from_utf8(name).ok()?;
+        HEXLOWER.decode(id.as_bytes()).ok()?;
+        let name = String::from_utf8(HEXLOWER.decode(name.as_bytes()).ok()?).ok()?;
         let owner = if name.is_empty() { BareJid::new(domain) } else { BareJid::of(&name, domain) };
         Some(Self { owner: owner.ok()?, id: id.to_owned() })
     }
@@ -111,7 +106,7 @@ impl Token {
 impl Display for Token {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let name = self.owner.node().map(|name| name.as_str()).unwrap_or_default();
-        write!(f, "{}{}", self.id, hex(name.as_bytes()))
+        write!(f, "{}{}", self.id, HEXLOWER.encode(name.as_bytes()))
     }
 }
 
@@ -184,13 +179,8 @@ pub fn reservations(domain: &str) -> Key {
 
 /// An address as it stands in a URI (RFC 5122 §2.2).
 fn escaped(address: &str) -> String {
-    let escape = |byte: u8| match byte {
-        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b'@' => {
-            char::from(byte).to_string()
-        }
-        _ => format!("%{byte:02X}"),
-    };
-    address.bytes().map(escape).collect()
+    const ENCODED: &AsciiSet = &uri::ENCODED.remove(b'@');
+    utf8_percent_encode(address, ENCODED).to_string()
 }
 
 #[cfg(test)]

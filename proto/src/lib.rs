@@ -28,6 +28,7 @@ pub mod stream;
 pub mod testing;
 pub mod token_bucket;
 pub mod upload;
+pub mod uri;
 pub mod write_queue;
 
 pub use jid::{BareJid, FullJid, Jid};

@@ -183,10 +183,7 @@ mod tests {
     #[test]
     fn what_was_compressed_once_can_be_read_for_ever() {
         let stored = "01b95f429928b52ffd20ac0d0200f8726f6d656f40786a756c69657440782f62616c636f6e7957686572616f753f0b00302b8095650078734316770e70501e99d0451bc490076ce116d3bee68a5c40";
-        let stored: Vec<_> = (0..stored.len())
-            .step_by(2)
-            .map(|at| u8::from_str_radix(&stored[at..at + 2], 16).unwrap())
-            .collect();
+        let stored = data_encoding::HEXLOWER.decode(stored.as_bytes()).unwrap();
         assert_eq!(expand(&stored).unwrap(), XML);
         assert!(expand(&stored[..20]).is_err());
     }

@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use data_encoding::HEXLOWER;
 use memchr::memchr;
 use muster_xml::framer::{Frame, Framer};
 use openssl::sha::sha1;
@@ -41,8 +42,7 @@ impl Relay {
         let mut frames = read(&mut stream, &mut framer)?;
         let id =
             frames.first().and_then(|header| attribute(header, "id")).context("a stream without an id")?;
-        let proof: String =
-            sha1(format!("{id}{secret}").as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect();
+        let proof = HEXLOWER.encode(&sha1(format!("{id}{secret}").as_bytes()));
         write!(stream, "<handshake>{proof}</handshake>")?;
         while !frames.iter().any(|frame| frame.starts_with(b"<handshake")) {
             frames = read(&mut stream, &mut framer)?;

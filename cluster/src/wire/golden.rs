@@ -3,6 +3,8 @@
 
 use std::fmt::Write;
 
+use data_encoding::HEXLOWER;
+
 use super::codec;
 use super::{Control, Hello, Refusal, Welcome};
 use crate::{Incarnation, Member, NodeId, Roles, State, View};
@@ -73,7 +75,7 @@ pub(super) fn all() -> Vec<(&'static str, Vec<u8>)> {
 fn the_bytes_of_every_frame_are_those_on_file() {
     let mut now = String::new();
     for (name, bytes) in all() {
-        let hex = bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
+        let hex = HEXLOWER.encode(&bytes);
         writeln!(now, "{name} {hex}").unwrap();
     }
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/src/wire/golden/frames.txt");

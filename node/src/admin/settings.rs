@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -49,7 +50,7 @@ pub(crate) fn fingerprint(config: &Config) -> String {
     };
     let common = config.settings.iter().filter(is_common).map(|setting| (&setting.key, &setting.value));
     let hash = openssl::sha::sha256(json!(common.collect::<Vec<_>>()).to_string().as_bytes());
-    hash[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&hash[..8])
 }
 
 /// Joins equal values. The settings stay in the order of the first node.

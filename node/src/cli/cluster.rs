@@ -4,9 +4,10 @@ use std::path::Path;
 
 use clap::Subcommand;
 use muster_cluster::admission;
+use muster_proto::uri;
 use serde_json::Value;
 
-use super::remote::{Remote, escaped};
+use super::remote::Remote;
 use super::serve::is_store_missing;
 use super::user::with_store;
 use super::{ConfigFile, Failure, refused, shell};
@@ -78,7 +79,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Recover { copy, file } => recover(&file, copy)?,
         Command::Ring { jid, file } => {
-            let path = format!("/ring?jid={}", escaped(&jid));
+            let path = format!("/ring?jid={}", uri::encode(&jid));
             let ring = Remote::must_find(&file)?.get(&path)?.done()?;
             say!("address     {}", text(&ring["jid"]));
             say!("slot        {}", text(&ring["slot"]));
@@ -97,7 +98,7 @@ pub(super) fn run_node(command: NodeCommand) -> Result<(), Failure> {
             say!("drained: the node is empty and can be stopped");
         }
         NodeCommand::Remove { node, file } => {
-            Remote::must_find(&file)?.delete(&format!("/nodes/{}", escaped(&node)))?.done()?;
+            Remote::must_find(&file)?.delete(&format!("/nodes/{}", uri::encode(&node)))?.done()?;
             say!("{node} was removed from the cluster");
         }
     }

@@ -148,21 +148,3 @@ impl Answer {
         }
     }
 }
-
-/// A value as part of a URL's query.
-pub(super) fn escaped(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    text.bytes()
-        .map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-        .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_query_carries_any_address() {
-        assert_eq!(escaped("a+b@c.d/e f"), "a%2Bb%40c.d%2Fe%20f");
-    }
-}

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use clap::Subcommand;
 use muster_actors::AccountHost;
 use muster_actors::storage::{self, Storage};
+use muster_proto::uri;
 use serde_json::json;
 
 use super::password::PasswordSource;
-use super::remote::{Remote, escaped};
+use super::remote::Remote;
 use super::{ConfigFile, Failure, refused};
 use crate::admin::invitations::{self, Links, NewInvitation};
 use crate::admin::users::{self, UserError, Users};
@@ -99,7 +100,7 @@ fn add(config: &Config, jid: &str, password: String) -> Result<(), Failure> {
 
 fn remove(config: &Config, jid: &str) -> Result<(), Failure> {
     match Remote::find(config)? {
-        Some(node) => drop(node.delete(&format!("/accounts/{}", escaped(jid)))?.done()?),
+        Some(node) => drop(node.delete(&format!("/accounts/{}", uri::encode(jid)))?.done()?),
         None => drop(in_store(config, async |users| users.remove(jid).await)?),
     }
     say!("{jid}: removed");
@@ -110,7 +111,7 @@ fn set_password(config: &Config, jid: &str, password: String) -> Result<(), Fail
     match Remote::find(config)? {
         Some(node) => {
             let change = json!({ "password": password });
-            drop(node.patch(&format!("/accounts/{}", escaped(jid)), &change)?.done()?);
+            drop(node.patch(&format!("/accounts/{}", uri::encode(jid)), &change)?.done()?);
         }
         None => drop(in_store(config, async |users| users.set_password(jid, &password).await)?),
     }
@@ -146,7 +147,7 @@ fn list(config: &Config) -> Result<(), Failure> {
 fn all_of(node: &Remote) -> Result<Vec<String>, Failure> {
     let (mut all, mut after) = (Vec::new(), String::new());
     loop {
-        let page = node.get(&format!("/accounts?limit=1000&after={}", escaped(&after)))?.done()?;
+        let page = node.get(&format!("/accounts?limit=1000&after={}", uri::encode(&after)))?.done()?;
         let accounts = page["accounts"].as_array().into_iter().flatten();
         all.extend(accounts.filter_map(|account| Some(account["jid"].as_str()?.to_owned())));
         match page["next"].as_str() {

@@ -6,6 +6,7 @@ use jid::BareJid;
 use muster_proto::features::contact_addresses::PURPOSES;
 use muster_proto::options::{self, Inviters, RoomCreators};
 use serde::{Deserialize, Serialize};
+use url::Url;
 
 use super::fault::Faults;
 use super::sections::Sections;
@@ -142,7 +143,7 @@ fn admins(domain: &Domain, path: &str, faults: &mut Faults) -> Vec<BareJid> {
 }
 
 fn web_url(domain: &Domain, path: &str, faults: &mut Faults) {
-    let is_url = ["https://", "http://"].iter().any(|start| domain.web_url.starts_with(start));
+    let is_url = Url::parse(&domain.web_url).is_ok_and(|url| matches!(url.scheme(), "https" | "http"));
     if !domain.web_url.is_empty() && !is_url {
         let what = format!("{:?} is not the address of a web site", domain.web_url);
         faults.at(&format!("{path}.web_url"), what, "for example \"https://chat.example.org\"");

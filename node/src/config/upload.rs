@@ -69,20 +69,19 @@ impl Default for Upload {
 impl Upload {
     /// The options for slots. The secrets are read later.
     pub(super) fn options(&self) -> Option<upload::Upload> {
-        let url = |url: &Option<String>| url.clone().unwrap_or_default().trim_end_matches('/').to_owned();
-        let bucket = Bucket {
-            url: url(&self.bucket_url),
+        let bucket = self.bucket_url.as_deref().and_then(|url| url.parse().ok()).map(|url| Bucket {
+            url,
             region: self.region.clone(),
             access_key: self.access_key.clone().unwrap_or_default(),
             secret_key: String::new(),
-        };
+        });
         (self.store != Store::Off).then(|| upload::Upload {
-            url: url(&self.url),
+            url: self.url.as_deref().unwrap_or_default().trim_end_matches('/').to_owned(),
             secret: [0; 32],
             file_bytes_max: self.file_bytes_max,
             account_bytes_max: self.account_bytes_max,
             days_max: self.days_max,
-            bucket: (self.store == Store::S3).then_some(bucket),
+            bucket: bucket.filter(|_| self.store == Store::S3),
         })
     }
 }

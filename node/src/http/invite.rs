@@ -9,6 +9,7 @@ use muster_actors::System;
 use muster_proto::features::register;
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::stream::Newcomer;
+use muster_proto::uri;
 use serde::Deserialize;
 
 use super::page::{escaped, html};
@@ -137,7 +138,7 @@ pub(super) async fn register(
 
 fn welcome(account: &BareJid) -> HttpResponse {
     let shown = escaped(account.as_str());
-    let address: String = account.as_str().bytes().map(|byte| format!("%{byte:02X}")).collect();
+    let address = uri::encode(account.as_str());
     html(
         "Welcome",
         &format!(

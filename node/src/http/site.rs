@@ -8,6 +8,7 @@ use actix_web::http::header::{HOST, HeaderMap, HeaderName, ORIGIN};
 use muster_actors::ClientListener;
 use muster_proto::options::Limits;
 use serde_json::json;
+use url::{Position, Url};
 
 use super::bosh;
 use crate::config::{Config, Listener, ListenerTls, Service};
@@ -85,11 +86,10 @@ impl Site {
     pub(super) fn admits_page(&self, head: &RequestHead) -> bool {
         let Some(origin) = head.headers().get(ORIGIN) else { return true };
         let origin = origin.to_str().unwrap_or_default().to_lowercase();
-        let authority = origin.split_once("://").map(|(_, authority)| authority);
         self.origins.iter().any(|admitted| admitted == "*" || *admitted == origin)
-            || authority.is_some_and(|authority| {
+            || Url::parse(&origin).is_ok_and(|url| {
                 // The nodes of one machine have different ports.
-                let page = name(Some(authority));
+                let page = name(Some(&url[Position::BeforeUsername..Position::AfterPort]));
                 page.is_some() && page == name(host(head))
                     || page.is_some_and(|page| self.names.contains(&page))
             })
@@ -98,9 +98,9 @@ impl Site {
 
 /// The web site that a WebSocket belongs to: `https://b.example.org` for `wss://b.example.org/xmpp-websocket`.
 fn origin(websocket: &str) -> Option<String> {
-    let (scheme, rest) = websocket.split_once("://")?;
-    let scheme = if scheme == "wss" { "https" } else { "http" };
-    Some(format!("{scheme}://{}", rest.split('/').next()?))
+    let mut url = Url::parse(websocket).ok()?;
+    url.set_scheme(if url.scheme() == "wss" { "https" } else { "http" }).ok()?;
+    Some(url.origin().ascii_serialization())
 }
 
 /// The settings of the chat page: domains, their rooms, registration, and other nodes.
@@ -139,4 +139,14 @@ pub(super) fn name(host: Option<&str>) -> Option<String> {
     };
     let name = name.strip_suffix('.').unwrap_or(name);
     (!name.is_empty()).then(|| name.to_lowercase())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_websocket_belongs_to_the_site_of_its_host_and_port() {
+        let origin = |websocket| super::origin(websocket).unwrap();
+        assert_eq!(origin("wss://b.example.org/xmpp-websocket"), "https://b.example.org");
+        assert_eq!(origin("ws://[::1]:5280/xmpp-websocket"), "http://[::1]:5280");
+    }
 }

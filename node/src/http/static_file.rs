@@ -4,6 +4,7 @@ use actix_web::http::header::{
     CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, IF_NONE_MATCH,
 };
 use actix_web::{HttpRequest, HttpResponse};
+use data_encoding::HEXLOWER;
 
 use super::site::text;
 
@@ -15,7 +16,7 @@ pub(super) fn answer(
     is_compressed: bool,
     policy: &str,
 ) -> HttpResponse {
-    let tag: String = openssl::sha::sha1(bytes).iter().map(|byte| format!("{byte:02x}")).collect();
+    let tag = HEXLOWER.encode(&openssl::sha::sha1(bytes));
     let tag = format!("\"{tag}\"");
     if text(request.headers(), IF_NONE_MATCH) == Some(tag.as_str()) {
         // The browser applies these headers to its cached copy (RFC 9111 §4.3.4).

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
+use data_encoding::HEXLOWER;
 use muster_cluster::ProcessLock;
 
 use crate::config::Config;
@@ -72,7 +73,7 @@ fn lock_id(config: &Config) -> Option<String> {
 fn write_random(path: &Path) -> io::Result<String> {
     let mut bytes = [0; 32];
     openssl::rand::rand_priv_bytes(&mut bytes)?;
-    let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let text = HEXLOWER.encode(&bytes);
     // The file is written under another name and renamed, so that neither a reader nor a restart finds half of it.
     let fresh = path.with_extension("new");
     let _ = std::fs::remove_file(&fresh);

@@ -1,6 +1,5 @@
 //! Certificates for clients: read from files, told clearly when they are wrong or will soon be.
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -17,6 +16,7 @@ use openssl::ssl::{
 use openssl::stack::Stack;
 use openssl::x509::store::X509StoreBuilder;
 use openssl::x509::{X509, X509PurposeId};
+use url::Url;
 
 use crate::config::{Config, Kind, SecretError, Tls, TlsVersion, read_secret};
 
@@ -218,7 +218,8 @@ pub fn concerns(config: &Config) -> Vec<String> {
         .filter_map(|name| name.dnsname().map(str::to_lowercase))
         .collect();
     let domains = config.options.domains.iter().map(|domain| domain.name.as_str());
-    for name in domains.chain(upload_host(config)) {
+    let upload_host = upload_host(config);
+    for name in domains.chain(upload_host.as_deref()) {
         if !names.iter().any(|known| covers(known, &jid::dns_name(name))) {
             concerns.push(format!(
                 "the certificate in {file} does not name {name}: clients refuse it; create one with that subjectAltName"
@@ -229,10 +230,10 @@ pub fn concerns(config: &Config) -> Vec<String> {
 }
 
 /// The host of the addresses of files, if this node serves them.
-fn upload_host(config: &Config) -> Option<&str> {
+fn upload_host(config: &Config) -> Option<String> {
     config.listeners(Kind::Upload).next()?;
-    let host = config.upload.url.as_deref()?.strip_prefix("https://")?.split(['/', ':']).next();
-    host.filter(|host| !host.is_empty() && host.parse::<IpAddr>().is_err())
+    let url = Url::parse(config.upload.url.as_deref()?).ok().filter(|url| url.scheme() == "https")?;
+    url.domain().map(str::to_owned)
 }
 
 /// When a certificate expires.

@@ -2,6 +2,7 @@
 //! picture. The server inserts it into a requested vCard, and its hash into presence (XEP-0398).
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use data_encoding::HEXLOWER;
 use minidom::Element;
 use sha1::{Digest, Sha1};
 
@@ -134,7 +135,7 @@ pub fn publish_from(vcard: &Element, session: &mut Session, env: &Env<'_>, out: 
     let text = |name| photo.get_child(name, ns::VCARD).map(Element::text);
     let base64: String = text("BINVAL").unwrap_or_default().split_ascii_whitespace().collect();
     let Ok(picture) = STANDARD.decode(&base64) else { return };
-    let id: String = Sha1::digest(&picture).iter().map(|byte| format!("{byte:02x}")).collect();
+    let id = HEXLOWER.encode(&Sha1::digest(&picture));
     let before = current(session).map(|avatar| avatar.id);
     if picture.is_empty() && (before.is_none() || text("EXTVAL").is_some()) || before.as_ref() == Some(&id) {
         return;

@@ -4,6 +4,7 @@
 //! draft-uberti-behave-turn-rest-00).
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use data_encoding::HEXLOWER;
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
@@ -109,7 +110,7 @@ fn service(server: &CallServer, calls: &CallServers, session: &Session, env: &En
     let until = env.now.0 / 1_000 + calls.credential_seconds;
     // The relay can tell its users apart, and does not learn who they are.
     let user = Hash::Sha256.hmac(secret, session.address.as_str().as_bytes());
-    let user: String = user.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+    let user = HEXLOWER.encode(&user[..8]);
     let name = format!("{until}:{user}");
     service
         .with("restricted", "1")

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use data_encoding::HEXLOWER;
 use jid::BareJid;
 use minidom::Element;
 use serde::{Deserialize, Serialize};
@@ -167,7 +168,7 @@ pub(crate) fn unindex(room: &Room) -> impl Iterator<Item = Write> {
 pub fn details(room: &Room) -> Option<Field> {
     let wardrobe = room.features.get::<Wardrobe>()?;
     let list = serde_json::to_vec(&wardrobe.hats).unwrap_or_default();
-    let hash: String = Sha1::digest(list).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = HEXLOWER.encode(&Sha1::digest(list));
     Some(Field::text("hats#hash").label("Hats hash").value(hash))
 }
 

@@ -1,6 +1,7 @@
 //! MUC Avatars (XEP-0486): an owner gives a room a vCard with a picture, and disco#info has the hash of the picture.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use data_encoding::HEXLOWER;
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
@@ -111,7 +112,7 @@ fn hashes(vcard: &Element) -> Result<Hashes, StanzaError> {
         let base64 = photo.get_child("BINVAL", ns::VCARD).map(Element::text).unwrap_or_default();
         let picture = STANDARD.decode(base64.split_ascii_whitespace().collect::<String>());
         let picture = picture.map_err(|_| Condition::BadRequest.text("The picture is not valid base64."))?;
-        let hash = || Sha1::digest(&picture).iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let hash = || HEXLOWER.encode(&Sha1::digest(&picture));
         Ok((!picture.is_empty()).then(hash))
     };
     let hashes = photos.iter().map(hash).collect::<Result<Vec<_>, StanzaError>>()?;

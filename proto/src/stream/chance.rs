@@ -1,5 +1,7 @@
 //! Unpredictable ids and nonces from one secret.
 
+use data_encoding::HEXLOWER;
+
 use crate::machine::Env;
 use crate::sasl::Hash;
 
@@ -21,6 +23,6 @@ impl Chance {
         self.count += 1;
         let what = [u64::from(self.count), env.now.0, env.random].map(u64::to_be_bytes).concat();
         let bytes = Hash::Sha256.hmac(&self.seed, &what);
-        bytes[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+        HEXLOWER.encode(&bytes[..16])
     }
 }

@@ -2,8 +2,8 @@
 //! address there.
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
 
+use data_encoding::HEXLOWER;
 use jid::{BareJid, FullJid};
 use memchr::memmem;
 use sha1::{Digest, Sha1};
@@ -152,8 +152,5 @@ pub(super) fn refused(error: StanzaError) -> StreamError {
 
 pub(super) fn handshake(id: &str, secret: &[u8]) -> String {
     let digest = Sha1::new().chain_update(id).chain_update(secret).finalize();
-    digest.iter().fold(String::with_capacity(40), |mut hex, byte| {
-        let _ = write!(hex, "{byte:02x}");
-        hex
-    })
+    HEXLOWER.encode(&digest)
 }

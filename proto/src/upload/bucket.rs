@@ -5,10 +5,14 @@
 
 use std::fmt::Write as _;
 
-use super::{Place, Wanted, encode};
+use data_encoding::HEXLOWER;
+use url::{Position, Url};
+
+use super::{Place, Wanted};
 use crate::datetime;
 use crate::machine::Timestamp;
 use crate::sasl::Hash;
+use crate::uri::encode;
 
 /// Seconds that a signed URL for a download is valid.
 const DOWNLOAD_SECONDS: u64 = 3_600;
@@ -16,8 +20,8 @@ const DOWNLOAD_SECONDS: u64 = 3_600;
 /// The address of the bucket, and its access key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Bucket {
-    /// Its address without a slash at the end, such as `https://files.s3.eu-central-1.amazonaws.com`.
-    pub url: String,
+    /// Its address, such as `https://files.s3.eu-central-1.amazonaws.com`.
+    pub url: Url,
     /// Its region.
     pub region: String,
     /// The id of the access key.
@@ -28,7 +32,7 @@ pub struct Bucket {
 
 impl std::fmt::Debug for Bucket {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Bucket").field("url", &self.url).finish_non_exhaustive()
+        formatter.debug_struct("Bucket").field("url", &self.url.as_str()).finish_non_exhaustive()
     }
 }
 
@@ -82,7 +86,8 @@ impl Bucket {
         let stamp = datetime::stamp(now).replace(['-', ':'], "");
         let (date, time) = (&stamp[..8], format!("{}Z", &stamp[..15]));
         let scope = format!("{date}/{}/s3/aws4_request", self.region);
-        let (host, folder) = self.host_and_folder();
+        let (host, folder) =
+            (&self.url[Position::BeforeHost..Position::AfterPort], self.url.path().trim_end_matches('/'));
         let mut names: Vec<_> = permit.headers.iter().map(|(name, _)| *name).collect();
         names.push("host");
         let names = names.join(";");
@@ -102,25 +107,21 @@ impl Bucket {
             let _ = writeln!(request, "{name}:{}", value.trim());
         }
         let _ = write!(request, "host:{host}\n\n{names}\nUNSIGNED-PAYLOAD");
-        let text =
-            format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", hex(&Hash::Sha256.digest(request.as_bytes())));
+        let text = format!(
+            "AWS4-HMAC-SHA256\n{time}\n{scope}\n{}",
+            HEXLOWER.encode(&Hash::Sha256.digest(request.as_bytes()))
+        );
         let mut key = format!("AWS4{}", self.secret_key).into_bytes();
         for part in [date, &self.region, "s3", "aws4_request"] {
             key = Hash::Sha256.hmac(&key, part.as_bytes());
         }
-        let signature = hex(&Hash::Sha256.hmac(&key, text.as_bytes()));
-        format!("{}/{}?{query}&X-Amz-Signature={signature}", self.url, permit.path)
+        let signature = HEXLOWER.encode(&Hash::Sha256.hmac(&key, text.as_bytes()));
+        format!(
+            "{}/{}?{query}&X-Amz-Signature={signature}",
+            self.url.as_str().trim_end_matches('/'),
+            permit.path
+        )
     }
-
-    /// The host of its address, with a port if it has one, and the path.
-    fn host_and_folder(&self) -> (&str, &str) {
-        let rest = self.url.split_once("://").map_or(self.url.as_str(), |(_, rest)| rest);
-        rest.split_at(rest.find('/').unwrap_or(rest.len()))
-    }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]
@@ -130,7 +131,7 @@ mod tests {
     #[test]
     fn a_url_of_a_bucket_is_signed_as_the_reference_of_amazon_shows() {
         let bucket = Bucket {
-            url: "https://examplebucket.s3.amazonaws.com".into(),
+            url: "https://examplebucket.s3.amazonaws.com".parse().unwrap(),
             region: "us-east-1".into(),
             access_key: "AKIAIOSFODNN7EXAMPLE".into(),
             secret_key: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".into(),

@@ -94,7 +94,7 @@ fn an_address_that_no_slot_has_names_no_file() {
 #[test]
 fn an_upload_to_a_bucket_is_bound_to_its_length_and_type() {
     let bucket = Bucket {
-        url: "https://s3.capulet.lit/files".into(),
+        url: "https://s3.capulet.lit/files".parse().unwrap(),
         region: "garage".into(),
         access_key: "id".into(),
         secret_key: "secret".into(),

@@ -1,10 +1,13 @@
 //! The accounts of a development cluster: random passwords, kept in a file, made through the first node.
 
+use data_encoding::HEXLOWER;
+use muster_proto::uri;
+
 use super::folder::write_secret;
 use super::plan::Plan;
 use super::{Failure, refused};
 use crate::admin::users;
-use crate::cli::remote::{Answer, Remote, escaped};
+use crate::cli::remote::{Answer, Remote};
 use crate::http::api::NewAccount;
 
 const NAMES: [&str; 3] = ["romeo", "juliet", "admin"];
@@ -39,7 +42,7 @@ pub(super) async fn create(plan: &Plan) -> Result<Vec<(String, String)>, Failure
             // The account exists. If its password was generated just now, nobody knows the one in the store.
             Answer::Not(409, _) if fresh.contains(jid) => {
                 let change = serde_json::json!({ "password": password });
-                drop(node.patch(&format!("/accounts/{}", escaped(jid)), &change)?.done()?);
+                drop(node.patch(&format!("/accounts/{}", uri::encode(jid)), &change)?.done()?);
             }
             Answer::Not(409, _) => {}
             Answer::Not(_, why) => return Err(refused(format!("{jid} could not be created: {why}"))),
@@ -51,5 +54,5 @@ pub(super) async fn create(plan: &Plan) -> Result<Vec<(String, String)>, Failure
 
 /// 96 random bits that a person can type.
 fn password() -> String {
-    rand::random::<[u8; 12]>().iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&rand::random::<[u8; 12]>())
 }

@@ -6,6 +6,8 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use data_encoding::HEXLOWER;
+
 use super::plan::{NodePlan, Plan};
 use super::{Failure, certificates, components, refused};
 
@@ -26,7 +28,7 @@ pub(super) fn lay_out(plan: &Plan) -> Result<(), Failure> {
 
 /// 256 random bits.
 pub(super) fn random_hex() -> String {
-    rand::random::<[u8; 32]>().iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&rand::random::<[u8; 32]>())
 }
 
 /// A free port on loopback. Another program can take it before it is used.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use actix_web::web::{Data, Json, ReqData};
 use actix_web::{HttpRequest, HttpResponse};
+use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use muster_proto::authorization::Target;
 use muster_proto::ns;
@@ -81,7 +82,7 @@ pub(super) async fn send(
     // A repeated message has the same id, so that clients can recognise it, too.
     let id =
         sha256(key.as_deref().map_or_else(|| rand::random::<[u8; 16]>().to_vec(), Into::into).as_slice());
-    let id: String = id[..12].iter().map(|byte| format!("{byte:02x}")).collect();
+    let id = HEXLOWER.encode(&id[..12]);
     let answer = |is_repeated: bool| HttpResponse::Ok().json(json!({ "id": id, "repeated": is_repeated }));
     if key.as_ref().is_some_and(|key| shared.sent.knows(key)) {
         return Ok(answer(true));

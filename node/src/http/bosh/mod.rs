@@ -19,6 +19,7 @@ use actix_web::http::header::{
 };
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
+use data_encoding::HEXLOWER;
 use muster_actors::Wire;
 use muster_cluster::simulation::Pipe;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
@@ -109,7 +110,7 @@ fn open(
     let (admission, _) = system.admit(peer, &site.listener).ok_or("policy-violation")?;
     let mut id = [0; 16];
     openssl::rand::rand_bytes(&mut id).map_err(|_| "internal-server-error")?;
-    let id: String = id.iter().map(|byte| format!("{byte:02x}")).collect();
+    let id = HEXLOWER.encode(&id);
     let session = Session::new(id.clone(), body).ok_or("bad-request")?;
     let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
     let alive = Arc::new(());

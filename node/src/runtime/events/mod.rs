@@ -10,6 +10,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use data_encoding::HEXLOWER;
 use jid::Jid;
 use metrics::{Unit, describe_counter};
 use muster_actors::storage::Batch;
@@ -74,7 +75,7 @@ impl Event {
     /// The same each time that the event is sent to this receiver: 32 hexadecimal digits.
     fn id(&self, receiver: &str) -> String {
         let hash = sha256(format!("{receiver}-{}", self.field).as_bytes());
-        hash[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+        HEXLOWER.encode(&hash[..16])
     }
 }
 

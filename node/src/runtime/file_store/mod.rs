@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn a_bucket_gets_a_signed_request_and_its_refusal_is_an_error() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
+        let url = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
         let server = std::thread::spawn(move || {
             [204, 403].map(|status| {
                 let (mut tcp, _) = listener.accept().unwrap();

@@ -1,5 +1,6 @@
 //! An execution of a command: its requester, its session id, and the possible answers.
 
+use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use minidom::Element;
 use serde::{Deserialize, Serialize};
@@ -171,7 +172,7 @@ fn session_id(env: &Env<'_>, iq: &Stanza) -> String {
     let from = iq.from.as_ref().map(Jid::as_str).unwrap_or_default();
     let what = format!("ad-hoc session {} {} {from}", env.random, env.now.0);
     let digest = Hash::Sha256.hmac(&env.options.sasl_secret, what.as_bytes());
-    digest[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&digest[..16])
 }
 
 /// The command of this session is over: its id cannot be used again.

@@ -6,6 +6,7 @@
 mod inbound;
 mod outbound;
 
+use data_encoding::HEXLOWER;
 use jid::{BareJid, FullJid, dns_name};
 use minidom::Element;
 
@@ -260,9 +261,8 @@ fn covers(pattern: &str, name: &str) -> bool {
 
 /// The key by which `from` proves to `to` that it has opened the stream `id` (XEP-0185). Every node makes the same.
 pub(super) fn key(options: &Options, to: &str, from: &str, id: &str) -> String {
-    let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let secret = hex(Hash::Sha256.hmac(&options.sasl_secret, b"dialback"));
-    hex(Hash::Sha256.hmac(secret.as_bytes(), format!("{to} {from} {id}").as_bytes()))
+    let secret = HEXLOWER.encode(&Hash::Sha256.hmac(&options.sasl_secret, b"dialback"));
+    HEXLOWER.encode(&Hash::Sha256.hmac(secret.as_bytes(), format!("{to} {from} {id}").as_bytes()))
 }
 
 /// A domain in an attribute.
