@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use jid::{BareJid, FullJid};
 use muster_cluster::bench;
-use muster_proto::feature::States;
+use muster_proto::hooks::States;
 use muster_proto::machine::{Machine, SocketId, Timestamp};
 use muster_proto::room::affiliations::{Affiliation, Role};
 use muster_proto::room::occupants::{Occupant, Seat};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use jid::{BareJid, Jid};
 use muster_cluster::{Cluster, Member, Role, Slot, Table, simulation};
-use muster_proto::feature::Features;
+use muster_proto::hooks::Features;
 use muster_proto::machine::{Env, Timestamp};
 use muster_proto::options::Options;
 use muster_proto::room::Room;

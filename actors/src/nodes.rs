@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jid::BareJid;
 use muster_cluster::simulation;
-use muster_proto::features::client_state::is_in_use;
 use muster_proto::service::{Census, ToNodes};
 use muster_proto::session::{self, Session};
 use muster_proto::store::{Key, Query, Reply, collection};
@@ -160,12 +159,13 @@ impl NodeContext {
         }
     }
 
-    fn count_here(&self, domain: &str, report: Report) {
+    fn count_here(self: &Arc<Self>, domain: &str, report: Report) {
+        let context = self.clone();
         let counting = Counting { census: Mutex::default(), report: Mutex::new(Some(report)) };
         let look: Look<Session> = Arc::new(move |session: &Session| {
             if session.sessions() > 0 {
                 let mut census = counting.census.lock().unwrap_or_else(PoisonError::into_inner);
-                census.add(session.address.as_str(), is_in_use(session));
+                census.add(session.address.as_str(), context.features.is_in_use(session));
             }
         });
         self.sessions.call_each(|address| is_account_of(address, domain).then(|| Call::Look(look.clone())));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use actix_rt::Arbiter;
 use muster_cluster::{Incarnation, Member, NodeId, Roles, State, Table, View};
-use muster_proto::feature::Features;
+use muster_proto::hooks::Features;
 use muster_proto::machine::SocketId;
 use muster_proto::options::{Domain, Limits, Options};
 use muster_proto::sasl::Credentials;

@@ -74,7 +74,7 @@ fn decide(c: &mut Criterion) {
         presence: Some(Stanza::presence(muster_proto::stanza::PresenceType::Available)),
         priority: 0,
         interested: true,
-        features: muster_proto::feature::States::default(),
+        features: muster_proto::hooks::States::default(),
         directed: vec![],
         managed: None,
     };

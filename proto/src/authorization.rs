@@ -3,7 +3,8 @@
 
 use jid::{BareJid, Jid};
 
-use crate::options::{Domain, Options};
+use crate::options::{Access, Domain, Options, Rights};
+use crate::stanza::{IqType, Kind};
 
 /// A kind of administrative operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,7 +66,24 @@ pub struct ClusterRoles {
     pub viewers: Vec<BareJid>,
 }
 
+impl Access {
+    /// Whether a component with this access may send a request of this kind (XEP-0356 §4.1).
+    pub fn allows(self, kind: Kind) -> bool {
+        match kind {
+            Kind::Iq(IqType::Get) => matches!(self, Self::Get | Self::Both),
+            Kind::Iq(IqType::Set) => matches!(self, Self::Set | Self::Both),
+            _ => false,
+        }
+    }
+}
+
 impl Options {
+    /// The rights of a sender, if it is the domain of a component.
+    pub fn component_rights(&self, from: Option<&Jid>) -> Option<&Rights> {
+        let from = from.filter(|from| from.node().is_none())?;
+        self.component(from.domain().as_str()).map(|component| &component.rights)
+    }
+
     /// Whether a principal may perform an operation of this scope on a target.
     ///
     /// A principal can change an account only if it has every role of that account. Otherwise it could gain a role by

@@ -8,7 +8,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::feature::{Cx, Event, Feature, Hooks, Moment, RoomFilter, Spec, Verdict};
+use crate::hooks::{Cx, Event, Feature, Hooks, Moment, RoomFilter, Spec, Verdict};
 use crate::machine::{Machine, Out, Timestamp};
 use crate::options::is_at_or_below;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
@@ -188,8 +188,8 @@ pub fn parse_field(field: &str) -> Option<(&str, Timestamp)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::feature::Features;
     use crate::features;
+    use crate::hooks::Features;
     use crate::store::{Names, Query, Reply};
     use crate::testing::World;
 

@@ -7,9 +7,9 @@ use jid::BareJid;
 use minidom::Element;
 
 use crate::archive;
-use crate::feature::States;
-use crate::features::pubsub::Nodes;
+use crate::hooks::States;
 use crate::ns;
+use crate::pubsub::Nodes;
 use crate::session::roster;
 use crate::store::{Collection, collection};
 use crate::xml::{self, Build, el, writer};

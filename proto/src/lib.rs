@@ -7,18 +7,20 @@ pub mod archive;
 pub mod authorization;
 pub mod calls;
 pub mod datetime;
+pub mod disco;
 pub mod events;
 pub mod export;
-pub mod feature;
 pub mod features;
 pub mod federation;
 #[cfg(test)]
 mod golden;
+pub mod hooks;
 pub mod invitations;
 pub mod machine;
 #[cfg(feature = "next-version")]
 pub mod next;
 pub mod options;
+pub mod pubsub;
 pub mod room;
 pub mod sasl;
 pub mod service;

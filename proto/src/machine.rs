@@ -7,7 +7,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::accounts::{Operation, Outcome};
-use crate::feature::Features;
+use crate::hooks::Features;
 use crate::options::Options;
 use crate::sasl::Credentials;
 use crate::service::{Census, ToNodes};

@@ -6,7 +6,7 @@ use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture, fut};
 use jid::BareJid;
 use muster_cluster::Slot;
 use muster_proto::accounts::records;
-use muster_proto::features::register::no_invitation;
+use muster_proto::accounts::registration::no_invitation;
 use muster_proto::invitations::Token;
 use muster_proto::sasl::{Failure, Refusal};
 use muster_proto::session::{SessionRequest, SmEvent};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use actix::Context;
 use actix::dev::ContextFut;
 use muster_proto::accounts::records;
-use muster_proto::feature::Features;
+use muster_proto::hooks::Features;
 use muster_proto::machine::{SocketId, ToSocket};
 use muster_proto::options::Limits;
 use muster_proto::sasl::Credentials;

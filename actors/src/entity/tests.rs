@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use muster_proto::feature::{Feature, Features, Filter, Hooks, RoomFilter, Spec, Verdict};
+use muster_proto::hooks::{Feature, Features, Filter, Hooks, RoomFilter, Spec, Verdict};
 use muster_proto::machine::SocketId;
 use muster_proto::options::Limits;
 use muster_proto::session::{Input, Session, SessionRequest};

@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use hickory_resolver::proto::op::{Message, ResponseCode};
 use hickory_resolver::proto::rr::rdata::SRV;
 use hickory_resolver::proto::rr::{RData, Record, RecordType};
-use muster_proto::feature::Features;
 use muster_proto::federation::{Peer, Route, Rules};
+use muster_proto::hooks::Features;
 use muster_proto::options::Limits;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 

@@ -1,7 +1,7 @@
 //! One record of each kind, with all of its fields set.
 
 use jid::{BareJid, FullJid, Jid};
-use muster_proto::feature::States;
+use muster_proto::hooks::States;
 use muster_proto::machine::{Machine, Resumption, SocketId, Timestamp, ToSocket};
 use muster_proto::room::affiliations::{Affiliation, Entry, Role};
 use muster_proto::room::config::Config;

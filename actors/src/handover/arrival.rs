@@ -235,7 +235,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use muster_cluster::Role;
-    use muster_proto::feature::Features;
+    use muster_proto::hooks::Features;
     use muster_proto::options::Limits;
 
     use super::*;

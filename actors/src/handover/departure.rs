@@ -183,7 +183,7 @@ fn end(departures: &mut HashMap<SlotKey, VecDeque<Departure>>, place: SlotKey) -
 
 #[cfg(test)]
 mod tests {
-    use muster_proto::feature::Features;
+    use muster_proto::hooks::Features;
     use muster_proto::options::Limits;
 
     use super::*;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_cluster::map::HashSet;
 use muster_cluster::{Role, Slot, State};
-use muster_proto::feature::Features;
+use muster_proto::hooks::Features;
 use muster_proto::machine::{Effect, Machine, Timestamp};
 use muster_proto::options::Limits;
 use muster_proto::session::Session;

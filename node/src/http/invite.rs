@@ -6,7 +6,7 @@ use actix_web::web::{Data, Form, Path};
 use actix_web::{HttpRequest, HttpResponse};
 use jid::BareJid;
 use muster_actors::System;
-use muster_proto::features::register;
+use muster_proto::accounts::registration;
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::stream::Newcomer;
 use muster_proto::uri;
@@ -122,7 +122,7 @@ pub(super) async fn register(
         Err(error) => return refuse(&format!("This cannot be a user name: {error}.")),
     };
     let domain = system.options().domain(token.owner.domain().as_str());
-    let made = match register::check(&password, domain.map_or(0, |domain| domain.password_chars_min)) {
+    let made = match registration::check(&password, domain.map_or(0, |domain| domain.password_chars_min)) {
         Ok(()) => {
             let invitation = Some(token.clone());
             let from = request.peer_addr().filter(|_| site.listener.guarded).map(|peer| peer.ip());

@@ -9,6 +9,7 @@ pub(crate) mod files;
 mod lock;
 pub mod records;
 pub(crate) mod references;
+pub mod registration;
 mod removal;
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,6 @@ use jid::BareJid;
 
 pub use self::access::Revocation;
 pub use self::creation::{invitation, register};
-use crate::features;
 use crate::invitations::Token;
 use crate::machine::{Timestamp, store_error};
 use crate::options::Options;
@@ -132,7 +132,7 @@ impl From<AccountError> for StanzaError {
     fn from(error: AccountError) -> Self {
         let condition = match &error {
             AccountError::Store(error) => return store_error(error),
-            AccountError::NoInvitation => return features::register::no_invitation(),
+            AccountError::NoInvitation => return registration::no_invitation(),
             AccountError::Exists => Condition::Conflict,
             AccountError::Unknown => Condition::RegistrationRequired,
             AccountError::OtherName(_) => Condition::NotAllowed,

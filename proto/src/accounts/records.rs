@@ -5,7 +5,6 @@
 
 use jid::BareJid;
 
-use crate::features::{notices, user_search};
 use crate::sasl::Credentials;
 use crate::sasl::upgrade::NewKeys;
 use crate::session::offline::waiting;
@@ -13,6 +12,8 @@ use crate::store::{Key, Query, Reply, StoreError, Write, collection};
 
 /// Longest password that can be set, in bytes: it is hashed on every log-in.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
+/// The name and JSON of the stored state that marks an account as never used.
+pub const NEW_ACCOUNT: (&str, &[u8]) = ("notices", br#"{"is_new":true}"#);
 
 /// The question for the credentials of an account.
 pub fn look_up(address: &BareJid) -> Query {
@@ -38,7 +39,7 @@ pub fn credentials(reply: Reply) -> Result<Option<Credentials>, StoreError> {
 pub(crate) fn creation(address: &BareJid, credentials: &Credentials) -> Vec<Write> {
     let mut writes: Vec<_> = erasure(address).collect();
     writes.push(Write::SetField(directory(address), address.to_string(), vec![]));
-    let (state, json) = notices::OF_NEW_ACCOUNT;
+    let (state, json) = NEW_ACCOUNT;
     let features = Key::new(collection::FEATURES, address.as_str());
     writes.push(Write::SetField(features, state.to_owned(), json.to_vec()));
     writes.push(Write::Remove(dashboard_sessions(address)));
@@ -92,7 +93,7 @@ pub(crate) fn switch(address: &BareJid, stored: &[u8], disables: bool) -> Option
 /// removes the rest.
 pub(crate) fn closing(address: &BareJid) -> Vec<Write> {
     let credentials = credentials_of(address);
-    let found = user_search::directory(address.domain().as_str());
+    let found = Key::new(collection::DIRECTORY, address.domain().as_str());
     let directories = [directory(address), disabled(address), waiting(address), found];
     let leaves = directories.map(|directory| Write::RemoveField(directory, address.to_string()));
     [Write::Remove(credentials), Write::Remove(dashboard_sessions(address))]

@@ -3,6 +3,7 @@
 //! An archive is a log in the store. The owner of the account or room assigns the ids: strictly increasing microseconds
 //! since 1970. So an id contains the time, and the order of ids is the order of delivery.
 
+mod owners;
 mod retention;
 mod search;
 mod words;
@@ -17,6 +18,7 @@ use crate::room::is_mediated;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::store::{Query, Reply, StoreError};
 
+pub use owners::reading_points;
 pub use retention::{Measured, keep_limits};
 pub(crate) use search::result;
 pub use search::{LongSearch, Search, ends, form, metadata};

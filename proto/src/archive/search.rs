@@ -7,8 +7,8 @@ use minidom::Element;
 
 use super::words::Words;
 use super::{Archiving, conversation, is_possible_id, time_of};
-use crate::feature::AddressKind;
 use crate::form::{Field, FieldKind, Form, FormKind, wrong};
+use crate::hooks::AddressKind;
 use crate::machine::{Env, Out, store_error};
 use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, collection};

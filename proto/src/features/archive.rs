@@ -7,23 +7,18 @@ use minidom::Element;
 use serde::{Deserialize, Serialize};
 
 use super::is_own;
-use crate::archive::{self, Archiving, LongSearch, Preference, Search};
-use crate::feature::{
+use crate::archive::{self, Preference, Search};
+use crate::hooks::{
     AddressKind, Answer, Cx, Event, Feature, Filter, Hooks, Moment, RoomCx, Spec, State, Verdict,
 };
-use crate::machine::{Env, Out};
+use crate::machine::Env;
 use crate::ns;
-use crate::room::Room;
 use crate::session::delivery::{Fate, fate};
 use crate::session::{Change, Session};
 use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
-use crate::store::{Key, Query, Reply, StoreError, Write, collection};
+use crate::store::{Key, Write, collection};
 use crate::xml::{Build, el};
 
-/// The cost of a read from an archive, in points of `limits.work_per_minute_max`.
-const READING_POINTS: u64 = 10;
-/// Bytes of archived messages that are read for one more point.
-const BYTES_PER_POINT: usize = 64 * 1024;
 /// Addresses in the lists of one account's preferences.
 const LISTED_MAX: usize = 1_000;
 
@@ -41,11 +36,6 @@ pub struct Preferences {
     default: Option<Preference>,
     always: Vec<Jid>,
     never: Vec<Jid>,
-}
-
-/// The cost of reading some hundred entries with this total size.
-pub(crate) fn reading_points(bytes: usize) -> u64 {
-    READING_POINTS + (bytes / BYTES_PER_POINT) as u64
 }
 
 impl State for Preferences {
@@ -95,59 +85,6 @@ impl Feature for ArchivePreferences {
             own(cx, iq).map(|()| Answer::Result(Some(preferences(cx.session, cx.env)))).into()
         });
         hooks.iq_set(AddressKind::Account, ns::MAM, "prefs", |cx, iq| prefer(cx, iq).into());
-    }
-}
-
-impl Archiving for Room {
-    fn hand(&mut self, result: Stanza, _: &Env<'_>, out: &mut Out<Self>) {
-        out.route(result);
-    }
-
-    fn read<F>(&mut self, query: Query, env: &Env<'_>, out: &mut Out<Self>, then: F)
-    where
-        F: FnOnce(&mut Self, Result<Reply, StoreError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
-    {
-        match self.unstored(&query) {
-            Some(reply) => then(self, Ok(reply), env, out),
-            None => out.ask(query, then),
-        }
-    }
-
-    fn redact(&self, asker: Option<&Jid>, entry: &mut Vec<u8>) {
-        self.hide_author(asker, entry);
-    }
-
-    fn is_checked(&mut self) -> &mut bool {
-        self.is_archive_checked()
-    }
-
-    fn charge_reading(&mut self, asker: Option<&Jid>, bytes: usize, env: &Env<'_>) {
-        self.charge_reading(asker, reading_points(bytes), env);
-    }
-
-    fn long_search(&mut self, asker: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch> {
-        self.long_search(asker, env)
-    }
-}
-
-impl Archiving for Session {
-    fn hand(&mut self, result: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let asker = self.resources.iter().find(|client| result.to.as_ref() == Some(&client.jid));
-        if let Some(sid) = asker.map(|client| client.sid) {
-            self.deliver(sid, result, env, out);
-        }
-    }
-
-    fn is_checked(&mut self) -> &mut bool {
-        &mut self.under_way.is_archive_checked
-    }
-
-    fn charge_reading(&mut self, _: Option<&Jid>, bytes: usize, env: &Env<'_>) {
-        self.charge_work(reading_points(bytes), env);
-    }
-
-    fn long_search(&mut self, _: Option<&Jid>, _: &Env<'_>) -> Option<&mut LongSearch> {
-        Some(self.long_search())
     }
 }
 

@@ -6,10 +6,10 @@ use data_encoding::HEXLOWER;
 use minidom::Element;
 use sha1::{Digest, Sha1};
 
-use super::pubsub::{self, Access, Config, Edit, Nodes};
-use crate::feature::{AddressKind, Cx, Feature, Filter, Hooks, Spec, Verdict};
+use crate::hooks::{AddressKind, Cx, Feature, Filter, Hooks, NodeHooks, Spec, Verdict};
 use crate::machine::{Env, Out};
 use crate::ns;
+use crate::pubsub::{self, Access, Config, Edit, Nodes};
 use crate::session::Session;
 use crate::stanza::{Kind, PresenceType, Stanza};
 use crate::store::{Query, Reply};
@@ -26,6 +26,7 @@ impl Feature for AvatarConversion {
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Account, &["urn:xmpp:pep-vcard-conversion:0"]);
         hooks.filter(Filter::FromClient, add_hash);
+        hooks.node(ns::AVATAR_METADATA, NodeHooks { changed: Some(changed), ..NodeHooks::default() });
     }
 }
 
@@ -79,7 +80,7 @@ fn add_hash(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 
 /// The account has another avatar. The presence of its clients announces this to contacts that know only vCards
 /// (XEP-0153 §3.2).
-pub fn changed(session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+fn changed(session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
     let now = current(session).map(|avatar| avatar.id).unwrap_or_default();
     let update = |presence: &Stanza| {
         let children = presence.children();

@@ -9,7 +9,7 @@ use minidom::Element;
 use serde::{Deserialize, Serialize};
 
 use super::{is_own, reports};
-use crate::feature::{AddressKind, Answer, Cx, Feature, Filter, Hooks, Spec, State, Verdict};
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Filter, Hooks, Spec, State, Verdict};
 use crate::machine::{Env, Out};
 use crate::ns;
 use crate::session::Session;

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use minidom::Element;
 
-use super::pubsub::{self, Access, Config, Edit, ITEMS_MAX, SendLast};
 use super::{interests, private};
-use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Hooks, NodeHooks, Spec};
 use crate::machine::{Env, Out, store_error};
 use crate::ns;
+use crate::pubsub::{self, Access, Config, Edit, ITEMS_MAX, Nodes, SendLast};
 use crate::session::Session;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Query, Reply};
@@ -36,6 +36,12 @@ impl Feature for Bookmarks {
             "urn:xmpp:bookmarks-conversion:0",
         ];
         hooks.announce(AddressKind::Account, &conversions);
+        let none = NodeHooks::default();
+        hooks.node(ns::BOOKMARKS, NodeHooks { read: Some(convert_stored), changed: Some(changed), ..none });
+        hooks.node(
+            ns::STORAGE_BOOKMARKS,
+            NodeHooks { read: Some(answer_older), publish: Some(publish_older), ..none },
+        );
     }
 }
 
@@ -121,7 +127,7 @@ where
 }
 
 /// Answers a request for the node of older clients, which has one item (XEP-0048 §3.1).
-pub fn answer_older(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+fn answer_older(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<Answer> {
     let iq = iq.clone();
     collect_all(cx, move |_, storage, _, out| match storage {
         Ok(storage) => {
@@ -131,14 +137,14 @@ pub fn answer_older(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
         }
         Err(error) => out.refuse(&iq, error),
     });
-    Answer::Later
+    Some(Answer::Later)
 }
 
 /// An older client publishes its element.
 ///
 /// # Errors
 /// `bad-request` if there is no such element.
-pub fn publish_older(cx: &mut Cx<'_, '_>, iq: &Stanza, request: &Element) -> Result<Answer, StanzaError> {
+fn publish_older(cx: &mut Cx<'_, '_>, iq: &Stanza, request: &Element) -> Result<Answer, StanzaError> {
     let storage = request.children().flat_map(Element::children).find(|child| is_storage(child));
     let storage = storage.ok_or_else(|| Condition::BadRequest.text("The item has no bookmarks."))?;
     private::keep_bookmarks(cx, storage.clone(), iq.clone());
@@ -146,7 +152,7 @@ pub fn publish_older(cx: &mut Cx<'_, '_>, iq: &Stanza, request: &Element) -> Res
 }
 
 /// The bookmarks have changed: the user's older clients are told.
-pub fn changed(session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+fn changed(session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
     if !interests::is_wanted(session, ns::STORAGE_BOOKMARKS) {
         return;
     }
@@ -210,7 +216,10 @@ fn config() -> Config {
 }
 
 /// A client asks for the node and there is none: bookmarks of older clients may wait in private XML.
-pub fn convert_stored(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+fn convert_stored(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<Answer> {
+    if cx.session.features.get::<Nodes>().is_some_and(|nodes| nodes.get(ns::BOOKMARKS).is_some()) {
+        return None;
+    }
     let storage = el("storage", ns::STORAGE_BOOKMARKS);
     let query = Query::Field(private::key(cx.session.address.as_str()), private::field(&storage));
     let iq = iq.clone();
@@ -231,7 +240,7 @@ pub fn convert_stored(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
             None => out.refuse(&iq, Condition::ItemNotFound.text("There are no bookmarks.")),
         }
     });
-    Answer::Later
+    Some(Answer::Later)
 }
 
 #[cfg(test)]

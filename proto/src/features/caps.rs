@@ -3,9 +3,9 @@
 
 use minidom::Element;
 
-use super::info::Info;
 use super::interests;
-use crate::feature::{AddressKind, Feature, Hooks, Spec};
+use crate::disco::Info;
+use crate::hooks::{AddressKind, Feature, Hooks, Spec};
 use crate::machine::Env;
 use crate::ns;
 use crate::options::Domain;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::is_own;
 use crate::archive;
-use crate::feature::{AddressKind, Answer, Cx, Event, Feature, Hooks, Moment, Spec, State};
+use crate::hooks::{AddressKind, Answer, Cx, Event, Feature, Hooks, Moment, Spec, State};
 use crate::ns;
 use crate::options::Options;
 use crate::room::is_mediated;
@@ -158,15 +158,6 @@ fn copy(cx: &mut Cx<'_, '_>, message: &Stanza, served: &[u64], side: Side, sende
             cx.deliver(sid, carbon.clone().with_to(to));
         }
     }
-}
-
-/// The message that an account got a copy of; `None` if the account sent it itself.
-pub fn original(carbon: &Stanza, account: &jid::BareJid) -> Option<Stanza> {
-    if carbon.from.as_ref().is_none_or(|from| *from != *account) {
-        return None;
-    }
-    let received = carbon.child("received", ns::CARBONS)?;
-    Stanza::from_element(received.get_child("forwarded", ns::FORWARD)?.children().next()?).ok()
 }
 
 /// The message inside `<forwarded/>` (XEP-0297) inside `<sent/>` or `<received/>`.

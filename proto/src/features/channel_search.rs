@@ -3,8 +3,8 @@
 
 use minidom::Element;
 
-use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::form::{Field, Form, FormKind, wrong};
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::machine::{Out, store_error};
 use crate::ns;
 use crate::room::Listing;

@@ -4,7 +4,7 @@ use minidom::Element;
 
 use super::is_own;
 use crate::accounts::Operation;
-use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::machine::{Env, Timestamp, store_error};
 use crate::sasl::tokens::{self, ClientTokens, resource_of};
 use crate::session::{Resource, Session};

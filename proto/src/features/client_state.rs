@@ -6,10 +6,17 @@
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
-use crate::feature::{Cx, Event, Feature, Filter, Hooks, Moment, Spec, State, Verdict};
+use crate::hooks::{Cx, Event, Feature, Filter, Hooks, Moment, Spec, State, Verdict};
 use crate::ns;
-use crate::session::{Resource, Session};
+use crate::session::Resource;
 use crate::stanza::{Kind, PresenceType, Stanza};
+
+/// The number of presences that are held back for the clients of one account.
+const DELAYED_MAX: usize = 512;
+
+/// Presence that is held back for inactive clients, by session.
+#[derive(Clone, Debug, Default)]
+struct Delayed(Vec<(u64, Stanza)>);
 
 /// XEP-0352.
 pub struct ClientState;
@@ -34,6 +41,7 @@ impl Feature for ClientState {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.state::<Inactive>();
+        hooks.inactive_clients(is_inactive);
         hooks.stream_feature(|_, _| Some(Element::bare("csi", ns::CSI)));
         hooks.with_bind(ns::CSI, "inactive", |cx, _| {
             switch(cx, false);
@@ -55,20 +63,8 @@ fn switch(cx: &mut Cx<'_, '_>, is_active: bool) {
         cx.change_client::<Inactive>(sid, &!is_active);
     }
     if is_active {
-        cx.session.flush(sid, cx.env, cx.out);
+        flush(cx, sid);
     }
-}
-
-/// Whether a user of the account looks at one of its clients: it is connected, active, and not `away`.
-pub fn is_in_use(session: &Session) -> bool {
-    let is_here = |presence: &Stanza| {
-        presence.inner.is_empty() || !matches!(presence.child_text("show").as_deref(), Some("away" | "xa"))
-    };
-    let is_connected = |client: &Resource| client.managed.as_ref().is_none_or(|it| it.is_attached());
-    let mut clients = session.resources.iter();
-    clients.any(|client| {
-        is_connected(client) && !is_inactive(client) && client.presence.as_ref().is_some_and(is_here)
-    })
 }
 
 /// Whether the user does not look at a client.
@@ -76,19 +72,36 @@ pub(super) fn is_inactive(client: &Resource) -> bool {
     client.features.get::<Inactive>().is_some()
 }
 
+/// Holds a presence back. It replaces an older one of the same sender. Returns `false` if the limit is reached.
+fn delay(cx: &mut Cx<'_, '_>, sid: u64, presence: &Stanza) -> bool {
+    let Delayed(delayed) = cx.session.transient().value();
+    delayed.retain(|(of, older)| *of != sid || older.from != presence.from);
+    let has_room = delayed.len() < DELAYED_MAX;
+    if has_room {
+        delayed.push((sid, presence.clone()));
+    }
+    has_room
+}
+
+/// Delivers the presence that was held back for a client.
+fn flush(cx: &mut Cx<'_, '_>, sid: u64) {
+    let Some(Delayed(delayed)) = cx.session.transient().existing() else { return };
+    for (_, presence) in delayed.extract_if(.., |(of, _)| *of == sid).collect::<Vec<_>>() {
+        cx.session.write(sid, presence, cx.env, cx.out);
+    }
+}
+
 fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let Some(sid) = cx.sid.filter(|sid| cx.session.resource(*sid).is_some_and(is_inactive)) else {
         return Verdict::Pass;
     };
     match stanza.kind {
-        Kind::Presence(PresenceType::Available | PresenceType::Unavailable)
-            if cx.session.delay(sid, stanza) =>
-        {
+        Kind::Presence(PresenceType::Available | PresenceType::Unavailable) if delay(cx, sid, stanza) => {
             Verdict::Drop
         }
         Kind::Message(_) if stanza.facts.only_chat_state() => Verdict::Drop,
         Kind::Message(_) | Kind::Iq(_) | Kind::Presence(_) => {
-            cx.session.flush(sid, cx.env, cx.out);
+            flush(cx, sid);
             Verdict::Pass
         }
     }

@@ -1,7 +1,7 @@
 //! Contact Addresses for XMPP Services (XEP-0157): disco#info names those who run a domain, as the configuration says.
 
-use crate::feature::{Feature, Hooks, Spec};
 use crate::form::{Field, FieldKind, Form, FormKind};
+use crate::hooks::{Feature, Hooks, Spec};
 use crate::ns;
 use crate::options::Domain;
 

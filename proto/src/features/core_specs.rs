@@ -2,13 +2,9 @@
 
 use minidom::Element;
 
-use crate::feature::{AddressKind, Feature, Hooks, Spec};
+use crate::hooks::{AddressKind, Feature, Hooks, Spec};
 use crate::ns;
-use crate::room::Untold;
-use crate::room::quota::CountsFor;
-use crate::session::daily::SentInDay;
 use crate::session::manage;
-use crate::session::strangers::OfflineSenders;
 use crate::xml::{Build, el};
 
 const fn rfc(name: &'static str, title: &'static str) -> Spec {
@@ -39,11 +35,6 @@ impl Feature for StreamLimits {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        // The state of limits of an account and of its rooms.
-        hooks.state::<SentInDay>();
-        hooks.state::<OfflineSenders>();
-        hooks.state::<CountsFor>();
-        hooks.state::<Untold>();
         hooks.stream_feature(|_, env| {
             let limits = &env.options.limits;
             let limit = |name, value: String| el(name, ns::STREAM_LIMITS).text_of(value);
@@ -98,6 +89,12 @@ elsewhere! {
         at Room &[ns::MUC, ns::MUC_STABLE_ID, ns::REGISTER];
     /// Messages that wait for their receiver: see [`crate::session::offline`].
     Offline "XEP-0160" "1.0.1" "Offline Messages" at Host &[ns::MSG_OFFLINE];
+    /// External components: see [`crate::stream`].
+    Components "XEP-0114" "1.6" "Jabber Component Protocol";
+    /// A client binds its resource with its login: see [`crate::session`].
+    Bind "XEP-0386" "1.1.0" "Bind 2";
+    /// Clients keep the affiliation lists of a room: see [`crate::room`].
+    AffiliationVersions "XEP-0463" "0.2.0" "MUC Affiliations Versioning" at Room &[ns::MUC_AFFILIATIONS];
     /// Streams over HTTP: see the HTTP listeners.
     Bosh "XEP-0124" "1.11.2" "Bidirectional-streams Over Synchronous HTTP (BOSH)";
     /// XMPP in them: see the HTTP listeners.

@@ -3,7 +3,7 @@
 use jid::Jid;
 use minidom::Element;
 
-use crate::feature::{AddressKind, Cx, Feature, Filter, Hooks, Spec, Verdict};
+use crate::hooks::{AddressKind, Cx, Feature, Filter, Hooks, Spec, Verdict};
 use crate::ns;
 use crate::stanza::{Facts, Stanza};
 

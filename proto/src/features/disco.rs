@@ -2,12 +2,12 @@
 
 use minidom::Element;
 
-use super::info::{Identity, Info};
-use super::{adhoc, caps, channel_search, pubsub, trusts, upload};
-use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use super::{adhoc, caps, channel_search, trusts, upload};
+use crate::disco::{Identity, Info, Item, items};
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::ns;
+use crate::pubsub;
 use crate::stanza::{Condition, Stanza, StanzaError};
-use crate::xml::{Build, el};
 
 /// XEP-0030.
 pub struct Disco;
@@ -65,17 +65,6 @@ fn items_of(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
 
 fn node_of(query: Option<&Element>) -> Option<&str> {
     query?.attr("node").filter(|node| !node.is_empty())
-}
-
-/// An item: address, node and name.
-type Item<'a> = (&'a str, Option<&'a str>, Option<&'a str>);
-
-/// A `<query/>` with items.
-pub fn items<'a>(node: Option<&str>, items: impl IntoIterator<Item = Item<'a>>) -> Element {
-    let item = |(jid, node, name): (&str, Option<&str>, Option<&str>)| {
-        el("item", ns::DISCO_ITEMS).with("jid", jid).with_some("node", node).with_some("name", name)
-    };
-    el("query", ns::DISCO_ITEMS).with_some("node", node).children_of(items.into_iter().map(item))
 }
 
 fn host_info(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Element, StanzaError> {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::is_own;
 use crate::calls::{CallServer, CallServers};
 use crate::datetime;
-use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Moment, Spec, State};
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Moment, Spec, State};
 use crate::machine::{Env, Timestamp};
 use crate::ns;
 use crate::sasl::Hash;

@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
 use crate::accounts::references;
-use crate::feature::{AddressKind, Answer, Feature, Hooks, RoomCx, Spec, State};
 use crate::form::{Field, FieldKind, Form, FormKind};
-use crate::machine::Out;
+use crate::hooks::{AddressKind, Answer, Feature, Hooks, RoomCx, RoomEvent, RoomHookPoint, Spec, State};
 use crate::ns;
 use crate::room::Room;
 use crate::room::affiliations::Affiliation;
-use crate::stanza::{Condition, IqType, Stanza, StanzaError};
+use crate::room::occupants::Occupant;
+use crate::stanza::{Condition, IqType, Kind, PresenceType, Stanza, StanzaError};
 use crate::store::Write;
 use crate::xml::{Build, el};
 
@@ -128,21 +128,29 @@ impl Feature for Hats {
         hooks.state::<Wardrobe>();
         hooks.announce(AddressKind::Room, &[ns::HATS, ns::COMMANDS]);
         hooks.room_iq(IqType::Set, ns::COMMANDS, "command", |cx, iq| command(cx, iq).into());
+        hooks.room_commands(&COMMANDS);
+        hooks.room_presence(show);
+        hooks.room_info(details);
+        hooks.on_room(RoomHookPoint::AccountRemoved, forget);
+        hooks.on_room(RoomHookPoint::Destroying, unindex);
     }
 }
 
-/// The hats in the presence of an occupant.
-pub fn worn(room: &Room, user: &BareJid) -> Option<Element> {
-    let wardrobe = room.features.get::<Wardrobe>()?;
+/// Adds the hats of an occupant to its presence.
+fn show(room: &Room, who: &Occupant, presence: &mut Stanza) {
+    let Some(wardrobe) = room.features.get::<Wardrobe>() else { return };
     let hat = |hat: &Hat| {
         el("hat", ns::HATS).with("title", &hat.title).with("uri", &hat.uri).with_some("hue", hat.hue.as_ref())
     };
-    let mut hats = wardrobe.of(user).map(hat).peekable();
-    hats.peek().is_some().then(|| el("hats", ns::HATS).children_of(hats))
+    let mut hats = wardrobe.of(&who.user).map(hat).peekable();
+    if hats.peek().is_some() && presence.kind != Kind::Presence(PresenceType::Unavailable) {
+        presence.push(&el("hats", ns::HATS).children_of(hats));
+    }
 }
 
 /// Takes all hats from a user whose account was deleted.
-pub fn forget(room: &mut Room, user: &BareJid, out: &mut Out<Room>) {
+fn forget(RoomCx { room, out, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
+    let RoomEvent::AccountRemoved(user) = *event else { return };
     let worn = room.features.get::<Wardrobe>().and_then(|wardrobe| wardrobe.worn.get(user)).cloned();
     for uri in worn.into_iter().flatten() {
         room.remember_state::<Wardrobe>(&HatChange::Unassigned(user.clone(), uri), out);
@@ -158,23 +166,20 @@ fn index(cx: &RoomCx<'_, '_>, mut wardrobe: Wardrobe, change: &HatChange) -> Vec
     users.iter().filter(|user| references::is_local(user, cx.env.options)).map(write).collect()
 }
 
-/// The writes that remove all hats of a room from that index.
-pub(crate) fn unindex(room: &Room) -> impl Iterator<Item = Write> {
-    let users = room.features.get::<Wardrobe>().into_iter().flat_map(|wardrobe| wardrobe.worn.keys());
-    users.map(|user| references::write(user, &room.address, references::HAT, false))
+/// Removes all hats of a room from that index.
+fn unindex(cx: &mut RoomCx<'_, '_>, _: &RoomEvent<'_>) {
+    if let Some(wardrobe) = cx.room.features.get::<Wardrobe>().filter(|wardrobe| !wardrobe.worn.is_empty()) {
+        let write = |user| references::write(user, &cx.room.address, references::HAT, false);
+        cx.out.persist(wardrobe.worn.keys().map(write).collect());
+    }
 }
 
 /// The field of disco#info about hats: a hash that changes with the list (§2).
-pub fn details(room: &Room) -> Option<Field> {
-    let wardrobe = room.features.get::<Wardrobe>()?;
+fn details(room: &Room, with_content: bool) -> Option<Field> {
+    let wardrobe = room.features.get::<Wardrobe>().filter(|_| with_content)?;
     let list = serde_json::to_vec(&wardrobe.hats).unwrap_or_default();
     let hash = HEXLOWER.encode(&Sha1::digest(list));
     Some(Field::text("hats#hash").label("Hats hash").value(hash))
-}
-
-/// The commands for disco#items.
-pub fn commands() -> impl Iterator<Item = (&'static str, &'static str)> {
-    COMMANDS.into_iter()
 }
 
 /// All forms have one step, so a command needs no memory of the one before.

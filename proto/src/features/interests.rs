@@ -5,7 +5,7 @@
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
-use crate::feature::{AddressKind, Cx, Event, Filter, Hooks, Moment, State, Verdict};
+use crate::hooks::{AddressKind, Cx, Event, Filter, Hooks, Moment, State, Verdict};
 use crate::machine::{Effect, Env, Out};
 use crate::ns;
 use crate::session::Session;
@@ -19,6 +19,12 @@ const WANTED_MAX: usize = 256;
 /// The maximum length of their names together, and of the name of the capabilities, in bytes.
 const WANTED_BYTES_MAX: usize = 16 * 1024;
 const VER_BYTES_MAX: usize = 1_024;
+/// The number of events that are held back for the clients of one account.
+const HELD_MAX: usize = 512;
+
+/// Events for clients that have not announced their interests yet, by session.
+#[derive(Clone, Debug, Default)]
+struct Held(Vec<(u64, Stanza)>);
 
 /// Capabilities of the user's clients: what `<c/>` said, and the nodes that such a client wants. The newest is last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -146,8 +152,19 @@ fn answered(
     let wanted = wanted.map(ToOwned::to_owned).collect();
     let mut cx = Cx { place: AddressKind::Account, session, sid: Some(sid), env, out };
     cx.persist::<Seen>(&(ver.to_owned(), wanted));
-    for held in cx.session.release(sid) {
-        cx.deliver(sid, held);
+    let Some(Held(held)) = cx.session.transient().existing() else { return };
+    for (_, event) in held.extract_if(.., |(of, _)| *of == sid).collect::<Vec<_>>() {
+        cx.deliver(sid, event);
+    }
+}
+
+/// Holds an event back until the client has answered. Events above the limit are dropped: clients can request them.
+fn hold(session: &mut Session, sid: u64, event: &Stanza) {
+    let is_foreign =
+        session.is_from_stranger(event) && !event.from.as_ref().is_some_and(|from| session.is_own(from));
+    let Held(held) = session.transient().value();
+    if held.len() < if is_foreign { HELD_MAX / 2 } else { HELD_MAX } {
+        held.push((sid, event.clone()));
     }
 }
 
@@ -165,7 +182,8 @@ fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return Verdict::Drop };
     let Some(Says(ver)) = client.features.get() else { return Verdict::Drop };
     let Some(wanted) = wanted(cx.session, ver) else {
-        cx.session.hold(client.sid, stanza.clone());
+        let sid = client.sid;
+        hold(cx.session, sid, stanza);
         return Verdict::Drop;
     };
     let event = stanza.child("event", ns::PUBSUB_EVENT);

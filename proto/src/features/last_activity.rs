@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::trusts;
-use crate::feature::{AddressKind, Answer, Cx, Event, Feature, Hooks, Moment, Spec, State};
+use crate::hooks::{AddressKind, Answer, Cx, Event, Feature, Hooks, Moment, Spec, State};
 use crate::machine::Timestamp;
 use crate::ns;
 use crate::session::Session;

@@ -4,7 +4,7 @@
 use jid::BareJid;
 use minidom::Element;
 
-use crate::feature::{Feature, Spec};
+use crate::hooks::{Feature, Hooks, RoomEvent, RoomHookPoint, Spec};
 use crate::machine::{Env, Out};
 use crate::room::Room;
 use crate::stanza::{MessageType, Stanza};
@@ -25,11 +25,21 @@ impl Feature for Mentions {
     fn spec(&self) -> Spec {
         Spec::xep("XEP-0452", "0.2.2", "MUC Mention Notifications")
     }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.on_room(RoomHookPoint::MessageSent, |cx, event| {
+            if let RoomEvent::MessageSent { message, .. } = event
+                && cx.room.config().forward_mentions
+            {
+                forward(cx.room, message, cx.env, cx.out);
+            }
+        });
+    }
 }
 
 /// Tells the members who are mentioned (XEP-0372) and not there. A member can be named by the address or by the nickname that is
 /// registered with the room.
-pub fn forward(room: &Room, said: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
+fn forward(room: &Room, said: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
     let children = said.children();
     let is_mention =
         |child: &&Element| child.is("reference", ns::REFERENCE) && child.attr("type") == Some("mention");

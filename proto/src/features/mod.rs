@@ -3,7 +3,6 @@
 pub mod adhoc;
 pub mod archive;
 pub mod avatars;
-pub mod bind;
 pub mod blocking;
 pub mod bookmarks;
 pub mod caps;
@@ -11,23 +10,21 @@ pub mod carbons;
 pub mod channel_search;
 pub mod client_access;
 pub mod client_state;
-pub(crate) mod components;
 pub mod contact_addresses;
 pub mod core_specs;
 pub mod delay;
 pub mod disco;
 pub mod external_services;
 pub mod hats;
-pub mod info;
 mod interests;
 pub mod last_activity;
 pub mod mentions;
 pub mod moderation;
-pub(crate) mod notices;
+mod notices;
 pub mod occupant_id;
 pub mod ping;
 pub mod private;
-pub(crate) mod privileges;
+mod privileges;
 pub mod pubsub;
 pub mod push;
 pub mod register;
@@ -38,12 +35,12 @@ pub mod room_avatar;
 pub mod slow_mode;
 pub mod time;
 pub mod upload;
-pub(crate) mod user_search;
+mod user_search;
 pub mod vcard;
 mod vcard4;
 pub mod version;
 
-use crate::feature::{Cx, Feature, Spec};
+use crate::hooks::{Cx, Feature, Spec};
 use crate::stanza::Stanza;
 
 /// Every feature, in the order a stanza meets them.
@@ -53,7 +50,6 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(caps::Caps),
         Box::new(adhoc::AdHoc),
         Box::new(adhoc::Administration),
-        Box::new(bind::Bind),
         Box::new(blocking::Blocking),
         Box::new(archive::Archive),
         Box::new(archive::ArchivePreferences),
@@ -65,7 +61,6 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(client_state::ClientState),
         Box::new(client_access::ClientAccess),
         Box::new(user_search::UserSearch),
-        Box::new(components::Components),
         Box::new(privileges::PrivilegedEntity),
         Box::new(privileges::Delegation),
         Box::new(push::Push),
@@ -84,7 +79,6 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(occupant_id::OccupantIds),
         Box::new(retraction::Retraction),
         Box::new(moderation::Moderation),
-        Box::new(crate::room::AffiliationVersions),
         Box::new(hats::Hats),
         Box::new(channel_search::ChannelSearch),
         Box::new(slow_mode::SlowMode),

@@ -3,7 +3,7 @@
 use minidom::Element;
 
 use super::{occupant_id, retraction};
-use crate::feature::{AddressKind, Answer, Feature, Hooks, RoomCx, Spec};
+use crate::hooks::{AddressKind, Answer, Feature, Hooks, RoomCx, Spec};
 use crate::machine::{Env, Out};
 use crate::ns;
 use crate::room::Room;

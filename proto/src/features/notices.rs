@@ -4,7 +4,7 @@
 use jid::Jid;
 use serde::{Deserialize, Serialize};
 
-use crate::feature::{AddressKind, Cx, Event, Filter, Hooks, Moment, RoomFilter, State, Verdict};
+use crate::hooks::{AddressKind, Cx, Event, Filter, Hooks, Moment, RoomFilter, State, Verdict};
 use crate::machine::{Env, Timestamp};
 use crate::ns;
 use crate::options::Domain;
@@ -21,12 +21,9 @@ pub struct Told {
     motd: Timestamp,
 }
 
-/// The stored state of a new account, so that its user gets the welcome message: see [`Told`].
-pub(crate) const OF_NEW_ACCOUNT: (&str, &[u8]) = (Told::NAME, br#"{"is_new":true}"#);
-
 impl State for Told {
     type Change = Self;
-    const NAME: &'static str = "notices";
+    const NAME: &'static str = crate::accounts::records::NEW_ACCOUNT.0;
 
     fn apply(&mut self, told: Self) {
         *self = told;

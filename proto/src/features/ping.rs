@@ -1,7 +1,7 @@
 //! XMPP Ping (XEP-0199): answers pings to the server, its services and accounts. Pings between clients pass by.
 
 use super::trusts;
-use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::ns;
 use crate::stanza::{Condition, Stanza};
 

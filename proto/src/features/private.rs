@@ -3,7 +3,7 @@
 use minidom::Element;
 
 use super::{bookmarks, is_own};
-use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::machine::{Out, store_error};
 use crate::ns;
 use crate::session::Session;
@@ -16,6 +16,14 @@ const FIELDS_MAX: u64 = 64;
 
 /// XEP-0049.
 pub struct Private;
+
+/// The number of fields that were written since the account was loaded.
+#[derive(Clone, Debug, Default)]
+struct FieldsWritten(u64);
+
+fn written(session: &mut Session) -> &mut u64 {
+    &mut session.transient().value::<FieldsWritten>().0
+}
 
 impl Feature for Private {
     fn spec(&self) -> Spec {
@@ -81,13 +89,11 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     });
     let (writes, first, iq) = (writes.collect::<Vec<_>>(), field(children[0]), iq.clone());
     let marks = children.into_iter().find(|child| bookmarks::is_storage(child)).cloned();
-    let before = cx.session.under_way.private_fields;
+    let before = *written(cx.session);
     cx.out.ask(Query::Count(key.clone()), move |session, reply, _, out| match reply {
         // The store answers in order, so this count does not include writes that were requested later.
-        Ok(Reply::Count(count))
-            if count + session.under_way.private_fields - before + writes.len() as u64 <= FIELDS_MAX =>
-        {
-            session.under_way.private_fields += writes.len() as u64;
+        Ok(Reply::Count(count)) if count + *written(session) - before + writes.len() as u64 <= FIELDS_MAX => {
+            *written(session) += writes.len() as u64;
             keep(writes, marks, iq, out);
         }
         // An account at its limit may still replace existing elements.

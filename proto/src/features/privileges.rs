@@ -4,7 +4,7 @@
 use jid::{BareJid, Jid};
 use minidom::Element;
 
-use crate::feature::{AddressKind, Answer, Cx, Feature, Filter, Hooks, Spec, Verdict};
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Filter, Hooks, Spec, Verdict};
 use crate::machine::{Env, Out};
 use crate::ns;
 use crate::options::{Access, Component, Rights};
@@ -24,6 +24,7 @@ impl Feature for PrivilegedEntity {
     }
 
     fn register(&self, hooks: &mut Hooks) {
+        hooks.greet_component(advertisements);
         hooks.filter(Filter::FromClient, message_of_component);
         hooks.filter(Filter::ToAccount, message_for_account);
         hooks.iq_get(AddressKind::Account, ns::PRIVILEGE, "privileged_iq", |cx, iq| request(cx, iq).into());
@@ -38,25 +39,10 @@ impl Feature for Delegation {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::DELEGATION]);
-    }
-}
-
-/// The rights of a component that speaks for its domain itself.
-fn rights<'a>(env: &Env<'a>, from: Option<&Jid>) -> Option<&'a Rights> {
-    let from = from.filter(|from| from.node().is_none())?;
-    env.options.component(from.domain().as_str()).map(|component| &component.rights)
-}
-
-/// Whether a component may read or change the roster of any account (XEP-0356 §4.1).
-pub(crate) fn may_use_rosters(env: &Env<'_>, iq: &Stanza) -> bool {
-    rights(env, iq.from.as_ref()).is_some_and(|rights| allows(rights.rosters, iq.kind))
-}
-
-fn allows(access: Access, kind: Kind) -> bool {
-    match kind {
-        Kind::Iq(IqType::Get) => matches!(access, Access::Get | Access::Both),
-        Kind::Iq(IqType::Set) => matches!(access, Access::Set | Access::Both),
-        _ => false,
+        hooks.intercept_iq(|cx, iq| {
+            hand_over(cx.session, delegate(cx.env, cx.place, iq)?, iq, cx.env, cx.out);
+            Some(Answer::Later)
+        });
     }
 }
 
@@ -94,7 +80,7 @@ fn message_of_component(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         return Verdict::Pass;
     }
     let Some(forwarded) = forwarded(stanza) else { return Verdict::Pass };
-    let may = rights(cx.env, stanza.from.as_ref()).is_some_and(|rights| rights.messages);
+    let may = cx.env.options.component_rights(stanza.from.as_ref()).is_some_and(|rights| rights.messages);
     match forwarded {
         Ok((from, _)) if !may || cx.env.options.domain(from.domain().as_str()).is_none() => {
             Verdict::Refuse(Condition::Forbidden.into())
@@ -114,7 +100,9 @@ fn message_of_component(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 /// The session of the account has got it.
 fn message_for_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_message = matches!(stanza.kind, Kind::Message(_));
-    if !is_message || !rights(cx.env, stanza.from.as_ref()).is_some_and(|rights| rights.messages) {
+    if !is_message
+        || !cx.env.options.component_rights(stanza.from.as_ref()).is_some_and(|rights| rights.messages)
+    {
         return Verdict::Pass;
     }
     match forwarded(stanza) {
@@ -132,14 +120,14 @@ fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let outer = iq.child("privileged_iq", ns::PRIVILEGE).ok_or(Condition::BadRequest)?;
     let inner = inner(&outer, "iq").ok_or(Condition::Forbidden)??;
     let payload = inner.children().into_iter().next().ok_or(Condition::BadRequest)?;
-    let rights = rights(cx.env, iq.from.as_ref()).ok_or(Condition::Forbidden)?;
+    let rights = cx.env.options.component_rights(iq.from.as_ref()).ok_or(Condition::Forbidden)?;
     let access = rights.requests.get(&payload.ns()).copied().unwrap_or_default();
     let is_own = inner.from.as_ref().is_none_or(|from| from.as_str() == cx.session.address.as_str());
     let (Kind::Iq(kind), true, true) = (inner.kind, is_own && cx.session.exists, inner.kind == iq.kind)
     else {
         return Err(Condition::Forbidden.into());
     };
-    if !allows(access, inner.kind) {
+    if !access.allows(inner.kind) {
         return Err(Condition::Forbidden.into());
     }
     let to = inner.to.clone().unwrap_or_else(|| cx.session.address.clone().into());
@@ -155,7 +143,7 @@ fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
 }
 
 /// The component that answers this request in place of the server (XEP-0355 §4.2). Its own requests are answered here.
-pub(crate) fn delegate<'a>(env: &Env<'a>, place: AddressKind, iq: &Stanza) -> Option<&'a Component> {
+fn delegate<'a>(env: &Env<'a>, place: AddressKind, iq: &Stanza) -> Option<&'a Component> {
     let payload =
         iq.payload.as_ref().filter(|_| matches!(place, AddressKind::Host | AddressKind::Account))?;
     let answers =
@@ -166,13 +154,7 @@ pub(crate) fn delegate<'a>(env: &Env<'a>, place: AddressKind, iq: &Stanza) -> Op
 }
 
 /// Has a component answer a request.
-pub(crate) fn hand_over(
-    session: &mut Session,
-    to: &Component,
-    iq: &Stanza,
-    env: &Env<'_>,
-    out: &mut Out<Session>,
-) {
+fn hand_over(session: &mut Session, to: &Component, iq: &Stanza, env: &Env<'_>, out: &mut Out<Session>) {
     let Ok(component) = Jid::new(&to.name) else { return out.refuse(iq, Condition::ServiceUnavailable) };
     let forwarded = el("forwarded", ns::FORWARD).child(iq.to_element());
     let wrapped = el("delegation", ns::DELEGATION).child(forwarded);
@@ -195,7 +177,7 @@ pub(crate) fn hand_over(
 }
 
 /// The permissions that a component is informed of when it connects (XEP-0356 §4.1.2, XEP-0355 §4.1).
-pub(crate) fn advertisements(env: &Env<'_>, name: &str) -> Vec<Stanza> {
+fn advertisements(env: &Env<'_>, name: &str) -> Vec<Stanza> {
     let Some(component) = env.options.component(name).filter(|it| it.rights != Rights::default()) else {
         return vec![];
     };

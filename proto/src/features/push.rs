@@ -8,12 +8,13 @@ use jid::Jid;
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
-use super::{carbons, client_state, is_own};
+use super::{client_state, is_own};
 use crate::accounts::Revocation;
-use crate::feature::{AddressKind, Answer, Cx, Event, Feature, Filter, Hooks, Moment, Spec, State, Verdict};
 use crate::form::{Field, Form, FormKind};
+use crate::hooks::{AddressKind, Answer, Cx, Event, Feature, Filter, Hooks, Moment, Spec, State, Verdict};
 use crate::ns;
 use crate::room::is_mediated;
+use crate::session::delivery::carbon_original;
 use crate::session::strangers::Relation;
 use crate::session::{Resource, Session};
 use crate::stanza::{Condition, Facts, IqType, Kind, MessageType, Stanza, StanzaError};
@@ -119,6 +120,10 @@ impl Feature for Push {
             Event::Delivered(message, served) if !served.is_empty() => arrived(cx, message, served),
             _ => {}
         });
+        hooks.on(Moment::Revoked, |cx, event| {
+            let Event::Revoked(revocation) = event else { return };
+            revoke(cx, revocation);
+        });
         hooks.on(Moment::Kept, |cx, event| {
             let Event::Kept(message, _) = *event else { return };
             arrived(cx, message, &[]);
@@ -164,7 +169,7 @@ fn disable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
 }
 
 /// Removes the apps of clients that have lost their access.
-pub(crate) fn revoke(cx: &mut Cx<'_, '_>, revocation: &Revocation) {
+fn revoke(cx: &mut Cx<'_, '_>, revocation: &Revocation) {
     let is_revoked = |app: &&App| match client_of(cx.session, app.number) {
         Some(client) => revocation.ends(client),
         None => revocation.covers(app.resource.as_deref()),
@@ -218,7 +223,7 @@ fn detached(cx: &mut Cx<'_, '_>) {
         return;
     };
     let is_lost = |message: &Stanza| match message.facts.contains(Facts::CARBON) {
-        true => carbons::original(message, &cx.session.address).is_some_and(|it| is_news(&it, cx.session)),
+        true => carbon_original(message, &cx.session.address).is_some_and(|it| is_news(&it, cx.session)),
         false => is_news(message, cx.session),
     };
     let lost = managed.queue.iter().filter(|queued| is_lost(&queued.stanza)).count();

@@ -6,12 +6,11 @@ use jid::BareJid;
 use minidom::Element;
 
 use super::is_own;
-use crate::accounts::records;
+use crate::accounts::registration::{check, value};
 use crate::accounts::{AccountError, Operation};
-use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::form::Form;
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::ns;
-use crate::sasl;
 use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use crate::xml::{Build, el};
 
@@ -72,12 +71,6 @@ fn registration(address: &BareJid) -> Element {
         .child(el("password", ns::REGISTER))
 }
 
-/// A value that the client submitted, as an element or in a form.
-pub(crate) fn value(query: &Element, form: Option<&Form>, name: &str) -> Option<String> {
-    let in_form = || form.and_then(|form| form.value(name)).map(ToOwned::to_owned);
-    query.get_child(name, ns::REGISTER).map(Element::text).or_else(in_form)
-}
-
 fn change(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<(), StanzaError> {
     let form = Form::inside(query)?;
     let value = |name| value(query, form.as_ref(), name);
@@ -103,30 +96,6 @@ fn change(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<(), Stanz
         });
     });
     Ok(())
-}
-
-/// Whether a user can have this password, with at least `chars_min` characters.
-///
-/// # Errors
-/// `not-acceptable`, with the reason.
-pub fn check(password: &str, chars_min: usize) -> Result<(), StanzaError> {
-    let refusal = |text: String| StanzaError::from(Condition::NotAcceptable).text(text);
-    if password.len() > records::PASSWORD_BYTES_MAX {
-        return Err(refusal(format!("A password may have {} bytes.", records::PASSWORD_BYTES_MAX)));
-    }
-    let prepared = sasl::prepare(password)
-        .map_err(|error| refusal(format!("This password cannot be used: {error}.")))?;
-    // The preparation removes some characters and expands others.
-    if password.chars().count().min(prepared.chars().count()) < chars_min {
-        return Err(refusal(format!("A password needs {chars_min} characters or more.")));
-    }
-    Ok(())
-}
-
-/// The answer to who shows no valid invitation (XEP-0445 §4).
-pub fn no_invitation() -> StanzaError {
-    let text = "This invitation is not valid, or not any more. Please ask for a new one.";
-    Condition::ItemNotFound.text(text)
 }
 
 /// Whether a user name means this account; some clients send the whole address.

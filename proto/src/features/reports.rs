@@ -4,30 +4,23 @@
 //! message from this domain to the contact address for abuse (XEP-0157). Reports from other servers are such messages, too. Sent to a
 //! domain of ours, they reach its administrators.
 
-use std::time::Duration;
-
 use jid::Jid;
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
-use crate::feature::{AddressKind, Feature, FeatureChange, Hooks, Spec, State};
+use crate::federation::report_in;
 use crate::form::Form;
+use crate::hooks::{AddressKind, Feature, FeatureChange, Filter, Hooks, Spec, State, Verdict};
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
 use crate::options::Options;
 use crate::session::{Change, Session};
 use crate::stanza::{Condition, ErrorType, IqType, Kind, MessageType, Stanza};
-use crate::token_bucket::Rate;
 use crate::upload::day;
 use crate::xml::{Build, el};
 
 /// Reports that administrators get from one account in a day.
 const REPORTS_MAX: u32 = 20;
-/// Reports that one remote domain may send.
-pub(crate) const FROM_DOMAIN: Rate = Rate { tokens: 20, period: HOUR };
-/// Reports that one domain of ours exchanges with all other servers, in each direction.
-pub(crate) const OF_DOMAIN: Rate = Rate { tokens: 200, period: HOUR };
-const HOUR: Duration = Duration::from_secs(3_600);
 /// Characters of a report's text that administrators get.
 const TEXT_CHARS_MAX: usize = 2_000;
 
@@ -60,6 +53,13 @@ impl Feature for Reports {
         hooks.announce(AddressKind::Host, &[ns::REPORTING]);
         hooks.announce(AddressKind::Account, &[ns::REPORTING]);
         hooks.state::<Sent>();
+        hooks.filter(Filter::ToHost, |cx, message| {
+            let is_read =
+                cx.place == AddressKind::Host && message.kind != Kind::Message(MessageType::Headline);
+            let Some(report) = report_in(message).filter(|_| is_read) else { return Verdict::Pass };
+            arrived(cx.session, message, report, cx.env, cx.out);
+            Verdict::Drop
+        });
     }
 }
 
@@ -91,22 +91,9 @@ pub(super) fn tell_admins(session: &mut Session, block: &Element, env: &Env<'_>,
     }
 }
 
-/// The report in a message to a domain, if it has one.
-pub(crate) fn report_in(message: &Stanza) -> Option<Element> {
-    let is_for_domain = message.to.as_ref().is_some_and(|to| to.node().is_none());
-    let is_message = matches!(message.kind, Kind::Message(kind) if kind != MessageType::Error);
-    (is_for_domain && is_message).then(|| message.child("report", ns::REPORTING)).flatten()
-}
-
 /// A report has arrived at a local domain: from a local account about a remote address, or from another server about a
 /// local account.
-pub(crate) fn arrived(
-    domain: &mut Session,
-    message: &Stanza,
-    report: Element,
-    env: &Env<'_>,
-    out: &mut Out<Session>,
-) {
+fn arrived(domain: &mut Session, message: &Stanza, report: Element, env: &Env<'_>, out: &mut Out<Session>) {
     let reported = message.child("jid", ns::JID).and_then(|jid| Jid::new(jid.text().trim()).ok());
     let (Some(from), Some(reported)) = (&message.from, reported) else {
         let text = "A report names an address in a <jid/> element of the namespace urn:xmpp:jid:0.";
@@ -189,8 +176,8 @@ fn text(begin: &str, report: &Element) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{FROM_DOMAIN, REPORTS_MAX};
-    use crate::federation::{Federation, Rules};
+    use super::REPORTS_MAX;
+    use crate::federation::{FROM_DOMAIN, Federation, Rules};
     use crate::testing::World;
 
     #[test]

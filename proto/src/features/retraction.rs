@@ -5,7 +5,7 @@ use jid::{BareJid, Jid};
 use minidom::Element;
 
 use crate::archive::{attribute, conversation};
-use crate::feature::{
+use crate::hooks::{
     AddressKind, Cx, Event, Feature, Filter, Hooks, Moment, RoomCx, RoomFilter, Spec, Verdict,
 };
 use crate::machine::{Env, Out, Timestamp};
@@ -15,7 +15,7 @@ use crate::store::{Key, Page, Query, Reply, Write, collection};
 use crate::xml::{Build, el};
 use crate::{datetime, ns};
 
-use super::{archive, is_own, occupant_id};
+use super::{is_own, occupant_id};
 
 /// The newest messages of an account among which a message that its user retracts is looked for. Messages of rooms are found by
 /// their id.
@@ -168,7 +168,7 @@ impl Search {
     fn run(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
         let may_read = match self.is_of_contact {
             true => session.may_search_for_contact(env),
-            false => session.takes_work(archive::reading_points(0), env),
+            false => session.takes_work(crate::archive::reading_points(0), env),
         };
         if !may_read {
             return;

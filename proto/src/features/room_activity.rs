@@ -9,10 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
-use super::pubsub::Nodes;
-use crate::feature::{AddressKind, Answer, Cx, Feature, Filter, Hooks, Moment, RoomCx, Spec, State, Verdict};
+use crate::hooks::{
+    AddressKind, Answer, Cx, Feature, Filter, Hooks, Moment, RoomCx, RoomEvent, RoomHookPoint, Spec, State,
+    Verdict,
+};
 use crate::machine::{Env, Out, store_error};
 use crate::ns;
+use crate::pubsub::Nodes;
 use crate::room::affiliations::Affiliation;
 use crate::room::{Room, deliver};
 use crate::stanza::{Condition, IqType, Kind, MessageType, PresenceType, Stanza};
@@ -122,6 +125,24 @@ impl Feature for RoomActivity {
             cx.sid.into_iter().for_each(|sid| cx.change_client::<Subscribed>(sid, &false));
         });
         hooks.room_iq(IqType::Set, ns::RAI, "watch", watch);
+        hooks.on_room(RoomHookPoint::MessageSent, on_event);
+        hooks.on_room(RoomHookPoint::Left, on_event);
+        hooks.on_room(RoomHookPoint::Configured, on_event);
+        hooks.on_room(RoomHookPoint::AccountRemoved, on_event);
+    }
+}
+
+fn on_event(RoomCx { room, env, out }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
+    let Some(watchers) = room.features.get::<Watchers>() else { return };
+    match *event {
+        RoomEvent::MessageSent { is_kept: true, .. } => tell(room, env, out),
+        RoomEvent::Left(user) => left(room, user, out),
+        // The store has nothing of a room that is not persistent any more.
+        RoomEvent::Configured if !room.is_persistent() => room.change_state::<Watchers>(&Change::Reset, out),
+        RoomEvent::AccountRemoved(user) if watchers.0.contains_key(user) => {
+            set(room, user.clone(), None, out)
+        }
+        _ => {}
     }
 }
 
@@ -210,7 +231,7 @@ fn watch(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Answer {
 }
 
 /// A message was added to the history of a room. Clients that are not in the room are told, once (§4).
-pub fn tell(room: &mut Room, env: &Env<'_>, out: &mut Out<Room>) {
+fn tell(room: &mut Room, env: &Env<'_>, out: &mut Out<Room>) {
     let Some(watchers) = room.features.get::<Watchers>() else { return };
     let (mut told, mut gone) = (vec![], vec![]);
     for (user, watcher) in &watchers.0 {
@@ -230,26 +251,12 @@ pub fn tell(room: &mut Room, env: &Env<'_>, out: &mut Out<Room>) {
 }
 
 /// A client of this user has left the room. All that was said is known now, so that the next message is news.
-pub fn left(room: &mut Room, user: &BareJid, out: &mut Out<Room>) {
+fn left(room: &mut Room, user: &BareJid, out: &mut Out<Room>) {
     let known = room.features.get::<Watchers>().and_then(|watchers| watchers.0.get(user));
     if let Some(mut watcher) = known.cloned() {
         watcher.seen = room.newest_message_id();
         watcher.clients.iter_mut().for_each(|client| client.told = false);
         set(room, user.clone(), Some(watcher), out);
-    }
-}
-
-/// The room is not persistent any more, so nothing of it is in the store.
-pub fn forget(room: &mut Room, out: &mut Out<Room>) {
-    if room.features.get::<Watchers>().is_some() {
-        room.change_state::<Watchers>(&Change::Reset, out);
-    }
-}
-
-/// Removes the clients of a removed account.
-pub(crate) fn forget_account(room: &mut Room, user: &BareJid, out: &mut Out<Room>) {
-    if room.features.get::<Watchers>().is_some_and(|watchers| watchers.0.contains_key(user)) {
-        set(room, user.clone(), None, out);
     }
 }
 

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
 use super::vcard;
-use crate::feature::{AddressKind, Answer, Feature, Hooks, RoomCx, Spec, State};
 use crate::form::{Field, FieldKind};
+use crate::hooks::{AddressKind, Answer, Feature, Hooks, RoomCx, Spec, State};
 use crate::machine::store_error;
 use crate::ns;
 use crate::room::Room;
@@ -45,14 +45,15 @@ impl Feature for RoomAvatar {
         hooks.state::<Hashes>();
         hooks.announce(AddressKind::Rooms, &[ns::VCARD]);
         hooks.announce(AddressKind::Room, &[ns::VCARD]);
+        hooks.room_info(details);
         hooks.room_iq(IqType::Get, ns::VCARD, "vCard", read);
         hooks.room_iq(IqType::Set, ns::VCARD, "vCard", |cx, iq| write(cx, iq).into());
     }
 }
 
 /// The field of disco#info about the picture.
-pub fn details(room: &Room) -> Option<Field> {
-    let hashes = room.features.get::<Hashes>()?;
+fn details(room: &Room, _: bool) -> Option<Field> {
+    let hashes = room.features.get::<Hashes>().filter(|_| room.is_persistent())?;
     let field = Field::new(FieldKind::TextMulti, "muc#roominfo_avatarhash").label("Avatar hash");
     Some(field.values(hashes.0.iter()))
 }

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use crate::feature::{Feature, Hooks, RoomCx, RoomFilter, Spec, State, Verdict};
+use crate::form::Field;
+use crate::hooks::{Feature, Hooks, RoomCx, RoomFilter, Spec, State, Verdict};
 use crate::machine::Timestamp;
 use crate::room::affiliations::Affiliation;
 use crate::stanza::{Condition, ErrorType, Facts, Stanza};
@@ -43,12 +44,17 @@ impl Feature for SlowMode {
     fn register(&self, hooks: &mut Hooks) {
         hooks.state::<Writers>();
         hooks.room_filter(RoomFilter::OutOf, writes);
+        hooks.room_info(|room, _| {
+            let seconds = Some(room.config().slow_mode_seconds).filter(|seconds| *seconds > 0)?;
+            let field = Field::text("muc#roominfo_slow_mode_duration").label("Seconds between two messages");
+            Some(field.value(seconds.to_string()))
+        });
     }
 }
 
 /// All connections and nicknames of a person count together (§9).
 fn writes(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
-    let seconds = cx.room.slow_mode_seconds();
+    let seconds = cx.room.config().slow_mode_seconds;
     if seconds == 0 || !message.facts.contains(Facts::BODY) {
         return Verdict::Pass;
     }

@@ -1,7 +1,7 @@
 use std::collections::HashSet;
 
 use super::*;
-use crate::feature::{AddressKind, Features};
+use crate::hooks::{AddressKind, Features};
 
 const COMPLIANCE: &str = include_str!("../../../docs/compliance.md");
 

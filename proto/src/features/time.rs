@@ -1,7 +1,7 @@
 //! Entity Time (XEP-0202): what time it is at the server, in UTC.
 
 use crate::datetime;
-use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::ns;
 use crate::stanza::Stanza;
 use crate::xml::{Build, el};

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
-use super::info::Info;
 use super::is_own;
 use crate::accounts::files;
 use crate::datetime;
-use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec, State};
+use crate::disco::Info;
 use crate::form::{Field, Form, FormKind};
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec, State};
 use crate::machine::Timestamp;
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};

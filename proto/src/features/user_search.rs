@@ -4,8 +4,8 @@ use minidom::Element;
 use serde::{Deserialize, Serialize};
 
 use super::is_own;
-use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::form::Form;
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::machine::{Out, store_error};
 use crate::ns;
 use crate::options::Domain;
@@ -73,7 +73,7 @@ impl Feature for UserSearch {
 }
 
 /// Where the people of a domain are listed.
-pub(crate) fn directory(domain: &str) -> Key {
+fn directory(domain: &str) -> Key {
     Key::new(collection::DIRECTORY, domain)
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use minidom::Element;
 
 use super::{avatars, is_own, user_search, vcard4};
-use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::machine::{Out, store_error};
 use crate::ns;
 use crate::session::Session;

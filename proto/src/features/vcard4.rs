@@ -7,11 +7,11 @@
 use jid::Jid;
 use minidom::Element;
 
-use super::pubsub::{self, Access, Config, Edit};
 use super::user_search;
-use crate::feature::{Cx, Feature, Hooks, Spec};
+use crate::hooks::{Cx, Feature, Hooks, NodeHooks, Spec};
 use crate::machine::{Env, Out};
 use crate::ns;
+use crate::pubsub::{self, Access, Config, Edit};
 use crate::session::Session;
 use crate::stanza::Stanza;
 use crate::store::Write;
@@ -25,7 +25,9 @@ impl Feature for Vcard4 {
         Spec::xep("XEP-0292", "0.12.0", "vCard4 Over XMPP")
     }
 
-    fn register(&self, _: &mut Hooks) {}
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.node(ns::VCARD4_NODE, NodeHooks { index: Some(listing), ..NodeHooks::default() });
+    }
 }
 
 /// Properties with one value: the name in vCard4, the kind of its value, and the path in vcard-temp.
@@ -167,7 +169,7 @@ pub(super) fn merge(stored: Option<Element>, vcard: &Element) -> Element {
 }
 
 /// The write that lists a published vCard4 for searches.
-pub(super) fn listing(session: &Session, vcard: &Element, env: &Env<'_>) -> Option<Write> {
+fn listing(session: &Session, vcard: &Element, env: &Env<'_>) -> Option<Write> {
     let domain = env.options.domain(session.address.domain().as_str());
     user_search::listing(session, &merge(None, vcard), domain)
 }

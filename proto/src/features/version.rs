@@ -1,6 +1,6 @@
 //! Software Version (XEP-0092). The operating system is not said: it would only help an attacker (§5).
 
-use crate::feature::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use crate::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::ns;
 use crate::stanza::Stanza;
 use crate::xml::{Build, el};

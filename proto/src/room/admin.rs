@@ -223,7 +223,7 @@ impl Room {
         }
         out.route(iq.result(None));
         self.announce(news, env, out);
-        self.end_if_deserted(out);
+        self.end_if_deserted(env, out);
     }
 
     /// The writes that store the new affiliations.
@@ -266,12 +266,12 @@ impl Room {
                 let codes = if role == Role::None { vec![307] } else { vec![] };
                 let notice = Notice { codes, reason, actor: actor.cloned(), ..Notice::default() };
                 let affiliation = who.affiliation;
-                news.push(self.restand(who, affiliation, role, notice, out));
+                news.push(self.restand(who, affiliation, role, notice, env, out));
                 None
             }
             Item::Affiliation { user, reason, .. } => {
                 let old = self.affiliation(&user, env);
-                self.commit(Change::Affiliation(user.clone(), entry), out);
+                self.set_affiliation(&user, entry, env, out);
                 let versions = self.versions_since(version);
                 let here: Vec<_> = self.occupants.of_user(&user).cloned().collect();
                 let is_absent = here.is_empty();
@@ -279,7 +279,7 @@ impl Room {
                     let now = self.affiliation(&who.user, env);
                     let (reason, versions) = (reason.clone(), versions.clone());
                     let notice = Notice { reason, actor: actor.cloned(), versions, ..Notice::default() };
-                    news.push(self.reaffiliate(who, now, notice, out));
+                    news.push(self.reaffiliate(who, now, notice, env, out));
                 }
                 is_absent.then_some((user, old))
             }
@@ -298,7 +298,7 @@ impl Room {
         for who in self.occupants.iter().filter(is_banned).cloned().collect::<Vec<_>>() {
             let reason = self.affiliations.get(&who.user.to_domain()).and_then(|entry| entry.reason.clone());
             let notice = Notice { reason, actor: actor.cloned(), ..Notice::default() };
-            news.push(self.reaffiliate(who, Affiliation::Outcast, notice, out));
+            news.push(self.reaffiliate(who, Affiliation::Outcast, notice, env, out));
         }
     }
 
@@ -315,7 +315,14 @@ impl Room {
         }
     }
 
-    fn reaffiliate(&mut self, who: Occupant, now: Affiliation, notice: Notice, out: &mut Out<Self>) -> News {
+    fn reaffiliate(
+        &mut self,
+        who: Occupant,
+        now: Affiliation,
+        notice: Notice,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) -> News {
         let (code, role) = if now == Affiliation::Outcast {
             (Some(301), Role::None)
         } else if now < Affiliation::Member && self.config.members_only {
@@ -324,7 +331,7 @@ impl Room {
             (None, who.role.after(who.affiliation, now, &self.config))
         };
         let notice = Notice { codes: code.into_iter().collect(), ..notice };
-        self.restand(who, now, role, notice, out)
+        self.restand(who, now, role, notice, env, out)
     }
 
     /// Changes affiliation and role of an occupant, and tells it. Without a role the occupant is removed.
@@ -334,16 +341,17 @@ impl Room {
         affiliation: Affiliation,
         role: Role,
         notice: Notice,
+        env: &Env<'_>,
         out: &mut Out<Self>,
     ) -> News {
         let was_shown = self.config.broadcasts(who.role);
         let sees = !self.sees_jids(who.role) && self.sees_jids(role);
         (who.affiliation, who.role) = (affiliation, role);
         if role == Role::None {
-            self.remove(&who, &notice, out);
+            self.remove(&who, &notice, env, out);
         } else {
             self.commit(Change::Standing(who.nick().to_owned(), affiliation, role), out);
-            self.tell(&who, &who.shown().presence, &notice, Audience::Own, out);
+            self.tell(&who, &who.shown().presence, &notice, Audience::Own, env, out);
         }
         News { who, notice, was_shown, sees }
     }

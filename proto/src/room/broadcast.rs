@@ -9,7 +9,6 @@ use super::config::Whois;
 use super::news::News;
 use super::occupants::Occupant;
 use super::versions::Versions;
-use crate::features::{hats, occupant_id};
 use crate::machine::{Effect, Env, Out};
 use crate::ns;
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza, Trace};
@@ -74,6 +73,7 @@ impl Room {
         presence: &Stanza,
         notice: &Notice,
         audience: Audience<'_>,
+        env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
         if matches!(audience, Audience::Others) && !self.config.broadcasts(who.role) {
@@ -103,7 +103,7 @@ impl Room {
         }
         for (to, with_jid) in [(knowing, true), (unknowing, false)] {
             if !to.is_empty() {
-                let stanza = self.presence_of(who, presence, notice, with_jid, own);
+                let stanza = self.presence_of(who, presence, notice, with_jid, own, env);
                 deliver(stanza, to, out);
             }
         }
@@ -111,28 +111,28 @@ impl Room {
 
     /// Tells the others that an occupant is gone. The occupant is still in the room, but its new role hides its
     /// presence.
-    pub(super) fn hide(&self, who: &Occupant, out: &mut Out<Self>) {
+    pub(super) fn hide(&self, who: &Occupant, env: &Env<'_>, out: &mut Out<Self>) {
         let hidden = Occupant { role: Role::None, ..who.clone() };
-        self.tell(&hidden, &unavailable(), &Notice::default(), Audience::Others, out);
+        self.tell(&hidden, &unavailable(), &Notice::default(), Audience::Others, env, out);
     }
 
     /// Sends the presence of some users again, for example after a change of their hats.
     pub(crate) fn show_again(&mut self, users: &[BareJid], env: &Env<'_>, out: &mut Out<Self>) {
         let mut news = Vec::new();
         for who in users.iter().flat_map(|user| self.occupants.of_user(user)) {
-            self.tell(who, &who.shown().presence, &Notice::default(), Audience::Own, out);
+            self.tell(who, &who.shown().presence, &Notice::default(), Audience::Own, env, out);
             news.push(News::of(who.clone(), self.config.broadcasts(who.role)));
         }
         self.announce(news, env, out);
     }
 
     /// Sends a new occupant the presence of all others.
-    pub(super) fn tell_of_others(&self, who: &Occupant, seat: &FullJid, out: &mut Out<Self>) {
+    pub(super) fn tell_of_others(&self, who: &Occupant, seat: &FullJid, env: &Env<'_>, out: &mut Out<Self>) {
         let with_jid = self.sees_jids(who.role);
         let is_shown = |other: &&Occupant| other.jid != who.jid && self.config.broadcasts(other.role);
         for other in self.occupants.iter().filter(is_shown) {
             let notice = Notice::default();
-            let stanza = self.presence_of(other, &other.shown().presence, &notice, with_jid, false);
+            let stanza = self.presence_of(other, &other.shown().presence, &notice, with_jid, false, env);
             out.route(stanza.with_to(seat.clone()));
         }
     }
@@ -159,6 +159,7 @@ impl Room {
         notice: &Notice,
         with_jid: bool,
         own: bool,
+        env: &Env<'_>,
     ) -> Stanza {
         let gone = presence.kind == Kind::Presence(PresenceType::Unavailable);
         // An occupant who changes its nickname keeps its role (§7.6).
@@ -166,12 +167,8 @@ impl Room {
         let mut stanza = presence.clone();
         stanza.id = if own { notice.id.clone() } else { None };
         stanza.from = Some(who.jid.clone().into());
-        if !stanza.facts.contains(Facts::OCCUPANT) {
-            occupant_id::add(self, &who.user, &mut stanza);
-        }
-        if let Some(hats) = hats::worn(self, &who.user).filter(|_| !gone) {
-            stanza.push(&hats);
-        }
+        self.add_author(&who.user, &mut stanza, env);
+        env.features.room().presence.iter().for_each(|build| build(self, who, &mut stanza));
         // The element is written as text because a new occupant gets one for each other occupant.
         let mut x = Vec::with_capacity(256);
         x.extend_from_slice(b"<x xmlns='http://jabber.org/protocol/muc#user'><item");

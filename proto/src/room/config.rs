@@ -10,7 +10,7 @@ use crate::options::{Limits, Options};
 use crate::stanza::{Condition, StanzaError};
 
 /// The maximum length of a name, description, language or password, in bytes.
-const TEXT_BYTES_MAX: usize = 4_096;
+pub(super) const TEXT_BYTES_MAX: usize = 4_096;
 
 /// The maximum time between two messages, in seconds: one day.
 const SLOW_MODE_SECONDS_MAX: u32 = 86_400;

@@ -31,10 +31,10 @@ impl Room {
         self.commit(Change::Created { config: initial, locked: true }, out);
         if let Some(Ok(owner)) = wish.attr("owner").map(jid::BareJid::new) {
             let entry = Entry { affiliation: Affiliation::Owner, ..Entry::default() };
-            self.commit(Change::Affiliation(owner, Some(entry)), out);
+            self.set_affiliation(&owner, Some(entry), env, out);
         }
         self.durably(self.everything(&config), iq, env, out, move |room, iq, env, out| {
-            room.reconfigure(config, room.history.last_id(), env, out);
+            room.reconfigure(config, None, room.history.last_id(), env, out);
             out.route(iq.result(None));
         });
     }

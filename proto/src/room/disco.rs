@@ -5,9 +5,8 @@ use minidom::Element;
 
 use super::Room;
 use super::config::Whois;
-use crate::feature::AddressKind;
-use crate::features::{hats, room_avatar};
 use crate::form::{Field, Form, FormKind};
+use crate::hooks::AddressKind;
 use crate::machine::{Env, Out};
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -46,7 +45,7 @@ impl Room {
         el("query", ns::DISCO_INFO)
             .child(identity(&name))
             .children_of(features.into_iter().map(feature))
-            .children_of(is_described.then(|| self.details(self.shows_content(user, env)).to_element()))
+            .children_of(is_described.then(|| self.details(self.shows_content(user, env), env).to_element()))
     }
 
     /// The features that describe the type of the room (§16.3).
@@ -63,7 +62,7 @@ impl Room {
         ]
     }
 
-    fn details(&self, with_content: bool) -> Form {
+    fn details(&self, with_content: bool, env: &Env<'_>) -> Form {
         let config = &self.config;
         let text = |name: &str, label: &str, value: String| {
             Field::text(format!("muc#roominfo_{name}")).label(label).value(value)
@@ -94,20 +93,12 @@ impl Room {
                     .label("Messages shown to those who enter")
                     .value(config.history_max.to_string()),
             );
-        form.fields.extend(room_avatar::details(self).filter(|_| config.persistent));
         if with_content {
             form = form
                 .field(text("subject", "Current discussion topic", subject.unwrap_or_default()))
                 .field(text("occupants", "Number of occupants", self.occupants.len().to_string()));
-            form.fields.extend(hats::details(self));
         }
-        if config.slow_mode_seconds > 0 {
-            form = form.field(text(
-                "slow_mode_duration",
-                "Seconds between two messages",
-                config.slow_mode_seconds.to_string(),
-            ));
-        }
+        form.fields.extend(env.features.room().info.iter().filter_map(|field| field(self, with_content)));
         if !config.lang.is_empty() {
             form = form.field(text("lang", "Language of the discussion", config.lang.clone()));
         }
@@ -119,7 +110,7 @@ impl Room {
         let query = iq.child("query", ns::DISCO_ITEMS);
         match query.as_ref().and_then(|query| query.attr("node")).filter(|node| !node.is_empty()) {
             None => {}
-            Some(ns::COMMANDS) => return out.route(iq.result(Some(&self.commands()))),
+            Some(ns::COMMANDS) => return out.route(iq.result(Some(&self.commands(env)))),
             Some(_) => return out.refuse(iq, no_node()),
         }
         let mut query = el("query", ns::DISCO_ITEMS);
@@ -136,14 +127,16 @@ impl Room {
         out.route(iq.result(Some(&query)));
     }
 
-    fn commands(&self) -> Element {
+    fn commands(&self, env: &Env<'_>) -> Element {
         let item = |(node, name)| {
             el("item", ns::DISCO_ITEMS)
                 .with("jid", self.address.as_str())
                 .with("node", node)
                 .with("name", name)
         };
-        el("query", ns::DISCO_ITEMS).with("node", ns::COMMANDS).children_of(hats::commands().map(item))
+        el("query", ns::DISCO_ITEMS)
+            .with("node", ns::COMMANDS)
+            .children_of(env.features.room().commands.iter().copied().map(item))
     }
 
     /// The nickname that is reserved for the requester.

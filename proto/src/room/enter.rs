@@ -12,7 +12,7 @@ use super::history::{Wanted, delay};
 use super::occupants::{Occupant, Seat};
 use super::refusals::no_room;
 use super::{Change, Room};
-use crate::features::occupant_id;
+use crate::hooks::RoomEvent;
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, Facts, MessageType, PresenceType, Stanza, StanzaError};
@@ -36,8 +36,8 @@ impl Room {
         };
         match kind {
             PresenceType::Available => self.available(&from, stanza, env, out),
-            PresenceType::Unavailable => self.leave(&from, &stanza, out),
-            PresenceType::Error => self.bounced(&from, &stanza, out),
+            PresenceType::Unavailable => self.leave(&from, &stanza, env, out),
+            PresenceType::Error => self.bounced(&from, &stanza, env, out),
             // These types neither enter nor leave (§17.3), and a room subscribes to nobody.
             PresenceType::Subscribe
             | PresenceType::Subscribed
@@ -101,14 +101,14 @@ impl Room {
             let config = Config::initial(env.options);
             self.commit(Change::Created { config, locked: true }, out);
             let owner = Entry { affiliation: Affiliation::Owner, ..Entry::default() };
-            self.commit(Change::Affiliation(user.clone(), Some(owner)), out);
+            self.set_affiliation(&user, Some(owner), env, out);
             self.await_configuration(env, out);
             self.look_up_quota(&user, env, out);
             notice.own_codes.push(201);
-            occupant_id::prepare(self, env, out);
+            self.create_key(env, out);
         }
-        occupant_id::entering(self, &user, stanza, env, out);
-        let presence = self.shown_to_others(from, stanza);
+        self.tell_features(&RoomEvent::Joining(&user, stanza), env, out);
+        let presence = self.shown_to_others(from, stanza, env);
         let affiliation = self.affiliation(&user, env);
         let before =
             self.occupants.named(jid.resource().as_str()).map(|other| other.shown().presence.clone());
@@ -117,17 +117,26 @@ impl Room {
         self.commit(Change::Entered(Occupant { jid, user, affiliation, role, seats }), out);
         let Some(occupant) = self.occupants.at(from).cloned() else { return };
         if before.as_ref().is_none_or(|before| differs(before, &presence)) {
-            self.tell(&occupant, &presence, &Notice::default(), Audience::Others, out);
-            self.tell(&occupant, &presence, &Notice::default(), Audience::OwnBut(from), out);
+            self.tell(&occupant, &presence, &Notice::default(), Audience::Others, env, out);
+            self.tell(&occupant, &presence, &Notice::default(), Audience::OwnBut(from), env, out);
         }
         notice.versions = self.send_affiliations(x.as_ref(), &occupant, from, env, out);
-        self.greet(&occupant, from, &notice, Wanted::parse(x.as_ref(), env.now), out);
+        self.greet(&occupant, from, &notice, Wanted::parse(x.as_ref(), env.now), env, out);
+        self.tell_features(&RoomEvent::Joined(&occupant), env, out);
     }
 
     /// Sends a new occupant everything that it gets on entering, in the order of §7.1.
-    fn greet(&self, who: &Occupant, seat: &FullJid, notice: &Notice, wanted: Wanted, out: &mut Out<Self>) {
-        self.tell_of_others(who, seat, out);
-        self.tell(who, &who.shown().presence, notice, Audience::Seat(seat), out);
+    fn greet(
+        &self,
+        who: &Occupant,
+        seat: &FullJid,
+        notice: &Notice,
+        wanted: Wanted,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        self.tell_of_others(who, seat, env, out);
+        self.tell(who, &who.shown().presence, notice, Audience::Seat(seat), env, out);
         self.send_history(seat, wanted, out);
         out.route(self.subject_message().with_to(seat.clone()));
     }
@@ -206,7 +215,7 @@ impl Room {
     /// Presence of an occupant: a change of availability (§7.7), or with `<x/>` a request to get everything again
     /// (§17.3).
     fn update(&mut self, from: &FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let presence = self.shown_to_others(from, stanza);
+        let presence = self.shown_to_others(from, stanza, env);
         let again = stanza.facts.contains(Facts::MUC);
         let Some(occupant) = self.occupants.at(from) else { return };
         let changes = differs(&occupant.shown().presence, &presence);
@@ -219,28 +228,28 @@ impl Room {
         let plain = Notice { id: stanza.id.clone(), ..Notice::default() };
         if !again {
             // The room answers also if nothing changed, because the client may wait for the answer.
-            self.tell(&occupant, &presence, &plain, Audience::Others, out);
-            return self.tell(&occupant, &presence, &plain, Audience::Own, out);
+            self.tell(&occupant, &presence, &plain, Audience::Others, env, out);
+            return self.tell(&occupant, &presence, &plain, Audience::Own, env, out);
         }
         if changes {
-            self.tell(&occupant, &presence, &Notice::default(), Audience::Others, out);
-            self.tell(&occupant, &presence, &Notice::default(), Audience::OwnBut(from), out);
+            self.tell(&occupant, &presence, &Notice::default(), Audience::Others, env, out);
+            self.tell(&occupant, &presence, &Notice::default(), Audience::OwnBut(from), env, out);
         }
         let x = stanza.child("x", ns::MUC);
         let versions = self.send_affiliations(x.as_ref(), &occupant, from, env, out);
         let notice = Notice { own_codes: self.room_codes(), versions, ..plain };
-        self.greet(&occupant, from, &notice, Wanted::parse(x.as_ref(), env.now), out);
+        self.greet(&occupant, from, &notice, Wanted::parse(x.as_ref(), env.now), env, out);
     }
 
     /// The presence of a client as the room stores it, with the occupant id. The id is computed once and not for each
     /// new occupant.
-    fn shown_to_others(&self, from: &FullJid, stanza: &Stanza) -> Stanza {
+    fn shown_to_others(&self, from: &FullJid, stanza: &Stanza, env: &Env<'_>) -> Stanza {
         let mut presence = reflected(stanza);
         let is_crowded = self.occupants.seats_len() >= CROWD;
         if is_crowded && presence.content_bytes() > CROWD_PRESENCE_BYTES_MAX {
             presence.set_children([]);
         }
-        occupant_id::add(self, &from.to_bare(), &mut presence);
+        self.add_author(&from.to_bare(), &mut presence, env);
         presence
     }
 
@@ -259,14 +268,14 @@ impl Room {
             return out.refuse(stanza, error);
         }
         let notice = Notice { codes: vec![303], nick: Some(nick.to_owned()), ..Notice::default() };
-        self.tell(&old, &unavailable(), &notice, Audience::Others, out);
-        self.tell(&old, &unavailable(), &notice, Audience::Own, out);
+        self.tell(&old, &unavailable(), &notice, Audience::Others, env, out);
+        self.tell(&old, &unavailable(), &notice, Audience::Own, env, out);
         self.commit(Change::Renamed(old.nick().to_owned(), jid.clone()), out);
-        self.commit(Change::Presence(from.clone(), self.shown_to_others(from, stanza)), out);
+        self.commit(Change::Presence(from.clone(), self.shown_to_others(from, stanza, env)), out);
         let Some(new) = self.occupants.at(from).cloned() else { return };
         let notice = Notice { id: stanza.id.clone(), ..Notice::default() };
-        self.tell(&new, &new.shown().presence, &notice, Audience::Others, out);
-        self.tell(&new, &new.shown().presence, &notice, Audience::Own, out);
+        self.tell(&new, &new.shown().presence, &notice, Audience::Others, env, out);
+        self.tell(&new, &new.shown().presence, &notice, Audience::Own, env, out);
     }
 }
 
@@ -294,7 +303,7 @@ pub(super) fn reflected(stanza: &Stanza) -> Stanza {
     (presence.to, presence.from, presence.id) = (None, None, None);
     presence
         .remove(Facts::MUC | Facts::MUC_USER, |child| child.is("x", ns::MUC) || child.is("x", ns::MUC_USER));
-    occupant_id::remove_forged(&mut presence);
+    super::remove_forged(&mut presence);
     // The room keeps the presence, and may become anonymous later.
     if let (Some(from), Some(to)) = (&stanza.from, &stanza.to) {
         hide_sender(&mut presence, &from.to_bare(), to);

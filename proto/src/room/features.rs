@@ -1,12 +1,54 @@
-//! The state of features in a room. A persistent room stores it.
+//! The state and the events of features in a room. A persistent room stores the state.
 
+use jid::BareJid;
+
+use super::affiliations::Entry;
 use super::{Change, Room};
-use crate::feature::{FeatureChange, State};
+use crate::hooks::{FeatureChange, RoomCx, RoomEvent, State};
 use crate::machine::{Env, Machine, Out};
-use crate::stanza::Stanza;
+use crate::ns;
+use crate::stanza::{Facts, Stanza};
 use crate::store::Write;
 
+/// Removes the elements about an occupant that only a room may add (XEP-0421 §4, XEP-0317).
+pub fn remove_forged(stanza: &mut Stanza) {
+    stanza.remove(Facts::OCCUPANT, |child| {
+        child.is("occupant-id", ns::OCCUPANT_ID) || child.is("hats", ns::HATS)
+    });
+}
+
 impl Room {
+    /// Runs the hooks for an event.
+    pub(super) fn tell_features(&mut self, event: &RoomEvent<'_>, env: &Env<'_>, out: &mut Out<Self>) {
+        env.features.tell_room(&mut RoomCx { room: self, env, out }, event);
+    }
+
+    /// Sets or removes an affiliation, and tells the features.
+    pub(super) fn set_affiliation(
+        &mut self,
+        user: &BareJid,
+        entry: Option<Entry>,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        self.commit(Change::Affiliation(user.clone(), entry), out);
+        self.tell_features(&RoomEvent::AffiliationChanged(user), env, out);
+    }
+
+    /// The element that identifies a user, as XML: see [`crate::hooks::Hooks::room_author`].
+    pub(super) fn author(&self, user: &BareJid, env: &Env<'_>) -> Option<String> {
+        env.features.room().author.map(|element| element(self, user))
+    }
+
+    /// Adds that element to a presence that has none.
+    pub(super) fn add_author(&self, user: &BareJid, presence: &mut Stanza, env: &Env<'_>) {
+        if !presence.facts.contains(Facts::OCCUPANT)
+            && let Some(element) = self.author(user, env)
+        {
+            presence.splice(element.as_bytes(), Facts::OCCUPANT);
+        }
+    }
+
     /// Changes the state of a feature in memory. The change is lost when the room ends.
     pub(crate) fn change_state<S: State>(&mut self, change: &S::Change, out: &mut Out<Self>) {
         self.commit(Change::Feature(FeatureChange::new::<S>(change)), out);

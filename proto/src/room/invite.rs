@@ -143,10 +143,10 @@ impl Room {
         let entry = Entry { affiliation: Affiliation::Member, ..Entry::default() };
         let writes = strangers.iter().filter(|_| self.config.persistent);
         let writes = writes.flat_map(|user| self.entry_writes(user, Some(&entry))).collect();
-        self.durably(writes, stanza, env, out, move |room, stanza, _, out| {
+        self.durably(writes, stanza, env, out, move |room, stanza, env, out| {
             for user in strangers {
                 let version = room.version_if_wanted();
-                room.commit(Change::Affiliation(user.clone(), Some(entry.clone())), out);
+                room.set_affiliation(&user, Some(entry.clone()), env, out);
                 room.tell_of_absent(&user, Affiliation::None, version, out);
             }
             let Some(from) = &stanza.from else { return };

@@ -8,7 +8,7 @@ use super::enter::reflected;
 use super::news::News;
 use super::occupants::Occupant;
 use super::{Change, Room};
-use crate::features::room_activity;
+use crate::hooks::RoomEvent;
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
 use crate::session::LostAddresses;
@@ -24,19 +24,19 @@ pub(crate) fn lost(seat: Jid) -> Stanza {
 
 impl Room {
     /// A connection leaves. Presence from a sender that is not an occupant is ignored (§17.3).
-    pub(super) fn leave(&mut self, from: &FullJid, stanza: &Stanza, out: &mut Out<Self>) {
+    pub(super) fn leave(&mut self, from: &FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         // A creator who leaves before submitting the requested form is told that the room is destroyed (§10.1.3). A
         // client that did not request the form wanted an instant room, which ends like any other temporary room.
         let destroy = self.is_being_configured().then(|| el("destroy", ns::MUC_USER));
         let notice = Notice { id: stanza.id.clone(), destroy, ..Notice::default() };
-        self.depart(from, &reflected(stanza), &notice, out);
+        self.depart(from, &reflected(stanza), &notice, env, out);
     }
 
     /// Handles an error from a connection. If the error says that the client is gone, the connection leaves the room
     /// (§18.1.2).
-    pub(super) fn bounced(&mut self, from: &FullJid, stanza: &Stanza, out: &mut Out<Self>) {
+    pub(super) fn bounced(&mut self, from: &FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         if self.occupants.at(from).is_some() && says_gone(stanza) {
-            self.depart(from, &unavailable(), &Notice::codes(&[333]), out);
+            self.depart(from, &unavailable(), &Notice::codes(&[333]), env, out);
         }
     }
 
@@ -45,7 +45,7 @@ impl Room {
         let gone: Vec<_> = self.occupants.iter().filter(|occupant| lost(&occupant.user)).cloned().collect();
         // All of them are removed first, so that the room sends no presence to connections that are gone.
         for occupant in &gone {
-            occupant.seats.iter().for_each(|seat| self.rise(occupant, &seat.jid, out));
+            occupant.seats.iter().for_each(|seat| self.rise(occupant, &seat.jid, env, out));
         }
         let news = gone.into_iter().map(|who| {
             let was_shown = self.config.broadcasts(who.role);
@@ -55,52 +55,60 @@ impl Room {
             }
         });
         self.announce(news.collect(), env, out);
-        self.end_if_deserted(out);
+        self.end_if_deserted(env, out);
     }
 
     /// Removes one connection. The occupant leaves with its last connection.
-    fn depart(&mut self, seat: &FullJid, presence: &Stanza, notice: &Notice, out: &mut Out<Self>) {
+    fn depart(
+        &mut self,
+        seat: &FullJid,
+        presence: &Stanza,
+        notice: &Notice,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         let Some(occupant) = self.occupants.at(seat).cloned() else { return };
-        self.tell(&occupant, presence, notice, Audience::Seat(seat), out);
+        self.tell(&occupant, presence, notice, Audience::Seat(seat), env, out);
         if occupant.seats.len() == 1 {
-            self.tell(&occupant, presence, notice, Audience::Others, out);
-            self.rise(&occupant, seat, out);
-            return self.end_if_deserted(out);
+            self.tell(&occupant, presence, notice, Audience::Others, env, out);
+            self.rise(&occupant, seat, env, out);
+            return self.end_if_deserted(env, out);
         }
-        self.rise(&occupant, seat, out);
+        self.rise(&occupant, seat, env, out);
         let Some(rest) = self.occupants.named(occupant.nick()).cloned() else { return };
         if occupant.shown().jid == *seat {
-            self.tell(&rest, &rest.shown().presence, &Notice::default(), Audience::Others, out);
-            self.tell(&rest, &rest.shown().presence, &Notice::default(), Audience::Own, out);
+            self.tell(&rest, &rest.shown().presence, &Notice::default(), Audience::Others, env, out);
+            self.tell(&rest, &rest.shown().presence, &Notice::default(), Audience::Own, env, out);
         }
     }
 
-    fn rise(&mut self, who: &Occupant, seat: &FullJid, out: &mut Out<Self>) {
+    fn rise(&mut self, who: &Occupant, seat: &FullJid, env: &Env<'_>, out: &mut Out<Self>) {
         self.commit(Change::Left(seat.clone()), out);
-        room_activity::left(self, &who.user, out);
+        self.tell_features(&RoomEvent::Left(&who.user), env, out);
     }
 
     /// Removes an occupant with all its connections, and tells only that occupant.
-    pub(super) fn remove(&mut self, who: &Occupant, notice: &Notice, out: &mut Out<Self>) {
-        self.tell(who, &unavailable(), notice, Audience::Own, out);
+    pub(super) fn remove(&mut self, who: &Occupant, notice: &Notice, env: &Env<'_>, out: &mut Out<Self>) {
+        self.tell(who, &unavailable(), notice, Audience::Own, env, out);
         for seat in &who.seats {
-            self.rise(who, &seat.jid, out);
+            self.rise(who, &seat.jid, env, out);
         }
     }
 
     /// Ends the room. The data of a persistent room was removed from the store before.
-    pub(super) fn destroyed(&mut self, out: &mut Out<Self>) {
+    pub(super) fn destroyed(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         let was_listed = self.is_listed();
+        self.tell_features(&RoomEvent::Destroying, env, out);
         self.commit(Change::Destroyed, out);
         self.relist(was_listed, out);
     }
 
     /// A temporary room ends with its last occupant (§7.14).
-    pub(super) fn end_if_deserted(&mut self, out: &mut Out<Self>) {
+    pub(super) fn end_if_deserted(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         // The room may become persistent by the change that is being written.
         let may_end = self.exists && self.occupants.is_empty() && !self.writing.is_busy();
         if may_end && (self.locked || !self.config.persistent) {
-            self.destroyed(out);
+            self.destroyed(env, out);
         }
     }
 }

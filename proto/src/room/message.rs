@@ -10,8 +10,7 @@ use super::enter::nickname;
 use super::refusals::{malformed, no_occupant, no_room, not_inside};
 use super::{Change, Room, Subject};
 use crate::archive;
-use crate::feature::{RoomCx, RoomFilter, Verdict};
-use crate::features::{mentions, occupant_id, room_activity};
+use crate::hooks::{RoomCx, RoomEvent, RoomFilter, Verdict};
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
 use crate::stanza::{Condition, Facts, MessageType, Stanza, StanzaError};
@@ -25,7 +24,7 @@ pub(super) fn changes_subject(message: &Stanza) -> bool {
 impl Room {
     pub(super) fn message(&mut self, kind: MessageType, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         if kind == MessageType::Error {
-            return self.message_bounced(&stanza, out);
+            return self.message_bounced(&stanza, env, out);
         }
         // For all but its owner a locked room does not exist (§17.2).
         if !self.exists || (self.locked && self.sender(&stanza).is_none()) {
@@ -36,7 +35,7 @@ impl Room {
             self.open_with_defaults(env, out);
         }
         if let Some(nick) = Self::addressee(&stanza).map(ToOwned::to_owned) {
-            return self.private_message(kind, stanza, &nick, out);
+            return self.private_message(kind, stanza, &nick, env, out);
         }
         if kind == MessageType::Groupchat {
             return self.groupchat(stanza, env, out);
@@ -57,12 +56,12 @@ impl Room {
         );
     }
 
-    fn message_bounced(&mut self, stanza: &Stanza, out: &mut Out<Self>) {
+    fn message_bounced(&mut self, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(Ok(from)) = stanza.from.clone().map(FullJid::try_from) else {
             return self.invitation_bounced(stanza, out);
         };
         if self.occupants.at(&from).is_some() {
-            self.bounced(&from, stanza, out);
+            self.bounced(&from, stanza, env, out);
         } else {
             self.invitation_bounced(stanza, out);
         }
@@ -71,7 +70,7 @@ impl Room {
     fn groupchat(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let is_server = |from: &Jid| env.options.is_server(from);
         let (role, from, author) = match self.sender(&stanza) {
-            Some(who) => (who.role, Jid::from(who.jid.clone()), Some(occupant_id::of(self, &who.user))),
+            Some(who) => (who.role, Jid::from(who.jid.clone()), self.author(&who.user, env)),
             // An administrator writes in the name of the room.
             None if stanza.from.as_ref().is_some_and(is_server) => match self.name_of_program(&stanza) {
                 Ok(name) => (Role::Moderator, name, None),
@@ -109,13 +108,13 @@ impl Room {
         if is_subject {
             let id = self.next_message_id(env.now);
             let is_kept = self.is_worth_keeping(&said);
-            self.mark(&mut said, author.as_deref(), is_kept.then_some(id));
+            self.mark(&mut said, author, is_kept.then_some(id));
             deliver(said.clone(), self.occupants.receivers(), out);
             self.remember(&said, id, env, out);
             self.commit(Change::Subject(Subject { message: Some(said), at: Some(env.now) }), out);
             self.keep_subject(out);
         } else {
-            self.publish(said, author.as_deref(), env, out);
+            self.publish(said, author, env, out);
         }
     }
 
@@ -129,11 +128,12 @@ impl Room {
         Ok(jid.into())
     }
 
-    /// Sends a message of an occupant or of the room to all occupants, and adds it to the history.
+    /// Sends a message of an occupant or of the room to all occupants, and adds it to the history. `author` is the
+    /// element that identifies the occupant, as XML.
     pub(crate) fn publish(
         &mut self,
         mut said: Stanza,
-        author: Option<&str>,
+        author: Option<String>,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
@@ -141,22 +141,17 @@ impl Room {
         let is_kept = self.is_worth_keeping(&said);
         self.mark(&mut said, author, is_kept.then_some(id));
         deliver(said.clone(), self.occupants.receivers(), out);
-        if self.config.forward_mentions {
-            mentions::forward(self, &said, env, out);
-        }
         self.remember(&said, id, env, out);
-        if is_kept {
-            room_activity::tell(self, env, out);
-        }
+        self.tell_features(&RoomEvent::MessageSent { message: &said, is_kept }, env, out);
     }
 
-    /// Adds the occupant id of the author (XEP-0421) and the id in the history (XEP-0359). Ids that the sender added
+    /// Adds the element that identifies the author, and the id in the history (XEP-0359). Ids that the sender added
     /// are removed.
-    fn mark(&self, said: &mut Stanza, author: Option<&str>, id: Option<u64>) {
+    fn mark(&self, said: &mut Stanza, author: Option<String>, id: Option<u64>) {
         archive::remove_forged(said, &self.address);
-        occupant_id::remove_forged(said);
-        let mut marks = author.map(occupant_id::to_xml).unwrap_or_default();
-        let mut facts = author.map_or(Facts::empty(), |_| Facts::OCCUPANT);
+        super::remove_forged(said);
+        let mut facts = if author.is_some() { Facts::OCCUPANT } else { Facts::empty() };
+        let mut marks = author.unwrap_or_default();
         if let Some(id) = id {
             marks.push_str(&archive::stanza_id(&self.address, id));
             facts |= Facts::STANZA_ID;
@@ -184,7 +179,14 @@ impl Room {
         stanza
     }
 
-    fn private_message(&mut self, kind: MessageType, stanza: Stanza, nick: &str, out: &mut Out<Self>) {
+    fn private_message(
+        &mut self,
+        kind: MessageType,
+        stanza: Stanza,
+        nick: &str,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         let Some(sender) = self.sender(&stanza) else {
             return out.refuse(&stanza, not_inside());
         };
@@ -201,7 +203,7 @@ impl Room {
         let mut private = self.reflection(stanza.clone());
         private.from = Some(sender.jid.clone().into());
         private.push(&el("x", ns::MUC_USER));
-        self.mark(&mut private, Some(&occupant_id::of(self, &sender.user)), None);
+        self.mark(&mut private, self.author(&sender.user, env), None);
         deliver(private, target.receivers().collect(), out);
     }
 }

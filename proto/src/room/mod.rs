@@ -14,6 +14,7 @@ mod features;
 pub mod history;
 mod invite;
 mod judge;
+mod key;
 mod leave;
 mod message;
 mod names;
@@ -29,6 +30,7 @@ mod relay;
 mod removal;
 mod request;
 pub(crate) mod retract;
+mod settings;
 mod strangers;
 #[cfg(test)]
 mod tests;
@@ -39,14 +41,13 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use broadcast::deliver;
 pub(crate) use creation::payload;
+pub use features::remove_forged;
 pub(crate) use invite::is_mediated;
 pub(crate) use leave::lost;
-pub(crate) use news::Untold;
 pub use persist::Listing;
-pub use versions::AffiliationVersions;
 
-use crate::feature::{Answer, FeatureChange, RoomCx, RoomFilter, States, UNANSWERED, Verdict};
-use crate::features::occupant_id;
+use crate::hooks::state::StateKind;
+use crate::hooks::{Answer, FeatureChange, RoomCx, RoomFilter, States, Transient, UNANSWERED, Verdict};
 use crate::machine::{Env, Machine, Out, Timestamp};
 use crate::ns;
 use crate::session::LostAddresses;
@@ -88,6 +89,9 @@ pub struct Room {
     reserved: Names,
     #[serde(skip)]
     writing: persist::Writing,
+    /// The state of features that is not replicated.
+    #[serde(skip)]
+    pub transient: Transient,
     #[serde(skip)]
     budget: budget::Budget,
 }
@@ -158,6 +162,17 @@ pub enum Change {
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] crate::next::Fragile),
 }
 
+/// The types in [`Room::features`] that the room itself uses.
+pub(crate) fn state_kinds() -> Vec<StateKind> {
+    vec![
+        StateKind::of::<key::RoomKey>(),
+        StateKind::of::<news::Untold>(),
+        StateKind::of::<quota::CountsFor>(),
+        StateKind::of::<settings::Settings>(),
+        StateKind::of::<versions::Wanted>(),
+    ]
+}
+
 impl Machine for Room {
     type Input = Input;
     type Change = Change;
@@ -183,6 +198,7 @@ impl Machine for Room {
             steps: 0,
             reserved: Names::default(),
             writing: persist::Writing::default(),
+            transient: Transient::default(),
             budget: budget::Budget::default(),
         };
         room.restore(replies);
@@ -267,7 +283,7 @@ impl Room {
         }
         self.unlist_the_dead(out);
         if self.exists {
-            occupant_id::prepare(self, env, out);
+            self.create_key(env, out);
         }
         let verdict =
             env.features.room_filter(RoomFilter::Into, &mut RoomCx { room: self, env, out }, &mut stanza);
@@ -362,9 +378,9 @@ impl Room {
         self.config.persistent
     }
 
-    /// The time between two messages of one person, in seconds (XEP-0500); 0: no limit.
-    pub(crate) fn slow_mode_seconds(&self) -> u32 {
-        self.config.slow_mode_seconds
+    /// The configuration.
+    pub fn config(&self) -> &Config {
+        &self.config
     }
 
     /// The occupant with this nickname.
@@ -386,6 +402,7 @@ impl Room {
         self.occupants = Occupants::default();
         self.history = History::default();
         self.features = States::default();
+        self.transient = Transient::default();
         self.opens_at = None;
         self.invitations = Invitations::default();
     }

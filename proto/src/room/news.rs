@@ -11,7 +11,7 @@ use super::affiliations::{Affiliation, Role};
 use super::broadcast::{Audience, Notice, unavailable};
 use super::config::Whois;
 use super::occupants::{Occupant, Seat};
-use crate::feature::State;
+use crate::hooks::State;
 use crate::machine::{Env, Out, Timestamp};
 
 /// The number of presences in one step. A step always tells of at least one person.
@@ -90,7 +90,7 @@ impl Room {
     /// Tells the others about changed occupants.
     pub(super) fn announce(&mut self, news: Vec<News>, env: &Env<'_>, out: &mut Out<Self>) {
         let mut news = news.into_iter();
-        news.by_ref().take(self.people_in_step()).for_each(|change| self.tell_of_change(&change, out));
+        news.by_ref().take(self.people_in_step()).for_each(|change| self.tell_of_change(&change, env, out));
         let concerns_others = |change: &News| change.was_shown || self.config.broadcasts(change.who.role);
         let added: BTreeMap<_, _> = news.filter(concerns_others).map(News::for_later).collect();
         if !added.is_empty() {
@@ -106,7 +106,7 @@ impl Room {
             return;
         };
         let next = untold.people.iter().take(self.people_in_step());
-        let told = next.map(|(nick, gone)| self.tell_late(nick, gone.as_ref(), out)).count();
+        let told = next.map(|(nick, gone)| self.tell_late(nick, gone.as_ref(), env, out)).count();
         let next = Timestamp(env.now.0 + STEP_MS);
         self.change_state::<Untold>(&Step { told, added: BTreeMap::new(), next }, out);
     }
@@ -115,45 +115,50 @@ impl Room {
         (STEP_PRESENCES / self.occupants.seats_len().max(1)).max(1)
     }
 
-    fn tell_of_change(&self, News { who, notice, was_shown, sees }: &News, out: &mut Out<Self>) {
+    fn tell_of_change(
+        &self,
+        News { who, notice, was_shown, sees }: &News,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         if who.role == Role::None {
             if *was_shown {
-                self.tell(who, &unavailable(), notice, Audience::Others, out);
+                self.tell(who, &unavailable(), notice, Audience::Others, env, out);
             }
             return;
         }
         if *was_shown && !self.config.broadcasts(who.role) {
-            self.hide(who, out);
+            self.hide(who, env, out);
         }
-        self.tell(who, &who.shown().presence, notice, Audience::Others, out);
+        self.tell(who, &who.shown().presence, notice, Audience::Others, env, out);
         if *sees {
-            self.show_addresses(who, out);
+            self.show_addresses(who, env, out);
         }
     }
 
     /// Tells of somebody who changed in an earlier step, and may have changed again since then.
-    fn tell_late(&self, nick: &str, gone: Option<&Gone>, out: &mut Out<Self>) {
+    fn tell_late(&self, nick: &str, gone: Option<&Gone>, env: &Env<'_>, out: &mut Out<Self>) {
         match (self.occupants.named(nick), gone) {
             (Some(who), _) if self.config.broadcasts(who.role) => {
-                self.tell(who, &who.shown().presence, &Notice::default(), Audience::Others, out);
+                self.tell(who, &who.shown().presence, &Notice::default(), Audience::Others, env, out);
                 if who.role == Role::Moderator && self.config.whois == Whois::Moderators {
-                    self.show_addresses(who, out);
+                    self.show_addresses(who, env, out);
                 }
             }
-            (Some(who), _) => self.hide(who, out),
+            (Some(who), _) => self.hide(who, env, out),
             (None, Some(Gone { jid, affiliation, codes })) => {
                 let Ok(occupant) = self.address.with_resource_str(nick) else { return };
                 let seats = vec![Seat { jid: jid.clone(), presence: unavailable() }];
                 let (user, affiliation) = (jid.to_bare(), *affiliation);
                 let who = Occupant { jid: occupant, user, affiliation, role: Role::None, seats };
-                self.tell(&who, &unavailable(), &Notice::codes(codes), Audience::Others, out);
+                self.tell(&who, &unavailable(), &Notice::codes(codes), Audience::Others, env, out);
             }
             (None, None) => {}
         }
     }
 
     /// A moderator sees the real addresses of the occupants (XEP-0045 §8).
-    fn show_addresses(&self, moderator: &Occupant, out: &mut Out<Self>) {
-        moderator.seats.iter().for_each(|seat| self.tell_of_others(moderator, &seat.jid, out));
+    fn show_addresses(&self, moderator: &Occupant, env: &Env<'_>, out: &mut Out<Self>) {
+        moderator.seats.iter().for_each(|seat| self.tell_of_others(moderator, &seat.jid, env, out));
     }
 }

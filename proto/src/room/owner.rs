@@ -13,9 +13,10 @@ use super::news::News;
 use super::occupants::{Occupant, Occupants};
 use super::persist::Listing;
 use super::refusals::{malformed, owners_only};
+use super::settings::Settings;
 use super::{Change, Room};
-use crate::features::room_activity;
 use crate::form::{Field, FieldKind, Form, FormKind};
+use crate::hooks::{FeatureChange, RoomEvent, State};
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
 use crate::stanza::{Stanza, StanzaError};
@@ -37,9 +38,9 @@ impl Room {
                 .label(label)
                 .values(self.having(affiliation).map(ToString::to_string))
         };
-        let form = self
-            .offered_config(env)
-            .form(&env.options.limits)
+        let mut form = self.offered_config(env).form(&env.options.limits);
+        form.fields.extend(self.setting_fields(env));
+        let form = form
             .field(people(ADMINS, "Administrators of the room", Affiliation::Admin))
             .field(people(OWNERS, "Owners of the room", Affiliation::Owner));
         out.route(iq.result(Some(&el("query", ns::MUC_OWNER).child(form.to_element()))));
@@ -80,23 +81,20 @@ impl Room {
 
     fn configure(&mut self, iq: Stanza, form: &Form, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
         self.form_requested(out);
-        let wish = self.offered_config(env).changed(form, &env.options.limits).and_then(|config| {
-            let items = self.people(form, env)?;
-            Ok((config, items))
-        });
-        let charged = wish.and_then(|(config, items)| {
+        let charged = self.offered_config(env).changed(form, &env.options.limits).and_then(|config| {
+            let (settings, items) = (self.changed_settings(form, env)?, self.people(form, env)?);
             let affected = affected(&self.occupants, &self.config, &config);
             let remain = affected.iter().filter(|(_, role)| *role != Role::None).count();
             self.charge_changes(remain + self.changed_by(&items), user, env, out)?;
-            Ok((config, items))
+            Ok((config, settings, items))
         });
-        let (config, items) = match charged {
+        let (config, settings, items) = match charged {
             Ok(wish) => wish,
             Err(error) => return out.refuse(&iq, error),
         };
         let becomes_persistent = config.persistent && !self.config.persistent;
         let change = move |room: &mut Self, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>| {
-            room.change_config(iq, config, items, env, out);
+            room.change_config(iq, config, settings, items, env, out);
         };
         match becomes_persistent {
             true => self.with_quota(user, iq, env, out, change),
@@ -108,6 +106,7 @@ impl Room {
         &mut self,
         iq: Stanza,
         config: Config,
+        settings: Option<Settings>,
         mut items: Vec<Item>,
         env: &Env<'_>,
         out: &mut Out<Self>,
@@ -116,10 +115,14 @@ impl Room {
         let mut writes = self.config_writes(&config);
         if config.persistent {
             writes.extend(self.affiliation_writes(&items));
+            if let Some(settings) = &settings {
+                let json = self.features.json_after(&FeatureChange::new::<Settings>(settings));
+                writes.push(self.feature_write(Settings::NAME, json));
+            }
         }
         let last_id = self.history.last_id();
         self.durably(writes, iq, env, out, move |room, iq, env, out| {
-            room.reconfigure(config, last_id, env, out);
+            room.reconfigure(config, settings, last_id, env, out);
             room.do_items(items, iq, env, out);
         });
     }
@@ -168,13 +171,19 @@ impl Room {
     }
 
     /// Applies the new configuration. `last_id` is the newest message that was written with it.
-    pub(super) fn reconfigure(&mut self, config: Config, last_id: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn reconfigure(
+        &mut self,
+        config: Config,
+        settings: Option<Settings>,
+        last_id: u64,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         let old = self.config.clone();
         let (was_locked, was_listed) = (self.locked, self.is_listed());
         self.commit(Change::Configured(config), out);
-        if !self.config.persistent {
-            room_activity::forget(self, out);
-        }
+        settings.iter().for_each(|settings| self.change_state::<Settings>(settings, out));
+        self.tell_features(&RoomEvent::Configured, env, out);
         self.trim(env, out);
         let says_the_same = was_listed && self.is_listed() && Listing::of(&old) == Listing::of(&self.config);
         // The directory entry of a persistent room was written with the other data.
@@ -191,7 +200,7 @@ impl Room {
         }
         self.adapt_occupants(&old, env, out);
         if !was_locked {
-            self.tell_status(&codes(&old, &self.config), out);
+            self.tell_status(&codes(&old, &self.config, settings.is_some()), out);
         }
     }
 
@@ -204,7 +213,7 @@ impl Room {
                 true => News::of(who, was_shown),
                 false => {
                     let codes: &[u16] = if role == Role::None { &[322] } else { &[] };
-                    self.restand(who, affiliation, role, Notice::codes(codes), out)
+                    self.restand(who, affiliation, role, Notice::codes(codes), env, out)
                 }
             };
             news.push(News { was_shown, ..change });
@@ -214,14 +223,14 @@ impl Room {
 
     fn destroy(&mut self, iq: Stanza, words: Element, env: &Env<'_>, out: &mut Out<Self>) {
         let writes = if self.config.persistent { self.nothing() } else { vec![] };
-        self.durably(writes, iq, env, out, move |room, iq, _, out| {
+        self.durably(writes, iq, env, out, move |room, iq, env, out| {
             let notice = Notice { destroy: Some(words), ..Notice::default() };
             for occupant in room.occupants.iter() {
                 // Each occupant is only told about itself, without an affiliation (§10.9).
                 let occupant = Occupant { affiliation: Affiliation::None, ..occupant.clone() };
-                room.tell(&occupant, &unavailable(), &notice, Audience::Own, out);
+                room.tell(&occupant, &unavailable(), &notice, Audience::Own, env, out);
             }
-            room.destroyed(out);
+            room.destroyed(env, out);
             out.route(iq.result(None));
         });
     }
@@ -254,12 +263,12 @@ fn last_words(destroy: &Element) -> Result<Element, StanzaError> {
 }
 
 /// The status codes that announce the differences between two configurations (§10.2.1).
-fn codes(old: &Config, new: &Config) -> Vec<u16> {
+fn codes(old: &Config, new: &Config, settings_differ: bool) -> Vec<u16> {
     let whois = match (old.whois, new.whois) {
         (Whois::Moderators, Whois::Anyone) => Some(172),
         (Whois::Anyone, Whois::Moderators) => Some(173),
         (Whois::Moderators, Whois::Moderators) | (Whois::Anyone, Whois::Anyone) => None,
     };
-    let rest = Config { whois: old.whois, ..new.clone() } != *old;
+    let rest = settings_differ || Config { whois: old.whois, ..new.clone() } != *old;
     whois.into_iter().chain(rest.then_some(104)).collect()
 }

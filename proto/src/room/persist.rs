@@ -11,7 +11,7 @@ use super::config::{Config, Whois};
 use super::history::History;
 use super::invite::Invitations;
 use super::{Room, Subject};
-use crate::feature::States;
+use crate::hooks::States;
 use crate::machine::{Env, Out, Timestamp};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
@@ -191,7 +191,7 @@ impl Room {
             traced(request.trace, &mut out.effects[before..]);
             room.write_stale(out);
             room.proceed(env, out);
-            room.end_if_deserted(out);
+            room.end_if_deserted(env, out);
         });
     }
 
@@ -210,7 +210,7 @@ impl Room {
             traced(trace, &mut out.effects[before..]);
             room.write_stale(out);
             room.proceed(env, out);
-            room.end_if_deserted(out);
+            room.end_if_deserted(env, out);
         });
     }
 

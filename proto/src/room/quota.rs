@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::affiliations::Affiliation;
 use super::{Room, persist};
-use crate::feature::State;
+use crate::hooks::State;
 use crate::machine::{Env, Out};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Query, Reply, Write, collection};

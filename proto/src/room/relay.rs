@@ -9,7 +9,6 @@ use super::Room;
 use super::anonymity::{hide_answerer, hide_sender};
 use super::occupants::Occupant;
 use super::refusals::{no_occupant, not_inside};
-use crate::features::occupant_id;
 use crate::machine::Out;
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza};
@@ -98,6 +97,6 @@ impl Room {
 
     /// The mark of an address in an id. A forged mark misdirects only the answer to its sender.
     fn id_prefix(&self, jid: &str) -> String {
-        occupant_id::digest(self, jid.as_bytes()) + "/"
+        self.digest(jid.as_bytes()) + "/"
     }
 }

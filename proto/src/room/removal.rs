@@ -7,8 +7,8 @@ use jid::BareJid;
 use super::affiliations::Affiliation;
 use super::{Change, Room};
 use crate::accounts::references;
-use crate::features::{hats, room_activity};
-use crate::machine::{Effect, Env, Machine, Out};
+use crate::hooks::RoomEvent;
+use crate::machine::{Effect, Env, Out};
 use crate::session::LostAddresses;
 use crate::stanza::Stanza;
 use crate::store::{Write, collection};
@@ -30,10 +30,9 @@ impl Room {
             if self.config.persistent {
                 out.persist(self.entry_writes(&user, None).to_vec());
             }
-            self.commit(Change::Affiliation(user.clone(), None), out);
+            self.set_affiliation(&user, None, env, out);
         }
-        hats::forget(self, &user, out);
-        room_activity::forget_account(self, &user, out);
+        self.tell_features(&RoomEvent::AccountRemoved(&user), env, out);
         self.close_invitations_of(&user, out);
         if references::is_local(&user, env.options) {
             self.stop_counting_for(&user, out);
@@ -51,9 +50,7 @@ impl Room {
             Change::Configured(new) if new.persistent != self.config.persistent => {
                 all(!new.persistent).collect()
             }
-            Change::Destroyed => {
-                all(false).filter(|_| !self.config.persistent).chain(hats::unindex(self)).collect()
-            }
+            Change::Destroyed if !self.config.persistent => all(false).collect(),
             _ => return,
         };
         let is_reference = |write: &Write| write.key().collection == collection::REFERENCES;

@@ -69,7 +69,7 @@ impl Room {
         };
         if visitor.role == Role::Visitor {
             let affiliation = visitor.affiliation;
-            let news = self.restand(visitor, affiliation, Role::Participant, Notice::default(), out);
+            let news = self.restand(visitor, affiliation, Role::Participant, Notice::default(), env, out);
             self.announce(vec![news], env, out);
         }
     }

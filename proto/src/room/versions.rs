@@ -12,8 +12,7 @@ use super::Room;
 use super::affiliations::Affiliation;
 use super::broadcast::deliver;
 use super::occupants::Occupant;
-use crate::feature::{AddressKind, Feature, Hooks, Spec, State};
-use crate::features::occupant_id;
+use crate::hooks::State;
 use crate::machine::{Env, Out};
 use crate::ns;
 use crate::stanza::{Condition, MessageType, Stanza};
@@ -26,9 +25,6 @@ const ITEMS_MAX: usize = 500;
 /// the next time.
 pub(super) const CHANGES_MAX: usize = 20;
 
-/// XEP-0463.
-pub struct AffiliationVersions;
-
 /// Whether a client in the room uses versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wanted(bool);
@@ -39,17 +35,6 @@ impl State for Wanted {
 
     fn apply(&mut self, wanted: bool) {
         self.0 = wanted;
-    }
-}
-
-impl Feature for AffiliationVersions {
-    fn spec(&self) -> Spec {
-        Spec::xep("XEP-0463", "0.2.0", "MUC Affiliations Versioning")
-    }
-
-    fn register(&self, hooks: &mut Hooks) {
-        hooks.state::<Wanted>();
-        hooks.announce(AddressKind::Room, &[ns::MUC_AFFILIATIONS]);
     }
 }
 
@@ -83,7 +68,7 @@ impl Room {
             lists.extend_from_slice(user.as_str().as_bytes());
             lists.extend_from_slice(&[0, entry.affiliation as u8]);
         }
-        occupant_id::digest(self, &lists)
+        self.digest(&lists)
     }
 
     /// Sends a new occupant the lists that it can see, unless the client has the present version (§5.2.1). Returns the

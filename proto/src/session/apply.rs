@@ -2,7 +2,7 @@
 
 use super::managed::{Acknowledged, Managed};
 use super::{Change, Offline, Resource, Roster, Session};
-use crate::feature::States;
+use crate::hooks::States;
 
 /// The number of expired sessions that are remembered for one account.
 const ENDED_MAX: usize = 4;

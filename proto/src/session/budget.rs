@@ -12,8 +12,8 @@ use jid::{BareJid, Jid};
 
 use super::Session;
 use crate::archive::LongSearch;
-use crate::feature::AddressKind;
-use crate::features::reports::{FROM_DOMAIN, OF_DOMAIN};
+use crate::federation::{FROM_DOMAIN, OF_DOMAIN};
+use crate::hooks::AddressKind;
 use crate::machine::{Effect, Env, Excess, Out, Timestamp, ToSocket};
 use crate::ns;
 use crate::options::Limits;

@@ -5,7 +5,7 @@ use jid::Jid;
 
 use super::subscription::Verb;
 use super::{Change, Session};
-use crate::feature::{AddressKind, Cx, Event, Filter, Verdict};
+use crate::hooks::{AddressKind, Cx, Event, Filter, Verdict};
 use crate::machine::{Env, Machine, Out};
 use crate::options::HostKind;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza, StanzaError};

@@ -5,12 +5,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use jid::{BareJid, Jid};
 
+use super::component_requests::{Request, RequestChange, Requests};
 use super::managed::Queued;
 use super::remote::{is_attached, refuse_remote};
 use super::{Change, Resource, Session};
-use crate::feature::FeatureChange;
-use crate::features::components::{Request, RequestChange, Requests};
-use crate::features::privileges;
+use crate::hooks::FeatureChange;
 use crate::machine::{Env, Machine, Out, SocketId, ToSocket};
 use crate::options::Unconfirmed;
 use crate::stanza::{Condition, Stanza};
@@ -40,7 +39,7 @@ impl Session {
             },
         };
         let Some(sid) = self.go_on_with(sid, socket, env, out) else { return };
-        for message in privileges::advertisements(env, self.address.as_str()) {
+        for message in env.features.component_greetings(env, self.address.as_str()) {
             self.write(sid, message, env, out);
         }
     }

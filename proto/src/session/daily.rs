@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Session;
-use crate::feature::{Cx, State};
+use crate::hooks::{Cx, State};
 use crate::machine::{Env, Out, Timestamp};
 use crate::options::Limits;
 use crate::token_bucket::{Rate, TokenBucket};

@@ -2,9 +2,10 @@
 
 use super::{Change, Resource, Session};
 use crate::accounts::records;
-use crate::feature::{AddressKind, Cx, Event, Filter, Verdict};
-use crate::features::{pubsub, reports};
+use crate::hooks::{AddressKind, Cx, Event, Filter, Verdict};
 use crate::machine::{Env, Machine, Out, store_error};
+use crate::ns;
+use crate::pubsub;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::write_queue::{self, QueueState};
 
@@ -98,7 +99,7 @@ impl Session {
     /// Handles a stanza from another address.
     pub(super) fn receive(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         if self.address.node().is_none() {
-            return self.receive_for_host(&stanza, env, out);
+            return self.receive_for_host(stanza, env, out);
         }
         if self.exists || stanza.is_answer() {
             return self.arrive(stanza, env, out);
@@ -116,24 +117,22 @@ impl Session {
     }
 
     /// Handles a stanza from another address to a hosted domain. Local clients get their answers at their own session.
-    fn receive_for_host(&mut self, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn receive_for_host(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(host) = env.options.host(self.address.domain().as_str()) else {
-            return self.send_out(stanza.clone(), env, out);
+            return self.send_out(stanza, env, out);
         };
         let place = host.into();
         match stanza.kind {
-            Kind::Iq(_) if stanza.is_answer() => self.answered(stanza, env, out),
-            Kind::Iq(_) => self.answer(place, stanza, env, out),
-            _ if place == AddressKind::PubSub => {
-                pubsub::heard(&mut Cx { place, session: self, sid: None, env, out }, stanza);
-            }
-            Kind::Message(MessageType::Headline) | Kind::Presence(_) => {}
-            Kind::Message(_) => match reports::report_in(stanza) {
-                Some(report) if place == AddressKind::Host => {
-                    reports::arrived(self, stanza, report, env, out)
-                }
-                _ => out.refuse(stanza, Condition::ServiceUnavailable),
-            },
+            Kind::Iq(_) if stanza.is_answer() => return self.answered(&stanza, env, out),
+            Kind::Iq(_) => return self.answer(place, &stanza, env, out),
+            Kind::Message(_) | Kind::Presence(_) => {}
+        }
+        let mut cx = Cx { place, session: self, sid: None, env, out };
+        match (env.features.filter(Filter::ToHost, &mut cx, &mut stanza), stanza.kind) {
+            (Verdict::Refuse(error), _) => out.refuse(&stanza, error),
+            (Verdict::Pass, _) if place == AddressKind::PubSub => pubsub::heard(&mut cx, &stanza),
+            (Verdict::Drop, _) | (_, Kind::Message(MessageType::Headline) | Kind::Presence(_)) => {}
+            (Verdict::Pass, _) => out.refuse(&stanza, Condition::ServiceUnavailable),
         }
     }
 
@@ -280,4 +279,13 @@ impl Session {
         let from = stanza.from.as_ref()?;
         self.resources.iter().find(|resource| resource.jid == *from).map(|resource| resource.sid)
     }
+}
+
+/// The message that an account got a copy of (XEP-0280); `None` if the account sent it itself.
+pub fn carbon_original(carbon: &Stanza, account: &jid::BareJid) -> Option<Stanza> {
+    if carbon.from.as_ref().is_none_or(|from| *from != *account) {
+        return None;
+    }
+    let received = carbon.child("received", ns::CARBONS)?;
+    Stanza::from_element(received.get_child("forwarded", ns::FORWARD)?.children().next()?).ok()
 }

@@ -1,8 +1,7 @@
 //! Requests to the server, to the account and to the conference service, and the features that answer them.
 
 use super::Session;
-use crate::feature::{AddressKind, Answer, Cx, Event, UNANSWERED};
-use crate::features::privileges;
+use crate::hooks::{AddressKind, Answer, Cx, Event, UNANSWERED};
 use crate::machine::{Env, Out};
 use crate::ns;
 use crate::stanza::{Condition, Stanza};
@@ -29,15 +28,15 @@ impl Session {
         if iq.id.is_none() || iq.children().len() != 1 {
             return out.refuse(iq, Condition::BadRequest);
         }
-        if let Some(component) = privileges::delegate(env, place, iq) {
-            return privileges::hand_over(self, component, iq, env, out);
-        }
-        if place == AddressKind::Account && *payload.ns == *ns::ROSTER && *payload.name == *"query" {
-            return self.roster_iq(iq, env, out);
-        }
         let sid = self.sid_of_sender(iq);
         let mut cx = Cx { place, session: self, sid, env, out };
-        match env.features.answer(&mut cx, iq) {
+        let intercepted = env.features.intercept(&mut cx, iq);
+        let is_roster =
+            place == AddressKind::Account && *payload.ns == *ns::ROSTER && *payload.name == *"query";
+        if is_roster && intercepted.is_none() {
+            return self.roster_iq(iq, env, out);
+        }
+        match intercepted.or_else(|| env.features.answer(&mut cx, iq)) {
             Some(Answer::Result(payload)) => out.route(iq.result(payload.as_ref())),
             Some(Answer::Error(error)) => out.refuse(iq, error),
             Some(Answer::Later) => {}

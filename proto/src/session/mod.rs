@@ -4,6 +4,7 @@ mod apply;
 mod budget;
 mod client;
 mod component;
+mod component_requests;
 pub(crate) mod daily;
 pub mod delivery;
 mod directed;
@@ -36,10 +37,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::accounts::Revocation;
 use crate::accounts::records;
-use crate::feature::{Event, FeatureChange, States};
-use crate::features::occupant_id;
-use crate::features::pubsub::Nodes;
+use crate::hooks::state::StateKind;
+use crate::hooks::{Event, FeatureChange, States};
 use crate::machine::{Env, Machine, Out, SocketId, Timestamp};
+use crate::pubsub::Nodes;
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, collection};
 use crate::wire::VariantSince;
@@ -48,6 +49,7 @@ pub(crate) use federation::TWO_WAY;
 pub use managed::{Managed, SmEvent};
 pub(crate) use negotiation::manage;
 pub use offline::Offline;
+pub use removal::Generation;
 pub use resources::Resource;
 pub use resume::is_ahead;
 pub use roster::{Item, Roster};
@@ -259,6 +261,18 @@ pub enum Change {
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] crate::next::Fragile),
 }
 
+/// The types in [`Session::features`] and [`Resource::features`] that the session itself uses.
+pub(crate) fn state_kinds() -> Vec<StateKind> {
+    vec![
+        StateKind::of::<component_requests::Requests>(),
+        StateKind::of::<daily::SentInDay>(),
+        StateKind::of::<negotiation::ReadsArchive>(),
+        StateKind::of::<strangers::OfflineSenders>(),
+        StateKind::of::<Generation>(),
+        StateKind::of::<Nodes>(),
+    ]
+}
+
 impl Machine for Session {
     type Input = Input;
     type Change = Change;
@@ -289,7 +303,7 @@ impl Machine for Session {
             Reply::Map(fields) => States::read(fields),
             _ => States::default(),
         };
-        occupant_id::generation(credentials).into_iter().for_each(|change| features.apply(change));
+        removal::generation(credentials).into_iter().for_each(|change| features.apply(change));
         let under_way = UnderWay::default();
         Self {
             address,

@@ -2,11 +2,11 @@
 //! resource, so the client misses no stanza in between.
 
 use minidom::Element;
+use serde::{Deserialize, Serialize};
 
 use super::resources::Wish;
 use super::{Session, SmEvent};
-use crate::feature::{AddressKind, Cx, FeatureChange};
-use crate::features::bind::ReadsArchive;
+use crate::hooks::{AddressKind, Cx, FeatureChange, State};
 use crate::machine::{Env, Machine, Out, SocketId, ToSocket};
 use crate::stanza::Condition;
 use crate::store::{Key, Page, Query, Reply, collection};
@@ -16,6 +16,19 @@ use crate::stream::management::{enable, enabled, failed};
 use crate::write_queue::QueueState;
 use crate::xml::{self, Build, el, writer};
 use crate::{archive, ns};
+
+/// Whether a client reads the archive, so that it wants no messages from the offline store that are archived too (§3.2).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ReadsArchive(bool);
+
+impl State for ReadsArchive {
+    type Change = bool;
+    const NAME: &'static str = "reads-archive";
+
+    fn apply(&mut self, reads: bool) {
+        self.0 = reads;
+    }
+}
 
 impl Session {
     /// Reads the start of the archive and then binds the resource: the client is told the range of its archive.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::delivery::nobody_there;
 use super::{Change, Session};
-use crate::feature::Event;
+use crate::hooks::Event;
 use crate::machine::{Env, Machine, Out, Timestamp};
 use crate::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 use crate::store::{Key, Reply, Write, collection};

@@ -5,9 +5,9 @@
 
 use std::collections::VecDeque;
 
+use super::negotiation::ReadsArchive;
 use super::offline::waiting;
 use super::{Change, Session};
-use crate::features::bind::ReadsArchive;
 use crate::machine::{Env, Machine, Out, Timestamp, ToSocket};
 use crate::stanza::{Facts, Stanza};
 use crate::store::{Page, Query, Reply, Write};

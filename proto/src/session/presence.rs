@@ -4,7 +4,7 @@ use jid::Jid;
 
 use super::subscription::Verb;
 use super::{Change, Item, Resource, Session};
-use crate::feature::Event;
+use crate::hooks::Event;
 use crate::machine::{Effect, Env, Machine, Out};
 use crate::stanza::{Condition, Facts, Kind, PresenceType, Stanza};
 

@@ -8,8 +8,8 @@ use jid::FullJid;
 
 use super::managed::{Detached, Managed, Queued};
 use super::{Change, Resource, Session, SessionRequest};
-use crate::feature::{AddressKind, Cx, Filter, States, Verdict};
-use crate::features::reports;
+use crate::federation::report_in;
+use crate::hooks::{AddressKind, Cx, Filter, States, Verdict};
 use crate::machine::{Env, Machine, Out, Resumption, SocketId, Timestamp, ToSocket};
 use crate::options::RemoteKind;
 use crate::stanza::{Condition, ErrorType, Kind, PresenceType, Stanza, StanzaError};
@@ -133,7 +133,7 @@ impl Session {
         if let Err(error) = self.check_storable(&stanza, env, out) {
             return out.refuse(&stanza, error);
         }
-        if reports::report_in(&stanza).is_some() && !self.takes_report(false, env) {
+        if report_in(&stanza).is_some() && !self.takes_report(false, env) {
             let text = "Your server has sent too many reports. Please try again in an hour.";
             return out.refuse(&stanza, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
         }

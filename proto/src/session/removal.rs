@@ -1,22 +1,41 @@
 //! Deletion of an account, and forced ends of its streams.
 
 use jid::BareJid;
+use serde::{Deserialize, Serialize};
 
 use super::{Change, Session};
 use crate::accounts::records;
 use crate::accounts::{Revocation, references};
-use crate::feature::Cx;
-use crate::features::{occupant_id, pubsub, push};
+use crate::hooks::{Cx, Event, FeatureChange, State};
 use crate::machine::{Effect, Env, Machine, Out};
+use crate::pubsub;
 use crate::stanza::{PresenceType, Stanza};
 use crate::store::{Key, Query, Reply, collection};
 use crate::stream::error::{StreamCondition, StreamError};
+
+/// The generation of an account: see [`crate::sasl::Credentials::generation`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Generation(pub u64);
+
+impl State for Generation {
+    type Change = u64;
+    const NAME: &'static str = "generation";
+
+    fn apply(&mut self, generation: u64) {
+        self.0 = generation;
+    }
+}
+
+/// The change that gives a session its generation. `credentials` is the answer to [`records::look_up`].
+pub(super) fn generation(credentials: Reply) -> Option<FeatureChange> {
+    Some(FeatureChange::new::<Generation>(&records::credentials(credentials).ok()??.generation?))
+}
 
 impl Session {
     /// The account was created after this machine was loaded. `credentials` is the answer to [`records::look_up`].
     pub(super) fn created(&mut self, credentials: Reply, out: &mut Out<Self>) {
         self.commit(Change::Exists, out);
-        if let Some(change) = occupant_id::generation(credentials) {
+        if let Some(change) = generation(credentials) {
             self.commit(Change::Feature(change), out);
         }
     }
@@ -26,9 +45,9 @@ impl Session {
         self.end_revoked(&Revocation::default(), env, out);
     }
 
-    /// Clients have lost their access. Push registrations go first, because the end of a session can cause notifications.
+    /// Clients have lost their access. Features are told first, because the end of a session can cause notifications.
     pub(super) fn revoke(&mut self, revocation: &Revocation, env: &Env<'_>, out: &mut Out<Self>) {
-        push::revoke(&mut Cx::of_account(self, env, out), revocation);
+        self.tell_features(None, &Event::Revoked(revocation), env, out);
         self.end_revoked(revocation, env, out);
         out.persist(vec![revocation.confirmation(&self.address)]);
     }

@@ -3,7 +3,7 @@
 use super::managed::{self, Detached, Ended, Managed, Queued, SmEvent};
 use super::under_way::Came;
 use super::{Change, Session};
-use crate::feature::Event;
+use crate::hooks::Event;
 use crate::machine::{Env, Machine, Out, Resumption, SocketId, Timestamp, ToSocket};
 use crate::options::RemoteKind;
 use crate::stanza::{Facts, Kind, Stanza};

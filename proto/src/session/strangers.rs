@@ -6,7 +6,7 @@ use jid::Jid;
 use serde::{Deserialize, Serialize};
 
 use super::{Change, Session};
-use crate::feature::{FeatureChange, State};
+use crate::hooks::{FeatureChange, State};
 use crate::machine::{Env, Machine, Out};
 use crate::stanza::Stanza;
 use crate::store::{Key, Write, collection};
@@ -66,7 +66,7 @@ impl Session {
     }
 
     /// Whether a stranger has sent this stanza.
-    pub(super) fn is_from_stranger(&self, stanza: &Stanza) -> bool {
+    pub fn is_from_stranger(&self, stanza: &Stanza) -> bool {
         self.relation(stanza.from.as_ref()) == Relation::Stranger
     }
 

@@ -1,9 +1,9 @@
 //! Unacknowledged stanzas of managed clients: their limits, and their delivery when the client does not return
 //! (XEP-0198 §4).
 
+use super::delivery::carbon_original;
 use super::managed::{Managed, Queued};
 use super::{Change, Session};
-use crate::features::carbons;
 use crate::machine::{Env, Machine, Out, ToSocket};
 use crate::session::delivery::{Fate, fate, nobody_there};
 use crate::session::resume::stamped;
@@ -50,7 +50,7 @@ impl Session {
     }
 
     /// Sends a stanza to the connection of a client, if there is one, and queues it until it is acknowledged.
-    pub(super) fn write(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub fn write(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(resource) = self.resources.iter().find(|resource| resource.sid == sid) else { return };
         let share = self.under_way.share.as_mut().filter(|_| matches!(stanza.kind, Kind::Message(_)));
         let Some(managed) = &resource.managed else {
@@ -154,7 +154,7 @@ impl Session {
             let stanza = match stanza.facts.contains(Facts::CARBON) {
                 false => stanza,
                 // The client that the copy was addressed to has ended too.
-                true => match carbons::original(&stanza, &self.address) {
+                true => match carbon_original(&stanza, &self.address) {
                     Some(original) => original,
                     None => continue,
                 },

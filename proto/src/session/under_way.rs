@@ -7,12 +7,10 @@ use super::request::Requests;
 use super::unacked::Share;
 use super::{Session, Unreachable};
 use crate::archive;
+use crate::hooks::Transient;
 use crate::machine::{Effect, Env, Out, Timestamp};
 use crate::stanza::Stanza;
 use crate::token_bucket::TokenBucket;
-
-/// The number of events and presences that are held back for the clients of one account.
-const HELD_MAX: usize = 512;
 
 /// Operations in progress. They are not part of the account's state, so replicas do not have them.
 #[derive(Clone, Debug, Default)]
@@ -35,18 +33,12 @@ pub(crate) struct UnderWay {
     pub(super) overflowing: Vec<u64>,
     /// The id of the current message in the account's archive.
     pub(super) archived: Option<u64>,
-    /// Whether a check of the archive's limits is in progress.
-    pub(crate) is_archive_checked: bool,
-    /// Presence that is held back for inactive clients, by session.
-    pub(super) delayed: Vec<(u64, Stanza)>,
-    /// Events for clients that have not announced their interests yet, by session.
-    pub(super) held: Vec<(u64, Stanza)>,
+    /// The state of features that is not replicated.
+    features: Transient,
     /// Unanswered requests of the server.
     pub(super) requests: Requests,
     /// Only for the session of a remote domain.
     pub(super) remote: Option<Box<Remote>>,
-    /// The number of fields of private XML that were written since the account was loaded (XEP-0049).
-    pub(crate) private_fields: u64,
     /// The last number of an event for programs, in microseconds since 1970.
     event_last: u64,
 }
@@ -107,39 +99,9 @@ impl PartialEq for UnderWay {
 }
 
 impl Session {
-    /// Holds an event back until the client has announced its interests. Events above the limit are dropped: clients
-    /// can request them.
-    pub(crate) fn hold(&mut self, sid: u64, event: Stanza) {
-        let is_foreign =
-            self.is_from_stranger(&event) && !event.from.as_ref().is_some_and(|from| self.is_own(from));
-        if self.under_way.held.len() < if is_foreign { HELD_MAX / 2 } else { HELD_MAX } {
-            self.under_way.held.push((sid, event));
-        }
-    }
-
-    /// Holds a presence back until the client is active. It replaces an older one of the same sender. Returns `false`
-    /// if the limit is reached.
-    pub(crate) fn delay(&mut self, sid: u64, presence: &Stanza) -> bool {
-        let delayed = &mut self.under_way.delayed;
-        delayed.retain(|(of, older)| *of != sid || older.from != presence.from);
-        let has_room = delayed.len() < HELD_MAX;
-        if has_room {
-            delayed.push((sid, presence.clone()));
-        }
-        has_room
-    }
-
-    /// Delivers the presence that was held back for a client.
-    pub(crate) fn flush(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
-        let delayed: Vec<_> = self.under_way.delayed.extract_if(.., |(of, _)| *of == sid).collect();
-        for (_, presence) in delayed {
-            self.write(sid, presence, env, out);
-        }
-    }
-
-    /// The events that were held back for a client.
-    pub(crate) fn release(&mut self, sid: u64) -> Vec<Stanza> {
-        self.under_way.held.extract_if(.., |(of, _)| *of == sid).map(|(_, event)| event).collect()
+    /// The state of features that is not replicated.
+    pub fn transient(&mut self) -> &mut Transient {
+        &mut self.under_way.features
     }
 
     /// The id of the current message in the account's archive, if it was archived.

@@ -6,7 +6,7 @@ use minidom::Element;
 
 use super::framing::Output;
 use super::{Effect, State, Stream, StreamCondition, StreamError};
-use crate::features::register::{check, no_invitation, value};
+use crate::accounts::registration::{check, no_invitation, value};
 use crate::form::Form;
 use crate::invitations::Token;
 use crate::machine::Env;

@@ -19,7 +19,7 @@ use self::copies::Copies;
 pub use self::fixtures::{options, stanza};
 pub use self::managed::SmCounts;
 pub use self::store::MemoryStore;
-use crate::feature::{Feature, Features};
+use crate::hooks::{Feature, Features};
 use crate::machine::{
     Connect, Derived, Effect, Env, Machine, Out, Persisted, Resumption, SocketId, Then, Timestamp, ToSocket,
 };

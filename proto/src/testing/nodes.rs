@@ -3,7 +3,6 @@
 use jid::BareJid;
 
 use super::{Copies, Event, World};
-use crate::features::client_state::is_in_use;
 use crate::machine::{Env, Out};
 use crate::service::{Census, ToNodes};
 use crate::session::Session;
@@ -42,7 +41,7 @@ impl World {
         let online =
             sessions.filter(|session| session.address.node().is_some() && !session.resources.is_empty());
         for session in online.filter(|session| session.address.domain().as_str() == domain) {
-            census.add(session.address.as_str(), is_in_use(session));
+            census.add(session.address.as_str(), self.features.is_in_use(session));
         }
         census
     }

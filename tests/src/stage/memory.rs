@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use muster_proto::accounts::records;
-use muster_proto::feature::Features;
+use muster_proto::hooks::Features;
 use muster_proto::machine::{Env, ToSocket};
 use muster_proto::options::{Domain, Inviters, Limits, Options};
 use muster_proto::sasl::{Credentials, tokens};

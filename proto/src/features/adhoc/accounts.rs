@@ -5,9 +5,9 @@ use jid::{BareJid, Jid};
 use super::call::Call;
 use super::{Command, bad, sequence};
 use crate::accounts::Operation;
-use crate::feature::Cx;
-use crate::features::register;
+use crate::accounts::registration;
 use crate::form::{Field, FieldKind, Form, FormKind};
+use crate::hooks::Cx;
 use crate::machine::{Effect, Env};
 use crate::ns;
 use crate::options::Domain;
@@ -71,7 +71,7 @@ fn password_in(form: &Form) -> Result<Box<str>, StanzaError> {
     if form.get("password-verify").is_some() && form.value("password-verify") != Some(password) {
         return Err(bad("bad-payload").text("The passwords differ."));
     }
-    register::check(password, 1)?;
+    registration::check(password, 1)?;
     Ok(password.into())
 }
 

@@ -6,8 +6,8 @@ use minidom::Element;
 use serde::{Deserialize, Serialize};
 
 use super::bad;
-use crate::feature::{Cx, State};
 use crate::form::Form;
+use crate::hooks::{Cx, State};
 use crate::machine::{Env, Out, Timestamp, store_error};
 use crate::ns;
 use crate::sasl::Hash;

@@ -4,8 +4,8 @@
 use super::call::Call;
 use super::{Command, accounts, bad, sequence};
 use crate::accounts::Operation;
-use crate::feature::Cx;
 use crate::form::{Field, FieldKind, Form, FormKind};
+use crate::hooks::Cx;
 use crate::machine::Env;
 use crate::ns;
 use crate::options::Domain;

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::feature::{AddressKind, Answer, Cx, Hooks, RoomCx};
 use crate::features::last_activity::Left;
+use crate::hooks::{AddressKind, Answer, Cx, Hooks, RoomCx};
 use crate::ns;
 use crate::room;
 use crate::session::Resource;

@@ -3,9 +3,9 @@
 use super::call::Call;
 use super::settings::{change, form};
 use super::{Command, bad};
-use crate::feature::Cx;
 use crate::features::notices;
 use crate::form::{Field, FieldKind, Form};
+use crate::hooks::Cx;
 use crate::machine::Env;
 use crate::options::Domain;
 use crate::service::{NOTICE_BYTES_MAX, Notice, ToNodes};

@@ -2,8 +2,8 @@
 
 use super::call::Call;
 use super::{Command, bad};
-use crate::feature::Cx;
 use crate::form::{Field, FieldKind, Form, FormKind};
+use crate::hooks::Cx;
 use crate::machine::{Effect, Env, Out};
 use crate::ns;
 use crate::options::Domain;

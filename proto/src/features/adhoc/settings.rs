@@ -6,8 +6,8 @@ use minidom::Element;
 
 use super::call::Call;
 use super::{Command, bad};
-use crate::feature::Cx;
 use crate::form::{Field, FieldKind, Form, FormKind};
+use crate::hooks::Cx;
 use crate::machine::{Env, Out};
 use crate::ns;
 use crate::options::Domain;

@@ -1,7 +1,7 @@
 //! The cost of a large room: one effect for each message, whatever the number of occupants.
 
 use super::*;
-use crate::feature::Features;
+use crate::hooks::Features;
 use crate::machine::{Effect, Env, Machine, Out, Timestamp};
 use crate::room::{Input, Room};
 use crate::stanza::Trace;

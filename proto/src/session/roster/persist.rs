@@ -7,7 +7,7 @@ use jid::BareJid;
 
 use super::{Item, Roster};
 use crate::accounts::references;
-use crate::feature::Event;
+use crate::hooks::Event;
 use crate::machine::{Env, Machine, Out, store_error};
 use crate::session::{Change, Session};
 use crate::stanza::{Stanza, StanzaError};

@@ -6,7 +6,6 @@ use jid::{BareJid, Jid};
 use minidom::Element;
 
 use super::Item;
-use crate::features::privileges;
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
 use crate::session::subscribing::roster_full;
@@ -33,7 +32,9 @@ impl Session {
         // server itself.
         let sid = self.sid_of_sender(iq);
         let is_server = self.exists && iq.from.as_ref().is_some_and(|from| env.options.is_server(from));
-        if sid.is_none() && !is_server && !(self.exists && privileges::may_use_rosters(env, iq)) {
+        let rights = env.options.component_rights(iq.from.as_ref());
+        let is_privileged = self.exists && rights.is_some_and(|rights| rights.rosters.allows(iq.kind));
+        if sid.is_none() && !is_server && !is_privileged {
             let text = "Only its owner may see or change a contact list.";
             return out.refuse(iq, Condition::Forbidden.text(text));
         }

@@ -13,7 +13,7 @@ fn resource(sid: u64, name: &str, priority: Option<i8>) -> Resource {
         presence: priority.map(|_| Stanza::presence(PresenceType::Available)),
         priority: priority.unwrap_or(0),
         interested: false,
-        features: crate::feature::States::default(),
+        features: crate::hooks::States::default(),
         directed: vec![],
         managed: None,
     }

@@ -3,7 +3,7 @@
 use jid::BareJid;
 
 use super::*;
-use crate::feature::Features;
+use crate::hooks::Features;
 use crate::machine::{Effect, Env, Machine, Out, SocketId, Timestamp, ToSocket};
 use crate::session::{Change, Input, Session, SessionRequest, SmEvent};
 use crate::stanza::MessageType;

@@ -14,7 +14,7 @@ mod websocket;
 use jid::BareJid;
 
 use super::*;
-use crate::feature::Features;
+use crate::hooks::Features;
 use crate::machine::{Env, Timestamp};
 use crate::ns;
 use crate::options::{Domain, Options};

@@ -69,7 +69,7 @@ fn items_expire() {
 fn a_user_has_a_bounded_number_of_nodes() {
     let mut world = World::default();
     let juliet = world.enter("juliet@capulet.lit/balcony");
-    for number in 0..crate::features::pubsub::quota::NODES_MAX {
+    for number in 0..crate::pubsub::quota::NODES_MAX {
         let create = format!("<create node='{number}'/>");
         assert!(asks(&mut world, juliet, "set", "", &create).contains("type='result'"));
     }

@@ -1,16 +1,13 @@
 //! Jabber Component Protocol (XEP-0114): the requests that a connection of a component has not answered. If the connection is
-//! lost, their senders get errors. Everything else of components is in [`crate::session`] and [`crate::stream`].
+//! lost, their senders get errors.
 
 use std::collections::VecDeque;
 
 use jid::Jid;
 use serde::{Deserialize, Serialize};
 
-use crate::feature::{Feature, Hooks, Spec, State};
+use crate::hooks::State;
 use crate::stanza::{IqType, Stanza};
-
-/// XEP-0114.
-pub struct Components;
 
 /// The greatest number of requests that are remembered for a connection. The oldest are forgotten.
 const REQUESTS_MAX: usize = 1_000;
@@ -79,15 +76,5 @@ impl RequestChange {
     /// The change that this answer causes.
     pub fn answered(answer: &Stanza) -> Self {
         Self::Answered(Request::between(answer.id.as_deref(), &answer.to, &answer.from))
-    }
-}
-
-impl Feature for Components {
-    fn spec(&self) -> Spec {
-        Spec::xep("XEP-0114", "1.6", "Jabber Component Protocol")
-    }
-
-    fn register(&self, hooks: &mut Hooks) {
-        hooks.state::<Requests>();
     }
 }

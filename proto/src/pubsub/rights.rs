@@ -4,7 +4,7 @@ use jid::{BareJid, Jid};
 
 use super::config::{Access, Publishers};
 use super::nodes::{Affiliation, Node, Subscription};
-use crate::feature::{AddressKind, Cx};
+use crate::hooks::{AddressKind, Cx};
 use crate::machine::Env;
 use crate::ns;
 use crate::session::Session;

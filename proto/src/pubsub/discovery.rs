@@ -5,10 +5,10 @@ use minidom::Element;
 use super::nodes::{Node, Nodes};
 use super::requests::{not_found, sender};
 use super::rights::may_read;
-use crate::feature::Cx;
-use crate::features::disco::items;
-use crate::features::info::Info;
+use crate::disco::Info;
+use crate::disco::items;
 use crate::form::{Field, Form, FormKind};
+use crate::hooks::Cx;
 use crate::ns;
 use crate::stanza::{Stanza, StanzaError};
 

@@ -8,7 +8,7 @@ use super::nodes::{Change, Item, Node, Nodes};
 use super::notify::{self, News};
 use super::rights::is_service;
 use crate::accounts::references;
-use crate::feature::Cx;
+use crate::hooks::Cx;
 use crate::store::Write;
 
 /// Removes an account from all nodes. Its items in the nodes of others stay, with its domain as their publisher.

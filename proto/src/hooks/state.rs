@@ -5,13 +5,12 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
-use std::fmt::{self, Debug, Formatter};
-use std::sync::LazyLock;
+use std::fmt::Debug;
+use std::sync::{LazyLock, PoisonError, RwLock};
 
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::Features;
 use crate::machine::Timestamp;
 
 /// The state of a feature for an account, a client or a room. It does not exist before its first change, and costs
@@ -89,7 +88,7 @@ impl<'de> Deserialize<'de> for FeatureChange {
         }
         let Raw { name, what } = Raw::deserialize(deserializer)?;
         if let What::Change(change) = &what {
-            let kind = KINDS.get(&*name).ok_or_else(|| D::Error::custom("a change of an unknown feature"))?;
+            let kind = kind(&name).ok_or_else(|| D::Error::custom("a change of an unknown feature"))?;
             if !(kind.default)().apply_json(change) {
                 return Err(D::Error::custom("an unknown change of a feature"));
             }
@@ -164,20 +163,15 @@ impl States {
     /// From names and JSON. Fields of one state are put together; those of an unknown state are kept as they are.
     fn collect(all: &[(Box<str>, Box<str>)]) -> Self {
         let mut entries = vec![];
-        let mut parts: BTreeMap<&'static str, Vec<(&str, &str)>> = BTreeMap::new();
+        let mut parts: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
         for (name, json) in all {
-            let part = name.split_once('\n').and_then(|(state, field)| {
-                let (state, _) = KINDS.get_key_value(state)?;
-                Some((*state, field))
-            });
-            match part {
+            match name.split_once('\n').filter(|(state, _)| kind(state).is_some()) {
                 Some((state, field)) => parts.entry(state).or_default().push((field, json)),
                 None => entries.push(Entry::read(name, json)),
             }
         }
-        let whole =
-            |(state, fields): (&'static str, Vec<_>)| Entry::Known((KINDS[state].from_fields)(&fields));
-        entries.extend(parts.into_iter().map(whole));
+        let whole = |(state, fields): (&str, Vec<_>)| Some(Entry::Known((kind(state)?.from_fields)(&fields)));
+        entries.extend(parts.into_iter().filter_map(whole));
         Self(entries)
     }
 }
@@ -185,13 +179,13 @@ impl States {
 impl Entry {
     /// JSON that this version cannot read is kept as it is.
     fn read(name: &str, json: &str) -> Self {
-        let known = KINDS.get(name).and_then(|kind| (kind.read)(json));
+        let known = kind(name).and_then(|kind| (kind.read)(json));
         known.map_or_else(|| Self::Unknown(name.into(), json.into()), Self::Known)
     }
 
     /// The change was read when it came, so it is known.
     fn changed(old: Option<Self>, name: &str, change: &str) -> Option<Self> {
-        let old = old.or_else(|| Some(Self::Known((KINDS.get(name)?.default)())))?;
+        let old = old.or_else(|| Some(Self::Known((kind(name)?.default)())))?;
         match old {
             Self::Known(mut state) => {
                 state.apply_json(change);
@@ -293,15 +287,17 @@ type FromFields = fn(&[(&str, &str)]) -> Box<dyn AnyState>;
 
 /// How to make the state of a feature.
 #[derive(Clone, Copy)]
-pub(super) struct StateKind {
+pub(crate) struct StateKind {
+    name: &'static str,
     default: fn() -> Box<dyn AnyState>,
     read: fn(&str) -> Option<Box<dyn AnyState>>,
     from_fields: FromFields,
 }
 
 impl StateKind {
-    pub(super) fn of<S: State>() -> Self {
+    pub(crate) fn of<S: State>() -> Self {
         Self {
+            name: S::NAME,
             default: || Box::new(S::default()),
             read: |json| Some(Box::new(serde_json::from_str::<S>(json).ok()?)),
             from_fields: |fields| Box::new(S::from_fields(fields)),
@@ -309,12 +305,17 @@ impl StateKind {
     }
 }
 
-impl Debug for StateKind {
-    fn fmt(&self, formatter: &mut Formatter<'_>) -> fmt::Result {
-        formatter.write_str("StateKind")
-    }
+/// The state types that this process knows, by name. The table is global because serde gives a decoder no context.
+static KINDS: LazyLock<RwLock<HashMap<&'static str, StateKind>>> = LazyLock::new(|| {
+    let core = crate::session::state_kinds().into_iter().chain(crate::room::state_kinds());
+    RwLock::new(core.map(|kind| (kind.name, kind)).collect())
+});
+
+/// Adds a state type to the table. A node does this for all its features before it decodes any state.
+pub(super) fn register<S: State>() {
+    KINDS.write().unwrap_or_else(PoisonError::into_inner).insert(S::NAME, StateKind::of::<S>());
 }
 
-/// The states of all features, by name: a replica and a session that is being loaded have no other way to them.
-static KINDS: LazyLock<HashMap<&'static str, StateKind>> =
-    LazyLock::new(|| Features::new(crate::features::all()).into_states());
+fn kind(name: &str) -> Option<StateKind> {
+    KINDS.read().unwrap_or_else(PoisonError::into_inner).get(name).copied()
+}

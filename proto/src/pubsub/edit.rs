@@ -10,10 +10,8 @@ use super::notify::{self, News};
 use super::quota::{fits, fits_others};
 use super::removal;
 use super::rights::is_service;
-use crate::feature::{Cx, FeatureChange};
-use crate::features::{avatars, bookmarks, vcard4};
+use crate::hooks::{Cx, FeatureChange, NodeHooks};
 use crate::machine::{Env, Machine, Out, store_error};
-use crate::ns;
 use crate::session::{self, Session};
 use crate::stanza::StanzaError;
 use crate::store::Write;
@@ -51,10 +49,11 @@ pub fn edit(
     let mut change = Change { node: edit.node.clone(), removed: edit.retracted, ..Change::default() };
     change.config = known.is_none().then(|| node.config.clone());
     let mut writes = vec![];
-    let is_profile = edit.node == ns::VCARD4_NODE && node.config.access == Access::Open;
-    if is_profile && !is_service(cx.session) {
-        let vcard = edit.published.last().and_then(|(_, vcard)| vcard.as_ref());
-        writes.extend(vcard.and_then(|vcard| vcard4::listing(cx.session, vcard, cx.env)));
+    let hooks = if is_service(cx.session) { NodeHooks::default() } else { cx.env.features.node(&edit.node) };
+    if let (Some(index), Some((_, Some(newest))), Access::Open) =
+        (hooks.index, edit.published.last(), &node.config.access)
+    {
+        writes.extend(index(cx.session, newest, cx.env));
     }
     if node.config.persist {
         let ids: Vec<_> = edit.published.iter().map(|(id, _)| id.as_str()).collect();
@@ -81,17 +80,13 @@ pub fn edit(
     if let Err(error) = fitting.and_then(|()| edit.by.as_ref().map_or(Ok(()), |by| news.charge(cx, by))) {
         return then(cx.session, Err(error), cx.env, cx.out);
     }
-    let (is_avatar, is_bookmark) = (edit.node == ns::AVATAR_METADATA, edit.node == ns::BOOKMARKS);
     save(cx, change, writes, move |session, saved, env, out| {
         let is_saved = saved.is_ok();
         then(session, saved, env, out);
         if is_saved {
             news.send(session, env, out);
-            if is_avatar && !is_service(session) {
-                avatars::changed(session, env, out);
-            }
-            if is_bookmark && !is_service(session) {
-                bookmarks::changed(session, env, out);
+            if let Some(changed) = hooks.changed {
+                changed(session, env, out);
             }
         }
     });

@@ -9,7 +9,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::config::{Config, SendLast};
-use crate::feature::State;
+use crate::hooks::State;
 use crate::ns;
 use crate::store::{Key, Write, collection};
 

@@ -4,11 +4,11 @@ use jid::{BareJid, Jid};
 
 use super::nodes::{Affiliation, Node, Nodes};
 use super::rights::affiliation;
-use crate::feature::Cx;
+use crate::hooks::Cx;
 use crate::stanza::{Condition, StanzaError};
 
 /// Nodes of one user: at the account, and as many at the service.
-pub(super) const NODES_MAX: usize = 256;
+pub const NODES_MAX: usize = 256;
 /// Bytes that the nodes of one user may need in memory, so that a copy of the account stays small.
 const MEMORY_MAX: usize = 512 * 1024;
 /// Bytes that the items of one user may need in the store.

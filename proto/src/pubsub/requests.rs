@@ -11,9 +11,8 @@ use super::nodes::{Affiliation, Change, Nodes};
 use super::quota::fits;
 use super::rights::{affiliation, error, may_create, may_publish};
 use super::{items, options, subscribe};
-use crate::feature::{Answer, Cx};
-use crate::features::bookmarks;
 use crate::form::Form;
+use crate::hooks::{Answer, Cx};
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::xml::{Build, el};
@@ -48,7 +47,8 @@ pub(super) fn sender(iq: &Stanza) -> Result<&Jid, StanzaError> {
     Ok(iq.from.as_ref().ok_or(Condition::BadRequest)?)
 }
 
-pub(super) fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+/// Answers a request of type `get`.
+pub fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let pubsub = iq.child("pubsub", ns::PUBSUB).ok_or(Condition::BadRequest)?;
     let request = pubsub.children().next().ok_or(Condition::BadRequest)?;
     match request.name() {
@@ -61,7 +61,8 @@ pub(super) fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaErr
     }
 }
 
-pub(super) fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+/// Answers a request of type `set`.
+pub fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let pubsub = iq.child("pubsub", ns::PUBSUB).ok_or(Condition::BadRequest)?;
     let request = pubsub.children().next().ok_or(Condition::BadRequest)?;
     match request.name() {
@@ -119,8 +120,10 @@ fn publish(
     request: &Element,
 ) -> Result<Answer, StanzaError> {
     let node = named(request, "node")?;
-    if node == ns::STORAGE_BOOKMARKS && cx.session.is_own(sender(iq)?) {
-        return bookmarks::publish_older(cx, iq, request);
+    if let Some(publish) = cx.env.features.node(&node).publish
+        && cx.session.is_own(sender(iq)?)
+    {
+        return publish(cx, iq, request);
     }
     let options = form_in(pubsub, "publish-options")?;
     let config = match cx.session.features.get::<Nodes>().and_then(|nodes| nodes.get(&node)) {

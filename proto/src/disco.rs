@@ -1,4 +1,4 @@
-//! Answers to disco#info (XEP-0030 §3.1), and their hash (XEP-0115 §5.1).
+//! Answers to disco#info and disco#items (XEP-0030), and the hash of the former (XEP-0115 §5.1).
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
@@ -100,6 +100,17 @@ fn sorted<T: Ord>(things: &[T]) -> Vec<&T> {
     let mut things: Vec<_> = things.iter().collect();
     things.sort();
     things
+}
+
+/// An item: address, node and name.
+pub type Item<'a> = (&'a str, Option<&'a str>, Option<&'a str>);
+
+/// A `<query/>` with items.
+pub fn items<'a>(node: Option<&str>, items: impl IntoIterator<Item = Item<'a>>) -> Element {
+    let item = |(jid, node, name): (&str, Option<&str>, Option<&str>)| {
+        el("item", ns::DISCO_ITEMS).with("jid", jid).with_some("node", node).with_some("name", name)
+    };
+    el("query", ns::DISCO_ITEMS).with_some("node", node).children_of(items.into_iter().map(item))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use super::config::SendLast;
 use super::nodes::{Item, Node, Nodes, Subscription};
 use super::quota::is_stranger;
 use super::rights::{is_service, may_read};
-use crate::feature::{Cx, Event, Verdict};
+use crate::hooks::{Cx, Event, Verdict};
 use crate::machine::{Effect, Env, Out};
 use crate::ns;
 use crate::session::Session;
@@ -217,7 +217,7 @@ fn last_items(
 }
 
 /// A client of the user has come online.
-pub(super) fn own_last_items(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
+pub fn own_last_items(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
     let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return };
     let (sid, jid) = (client.sid, client.jid.clone());
     for item in last_items(cx.session, cx.env, &jid, |_| true) {
@@ -226,7 +226,7 @@ pub(super) fn own_last_items(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
 }
 
 /// A contact has become available: its server probes all accounts whose presence the contact receives.
-pub(super) fn answer_probe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+pub fn answer_probe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Delivered(probe, _) = event else { return };
     if probe.kind != Kind::Presence(PresenceType::Probe) {
         return;
@@ -244,7 +244,7 @@ pub(super) fn answer_probe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 }
 
 /// A client of the user or of a contact wants more events than before.
-pub(super) fn answer_interests(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+pub fn answer_interests(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if stanza.kind != Kind::Presence(PresenceType::Probe) || stanza.inner.is_empty() {
         return Verdict::Pass;
     }
@@ -269,7 +269,7 @@ pub(super) fn answer_interests(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verd
 }
 
 /// Drops an event that claims to come from the account itself but comes from a client.
-pub(super) fn refuse_forged(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+pub fn refuse_forged(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_forged = stanza.facts.contains(Facts::PUBSUB_EVENT)
         && !is_service(cx.session)
         && stanza.from.as_ref().is_some_and(|from| from.resource().is_some() || cx.session.is_own(from));

@@ -12,8 +12,8 @@ use super::quota::{fits, fits_others};
 use super::requests::{named, not_found, sender};
 use super::rights::{is_born_owner, is_service, must_own};
 use super::{approval, subscribe};
-use crate::feature::{Answer, Cx};
 use crate::form::{Form, FormKind, wrong};
+use crate::hooks::{Answer, Cx};
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::xml::{Build, el};
@@ -31,7 +31,8 @@ fn owned<'a>(cx: &'a Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<&'a Node, St
     Ok(node)
 }
 
-pub(super) fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+/// Answers a request of type `get`.
+pub fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let request = request(iq)?;
     let answer = if request.name() == "default" {
         let config = match is_service(cx.session) {
@@ -71,7 +72,8 @@ fn affiliations(cx: &Cx<'_, '_>, node: &Node) -> Vec<Element> {
     all.map(element).collect()
 }
 
-pub(super) fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+/// Answers a request of type `set`.
+pub fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let request = request(iq)?;
     let name = named(&request, "node")?;
     let node = owned(cx, iq, &name)?;

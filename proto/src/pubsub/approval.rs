@@ -6,8 +6,8 @@ use super::edit::save;
 use super::nodes::{Change, Nodes, Subscription};
 use super::rights::{is_service, must_own};
 use super::{notify, subscribe};
-use crate::feature::{Cx, Verdict};
 use crate::form::{Field, FieldKind, Form, FormKind};
+use crate::hooks::{Cx, Verdict};
 use crate::machine::Out;
 use crate::ns;
 use crate::session::Session;
@@ -31,7 +31,7 @@ pub(super) fn ask(session: &Session, name: &str, subscriber: &Jid, out: &mut Out
 }
 
 /// An owner's answer, sent to the account itself. Clients do not get it.
-pub(super) fn at_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+pub fn at_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_own = || stanza.from.as_ref().is_some_and(|from| from.is_full() && cx.session.is_own(from));
     let is_answer = matches!(stanza.kind, Kind::Message(MessageType::Normal))
         && stanza.facts.contains(Facts::OTHER)

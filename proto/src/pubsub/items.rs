@@ -7,9 +7,8 @@ use minidom::Element;
 use super::nodes::{Item, Node, Nodes, content};
 use super::requests::{not_found, sender};
 use super::rights::may_read;
-use crate::feature::{Answer, Cx};
-use crate::features::bookmarks;
 use crate::form::wrong;
+use crate::hooks::{Answer, Cx};
 use crate::machine::{Env, Out, store_error};
 use crate::ns;
 use crate::options::RemoteKind;
@@ -29,16 +28,14 @@ pub(super) fn read(
     request: &Element,
 ) -> Result<Answer, StanzaError> {
     let name = super::requests::named(request, "node")?;
-    if name == ns::STORAGE_BOOKMARKS && cx.session.is_own(sender(iq)?) {
-        return Ok(bookmarks::answer_older(cx, iq));
+    if let Some(read) = cx.env.features.node(&name).read
+        && cx.session.is_own(sender(iq)?)
+        && let Some(answer) = read(cx, iq)
+    {
+        return Ok(answer);
     }
     let node = cx.session.features.get::<Nodes>().and_then(|nodes| nodes.get(&name));
-    let Some(node) = node else {
-        return match name == ns::BOOKMARKS && cx.session.is_own(sender(iq)?) {
-            true => Ok(bookmarks::convert_stored(cx, iq)),
-            false => Err(not_found(&name)),
-        };
-    };
+    let node = node.ok_or_else(|| not_found(&name))?;
     may_read(cx.session, cx.env, node, sender(iq)?)?;
     let wanted: BTreeSet<_> = request.children().filter_map(|item| item.attr("id")).collect();
     let current = node.current(cx.env.now.0);

@@ -1,20 +1,23 @@
 //! The interface of features. A feature is one specification in one file. It declares its announcements, the requests
 //! that it answers, its hooks, and its replicated state.
 
-mod hooks;
+mod registry;
+mod room;
 pub mod state;
+mod transient;
 
 use minidom::Element;
 
 use crate::machine::{Env, Machine, Out, store_error};
 use crate::options::HostKind;
-use crate::room::Room;
 use crate::session::{Change, Session};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Write, collection};
 
-pub use hooks::{Event, Features, Filter, Hooks, Moment, RoomFilter, Verdict};
+pub use registry::{Event, Features, Filter, Hooks, Moment, NodeHooks, Verdict};
+pub use room::{RoomCx, RoomEvent, RoomFilter, RoomHookPoint};
 pub use state::{FeatureChange, State, States};
+pub use transient::Transient;
 
 /// Where a stanza is addressed to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -107,16 +110,6 @@ pub struct Cx<'a, 'e> {
     pub env: &'a Env<'e>,
     /// Changes and effects.
     pub out: &'a mut Out<Session>,
-}
-
-/// The access of a feature to a room.
-pub struct RoomCx<'a, 'e> {
-    /// The room.
-    pub room: &'a mut Room,
-    /// Time, chance, settings.
-    pub env: &'a Env<'e>,
-    /// Changes and effects.
-    pub out: &'a mut Out<Room>,
 }
 
 impl<'a, 'e> Cx<'a, 'e> {

@@ -3,18 +3,18 @@
 //! Each moment has one list, in the order of the list of features. A moment that no feature takes part in costs the look at an
 //! empty list.
 
-use std::collections::HashMap;
-
 use jid::BareJid;
 use minidom::Element;
 
-use super::state::StateKind;
-use super::{AddressKind, Answer, Cx, Feature, RoomCx, Spec, State};
+use super::room::RoomHooks;
+use super::{AddressKind, Answer, Cx, Feature, Spec, State, state};
+use crate::accounts::Revocation;
 use crate::form::Form;
-use crate::machine::Env;
+use crate::machine::{Env, Out};
 use crate::options::Domain;
-use crate::session::Session;
+use crate::session::{Resource, Session};
 use crate::stanza::{IqType, Kind, Stanza, StanzaError};
+use crate::store::Write;
 
 /// Where a feature may change, drop or refuse a stanza at an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -25,15 +25,8 @@ pub enum Filter {
     ToAccount,
     /// The stanza leaves for one local client.
     ToClient,
-}
-
-/// Where a feature may change, drop or refuse a stanza at a room.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum RoomFilter {
-    /// The stanza has arrived at the room.
-    Into,
-    /// The room reflects the message to its occupants. `from` is the occupant.
-    OutOf,
+    /// A message or presence has arrived at a local domain or service. [`Cx::session`] is that address.
+    ToHost,
 }
 
 /// The decision about a stanza.
@@ -62,6 +55,7 @@ pub enum Moment {
     Gone,
     Subscription,
     ClientState,
+    Revoked,
     Timer,
 }
 
@@ -90,6 +84,8 @@ pub enum Event<'a> {
     Subscription(&'a BareJid),
     /// A client says whether its user looks at it (XEP-0352).
     ClientState(bool),
+    /// Clients have lost their access. Their sessions end after this event.
+    Revoked(&'a Revocation),
     /// A time has come that a state has named ([`State::next_timer`]), or another one.
     Timer,
 }
@@ -109,23 +105,38 @@ impl Event<'_> {
             Self::Gone => Moment::Gone,
             Self::Subscription(_) => Moment::Subscription,
             Self::ClientState(_) => Moment::ClientState,
+            Self::Revoked(_) => Moment::Revoked,
             Self::Timer => Moment::Timer,
         }
     }
 }
 
 type OnIq = Box<dyn Fn(&mut Cx<'_, '_>, &Stanza) -> Answer + Send + Sync>;
-type OnRoomIq = Box<dyn Fn(&mut RoomCx<'_, '_>, &Stanza) -> Answer + Send + Sync>;
 type OnStanza = Box<dyn Fn(&mut Cx<'_, '_>, &mut Stanza) -> Verdict + Send + Sync>;
-type OnRoomStanza = Box<dyn Fn(&mut RoomCx<'_, '_>, &mut Stanza) -> Verdict + Send + Sync>;
 type OnEvent = Box<dyn Fn(&mut Cx<'_, '_>, &Event<'_>) + Send + Sync>;
 type Hides = Box<dyn Fn(&Session, &BareJid) -> bool + Send + Sync>;
 type Description = Box<dyn Fn(&Domain) -> Option<Form> + Send + Sync>;
 type OnBind = Box<dyn Fn(&mut Cx<'_, '_>, &Element) -> Option<Element> + Send + Sync>;
 type StreamFeature = Box<dyn Fn(&Domain, &Env<'_>) -> Option<Element> + Send + Sync>;
+type Interceptor = fn(&mut Cx<'_, '_>, &Stanza) -> Option<Answer>;
+type Greetings = fn(&Env<'_>, &str) -> Vec<Stanza>;
+type OnPublish = fn(&mut Cx<'_, '_>, &Stanza, &Element) -> Result<Answer, StanzaError>;
+
+/// The hooks of one personal eventing node (XEP-0163), at every account.
+#[derive(Clone, Copy, Default)]
+pub struct NodeHooks {
+    /// Answers the user's own request for the items. `None`: the node answers.
+    pub read: Option<Interceptor>,
+    /// Handles the user's own `<publish/>` element in place of the node.
+    pub publish: Option<OnPublish>,
+    /// Returns a write that is stored together with the newest item, if everybody may read the node.
+    pub index: Option<fn(&Session, &Element, &Env<'_>) -> Option<Write>>,
+    /// Runs after a change of the items is stored.
+    pub changed: Option<fn(&mut Session, &Env<'_>, &mut Out<Session>)>,
+}
 
 /// A request: where it is sent to, whether it reads or writes, the payload's namespace and name.
-type Request = (AddressKind, IqType, &'static str, &'static str);
+pub(super) type Request = (AddressKind, IqType, &'static str, &'static str);
 
 /// The registrations of all features.
 #[derive(Default)]
@@ -135,12 +146,14 @@ pub struct Hooks {
     stream_features: Vec<StreamFeature>,
     with_bind: Vec<((&'static str, &'static str), OnBind)>,
     requests: Vec<(Request, OnIq)>,
-    room_requests: Vec<(Request, OnRoomIq)>,
-    filters: [Vec<OnStanza>; 3],
-    room_filters: [Vec<OnRoomStanza>; 2],
-    events: [Vec<OnEvent>; 12],
+    interceptors: Vec<Interceptor>,
+    filters: [Vec<OnStanza>; 4],
+    events: [Vec<OnEvent>; 13],
     hides: Vec<Hides>,
-    states: HashMap<&'static str, StateKind>,
+    inactive: Vec<fn(&Resource) -> bool>,
+    component_greetings: Vec<Greetings>,
+    nodes: Vec<(&'static str, NodeHooks)>,
+    pub(super) room: RoomHooks,
 }
 
 impl Hooks {
@@ -190,28 +203,12 @@ impl Hooks {
         self.requests.push(((place, IqType::Set, ns, name), Box::new(answer)));
     }
 
-    /// Answers a request to a room.
-    pub fn room_iq<F>(&mut self, kind: IqType, ns: &'static str, name: &'static str, answer: F)
-    where
-        F: Fn(&mut RoomCx<'_, '_>, &Stanza) -> Answer + Send + Sync + 'static,
-    {
-        self.room_requests.push(((AddressKind::Room, kind, ns, name), Box::new(answer)));
-    }
-
     /// Looks at each stanza there, and may change, drop or refuse it.
     pub fn filter<F>(&mut self, filter: Filter, hook: F)
     where
         F: Fn(&mut Cx<'_, '_>, &mut Stanza) -> Verdict + Send + Sync + 'static,
     {
         self.filters[filter as usize].push(Box::new(hook));
-    }
-
-    /// Looks at each stanza there, and may change, drop or refuse it.
-    pub fn room_filter<F>(&mut self, filter: RoomFilter, hook: F)
-    where
-        F: Fn(&mut RoomCx<'_, '_>, &mut Stanza) -> Verdict + Send + Sync + 'static,
-    {
-        self.room_filters[filter as usize].push(Box::new(hook));
     }
 
     /// Hears of each event of this kind.
@@ -227,16 +224,36 @@ impl Hooks {
         self.hides.push(Box::new(hides));
     }
 
-    /// Has replicated state.
+    /// Sees each request before the server answers it. `None`: the request continues.
+    pub fn intercept_iq(&mut self, answer: Interceptor) {
+        self.interceptors.push(answer);
+    }
+
+    /// Says which clients are inactive. An account with only such clients counts as idle.
+    pub fn inactive_clients(&mut self, is_inactive: fn(&Resource) -> bool) {
+        self.inactive.push(is_inactive);
+    }
+
+    /// Adds stanzas that each new connection of a component gets. The argument is the domain of the component.
+    pub fn greet_component(&mut self, stanzas: Greetings) {
+        self.component_greetings.push(stanzas);
+    }
+
+    /// Sets the hooks of a personal eventing node. The first registration for a name wins.
+    pub fn node(&mut self, name: &'static str, hooks: NodeHooks) {
+        self.nodes.push((name, hooks));
+    }
+
+    /// Declares replicated state. From now on this process can decode it.
     pub fn state<S: State>(&mut self) {
-        self.states.insert(S::NAME, StateKind::of::<S>());
+        state::register::<S>();
     }
 }
 
 /// Every feature, and who takes part in what.
 pub struct Features {
     specs: Vec<Spec>,
-    hooks: Hooks,
+    pub(super) hooks: Hooks,
 }
 
 impl Features {
@@ -247,10 +264,6 @@ impl Features {
         hooks.announced.sort_unstable_by_key(|(_, name)| *name);
         hooks.announced.dedup();
         Self { specs: all.iter().map(|feature| feature.spec()).collect(), hooks }
-    }
-
-    pub(super) fn into_states(self) -> HashMap<&'static str, StateKind> {
-        self.hooks.states
     }
 
     /// The implemented specifications, in order.
@@ -273,7 +286,7 @@ impl Features {
 
     /// All requests that are answered.
     pub fn requests(&self) -> impl Iterator<Item = Request> {
-        let rooms = self.hooks.room_requests.iter().map(|(request, _)| *request);
+        let rooms = self.hooks.room.requests.iter().map(|(request, _)| *request);
         self.hooks.requests.iter().map(|(request, _)| *request).chain(rooms)
     }
 
@@ -296,28 +309,44 @@ impl Features {
         answer(cx, wish)
     }
 
+    /// The answer of a feature that intercepts this request.
+    pub fn intercept(&self, cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<Answer> {
+        self.hooks.interceptors.iter().find_map(|answer| answer(cx, iq))
+    }
+
+    /// The stanzas for a new connection of the component with this domain.
+    pub fn component_greetings(&self, env: &Env<'_>, domain: &str) -> Vec<Stanza> {
+        self.hooks.component_greetings.iter().flat_map(|stanzas| stanzas(env, domain)).collect()
+    }
+
+    /// The hooks of a personal eventing node.
+    pub fn node(&self, name: &str) -> NodeHooks {
+        let found = self.hooks.nodes.iter().find(|(node, _)| *node == name);
+        found.map(|(_, hooks)| *hooks).unwrap_or_default()
+    }
+
+    /// Whether the account has a client that is connected, active, and not `away`.
+    pub fn is_in_use(&self, session: &Session) -> bool {
+        let is_here = |presence: &Stanza| {
+            presence.inner.is_empty()
+                || !matches!(presence.child_text("show").as_deref(), Some("away" | "xa"))
+        };
+        session.resources.iter().any(|client| {
+            client.managed.as_ref().is_none_or(|managed| managed.is_attached())
+                && !self.hooks.inactive.iter().any(|is_inactive| is_inactive(client))
+                && client.presence.as_ref().is_some_and(is_here)
+        })
+    }
+
     /// Answers a request; `None` if no feature does.
     pub fn answer(&self, cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<Answer> {
         let (_, answer) = self.hooks.requests.iter().find(|(request, _)| is_asked(request, cx.place, iq))?;
         Some(answer(cx, iq))
     }
 
-    /// Answers a request to a room; `None` if no feature does.
-    pub fn answer_for_room(&self, cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Option<Answer> {
-        let mut all = self.hooks.room_requests.iter();
-        let (_, answer) = all.find(|(request, _)| is_asked(request, AddressKind::Room, iq))?;
-        Some(answer(cx, iq))
-    }
-
     /// Takes a stanza past a filter.
     pub fn filter(&self, filter: Filter, cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         let verdicts = self.hooks.filters[filter as usize].iter().map(|hook| hook(cx, stanza));
-        first_but_pass(verdicts)
-    }
-
-    /// Takes a stanza past a filter of a room.
-    pub fn room_filter(&self, filter: RoomFilter, cx: &mut RoomCx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-        let verdicts = self.hooks.room_filters[filter as usize].iter().map(|hook| hook(cx, stanza));
         first_but_pass(verdicts)
     }
 
@@ -332,13 +361,13 @@ impl Features {
     }
 }
 
-fn is_asked((at, kind, ns, name): &Request, place: AddressKind, iq: &Stanza) -> bool {
+pub(super) fn is_asked((at, kind, ns, name): &Request, place: AddressKind, iq: &Stanza) -> bool {
     let payload = iq.payload.as_ref();
     *at == place
         && iq.kind == Kind::Iq(*kind)
         && payload.is_some_and(|payload| *payload.name == **name && *payload.ns == **ns)
 }
 
-fn first_but_pass(mut verdicts: impl Iterator<Item = Verdict>) -> Verdict {
+pub(super) fn first_but_pass(mut verdicts: impl Iterator<Item = Verdict>) -> Verdict {
     verdicts.find(|verdict| *verdict != Verdict::Pass).unwrap_or(Verdict::Pass)
 }

@@ -11,7 +11,7 @@ use crate::testing::{World, options};
 /// Takes part in everything and notes it.
 struct Everywhere(Arc<Mutex<BTreeSet<String>>>);
 
-const MOMENTS: [Moment; 12] = [
+const MOMENTS: [Moment; 13] = [
     Moment::Sent,
     Moment::Delivered,
     Moment::Kept,
@@ -23,7 +23,19 @@ const MOMENTS: [Moment; 12] = [
     Moment::Gone,
     Moment::Subscription,
     Moment::ClientState,
+    Moment::Revoked,
     Moment::Timer,
+];
+
+const ROOM_POINTS: [RoomHookPoint; 8] = [
+    RoomHookPoint::Joining,
+    RoomHookPoint::Joined,
+    RoomHookPoint::Left,
+    RoomHookPoint::MessageSent,
+    RoomHookPoint::AffiliationChanged,
+    RoomHookPoint::Configured,
+    RoomHookPoint::AccountRemoved,
+    RoomHookPoint::Destroying,
 ];
 
 impl Feature for Everywhere {
@@ -42,7 +54,7 @@ impl Feature for Everywhere {
             let note = note(format!("{moment:?}"));
             hooks.on(moment, move |_, _| note());
         }
-        for filter in [Filter::FromClient, Filter::ToAccount, Filter::ToClient] {
+        for filter in [Filter::FromClient, Filter::ToAccount, Filter::ToClient, Filter::ToHost] {
             let note = note(format!("{filter:?}"));
             hooks.filter(filter, move |_, _| {
                 note();
@@ -55,6 +67,10 @@ impl Feature for Everywhere {
                 note();
                 Verdict::Pass
             });
+        }
+        for point in ROOM_POINTS {
+            let note = note(format!("Room{point:?}"));
+            hooks.on_room(point, move |_, _| note());
         }
         let hides = note("hide_presence".into());
         hooks.hide_presence(move |_, _| {
@@ -87,14 +103,83 @@ fn every_hook_is_called() {
     );
     world.says(juliet, &format!("<iq id='q' type='get' to='{room}'><query xmlns='urn:test'/></iq>"));
     world.says(juliet, &format!("<message to='{room}' type='groupchat'><body>Hist!</body></message>"));
+    world.arrives("<message from='romeo@montague.lit/orchard' to='capulet.lit'/>");
+    world.arrives(&format!("<presence from='nurse@capulet.lit' to='{room}' type='unsubscribed'/>"));
+    world.says(juliet, &format!("<presence to='{room}/J' type='unavailable'/>"));
     world.word(juliet, crate::session::SmEvent::Active(true));
     let (id, _) = world.enables(juliet, true, None);
     world.leaves(juliet);
     world.resumes("juliet@capulet.lit", &id.unwrap(), 0);
     world.closes(romeo);
-    let declared = 11 + 3 + 2 + 2;
+    let revoke = crate::session::Order::Revoke(Default::default());
+    world.session_input("juliet@capulet.lit", crate::session::Input::Order(revoke));
+    let declared = 12 + 4 + 2 + 8 + 2;
     let seen = seen.lock().unwrap();
     assert_eq!(seen.len(), declared, "some hooks are never called; these are: {seen:?}");
+}
+
+/// A complete room feature: a configuration field, and a filter that reads it.
+struct BannedWord;
+
+impl Feature for BannedWord {
+    fn spec(&self) -> Spec {
+        Spec::xep("banned word", "", "")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.room_setting(crate::form::Field::text("word"), |word| !word.contains(' '));
+        hooks.room_filter(RoomFilter::OutOf, |cx, message| {
+            match cx
+                .room
+                .setting("word")
+                .is_some_and(|word| message.child_text("body").as_deref() == Some(word))
+            {
+                true => Verdict::Refuse(Condition::PolicyViolation.into()),
+                false => Verdict::Pass,
+            }
+        });
+    }
+}
+
+#[test]
+fn a_setting_of_a_feature_is_checked_announced_stored_and_shown() {
+    const ROOM: &str = "hall@conference.capulet.lit";
+    let mut world = World::with_features(options(), vec![Box::new(BannedWord)]);
+    world.options.rooms.persistent = true;
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    let says = |world: &mut World, xml: &str| {
+        world.says(juliet, xml);
+        world.hears_xml(juliet).concat()
+    };
+    let owner = |kind: &str, form: &str| {
+        format!(
+            "<iq to='{ROOM}' type='{kind}' id='c'><query xmlns='{}'>{form}</query></iq>",
+            crate::ns::MUC_OWNER
+        )
+    };
+    let set = |word: &str| {
+        owner(
+            "set",
+            &format!(
+                "<x xmlns='jabber:x:data' type='submit'><field var='word'><value>{word}</value></field></x>"
+            ),
+        )
+    };
+    let enter = format!("<presence to='{ROOM}/J'><x xmlns='{}'/></presence>", crate::ns::MUC);
+    let message = format!("<message to='{ROOM}' type='groupchat'><body>Romeo</body></message>");
+    says(&mut world, &enter);
+    assert!(says(&mut world, &set("two words")).contains("<bad-request"));
+    assert!(says(&mut world, &set("Paris")).contains("type='result'"));
+    assert!(!says(&mut world, &message).contains("<policy-violation"));
+    assert!(says(&mut world, &set("Romeo")).contains("code='104'"));
+    assert!(!says(&mut world, &set("Romeo")).contains("code='104'"));
+    says(&mut world, &format!("<presence to='{ROOM}/J' type='unavailable'/>"));
+    assert!(world.room(ROOM).is_none(), "the room is loaded from the store again");
+    says(&mut world, &enter);
+    assert!(says(&mut world, &owner("get", "")).contains("<value>Romeo</value>"));
+    assert!(says(&mut world, &message).contains("<policy-violation"));
+    says(&mut world, &set(""));
+    assert!(!says(&mut world, &message).contains("<policy-violation"));
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

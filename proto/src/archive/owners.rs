@@ -1,0 +1,77 @@
+//! The two owners of archives: rooms and accounts.
+
+use jid::Jid;
+
+use super::{Archiving, LongSearch};
+use crate::machine::{Env, Out};
+use crate::room::Room;
+use crate::session::Session;
+use crate::stanza::Stanza;
+use crate::store::{Query, Reply, StoreError};
+
+/// The cost of a read from an archive, in points of `limits.work_per_minute_max`.
+const READING_POINTS: u64 = 10;
+/// Bytes of archived messages that are read for one more point.
+const BYTES_PER_POINT: usize = 64 * 1024;
+
+/// The cost of reading some hundred entries with this total size.
+pub fn reading_points(bytes: usize) -> u64 {
+    READING_POINTS + (bytes / BYTES_PER_POINT) as u64
+}
+
+/// Whether a check of the limits of an account's archive is in progress.
+#[derive(Clone, Debug, Default)]
+struct RetentionCheck(bool);
+
+impl Archiving for Room {
+    fn hand(&mut self, result: Stanza, _: &Env<'_>, out: &mut Out<Self>) {
+        out.route(result);
+    }
+
+    fn read<F>(&mut self, query: Query, env: &Env<'_>, out: &mut Out<Self>, then: F)
+    where
+        F: FnOnce(&mut Self, Result<Reply, StoreError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
+    {
+        match self.unstored(&query) {
+            Some(reply) => then(self, Ok(reply), env, out),
+            None => out.ask(query, then),
+        }
+    }
+
+    fn redact(&self, asker: Option<&Jid>, entry: &mut Vec<u8>) {
+        self.hide_author(asker, entry);
+    }
+
+    fn is_checked(&mut self) -> &mut bool {
+        self.is_archive_checked()
+    }
+
+    fn charge_reading(&mut self, asker: Option<&Jid>, bytes: usize, env: &Env<'_>) {
+        self.charge_reading(asker, reading_points(bytes), env);
+    }
+
+    fn long_search(&mut self, asker: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch> {
+        self.long_search(asker, env)
+    }
+}
+
+impl Archiving for Session {
+    fn hand(&mut self, result: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let asker = self.resources.iter().find(|client| result.to.as_ref() == Some(&client.jid));
+        if let Some(sid) = asker.map(|client| client.sid) {
+            self.deliver(sid, result, env, out);
+        }
+    }
+
+    fn is_checked(&mut self) -> &mut bool {
+        &mut self.transient().value::<RetentionCheck>().0
+    }
+
+    fn charge_reading(&mut self, _: Option<&Jid>, bytes: usize, env: &Env<'_>) {
+        self.charge_work(reading_points(bytes), env);
+    }
+
+    fn long_search(&mut self, _: Option<&Jid>, _: &Env<'_>) -> Option<&mut LongSearch> {
+        Some(self.long_search())
+    }
+}

@@ -1,0 +1,71 @@
+//! The fields that features add to the configuration form: see [`crate::hooks::Hooks::room_setting`].
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Room;
+use super::config::TEXT_BYTES_MAX;
+use crate::form::{Field, FieldKind, Form, wrong};
+use crate::hooks::State;
+use crate::machine::Env;
+use crate::stanza::StanzaError;
+
+/// The values that differ from their defaults, by the name of the field.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Settings(BTreeMap<String, String>);
+
+impl State for Settings {
+    type Change = Self;
+    const NAME: &'static str = "settings";
+
+    fn apply(&mut self, settings: Self) {
+        *self = settings;
+    }
+}
+
+impl Room {
+    /// The value of a configuration field of a feature. `None`: the default. A boolean is `1` or `0`.
+    pub fn setting(&self, var: &str) -> Option<&str> {
+        self.features.get::<Settings>()?.0.get(var).map(String::as_str)
+    }
+
+    /// The fields of features with their current values.
+    pub(super) fn setting_fields(&self, env: &Env<'_>) -> Vec<Field> {
+        let current = |field: &Field| match self.setting(&field.var) {
+            Some(value) => Field { values: vec![value.to_owned()], ..field.clone() },
+            None => field.clone(),
+        };
+        env.features.room().settings.iter().map(|(field, _)| current(field)).collect()
+    }
+
+    /// The settings after a submitted form; `None` if none changes. Absent fields keep their values.
+    ///
+    /// # Errors
+    /// `bad-request` for a value that the field does not allow.
+    pub(super) fn changed_settings(
+        &self,
+        form: &Form,
+        env: &Env<'_>,
+    ) -> Result<Option<Settings>, StanzaError> {
+        let old = self.features.get::<Settings>().cloned().unwrap_or_default();
+        let mut new = old.clone();
+        for (field, is_valid) in &env.features.room().settings {
+            let var = &field.var;
+            let value = match field.kind {
+                Some(FieldKind::Boolean) => form.boolean(var)?.map(|yes| if yes { "1" } else { "0" }),
+                _ => form.get(var).map(|_| form.value(var).unwrap_or_default()),
+            };
+            let Some(value) = value else { continue };
+            let is_offered = field.options.is_empty() || field.options.iter().any(|(it, _)| it == value);
+            if value == field.values.first().map_or("", String::as_str) {
+                new.0.remove(var);
+            } else if value.len() <= TEXT_BYTES_MAX && is_offered && is_valid(value) {
+                new.0.insert(var.clone(), value.to_owned());
+            } else {
+                return Err(wrong(var, value));
+            }
+        }
+        Ok((new != old).then_some(new))
+    }
+}
