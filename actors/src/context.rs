@@ -15,8 +15,6 @@ use muster_proto::session::Session;
 use tokio::sync::Notify;
 
 use crate::connection::fence::Fence;
-use crate::connection::login_admission::LoginAdmission;
-use crate::connection::rate_limit::RateLimits;
 use crate::connection::registry::Sockets;
 use crate::entity::Backpressure;
 use crate::entity::panic_guard::PanicGuard;
@@ -25,7 +23,9 @@ use crate::executor::Executor;
 use crate::federation::Dialer;
 use crate::handover::Handovers;
 use crate::nodes::Censuses;
-use crate::pacer::Pacer;
+use crate::overload::login_admission::{LoginAdmission, WAITING_MAX};
+use crate::overload::pacer::Pacer;
+use crate::overload::rate_limits::RateLimits;
 use crate::poison::Quarantine;
 use crate::questions::Questions;
 use crate::redacted::Redacted;
@@ -115,8 +115,6 @@ pub struct Parts {
     pub storage: Arc<dyn Storage>,
     /// See [`NodeContext::known`].
     pub known: Arc<Known>,
-    /// See [`NodeContext::rate_limits`].
-    pub rate_limits: RateLimits,
     /// The threads on which actors run.
     pub executors: Vec<Executor>,
     /// See [`NodeContext::fence`].
@@ -132,6 +130,8 @@ impl NodeContext {
     pub fn new(parts: Parts) -> Self {
         let idle_time_max = Duration::from_secs(parts.options.limits.idle_seconds_max);
         let sockets = Sockets::new(&parts.executors, idle_time_max);
+        let rate_limits = RateLimits::new(parts.options.limits.clone(), parts.executors.len());
+        let login_admission = LoginAdmission::new(parts.options.limits.logins_at_once_max, WAITING_MAX);
         let panic_guard = PanicGuard::new((!parts.log_jids).then_some(parts.options.sasl_secret));
         Self {
             options: parts.options,
@@ -151,8 +151,8 @@ impl NodeContext {
             pacer: Pacer::new(parts.executors.len()),
             panic_guard,
             quarantine: Quarantine::default(),
-            login_admission: parts.rate_limits.login_admission(),
-            rate_limits: parts.rate_limits,
+            login_admission,
+            rate_limits,
             questions: Questions::default(),
             leaving: AtomicBool::new(false),
             draining: AtomicBool::new(false),

@@ -57,9 +57,9 @@ pub fn describe() {
     );
     describe_log_ins();
     describe_counter!(
-        "muster_reads_delayed_total",
+        "muster_read_waits_total",
         Unit::Count,
-        "Reads from clients that were delayed because the node was overloaded."
+        "Times that a connection was not read at once, by reason (see docs/operations.md)."
     );
     describe_counter!(
         "muster_rooms_delayed_total",

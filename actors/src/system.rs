@@ -23,13 +23,13 @@ use tokio::time::Instant;
 
 use crate::connection::fence::FENCED_TIME_MAX;
 use crate::connection::listener::ClientListener;
-use crate::connection::rate_limit::{Admission, Guards, RateLimits};
 use crate::connection::{Connection, Wire};
 use crate::context::{NodeContext, Parts};
 use crate::executor::Executor;
 use crate::federation::{Dialer, Federation};
 use crate::metrics;
 use crate::nodes::follow_settings;
+use crate::overload::rate_limits::Admission;
 use crate::poison::follow_quarantine;
 use crate::status::{NodeStatus, RingSample, RingStatus, Status};
 use crate::storage::{self, CredentialCache, Remembered, Storage};
@@ -55,8 +55,6 @@ pub struct Setup {
     pub remembered: Remembered,
     /// The node and its cluster.
     pub cluster: muster_cluster::Config,
-    /// Limits for connections and log-in attempts.
-    pub guards: Guards,
     /// How long clients stay connected while the node has no lease.
     pub fenced_time_max: Duration,
     /// The number of copies that a committed change needs: one or two.
@@ -112,7 +110,6 @@ impl System {
             features: Features::new(all),
             storage: storage.clone(),
             known,
-            rate_limits: RateLimits::new(setup.guards),
             executors: arbiters.iter().map(|arbiter| Executor::Arbiter(arbiter.handle())).collect(),
             fenced_time_max: setup.fenced_time_max,
             copies_min: setup.copies_min,
@@ -152,7 +149,6 @@ impl System {
             features: Features::new(features::all()),
             storage: storage.clone(),
             known: Arc::default(),
-            rate_limits: RateLimits::new(Guards::default()),
             executors: vec![Executor::Here],
             fenced_time_max: FENCED_TIME_MAX,
             copies_min: 1,
@@ -194,7 +190,7 @@ impl System {
 
     /// Whether a connection from there may come in, and after how long. `None` if its address has too many.
     pub fn admit(&self, peer: SocketAddr, listener: &ClientListener) -> Option<(Admission, Duration)> {
-        let admitted = self.context.rate_limits.admit(peer.ip(), listener.guarded);
+        let admitted = self.context.rate_limits.admit(peer.ip(), listener.rate_limited);
         if admitted.is_none() {
             metrics::connection_refused();
         }
@@ -226,9 +222,9 @@ impl System {
         self.context.options.sasl_iterations
     }
 
-    /// The number of new connections that the node accepts each second on listeners with limits.
-    pub fn log_ins_per_second(&self) -> u32 {
-        self.context.rate_limits.log_ins_per_second(self.arbiters.len())
+    /// Counts a new connection against `limits.logins_per_second_max`. Returns the time for which it must wait.
+    pub fn accept_delay(&self) -> Duration {
+        self.context.rate_limits.accept_delay(muster_cluster::clock::now())
     }
 
     /// The domains and limits.

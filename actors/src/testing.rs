@@ -12,7 +12,6 @@ use muster_proto::sasl::Credentials;
 use muster_proto::store::{Key, Write, collection};
 
 use crate::connection::listener::{ClientListener, ListenerTls};
-use crate::connection::rate_limit::{Guards, RateLimits};
 use crate::connection::{Connection, Wire};
 use crate::context::{NodeContext, Parts};
 use crate::executor::Executor;
@@ -55,7 +54,6 @@ pub async fn context(features: Features, limits: Limits) -> Arc<NodeContext> {
         features,
         storage,
         known: Arc::default(),
-        rate_limits: RateLimits::new(Guards::default()),
         executors: vec![Executor::Arbiter(Arbiter::current())],
         fenced_time_max: crate::connection::fence::FENCED_TIME_MAX,
         copies_min: 1,

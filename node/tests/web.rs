@@ -27,11 +27,11 @@ fn node(folder: &std::path::Path) -> (Running, SocketAddr, SocketAddr) {
     let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let text = format!(
         "[node]\ndata = \"data\"\n[storage]\npath = \"db\"\n[[domain]]\nname = \"capulet.lit\"\nanonymous = true\n\
-         [[listener]]\nkind = \"http\"\naddress = \"{}\"\norigins = [\"https://friar.example\"]\n\
+         [[listener]]\nkind = \"http\"\naddress = \"{}\"\nthreads = 2\norigins = [\"https://friar.example\"]\n\
          [[listener]]\nkind = \"http\"\naddress = \"{}\"\ntls = \"direct\"\nserves = [\"websocket\"]\n\
          [[listener]]\nkind = \"http\"\naddress = \"{}\"\nserves = [\"dashboard\"]\n\
-         [[listener]]\nkind = \"upload\"\naddress = \"{}\"\ntls = \"direct\"\n\
-         [upload]\nstore = \"folder\"\nfolder = \"files\"\nurl = \"https://capulet.lit\"\n\
+         [[listener]]\nkind = \"upload\"\naddress = \"{}\"\nconnections_max = 64\ntls = \"direct\"\n\
+         [upload]\nstore = \"directory\"\ndirectory = \"files\"\nurl = \"https://capulet.lit\"\n\
          [tls]\ncertificate = \"tls.crt\"\nkey = \"tls.key\"\n",
         free(),
         free(),
@@ -295,7 +295,7 @@ fn one_address_has_only_a_share_of_the_listener_for_files() {
         connect(&socket, &address).unwrap();
         TcpStream::from(socket)
     };
-    let held: Vec<_> = (0..256).map(|_| hostile()).collect();
+    let held: Vec<_> = (0..32).map(|_| hostile()).collect();
     let connector = SslConnector::builder(SslMethod::tls_client()).unwrap().build();
     let mut surplus = connector.configure().unwrap();
     surplus.set_verify(SslVerifyMode::NONE);

@@ -7,8 +7,6 @@ pub struct CallServers {
     pub servers: Vec<CallServer>,
     /// The secret that this server shares with the TURN servers. `None`: clients get no credentials.
     pub secret: Option<Vec<u8>>,
-    /// The lifetime of credentials.
-    pub credential_seconds: u64,
 }
 
 impl std::fmt::Debug for CallServers {

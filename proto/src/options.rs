@@ -25,7 +25,7 @@ pub struct Options {
     pub domains: Vec<Domain>,
     /// Accounts with rights in the whole cluster.
     pub roles: ClusterRoles,
-    /// Limits for the cost of each user.
+    /// Resource limits and rate limits.
     pub limits: Limits,
     /// A secret of the whole domain, the same on every node: the salts shown for unknown users come from it.
     pub sasl_secret: [u8; 32],
@@ -238,98 +238,112 @@ pub enum RemoteKind {
     Server,
 }
 
-/// Limits for the cost of each user.
+/// The `[limits]` section: limits for each connection, IP address, account, room and node. `muster.toml` explains their costs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// Largest stanza accepted, in bytes. At least 10 000 (RFC 6120 §13.12). Worst-case memory is this times the
-    /// number of connections. A larger stanza is answered with an error.
+    /// The size of the largest stanza, at least 10 000 (RFC 6120 §13.12).
     pub stanza_bytes_max: usize,
-    /// Deepest nesting of elements in a stanza, at most 256. Six levels are reserved for archive results and carbons.
-    pub depth_max: usize,
-    /// Most attributes of one element, namespace declarations included.
-    pub attributes_max: usize,
-    /// Seconds from connecting to a bound or resumed session; then the stream is closed. A client that has proved who it is,
-    /// or waits for the server, has four times as long.
+    /// Seconds from connecting to a bound or resumed session.
     pub login_seconds_max: u64,
-    /// Failed log-ins on one connection; then the stream is closed (RFC 6120 §6.4.5).
+    /// Failed logins on one connection (RFC 6120 §6.4.5).
     pub login_attempts_max: u32,
-    /// Bytes that may wait for a client that has read nothing for ten seconds. Beyond this the connection is closed,
-    /// and the client may return. For a client that continues to read, 16 times as many bytes may wait.
+    /// Seconds without input from a client after which the server pings it.
+    pub idle_seconds_max: u64,
+    /// Bytes that may wait for a client that has read nothing for ten seconds.
     pub unsent_bytes_max: usize,
-    /// Resources of one account at once.
+    /// Addresses to which one client may send directed presence.
+    pub directed_presence_max: usize,
+    /// Seconds in which a disconnected client may resume its session (XEP-0198), before jitter.
+    pub resume_seconds_max: u64,
+    /// Stanzas that wait for a disconnected client. A connected client may have eight times as many unacknowledged.
+    pub resume_queue_max: usize,
+    /// Unacknowledged bytes of one client, connected or not.
+    pub resume_queue_bytes_max: usize,
+
+    /// Concurrent connections of one IP address that have no session.
+    pub connections_per_address_max: usize,
+    /// New connections of one IP address in a second.
+    pub connections_per_address_per_second_max: u32,
+    /// Failed logins from one IP address in a minute.
+    pub failures_per_address_max: u32,
+    /// Failed logins to one account from one IP address in a minute.
+    pub failures_per_account_max: u32,
+    /// Failed logins to one account in a minute, from all addresses from which it has not recently logged in.
+    pub failures_from_new_addresses_max: u32,
+    /// New accounts from one IP address in a day, except those that an administrator has invited. It may be 0.
+    pub registrations_per_address_max: u32,
+
+    /// Concurrent resources of one account.
     pub resources_max: usize,
     /// Items in one roster.
     pub roster_items_max: usize,
     /// Bytes of one roster.
     pub roster_bytes_max: usize,
-    /// Messages that wait for one account. Contacts of the user may add as many again.
+    /// Bytes of one vCard.
+    pub vcard_bytes_max: usize,
+    /// Offline messages of one account. Contacts of the user may add as many again.
     pub offline_messages_max: usize,
+    /// Persistent rooms that one account may create. Administrators may create more.
+    pub persistent_rooms_max: usize,
     /// Bytes of messages that one account may send in a minute.
     pub sent_bytes_per_minute_max: usize,
     /// Bytes of messages that one account may send in a day.
     pub sent_bytes_per_day_max: usize,
-    /// Work that one account may cause in a minute, in points. A small request is one point, a search in an archive 50.
+    /// Work that one account may cause in a minute, in points. A small request is one point, a query of an archive 50.
     pub work_per_minute_max: usize,
-    /// Largest presence, in bytes.
-    pub presence_bytes_max: usize,
-    /// Addresses that one session may send directed presence to (rooms it is in, mostly).
-    pub directed_presence_max: usize,
-    /// Largest vCard, in bytes.
-    pub vcard_bytes_max: usize,
+
     /// Occupants of one room.
     pub room_occupants_max: usize,
-    /// Presences that a room sends in a minute because of those who enter or change their presence again and again.
-    pub room_presences_per_minute_max: usize,
-    /// Bytes that a room sends in a minute because of one occupant's messages: their size times the receivers.
-    pub room_sent_bytes_per_minute_max: usize,
-    /// Messages that a room remembers for those who enter.
-    pub room_history_max: usize,
     /// Affiliations (owners, admins, members, outcasts) of one room.
     pub room_affiliations_max: usize,
-    /// Persistent rooms that one account may make. Administrators may make more.
-    pub persistent_rooms_max: usize,
-    /// Seconds without a byte from a client after which the server asks whether it is there.
-    pub idle_seconds_max: u64,
-    /// Seconds that a client which has lost its connection may take to resume (XEP-0198); it stays present meanwhile.
-    /// From 60 on up to a tenth more, a minute at most.
-    pub resume_seconds_max: u64,
-    /// Stanzas that wait for such a client; over it its session ends. Eight times as many may wait for the
-    /// acknowledgement of a client that is connected.
-    pub resume_queue_max: usize,
-    /// Bytes that wait for one client's acknowledgement, connected or not; over it its session ends.
-    pub resume_queue_bytes_max: usize,
+    /// Messages in the history of one room.
+    pub room_history_max: usize,
+    /// Presences that a room sends in a minute for users who join or change their presence frequently.
+    pub room_presences_per_minute_max: usize,
+    /// Bytes that a room sends in a minute for messages: their size times the receivers.
+    pub room_sent_bytes_per_minute_max: usize,
+
+    /// New connections of the node in a second. 0: 500 for each actor thread.
+    pub logins_per_second_max: u32,
+    /// Logins in progress on the node: credential queries, binds and resumptions.
+    pub logins_at_once_max: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
             stanza_bytes_max: XmlLimits::DEFAULT.stanza_bytes_max,
-            depth_max: XmlLimits::DEFAULT.depth_max,
-            attributes_max: XmlLimits::DEFAULT.attributes_max,
             login_seconds_max: 30,
             login_attempts_max: 5,
-            unsent_bytes_max: 1024 * 1024,
-            resources_max: 32,
-            roster_items_max: 5_000,
-            roster_bytes_max: 4 * 1024 * 1024,
-            offline_messages_max: 1_000,
-            sent_bytes_per_minute_max: 4 * 1024 * 1024,
-            sent_bytes_per_day_max: 256 * 1024 * 1024,
-            work_per_minute_max: 30_000,
-            presence_bytes_max: 16 * 1024,
-            directed_presence_max: 500,
-            vcard_bytes_max: 128 * 1024,
-            room_occupants_max: 2_000,
-            room_presences_per_minute_max: 30_000,
-            room_sent_bytes_per_minute_max: 512 * 1024 * 1024,
-            room_history_max: 100,
-            room_affiliations_max: 5_000,
-            persistent_rooms_max: 1_000,
             idle_seconds_max: 300,
+            unsent_bytes_max: 1024 * 1024,
+            directed_presence_max: 500,
             resume_seconds_max: 600,
             resume_queue_max: 1_000,
             resume_queue_bytes_max: 4 * 1024 * 1024,
+            connections_per_address_max: 500,
+            connections_per_address_per_second_max: 50,
+            failures_per_address_max: 60,
+            failures_per_account_max: 10,
+            failures_from_new_addresses_max: 20,
+            registrations_per_address_max: 20,
+            resources_max: 32,
+            roster_items_max: 5_000,
+            roster_bytes_max: 4 * 1024 * 1024,
+            vcard_bytes_max: 128 * 1024,
+            offline_messages_max: 1_000,
+            persistent_rooms_max: 1_000,
+            sent_bytes_per_minute_max: 4 * 1024 * 1024,
+            sent_bytes_per_day_max: 256 * 1024 * 1024,
+            work_per_minute_max: 30_000,
+            room_occupants_max: 2_000,
+            room_affiliations_max: 5_000,
+            room_history_max: 100,
+            room_presences_per_minute_max: 30_000,
+            room_sent_bytes_per_minute_max: 512 * 1024 * 1024,
+            logins_per_second_max: 0,
+            logins_at_once_max: 64,
         }
     }
 }
@@ -337,8 +351,7 @@ impl Default for Limits {
 impl Limits {
     /// The limits that the XML reader applies.
     pub fn xml(&self) -> XmlLimits {
-        let Self { stanza_bytes_max, depth_max, attributes_max, .. } = *self;
-        XmlLimits { stanza_bytes_max, depth_max, attributes_max }
+        XmlLimits { stanza_bytes_max: self.stanza_bytes_max }
     }
 
     /// Time from connecting to a bound or resumed session.

@@ -20,24 +20,40 @@ pub struct TokenBucket {
     full_at: u64,
 }
 
+#[inline]
+fn micros(time: Duration) -> u64 {
+    time.as_secs().saturating_mul(1_000_000).saturating_add(time.subsec_micros().into())
+}
+
 impl Rate {
-    /// The time in which so many tokens come back.
-    fn time(&self, tokens: u64) -> Duration {
-        let micros = self.period.as_micros() * u128::from(tokens) / u128::from(self.tokens.max(1));
-        Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
+    /// The microseconds in which so many tokens come back.
+    #[inline]
+    fn micros(&self, tokens: u64) -> u64 {
+        let micros = u128::from(micros(self.period)) * u128::from(tokens) / u128::from(self.tokens.max(1));
+        u64::try_from(micros).unwrap_or(u64::MAX)
     }
 }
 
+// Each read of a socket uses a bucket. With a constant rate, the inlined methods need no division.
 impl TokenBucket {
     /// How long it takes until so many tokens are there. More than the bucket holds are there when it is full.
+    #[inline]
     pub fn wait(&self, tokens: u64, rate: &Rate, now: Duration) -> Duration {
-        let needed = rate.time(tokens).min(rate.period);
-        (self.full_at().max(now) + needed).saturating_sub(now + rate.period)
+        let spare = micros(rate.period).saturating_sub(rate.micros(tokens));
+        Duration::from_micros(self.full_at.saturating_sub(micros(now)).saturating_sub(spare))
     }
 
     /// Takes so many tokens, also those that come later.
+    #[inline]
     pub fn charge(&mut self, tokens: u64, rate: &Rate, now: Duration) {
-        self.set(self.full_at().max(now) + rate.time(tokens));
+        self.full_at = self.full_at.max(micros(now)).saturating_add(rate.micros(tokens));
+    }
+
+    /// Takes so many tokens, also those that come later. Returns the time until they are there.
+    pub fn reserve(&mut self, tokens: u64, rate: &Rate, now: Duration) -> Duration {
+        let wait = self.wait(tokens, rate, now);
+        self.charge(tokens, rate, now);
+        wait
     }
 
     /// Takes so many tokens if they are there now.
@@ -50,8 +66,9 @@ impl TokenBucket {
     }
 
     /// Gives tokens back that were not used.
+    #[inline]
     pub fn refund(&mut self, tokens: u64, rate: &Rate) {
-        self.set(self.full_at().saturating_sub(rate.time(tokens)));
+        self.full_at = self.full_at.saturating_sub(rate.micros(tokens));
     }
 
     /// Whether nothing is missing: such a bucket need not be kept.
@@ -62,10 +79,6 @@ impl TokenBucket {
     /// When nothing is missing.
     pub fn full_at(&self) -> Duration {
         Duration::from_micros(self.full_at)
-    }
-
-    fn set(&mut self, full_at: Duration) {
-        self.full_at = u64::try_from(full_at.as_micros()).unwrap_or(u64::MAX);
     }
 }
 

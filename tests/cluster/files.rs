@@ -6,7 +6,7 @@ use muster::config::Kind;
 use muster_tests::stage::Nodes;
 use muster_tests::{Player, Stage};
 
-const SETTINGS: &str = "[upload]\nstore = \"folder\"\nfolder = \"files\"\nurl = \"http://localhost\"\n\
+const SETTINGS: &str = "[upload]\nstore = \"directory\"\ndirectory = \"files\"\nurl = \"http://localhost\"\n\
                         [[listener]]\nkind = \"upload\"\naddress = \"127.0.0.1:6\"\ntls = \"none\"\n";
 const PICTURE: &[u8] = b"not really a picture";
 

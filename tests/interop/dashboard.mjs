@@ -41,8 +41,8 @@ await page.click('dialog button:has-text("Revoke")');
 await page.waitForSelector('.entry:has-text("nurse@")', { state: "detached" });
 await page.click('a[href="#/health"]');
 await page.click('a[href="#/health/settings"]');
-await page.fill("input[type=search]", "depth_max");
-await page.waitForSelector('.settings dt:text-is("depth_max")');
+await page.fill("input[type=search]", "resources_max");
+await page.waitForSelector('.settings dt:text-is("resources_max")');
 await page.click('a[href="#/cluster"]');
 console.log("they invite somebody, revoke that, and look at the settings");
 

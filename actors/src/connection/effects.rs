@@ -16,10 +16,10 @@ use muster_proto::stream::{Effect, Ending, Input, Newcomer, StreamCondition, Str
 
 use super::unacked_events::Said;
 use super::{Socket, State, ending_name};
-use crate::connection::login_admission::{Entry, Want};
-use crate::connection::rate_limit::TooManyFailures;
 use crate::federation::dane::Shown;
 use crate::key_derivation;
+use crate::overload::login_admission::{Entry, Want};
+use crate::overload::rate_limits::TooManyFailures;
 
 /// Keeps the numbers of what different connections say far from each other: 2^64 by the golden ratio.
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -147,7 +147,7 @@ impl Socket {
         }
         self.note_token(None);
         let is_judged = is_guess || refusal.failure == Failure::AccountDisabled;
-        match (self.take_attempt(), is_judged && self.listener.guarded) {
+        match (self.take_attempt(), is_judged && self.listener.rate_limited) {
             // The refund goes to the account that was charged. The client can name another account in the failed attempt.
             (Some(charged), false) => self.context.rate_limits.refund(self.peer(), Some(&charged)),
             // The login failed before the account was looked up.
@@ -158,7 +158,7 @@ impl Socket {
 
     /// Counts an attempt to log in, and looks up the keys of the account when the attempt may be judged.
     fn look_up(&mut self, account: BareJid, ctx: &mut Context<Self>) {
-        if !self.listener.guarded {
+        if !self.listener.rate_limited {
             return self.fetch_keys(account, ctx);
         }
         match self.context.rate_limits.attempt(self.peer(), Some(&account)) {
@@ -255,7 +255,7 @@ impl Socket {
     /// client can register many accounts or try many tokens.
     fn is_refused_newcomer(&mut self, ctx: &mut Context<Self>) -> bool {
         let attempt = || self.context.rate_limits.attempt(self.peer(), None);
-        let is_refused = self.listener.guarded && attempt() != Ok(Duration::ZERO);
+        let is_refused = self.listener.rate_limited && attempt() != Ok(Duration::ZERO);
         if is_refused {
             let text = "Too many attempts. Please try again in a minute.";
             self.feed(Input::Registered(Err(Condition::ResourceConstraint.text(text))), ctx);
@@ -267,7 +267,7 @@ impl Socket {
         if self.is_refused_newcomer(ctx) {
             return;
         }
-        let (context, from) = (self.context.clone(), self.listener.guarded.then(|| self.peer()));
+        let (context, from) = (self.context.clone(), self.listener.rate_limited.then(|| self.peer()));
         let made = async move { context.register(newcomer, from).await };
         ctx.spawn(made.into_actor(self).map(move |made, socket, ctx| {
             socket.feed(Input::Registered(made), ctx);

@@ -13,7 +13,7 @@ pub struct ClientListener {
     /// When TLS starts.
     pub tls: ListenerTls,
     /// Whether the limits for each address apply.
-    pub guarded: bool,
+    pub rate_limited: bool,
     context: ArcSwapOption<SslContext>,
 }
 
@@ -32,9 +32,9 @@ pub enum ListenerTls {
 
 impl ClientListener {
     /// Creates a listener. `context` is required unless the listener never uses TLS.
-    pub fn new(tls: ListenerTls, guarded: bool, context: Option<SslContext>) -> Self {
+    pub fn new(tls: ListenerTls, rate_limited: bool, context: Option<SslContext>) -> Self {
         let context = ArcSwapOption::from(context.map(Arc::new));
-        Self { profile: Profile::Client, tls, guarded, context }
+        Self { profile: Profile::Client, tls, rate_limited, context }
     }
 
     /// The same listener for another kind of peer.

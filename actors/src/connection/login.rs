@@ -11,8 +11,8 @@ use muster_proto::session::SessionRequest;
 use muster_proto::store::{Query, Reply, StoreError};
 use muster_proto::stream::{Profile, StreamCondition, StreamError};
 
-use super::login_admission::Pass;
 use super::{Socket, State};
+use crate::overload::login_admission::Pass;
 
 /// A log-in that is under way.
 #[derive(Default)]
@@ -58,7 +58,7 @@ impl Socket {
 
     /// Applies the limits for failed logins to a component that has shown its secret. Other peers pass.
     pub(super) fn admits_component(&self) -> bool {
-        let is_limited = self.listener.guarded && self.listener.profile == Profile::Component;
+        let is_limited = self.listener.rate_limited && self.listener.profile == Profile::Component;
         let Some(domain) = self.stream.account().filter(|_| is_limited) else { return true };
         let limits = &self.context.rate_limits;
         limits.attempt(self.peer(), Some(domain)).map(|_| limits.succeeded(self.peer(), domain)).is_ok()

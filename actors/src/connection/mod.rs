@@ -2,17 +2,12 @@
 
 mod ack_coalescing;
 mod backlog;
-mod bursts;
 mod effects;
 pub mod fence;
-pub mod handshakes;
 mod io;
 pub mod listener;
 mod login;
-pub mod login_admission;
-pub mod rate_limit;
-pub mod read_fairness;
-mod read_rate;
+mod reading;
 pub mod registry;
 mod session_messages;
 mod timeouts;
@@ -29,15 +24,13 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFuture, AsyncContext, Context, Handler};
-use muster_cluster::{Slot, clock};
+use muster_cluster::Slot;
 use muster_proto::machine::SocketId;
 use muster_proto::session::{Input as SessionInput, Session};
 use muster_proto::stream::{Channel, Ending, Framing, Input, Profile, Stream, StreamError, Timeout};
 
 use crate::connection::backlog::Backlog;
 use crate::connection::listener::{ClientListener, ListenerTls};
-use crate::connection::rate_limit::Admission;
-use crate::connection::read_fairness::Number;
 use crate::connection::registry::SocketCall;
 use crate::context::NodeContext;
 use crate::entity::Call;
@@ -45,8 +38,10 @@ use crate::entity::mailbox::{Envelope, Later};
 use crate::federation::Attempt;
 use crate::federation::measured::Measured;
 use crate::key_derivation;
+use crate::overload::handshakes;
+use crate::overload::rate_limits::Admission;
+use crate::overload::read_gate::{ReadGate, ReadRate, WaitReason};
 use crate::replication::completion::DeliveryContext;
-use bursts::Credit;
 pub use io::Wire;
 use io::{Io, Unsent};
 use login::LogIn;
@@ -73,7 +68,7 @@ pub struct Connection {
     pub wire: Wire,
     /// Where it came in.
     pub listener: Arc<ClientListener>,
-    /// From where, and its place among the connections of that address.
+    /// The address of the peer, with the permit of this connection.
     pub admission: Admission,
     /// Set if this node has made it.
     pub attempt: Option<Box<Attempt>>,
@@ -97,17 +92,14 @@ pub struct Socket {
     said: u64,
     handled: u64,
     unhandled: UnackedEvents,
-    /// Nothing is read for a while: the account is over its budget.
-    is_paused: bool,
     /// A timer runs that asks the client for an acknowledgement.
     asking: bool,
     heard: bool,
-    credit: Credit,
+    gate: ReadGate,
+    read_rate: ReadRate,
     /// Set until the connection has a session.
     log_in: Option<Box<LogIn>>,
     waker: Option<Waker>,
-    /// Its number while it waits to read.
-    number: Number,
     admission: Admission,
     /// The attempt to reach another server that this connection belongs to. `None` if the other side opened the connection.
     attempt: Option<Box<Attempt>>,
@@ -155,13 +147,12 @@ impl Socket {
             said: 0,
             handled: 0,
             unhandled: UnackedEvents::default(),
-            is_paused: false,
             asking: false,
             heard: false,
-            credit: Credit::Granted,
+            gate: ReadGate::default(),
+            read_rate: ReadRate::default(),
             log_in: None,
             waker: None,
-            number: Number::default(),
             admission: connection.admission,
             attempt: connection.attempt,
             measured: None,
@@ -239,11 +230,7 @@ impl Socket {
                 Poll::Ready(Err(_)) if self.stream.has_unparsed() => {}
                 Poll::Ready(Err(_)) => return self.broken(ctx),
             }
-            let goes_on = match self.stream.has_unparsed() {
-                true => self.parse_batches(ctx),
-                false => self.may_read() && self.has_credit(ctx) && self.keeps_pace(cx) && self.read(cx, ctx),
-            };
-            if !goes_on {
+            if !self.take_input(cx, ctx) {
                 return;
             }
         }
@@ -275,7 +262,7 @@ impl Socket {
         self.state = State::Open;
         self.encrypted(ctx);
         if self.attempt.is_none() && self.listener.profile == Profile::Client {
-            self.pause(GREETING_DELAY, ctx);
+            self.pause(WaitReason::Login, GREETING_DELAY, ctx);
         }
         true
     }
@@ -284,55 +271,6 @@ impl Socket {
     fn call(&mut self, ctx: &mut Context<Self>) {
         if self.attempt.is_some() && self.state == State::Open {
             self.feed(Input::Connected, ctx);
-        }
-    }
-
-    fn may_read(&self) -> bool {
-        self.state == State::Open
-            && !self.is_paused
-            && self.stream.wants_bytes()
-            && !self.is_far_behind()
-            // A managed client acknowledges what it has read, and unacknowledged stanzas have a limit of their own.
-            && (self.stream.is_managed() || self.waiting() < self.context.options.limits.unsent_bytes_max / 2)
-    }
-
-    /// Whether this connection may read now. A client that is logging in always may. So may a client whose data has
-    /// already arrived in OpenSSL's buffer, or that has sent nothing.
-    fn keeps_pace(&mut self, cx: &mut std::task::Context<'_>) -> bool {
-        self.sid.is_none()
-            || !self.io.is_readable(cx)
-            || read_fairness::may_read(&mut self.number, &self.context, cx.waker())
-    }
-
-    /// Reads once; whether there may be more.
-    fn read(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
-        let mut io = std::mem::replace(&mut self.io, Io::Taken);
-        let mut wait = Duration::ZERO;
-        let read = io.poll_read(cx, |bytes| {
-            self.heard = true;
-            ack_coalescing::read();
-            if self.listener.profile == Profile::Client {
-                wait = self.unhandled.rate.read(bytes.len(), self.sid.is_none(), clock::now());
-            }
-            self.feed(Input::Bytes(bytes), ctx);
-            self.note_read(bytes.len());
-        });
-        self.io = io;
-        if !wait.is_zero() {
-            self.pause(wait, ctx);
-        }
-        match read {
-            Poll::Pending => false,
-            Poll::Ready(Ok(0)) => {
-                self.feed(Input::PeerClosed, ctx);
-                // Ready for what the stream may still say; the next round writes it and ends.
-                self.state != State::Gone
-            }
-            Poll::Ready(Ok(_)) => true,
-            Poll::Ready(Err(_)) => {
-                self.broken(ctx);
-                false
-            }
         }
     }
 

@@ -14,6 +14,7 @@ use super::unacked_events::Said;
 use super::{ASK_AFTER, ASK_COMPONENT_AFTER, Socket};
 use crate::entity::mailbox::later;
 use crate::federation::measured::Measured;
+use crate::overload::read_gate::WaitReason;
 
 impl Socket {
     fn open_session(&mut self, sid: u64, jid: &FullJid, how: &'static str, ctx: &mut Context<Self>) {
@@ -92,7 +93,9 @@ impl Socket {
             ToSocket::Repeat(next) => self.repeat(next, ctx),
             ToSocket::AskAgain(holder) => self.ask_again(holder, ctx),
             ToSocket::ReportWritten(id) => self.report_written(id, ctx),
-            ToSocket::SlowDown(millis) => self.pause(Duration::from_millis(millis.into()), ctx),
+            ToSocket::SlowDown(millis) => {
+                self.pause(WaitReason::AccountRateLimit, Duration::from_millis(millis.into()), ctx)
+            }
             #[cfg(feature = "next-version")]
             ToSocket::Steps(_) => {}
             // Said again by the next owner.

@@ -20,11 +20,11 @@ use tokio::time::timeout;
 
 use super::Socket;
 use super::io::Io;
-use crate::connection::login_admission::{Entry, Want};
-use crate::connection::read_fairness;
 use crate::connection::registry::SocketCall;
 use crate::context::NodeContext;
 use crate::entity::EntityActor;
+use crate::overload::login_admission::{Entry, Want};
+use crate::overload::pacer;
 use crate::storage::Batch;
 use crate::testing;
 
@@ -206,10 +206,10 @@ fn clients_are_not_silent_while_their_data_is_unread() {
         actix::System::new().block_on(async {
             let context = context(Limits::default()).await;
             let mut client = client(&context).await;
-            read_fairness::stop();
+            pacer::stop_reads();
             client.write_all(b"<iq type='result' id='pong'/>").await.unwrap();
             let waits = async {
-                while read_fairness::waiting() == 0 {
+                while pacer::waiting_reads() == 0 {
                     tokio::task::yield_now().await;
                 }
             };

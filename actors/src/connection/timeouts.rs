@@ -6,7 +6,7 @@ use std::time::Duration;
 use actix::{AsyncContext, Context};
 use muster_proto::stream::{Input, Timeout};
 
-use super::{Credit, Socket, State};
+use super::{Socket, State};
 
 /// Stanzas of one client that may be on their way to its session; then it is not read until some were handled.
 const WINDOW: u64 = 64;
@@ -61,19 +61,8 @@ impl Socket {
     /// Whether nothing has arrived since the last call. Data that waits to be read is not silence, nor is data that
     /// OpenSSL may hold while the session is behind.
     pub(super) fn is_silent(&mut self) -> bool {
-        let is_read = !self.is_far_behind() && !self.is_paused && self.credit != Credit::Awaited;
+        let is_read = !self.is_far_behind() && !self.gate.is_closed();
         !std::mem::take(&mut self.heard) && !self.has_unread() && is_read
-    }
-
-    /// Stops reading for a while because the account is over its budget. If it is still over the budget afterwards, the
-    /// session pauses the connection again.
-    pub(super) fn pause(&mut self, time: Duration, ctx: &mut Context<Self>) {
-        if !std::mem::replace(&mut self.is_paused, true) {
-            ctx.run_later(time, |socket, _| {
-                socket.is_paused = false;
-                socket.wake();
-            });
-        }
     }
 
     fn has_unread(&self) -> bool {

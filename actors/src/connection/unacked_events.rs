@@ -12,7 +12,6 @@ use muster_proto::stanza::Stanza;
 use muster_proto::stream::{StreamCondition, StreamError};
 
 use super::Socket;
-use super::read_rate::ReadRate;
 use crate::entity::Call;
 use crate::poison::{INPUT_DEATHS_MAX, Reason};
 use crate::replication::completion::DeliveryContext;
@@ -66,8 +65,6 @@ pub(super) struct UnackedEvents {
     ask: Option<Box<SessionRequest>>,
     /// A gap in the messages of the session was noticed, and a repetition was requested.
     pub(super) asked_again: bool,
-    /// How fast the client is read.
-    pub(super) rate: ReadRate,
 }
 
 impl UnackedEvents {
@@ -128,8 +125,8 @@ impl Socket {
         let (Some(sid), Some(account)) = (self.sid, self.stream.account()) else { return };
         self.said += 1;
         match said.stanza() {
-            Some(stanza) => self.unhandled.rate.stanza(stanza.content_bytes()),
-            None => self.unhandled.rate.element(clock::now()),
+            Some(stanza) => self.read_rate.stanza(stanza.content_bytes()),
+            None => self.read_rate.element(clock::now()),
         }
         if !self.context.is_alone() {
             self.unhandled.push(self.said, said.clone());

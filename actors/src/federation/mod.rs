@@ -3,7 +3,6 @@
 pub(crate) mod dane;
 mod dial;
 pub(crate) mod measured;
-mod places;
 mod resolver;
 mod srv;
 #[cfg(test)]
@@ -13,12 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_resolver::ResponseCache;
+use muster_proto::federation::parent_domain;
 use muster_proto::machine::Connect;
 use muster_proto::session::{Order, Unreachable};
 use muster_proto::stanza::{Condition, StanzaError};
 use muster_proto::stream::server::{Claim, Outgoing};
 use openssl::ssl::SslRef;
-use places::{Place, Places};
 use tokio::sync::oneshot;
 
 use crate::connection::listener::ClientListener;
@@ -27,10 +26,15 @@ use crate::context::NodeContext;
 use crate::federation::dane::{Pins, Shown};
 use crate::federation::dial::{Failure, Targets};
 use crate::federation::resolver::{LookupFailed, Resolver};
+use crate::overload::{KeyedSemaphore, Permit};
 use crate::replication::completion::DeliveryContext;
 
 /// After a connection was lost, the next one is made after this.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// The limit of concurrent connection attempts. Without a limit, a user could make the node flood other servers.
+const ATTEMPTS_MAX: usize = 256;
+/// The same for domains with one parent. Its owner can create any number of names that do not answer.
+const ATTEMPTS_PER_PARENT_MAX: usize = 32;
 
 /// How other servers are reached.
 pub struct Federation {
@@ -44,9 +48,9 @@ pub struct Federation {
 pub(crate) struct Dialer {
     federation: Federation,
     /// Connections for stanzas of our users.
-    places: Arc<Places>,
-    /// Connections to check keys. Strangers cause them, so they have places of their own.
-    claim_places: Arc<Places>,
+    permits: KeyedSemaphore<String>,
+    /// Connections to check keys. Strangers cause them, so they have permits of their own.
+    claim_permits: KeyedSemaphore<String>,
     dns_cache: ResponseCache,
 }
 
@@ -59,7 +63,7 @@ pub struct Attempt {
     error: StanzaError,
     /// The targets to try if the present connection fails. `None` while there is no connection.
     fallback: Option<Targets>,
-    place: Option<Place>,
+    permit: Option<Permit<String>>,
     /// The certificates that the other server may have.
     pins: Pins,
 }
@@ -76,10 +80,16 @@ impl Dialer {
     pub(crate) fn new(federation: Federation) -> Self {
         Self {
             federation,
-            places: Arc::default(),
-            claim_places: Arc::default(),
+            permits: KeyedSemaphore::new(ATTEMPTS_MAX, ATTEMPTS_PER_PARENT_MAX),
+            claim_permits: KeyedSemaphore::new(ATTEMPTS_MAX, ATTEMPTS_PER_PARENT_MAX),
             dns_cache: resolver::cache(),
         }
+    }
+
+    /// A permit for one attempt to reach this domain. `None`: too many attempts are in progress.
+    fn permit(&self, domain: &str, is_claim: bool) -> Option<Permit<String>> {
+        let permits = if is_claim { &self.claim_permits } else { &self.permits };
+        permits.try_acquire(parent_domain(domain).to_owned())
     }
 }
 
@@ -126,7 +136,7 @@ impl NodeContext {
         let rules = self.options.federation.rules();
         let has_route = rules.peer(domain).is_some_and(|peer| peer.route.is_some());
         let Some(dialer) = self.dialer.get().filter(|_| !has_route) else { return Ok(false) };
-        let _place = dialer.claim_places.take(domain).ok_or(LookupFailed)?;
+        let _permit = dialer.permit(domain, true).ok_or(LookupFailed)?;
         let (resolver, name) = (Resolver::new(&rules, dialer.dns_cache.clone()), jid::dns_name(domain));
         let found = tokio::time::timeout(dial::TIME_MAX, Pins::cover_domain(&resolver, shown, &name)).await;
         found.unwrap_or(Err(LookupFailed))
@@ -136,17 +146,21 @@ impl NodeContext {
         let text = format!("This was not delivered: the server of {} cannot be reached.", outgoing.to);
         let error = Condition::RemoteServerTimeout.text(text);
         let context = self.clone();
-        let mut attempt =
-            Attempt { context, outgoing, waiting, error, fallback: None, place: None, pins: Pins::default() };
-        let Some(dialer) = self.dialer.get() else { return };
-        let places = match attempt.waiting {
-            Waiting::Claim(_) => &dialer.claim_places,
-            Waiting::Session | Waiting::Nobody => &dialer.places,
+        let mut attempt = Attempt {
+            context,
+            outgoing,
+            waiting,
+            error,
+            fallback: None,
+            permit: None,
+            pins: Pins::default(),
         };
-        let Some(place) = places.take(attempt.outgoing.to.as_str()) else {
+        let Some(dialer) = self.dialer.get() else { return };
+        let is_claim = matches!(attempt.waiting, Waiting::Claim(_));
+        let Some(permit) = dialer.permit(attempt.outgoing.to.as_str(), is_claim) else {
             return attempt.failed("too many connections are being opened");
         };
-        attempt.place = Some(place);
+        attempt.permit = Some(permit);
         self.dial_after(pause, attempt, None);
     }
 
@@ -204,7 +218,7 @@ impl Attempt {
             let _ = tell.send(is_valid);
         }
         // The other server may leave the connection open.
-        self.place = None;
+        self.permit = None;
     }
 
     /// Whether another target is tried if the present connection ends without a result.
@@ -244,7 +258,7 @@ impl Drop for Attempt {
                 waiting: std::mem::replace(&mut self.waiting, Waiting::Nobody),
                 error: self.error.clone(),
                 fallback: None,
-                place: self.place.take(),
+                permit: self.permit.take(),
                 pins: Pins::default(),
             };
             self.context.dial_after(Duration::ZERO, next, self.fallback.take());

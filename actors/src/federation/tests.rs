@@ -151,3 +151,17 @@ async fn targets_that_say_nothing_or_close_do_not_prevent_the_next() {
         tokio::time::timeout(dial::TIME_MAX, listener.accept()).await.unwrap().unwrap();
     }
 }
+
+#[test]
+fn one_owner_of_many_names_leaves_permits_for_others() {
+    let listener = || std::sync::Arc::new(crate::ClientListener::new(crate::ListenerTls::None, false, None));
+    let dialer = super::Dialer::new(super::Federation { starttls: listener(), direct: listener() });
+    let acquire = |suffix: &str| -> Vec<_> {
+        (0..300).filter_map(|number| dialer.permit(&format!("a.x{number}{suffix}"), false)).collect()
+    };
+    let related = acquire(".evil.example");
+    assert_eq!(related.len(), super::ATTEMPTS_PER_PARENT_MAX);
+    assert!(dialer.permit("evil.example", false).is_none() && dialer.permit("good.example", false).is_some());
+    drop(related);
+    assert_eq!(acquire(".example").len(), super::ATTEMPTS_MAX);
+}

@@ -50,9 +50,9 @@ pub struct Config {
     pub timeout_ms: u64,
     /// Redis: seconds for which acknowledged writes are kept. They are repeated after a lost connection, because
     /// another server may have taken over without them. Default 10.
-    pub tail_seconds_max: u64,
+    pub recent_writes_seconds_max: u64,
     /// Redis: the limit of these writes in bytes, for each lane (a Redis Cluster has 16). Default 16 MiB.
-    pub tail_bytes_max: usize,
+    pub recent_writes_bytes_max: usize,
     /// A store for message archives only, with the same keys. Default: archives lie in this store.
     pub archive: Option<Box<Config>>,
     /// Whether archived messages are written compressed: `compressed` of `[archive]`.
@@ -81,8 +81,8 @@ impl Default for Config {
             prefix: "m".to_owned(),
             replicas_min: 0,
             timeout_ms: 5_000,
-            tail_seconds_max: 10,
-            tail_bytes_max: 16 * 1024 * 1024,
+            recent_writes_seconds_max: 10,
+            recent_writes_bytes_max: 16 * 1024 * 1024,
             archive: None,
             compresses_archives: false,
         }
@@ -101,8 +101,8 @@ impl Config {
     }
 
     /// How long an acknowledged write is kept.
-    pub fn tail_time(&self) -> Duration {
-        Duration::from_secs(self.tail_seconds_max)
+    pub fn recent_writes_time(&self) -> Duration {
+        Duration::from_secs(self.recent_writes_seconds_max)
     }
 }
 

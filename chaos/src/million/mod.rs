@@ -173,7 +173,7 @@ impl Play<'_> {
         let program = std::path::absolute(&self.options.muster)?;
         let count = u16::try_from(self.division.nodes).context("too many nodes")?;
         // One connection thread for each node, because there are more nodes than cores.
-        let settings = [("MUSTER_NODE__ARBITERS", "1"), ("MUSTER_LOG__LEVEL", "warn")];
+        let settings = [("MUSTER_NODE__THREADS", "1"), ("MUSTER_LOG__LEVEL", "warn")];
         drop(Nodes::start(&program, &self.dir, 1, DOMAIN, &settings)?);
         let began = Instant::now();
         Nodes::import(&program, &self.dir, &accounts(0), self.sessions)?;

@@ -11,8 +11,8 @@ use crate::config::{Config, Setting, Source};
 /// Sections that should be the same at all nodes.
 const COMMON: [&str; 7] =
     ["admin.admins", "admin.viewers", "archive.", "component.", "domain.", "limits.", "rooms."];
-/// Keys in them that name places of one machine.
-const OWN: [&str; 2] = [".secret_file", ".web_url"];
+/// Keys in them that depend on the machine.
+const OWN: [&str; 4] = [".secret_file", ".web_url", ".logins_per_second_max", ".logins_at_once_max"];
 
 /// The answer of a node.
 #[derive(Serialize, Deserialize)]
@@ -95,12 +95,12 @@ mod tests {
             place: Some(format!("line {line}")),
         };
         let nodes = [
-            ("a".to_owned(), vec![setting("node.weight", 100, 2), setting("limits.depth_max", 64, 9)]),
-            ("b".to_owned(), vec![setting("node.weight", 200, 2), setting("limits.depth_max", 64, 7)]),
+            ("a".to_owned(), vec![setting("node.weight", 100, 2), setting("limits.resources_max", 64, 9)]),
+            ("b".to_owned(), vec![setting("node.weight", 200, 2), setting("limits.resources_max", 64, 7)]),
         ];
         let seen = merged(nodes.into_iter());
         let nodes = |index: usize| seen[index].values.iter().map(|of| of.nodes.join(" ")).collect::<Vec<_>>();
         assert_eq!((seen[0].key.as_str(), nodes(0)), ("node.weight", vec!["a".into(), "b".into()]));
-        assert_eq!((seen[1].key.as_str(), nodes(1)), ("limits.depth_max", vec!["a b".into()]));
+        assert_eq!((seen[1].key.as_str(), nodes(1)), ("limits.resources_max", vec!["a b".into()]));
     }
 }

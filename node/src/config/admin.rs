@@ -22,12 +22,12 @@ pub struct Admin {
     /// Accounts that may log in to the dashboard and change nothing.
     pub viewers: Vec<String>,
     /// The folder of a development cluster, whose nodes the dashboard may kill and start.
-    pub cluster_folder: Option<PathBuf>,
+    pub cluster_directory: Option<PathBuf>,
 }
 
 impl Admin {
     pub(super) fn paths(&mut self) -> [&mut Option<PathBuf>; 3] {
-        [&mut self.socket, &mut self.tokens_file, &mut self.cluster_folder]
+        [&mut self.socket, &mut self.tokens_file, &mut self.cluster_directory]
     }
 
     pub(super) fn roles(&self) -> ClusterRoles {

@@ -9,29 +9,20 @@ use super::fault::Faults;
 use super::sections::Sections;
 
 /// TURN and STUN servers, which clients need for calls.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Calls {
     /// URIs of STUN and TURN servers.
     pub servers: Vec<String>,
     /// The file of the secret that the TURN servers share with this server.
     pub secret_file: Option<PathBuf>,
-    /// Seconds that credentials are valid.
-    pub credential_seconds: u64,
-}
-
-impl Default for Calls {
-    fn default() -> Self {
-        Self { servers: vec![], secret_file: None, credential_seconds: 86_400 }
-    }
 }
 
 impl Calls {
     /// The servers that clients are offered, if there are any.
     pub(crate) fn servers(&self, secret: Option<Vec<u8>>) -> Option<CallServers> {
         let servers: Vec<_> = self.servers.iter().filter_map(|uri| CallServer::parse(uri)).collect();
-        let credential_seconds = self.credential_seconds;
-        (!servers.is_empty()).then_some(CallServers { servers, secret, credential_seconds })
+        (!servers.is_empty()).then_some(CallServers { servers, secret })
     }
 }
 
@@ -41,9 +32,6 @@ pub(super) fn check(sections: &Sections, faults: &mut Faults) {
     for uri in calls.servers.iter().filter(|uri| CallServer::parse(uri).is_none()) {
         let fix = "for example \"turn:turn.example.org:3478?transport=udp\"";
         faults.at("calls.servers", format!("{uri:?} is not the URI of a STUN or TURN server"), fix);
-    }
-    if !(300..=604_800).contains(&calls.credential_seconds) {
-        faults.at("calls.credential_seconds", "must be between 300 and 604800", "86400 is the default");
     }
     super::check::secret_of("calls.secret_file", &calls.secret_file, 1, faults);
 }

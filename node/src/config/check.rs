@@ -115,18 +115,8 @@ fn listeners(sections: &Sections, faults: &mut Faults) {
         }
         if listener.kind == Kind::Http {
             http(listener, &path, in_clear, faults);
-        } else {
-            let others: &[&str] = match listener.kind {
-                Kind::Client | Kind::Component | Kind::Server | Kind::Upload => &[],
-                _ => &["tls"],
-            };
-            for key in ["serves", "hosts", "origins", "websockets"].iter().chain(others) {
-                let path = format!("{path}.{key}");
-                if faults.is_written(&path) {
-                    faults.at(&path, "is not for a listener of this kind", "remove it");
-                }
-            }
         }
+        keys_of_kind(listener, &path, faults);
         if listener.kind == Kind::Server && listener.encryption() == ListenerTls::None {
             faults.at(
                 &format!("{path}.tls"),
@@ -139,6 +129,27 @@ fn listeners(sections: &Sections, faults: &mut Faults) {
         if sections.listener.iter().filter(|listener| listener.kind == kind).count() > 1 {
             faults.at("listener", format!("more than one of kind {kind:?}"), "keep one");
         }
+    }
+}
+
+/// Checks the keys that only some kinds of listeners have.
+fn keys_of_kind(listener: &Listener, path: &str, faults: &mut Faults) {
+    const KEYS: [(&[&str], &[Kind]); 3] = [
+        (&["serves", "hosts", "origins", "websockets"], &[Kind::Http]),
+        (&["connections_max", "threads"], &[Kind::Http, Kind::Upload]),
+        (&["tls"], &[Kind::Http, Kind::Upload, Kind::Client, Kind::Component, Kind::Server]),
+    ];
+    for key in KEYS.iter().filter(|(_, kinds)| !kinds.contains(&listener.kind)).flat_map(|(keys, _)| *keys) {
+        let path = format!("{path}.{key}");
+        if faults.is_written(&path) {
+            faults.at(&path, "is not for a listener of this kind", "remove it");
+        }
+    }
+    if !(1..=64).contains(&listener.threads) {
+        faults.at(&format!("{path}.threads"), "must be between 1 and 64", "1 is the default");
+    }
+    if listener.connections_max == Some(0) {
+        faults.at(&format!("{path}.connections_max"), "must not be 0", "leave it out for the default");
     }
 }
 
@@ -354,13 +365,11 @@ fn numbers(sections: &Sections, faults: &mut Faults) {
         let fix = "10000 is the least that RFC 6120 §13.12 allows; 262144 is the default";
         faults.at("limits.stanza_bytes_max", "is too small", fix);
     }
-    if limits.depth_max > muster_proto::xml::limits::DEPTH_MAX {
-        faults.at("limits.depth_max", "is too large", "256 is the most; 64 is the default");
-    }
     // Every limit is finite and none is nothing, or the server would refuse everybody.
     if let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(limits) {
         for (key, value) in fields {
-            if value.as_u64() == Some(0) {
+            let allows_zero = ["logins_per_second_max", "registrations_per_address_max"].contains(&&*key);
+            if value.as_u64() == Some(0) && !allows_zero {
                 faults.at(&format!("limits.{key}"), "must not be 0", "leave it out for the default");
             }
         }
@@ -378,26 +387,18 @@ fn numbers(sections: &Sections, faults: &mut Faults) {
     if !(1..=60).contains(&sections.cluster.fenced_seconds_max) {
         faults.at("cluster.fenced_seconds_max", "must be 1 to 60", "2 is the default");
     }
-    if !(1..=2).contains(&sections.cluster.min_copies) {
-        faults.at("cluster.min_copies", "must be 1 or 2", "1 is the default");
+    if !(1..=2).contains(&sections.cluster.copies_min) {
+        faults.at("cluster.copies_min", "must be 1 or 2", "1 is the default");
     }
     if !(1..=3_600).contains(&sections.storage.queue_seconds_max) {
         faults.at("storage.queue_seconds_max", "must be between 1 and 3600", "30 is the default");
     }
-    if sections.storage.tail_seconds_max > 600 {
-        faults.at("storage.tail_seconds_max", "must be at most 600", "10 is the default");
+    if sections.storage.recent_writes_seconds_max > 600 {
+        faults.at("storage.recent_writes_seconds_max", "must be at most 600", "10 is the default");
     }
     if !(ITERATIONS_MIN..=1_000_000).contains(&sections.auth.iterations) {
         let fix = "10000 is the default; RFC 7677 §4 asks for 4096 at least, and a client has to do them all";
         faults.at("auth.iterations", "must be between 4096 and 1000000", fix);
-    }
-    for (key, value) in [
-        ("guards.log_ins_at_once_max", sections.guards.log_ins_at_once_max),
-        ("guards.log_ins_waiting_max", sections.guards.log_ins_waiting_max),
-    ] {
-        if value == 0 {
-            faults.at(key, "must not be 0", "leave it out for the default");
-        }
     }
     if sections.tls.reload_seconds == 0 {
         faults.at("tls.reload_seconds", "must not be 0", "60 is the default");
@@ -405,12 +406,5 @@ fn numbers(sections: &Sections, faults: &mut Faults) {
     if sections.log.level.parse::<tracing_subscriber::filter::Targets>().is_err() {
         let fix = "for example \"info\", or \"info,muster_cluster=debug\"";
         faults.at("log.level", format!("{:?} is not a level", sections.log.level), fix);
-    }
-    let buckets = &sections.metrics.buckets_seconds;
-    if buckets.is_empty()
-        || !buckets.is_sorted()
-        || buckets.iter().any(|bound| !bound.is_normal() || *bound < 0.0)
-    {
-        faults.at("metrics.buckets_seconds", "must rise from above 0", "leave it out for the default");
     }
 }

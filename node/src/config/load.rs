@@ -7,6 +7,7 @@ use toml::{Table, Value};
 
 use super::fault::Faults;
 use super::origin::{self, Origin};
+use super::retired;
 use super::sections::Sections;
 
 /// The sections of the file, overridden by environment variables.
@@ -28,6 +29,7 @@ pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mu
         }
     };
     override_by(environment, &mut table, faults);
+    retired::refuse(&mut table, "", faults);
     let sections = Sections {
         node: section(&mut table, "node", faults),
         domain: list(&mut table, "domain", faults),
@@ -44,9 +46,7 @@ pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mu
         storage: section(&mut table, "storage", faults),
         cluster: section(&mut table, "cluster", faults),
         limits: section(&mut table, "limits", faults),
-        guards: section(&mut table, "guards", faults),
         log: section(&mut table, "log", faults),
-        metrics: section(&mut table, "metrics", faults),
         admin: section(&mut table, "admin", faults),
         webhook: list(&mut table, "webhook", faults),
         redis_stream: list(&mut table, "redis_stream", faults),

@@ -13,6 +13,7 @@ mod node_id;
 mod origin;
 mod peers;
 mod receivers;
+mod retired;
 mod secret;
 mod sections;
 mod service;
@@ -32,14 +33,11 @@ pub use fault::{ConfigError, Fault};
 pub use peers::{Certificates, Component, Federation, Peer};
 pub use receivers::{RedisStream, Webhook, receivers};
 pub use secret::{SecretError, read_secret};
-pub use sections::{
-    Auth, Cluster, Kind, Listener, ListenerTls, Log, LogFormat, Metrics, Node, Role, Tls, TlsVersion,
-};
+pub use sections::{Auth, Cluster, Kind, Listener, ListenerTls, Log, LogFormat, Node, Role, Tls, TlsVersion};
 pub use service::Service;
 pub use settings::{Setting, Source};
 pub use upload::{Store, Upload};
 
-use muster_actors::Guards;
 use muster_actors::storage::Config as Storage;
 use muster_proto::federation::Federation as Federated;
 use muster_proto::options::{Limits, Options};
@@ -71,12 +69,8 @@ pub struct Config {
     pub storage: Storage,
     /// The other nodes.
     pub cluster: Cluster,
-    /// Limits for log-in attempts of an address or account.
-    pub guards: Guards,
     /// The settings of the log.
     pub log: Log,
-    /// The settings of the metrics.
-    pub metrics: Metrics,
     /// The admin API.
     pub admin: Admin,
     /// Where people upload files.
@@ -158,9 +152,7 @@ impl Config {
             auth: sections.auth,
             storage: Storage { compresses_archives: sections.archive.compressed, ..sections.storage },
             cluster: sections.cluster,
-            guards: sections.guards,
             log: sections.log,
-            metrics: sections.metrics,
             admin: sections.admin,
             upload: sections.upload,
             calls: sections.calls,

@@ -3,7 +3,6 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use muster_actors::Guards;
 use muster_actors::storage::Config as Storage;
 use muster_proto::archive::Preference;
 use muster_proto::options::Limits;
@@ -37,9 +36,7 @@ pub(super) struct Sections {
     pub(super) storage: Storage,
     pub(super) cluster: Cluster,
     pub(super) limits: Limits,
-    pub(super) guards: Guards,
     pub(super) log: Log,
-    pub(super) metrics: Metrics,
     pub(super) admin: Admin,
     pub(super) webhook: Vec<Webhook>,
     pub(super) redis_stream: Vec<RedisStream>,
@@ -60,7 +57,7 @@ pub struct Node {
     /// The folder of its own files.
     pub data: PathBuf,
     /// Threads that run sessions, rooms and sockets; 0 is one per core.
-    pub arbiters: usize,
+    pub threads: usize,
     /// Seconds before a drain in which the node is not ready and still serves.
     pub drain_delay_seconds: u64,
     /// Seconds that a drain may take before the node stops anyway.
@@ -109,8 +106,12 @@ pub struct Listener {
     pub address: SocketAddr,
     /// How it is encrypted. Links and gossip always are.
     pub tls: Option<ListenerTls>,
-    /// Whether the limits of `[guards]` hold here. Only for clients and HTTP.
-    pub guarded: bool,
+    /// Whether the limits for each IP address and `limits.logins_per_second_max` apply.
+    pub rate_limited: bool,
+    /// See [`Listener::connection_limit`]. Only for HTTP and uploads.
+    pub connections_max: Option<usize>,
+    /// The number of threads. Only for HTTP and uploads.
+    pub threads: usize,
     /// The services of the listener. Only for HTTP.
     pub serves: Option<Vec<Service>>,
     /// Names, beside those of the domains, that browsers may know it by. Only for HTTP.
@@ -193,9 +194,9 @@ pub struct Auth {
     /// Days for which a token for log-in without a password is good; 0: there are none.
     pub token_days_max: u64,
     /// Accounts whose keys are remembered, so that they can log in while the store is away.
-    pub remembered_max: usize,
+    pub credential_cache_max: usize,
     /// Seconds after the store confirmed them that their keys may be used without it.
-    pub remembered_seconds_max: u64,
+    pub credential_cache_seconds_max: u64,
 }
 
 /// The other nodes.
@@ -220,7 +221,7 @@ pub struct Cluster {
     pub fenced_seconds_max: u64,
     /// The number of nodes that must hold acknowledged data. With 1, the cluster continues with one copy if there is no
     /// second node. With 2, it waits.
-    pub min_copies: u8,
+    pub copies_min: u8,
 }
 
 /// The settings of the log.
@@ -245,14 +246,6 @@ pub enum LogFormat {
     Json,
 }
 
-/// The settings of the metrics.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Metrics {
-    /// Upper bounds of the buckets of every histogram of seconds.
-    pub buckets_seconds: Vec<f64>,
-}
-
 impl Default for Node {
     fn default() -> Self {
         Self {
@@ -261,7 +254,7 @@ impl Default for Node {
             roles: vec![Role::Edge, Role::Core],
             weight: 100,
             data: "/var/lib/muster".into(),
-            arbiters: 0,
+            threads: 0,
             drain_delay_seconds: 0,
             drain_seconds_max: 60,
         }
@@ -275,7 +268,9 @@ impl Default for Listener {
             // Refused by the check, so that no listener is without an address of its own.
             address: SocketAddr::from(([0, 0, 0, 0], 0)),
             tls: None,
-            guarded: true,
+            rate_limited: true,
+            connections_max: None,
+            threads: 1,
             serves: None,
             hosts: Vec::new(),
             origins: Vec::new(),
@@ -302,8 +297,8 @@ impl Default for Auth {
             secret_file: None,
             iterations: ITERATIONS,
             token_days_max: 30,
-            remembered_max: 10_000,
-            remembered_seconds_max: 3_600,
+            credential_cache_max: 10_000,
+            credential_cache_seconds_max: 3_600,
         }
     }
 }
@@ -319,7 +314,7 @@ impl Default for Cluster {
             seeds: Vec::new(),
             advertise: None,
             fenced_seconds_max: 2,
-            min_copies: 1,
+            copies_min: 1,
         }
     }
 }
@@ -330,13 +325,12 @@ impl Default for Log {
     }
 }
 
-impl Default for Metrics {
-    fn default() -> Self {
-        Self { buckets_seconds: vec![0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0] }
-    }
-}
-
 impl Listener {
+    /// The maximum number of concurrent connections. WebSockets count as clients instead.
+    pub fn connection_limit(&self) -> usize {
+        self.connections_max.unwrap_or(if self.kind == Kind::Upload { 512 } else { 1_024 })
+    }
+
     /// How it is encrypted. By default clients begin with STARTTLS, files travel over HTTPS, and the rest is in the clear.
     pub fn encryption(&self) -> ListenerTls {
         self.tls.unwrap_or(match self.kind {
@@ -393,7 +387,7 @@ impl Sections {
             &mut self.cluster.certificate,
             &mut self.cluster.key,
         ];
-        let given = [&mut self.node.data, &mut self.storage.path, &mut self.upload.folder];
+        let given = [&mut self.node.data, &mut self.storage.path, &mut self.upload.directory];
         let secrets = self.component.iter_mut().filter_map(|component| component.secret_file.as_mut());
         let keys = self.webhook.iter_mut().filter_map(|webhook| webhook.secret_file.as_mut());
         let passwords = self.redis_stream.iter_mut().filter_map(|stream| stream.password_file.as_mut());

@@ -91,6 +91,57 @@ fn a_secret_that_everybody_can_read_is_refused() {
     parse(&text, &[]).unwrap();
 }
 
+#[test]
+fn a_retired_setting_gets_one_error_that_names_its_replacement() {
+    let current = parse(LEAST, &[]).unwrap().settings;
+    // The path of a key in `LEAST`, and its environment variable.
+    let path = |key: &str| key.replace("listener.", "listener.0.");
+    let variable = |key: &str| format!("MUSTER_{}", path(key).replace('.', "__").to_uppercase());
+    let exists = |key: &str| current.iter().any(|setting| setting.key == path(key));
+    for (old, change) in retired::RETIRED {
+        assert!(!exists(old), "{old}");
+        let text = match old.split_once('.').unwrap() {
+            ("listener", key) => format!("{LEAST}{key} = 1\n"),
+            (section, key) => format!("{LEAST}[{section}]\n{key} = 1\n"),
+        };
+        let line = format!(":{}", text.lines().count());
+        for (parsed, place) in
+            [(parse(&text, &[]), line), (parse(LEAST, &[(&variable(old), "1")]), variable(old))]
+        {
+            let faults = parsed.unwrap_err().faults;
+            let [fault] = &faults[..] else { panic!("{faults:#?}") };
+            assert!(fault.place.ends_with(&place), "{fault:?}");
+            match change {
+                retired::Change::Renamed(new) => {
+                    assert!(exists(new), "{new}");
+                    assert_eq!(fault.what, format!("{}: was renamed to {}", path(old), path(new)));
+                    assert!(fault.fix.ends_with(&variable(new)), "{fault:?}");
+                }
+                retired::Change::Removed(_) => assert!(fault.what.contains("was removed"), "{fault:?}"),
+            }
+        }
+    }
+    let text = format!("{LEAST}[upload]\nstore = \"folder\"\n[storage.archive]\ntail_bytes_max = 1\n");
+    let errors = parse(&text, &[]).unwrap_err().to_string();
+    assert!(
+        errors.contains("`directory`") && errors.contains("to storage.archive.recent_writes_bytes_max"),
+        "{errors}"
+    );
+}
+
+#[test]
+fn only_http_and_upload_listeners_have_threads_and_a_connection_limit() {
+    let http = format!("{LEAST}[[listener]]\nkind = \"http\"\naddress = \"127.0.0.1:5280\"\n");
+    let limits = |more: &str| {
+        let config = parse(&format!("{http}{more}"), &[]).ok()?;
+        Some((config.listeners[1].connection_limit(), config.listeners[1].threads))
+    };
+    assert_eq!(limits(""), Some((1_024, 1)));
+    assert_eq!(limits("connections_max = 5000\nthreads = 4\n"), Some((5_000, 4)));
+    assert_eq!([limits("threads = 0\n"), limits("connections_max = 0\n")], [None, None]);
+    assert!(parse(&format!("{LEAST}threads = 2\n"), &[]).is_err());
+}
+
 /// The reference: every line `key = value` and `# key = value`, by section.
 fn reference() -> (toml::Table, toml::Table) {
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../muster.toml")).unwrap();

@@ -19,8 +19,8 @@ pub struct Upload {
     pub store: Store,
     /// The beginning of each file's URL.
     pub url: Option<String>,
-    /// The folder, for [`Store::Folder`].
-    pub folder: PathBuf,
+    /// The directory, for [`Store::Directory`].
+    pub directory: PathBuf,
     /// Bytes of the largest file.
     pub file_bytes_max: u64,
     /// Bytes that one account may upload in `days_max` days.
@@ -43,8 +43,8 @@ pub struct Upload {
 pub enum Store {
     /// Nothing: people cannot upload files.
     Off,
-    /// A folder that all nodes share.
-    Folder,
+    /// A directory that all nodes share.
+    Directory,
     /// A bucket of an S3-compatible store.
     S3,
 }
@@ -54,7 +54,7 @@ impl Default for Upload {
         Self {
             store: Store::Off,
             url: None,
-            folder: "/var/lib/muster/files".into(),
+            directory: "/var/lib/muster/files".into(),
             file_bytes_max: 100_000_000,
             account_bytes_max: 2_000_000_000,
             days_max: 30,

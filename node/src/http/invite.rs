@@ -125,7 +125,7 @@ pub(super) async fn register(
     let made = match registration::check(&password, domain.map_or(0, |domain| domain.password_chars_min)) {
         Ok(()) => {
             let invitation = Some(token.clone());
-            let from = request.peer_addr().filter(|_| site.listener.guarded).map(|peer| peer.ip());
+            let from = request.peer_addr().filter(|_| site.listener.rate_limited).map(|peer| peer.ip());
             system.register(Newcomer { account: account.clone(), password, invitation }, from).await
         }
         Err(error) => Err(error),

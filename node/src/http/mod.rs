@@ -13,7 +13,6 @@ mod http2;
 mod invite;
 mod manual;
 mod page;
-mod places;
 pub(crate) mod probes;
 mod server;
 mod site;
@@ -37,7 +36,6 @@ use actix_web::{App, Error, HttpResponse};
 
 use crate::config::Service;
 pub(crate) use connection::Connection;
-pub(crate) use places::Places;
 pub(crate) use site::Site;
 use state::Shared;
 

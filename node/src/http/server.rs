@@ -11,26 +11,26 @@ use actix_http::{HttpService, Protocol};
 use actix_service::{Service, ServiceFactory, fn_factory, fn_service, into_service, map_config};
 use actix_web::dev::{AppConfig, Server};
 use actix_web::{Error, HttpServer};
+use muster_actors::{KeyedSemaphore, network};
 use tokio::net::TcpStream;
 
 use super::connection::Connection;
-use super::places::Places;
 use super::site::Site;
 use super::{app, http2, websocket};
 use crate::http::state::Shared;
 
-/// Connections at once to each listener: each takes a descriptor that a client could use. WebSockets count with the clients. One address
-/// has half of them at most.
-const CONNECTIONS_MAX: usize = 1_024;
 /// How long the head of a request may take to come.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long a connection may take to close.
 const CLOSING_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Serves a TCP listener on one thread, which is sufficient and leaves the cores to XMPP.
+/// Serves a TCP listener. Its threads share one limit of connections.
 pub(super) fn tcp(listener: TcpListener, site: Arc<Site>, shared: Arc<Shared>) -> io::Result<Server> {
-    let server = Server::build().workers(1).max_concurrent_connections(CONNECTIONS_MAX).disable_signals();
-    let server = server.shutdown_timeout(1).listen("http", listener, move || {
+    let (threads, connections_max) = (site.settings.threads, site.settings.connection_limit());
+    let permits = KeyedSemaphore::fair(connections_max);
+    let server =
+        Server::build().workers(threads).max_concurrent_connections(connections_max.div_ceil(threads));
+    let server = server.disable_signals().shutdown_timeout(1).listen("http", listener, move || {
         let for_upgrades = (site.clone(), shared.clone());
         let pages = app(site.clone(), shared.clone());
         let http = HttpService::build()
@@ -42,10 +42,10 @@ pub(super) fn tcp(listener: TcpListener, site: Arc<Site>, shared: Arc<Shared>) -
             }))
             .finish(map_config(pages, |()| AppConfig::default()));
         let (http, site, shared) = (Rc::new(http), site.clone(), shared.clone());
-        let places = Places::new(CONNECTIONS_MAX);
+        let permits = permits.clone();
         fn_factory(move || {
             let (http, pages, site) = (http.clone(), app(site.clone(), shared.clone()), site.clone());
-            let places = places.clone();
+            let permits = permits.clone();
             async move {
                 let http = Rc::new(http.new_service(()).await?);
                 let pages = map_config(pages, |()| AppConfig::default()).new_service(()).await?;
@@ -53,9 +53,9 @@ pub(super) fn tcp(listener: TcpListener, site: Arc<Site>, shared: Arc<Shared>) -
                 Ok::<_, ()>(into_service(move |tcp: TcpStream| {
                     let (http, pages, site) = (http.clone(), pages.clone(), site.clone());
                     let peer = tcp.peer_addr().ok();
-                    let place = peer.and_then(|peer| places.take(peer.ip()));
+                    let permit = peer.and_then(|peer| permits.try_acquire(network(peer.ip())));
                     async move {
-                        let Some(_place) = place else { return Ok(()) };
+                        let Some(_permit) = permit else { return Ok(()) };
                         let tls = if site.is_secure { site.listener.context() } else { None };
                         let connection = Connection::open(tcp, tls).await?;
                         if http2::is_chosen(connection.protocol()) {
@@ -72,8 +72,9 @@ pub(super) fn tcp(listener: TcpListener, site: Arc<Site>, shared: Arc<Shared>) -
 
 /// Serves a Unix socket.
 pub(super) fn unix(listener: UnixListener, site: Arc<Site>, shared: Arc<Shared>) -> io::Result<Server> {
+    let connections_max = site.settings.connection_limit();
     let server = HttpServer::new(move || app(site.clone(), shared.clone()));
-    let server = server.workers(1).max_connections(CONNECTIONS_MAX).client_request_timeout(HEAD_TIME_MAX);
+    let server = server.workers(1).max_connections(connections_max).client_request_timeout(HEAD_TIME_MAX);
     let server = server.disable_signals().shutdown_timeout(1);
     Ok(server.listen_uds(listener)?.run())
 }

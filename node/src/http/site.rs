@@ -24,6 +24,8 @@ pub(crate) struct Site {
     pub(crate) is_secure: bool,
     /// The limits of a stanza.
     pub(super) limits: Limits,
+    /// The settings of the listener.
+    pub(super) settings: Listener,
     /// The BOSH sessions that were made here.
     pub(super) sessions: bosh::Sessions,
     /// Other nodes, to which the dashboard turns if this one is gone.
@@ -45,6 +47,7 @@ impl Site {
             origins: listener.origins.iter().map(|origin| origin.to_lowercase()).collect(),
             is_secure: listener.encryption() != ListenerTls::None,
             limits: config.options.limits.clone(),
+            settings: listener.clone(),
             sessions: bosh::Sessions::default(),
             others: listener.websockets.iter().filter_map(|address| origin(address)).collect(),
             chat: chat(config, listener),
@@ -60,6 +63,7 @@ impl Site {
             origins: vec![],
             is_secure: false,
             limits: Limits::default(),
+            settings: Listener::default(),
             sessions: bosh::Sessions::default(),
             others: vec![],
             chat: serde_json::Value::Null,

@@ -8,7 +8,6 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metrics::{Unit, counter, describe_counter};
@@ -19,7 +18,6 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 
 use crate::runtime::error::StartError;
-use crate::runtime::pace::Pace;
 
 /// The number of connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 4096;
@@ -110,23 +108,26 @@ const DELAYED_MAX: usize = 1024;
 
 /// Decides about new connections.
 pub trait Admit: 'static {
-    /// The place of an accepted connection.
-    type Place: 'static;
+    /// The permit of an accepted connection.
+    type Permit: 'static;
 
     /// Whether no connection can be accepted, given the number of delayed ones. Then new connections are closed at
     /// once, so that the clients try another node.
     fn is_full(&self, waiting: usize) -> bool;
 
-    /// A place for a connection from this address, and its delay. `None` refuses the connection.
-    fn admit(&self, peer: SocketAddr) -> Option<(Self::Place, Duration)>;
+    /// A permit for a connection from this address, and its delay. `None` refuses the connection.
+    fn admit(&self, peer: SocketAddr) -> Option<(Self::Permit, Duration)>;
+
+    /// Counts an admitted connection against the rate limit of the node. Returns its delay.
+    fn node_delay(&self) -> Duration;
 
     /// Takes over a connection.
-    fn take(&self, socket: TcpStream, place: Self::Place);
+    fn take(&self, socket: TcpStream, permit: Self::Permit);
 }
 
 /// Accepts connections until the future is dropped. The limits for each address are checked first, so that one address
 /// cannot use up the common rate.
-pub async fn accept_all<A: Admit>(listener: TcpListener, pace: Option<Arc<Pace>>, admission: A) {
+pub async fn accept_all<A: Admit>(listener: TcpListener, admission: A) {
     let mut logged: Option<Instant> = None;
     let mut complain = |error: &dyn std::fmt::Display| {
         counter!("muster_accept_errors_total").increment(1);
@@ -145,22 +146,22 @@ pub async fn accept_all<A: Admit>(listener: TcpListener, pace: Option<Arc<Pace>>
                 complain(&"as many clients as there are descriptors for")
             }
             Ok((socket, peer)) => {
-                let Some((place, wait)) = admission.admit(peer) else { continue };
+                let Some((permit, wait)) = admission.admit(peer) else { continue };
                 // If the connection is closed already, the next read notices it.
                 let _ = keep_alive(&socket, peer);
                 if !wait.is_zero() {
                     if delayed.len() < DELAYED_MAX {
-                        let (admission, pace) = (admission.clone(), pace.clone());
+                        let admission = admission.clone();
                         delayed.spawn_local(async move {
                             tokio::time::sleep(wait).await;
-                            turn(pace.as_deref()).await;
-                            admission.take(socket, place);
+                            wait_for_node(&*admission).await;
+                            admission.take(socket, permit);
                         });
                     }
                     continue;
                 }
-                turn(pace.as_deref()).await;
-                admission.take(socket, place);
+                wait_for_node(&*admission).await;
+                admission.take(socket, permit);
             }
             Err(error) => {
                 if !is_exhaustion(&error) {
@@ -174,9 +175,10 @@ pub async fn accept_all<A: Admit>(listener: TcpListener, pace: Option<Arc<Pace>>
     }
 }
 
-async fn turn(pace: Option<&Pace>) {
-    if let Some(pace) = pace {
-        pace.turn().await;
+async fn wait_for_node(admission: &impl Admit) {
+    let delay = admission.node_delay();
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
     }
 }
 
@@ -217,7 +219,7 @@ mod tests {
     }
 
     impl Admit for Door {
-        type Place = ();
+        type Permit = ();
 
         fn is_full(&self, _: usize) -> bool {
             self.is_full
@@ -225,6 +227,10 @@ mod tests {
 
         fn admit(&self, _: SocketAddr) -> Option<((), Duration)> {
             Some(((), self.wait))
+        }
+
+        fn node_delay(&self) -> Duration {
+            Duration::ZERO
         }
 
         fn take(&self, socket: TcpStream, (): ()) {
@@ -237,7 +243,7 @@ mod tests {
         let listener = bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address = listener.local_addr().unwrap();
         let (came, accepted) = unbounded_channel();
-        tokio::task::spawn_local(accept_all(listener, None, Door { is_full, wait, came }));
+        tokio::task::spawn_local(accept_all(listener, Door { is_full, wait, came }));
         (address, accepted)
     }
 

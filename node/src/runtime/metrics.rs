@@ -6,14 +6,17 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use metrics::{Unit, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
+/// The upper bounds of the buckets of every histogram of seconds.
+const BUCKETS_SECONDS: [f64; 9] = [0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0];
+
 static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
 
 /// Starts recording; one recorder serves the whole process.
 #[allow(clippy::cast_precision_loss)] // metrics are floating point
-pub fn start(buckets_seconds: &[f64]) {
+pub fn start() {
     HANDLE.get_or_init(|| {
         PrometheusBuilder::new()
-            .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), buckets_seconds)
+            .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &BUCKETS_SECONDS)
             .and_then(PrometheusBuilder::install_recorder)
             .map_err(|error| tracing::warn!(%error, "metrics could not be started"))
             .ok()

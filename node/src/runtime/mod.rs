@@ -8,7 +8,6 @@ pub(crate) mod file_store;
 pub(crate) mod listen;
 pub(crate) mod log;
 pub(crate) mod metrics;
-pub(crate) mod pace;
 pub(crate) mod replaced;
 pub(crate) mod setup;
 pub(crate) mod tls;

@@ -47,17 +47,16 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     Ok(Setup {
         options,
-        arbiters: if config.node.arbiters == 0 { cores } else { config.node.arbiters },
+        arbiters: if config.node.threads == 0 { cores } else { config.node.threads },
         data: config.node.data.clone(),
         storage: config.storage.clone(),
         remembered: Remembered {
-            accounts_max: config.auth.remembered_max,
-            time_max: Duration::from_secs(config.auth.remembered_seconds_max),
+            accounts_max: config.auth.credential_cache_max,
+            time_max: Duration::from_secs(config.auth.credential_cache_seconds_max),
         },
         cluster: cluster(config)?,
-        guards: config.guards.clone(),
         fenced_time_max: Duration::from_secs(config.cluster.fenced_seconds_max),
-        copies_min: config.cluster.min_copies,
+        copies_min: config.cluster.copies_min,
         log_jids: config.log.jids,
         federation: None,
         more_features: match receivers(&config.webhooks, &config.redis_streams) {

@@ -19,6 +19,9 @@ use crate::session::Session;
 use crate::stanza::{Condition, IqType, Stanza, StanzaError};
 use crate::xml::{Build, el};
 
+/// The lifetime of TURN credentials: one day, as the draft recommends.
+const CREDENTIAL_SECONDS: u64 = 86_400;
+
 /// XEP-0215.
 pub struct ExternalServices;
 
@@ -90,14 +93,14 @@ fn offered(cx: &mut Cx<'_, '_>, is_wanted: impl Fn(&CallServer) -> bool) -> Vec<
     let wanted = calls.servers.iter().filter(|server| is_wanted(server));
     let services: Vec<_> = wanted.map(|server| service(server, &calls, cx.session, cx.env)).collect();
     if let Some(sid) = cx.sid.filter(|_| services.iter().any(|service| service.attr("password").is_some())) {
-        cx.change_client::<Renewal>(sid, &renewal(&calls, cx.env));
+        cx.change_client::<Renewal>(sid, &renewal(cx.env));
     }
     services
 }
 
 /// A quarter of their time before the credentials expire.
-fn renewal(calls: &CallServers, env: &Env<'_>) -> Timestamp {
-    Timestamp(env.now.0 + calls.credential_seconds * 750)
+fn renewal(env: &Env<'_>) -> Timestamp {
+    Timestamp(env.now.0 + CREDENTIAL_SECONDS * 750)
 }
 
 fn service(server: &CallServer, calls: &CallServers, session: &Session, env: &Env<'_>) -> Element {
@@ -107,7 +110,7 @@ fn service(server: &CallServer, calls: &CallServers, session: &Session, env: &En
         .with("port", server.port.to_string())
         .with("transport", &*server.transport);
     let Some(secret) = calls.secret.as_ref().filter(|_| server.is_relay()) else { return service };
-    let until = env.now.0 / 1_000 + calls.credential_seconds;
+    let until = env.now.0 / 1_000 + CREDENTIAL_SECONDS;
     // The relay can tell its users apart, and does not learn who they are.
     let user = Hash::Sha256.hmac(secret, session.address.as_str().as_bytes());
     let user = HEXLOWER.encode(&user[..8]);
@@ -126,7 +129,7 @@ fn renew(cx: &mut Cx<'_, '_>) {
     let clients: Vec<_> = clients.map(|client| (client.sid, client.jid.clone())).collect();
     for (sid, jid) in clients {
         let Some(calls) = cx.env.options.calls.clone() else { return };
-        cx.change_client::<Renewal>(sid, &renewal(&calls, cx.env));
+        cx.change_client::<Renewal>(sid, &renewal(cx.env));
         let relays = calls.servers.iter().filter(|server| server.is_relay());
         let services =
             relays.map(|server| service(server, &calls, cx.session, cx.env).with("action", "modify"));

@@ -38,6 +38,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(10);
 /// This number of refusals in a minute ends the stream.
 const REFUSALS: Rate = Rate { tokens: 10_000, period: MINUTE };
+/// The maximum size of a presence. The session keeps it, and sends it to all subscribers.
+const PRESENCE_BYTES_MAX: usize = 16 * 1_024;
 /// The number of clients of one account that get their copies of messages and presences without extra cost.
 const CLIENTS_FREE: usize = 4;
 /// The maximum size of a presence of an account with more clients, because each gets it. Presences of ordinary clients have some hundred
@@ -152,10 +154,8 @@ impl Session {
         out: &mut Out<Self>,
     ) -> Result<(), StanzaError> {
         let limits = &env.options.limits;
-        let presence_bytes_max = match self.resources.len() > CLIENTS_FREE {
-            true => limits.presence_bytes_max.min(CROWD_PRESENCE_BYTES_MAX),
-            false => limits.presence_bytes_max,
-        };
+        let presence_bytes_max =
+            if self.resources.len() > CLIENTS_FREE { CROWD_PRESENCE_BYTES_MAX } else { PRESENCE_BYTES_MAX };
         if let Err(error) = check_size(stanza, presence_bytes_max) {
             self.refused(sid, env, out);
             return Err(error);
@@ -201,7 +201,7 @@ impl Session {
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) -> Result<(), StanzaError> {
-        check_size(stanza, env.options.limits.presence_bytes_max)?;
+        check_size(stanza, PRESENCE_BYTES_MAX)?;
         let (rules, now) = (env.options.federation.rules(), Duration::from_millis(env.now.0));
         self.under_way.remote().is_charged = true;
         let (rule, budget) = (rules.of(self.address.as_str()), &mut self.under_way.budget);

@@ -11,19 +11,19 @@ use crate::stream::{Profile, StreamError};
 pub struct Limits {
     /// The maximum size, in bytes.
     pub stanza_bytes_max: usize,
-    /// The maximum depth of nested elements.
-    pub depth_max: usize,
-    /// The maximum number of attributes of one element.
-    pub attributes_max: usize,
 }
 
 impl Limits {
     /// The limits without a configuration.
-    pub const DEFAULT: Self = Self { stanza_bytes_max: 256 * 1024, depth_max: 64, attributes_max: 64 };
+    pub const DEFAULT: Self = Self { stanza_bytes_max: 256 * 1024 };
 }
 
-/// The highest value of [`Limits::depth_max`]. Writing, cloning and dropping a tree are recursive.
-pub const DEPTH_MAX: usize = 256;
+/// The maximum depth of nested elements in a stanza from a peer.
+const DEPTH_MAX: u16 = 64;
+/// The maximum number of attributes of one element from a peer, including namespace declarations.
+const ATTRIBUTES_MAX: u32 = 64;
+/// The maximum depth of stored XML, with its wrappers. Writing, cloning and dropping a tree are recursive.
+const LOCAL_DEPTH_MAX: u16 = 512;
 /// Levels that are reserved for two wrappers of XEP-0297, for example a mention inside an archive result.
 const WRAPPER_DEPTH: usize = 6;
 /// Bytes that addresses, stamps and wrappers may add to a forwarded stanza on a shared stream.
@@ -87,16 +87,15 @@ impl Bounds {
     pub(super) const LOCAL: Self = Self {
         bytes_max: u32::MAX,
         attributes_max: u32::MAX,
-        depth_max: 2 * DEPTH_MAX as u16,
+        depth_max: LOCAL_DEPTH_MAX,
         source: Source::Local,
     };
 
     pub(super) fn new(limits: &Limits) -> Self {
-        let bound = |limit: usize| u32::try_from(limit).unwrap_or(u32::MAX);
         Self {
-            bytes_max: bound(limits.stanza_bytes_max),
-            attributes_max: bound(limits.attributes_max),
-            depth_max: limits.depth_max.min(DEPTH_MAX) as u16,
+            bytes_max: u32::try_from(limits.stanza_bytes_max).unwrap_or(u32::MAX),
+            attributes_max: ATTRIBUTES_MAX,
+            depth_max: DEPTH_MAX,
             source: Source::Stranger,
         }
     }
@@ -125,7 +124,7 @@ impl Bounds {
     pub(super) fn attributes_max(&self) -> usize {
         let max = self.attributes_max as usize;
         match self.source {
-            Source::Peer(Profile::Client | Profile::Component) => max - STAMP_ATTRIBUTES.min(max / 4),
+            Source::Peer(Profile::Client | Profile::Component) => max - STAMP_ATTRIBUTES,
             _ => max,
         }
     }
@@ -151,7 +150,7 @@ impl Bounds {
                 return Err(self.too_large());
             }
             let depth_max = usize::from(self.depth_max);
-            if cost.depth > depth_max - WRAPPER_DEPTH.min(depth_max / 4) {
+            if cost.depth > depth_max - WRAPPER_DEPTH {
                 return Err(too_deep());
             }
         }

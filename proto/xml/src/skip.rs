@@ -173,7 +173,7 @@ mod tests {
 
     /// The events of a reader that skips `text` inside an open stream, in chunks of that size.
     fn skipped(text: &str, size: usize) -> (Vec<Event>, Option<StreamError>) {
-        let mut reader = Reader::new(&Limits { stanza_bytes_max: 10_000, ..Limits::DEFAULT });
+        let mut reader = Reader::new(&Limits { stanza_bytes_max: 10_000 });
         reader.skip_excess(Profile::Client);
         let (mut events, whole) = (Vec::new(), format!("{OPEN}{text}"));
         for mut chunk in whole.as_bytes().chunks(size) {

@@ -246,7 +246,7 @@ fn a_declaration_that_ends_within_a_character_is_not_utf_8() {
 
 #[test]
 fn limits_hold_before_memory_is_spent() {
-    let limits = Limits { stanza_bytes_max: 20_000, ..Limits::DEFAULT };
+    let limits = Limits { stanza_bytes_max: 20_000 };
     let chunk = [b'a'; 1000];
     for start in ["<message><body>", "<message a='", "<message><![CDATA[", "<", "<message a"] {
         let mut reader = Reader::new(&limits);

@@ -260,10 +260,10 @@ impl Nodes {
             ),
         };
         let text = format!(
-            "[node]\nid = \"node-{number}\"\ndata = \"node-{number}\"\narbiters = 2\n{}\
-             [[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:1\"\ntls = \"none\"\nguarded = false\n\
-             [[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:2\"\ntls = \"starttls\"\nguarded = false\n\
-             [[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:3\"\ntls = \"direct\"\nguarded = false\n\
+            "[node]\nid = \"node-{number}\"\ndata = \"node-{number}\"\nthreads = 2\n{}\
+             [[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:1\"\ntls = \"none\"\nrate_limited = false\n\
+             [[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:2\"\ntls = \"starttls\"\nrate_limited = false\n\
+             [[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:3\"\ntls = \"direct\"\nrate_limited = false\n\
              [[listener]]\nkind = \"http\"\naddress = \"127.0.0.1:4\"\n{links}\
              [tls]\ncertificate = \"tls.crt\"\nkey = \"tls.key\"\nclient_ca = \"ca.pem\"\n\
              [storage]\nkind = \"sqlite\"\npath = \"muster.db\"\nsynchronous = \"normal\"\n{}",

@@ -39,8 +39,8 @@ impl Tail {
     /// Keeps writes within the configured limits.
     pub(super) fn new(config: &Config) -> Self {
         Self {
-            time_max: config.tail_time(),
-            bytes_max: config.tail_bytes_max,
+            time_max: config.recent_writes_time(),
+            bytes_max: config.recent_writes_bytes_max,
             kept: VecDeque::new(),
             bytes: 0,
             again: None,
@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn the_last_seconds_and_bytes_are_kept_and_given_in_order() {
-        let config = Config { tail_seconds_max: 10, tail_bytes_max: 3_000, ..Config::default() };
+        let config =
+            Config { recent_writes_seconds_max: 10, recent_writes_bytes_max: 3_000, ..Config::default() };
         let (mut tail, began) = (Tail::new(&config), Instant::now());
         let at = |second| began + Duration::from_secs(second);
         assert_eq!(numbers(&mut tail, at(0), 9), None);

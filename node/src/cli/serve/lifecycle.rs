@@ -19,7 +19,6 @@ use crate::http::state::Shared;
 use crate::http::{self, Site, upload};
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::error::StartError;
-use crate::runtime::pace::Pace;
 use crate::runtime::tls::TlsError;
 use crate::runtime::{drain, events, file_store, listen, log, metrics, replaced, setup, tls};
 
@@ -35,7 +34,7 @@ pub(crate) async fn live(
     bound: Bound,
 ) -> Result<(), StartError> {
     listen::raise_descriptor_limit();
-    metrics::start(&config.metrics.buckets_seconds);
+    metrics::start();
     upload::describe();
     let clients = Clients::bind(&config)?;
     let sites = bind_http(&config)?;
@@ -202,7 +201,7 @@ fn bind_http(config: &Config) -> Result<Vec<(Arc<Site>, StdListener)>, StartErro
     let context = context(config, &[Kind::Http], tls::web_context)?;
     let sites = config.listeners(Kind::Http).map(|listener| {
         let tls = muster_actors::ListenerTls::WebSocket;
-        let sockets = Arc::new(ClientListener::new(tls, listener.guarded, context.clone()));
+        let sockets = Arc::new(ClientListener::new(tls, listener.rate_limited, context.clone()));
         Arc::new(Site::new(config, listener, sockets))
     });
     Ok(sites.zip(bind_all(config, Kind::Http)?).collect())
@@ -225,7 +224,7 @@ struct Door {
 }
 
 impl listen::Admit for Door {
-    type Place = Admission;
+    type Permit = Admission;
 
     fn is_full(&self, waiting: usize) -> bool {
         self.system.connections() + waiting >= self.most
@@ -235,8 +234,12 @@ impl listen::Admit for Door {
         self.system.admit(peer, &self.listener)
     }
 
-    fn take(&self, socket: TcpStream, place: Admission) {
-        self.system.accept(socket, place, &self.listener);
+    fn node_delay(&self) -> Duration {
+        if self.listener.rate_limited { self.system.accept_delay() } else { Duration::ZERO }
+    }
+
+    fn take(&self, socket: TcpStream, permit: Admission) {
+        self.system.accept(socket, permit, &self.listener);
     }
 }
 
@@ -297,7 +300,8 @@ impl Clients {
                 ListenerTls::None => muster_actors::ListenerTls::None,
             };
             let context = if profile == Profile::Server { &servers } else { &context };
-            let facts = ClientListener::new(tls, listener.guarded, context.clone()).with_profile(profile);
+            let facts =
+                ClientListener::new(tls, listener.rate_limited, context.clone()).with_profile(profile);
             Ok((listener.kind, bind(listener)?, Arc::new(facts)))
         });
         bound.collect::<Result<_, _>>().map(Self)
@@ -310,13 +314,11 @@ impl Clients {
     /// Starts to accept.
     fn accept(self, system: &System) -> Vec<Arc<ClientListener>> {
         let most = listen::connections_max();
-        let pace = Arc::new(Pace::new(system.log_ins_per_second()));
         let mut listeners = Vec::new();
         for (_, socket, listener) in self.0 {
-            let pace = listener.guarded.then(|| pace.clone());
             listeners.push(listener.clone());
             let door = Door { system: system.clone(), listener, most };
-            actix_rt::spawn(listen::accept_all(socket, pace, door));
+            actix_rt::spawn(listen::accept_all(socket, door));
         }
         listeners
     }

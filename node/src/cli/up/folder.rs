@@ -58,7 +58,7 @@ fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), Failure> {
 /// Writes a node's configuration and returns its path.
 pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<std::path::PathBuf, Failure> {
     let seeds: Vec<_> = plan.nodes.iter().map(|node| format!("\"{}\"", node.gossip)).collect();
-    let (domain, guarded) = (&plan.domain, !plan.plaintext);
+    let (domain, rate_limited) = (&plan.domain, !plan.plaintext);
     let mut text = format!(
         "# Written by `muster up` at each start: changes are lost. muster.toml at the root of the sources shows every key.\n\
          [node]\nid = \"{}\"\ndata = \"data\"\ndrain_seconds_max = 10\n\n\
@@ -68,7 +68,7 @@ pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<s
         node.http.port()
     );
     if plan.plaintext {
-        // A cluster for tests has no guards and accepts short passwords.
+        // A cluster for tests has no rate limits and accepts short passwords.
         text.push_str("password_chars_min = 1\n");
     }
     for name in &plan.components {
@@ -84,28 +84,29 @@ pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<s
     let mut listener = |kind: &str, address, more: &str| {
         let _ = write!(text, "\n[[listener]]\nkind = \"{kind}\"\naddress = \"{address}\"\n{more}");
     };
-    listener("client", node.starttls, &format!("tls = \"starttls\"\nguarded = {guarded}\n"));
-    listener("client", node.direct, &format!("tls = \"direct\"\nguarded = {guarded}\n"));
+    listener("client", node.starttls, &format!("tls = \"starttls\"\nrate_limited = {rate_limited}\n"));
+    listener("client", node.direct, &format!("tls = \"direct\"\nrate_limited = {rate_limited}\n"));
     if plan.plaintext {
-        listener("client", node.plain, "tls = \"none\"\nguarded = false\n");
+        listener("client", node.plain, "tls = \"none\"\nrate_limited = false\n");
     }
-    listener("component", node.component, "guarded = false\n");
-    listener("server", node.server, "guarded = false\n");
+    listener("component", node.component, "rate_limited = false\n");
+    listener("server", node.server, "rate_limited = false\n");
     // Each node has an address of its own, so the chat must know the others.
     let others = plan.nodes.iter().filter(|other| other.id != node.id);
     let others: Vec<_> =
         others.map(|other| format!("\"ws://localhost:{}/xmpp-websocket\"", other.http.port())).collect();
     let serves =
         "[\"chat\", \"websocket\", \"bosh\", \"manual\", \"admin\", \"dashboard\", \"metrics\", \"health\"]";
-    let http = format!("serves = {serves}\nguarded = {guarded}\nwebsockets = [{}]\n", others.join(", "));
+    let http =
+        format!("serves = {serves}\nrate_limited = {rate_limited}\nwebsockets = [{}]\n", others.join(", "));
     listener("http", node.http, &http);
     listener("upload", plan.upload, "");
     listener("link", node.link, "");
     listener("gossip", node.gossip, "");
     let _ = write!(
         text,
-        "\n[upload]\nstore = \"folder\"\nfolder = \"../files\"\nurl = \"https://localhost:{}\"\n\n\
-         [admin]\nadmins = [\"admin@{domain}\"]\ncluster_folder = \"..\"\n\n\
+        "\n[upload]\nstore = \"directory\"\ndirectory = \"../files\"\nurl = \"https://localhost:{}\"\n\n\
+         [admin]\nadmins = [\"admin@{domain}\"]\ncluster_directory = \"..\"\n\n\
          [tls]\ncertificate = \"../server.pem\"\nkey = \"../server.key\"\n\n\
          [cluster]\nname = \"{domain}\"\nkey_file = \"../cluster.key\"\nca = \"../cluster-ca.pem\"\n\
          certificate = \"link.pem\"\nkey = \"link.key\"\nseeds = [{}]\n\n{storage}\n{}",

@@ -37,7 +37,7 @@ pub(crate) struct Access {
     /// The roles of accounts. This copy shares the settings that commands change with the actors.
     pub(super) options: Arc<Options>,
     /// The folder of a development cluster.
-    pub(super) cluster_folder: Option<PathBuf>,
+    pub(super) cluster_directory: Option<PathBuf>,
     used: Mutex<HashMap<String, TokenBucket>>,
     since: Instant,
 }
@@ -47,7 +47,7 @@ impl Access {
         Self {
             tokens: config.admin.tokens_file.clone(),
             options: Arc::new(config.options.clone()),
-            cluster_folder: config.admin.cluster_folder.clone(),
+            cluster_directory: config.admin.cluster_directory.clone(),
             used: Mutex::default(),
             since: Instant::now(),
         }

@@ -154,7 +154,7 @@ pub(super) async fn act(shared: Data<Shared>, path: Path<(String, String)>) -> A
         "drain" => Topic::Drain,
         "return" => Topic::Return,
         "kill" | "start" => {
-            let folder = shared.access.cluster_folder.as_deref().ok_or_else(|| {
+            let folder = shared.access.cluster_directory.as_deref().ok_or_else(|| {
                 let why = "only a cluster of `muster up` kills and starts its nodes";
                 Refused::new(StatusCode::FORBIDDEN, why)
             })?;

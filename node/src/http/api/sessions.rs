@@ -118,7 +118,7 @@ fn described(caller: &Caller, shared: &Shared, site: &Site) -> serde_json::Value
         "domains": caller.permitted(&shared.domains),
         "rooms": caller.permitted(&shared.conferences),
         "others": site.others,
-        "development": shared.access.cluster_folder.is_some(),
+        "development": shared.access.cluster_directory.is_some(),
     })
 }
 

@@ -87,7 +87,7 @@ impl Bound {
         let Some(upload) = upload else { return Ok(serving) };
         let folder = match upload.bucket {
             Some(_) => None,
-            None => Some(Folder::open(&config.upload.folder, upload.days_max)?),
+            None => Some(Folder::open(&config.upload.directory, upload.days_max)?),
         };
         if let Some(folder) = folder.clone() {
             actix_rt::spawn(sweep(folder));
@@ -99,7 +99,8 @@ impl Bound {
                 serving.context = Some(Arc::new(ArcSwap::from_pointee(tls::http_context(&config.tls)?)));
             }
             let context = serving.context.clone().filter(|_| is_encrypted);
-            let server = server::start(socket, files.clone(), context).map_err(StartError::Thread)?;
+            let server =
+                server::start(socket, &listener, files.clone(), context).map_err(StartError::Thread)?;
             serving.servers.push(server.handle());
             actix_rt::spawn(server);
         }

@@ -21,7 +21,7 @@ pub(crate) fn deleter(config: &Config, upload: &Upload) -> FileDeleter {
     if let Some(bucket) = &upload.bucket {
         return of_bucket(bucket.clone());
     }
-    let folder = Folder::at(&config.upload.folder, upload.days_max);
+    let folder = Folder::at(&config.upload.directory, upload.days_max);
     Arc::new(move |place| folder.delete(place))
 }
 

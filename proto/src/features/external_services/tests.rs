@@ -9,7 +9,6 @@ fn world() -> World {
     world.options.calls = Some(Arc::new(CallServers {
         servers: servers.map(|uri| CallServer::parse(uri).unwrap()).to_vec(),
         secret: Some(b"north".to_vec()),
-        credential_seconds: 86_400,
     }));
     world
 }

@@ -59,7 +59,7 @@ fn writes_that_a_promoted_replica_lacks_are_repeated() {
             topology: Topology::Sentinel,
             sentinel_master: "verona".to_owned(),
             timeout_ms: 2_000,
-            tail_bytes_max: 128 << 20,
+            recent_writes_bytes_max: 128 << 20,
             ..Config::default()
         };
         let store = RetryingStorage::new(open(&config).await, 256 << 20, Duration::from_secs(60)).unwrap();

@@ -6,7 +6,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -14,6 +14,8 @@ use tokio::time::Instant;
 
 /// The maximum time for which a log-in occupies a place, because a dead owner does not answer.
 const HOLD_MAX: Duration = Duration::from_secs(2);
+/// The maximum number of logins that wait. Further clients are told to try again later.
+pub const WAITING_MAX: usize = 10_000;
 
 /// The request of a client, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +84,7 @@ impl LoginAdmission {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        super::lock(&self.state)
     }
 
     fn count(&self, state: &State) {

@@ -1,5 +1,4 @@
-//! Limits for each address and account before log-in: connections, and attempts to log in. The number of counters is
-//! limited.
+//! Limits before login: connections of each address, new connections of the node, and failed logins.
 //!
 //! An IPv6 network of 64 bits counts as one address, because one customer usually has all of it. An attempt counts when
 //! it starts, so that parallel attempts cannot exceed the limit; a successful one is subtracted again. An address is
@@ -8,60 +7,20 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::clock;
+use muster_proto::options::Limits;
 use muster_proto::token_bucket::{Rate, TokenBucket};
-use serde::{Deserialize, Serialize};
 
-use crate::connection::login_admission::LoginAdmission;
-
-/// Limits for each address and account, and for log-ins on a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Guards {
-    /// Simultaneous connections from one address that have no session yet. Those with a session belong to an account, which has
-    /// limits of its own.
-    pub connections_per_address_max: usize,
-    /// New connections from one address in a second. Later ones wait. Twice as many can come at once.
-    pub connects_per_address_max: u32,
-    /// Failed log-ins from one address in a minute. Later attempts wait for some seconds, or get
-    /// `temporary-auth-failure`.
-    pub failures_per_address_max: u32,
-    /// Failed log-ins to one account from one address in a minute. Other addresses can still log in.
-    pub failures_per_account_max: u32,
-    /// Failed log-ins to one account in a minute from all unfamiliar addresses together.
-    pub failures_of_strangers_max: u32,
-    /// New accounts from one address in a day. Those to which an administrator has invited do not count.
-    pub registrations_per_address_max: u32,
-    /// New connections in a second. More connections wait in the kernel, in order. 0: 500 for each actor thread.
-    pub log_ins_per_second_max: u32,
-    /// Simultaneous log-ins: key look-ups, binds and resumptions.
-    pub log_ins_at_once_max: usize,
-    /// Waiting log-ins. Further ones are told to try again later.
-    pub log_ins_waiting_max: usize,
-}
-
-impl Default for Guards {
-    fn default() -> Self {
-        Self {
-            connections_per_address_max: 500,
-            connects_per_address_max: 50,
-            failures_per_address_max: 60,
-            failures_per_account_max: 10,
-            failures_of_strangers_max: 20,
-            registrations_per_address_max: 20,
-            log_ins_per_second_max: 0,
-            log_ins_at_once_max: 64,
-            log_ins_waiting_max: 10_000,
-        }
-    }
-}
+use super::{KeyedSemaphore, Permit, lock};
 
 /// The default number of new connections in a second for each actor thread. They take about a third of a core.
 const PER_SECOND: u32 = 500;
+/// The connections of this time can be accepted at once, so that a few simultaneous connections do not wait.
+const ACCEPT_BURST: Duration = Duration::from_millis(20);
 /// The time for which a failure counts.
 const WINDOW: Duration = Duration::from_secs(60);
 /// The time for which a new account counts.
@@ -75,16 +34,20 @@ const REMEMBERED_MAX: usize = 100_000;
 
 /// The counters.
 pub struct RateLimits {
-    guards: Guards,
-    connections: Connections,
+    limits: Limits,
+    /// Connections without a session, by network.
+    connections: KeyedSemaphore<IpAddr>,
+    connects: Mutex<HashMap<IpAddr, Connects>>,
+    /// New connections of all addresses together.
+    accepts: Mutex<TokenBucket>,
+    accept_rate: Rate,
     attempts: Mutex<Attempts>,
 }
 
-/// The connections of an address.
+/// The new connections of an address.
 #[derive(Default)]
-struct Connected {
-    count: usize,
-    pace: TokenBucket,
+struct Connects {
+    accepted: TokenBucket,
     logged: TokenBucket,
 }
 
@@ -119,39 +82,18 @@ struct Familiar {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooManyFailures;
 
-/// A counted connection of an address. It is subtracted when it has a session, or when dropped.
+/// An accepted connection. It counts for its address until it has a session or is dropped.
 pub struct Admission {
     /// The address.
     pub address: IpAddr,
-    counted: Option<Connections>,
-}
-
-type Connections = Arc<Mutex<HashMap<IpAddr, Connected>>>;
-
-impl Drop for Admission {
-    fn drop(&mut self) {
-        self.has_session();
-    }
+    /// Boxed, so that a connection with a session keeps only a pointer.
+    permit: Option<Box<Permit<IpAddr>>>,
 }
 
 impl Admission {
-    /// The connection has a session. The limits of its account hold now, and no longer that of its address.
+    /// Releases the permit. From now on the limits of the account apply.
     pub fn has_session(&mut self) {
-        let Some(connections) = self.counted.take() else { return };
-        let (mut connections, network) = (lock(&connections), network(self.address));
-        if let Some(connected) = connections.get_mut(&network) {
-            connected.count -= 1;
-            if connected.is_over(clock::now()) {
-                connections.remove(&network);
-            }
-        }
-    }
-}
-
-impl Connected {
-    /// Whether the entry can be removed.
-    fn is_over(&self, now: Duration) -> bool {
-        self.count == 0 && self.pace.is_full(now)
+        self.permit = None;
     }
 }
 
@@ -168,10 +110,6 @@ impl Familiar {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The network that counts as one address: an IPv4 address, or an IPv6 network of 64 bits.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
@@ -181,56 +119,59 @@ pub fn network(address: IpAddr) -> IpAddr {
 }
 
 impl RateLimits {
-    /// Counters without entries.
-    pub fn new(guards: Guards) -> Self {
-        Self { guards, connections: Arc::default(), attempts: Mutex::default() }
-    }
-
-    /// The number of new connections in a second with this number of actor threads.
-    pub fn log_ins_per_second(&self, arbiters: usize) -> u32 {
-        match self.guards.log_ins_per_second_max {
-            0 => PER_SECOND.saturating_mul(u32::try_from(arbiters).unwrap_or(u32::MAX)),
+    /// The counters of a node with this number of actor threads.
+    pub fn new(limits: Limits, threads: usize) -> Self {
+        let per_second = match limits.logins_per_second_max {
+            0 => PER_SECOND.saturating_mul(u32::try_from(threads).unwrap_or(u32::MAX)),
             given => given,
+        };
+        let burst = (ACCEPT_BURST * per_second).as_secs().max(1);
+        Self {
+            connections: KeyedSemaphore::new(usize::MAX, limits.connections_per_address_max),
+            connects: Mutex::default(),
+            accepts: Mutex::default(),
+            accept_rate: Rate { tokens: burst, period: Duration::from_secs(burst) / per_second.max(1) },
+            attempts: Mutex::default(),
+            limits,
         }
     }
 
-    /// The places for log-ins that these limits define.
-    pub fn login_admission(&self) -> Arc<LoginAdmission> {
-        LoginAdmission::new(self.guards.log_ins_at_once_max, self.guards.log_ins_waiting_max)
+    /// Counts a new connection of the node. Returns the time for which it must wait.
+    pub fn accept_delay(&self, now: Duration) -> Duration {
+        lock(&self.accepts).reserve(1, &self.accept_rate, now)
     }
 
-    /// Accepts a connection after a delay, or refuses it.
-    pub fn admit(&self, address: IpAddr, guarded: bool) -> Option<(Admission, Duration)> {
-        if !guarded {
-            return Some((Admission { address, counted: None }, Duration::ZERO));
+    /// Counts a new connection of an address. Returns the time for which it must wait. `None` refuses the connection.
+    pub fn admit(&self, address: IpAddr, is_limited: bool) -> Option<(Admission, Duration)> {
+        if !is_limited {
+            return Some((Admission { address, permit: None }, Duration::ZERO));
         }
-        let now = clock::now();
-        let mut connections = lock(&self.connections);
-        if connections.len() >= REMEMBERED_MAX {
-            connections.retain(|_, connected| !connected.is_over(now));
+        let (now, mut all) = (clock::now(), lock(&self.connects));
+        // The map grows only if its entries are still needed.
+        if all.len() == all.capacity() {
+            all.retain(|_, connects| !connects.accepted.is_full(now) || !connects.logged.is_full(now));
+            let needed = all.len();
+            all.reserve(needed);
         }
-        let connected = connections.entry(network(address)).or_default();
-        if connected.count >= self.guards.connections_per_address_max {
-            if connected.logged.take(1, &LOGGED, now) {
+        let connects = all.entry(network(address)).or_default();
+        let Some(permit) = self.connections.try_acquire(network(address)) else {
+            if connects.logged.take(1, &LOGGED, now) {
                 tracing::info!(peer = %address, "an address has too many connections without a session; more are closed");
             }
             return None;
-        }
-        let tokens = u64::from(self.guards.connects_per_address_max.max(1)) * 2;
-        let rate = Rate { tokens, period: Duration::from_secs(2) };
-        let wait = connected.pace.wait(1, &rate, now);
-        connected.pace.charge(1, &rate, now);
-        connected.count += 1;
-        Some((Admission { address, counted: Some(self.connections.clone()) }, wait))
+        };
+        let tokens = u64::from(self.limits.connections_per_address_per_second_max) * 2;
+        let wait = connects.accepted.reserve(1, &Rate { tokens, period: Duration::from_secs(2) }, now);
+        Some((Admission { address, permit: Some(Box::new(permit)) }, wait))
     }
 
     fn rate(&self, guesser: &Guesser) -> Rate {
         let tokens = match guesser {
-            Guesser::Address(_) => self.guards.failures_per_address_max,
-            Guesser::Pair(..) => self.guards.failures_per_account_max,
-            Guesser::Strangers(_) => self.guards.failures_of_strangers_max,
+            Guesser::Address(_) => self.limits.failures_per_address_max,
+            Guesser::Pair(..) => self.limits.failures_per_account_max,
+            Guesser::Strangers(_) => self.limits.failures_from_new_addresses_max,
             Guesser::Newcomers(_) => {
-                let tokens = self.guards.registrations_per_address_max.into();
+                let tokens = self.limits.registrations_per_address_max.into();
                 return Rate { tokens, period: REGISTRATION_WINDOW };
             }
         };
@@ -351,8 +292,8 @@ mod tests {
     }
 
     #[test]
-    fn an_address_has_so_many_places_and_gets_them_back() {
-        let limits = RateLimits::new(Guards { connections_per_address_max: 2, ..Guards::default() });
+    fn the_connections_of_an_address_are_limited_and_released_once() {
+        let limits = RateLimits::new(Limits { connections_per_address_max: 2, ..Limits::default() }, 1);
         let first = limits.admit(HOME, true).unwrap();
         let _second = limits.admit(HOME, true).unwrap();
         assert!(limits.admit(HOME, true).is_none());
@@ -368,7 +309,7 @@ mod tests {
 
     #[test]
     fn an_address_registers_so_many_accounts_in_a_day() {
-        let limits = RateLimits::new(Guards { registrations_per_address_max: 3, ..Guards::default() });
+        let limits = RateLimits::new(Limits { registrations_per_address_max: 3, ..Limits::default() }, 1);
         let registered = |at: Duration| (0..5).filter(|_| limits.register_at(HOME, at)).count();
         assert_eq!(registered(NOW), 3);
         limits.refund_registration(HOME);
@@ -380,7 +321,8 @@ mod tests {
 
     #[test]
     fn only_addresses_above_their_rate_are_delayed() {
-        let limits = RateLimits::new(Guards { connects_per_address_max: 10, ..Guards::default() });
+        let limits =
+            RateLimits::new(Limits { connections_per_address_per_second_max: 10, ..Limits::default() }, 1);
         let waits: Vec<_> = (0..40).map(|_| limits.admit(HOME, true).unwrap().1).collect();
         assert!(waits[..20].iter().all(Duration::is_zero));
         // Closing connections does not help: these were all closed at once.
@@ -389,8 +331,18 @@ mod tests {
     }
 
     #[test]
+    fn a_node_accepts_connections_at_its_rate_and_a_few_at_once() {
+        let limits = RateLimits::new(Limits::default(), 2);
+        for now in [NOW, NOW * 2] {
+            let delays: Vec<_> = (0..1_020).map(|_| limits.accept_delay(now)).collect();
+            assert_eq!(delays.iter().filter(|delay| delay.is_zero()).count(), 20);
+            assert_eq!(delays.last(), Some(&Duration::from_secs(1)));
+        }
+    }
+
+    #[test]
     fn an_ipv6_network_of_64_bits_is_one_address() {
-        let limits = RateLimits::new(Guards { connections_per_address_max: 2, ..Guards::default() });
+        let limits = RateLimits::new(Limits { connections_per_address_max: 2, ..Limits::default() }, 1);
         let admit = |address: &str| limits.admit(address.parse().unwrap(), true);
         let _two = (admit("2001:db8::1").unwrap(), admit("2001:db8::2:3:4:5").unwrap());
         assert!(admit("2001:db8::ffff").is_none());
@@ -402,10 +354,10 @@ mod tests {
 
     #[test]
     fn attempts_count_when_they_start_and_success_gives_them_back() {
-        let limits = RateLimits::new(Guards::default());
+        let limits = RateLimits::new(Limits::default(), 1);
         let juliet = account("juliet");
         assert_eq!(judged(&limits, HOME, &juliet, 300), 10);
-        let limits = RateLimits::new(Guards::default());
+        let limits = RateLimits::new(Limits::default(), 1);
         for _ in 0..100 {
             assert_eq!(judged(&limits, HOME, &juliet, 1), 1);
             limits.succeeded(HOME, &juliet);
@@ -414,7 +366,7 @@ mod tests {
 
     #[test]
     fn guesses_from_many_addresses_do_not_lock_out_familiar_ones() {
-        let limits = RateLimits::new(Guards::default());
+        let limits = RateLimits::new(Limits::default(), 1);
         let juliet = account("juliet");
         assert_eq!(judged(&limits, HOME, &juliet, 1), 1);
         limits.succeeded(HOME, &juliet);
@@ -425,7 +377,7 @@ mod tests {
 
     #[test]
     fn guessing_does_not_lock_out_familiar_users_of_the_same_address() {
-        let limits = RateLimits::new(Guards::default());
+        let limits = RateLimits::new(Limits::default(), 1);
         let juliet = account("juliet");
         assert_eq!(judged(&limits, HOME, &juliet, 1), 1);
         limits.succeeded(HOME, &juliet);

@@ -1,0 +1,108 @@
+//! Takes input from the peer when the [`ReadGate`](crate::overload::read_gate::ReadGate) allows it. A client that sends a few
+//! stanzas at a time is read at once. Each further batch of a burst needs credit of the pacer.
+
+use std::task::Poll;
+use std::time::Duration;
+
+use actix::{ActorFutureExt, AsyncContext, Context, fut};
+use muster_cluster::clock;
+use muster_proto::stream::{Input, Profile};
+
+use super::io::{Io, READ_BYTES};
+use super::{Socket, State, ack_coalescing};
+use crate::overload::read_gate::{SocketStatus, WaitReason};
+
+impl Socket {
+    /// Parses the rest of the last read, or reads once. Returns whether more input may follow at once.
+    pub(super) fn take_input(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
+        if !self.stream.has_unparsed() {
+            return self.may_take_input(cx, ctx) && self.read(cx, ctx);
+        }
+        let mut has_parsed = self.io.is_closed_there() && self.parse_last_messages(ctx);
+        while self.stream.has_unparsed() && self.may_take_input(cx, ctx) {
+            (self.heard, has_parsed) = (true, true);
+            self.gate.note_burst();
+            self.feed(Input::Bytes(&[]), ctx);
+        }
+        has_parsed
+    }
+
+    /// Asks the gate. If the socket must wait, it is woken later.
+    fn may_take_input(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
+        if self.state != State::Open {
+            return false;
+        }
+        let has_unparsed = self.stream.has_unparsed();
+        let status = SocketStatus {
+            has_unparsed,
+            awaits_login: !self.stream.wants_bytes(),
+            is_window_full: self.is_far_behind(),
+            // A managed client acknowledges what it has read, and unacknowledged stanzas have a limit of their own.
+            is_output_full: !self.stream.is_managed()
+                && self.waiting() >= self.context.options.limits.unsent_bytes_max / 2,
+            needs_read_credit: !has_unparsed && self.sid.is_some() && self.io.is_readable(cx),
+        };
+        let wait = self.gate.check(status, &self.context, |admitted| {
+            ctx.spawn(fut::wrap_future::<_, Self>(admitted).map(|(), socket, _| {
+                socket.gate.admit();
+                socket.wake();
+            }));
+        });
+        wait.is_none()
+    }
+
+    /// Reads once. Returns whether more input may follow at once.
+    fn read(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
+        let mut io = std::mem::replace(&mut self.io, Io::Taken);
+        let mut wait = Duration::ZERO;
+        let read = io.poll_read(cx, |bytes| {
+            self.heard = true;
+            ack_coalescing::read();
+            if self.listener.profile == Profile::Client {
+                wait = self.read_rate.read(bytes.len(), self.sid.is_some(), clock::now());
+            }
+            self.feed(Input::Bytes(bytes), ctx);
+            let is_full = bytes.len() == READ_BYTES && self.sid.is_some() && self.stream.is_client();
+            if is_full || self.stream.has_unparsed() {
+                self.gate.note_burst();
+            }
+        });
+        self.io = io;
+        if !wait.is_zero() {
+            self.pause(WaitReason::ConnectionRateLimit, wait, ctx);
+        }
+        match read {
+            Poll::Pending => false,
+            Poll::Ready(Ok(0)) => {
+                self.feed(Input::PeerClosed, ctx);
+                // The next round writes the last output of the stream and ends.
+                self.state != State::Gone
+            }
+            Poll::Ready(Ok(_)) => true,
+            Poll::Ready(Err(_)) => {
+                self.broken(ctx);
+                false
+            }
+        }
+    }
+
+    /// Stops reading for a while, unless the socket is paused already.
+    pub(super) fn pause(&mut self, reason: WaitReason, time: Duration, ctx: &mut Context<Self>) {
+        if self.gate.pause(reason) {
+            ctx.run_later(time, |socket, _| {
+                socket.gate.resume();
+                socket.wake();
+            });
+        }
+    }
+
+    /// Parses the messages of the last read without credit, because they would be lost with the connection. A client that has
+    /// left can replace its session at any moment. Returns whether anything was parsed.
+    pub(super) fn parse_last_messages(&mut self, ctx: &mut Context<Self>) -> bool {
+        let parses = self.stream.has_unparsed() && self.stream.stop_batching_messages();
+        if parses {
+            self.feed(Input::Bytes(&[]), ctx);
+        }
+        parses
+    }
+}

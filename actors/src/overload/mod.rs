@@ -1,0 +1,25 @@
+//! Overload control: when a node accepts a connection, starts a login, and reads from a socket.
+//!
+//! | part | limits |
+//! |---|---|
+//! | [`TokenBucket`](muster_proto::token_bucket::TokenBucket) | a fixed rate |
+//! | [`KeyedSemaphore`] | concurrent use, in total and for each key |
+//! | [`Pacer`](pacer::Pacer) | work to the rate at which queues stay short |
+//! | [`ReadGate`](read_gate::ReadGate) | the reads of one socket |
+//!
+//! [`rate_limits`] applies the first two to IP addresses. [`login_admission`] and [`handshakes`] order the work of logins.
+
+pub mod handshakes;
+pub mod login_admission;
+pub mod pacer;
+pub mod rate_limits;
+pub mod read_gate;
+mod semaphore;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use semaphore::{KeyedSemaphore, Permit};
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,317 @@
+//! Admits work only as fast as it is completed, so that mailboxes and links stay short. The pacer refuses nothing.
+//!
+//! Work costs credit. When the credit of a round is spent, producers wait in order while a barrier passes the queues. The
+//! delay of the barrier determines the credit of the next round. Two classes of work have separate credit:
+//!
+//! | class | work | credit belongs to | barrier passes | protects |
+//! |---|---|---|---|---|
+//! | [`BULK`] | bursts of clients, copies of busy rooms | the node | this node and others | ordinary users |
+//! | [`READS`] | each read from a socket with a session | the thread | this node | logins and resumptions |
+//!
+//! Bulk work has the lower target delay, so it slows down first. A slow peer never delays the reads of ordinary users.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_cluster::{Incarnation, simulation};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+use super::lock;
+use crate::context::NodeContext;
+use crate::executor::Executor;
+use crate::questions::BARRIER;
+
+/// How the credit of a class of work follows the delay.
+#[derive(Clone, Copy)]
+struct Class {
+    credit_min: usize,
+    /// For each actor thread.
+    credit_max: usize,
+    /// The intended queueing delay of a barrier. A longer delay reduces the credit in proportion.
+    delay_target: Duration,
+    /// The growth of the credit after a shorter delay.
+    growth_percent: usize,
+}
+
+/// One unit is one batch of a client's stanzas.
+const BULK: Class =
+    Class { credit_min: 1, credit_max: 256, delay_target: Duration::from_millis(25), growth_percent: 25 };
+/// One unit is one read. Unread data stays in the kernel, where it delays nobody else.
+const READS: Class =
+    Class { credit_min: 8, credit_max: 1024, delay_target: Duration::from_millis(50), growth_percent: 100 };
+
+/// The credit of a node that had no bulk work lately.
+const CREDIT_INITIAL: usize = 8;
+/// Credit for bulk work expires after this time, and the next round has half as much.
+const CREDIT_LIFETIME: Duration = Duration::from_millis(100);
+/// A round of bulk work ends after this delay, also if a node has not answered.
+const DELAY_MAX: Duration = Duration::from_millis(250);
+/// A producer of bulk work continues after this time without credit, so that no producer starves.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The number of other nodes that one barrier passes. Larger clusters are sampled.
+const NODES_MAX: usize = 8;
+
+thread_local! {
+    /// Each thread has its own credit for reads, so a read takes no lock.
+    static READ_ROUND: RefCell<Round> = const { RefCell::new(Round::new(READS, READS.credit_max)) };
+}
+
+/// The credit of one class of work, and the producers that wait for it.
+struct Round {
+    class: Class,
+    credit: usize,
+    spent: usize,
+    /// Waiting producers with their costs.
+    waiting: VecDeque<(usize, oneshot::Sender<()>)>,
+    /// A task sends barriers and begins the next rounds.
+    is_running: bool,
+}
+
+impl Round {
+    const fn new(class: Class, credit: usize) -> Self {
+        Self { class, credit, spent: 0, waiting: VecDeque::new(), is_running: false }
+    }
+
+    /// Takes credit, or joins the queue.
+    fn acquire(&mut self, cost: usize) -> Option<oneshot::Receiver<()>> {
+        if self.spent < self.credit {
+            self.spent += cost;
+            return None;
+        }
+        let (admit, admitted) = oneshot::channel();
+        self.waiting.push_back((cost, admit));
+        Some(admitted)
+    }
+
+    /// Begins the next round after a barrier with this delay, and admits waiting producers.
+    fn next(&mut self, delay: Duration) {
+        let Class { credit_min, credit_max, delay_target, growth_percent } = self.class;
+        let credit = match delay <= delay_target {
+            true => self.credit + (self.credit * growth_percent).div_ceil(100),
+            false => (self.credit as f64 * delay_target.div_duration_f64(delay)) as usize,
+        };
+        (self.credit, self.spent) = (credit.clamp(credit_min, credit_max), 0);
+        while self.spent < self.credit
+            && let Some((cost, admit)) = self.waiting.pop_front()
+        {
+            if admit.send(()).is_ok() {
+                self.spent += cost;
+            }
+        }
+    }
+
+    fn is_half_spent(&self) -> bool {
+        self.spent * 2 >= self.credit
+    }
+}
+
+/// The credit of a node for bulk work.
+pub struct Pacer(Mutex<BulkRound>);
+
+struct BulkRound {
+    round: Round,
+    began: Instant,
+}
+
+impl Pacer {
+    /// The pacer of a node with this number of actor threads.
+    pub fn new(threads: usize) -> Self {
+        let round = Round::new(Class { credit_max: BULK.credit_max * threads, ..BULK }, CREDIT_INITIAL);
+        Self(Mutex::new(BulkRound { round, began: Instant::now() }))
+    }
+}
+
+impl BulkRound {
+    /// Replaces old credit first, because the next burst may cost more for each stanza than the last one did.
+    fn acquire(&mut self, cost: usize, now: Instant) -> Option<oneshot::Receiver<()>> {
+        let lifetimes = now.duration_since(self.began).as_millis() / CREDIT_LIFETIME.as_millis();
+        if lifetimes > 0 && self.round.waiting.is_empty() {
+            self.round.credit = (self.round.credit >> lifetimes.min(31)).max(CREDIT_INITIAL);
+            (self.round.spent, self.began) = (0, now);
+        }
+        self.round.acquire(cost)
+    }
+
+    /// Begins the next round. Returns whether producers still wait.
+    fn next(&mut self, delay: Duration, now: Instant) -> bool {
+        self.round.next(delay);
+        (self.began, self.round.is_running) = (now, !self.round.waiting.is_empty());
+        self.round.is_running
+    }
+}
+
+impl NodeContext {
+    /// Takes credit for bulk work. `None`: the caller may continue at once. Otherwise it waits for the future.
+    pub fn pace(self: &Arc<Self>, cost: usize) -> Option<impl Future<Output = ()> + use<>> {
+        let mut bulk = lock(&self.pacer.0);
+        let admitted = bulk.acquire(cost, Instant::now())?;
+        if !std::mem::replace(&mut bulk.round.is_running, true) {
+            actix_rt::spawn(self.clone().run_bulk_rounds());
+        }
+        Some(async { drop(timeout(WAIT_MAX, admitted).await) })
+    }
+
+    /// Takes credit for one read, like [`Self::pace`]. The barrier starts when half of the credit is left, so no read waits
+    /// on a node that keeps up.
+    pub(super) fn pace_read(self: &Arc<Self>) -> Option<impl Future<Output = ()> + use<>> {
+        let admitted = READ_ROUND.with_borrow_mut(|round| {
+            let admitted = round.acquire(1);
+            if round.is_half_spent() && !std::mem::replace(&mut round.is_running, true) {
+                actix_rt::spawn(self.clone().run_read_rounds());
+            }
+            admitted
+        })?;
+        Some(async { drop(admitted.await) })
+    }
+
+    /// The barrier passes all actor threads, because the reads of one thread cause work on the others.
+    async fn run_read_rounds(self: Arc<Self>) {
+        while READ_ROUND.with_borrow(|round| round.is_running) {
+            let since = Instant::now();
+            join_all(self.executors.iter().map(Executor::turn)).await;
+            READ_ROUND.with_borrow_mut(|round| {
+                round.next(since.elapsed());
+                round.is_running = round.is_half_spent();
+            });
+        }
+    }
+
+    /// Runs rounds until no producer waits.
+    async fn run_bulk_rounds(self: Arc<Self>) {
+        loop {
+            let mut nodes = self.others();
+            while nodes.len() > NODES_MAX {
+                nodes.swap_remove(simulation::random() as usize % nodes.len());
+            }
+            nodes.push(self.me());
+            let delays = join_all(nodes.into_iter().map(|node| self.queueing_delay(node))).await;
+            let delay = delays.into_iter().max().unwrap_or_default();
+            if delay > BULK.delay_target {
+                metrics::counter!("muster_bursts_slowed_total").increment(1);
+            }
+            if !lock(&self.pacer.0).next(delay, Instant::now()) {
+                return;
+            }
+        }
+    }
+
+    /// The time that a barrier to a node spends in queues. The distance to the node does not count.
+    async fn queueing_delay(self: &Arc<Self>, node: u64) -> Duration {
+        let rtt = self.cluster().and_then(|cluster| cluster.rtt(Incarnation(node))).unwrap_or_default();
+        // The additional half covers jitter.
+        let (distance, since) = (rtt * 3 / 2, Instant::now());
+        drop(timeout(distance + DELAY_MAX, self.ask_node(node, BARRIER)).await);
+        since.elapsed().saturating_sub(distance)
+    }
+}
+
+/// Stops the paced reads of this thread.
+#[cfg(test)]
+pub fn stop_reads() {
+    READ_ROUND.with_borrow_mut(|round| (round.credit, round.is_running) = (0, true));
+}
+
+/// The number of sockets that wait for a read on this thread.
+#[cfg(test)]
+pub fn waiting_reads() -> usize {
+    READ_ROUND.with_borrow(|round| round.waiting.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Spends all credit. Returns its amount.
+    fn spend(bulk: &mut BulkRound, now: Instant) -> usize {
+        (0..).take_while(|_| bulk.acquire(1, now).is_none()).count()
+    }
+
+    #[test]
+    fn credit_follows_the_delay_and_expires() {
+        let pacer = Pacer::new(2);
+        let round = &mut *lock(&pacer.0);
+        let now = round.began;
+        assert_eq!(spend(round, now), CREDIT_INITIAL);
+        (0..30).for_each(|_| assert!(!round.next(Duration::ZERO, now)));
+        assert_eq!(spend(round, now), 512);
+        round.next(BULK.delay_target * 4, now);
+        assert_eq!(spend(round, now), 128);
+        round.next(Duration::ZERO, now);
+        assert_eq!(spend(round, now + CREDIT_LIFETIME), 80);
+        round.next(Duration::ZERO, now);
+        assert_eq!(spend(round, now + Duration::from_secs(3_600)), CREDIT_INITIAL);
+    }
+
+    #[test]
+    fn each_round_admits_the_next_producer_whatever_its_cost() {
+        let pacer = Pacer::new(1);
+        let round = &mut *lock(&pacer.0);
+        let now = round.began;
+        spend(round, now);
+        let mut producers = [1_000, 1, 1].map(|cost| round.acquire(cost, now + WAIT_MAX).unwrap());
+        for next in 0..3 {
+            assert_eq!(round.next(DELAY_MAX, now), next < 2);
+            let admitted: Vec<_> = (0..3).filter(|at| producers[*at].try_recv().is_ok()).collect();
+            assert_eq!(admitted, [next]);
+        }
+    }
+
+    /// Sockets that always have data.
+    struct Readers(Round, Vec<Option<oneshot::Receiver<()>>>);
+
+    impl Readers {
+        fn new(count: usize) -> Self {
+            Self(Round::new(READS, READS.credit_max), (0..count).map(|_| None).collect())
+        }
+
+        /// The sockets that read in each round, for rounds with these delays.
+        fn read(&mut self, delays_ms: &[u64]) -> Vec<Vec<usize>> {
+            let Self(round, sockets) = self;
+            let all = 0..sockets.len();
+            let one_round = |delay: &u64| {
+                let reads = |at: &usize| {
+                    sockets[*at] = match sockets[*at].take() {
+                        Some(mut admitted) => admitted.try_recv().is_err().then_some(admitted),
+                        None => round.acquire(1),
+                    };
+                    sockets[*at].is_none()
+                };
+                let read = all.clone().filter(reads).collect();
+                round.next(Duration::from_millis(*delay));
+                read
+            };
+            delays_ms.iter().map(one_round).collect()
+        }
+
+        fn counts(&mut self, delays_ms: &[u64]) -> Vec<usize> {
+            self.read(delays_ms).iter().map(Vec::len).collect()
+        }
+    }
+
+    #[test]
+    fn the_number_of_reads_follows_the_delay() {
+        assert_eq!(Readers::new(1000).counts(&[1; 20]), [1000; 20]);
+        let mut readers = Readers::new(5000);
+        assert_eq!(readers.counts(&[100; 5]), [1024, 512, 256, 128, 64]);
+        assert_eq!(readers.counts(&[5000; 3]), [32, 8, 8]);
+        assert_eq!(readers.counts(&[10; 9]), [8, 16, 32, 64, 128, 256, 512, 1024, 1024]);
+    }
+
+    #[test]
+    fn waiting_sockets_are_read_first_and_in_order() {
+        let expected = [0..1024, 1024..1034, 1034..1054].map(Vec::from_iter);
+        assert_eq!(Readers::new(2000).read(&[5000, 50, 50]), expected);
+    }
+
+    #[test]
+    fn closed_sockets_do_not_take_reads_from_others() {
+        let mut readers = Readers::new(1100);
+        readers.read(&[5000]);
+        readers.1.truncate(1024);
+        assert_eq!(readers.counts(&[10; 12]).last(), Some(&1024));
+    }
+}

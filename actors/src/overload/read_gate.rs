@@ -1,0 +1,250 @@
+//! Decides whether a socket takes more input, and counts each wait by its reason. Input that waits stays in the kernel, so
+//! TCP slows down the sender.
+
+use std::pin::Pin;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use metrics::{Counter, counter};
+use muster_proto::token_bucket::{Rate, TokenBucket};
+
+use crate::context::NodeContext;
+
+/// Why a socket takes no input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WaitReason {
+    /// The server works on the login of the peer.
+    Login,
+    /// The client has exceeded its [`ReadRate`].
+    ConnectionRateLimit,
+    /// The account or the remote domain has exceeded a rate limit.
+    AccountRateLimit,
+    /// The session has not handled earlier stanzas yet.
+    SessionBacklog,
+    /// The peer does not read its output.
+    SlowReader,
+    /// The client sends a burst, and the pacer has no credit for bulk work.
+    Burst,
+    /// The pacer has no credit for reads.
+    NodeOverload,
+}
+
+/// The labels of the metric, in the order of [`WaitReason`].
+const LABELS: [&str; 7] = [
+    "login",
+    "connection_rate_limit",
+    "account_rate_limit",
+    "session_backlog",
+    "slow_reader",
+    "burst",
+    "node_overload",
+];
+
+/// The state of a socket that wants to take input.
+#[derive(Clone, Copy, Default)]
+pub struct SocketStatus {
+    /// The input is the next batch of an earlier read. It waits only for the session and for bulk credit.
+    pub has_unparsed: bool,
+    /// See [`WaitReason::Login`].
+    pub awaits_login: bool,
+    /// See [`WaitReason::SessionBacklog`].
+    pub is_window_full: bool,
+    /// See [`WaitReason::SlowReader`].
+    pub is_output_full: bool,
+    /// The socket has a session, and the kernel has data for it. So logins and resumptions need no credit.
+    pub needs_read_credit: bool,
+}
+
+/// The state of a socket at the pacer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Credit {
+    /// The next input is no part of a burst, or has its credit for bulk work.
+    #[default]
+    Free,
+    /// The next input is part of a burst.
+    NeedsBulk,
+    AwaitsBulk,
+    AwaitsRead,
+    /// The pacer has admitted the next read.
+    HasRead,
+}
+
+/// The overload state of one socket. It takes three bytes.
+#[derive(Default)]
+pub struct ReadGate {
+    credit: Credit,
+    pause: Option<WaitReason>,
+    /// The result of the last check.
+    last: Option<WaitReason>,
+}
+
+impl ReadGate {
+    /// Returns why the socket must wait. `None`: it may take one read or one batch.
+    ///
+    /// When a wait for the pacer begins, `spawn` gets a future. The socket calls [`Self::admit`] after that future.
+    pub fn check(
+        &mut self,
+        socket: SocketStatus,
+        context: &Arc<NodeContext>,
+        spawn: impl FnOnce(Pin<Box<dyn Future<Output = ()>>>),
+    ) -> Option<WaitReason> {
+        let reads = !socket.has_unparsed;
+        let reason = match () {
+            () if reads && self.pause.is_some() => self.pause,
+            () if reads && socket.awaits_login => Some(WaitReason::Login),
+            () if socket.is_window_full => Some(WaitReason::SessionBacklog),
+            () if reads && socket.is_output_full => Some(WaitReason::SlowReader),
+            () => self.take_credit(reads && socket.needs_read_credit, context, spawn),
+        };
+        if let Some(reason) = reason.filter(|_| reason != self.last) {
+            static WAITS: LazyLock<[Counter; LABELS.len()]> =
+                LazyLock::new(|| LABELS.map(|label| counter!("muster_read_waits_total", "reason" => label)));
+            WAITS[reason as usize].increment(1);
+        }
+        self.last = reason;
+        reason
+    }
+
+    fn take_credit(
+        &mut self,
+        needs_read_credit: bool,
+        context: &Arc<NodeContext>,
+        spawn: impl FnOnce(Pin<Box<dyn Future<Output = ()>>>),
+    ) -> Option<WaitReason> {
+        match self.credit {
+            Credit::AwaitsBulk => return Some(WaitReason::Burst),
+            Credit::AwaitsRead => return Some(WaitReason::NodeOverload),
+            Credit::HasRead | Credit::Free => {}
+            Credit::NeedsBulk => {
+                if let Some(admitted) = context.pace(1) {
+                    self.credit = Credit::AwaitsBulk;
+                    spawn(Box::pin(admitted));
+                    return Some(WaitReason::Burst);
+                }
+            }
+        }
+        let has_read_credit = std::mem::take(&mut self.credit) == Credit::HasRead;
+        let admitted = (needs_read_credit && !has_read_credit).then(|| context.pace_read())??;
+        self.credit = Credit::AwaitsRead;
+        spawn(Box::pin(admitted));
+        Some(WaitReason::NodeOverload)
+    }
+
+    /// Ends a wait for the pacer.
+    pub fn admit(&mut self) {
+        self.credit = if self.credit == Credit::AwaitsRead { Credit::HasRead } else { Credit::Free };
+    }
+
+    /// Makes the next input cost credit for bulk work.
+    pub fn note_burst(&mut self) {
+        self.credit = Credit::NeedsBulk;
+    }
+
+    /// Stops reads until [`Self::resume`]. Returns false if they are stopped already.
+    pub fn pause(&mut self, reason: WaitReason) -> bool {
+        let is_new = self.pause.is_none();
+        self.pause.get_or_insert(reason);
+        is_new
+    }
+
+    /// Ends a pause.
+    pub fn resume(&mut self) {
+        self.pause = None;
+    }
+
+    /// Whether the socket waits for the end of a pause or for the pacer.
+    pub fn is_closed(&self) -> bool {
+        self.pause.is_some() || matches!(self.credit, Credit::AwaitsBulk | Credit::AwaitsRead)
+    }
+}
+
+/// 1 MiB in a second, and twice as much at once.
+const READ_RATE: Rate = Rate { tokens: 2 * 1024 * 1024, period: Duration::from_secs(2) };
+/// The cost of a byte before login.
+const UNAUTHENTICATED_FACTOR: u64 = 16;
+/// The cost of an element that is no stanza, in bytes. The session has to handle it.
+const ELEMENT_BYTES: u64 = 256;
+
+/// Limits the input of a client that its account does not pay for: spaces, acknowledgements, incomplete stanzas, and everything
+/// before login.
+#[derive(Default)]
+pub struct ReadRate(TokenBucket);
+
+impl ReadRate {
+    /// Charges bytes that were read. Returns the time for which the socket must pause.
+    pub fn read(&mut self, bytes: usize, has_session: bool, now: Duration) -> Duration {
+        self.0.charge(bytes as u64 * if has_session { 1 } else { UNAUTHENTICATED_FACTOR }, &READ_RATE, now);
+        self.0.wait(0, &READ_RATE, now)
+    }
+
+    /// Refunds the bytes of a complete stanza, because its account pays for it.
+    pub fn stanza(&mut self, bytes: usize) {
+        self.0.refund(bytes as u64, &READ_RATE);
+    }
+
+    /// Charges an element that is no stanza.
+    pub fn element(&mut self, now: Duration) {
+        self.0.charge(ELEMENT_BYTES, &READ_RATE, now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::feature::Features;
+    use muster_proto::options::Limits;
+
+    use super::*;
+    use crate::overload::pacer::stop_reads;
+    use crate::testing;
+
+    #[actix::test]
+    async fn the_gate_names_the_reason_of_each_wait() {
+        let context = testing::context(Features::new(vec![]), Limits::default()).await;
+        let check = |gate: &mut ReadGate, socket| gate.check(socket, &context, drop);
+        let (gate, idle) = (&mut ReadGate::default(), SocketStatus::default());
+        let batch = SocketStatus { has_unparsed: true, is_output_full: true, ..idle };
+        for (socket, reason) in [
+            (SocketStatus { awaits_login: true, ..idle }, WaitReason::Login),
+            (SocketStatus { is_output_full: true, ..idle }, WaitReason::SlowReader),
+            (SocketStatus { is_window_full: true, ..batch }, WaitReason::SessionBacklog),
+        ] {
+            assert_eq!(check(gate, socket), Some(reason));
+        }
+        assert!(gate.pause(WaitReason::AccountRateLimit) && !gate.pause(WaitReason::ConnectionRateLimit));
+        assert_eq!([check(gate, idle), check(gate, batch)], [Some(WaitReason::AccountRateLimit), None]);
+        gate.resume();
+
+        // No barrier runs, because this test does not yield. Credit does not expire while a producer waits.
+        while context.pace(1).is_none() {}
+        let session = SocketStatus { needs_read_credit: true, ..idle };
+        assert_eq!(check(gate, session), None, "an ordinary read does not wait for bulk credit");
+        gate.note_burst();
+        assert_eq!(check(gate, batch), Some(WaitReason::Burst));
+        gate.admit();
+        stop_reads();
+        assert_eq!(check(gate, idle), None, "a login does not wait for read credit");
+        assert_eq!(check(gate, session), Some(WaitReason::NodeOverload));
+        gate.admit();
+        assert_eq!([check(gate, session), check(gate, session)], [None, Some(WaitReason::NodeOverload)]);
+    }
+
+    #[test]
+    fn input_without_stanzas_is_read_slowly_and_more_slowly_before_login() {
+        let start = Duration::from_secs(1_000);
+        for (has_session, seconds) in [(true, 8), (false, 158)] {
+            let (mut rate, mut now) = (ReadRate::default(), start);
+            for _ in 0..640 {
+                now += rate.read(16 * 1024, has_session, now);
+            }
+            assert_eq!(now - start, Duration::from_secs(seconds), "for 10 MiB");
+        }
+        let mut rate = ReadRate::default();
+        for _ in 0..100 {
+            assert_eq!(rate.read(250_000, true, start), Duration::ZERO, "stanzas do not count");
+            rate.stanza(250_000);
+        }
+        (0..8_000).for_each(|_| rate.element(start));
+        assert_eq!(rate.read(0, true, start), Duration::ZERO);
+        assert!(rate.read(64_000, true, start) > Duration::ZERO);
+    }
+}
