@@ -101,3 +101,20 @@ pub fn configure(owner: &Player, room: &str, fields: &[(&str, &str)]) {
     assert_eq!(answer.attr("type"), Some("result"), "the room can be configured: {answer:?}");
     owner.forgets();
 }
+
+/// Sends a chat message, and waits until the receiver has it.
+pub fn chat(from: &Player, to: &Player, body: &str) -> Element {
+    let address = |player: &Player| player.jid().expect("the player is bound");
+    from.says(&format!("<message to='{}' type='chat'><body>{body}</body></message>", address(to)));
+    to.hears(&format!("<message from='{}' type='chat'><body>{body}</body></message>", address(from)))
+}
+
+/// A submitted data form (XEP-0004) with one value for each field.
+pub fn form(form_type: &str, fields: &[(&str, &str)]) -> String {
+    let fields: String = [("FORM_TYPE", form_type)]
+        .iter()
+        .chain(fields)
+        .map(|(name, value)| format!("<field var='{name}'><value>{value}</value></field>"))
+        .collect();
+    format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>")
+}

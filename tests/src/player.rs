@@ -38,7 +38,8 @@ impl Player {
         }))
     }
 
-    pub(crate) fn bound(&self, jid: &str) {
+    /// Records the full JID of a player that has bound or resumed a session by its own steps.
+    pub fn bound(&self, jid: &str) {
         let jid = Jid::new(jid).expect("the server binds valid JIDs");
         let node = jid.node().map_or("", |node| node.as_str());
         let resource = jid.resource().map_or("", |resource| resource.as_str());
@@ -136,6 +137,17 @@ impl Player {
     /// and [`Player::reaches`].
     pub fn hears_nothing_more(&self) {
         self.settles();
+        self.assert_nothing_arrived();
+    }
+
+    /// Asserts that the player's account has sent it nothing else so far. Other players send no fences, so this also
+    /// works if the account blocks them.
+    pub fn hears_nothing_so_far(&self) {
+        self.reaches(&self.account());
+        self.assert_nothing_arrived();
+    }
+
+    fn assert_nothing_arrived(&self) {
         let more = self.0.heard.borrow().front().cloned();
         if let Some(more) = more {
             self.fails("nothing more", &describe(Some(&more)));

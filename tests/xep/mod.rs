@@ -1,12 +1,18 @@
 //! Extensions, one file each.
 
 mod admin;
+mod archive;
+mod blocking;
 mod caps;
 mod carbons;
 mod disco;
 mod info;
+mod pep;
 mod private;
+mod pubsub;
+mod push;
 mod register;
 mod rooms;
+mod sasl2;
 mod stream_management;
 mod vcard;
