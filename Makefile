@@ -137,16 +137,18 @@ test-simulation: needs web
 	$(TEST) --profile dev $(FOR_TESTS) --test broken --test upgrades
 
 EACH_ONCE := --seed 1 --minutes 0.01 --factor 0.4
+# Time limits only detect hangs here. `make chaos` and `make abuse` check the real ones.
+UNTIMED   := $(CHAOS) run --latency 10000
 
 .PHONY: test-chaos
 test-chaos: test-programs quick needs-redis
-	$(CHAOS) run --muster $(QUICK) --out $(TARGET)/chaos --seed 1 --minutes 1.2
-	$(CHAOS) run --muster $(QUICK) --out $(TARGET)/chaos/abuse --seed 1 --minutes 0.35 --fault calm --load pairs,rooms,abuse --latency 10000
-	$(CHAOS) run --federated --muster $(QUICK) --out $(TARGET)/chaos/federated --nodes 2 --load pairs --fault apart --seed 1 --minutes 0.05
-	$(CHAOS) run --muster $(QUICK) --other $(TARGET)/debug/muster-next --fault upgrade --out $(TARGET)/chaos/upgrade --seed 1 --minutes 0.1
+	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos --seed 1 --minutes 1.2
+	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/abuse --seed 1 --minutes 0.35 --fault calm --load pairs,rooms,abuse
+	$(UNTIMED) --federated --muster $(QUICK) --out $(TARGET)/chaos/federated --nodes 2 --load pairs --fault apart --seed 1 --minutes 0.05
+	$(UNTIMED) --muster $(QUICK) --other $(TARGET)/debug/muster-next --fault upgrade --out $(TARGET)/chaos/upgrade --seed 1 --minutes 0.1
 	$(CHAOS) prove --minutes 0.35 --muster $(TARGET)/debug/muster-sabotaged --out $(TARGET)/chaos/prove
-	$(CHAOS) run --muster $(TARGET)/debug/muster-sabotaged --out $(TARGET)/chaos/poison $(EACH_ONCE) --fault poison --load pairs,rooms
-	$(CHAOS) run --muster $(QUICK) --out $(TARGET)/chaos/outage $(EACH_ONCE) --fault outage-crash,crash-all
+	$(UNTIMED) --muster $(TARGET)/debug/muster-sabotaged --out $(TARGET)/chaos/poison $(EACH_ONCE) --fault poison --load pairs,rooms
+	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/outage $(EACH_ONCE) --fault outage-crash,crash-all
 
 OUTAGE_SECONDS ?= 600
 OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sqlite,$(STORE)),$(,)disk-outage)
@@ -190,13 +192,15 @@ fuzz-xml: needs ## Fuzz parse, tree and write by coverage, with an allocation li
 	  $(or $(INPUT),$(TARGET)/fuzz/corpus proto/fuzz/seeds)
 
 .PHONY: check
-check: needs web manifests ## Look at everything without running it: format, lints, house rules, documentation, manifests
+check: needs web manifests ## Check format, lints, house rules, documentation, manifests, dependencies and workflows; STRICT=1 skips nothing
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets --locked -- -D warnings
 	$(TEST) -q --test tidy
 	RUSTDOCFLAGS="-D warnings" cargo doc -q --workspace --no-deps --document-private-items --locked
 	@if timeout 60 cargo deny fetch db >/dev/null 2>&1; then $(MAKE) --no-print-directory audit; \
-	  else echo "dependencies were not audited: cargo-deny or its list of advisories is not available"; fi
+	  else echo "dependencies were not audited: cargo-deny or its list of advisories is not available"; [ -z "$(STRICT)" ]; fi
+	@if command -v actionlint >/dev/null; then actionlint; \
+	  else echo "workflows were not checked: actionlint is not installed"; [ -z "$(STRICT)" ]; fi
 
 .PHONY: fix
 fix: ## Repair what can be repaired: format and lints

@@ -54,7 +54,8 @@ struct Run {
     /// The amount of load: 1 is for a machine of two cores
     #[arg(long, default_value_t = 1.0)]
     factor: f64,
-    /// Milliseconds within which 99 of 100 messages arrive while nothing but hostile clients troubles the cluster
+    /// Milliseconds within which 99 of 100 messages arrive while nothing but hostile clients troubles the cluster. Also
+    /// raises the shorter time limits of other invariants, for busy machines
     #[arg(long, default_value_t = trial::latency_ms_max())]
     latency: u64,
     /// Start a second cluster of as many nodes, whose users write to those of the first. Faults happen in both

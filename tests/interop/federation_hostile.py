@@ -57,7 +57,10 @@ async def scene(ours, port, theirs, their_port, ports):
     admin.send_message(nurse.bare, "Nurse?", mtype="chat")
     await nurse.hears("Nurse?")
     took = time.monotonic() - begin
-    assert took < 10, f"others waited {took:.1f} s"
+    early = [admin.inbox.get_nowait() for _ in range(admin.inbox.qsize())]
+    assert all(message["from"].domain != "slow.example" for message in early), "the message waited for the slow server"
+    for message in early:
+        admin.inbox.put_nowait(message)
     # Half a minute later the others come, too; that is tested elsewhere.
     told = set()
     while len(told) < SILENT // 2 or "endless.example" not in told:

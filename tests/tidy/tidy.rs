@@ -49,6 +49,58 @@ fn no_file_is_long() {
     assert_none(sources().into_iter().filter_map(long).collect());
 }
 
+/// Words that documents must not use, each with the word that operators search for.
+const RETIRED_WORDS: [(&str, &str); 11] = [
+    ("authority authorities", "certificate authority"),
+    ("away", "unavailable, or offline"),
+    ("folder folders subfolder", "directory"),
+    ("log-in log-ins", "login"),
+    ("mistake mistakes", "error"),
+    ("newcomer newcomers", "new user"),
+    ("people person persons", "user"),
+    ("question questions", "query, or request"),
+    ("web-hook web-hooks", "webhook"),
+    ("anew", "again"),
+    ("for-good", "permanently"),
+];
+
+/// The standard words for the retired words of a Markdown text. Code is exempt.
+fn retired_words(markdown: &str) -> Vec<String> {
+    let prose = markdown.split('`').step_by(2).collect::<Vec<_>>().join(" ").to_lowercase();
+    let words: Vec<_> = prose
+        .split(|char: char| !char.is_alphabetic() && char != '-')
+        .filter(|word| !word.is_empty())
+        .collect();
+    let mut found = Vec::new();
+    for (at, word) in words.iter().enumerate() {
+        let before = if at == 0 { "" } else { words[at - 1] };
+        let pair = format!("{before}-{word}");
+        // "log in" is a verb, and a certificate authority is the standard term.
+        let is_retired =
+            |old: &str| old == *word && before != "certificate" || old == pair && before != "log";
+        let retired = RETIRED_WORDS.iter().filter(|(old, _)| old.split(' ').any(is_retired));
+        found.extend(retired.map(|(_, new)| format!("\"{before} {word}\": write {new}")));
+    }
+    found
+}
+
+#[test]
+fn documents_use_standard_words() {
+    assert_eq!(retired_words("People log in. A log-in needs a web\nhook and an authority.").len(), 4);
+    assert!(retired_words("A certificate\nauthority, `folder` and\n```\naway\n```").is_empty());
+    let mut errors = Vec::new();
+    for directory in [root(), root().join("docs")] {
+        for path in std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+            if path.extension().is_some_and(|extension| extension == "md") && !path.ends_with("CHANGELOG.md")
+            {
+                let found = retired_words(&std::fs::read_to_string(&path).unwrap());
+                errors.extend(found.iter().map(|advice| format!("{}: {advice}", path.display())));
+            }
+        }
+    }
+    assert_none(errors);
+}
+
 #[test]
 fn no_function_is_long() {
     let mut faults = Vec::new();
@@ -78,6 +130,17 @@ fn begins_function(line: &str) -> bool {
             || *word == "crate)"
     });
     words.next() == Some("fn")
+}
+
+#[test]
+fn the_workflow_has_a_job_for_each_part_of_make_test() {
+    let read = |path| std::fs::read_to_string(root().join(path)).unwrap();
+    let (makefile, workflow) = (read("Makefile"), read(".github/workflows/ci.yml"));
+    let line = |start: &str| makefile.lines().find_map(|line| line.strip_prefix(start)).unwrap();
+    let parts = line("\t@tests/run needs-all").replace("test-clients", line("test-clients:"));
+    let missing =
+        parts.split([' ', '+']).filter(|part| !part.starts_with("needs") && !workflow.contains(part));
+    assert_none(missing.map(|part| format!("ci.yml has no job for `make {part}`")).collect());
 }
 
 #[test]

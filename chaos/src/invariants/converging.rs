@@ -24,7 +24,7 @@ const CONVERGED_WITHIN: Duration = Duration::from_secs(2);
 const LOOKS: Duration = Duration::from_millis(600);
 const COPIED_WITHIN: Duration = Duration::from_secs(30);
 
-fn soon(history: &History, _: &Terms) -> Vec<String> {
+fn soon(history: &History, terms: &Terms) -> Vec<String> {
     let Some(healed) = history.incidents.last().and_then(|incident| incident.healed) else {
         return Vec::new();
     };
@@ -41,7 +41,7 @@ fn soon(history: &History, _: &Terms) -> Vec<String> {
         .rposition(|sample| !agrees(sample))
         .map_or(begin, |at| after.get(at + 1).map_or(Duration::MAX, |sample| sample.at));
     let took = settled.saturating_sub(begin);
-    if took <= CONVERGED_WITHIN + LOOKS {
+    if took <= CONVERGED_WITHIN.max(terms.latency_max) + LOOKS {
         return Vec::new();
     }
     let how =

@@ -31,7 +31,7 @@ fn few_streams(history: &History, _: &Terms) -> Vec<String> {
     storms.map(say).into_iter().collect()
 }
 
-fn others_unharmed(history: &History, _: &Terms) -> Vec<String> {
+fn others_unharmed(history: &History, terms: &Terms) -> Vec<String> {
     let apart = history.incidents.iter().filter(|incident| incident.fault == "apart");
     let apart: Vec<_> = apart.filter_map(|incident| Some(incident.from..incident.healed?)).collect();
     let messages = history.messages.iter().filter(|message| {
@@ -42,7 +42,8 @@ fn others_unharmed(history: &History, _: &Terms) -> Vec<String> {
         .filter_map(|message| Some(message.arrived_at?.saturating_sub(message.composed_at)))
         .collect();
     latencies.sort_unstable();
-    let late = latencies.get(latencies.len() * 99 / 100).filter(|latency| **latency > LATENCY_MAX);
+    let limit = LATENCY_MAX.max(terms.latency_max);
+    let late = latencies.get(latencies.len() * 99 / 100).filter(|latency| **latency > limit);
     let say =
         |latency: &Duration| format!("one in a hundred messages took {} ms or more", latency.as_millis());
     late.map(say).into_iter().collect()

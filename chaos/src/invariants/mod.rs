@@ -34,6 +34,7 @@ pub struct Terms {
     /// No two faults overlapped. The promises hold for single faults.
     pub single: bool,
     /// 99 of 100 messages of ordinary users take no longer while nothing but hostile clients troubles the cluster.
+    /// Invariants with a shorter time limit use this one instead.
     pub latency_max: Duration,
 }
 

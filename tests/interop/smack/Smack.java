@@ -22,7 +22,7 @@ import org.igniterealtime.smack.inttest.TestResult;
 import org.jivesoftware.smackx.omemo.signal.SignalOmemoService;
 
 class Smack {
-    /** Some tests take a late presence of the test before for their own. A surprising result must come so many times. */
+    /** The number of tries for the tests in repeated.txt. All other tests get one. */
     private static final int TRIES = 3;
     private static final String PASSED = "passed";
 
@@ -36,10 +36,13 @@ class Smack {
         Security.addProvider(new BouncyCastleProvider());
         SignalOmemoService.acknowledgeLicense();
         SignalOmemoService.setup();
+        var repeated = read(list.resolveSibling("repeated.txt")).keySet();
         var results = run(List.of());
         for (int tried = 1; tried < TRIES; tried++) {
-            var surprising = results.keySet().stream().filter(name -> isSurprising(name, results, expected)).toList();
+            var surprising = results.keySet().stream().filter(name -> isSurprising(name, results, expected))
+                    .filter(name -> repeated.stream().anyMatch(name::startsWith)).toList();
             if (!surprising.isEmpty()) {
+                surprising.forEach(name -> System.out.println("repeating " + name + ": " + results.get(name)));
                 results.putAll(run(surprising));
             }
         }
