@@ -168,7 +168,9 @@ impl Machines {
                 self.feed(number, Input::Tokens(found.map(read_tokens)));
             }
             Effect::SaveTokens { account, client, tokens } => {
-                let writes = tokens::writes(account.as_str(), client, tokens, &[], self.world.now);
+                let stored = self.world.store.ask(&Query::Map(tokens::key(account.as_str())));
+                let stored = if let Ok(Reply::Map(stored)) = stored { stored } else { vec![] };
+                let writes = tokens::writes(account.as_str(), client, tokens, &stored, self.world.now);
                 let saved = self.world.store.write(&writes).map(drop);
                 self.feed(number, Input::TokensSaved(saved));
             }
