@@ -146,7 +146,11 @@ impl RateLimits {
         if !is_limited {
             return Some((Admission { address, permit: None }, Duration::ZERO));
         }
-        let (now, mut all) = (clock::now(), lock(&self.connects));
+        self.admit_at(address, clock::now())
+    }
+
+    fn admit_at(&self, address: IpAddr, now: Duration) -> Option<(Admission, Duration)> {
+        let mut all = lock(&self.connects);
         // The map grows only if its entries are still needed.
         if all.len() == all.capacity() {
             all.retain(|_, connects| !connects.accepted.is_full(now) || !connects.logged.is_full(now));
@@ -323,7 +327,7 @@ mod tests {
     fn only_addresses_above_their_rate_are_delayed() {
         let limits =
             RateLimits::new(Limits { connections_per_address_per_second_max: 10, ..Limits::default() }, 1);
-        let waits: Vec<_> = (0..40).map(|_| limits.admit(HOME, true).unwrap().1).collect();
+        let waits: Vec<_> = (0..40).map(|_| limits.admit_at(HOME, NOW).unwrap().1).collect();
         assert!(waits[..20].iter().all(Duration::is_zero));
         // Closing connections does not help: these were all closed at once.
         assert!(waits[39] > Duration::from_secs(1) && waits[39] <= Duration::from_secs(2), "{:?}", waits[39]);
