@@ -93,9 +93,7 @@ impl Socket {
             ToSocket::Repeat(next) => self.repeat(next, ctx),
             ToSocket::AskAgain(holder) => self.ask_again(holder, ctx),
             ToSocket::ReportWritten(id) => self.report_written(id, ctx),
-            ToSocket::SlowDown(millis) => {
-                self.pause(WaitReason::AccountRateLimit, Duration::from_millis(millis.into()), ctx)
-            }
+            ToSocket::SlowDown(millis) => self.slow_down(millis, ctx),
             #[cfg(feature = "next-version")]
             ToSocket::Steps(_) => {}
             // Said again by the next owner.
@@ -142,6 +140,11 @@ impl Socket {
             }
             ToSocket::Interrupt(error) => self.end(error, ctx),
         }
+    }
+
+    /// Pauses the reads. If the account still exceeds its rate limit afterwards, the session asks for another pause.
+    fn slow_down(&mut self, millis: u32, ctx: &mut Context<Self>) {
+        self.pause(WaitReason::AccountRateLimit, Duration::from_millis(millis.into()), ctx);
     }
 
     /// The session continues on this connection.
