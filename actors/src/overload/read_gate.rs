@@ -190,7 +190,7 @@ impl ReadRate {
 
 #[cfg(test)]
 mod tests {
-    use muster_proto::feature::Features;
+    use muster_proto::hooks::Features;
     use muster_proto::options::Limits;
 
     use super::*;
