@@ -241,6 +241,42 @@ fn a_bosh_session_ends_with_a_wrong_request_id() {
 }
 
 #[test]
+fn a_bosh_session_carries_a_conversation_and_ends_with_a_stream_error() {
+    let folder = tempfile::tempdir().unwrap();
+    let (running, clear, _) = node(folder.path());
+    let opened = post(clear, "to='capulet.lit' rid='1' wait='10'>");
+    assert!(opened.contains("ANONYMOUS") && !opened.contains("<open"), "{opened}");
+    let sid = opened.split_once("sid='").and_then(|(_, rest)| rest.split_once('\'')).unwrap().0;
+    let mut rid = 1;
+    // Sends a request, and polls until the answers contain the expected text.
+    let mut exchange = |mut request: &str, expected: &str| {
+        let mut answers = String::new();
+        while !answers.contains(expected) {
+            assert!(rid < 12, "{expected} should have come, but: {answers}");
+            rid += 1;
+            answers += &post(clear, &format!("sid='{sid}' rid='{rid}'{request}"));
+            request = ">";
+        }
+        assert!(!answers.contains('\0'), "{answers}");
+        answers
+    };
+    exchange("><auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='ANONYMOUS'>=</auth>", "<success");
+    exchange(" xmlns:xmpp='urn:xmpp:xbosh' xmpp:restart='true'>", "<bind");
+    let bind =
+        "><iq xmlns='jabber:client' type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>";
+    let bound = exchange(bind, "</jid>");
+    let jid = bound.split_once("<jid>").and_then(|(_, rest)| rest.split_once('<')).unwrap().0;
+    // The first message is larger than the pipe between the session and its stream.
+    let long = "a".repeat(40_000);
+    let message = |body| format!("<message xmlns='jabber:client' to='{jid}'><body>{body}</body></message>");
+    let received = exchange(&format!(">{}{}", message(long.as_str()), message("last")), "last");
+    assert!(received.contains(&format!("<body>{long}</body>")));
+    let ended = exchange("><unknown xmlns='urn:example'/>", "<stream:error");
+    assert!(ended.contains("type='terminate' condition='remote-stream-error'"), "{ended}");
+    running.stop().unwrap();
+}
+
+#[test]
 fn a_body_without_end_ends_the_connection() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, _) = node(folder.path());

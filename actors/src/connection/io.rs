@@ -32,6 +32,8 @@ pub enum Wire {
     Tls(Box<SslStream<TcpStream>>),
     /// A connection of a simulation.
     Simulated(Box<dyn Pipe>),
+    /// A pipe to a BOSH session in this process. It carries whole elements.
+    Bosh(Box<dyn Pipe>),
 }
 
 impl From<std::net::TcpStream> for Wire {
@@ -48,8 +50,8 @@ pub enum Io {
     Clear(TcpStream),
     /// TLS over TCP, during or after its handshake.
     Tls(Box<SslStream<TcpStream>>),
-    /// A connection of a simulation.
-    Simulated(Box<dyn Pipe>),
+    /// A connection within this process: of a simulation, or to a BOSH session.
+    Pipe(Box<dyn Pipe>),
     /// The connection is being replaced.
     Taken,
 }
@@ -75,7 +77,7 @@ impl Io {
                 *stream.get_mut() = TcpStream::from_std(tcp.into())?;
                 Self::Tls(stream)
             }
-            Wire::Simulated(pipe) => Self::Simulated(pipe),
+            Wire::Simulated(pipe) | Wire::Bosh(pipe) => Self::Pipe(pipe),
         };
         Ok(())
     }
@@ -117,14 +119,14 @@ impl Io {
         match self {
             Self::Clear(tcp) => tcp.poll_read_ready(cx).is_ready(),
             Self::Tls(stream) => stream.get_ref().poll_read_ready(cx).is_ready(),
-            Self::New(_) | Self::Simulated(_) | Self::Taken => false,
+            Self::New(_) | Self::Pipe(_) | Self::Taken => false,
         }
     }
 
     /// Whether the client has closed its side. Earlier data may still be unread.
     pub fn is_closed_there(&self) -> bool {
         match self {
-            Self::Simulated(pipe) => pipe.is_closed_there(),
+            Self::Pipe(pipe) => pipe.is_closed_there(),
             _ => self.tcp().is_some_and(is_read_closed),
         }
     }
@@ -133,7 +135,7 @@ impl Io {
     pub fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), openssl::ssl::Error>> {
         match self {
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_do_handshake(cx),
-            Self::New(_) | Self::Clear(_) | Self::Simulated(_) | Self::Taken => Poll::Ready(Ok(())),
+            Self::New(_) | Self::Clear(_) | Self::Pipe(_) | Self::Taken => Poll::Ready(Ok(())),
         }
     }
 
@@ -141,7 +143,7 @@ impl Io {
     pub fn ssl(&self) -> Option<&SslRef> {
         match self {
             Self::Tls(stream) => Some(stream.ssl()),
-            Self::New(_) | Self::Clear(_) | Self::Simulated(_) | Self::Taken => None,
+            Self::New(_) | Self::Clear(_) | Self::Pipe(_) | Self::Taken => None,
         }
     }
 
@@ -152,7 +154,7 @@ impl Io {
             ready!(match self {
                 Self::Clear(tcp) => Pin::new(tcp).poll_read(cx, &mut buffer),
                 Self::Tls(stream) => Pin::new(stream.as_mut()).poll_read(cx, &mut buffer),
-                Self::Simulated(pipe) => Pin::new(pipe).poll_read(cx, &mut buffer),
+                Self::Pipe(pipe) => Pin::new(pipe).poll_read(cx, &mut buffer),
                 Self::New(_) | Self::Taken => Poll::Ready(Ok(())),
             })?;
             if !buffer.filled().is_empty() {
@@ -166,7 +168,7 @@ impl Io {
         match self {
             Self::Clear(tcp) => Pin::new(tcp).poll_write(cx, bytes),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
-            Self::Simulated(pipe) => Pin::new(pipe).poll_write(cx, bytes),
+            Self::Pipe(pipe) => Pin::new(pipe).poll_write(cx, bytes),
             Self::New(_) | Self::Taken => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     }
@@ -175,7 +177,7 @@ impl Io {
         match self {
             Self::Clear(tcp) => Some(tcp),
             Self::Tls(stream) => Some(stream.get_ref()),
-            Self::New(_) | Self::Simulated(_) | Self::Taken => None,
+            Self::New(_) | Self::Pipe(_) | Self::Taken => None,
         }
     }
 
@@ -193,7 +195,7 @@ impl Io {
         match self {
             Self::Clear(tcp) => Pin::new(tcp).poll_shutdown(cx),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_shutdown(cx),
-            Self::Simulated(pipe) => Pin::new(pipe).poll_shutdown(cx),
+            Self::Pipe(pipe) => Pin::new(pipe).poll_shutdown(cx),
             Self::New(_) | Self::Taken => Poll::Ready(Ok(())),
         }
     }

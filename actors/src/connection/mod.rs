@@ -129,8 +129,9 @@ impl Socket {
             // Replaced when TLS stands.
             ListenerTls::Direct | ListenerTls::None | ListenerTls::WebSocket => Channel::Plain,
         };
-        let framing = match connection.listener.tls {
-            ListenerTls::WebSocket => Framing::WebSocket,
+        let framing = match (&connection.wire, connection.listener.tls) {
+            (Wire::Bosh(_), _) => Framing::Elements,
+            (_, ListenerTls::WebSocket) => Framing::WebSocket,
             _ => Framing::Document,
         };
         Self {

@@ -95,6 +95,10 @@ impl Stream {
         if self.profile == Profile::Server {
             return Ok(self.server_idle(state, out));
         }
+        // A BOSH session notices by itself that its client is gone (XEP-0124 §10).
+        if self.framing() == Framing::Elements {
+            return Ok(state);
+        }
         let State::Open(jid) = state else { return Ok(state) };
         if self.is_silent {
             return Err(StreamError::because(StreamCondition::ConnectionTimeout, "no answer to a ping"));

@@ -1,4 +1,5 @@
-//! How the elements of a stream travel: in one XML document (RFC 6120 §4), or each in a WebSocket message (RFC 7395).
+//! How the elements of a stream travel: in one XML document (RFC 6120 §4), each in a WebSocket message (RFC 7395), or
+//! one after another for a BOSH session (XEP-0206).
 
 use minidom::Element;
 
@@ -15,14 +16,20 @@ pub enum Framing {
     Document,
     /// WebSocket messages. Each holds one element, which is a document of its own (RFC 7395 §3.3).
     WebSocket,
+    /// The elements of [`Framing::WebSocket`] without frames, for a BOSH session in this process. The stream reads whole
+    /// elements one after another. It writes [`Framing::ELEMENT_END`] after each of its own.
+    Elements,
 }
 
 impl Framing {
+    /// The byte after each element that a stream writes with [`Framing::Elements`]. XML cannot contain it.
+    pub const ELEMENT_END: u8 = 0;
+
     /// Writes a stanza.
     pub fn stanza(self, stanza: &Stanza, out: &mut Vec<u8>) {
         match self {
             Self::Document => stanza.write(out),
-            Self::WebSocket => websocket::write_text(out, |out| stanza.write_whole(out)),
+            Self::WebSocket | Self::Elements => self.enclose(out, |out| stanza.write_whole(out)),
         }
     }
 
@@ -39,6 +46,10 @@ impl Framing {
         match self {
             Self::Document => write(out),
             Self::WebSocket => websocket::write_text(out, write),
+            Self::Elements => {
+                write(out);
+                out.push(Self::ELEMENT_END);
+            }
         }
     }
 
@@ -47,7 +58,7 @@ impl Framing {
         self.enclose(out, |out| {
             out.extend_from_slice(b"<stream:");
             out.extend_from_slice(name.as_bytes());
-            if self == Self::WebSocket {
+            if self != Self::Document {
                 writer::attribute("xmlns:stream", ns::STREAM, out);
             }
             out.push(b'>');
@@ -58,7 +69,7 @@ impl Framing {
         });
     }
 
-    /// Opens our stream, whose stanzas are in the namespace `content`. `attributes` are those of the header that both framings have.
+    /// Opens our stream, whose stanzas are in the namespace `content`. `attributes` are those of the header that all framings have.
     pub(super) fn open(self, content: &str, attributes: &[(&str, &str)], out: &mut Vec<u8>) {
         self.enclose(out, |out| {
             match self {
@@ -67,7 +78,7 @@ impl Framing {
                     writer::attribute("xmlns", content, out);
                     writer::attribute("xmlns:stream", ns::STREAM, out);
                 }
-                Self::WebSocket => {
+                Self::WebSocket | Self::Elements => {
                     out.extend_from_slice(b"<open");
                     writer::attribute("xmlns", ns::FRAMING, out);
                 }
@@ -87,6 +98,7 @@ impl Framing {
                 self.element(&Element::bare("close", ns::FRAMING), out);
                 websocket::write_close(out);
             }
+            Self::Elements => self.element(&Element::bare("close", ns::FRAMING), out),
         }
     }
 }

@@ -224,6 +224,7 @@ pub struct Stream {
     id: [u8; 16],
     /// Made anew for every stream that runs over the connection.
     reader: Option<Reader>,
+    framing: Framing,
     /// The message that is being read, if the stream runs over a WebSocket.
     messages: Option<Box<messages::Messages>>,
     state: State,
@@ -348,6 +349,7 @@ impl Stream {
             chance: chance::Chance::new(seed),
             id: [0; 16],
             reader: None,
+            framing: Framing::Document,
             messages: None,
             state: State::Opening,
             pending: Vec::new(),
@@ -369,16 +371,14 @@ impl Stream {
     /// The same stream with its elements in this framing. Nothing may have been read yet.
     #[must_use]
     pub fn framed(mut self, framing: Framing) -> Self {
+        self.framing = framing;
         self.messages = (framing == Framing::WebSocket).then(Box::default);
         self
     }
 
     /// How its elements travel.
     pub fn framing(&self) -> Framing {
-        match self.messages {
-            Some(_) => Framing::WebSocket,
-            None => Framing::Document,
-        }
+        self.framing
     }
 
     /// Writes a stanza that is not numbered.

@@ -130,7 +130,7 @@ impl Stream {
         let mut rest = &*bytes;
         while self.wants_bytes() && !rest.is_empty() && !self.is_batch_full(bytes.len() - rest.len(), out) {
             match self.framing() {
-                Framing::Document => drop(self.advance(&mut rest, env, out)),
+                Framing::Document | Framing::Elements => drop(self.advance(&mut rest, env, out)),
                 Framing::WebSocket => self.receive_frame(&mut rest, env, out),
             }
         }
@@ -171,7 +171,7 @@ impl Stream {
     fn new_reader(&self, env: &Env<'_>) -> Reader {
         let mut reader = match self.framing() {
             Framing::Document => Reader::new(&env.options.limits.xml()),
-            Framing::WebSocket => Reader::of_messages(&env.options.limits.xml()),
+            Framing::WebSocket | Framing::Elements => Reader::of_messages(&env.options.limits.xml()),
         };
         if self.account().is_none() {
             reader.set_bytes_max(NONZA_BYTES_MAX.min(env.options.limits.stanza_bytes_max));
@@ -225,7 +225,7 @@ impl Stream {
             return self.server_nonza(state, element, env, out);
         }
         match (state, element.name(), &*element.ns()) {
-            (state, name @ ("open" | "close"), namespace) if self.framing() == Framing::WebSocket => {
+            (state, name @ ("open" | "close"), namespace) if self.framing() != Framing::Document => {
                 match (name, namespace) {
                     ("open", ns::FRAMING) => self.opened(state, messages::header(element), env, out),
                     (_, ns::FRAMING) => Ok(closed(out)),

@@ -1,10 +1,9 @@
 //! `/http-bind`: XMPP over BOSH (XEP-0124, XEP-0206), for clients that have only HTTP.
 //!
-//! A session lives in the node that made it, and ends with it. Towards the server it is a WebSocket without a network, because both carry
-//! each element as a document of its own.
+//! A session lives in the node that made it, and ends with it. It exchanges whole elements with its stream
+//! through a pipe (`Framing::Elements`).
 
 mod body;
-mod frames;
 mod session;
 
 use std::collections::HashMap;
@@ -115,7 +114,7 @@ fn open(
     let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
     let alive = Arc::new(());
     let wire = StreamEnd { pipe: theirs, session: Arc::downgrade(&alive) };
-    system.accept(Wire::Simulated(Box::new(wire)), admission, &site.listener);
+    system.accept(Wire::Bosh(Box::new(wire)), admission, &site.listener);
     let (calls, called) = mpsc::channel(CALLS_MAX);
     site.sessions.all().insert(id.clone(), calls.clone());
     let site = site.clone();

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use actix_web::web::BytesMut;
+use muster_proto::stream::Framing;
 use muster_proto::xml::{Build, el, writer};
 use muster_proto::{Element, ns};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -11,7 +12,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::body::{Body, terminate};
-use super::frames::{self, Frame};
 
 /// Seconds that a request may wait for an answer.
 const WAIT_SECONDS_MAX: u64 = 60;
@@ -114,7 +114,7 @@ impl Session {
                 },
                 read = reader.read_buf(&mut self.came), if may_read => match read {
                     Ok(0) | Err(_) => self.is_closed = true,
-                    Ok(_) => self.hear(),
+                    Ok(count) => self.read_elements(count),
                 },
                 written = writer.write_buf(&mut self.going), if !self.going.is_empty() && !self.is_closed => {
                     self.is_closed |= written.is_err();
@@ -145,7 +145,7 @@ impl Session {
     fn tell(&mut self, element: &Element) {
         let mut bytes = Vec::new();
         writer::element(element, "", &mut bytes);
-        frames::write(&bytes, &mut self.going);
+        self.going.extend_from_slice(&bytes);
     }
 
     /// Takes a request, and all that waited for it (§14.2).
@@ -164,7 +164,7 @@ impl Session {
                 self.open();
             }
             for payload in &body.payloads {
-                frames::write(payload, &mut self.going);
+                self.going.extend_from_slice(payload);
             }
             if body.attribute("type") == Some("terminate") {
                 self.tell(&el("close", ns::FRAMING));
@@ -192,18 +192,18 @@ impl Session {
         self.is_over = true;
     }
 
-    /// Reads the bytes from the stream.
-    fn hear(&mut self) {
-        while let Some(frame) = frames::take(&mut self.came) {
-            match frame {
-                Frame::Element(text) if text.starts_with("<open ") => {}
-                Frame::Element(text) if text.starts_with("<close ") => self.is_closed = true,
-                Frame::Element(text) => {
-                    self.has_failed |= text.starts_with("<stream:error");
-                    self.outbox.push_str(&text);
-                }
-                Frame::Ping => frames::write_pong(&mut self.going),
-                Frame::Close => self.is_closed = true,
+    /// Takes the elements that the last `count` bytes from the stream have completed.
+    fn read_elements(&mut self, count: usize) {
+        let is_end = |byte: &u8| *byte == Framing::ELEMENT_END;
+        let new = self.came.len() - count;
+        let Some(last) = self.came[new..].iter().rposition(is_end) else { return };
+        for element in self.came.split_to(new + last + 1).split_inclusive(is_end) {
+            let text = String::from_utf8_lossy(&element[..element.len() - 1]);
+            if text.starts_with("<close ") {
+                self.is_closed = true;
+            } else if !text.starts_with("<open ") {
+                self.has_failed |= text.starts_with("<stream:error");
+                self.outbox.push_str(&text);
             }
         }
     }

@@ -242,6 +242,16 @@ fn answers_to_keep_alives_do_not_end_an_idle_stream() {
 }
 
 #[test]
+fn an_idle_stream_of_a_bosh_session_is_neither_pinged_nor_ended() {
+    let mut scene = Scene::in_browser();
+    scene.stream.framing = Framing::Elements;
+    for _ in 0..3 {
+        scene.answers(Input::Timeout(Timeout::Idle));
+        assert!(scene.effects.is_empty());
+    }
+}
+
+#[test]
 fn a_repeated_namespace_costs_only_its_message() {
     let mut scene = Scene::in_browser();
     scene.sends(&format!("<message><x xmlns='{}'>{}</x></message>", "u".repeat(9_000), "<y/>".repeat(99)));
