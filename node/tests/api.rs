@@ -61,10 +61,9 @@ impl Api {
     }
 
     fn call(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &Value) -> Answer {
-        let version = if path.starts_with("/admin/") { "" } else { "/api/v1" };
         let mut request = ureq::http::Request::builder()
             .method(method)
-            .uri(format!("http://{}{version}{path}", self.address))
+            .uri(format!("http://{}/api/v1{path}", self.address))
             .header("content-type", "application/json");
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -101,9 +100,11 @@ impl Api {
             return assert!(all.contains(value), "{at}: {value}");
         }
         if let Some(one) = schema["oneOf"].as_array() {
+            let other = one.iter().find(|schema| schema["type"] != "null").unwrap();
+            assert_eq!(one.len(), 2, "{at}: a value or null");
             return if value.is_null() {
             } else {
-                self.fits(value, &one[1], at)
+                self.fits(value, other, at)
             };
         }
         if schema.is_object() && schema.get("type").is_none() {
@@ -159,6 +160,8 @@ fn every_answer_is_as_described() {
         let jid = format!("{name}@capulet.lit");
         api.does("POST", "/accounts", "/accounts", json!({ "jid": jid, "password": "secret" }));
     }
+    let import = api.does("POST", "/accounts/import", "/accounts/import", json!("romeo@capulet.lit other"));
+    assert_eq!(import, json!({ "added": 1 }));
     let page = api.does("GET", "/accounts", "/accounts?limit=2", Value::Null);
     assert_eq!(page["next"], "nurse@capulet.lit");
     let page = api.does("GET", "/accounts", "/accounts?limit=2&after=nurse@capulet.lit", Value::Null);
@@ -284,20 +287,4 @@ fn only_those_who_may_get_an_answer() {
     );
     api.running.unwrap().stop().unwrap();
     drop(api.folder);
-}
-
-#[test]
-fn routes_without_a_version_still_work() {
-    let api = Api::new();
-    let call = |method: &str, path: &str, body: Value| {
-        let Answer(status, answer, _) = api.call(method, path, &[("authorization", &api.token)], &body);
-        (status, answer)
-    };
-    let juliet = |password: &str| json!({ "jid": "juliet@capulet.lit", "password": password });
-    assert_eq!(call("POST", "/admin/users", juliet("secret")).0, 201);
-    assert_eq!(call("GET", "/admin/users", Value::Null), (200, json!(["juliet@capulet.lit"])));
-    assert_eq!(call("PUT", "/admin/users", juliet("other")).0, 200);
-    assert_eq!(call("DELETE", "/admin/users?jid=juliet%40capulet.lit", Value::Null).0, 200);
-    assert_eq!(call("GET", "/admin/status", Value::Null).0, 200);
-    assert_eq!(api.call("GET", "/admin/users", &[], &Value::Null).0, 401);
 }

@@ -303,7 +303,7 @@ fn only_built_in_pages_run_scripts() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, _) = node(folder.path());
     for request in
-        ["POST /http-bind", "GET /.well-known/host-meta", "GET /metrics", "GET /admin/users", "GET /none"]
+        ["POST /http-bind", "GET /.well-known/host-meta", "GET /metrics", "GET /api/v1/accounts", "GET /none"]
     {
         let answer = head(dial(clear), request, "Host: localhost");
         assert!(answer.contains("; sandbox") && answer.contains("nosniff"), "{request}: {answer}");

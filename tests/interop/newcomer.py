@@ -20,7 +20,7 @@ from slix import Client
 def owner(folder, port, jid):
     """The number of the node that owns an account."""
     token = (folder / "node-0" / "data" / "admin-token").read_text().strip()
-    request = urllib.request.Request(f"http://127.0.0.1:{port + 58}/admin/ring?jid={jid}", headers={"Authorization": f"Bearer {token}"})
+    request = urllib.request.Request(f"http://127.0.0.1:{port + 58}/api/v1/ring?jid={jid}", headers={"Authorization": f"Bearer {token}"})
     return int(json.load(urllib.request.urlopen(request))["owner"].rsplit("-", 1)[1])
 
 

@@ -106,15 +106,8 @@ impl Eye {
     /// It does not answer.
     pub fn status(&self) -> anyhow::Result<Status> {
         let token = std::fs::read_to_string(&self.token)?;
-        let ask = |path| {
-            let request = AGENT.get(format!("http://{}{path}", self.http));
-            request.header("authorization", format!("Bearer {}", token.trim())).call()
-        };
-        // Nodes of revisions before the HTTP API had versions answer the second one.
-        let mut answer = match ask("/api/v1/status")? {
-            unknown if unknown.status() == 404 => ask("/admin/status")?,
-            answer => answer,
-        };
+        let request = AGENT.get(format!("http://{}/api/v1/status", self.http));
+        let mut answer = request.header("authorization", format!("Bearer {}", token.trim())).call()?;
         Ok(serde_json::from_str(&answer.body_mut().read_to_string()?)?)
     }
 

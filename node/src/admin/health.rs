@@ -1,8 +1,11 @@
 //! What needs attention, in words, with what to do.
 
+use std::collections::BTreeMap;
+
 use muster_actors::{Status, System};
 use muster_cluster::State;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::settings;
 use crate::config::Config;
@@ -11,10 +14,48 @@ use crate::runtime::{metrics, tls};
 /// The share of file descriptors from which on there is a warning, in percent.
 const DESCRIPTORS_WARN: u64 = 80;
 
-/// The state that this node reports of itself.
-pub(crate) fn of_node(system: &System, config: &Config) -> Value {
-    let certificates = tls::expiries(config).into_iter().map(|expiry| {
-        json!({ "file": expiry.file.display().to_string(), "for": expiry.purpose, "until": expiry.until, "days": expiry.days })
+/// The state that a node reports of itself.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct NodeHealth {
+    version: String,
+    /// Why the node accepts no clients; null if it does.
+    ready: Option<String>,
+    #[schema(inline)]
+    certificates: Vec<Certificate>,
+    warnings: Vec<String>,
+    /// A hash of the settings that should be the same at all nodes.
+    settings: String,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+struct Certificate {
+    file: String,
+    #[serde(rename = "for")]
+    purpose: String,
+    until: String,
+    days: i32,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Warning {
+    level: Severity,
+    what: String,
+    fix: String,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum Severity {
+    Error,
+    Warning,
+}
+
+pub(crate) fn of_node(system: &System, config: &Config) -> NodeHealth {
+    let certificates = tls::expiries(config).into_iter().map(|expiry| Certificate {
+        file: expiry.file.display().to_string(),
+        purpose: expiry.purpose.to_owned(),
+        until: expiry.until,
+        days: expiry.days,
     });
     let mut warnings = tls::concerns(config);
     let (open, most) = metrics::descriptors();
@@ -23,33 +64,32 @@ pub(crate) fn of_node(system: &System, config: &Config) -> Value {
             "{open} of {most} file descriptors are open: raise the limit (LimitNOFILE), or add a node"
         ));
     }
-    json!({
-        "version": env!("CARGO_PKG_VERSION"),
-        "ready": system.is_ready().err(),
-        "certificates": certificates.collect::<Vec<_>>(),
-        "warnings": warnings,
-        "settings": settings::fingerprint(config),
-    })
+    NodeHealth {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        ready: system.is_ready().err().map(str::to_owned),
+        certificates: certificates.collect(),
+        warnings,
+        settings: settings::fingerprint(config),
+    }
 }
 
-fn warning(level: &str, what: String, fix: &str) -> Value {
-    json!({ "level": level, "what": what, "fix": fix })
+fn warning(level: Severity, what: String, fix: &str) -> Warning {
+    Warning { level, what, fix: fix.to_owned() }
 }
 
 /// Whether two nodes of one version have different settings. A newer version may have more of them.
-fn settings_differ(nodes: &[(String, Value)]) -> bool {
-    let seen = || nodes.iter().filter(|(_, health)| health["settings"].is_string()).map(|(_, health)| health);
-    seen().any(|one| {
-        seen().any(|other| one["version"] == other["version"] && one["settings"] != other["settings"])
-    })
+fn settings_differ(nodes: &[&NodeHealth]) -> bool {
+    nodes
+        .iter()
+        .any(|one| nodes.iter().any(|other| one.version == other.version && one.settings != other.settings))
 }
 
 /// Warnings about the cluster, and those of its nodes.
-pub(crate) fn warnings(status: &Status, nodes: &[(String, Value)]) -> Vec<Value> {
+pub(crate) fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHealth>>) -> Vec<Warning> {
     let mut warnings = Vec::new();
     if !status.register_reachable {
         let fix = "Sessions continue. Check the store and the network to it; logins of new users and changes wait until then.";
-        warnings.push(warning("error", "The store is unavailable.".to_owned(), fix));
+        warnings.push(warning(Severity::Error, "The store is unavailable.".to_owned(), fix));
     }
     for seen in &status.nodes {
         let member = &seen.seen.member;
@@ -57,37 +97,38 @@ pub(crate) fn warnings(status: &Status, nodes: &[(String, Value)]) -> Vec<Value>
             let what = format!("{} is down. Its accounts and rooms have moved to other nodes.", member.node);
             let fix = "Start it again on its machine: muster serve. Its log says why it ended. If it is permanently gone, \
                        remove it on the page Cluster, or with: muster node remove.";
-            warnings.push(warning("error", what, fix));
+            warnings.push(warning(Severity::Error, what, fix));
         }
         let lacking = seen.seen.gossip.as_ref().map_or(0, |gossip| gossip.load.lacking);
         if lacking > 0 {
             let what = format!("{lacking} slots of {} have no replica.", member.node);
             let fix =
                 "Wait until the replicas are built before you stop a node. If this persists, add a node.";
-            warnings.push(warning("warning", what, fix));
+            warnings.push(warning(Severity::Warning, what, fix));
         }
     }
     let up = status.nodes.iter().filter(|seen| seen.seen.member.state == State::Up).count();
     if up == 1 && status.nodes.len() > 1 {
         let fix = "Start another node: if this one dies now, its sessions end.";
-        warnings.push(warning("error", "Only one node is left.".to_owned(), fix));
+        warnings.push(warning(Severity::Error, "Only one node is left.".to_owned(), fix));
     }
-    if settings_differ(nodes) {
+    if settings_differ(&nodes.values().flatten().collect::<Vec<_>>()) {
         let fix = "Users get different answers from different nodes. The page Settings shows what differs. Change the files, and start \
                    the nodes again, one after the other.";
-        warnings.push(warning("warning", "The nodes have different settings.".to_owned(), fix));
+        warnings.push(warning(Severity::Warning, "The nodes have different settings.".to_owned(), fix));
     }
     for (node, health) in nodes {
-        if health.is_null() {
+        let Some(health) = health else {
             let fix = "It may run an older version, or be shutting down. Check its log.";
-            warnings.push(warning("warning", format!("{node} does not answer."), fix));
-        }
-        if let Some(why) = health["ready"].as_str() {
+            warnings.push(warning(Severity::Warning, format!("{node} does not answer."), fix));
+            continue;
+        };
+        if let Some(why) = &health.ready {
             let fix = "Load balancers send no clients there until it is ready.";
-            warnings.push(warning("warning", format!("{node} accepts no clients: {why}."), fix));
+            warnings.push(warning(Severity::Warning, format!("{node} accepts no clients: {why}."), fix));
         }
-        for text in health["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
-            warnings.push(warning("warning", format!("{node}: {text}."), ""));
+        for text in &health.warnings {
+            warnings.push(warning(Severity::Warning, format!("{node}: {text}."), ""));
         }
     }
     warnings
@@ -99,11 +140,12 @@ mod tests {
 
     #[test]
     fn nodes_of_one_version_should_agree() {
-        let node = |version: &str, settings: &str| {
-            ("a".to_owned(), json!({ "version": version, "settings": settings }))
+        let node = |version: &str, settings: &str| NodeHealth {
+            version: version.into(),
+            settings: settings.into(),
+            ..NodeHealth::default()
         };
-        assert!(!settings_differ(&[node("1", "x"), node("1", "x"), node("2", "y")]));
-        assert!(settings_differ(&[node("1", "x"), node("2", "x"), node("1", "y")]));
-        assert!(!settings_differ(&[node("1", "x"), ("b".to_owned(), Value::Null)]));
+        assert!(!settings_differ(&[&node("1", "x"), &node("1", "x"), &node("2", "y")]));
+        assert!(settings_differ(&[&node("1", "x"), &node("2", "x"), &node("1", "y")]));
     }
 }

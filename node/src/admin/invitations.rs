@@ -9,6 +9,7 @@ use muster_proto::machine::Timestamp;
 use muster_proto::options::{Domain, Options};
 use muster_proto::store::{Collection, Key, Query, Reply, StoreError, Write, collection};
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::admin::users::UserError;
 
@@ -17,7 +18,7 @@ const DAY: u64 = 24 * 60 * 60 * 1_000;
 const DAYS_MAX: u16 = 365;
 
 /// The request for an invitation.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct NewInvitation {
     /// The user name that the newcomer gets.
     pub name: Option<String>,
@@ -30,7 +31,7 @@ pub struct NewInvitation {
 }
 
 /// The links of an invitation.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Links {
     /// For apps.
     pub uri: String,

@@ -8,6 +8,7 @@ use muster_actors::System;
 use muster_cluster::{Incarnation, LinkStatus, MemberStatus, State};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use utoipa::ToSchema;
 
 use super::AdminState;
 
@@ -17,23 +18,23 @@ const STEP: Duration = Duration::from_millis(200);
 const EVENTS_MAX: usize = 100;
 
 /// An event of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Event {
     /// The time, in milliseconds since 1970.
     pub(crate) at: u64,
     pub(crate) node: String,
     /// Distinguishes two runs of a node.
     pub(crate) incarnation: u64,
-    pub(crate) what: What,
+    pub(crate) what: EventKind,
     /// The duration in milliseconds: from the loss of the link until other nodes had taken over, or until all slots had
-    /// moved. `None`: it is not finished.
+    /// moved. Not set while that lasts.
     pub(crate) took_ms: Option<u64>,
 }
 
 /// The kind of an event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum What {
+pub(crate) enum EventKind {
     /// The node received its slots.
     Joined,
     /// The node hands over its slots.
@@ -97,12 +98,12 @@ impl Watch {
             return None;
         }
         let (what, took) = match (before.state, state) {
-            (_, State::Up) => (What::Joined, None),
-            (_, State::Draining) => (What::Drains, None),
+            (_, State::Up) => (EventKind::Joined, None),
+            (_, State::Draining) => (EventKind::Drains, None),
             (State::Up, State::Down) => {
-                (What::Failed, Some(before.lost.map_or(STEP, |lost| now.duration_since(lost))))
+                (EventKind::Failed, Some(before.lost.map_or(STEP, |lost| now.duration_since(lost))))
             }
-            (State::Draining, State::Down) => (What::Left, Some(Duration::ZERO)),
+            (State::Draining, State::Down) => (EventKind::Left, Some(Duration::ZERO)),
             _ => return None,
         };
         let at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -139,12 +140,9 @@ impl Events {
 }
 
 /// The events that several nodes have observed, each once, newest first. The longest duration counts.
-pub(crate) fn merged(answers: Vec<(String, Value)>) -> Vec<Event> {
+pub(crate) fn merged(observed: impl IntoIterator<Item = Event>) -> Vec<Event> {
     let mut all: Vec<Event> = Vec::new();
-    for event in answers
-        .into_iter()
-        .flat_map(|(_, seen)| serde_json::from_value::<Vec<Event>>(seen).unwrap_or_default())
-    {
+    for event in observed {
         let is_it = |other: &&mut Event| {
             (&other.node, other.incarnation, other.what) == (&event.node, event.incarnation, event.what)
         };
@@ -171,13 +169,14 @@ mod tests {
             at,
             node: node.into(),
             incarnation: 7,
-            what: What::Failed,
+            what: EventKind::Failed,
             took_ms,
         };
-        let seen = |events: Vec<Event>| (String::new(), serde_json::to_value(events).unwrap());
-        let one = seen(vec![event(1_000, "a", Some(900)), event(5_000, "b", Some(100))]);
-        let other = seen(vec![event(1_100, "a", Some(1_200))]);
-        let all = merged(vec![one, other, ("c".into(), Value::Null)]);
+        let all = merged([
+            event(1_000, "a", Some(900)),
+            event(5_000, "b", Some(100)),
+            event(1_100, "a", Some(1_200)),
+        ]);
         assert_eq!(all, [event(5_000, "b", Some(100)), event(1_000, "a", Some(1_200))]);
     }
 }

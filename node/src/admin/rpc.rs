@@ -1,12 +1,14 @@
 //! Questions between nodes, so that each node can show the whole cluster.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_actors::System;
 use muster_cluster::State;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
 use super::waiting::Waiting;
 use super::{AdminState, health, member_events, settings, traffic};
@@ -63,8 +65,8 @@ pub(crate) async fn answer_nodes(system: System, state: Arc<AdminState>, config:
         let topic = Topic::ALL.into_iter().find(|topic| topic.name() == &*question.text);
         let answer = match topic {
             Some(Topic::Events) => state.events.to_json(),
-            Some(Topic::Traffic) => state.traffic.to_json(),
-            Some(Topic::Health) => health::of_node(&system, &config),
+            Some(Topic::Traffic) => json!(state.traffic.last_hour()),
+            Some(Topic::Health) => json!(health::of_node(&system, &config)),
             Some(Topic::Settings) => settings::of_node(&config),
             Some(Topic::Waiting) => {
                 actix_rt::spawn(waiting.clone().answer(system.clone(), question));
@@ -99,8 +101,11 @@ pub(crate) async fn answer_nodes(system: System, state: Arc<AdminState>, config:
     }
 }
 
-/// The answers of all running nodes, each with the node's name; `Null` if there is no answer.
-pub(crate) async fn ask_all(system: &System, topic: Topic) -> Vec<(String, Value)> {
+/// The answers of all running nodes, by name; `None` if there is no readable answer.
+pub(crate) async fn ask_all<T: DeserializeOwned>(
+    system: &System,
+    topic: Topic,
+) -> BTreeMap<String, Option<T>> {
     /// The maximum delay that a node which has just died causes.
     const TIME_MAX: Duration = Duration::from_secs(2);
     let members = system.members().into_iter().map(|seen| seen.member);
@@ -108,8 +113,8 @@ pub(crate) async fn ask_all(system: &System, topic: Topic) -> Vec<(String, Value
         let answer =
             tokio::time::timeout(TIME_MAX, system.ask_node(member.incarnation.0, topic.name())).await;
         let answer = answer.ok().and_then(Result::ok);
-        let answer = answer.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or(Value::Null);
+        let answer = answer.and_then(|text| serde_json::from_str(&text).ok());
         (member.node.to_string(), answer)
     });
-    join_all(asked).await
+    join_all(asked).await.into_iter().collect()
 }

@@ -1,10 +1,11 @@
 //! The settings of all nodes with their sources, side by side.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use utoipa::ToSchema;
 
 use crate::config::{Config, Setting, Source};
 
@@ -16,24 +17,34 @@ const OWN: [&str; 4] = [".secret_file", ".web_url", ".logins_per_second_max", ".
 
 /// The answer of a node.
 #[derive(Serialize, Deserialize)]
-struct OfNode {
+pub(crate) struct NodeSettings {
     file: String,
     settings: Vec<Setting>,
 }
 
+#[derive(Serialize, ToSchema)]
+pub(crate) struct ClusterSettings {
+    /// The configuration file of each node.
+    files: BTreeMap<String, String>,
+    settings: Vec<ClusterSetting>,
+}
+
 /// A setting of the cluster.
-#[derive(Debug, PartialEq, Serialize)]
-struct Merged {
+#[derive(Debug, PartialEq, Serialize, ToSchema)]
+struct ClusterSetting {
+    /// For example `node.weight`, or `listener.0.address` for the first listener.
     key: String,
     /// One entry if all nodes agree.
-    values: Vec<Of>,
+    values: Vec<SettingValue>,
 }
 
 /// A value with the nodes that have it.
-#[derive(Debug, PartialEq, Serialize)]
-struct Of {
+#[derive(Debug, PartialEq, Serialize, ToSchema)]
+struct SettingValue {
+    /// As in the file; null: none.
     value: Value,
     source: Source,
+    /// The line of the file at the first of the nodes, or the environment variable.
     place: Option<String>,
     nodes: Vec<String>,
 }
@@ -54,18 +65,18 @@ pub(crate) fn fingerprint(config: &Config) -> String {
 }
 
 /// Joins equal values. The settings stay in the order of the first node.
-fn merged(nodes: impl Iterator<Item = (String, Vec<Setting>)>) -> Vec<Merged> {
-    let (mut all, mut places) = (Vec::<Merged>::new(), HashMap::new());
+fn merged(nodes: impl Iterator<Item = (String, Vec<Setting>)>) -> Vec<ClusterSetting> {
+    let (mut all, mut places) = (Vec::<ClusterSetting>::new(), HashMap::new());
     for (node, settings) in nodes {
         for Setting { key, value, source, place } in settings {
             let index = *places.entry(key.clone()).or_insert(all.len());
             if index == all.len() {
-                all.push(Merged { key, values: vec![] });
+                all.push(ClusterSetting { key, values: vec![] });
             }
             let values = &mut all[index].values;
             match values.iter_mut().find(|of| of.value == value && of.source == source) {
                 Some(of) => of.nodes.push(node.clone()),
-                None => values.push(Of { value, source, place, nodes: vec![node.clone()] }),
+                None => values.push(SettingValue { value, source, place, nodes: vec![node.clone()] }),
             }
         }
     }
@@ -73,13 +84,13 @@ fn merged(nodes: impl Iterator<Item = (String, Vec<Setting>)>) -> Vec<Merged> {
 }
 
 /// Merges the answers of all nodes.
-pub(crate) fn of_cluster(answers: Vec<(String, Value)>) -> Value {
-    let read = |(node, answer)| Some((node, serde_json::from_value::<OfNode>(answer).ok()?));
-    let nodes: Vec<_> = answers.into_iter().filter_map(read).collect();
-    let files: serde_json::Map<_, _> =
-        nodes.iter().map(|(node, of)| (node.clone(), of.file.as_str().into())).collect();
-    let settings = merged(nodes.into_iter().map(|(node, of)| (node, of.settings)));
-    json!({ "files": files, "settings": settings })
+pub(crate) fn of_cluster(answers: BTreeMap<String, Option<NodeSettings>>) -> ClusterSettings {
+    let nodes: Vec<_> = answers.into_iter().filter_map(|(node, answer)| Some((node, answer?))).collect();
+    let files = nodes.iter().map(|(node, answer)| (node.clone(), answer.file.clone())).collect();
+    ClusterSettings {
+        files,
+        settings: merged(nodes.into_iter().map(|(node, answer)| (node, answer.settings))),
+    }
 }
 
 #[cfg(test)]

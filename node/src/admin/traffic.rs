@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::AdminState;
 use crate::runtime::metrics;
@@ -52,6 +53,17 @@ struct History {
     samples: VecDeque<[f32; FIGURES.len()]>,
 }
 
+/// The last hour of one node.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct NodeTraffic {
+    /// The time of the last value, in seconds since 1970.
+    until: u64,
+    /// The seconds between two values.
+    step: u64,
+    /// The values of each metric, oldest first. Rates are per second.
+    series: BTreeMap<String, Vec<f64>>,
+}
+
 /// Takes samples as long as the node runs.
 pub(crate) async fn sample(state: Arc<AdminState>) {
     let mut tick = tokio::time::interval(STEP);
@@ -95,15 +107,14 @@ impl Traffic {
         history.samples.push_back(figures);
     }
 
-    pub(crate) fn to_json(&self) -> Value {
+    pub(crate) fn last_hour(&self) -> NodeTraffic {
         let history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let series = FIGURES.iter().enumerate().map(|(index, (name, ..))| {
             let values =
                 history.samples.iter().map(|sample| (f64::from(sample[index]) * 100.0).round() / 100.0);
-            ((*name).to_owned(), values.collect::<Vec<_>>().into())
+            ((*name).to_owned(), values.collect())
         });
-        let series: serde_json::Map<String, Value> = series.collect();
-        json!({ "until": history.at, "step": STEP.as_secs(), "series": series })
+        NodeTraffic { until: history.at, step: STEP.as_secs(), series: series.collect() }
     }
 }
 
@@ -122,9 +133,9 @@ mod tests {
         };
         traffic.add(&text(100));
         traffic.add(&text(150));
-        let seen = traffic.to_json();
-        assert_eq!(seen["series"]["messages"], json!([5.0]));
-        assert_eq!(seen["series"]["requests"], json!([0.0]));
-        assert_eq!(seen["series"]["connections"], json!([3.0]));
+        let seen = traffic.last_hour();
+        assert_eq!(seen.series["messages"], [5.0]);
+        assert_eq!(seen.series["requests"], [0.0]);
+        assert_eq!(seen.series["connections"], [3.0]);
     }
 }

@@ -44,7 +44,7 @@ const TARGETS: [(&str, &str); 6] = [
 ];
 
 /// The requests that change an account: method, route, and body.
-const CHANGES: [&str; 13] = [
+const CHANGES: [&str; 10] = [
     r#"POST /accounts {"jid":"{jid}","password":""}"#,
     "POST /accounts/import {jid} \u{7}",
     r#"PATCH /accounts/{jid} {"password":"taken over"}"#,
@@ -55,9 +55,6 @@ const CHANGES: [&str; 13] = [
     "DELETE /accounts/{jid}/roster/{contact}",
     r#"POST /invitations {"from":"{jid}","days":1}"#,
     "GET /invitations?owner={jid}",
-    r#"PUT /admin/users {"jid":"{jid}","password":"taken over"}"#,
-    "DELETE /admin/users?jid={jid}",
-    "POST /admin/users/import {jid} \u{7}",
 ];
 
 const READERS: &str = "capulet appointed viewer read";
@@ -236,9 +233,7 @@ fn the_administrator_of_a_domain_sees_nothing_of_another() {
     api.does("POST", "/rooms", "/rooms", json!({ "jid": HALL }));
     let invite = r#"POST /invitations {"domain":"capulet.lit","days":1}"#;
     assert_eq!((api.send(&montague, invite).0, api.send(&node, invite).0), (403, 201));
-    for path in
-        ["/session", "/accounts", "/accounts?domain=capulet.lit", "/admin/users", "/rooms", "/invitations"]
-    {
+    for path in ["/session", "/accounts", "/accounts?domain=capulet.lit", "/rooms", "/invitations"] {
         let sees = |headers| api.send(headers, &format!("GET {path}")).1.to_string().contains("capulet");
         assert!(sees(&node) && !sees(&montague), "{path}");
     }

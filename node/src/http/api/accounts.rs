@@ -1,6 +1,5 @@
 //! Accounts: lists, details, creation, changes and deletion.
 
-use actix_web::HttpResponse;
 use actix_web::web::{Bytes, Data, Json, Path, Query, ReqData};
 use jid::BareJid;
 use muster_actors::System;
@@ -10,12 +9,14 @@ use muster_proto::session::Order;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::store::{Key, Names, Query as Ask, Reply, collection};
 use muster_proto::xml::el;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use utoipa::{IntoParams, ToSchema};
 
-use super::Answer;
 use super::caller::Caller;
 use super::refused::{Refused, accepted};
+use super::{Answer, Created, Done, WithStatus};
 use crate::admin::users::{self, Users};
 use crate::http::state::Shared;
 
@@ -24,7 +25,7 @@ pub(super) const PAGE: usize = 50;
 pub(super) const PAGE_MAX: usize = 1_000;
 
 /// A new account.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, ToSchema)]
 pub struct NewAccount {
     /// The address.
     pub jid: String,
@@ -33,45 +34,113 @@ pub struct NewAccount {
 }
 
 /// The parameters of a page in a list that is sorted by address.
-#[derive(Deserialize)]
-pub(super) struct Part {
+#[derive(Deserialize, IntoParams)]
+pub(super) struct PageQuery {
     /// Only addresses with this prefix.
     #[serde(default)]
     prefix: String,
-    /// Only addresses after this one, the last of the previous page.
+    /// Only addresses after this one: `next` of the previous page.
     #[serde(default)]
     after: String,
-    /// The maximum number of entries.
+    /// The maximum number of entries: 50 by default, at most 1000.
     limit: Option<usize>,
     /// Only addresses of this domain.
     domain: Option<String>,
 }
 
-/// Which accounts are listed.
-#[derive(Deserialize)]
-pub(super) struct Which {
-    /// `false`: only disabled ones.
+/// The filter of a list of accounts.
+#[derive(Deserialize, IntoParams)]
+pub(super) struct AccountFilter {
+    /// `false`: only disabled accounts.
     enabled: Option<bool>,
-    /// `true`: only those that stored messages wait for.
+    /// `true`: only accounts with stored messages, with their number.
     waiting: Option<bool>,
 }
 
 /// The parts of an account's details that the caller requests.
-#[derive(Deserialize)]
-pub(super) struct Details {
+#[derive(Deserialize, IntoParams)]
+pub(super) struct AccountQuery {
     /// Whether the messages of the archive are counted, which takes long for a large one. Default: yes.
     archive: Option<bool>,
 }
 
 /// A change of an account.
-#[derive(Deserialize)]
+#[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Change {
+pub(super) struct AccountChange {
     password: Option<String>,
     enabled: Option<bool>,
 }
 
-impl Part {
+/// A page of accounts.
+#[derive(Serialize, ToSchema)]
+pub(super) struct AccountPage {
+    accounts: Vec<ListedAccount>,
+    /// The value of `after` for the next page.
+    next: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ListedAccount {
+    jid: String,
+    enabled: bool,
+    /// The number of stored messages; only with `waiting`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    messages: Option<u64>,
+}
+
+/// The address of a new account or room.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Address {
+    pub(super) jid: String,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct ImportResult {
+    /// The number of accounts in the text.
+    added: usize,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct Account {
+    jid: String,
+    enabled: bool,
+    contacts: u64,
+    /// The number of stored messages that wait for the account.
+    waiting: u64,
+    /// The number of messages in its archive; not with `archive=false`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    archived: Option<u64>,
+    /// In seconds since 1970.
+    last_active: Option<u64>,
+    clients: Vec<Client>,
+    /// Clients that can log in with a token (XEP-0484).
+    devices: Vec<Device>,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+struct Client {
+    resource: String,
+    /// The node that holds the connection.
+    node: Option<String>,
+    software: Option<String>,
+    available: bool,
+    show: Option<String>,
+    priority: i8,
+    unacknowledged: u64,
+    /// In seconds since 1970. Set while the client has no connection.
+    resumable_until: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+struct Device {
+    software: Option<String>,
+    device: Option<String>,
+    /// In seconds since 1970.
+    since: u64,
+}
+
+impl PageQuery {
     /// A page of addresses from the directories of these names, and whether there are more.
     pub(super) async fn read(
         self,
@@ -107,15 +176,14 @@ pub(super) fn users(shared: &Shared) -> Result<(System, Users), Refused> {
     Ok((system, users))
 }
 
-/// A page of accounts.
 pub(super) async fn list(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    part: Query<Part>,
-    which: Query<Which>,
-) -> Answer {
+    part: Query<PageQuery>,
+    filter: Query<AccountFilter>,
+) -> Answer<AccountPage> {
     let (system, _) = users(&shared)?;
-    let directory = match (which.enabled, which.waiting) {
+    let directory = match (filter.enabled, filter.waiting) {
         (None, None) => collection::ACCOUNTS,
         (Some(false), None) => collection::DISABLED,
         (None, Some(true)) => collection::WAITING,
@@ -128,45 +196,56 @@ pub(super) async fn list(
         system.storage().query(Ask::Field(Key::new(collection::DISABLED, domain), jid.clone()))
     };
     let messages = |jid: &String| {
-        which.waiting.map(|_| system.storage().query(Ask::Count(Key::new(collection::OFFLINE, jid.as_str()))))
+        filter
+            .waiting
+            .map(|_| system.storage().query(Ask::Count(Key::new(collection::OFFLINE, jid.as_str()))))
     };
     let asked: Vec<_> = found.iter().map(|jid| (is_disabled(jid), messages(jid))).collect();
     let mut accounts = Vec::new();
     for (jid, (disabled, messages)) in found.iter().zip(asked) {
-        let mut account = json!({ "jid": jid, "enabled": disabled.await? == Reply::Document(None) });
+        let mut account = ListedAccount {
+            jid: jid.clone(),
+            enabled: disabled.await? == Reply::Document(None),
+            messages: None,
+        };
         if let Some(messages) = messages {
             // An entry can be older than the last message that was fetched or removed.
             let Reply::Count(count @ 1..) = messages.await? else { continue };
-            account["messages"] = count.into();
+            account.messages = Some(count);
         }
         accounts.push(account);
     }
-    let next = found.last().filter(|_| has_more);
-    Ok(HttpResponse::Ok().json(json!({ "accounts": accounts, "next": next })))
+    let next = found.last().filter(|_| has_more).cloned();
+    Ok(Json(AccountPage { accounts, next }))
 }
 
-/// Creates an account.
 pub(super) async fn create(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
     account: Json<NewAccount>,
-) -> Answer {
+) -> Created<Address> {
     caller.authorize(&account.jid)?;
     let jid = users(&shared)?.1.add(&account.jid, &account.password).await?;
-    Ok(HttpResponse::Created().json(json!({ "jid": jid.as_str() })))
+    Ok(WithStatus(Address { jid: jid.to_string() }))
 }
 
-/// Creates the accounts of a file. Existing accounts get the passwords in the file.
-pub(super) async fn import(caller: ReqData<Caller>, shared: Data<Shared>, text: Bytes) -> Answer {
+pub(super) async fn import(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    text: Bytes,
+) -> Answer<ImportResult> {
     let text = std::str::from_utf8(&text).map_err(|_| Refused::bad("the file is not UTF-8"))?;
     let accounts = users::lines(text)?;
     accounts.iter().try_for_each(|(jid, _)| caller.authorize(jid))?;
     let added = users(&shared)?.1.import(accounts).await?;
-    Ok(HttpResponse::Ok().json(json!({ "added": added })))
+    Ok(Json(ImportResult { added }))
 }
 
-/// The details of an account: its state, its clients and its devices.
-pub(super) async fn show(shared: Data<Shared>, jid: Path<String>, details: Query<Details>) -> Answer {
+pub(super) async fn show(
+    shared: Data<Shared>,
+    jid: Path<String>,
+    details: Query<AccountQuery>,
+) -> Answer<Account> {
     let (system, users) = users(&shared)?;
     let jid = users.existing(&jid).await?;
     let key = |name| Key::new(name, jid.as_str());
@@ -174,7 +253,7 @@ pub(super) async fn show(shared: Data<Shared>, jid: Path<String>, details: Query
     let archive = details.archive.unwrap_or(true).then(|| ask(Ask::Count(key(collection::ARCHIVE))));
     let devices = ask(Ask::Map(key(collection::TOKENS)));
     let disabled = ask(Ask::Field(Key::new(collection::DISABLED, jid.domain().as_str()), jid.to_string()));
-    let mut account = inspect(&system, &jid, "account").await?;
+    let mut account: Value = inspect(&system, &jid, "account").await?;
     name_nodes(&system, &mut account["clients"]);
     account["jid"] = jid.as_str().into();
     account["enabled"] = (disabled.await? == Reply::Document(None)).into();
@@ -185,14 +264,22 @@ pub(super) async fn show(shared: Data<Shared>, jid: Path<String>, details: Query
     let devices = if let Reply::Map(fields) = devices.await? { fields } else { vec![] };
     let device = |(_, stored): (String, Vec<u8>)| {
         let tokens: ClientTokens = serde_json::from_slice(&stored).ok()?;
-        Some(json!({ "software": tokens.software, "device": tokens.device, "since": tokens.since.0 / 1_000 }))
+        Some(json!(Device {
+            software: tokens.software,
+            device: tokens.device,
+            since: tokens.since.0 / 1_000
+        }))
     };
     account["devices"] = devices.into_iter().filter_map(device).collect();
-    Ok(HttpResponse::Ok().json(account))
+    Ok(Json(serde_json::from_value(account).map_err(|error| Refused::bad(error.to_string()))?))
 }
 
 /// Asks an account or a room for its details.
-pub(super) async fn inspect(system: &System, jid: &BareJid, name: &'static str) -> Result<Value, Refused> {
+pub(super) async fn inspect<T: DeserializeOwned>(
+    system: &System,
+    jid: &BareJid,
+    name: &'static str,
+) -> Result<T, Refused> {
     let question = Stanza::iq(IqType::Get, "", Some(&el(name, ns::INSPECTION))).with_to(jid.clone());
     let answer = accepted(system.ask(question, None).await?.ok_or_else(Refused::starting)?)?;
     let text = answer.child(name, ns::INSPECTION).map(|payload| payload.text()).unwrap_or_default();
@@ -209,8 +296,7 @@ fn name_nodes(system: &System, clients: &mut Value) {
     }
 }
 
-/// Changes the password of an account, disables it, or enables it.
-pub(super) async fn change(shared: Data<Shared>, jid: Path<String>, change: Json<Change>) -> Answer {
+pub(super) async fn change(shared: Data<Shared>, jid: Path<String>, change: Json<AccountChange>) -> Answer {
     let (_, users) = users(&shared)?;
     if let Some(password) = &change.password {
         users.set_password(&jid, password).await?;
@@ -218,26 +304,23 @@ pub(super) async fn change(shared: Data<Shared>, jid: Path<String>, change: Json
     if let Some(enabled) = change.enabled {
         users.set_enabled(&jid, enabled).await?;
     }
-    Ok(HttpResponse::Ok().json(json!({})))
+    Ok(Json(Done {}))
 }
 
-/// Deletes an account with all its data, and ends its sessions.
 pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> Answer {
     users(&shared)?.1.remove(&jid).await?;
-    Ok(HttpResponse::Ok().json(json!({})))
+    Ok(Json(Done {}))
 }
 
-/// Ends all sessions of an account.
 pub(super) async fn end_sessions(shared: Data<Shared>, jid: Path<String>) -> Answer {
     let (system, users) = users(&shared)?;
     system.order(&users.existing(&jid).await?, Order::EndStreams).await?;
-    Ok(HttpResponse::Ok().json(json!({})))
+    Ok(Json(Done {}))
 }
 
-/// Ends the session of one client.
 pub(super) async fn end_session(shared: Data<Shared>, path: Path<(String, String)>) -> Answer {
     let (system, users) = users(&shared)?;
     let (jid, resource) = path.into_inner();
     system.order(&users.existing(&jid).await?, Order::EndResource(resource.into())).await?;
-    Ok(HttpResponse::Ok().json(json!({})))
+    Ok(Json(Done {}))
 }

@@ -1,50 +1,176 @@
 //! The cluster: nodes, ring, events, traffic and health; draining, returning and removing nodes.
 
-use actix_web::HttpResponse;
+use std::collections::BTreeMap;
+
 use actix_web::http::StatusCode;
-use actix_web::web::{Data, Path, Query, ReqData};
+use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::Jid;
-use muster_actors::{NodeStatus, Status, System, keep_longest};
-use muster_cluster::{Load, MoveError, NodeId};
+use muster_actors::{NodeStatus, RingSample, RingStatus, Status, System, keep_longest};
+use muster_cluster::{LinkStatus, Load, MoveError, NodeId, State};
 use muster_proto::session;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use utoipa::openapi::{Object, ObjectBuilder, OneOfBuilder, RefOr, Schema, Type};
+use utoipa::{IntoParams, ToSchema};
 
 use super::caller::Caller;
 use super::refused::Refused;
-use super::{Answer, processes};
+use super::{Answer, Done, WithStatus, processes};
+use crate::admin::health::{self, NodeHealth, Warning};
+use crate::admin::member_events::{self, Event};
 use crate::admin::rpc::{Topic, ask_all};
-use crate::admin::{health, member_events, settings, waiting};
+use crate::admin::settings::{self, ClusterSettings};
+use crate::admin::traffic::NodeTraffic;
+use crate::admin::waiting;
 use crate::http::state::Shared;
 
 /// The number of displayed slots. It is sufficient to show the share of each node.
 const RING_SLOTS: u16 = 256;
 
+/// The output of `muster cluster status --json`.
+#[derive(Serialize, ToSchema)]
+#[schema(value_type = Object)]
+pub(super) struct ClusterStatus(Status);
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Ring {
+    jid: String,
+    slot: u16,
+    owner: Option<String>,
+    /// All candidates in their order. The first that is up owns the slot.
+    preference: Vec<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct DrainResult {
+    drained: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Cluster {
+    epoch: u64,
+    seen_by: String,
+    /// Whether the store answers.
+    store: bool,
+    slots_moving: usize,
+    nodes: Vec<Node>,
+    ring: SlotSample,
+}
+
+#[derive(Serialize, ToSchema)]
+struct SlotSample {
+    epoch: u64,
+    nodes: Vec<String>,
+    /// The owner of every 64th slot, as an index of `nodes`.
+    owners: Vec<Option<usize>>,
+    backups: Vec<Option<usize>>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Node {
+    name: String,
+    #[serde(with = "NodeState")]
+    #[schema(value_type = NodeState)]
+    state: State,
+    /// Whether `DELETE /nodes/{node}` accepts the node.
+    removable: bool,
+    version: Option<String>,
+    zone: String,
+    /// The start of its process, in seconds since 1970.
+    since: u64,
+    #[serde(with = "LinkState")]
+    #[schema(value_type = LinkState)]
+    link: LinkStatus,
+    rtt_ms: Option<f64>,
+    connections: u64,
+    sessions: u64,
+    rooms: u64,
+    /// The number of account slots that it owns.
+    slots: u16,
+    backups: u16,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(remote = "State", rename_all = "lowercase")]
+enum NodeState {
+    Joining,
+    Up,
+    Draining,
+    Down,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(remote = "LinkStatus", rename_all = "lowercase")]
+enum LinkState {
+    Own,
+    Up,
+    Lost,
+    Idle,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct EventList {
+    events: Vec<Event>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct ClusterTraffic {
+    #[schema(schema_with = by_node::<NodeTraffic>)]
+    nodes: BTreeMap<String, Option<NodeTraffic>>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct ClusterHealth {
+    warnings: Vec<Warning>,
+    #[schema(schema_with = by_node::<NodeHealth>)]
+    nodes: BTreeMap<String, Option<NodeHealth>>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct WaitingSessions {
+    sessions: Vec<WaitingSession>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct WaitingSession {
+    jid: String,
+    messages: u64,
+    /// When the oldest message was sent, in seconds since 1970.
+    since: u64,
+    /// Whether a client of the account is connected.
+    connected: bool,
+}
+
+/// The schema of the answers of all nodes. utoipa cannot derive it for a map of options.
+fn by_node<T: ToSchema>() -> ObjectBuilder {
+    let answer = OneOfBuilder::new().item(Object::with_type(Type::Null)).item(T::schema());
+    let map = ObjectBuilder::new().additional_properties(Some(RefOr::<Schema>::from(answer)));
+    map.description(Some("The answer of each node by its name; null if the node does not answer."))
+}
+
 fn system(shared: &Shared) -> Result<System, Refused> {
     shared.system().ok_or_else(Refused::starting)
 }
 
-/// The status of the cluster as this node knows it.
-pub(super) async fn status(shared: Data<Shared>) -> Answer {
-    Ok(HttpResponse::Ok().json(system(&shared)?.status()))
+pub(super) async fn status(shared: Data<Shared>) -> Answer<ClusterStatus> {
+    Ok(Json(ClusterStatus(system(&shared)?.status())))
 }
 
-#[derive(Deserialize)]
-pub(super) struct Whose {
+#[derive(Deserialize, IntoParams)]
+pub(super) struct RingQuery {
+    /// An account or a room.
     jid: String,
 }
 
-/// The slot of an address and its owners.
-pub(super) async fn ring(shared: Data<Shared>, whose: Query<Whose>) -> Answer {
-    let jid = Jid::new(&whose.jid)
-        .map_err(|error| Refused::bad(format!("{:?} is not a JID: {error}", whose.jid)))?;
-    Ok(HttpResponse::Ok().json(system(&shared)?.ring(&jid)))
+pub(super) async fn ring(shared: Data<Shared>, query: Query<RingQuery>) -> Answer<Ring> {
+    let jid = Jid::new(&query.jid)
+        .map_err(|error| Refused::bad(format!("{:?} is not a JID: {error}", query.jid)))?;
+    let RingStatus { jid, slot, owner, preference } = system(&shared)?.ring(&jid);
+    Ok(Json(Ring { jid, slot, owner, preference }))
 }
 
-/// Drains this node. It keeps running, empty and not ready, until it is stopped. Answers when the node is empty.
-pub(super) async fn drain(shared: Data<Shared>) -> Answer {
+pub(super) async fn drain(shared: Data<Shared>) -> Answer<DrainResult> {
     match crate::runtime::drain::drain(&system(&shared)?, &shared.node).await {
-        Ok(()) => Ok(HttpResponse::Ok().json(json!({ "drained": true }))),
+        Ok(()) => Ok(Json(DrainResult { drained: true })),
         Err(_) => {
             let why = "the drain continues beyond node.drain_seconds_max";
             Err(Refused::new(StatusCode::GATEWAY_TIMEOUT, why))
@@ -52,91 +178,84 @@ pub(super) async fn drain(shared: Data<Shared>) -> Answer {
     }
 }
 
-fn node(node: &NodeStatus, status: &Status) -> Value {
+fn node(node: &NodeStatus, status: &Status) -> Node {
     let member = &node.seen.member;
     let gossip = node.seen.gossip.as_ref();
     let is_own = member.node.as_str() == status.me;
     let load = if is_own { status.load } else { gossip.map(|gossip| gossip.load).unwrap_or_default() };
-    let load = if member.state == muster_cluster::State::Down { Load::default() } else { load };
+    let load = if member.state == State::Down { Load::default() } else { load };
     let version =
         if is_own { Some(env!("CARGO_PKG_VERSION")) } else { gossip.map(|gossip| gossip.version.as_str()) };
-    json!({
-        "name": member.node.as_str(),
-        "state": member.state,
-        "removable": node.seen.is_removable(),
-        "version": version,
-        "zone": member.zone,
-        "since": member.started.unwrap_or(member.incarnation).0 / 1_000_000,
-        "link": node.seen.link,
-        "rtt_ms": node.seen.rtt.map(|rtt| (rtt.as_secs_f64() * 10_000.0).round() / 10.0),
-        "connections": load.connections,
-        "sessions": load.sessions,
-        "rooms": load.rooms,
-        "slots": node.sessions_owned,
-        "backups": node.sessions_backed,
-    })
+    Node {
+        name: member.node.to_string(),
+        state: member.state,
+        removable: node.seen.is_removable(),
+        version: version.map(str::to_owned),
+        zone: member.zone.clone(),
+        since: member.started.unwrap_or(member.incarnation).0 / 1_000_000,
+        link: node.seen.link,
+        rtt_ms: node.seen.rtt.map(|rtt| (rtt.as_secs_f64() * 10_000.0).round() / 10.0),
+        connections: load.connections,
+        sessions: load.sessions,
+        rooms: load.rooms,
+        slots: node.sessions_owned,
+        backups: node.sessions_backed,
+    }
 }
 
-/// All nodes, and a part of the ring.
-pub(super) async fn show(shared: Data<Shared>) -> Answer {
+pub(super) async fn show(shared: Data<Shared>) -> Answer<Cluster> {
     let system = system(&shared)?;
     let status = system.status();
-    let ring = system.ring_sample(RING_SLOTS);
-    Ok(HttpResponse::Ok().json(json!({
-        "epoch": status.epoch,
-        "seen_by": status.me,
-        "store": status.register_reachable,
-        "slots_moving": status.slots_arriving + status.slots_leaving,
-        "nodes": status.nodes.iter().map(|seen| node(seen, &status)).collect::<Vec<_>>(),
-        "ring": ring,
-    })))
+    let RingSample { epoch, nodes, owners, backups } = system.ring_sample(RING_SLOTS);
+    Ok(Json(Cluster {
+        epoch: status.epoch,
+        seen_by: status.me.clone(),
+        store: status.register_reachable,
+        slots_moving: status.slots_arriving + status.slots_leaving,
+        nodes: status.nodes.iter().map(|seen| node(seen, &status)).collect(),
+        ring: SlotSample { epoch, nodes, owners, backups },
+    }))
 }
 
-/// Recent changes of nodes, newest first.
-pub(super) async fn events(shared: Data<Shared>) -> Answer {
-    let seen = ask_all(&system(&shared)?, Topic::Events).await;
-    Ok(HttpResponse::Ok().json(json!({ "events": member_events::merged(seen) })))
+pub(super) async fn events(shared: Data<Shared>) -> Answer<EventList> {
+    let seen = ask_all::<Vec<Event>>(&system(&shared)?, Topic::Events).await;
+    Ok(Json(EventList { events: member_events::merged(seen.into_values().flatten().flatten()) }))
 }
 
-fn by_node(answers: Vec<(String, Value)>) -> Value {
-    Value::Object(answers.into_iter().collect())
+pub(super) async fn traffic(shared: Data<Shared>) -> Answer<ClusterTraffic> {
+    Ok(Json(ClusterTraffic { nodes: ask_all(&system(&shared)?, Topic::Traffic).await }))
 }
 
-/// The last hour of each node.
-pub(super) async fn traffic(shared: Data<Shared>) -> Answer {
-    let seen = ask_all(&system(&shared)?, Topic::Traffic).await;
-    Ok(HttpResponse::Ok().json(json!({ "nodes": by_node(seen) })))
-}
-
-/// Warnings and certificates.
-pub(super) async fn health(shared: Data<Shared>) -> Answer {
+pub(super) async fn health(shared: Data<Shared>) -> Answer<ClusterHealth> {
     let system = system(&shared)?;
-    let seen = ask_all(&system, Topic::Health).await;
-    let warnings = health::warnings(&system.status(), &seen);
-    Ok(HttpResponse::Ok().json(json!({ "warnings": warnings, "nodes": by_node(seen) })))
+    let nodes = ask_all(&system, Topic::Health).await;
+    let warnings = health::warnings(&system.status(), &nodes);
+    Ok(Json(ClusterHealth { warnings, nodes }))
 }
 
-/// The settings of all nodes.
-pub(super) async fn settings(shared: Data<Shared>) -> Answer {
-    Ok(HttpResponse::Ok().json(settings::of_cluster(ask_all(&system(&shared)?, Topic::Settings).await)))
+pub(super) async fn settings(shared: Data<Shared>) -> Answer<ClusterSettings> {
+    Ok(Json(settings::of_cluster(ask_all(&system(&shared)?, Topic::Settings).await)))
 }
 
-/// The sessions with the most waiting messages.
-pub(super) async fn waiting(caller: ReqData<Caller>, shared: Data<Shared>) -> Answer {
+pub(super) async fn waiting(caller: ReqData<Caller>, shared: Data<Shared>) -> Answer<WaitingSessions> {
     let system = system(&shared)?;
-    let answers = ask_all(&system, Topic::Waiting).await.into_iter();
-    let read = |answer| serde_json::from_value::<Vec<session::Waiting>>(answer).unwrap_or_default();
-    let mut sessions: Vec<_> = answers.flat_map(|(_, answer)| read(answer)).collect();
+    let answers = ask_all::<Vec<session::Waiting>>(&system, Topic::Waiting).await;
+    let mut sessions: Vec<_> = answers.into_values().flatten().flatten().collect();
     sessions.retain(|session| caller.may_list(&session.jid));
     keep_longest(&mut sessions, waiting::SESSIONS_MAX);
-    Ok(HttpResponse::Ok().json(json!({ "sessions": sessions })))
+    let described = |session::Waiting { jid, messages, since, connected }| WaitingSession {
+        jid,
+        messages,
+        since,
+        connected,
+    };
+    Ok(Json(WaitingSessions { sessions: sessions.into_iter().map(described).collect() }))
 }
 
-/// Removes a node that is down from the cluster for good.
 pub(super) async fn remove(shared: Data<Shared>, node: Path<String>) -> Answer {
     let node = NodeId::new(&node).map_err(|error| Refused::bad(error.to_string()))?;
     match system(&shared)?.remove_node(&node).await {
-        Ok(()) => Ok(HttpResponse::Ok().json(json!({}))),
+        Ok(()) => Ok(Json(Done {})),
         Err(error @ MoveError::NoMember(_)) => Err(Refused::not_found(error.to_string())),
         Err(error @ MoveError::NotDown(_)) => Err(Refused::new(StatusCode::CONFLICT, error.to_string())),
         Err(error) => {
@@ -146,8 +265,10 @@ pub(super) async fn remove(shared: Data<Shared>, node: Path<String>) -> Answer {
     }
 }
 
-/// Drains a node, ends its drain, or kills or starts it in a development cluster.
-pub(super) async fn act(shared: Data<Shared>, path: Path<(String, String)>) -> Answer {
+pub(super) async fn act(
+    shared: Data<Shared>,
+    path: Path<(String, String)>,
+) -> Result<WithStatus<Done, 202>, Refused> {
     let system = system(&shared)?;
     let (node, action) = path.into_inner();
     let topic = match action.as_str() {
@@ -162,7 +283,7 @@ pub(super) async fn act(shared: Data<Shared>, path: Path<(String, String)>) -> A
                 "kill" => processes::kill(folder, &node)?,
                 _ => processes::start(folder, &node)?,
             }
-            return Ok(HttpResponse::Accepted().json(json!({})));
+            return Ok(WithStatus(Done {}));
         }
         _ => {
             return Err(Refused::not_found(format!(
@@ -174,5 +295,5 @@ pub(super) async fn act(shared: Data<Shared>, path: Path<(String, String)>) -> A
     let member = members.iter().find(|seen| seen.member.node.as_str() == node);
     let member = member.ok_or_else(|| Refused::not_found(format!("there is no {node} in this cluster")))?;
     system.ask_node(member.member.incarnation.0, topic.name()).await?;
-    Ok(HttpResponse::Accepted().json(json!({})))
+    Ok(WithStatus(Done {}))
 }

@@ -2,46 +2,69 @@
 
 use std::cmp::Reverse;
 
-use actix_web::HttpResponse;
 use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::BareJid;
 use muster_actors::storage::Batch;
 use muster_proto::datetime;
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::options::Options;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
-use super::Answer;
 use super::accounts::{PAGE, PAGE_MAX};
 use super::caller::Caller;
 use super::refused::Refused;
-use crate::admin::invitations::{self, NewInvitation};
+use super::{Answer, Created, Done, WithStatus};
+use crate::admin::invitations::{self, Links, NewInvitation};
 use crate::http::state::Shared;
 
-/// A page of invitations.
-#[derive(Deserialize)]
-pub(super) struct Part {
+/// The parameters of a page of invitations.
+#[derive(Deserialize, IntoParams)]
+pub(super) struct InvitationQuery {
     /// Only those of this account or domain. Default: those of the caller's domains.
     owner: Option<String>,
     /// Only those after this one: `next` of the previous page.
     after: Option<String>,
-    /// The maximum number of entries.
+    /// The maximum number of entries: 50 by default, at most 1000.
     limit: Option<usize>,
 }
 
-/// Makes one and answers with its links.
+/// A page of invitations.
+#[derive(Serialize, ToSchema)]
+pub(super) struct InvitationPage {
+    invitations: Vec<ListedInvitation>,
+    /// The value of `after` for the next page.
+    next: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ListedInvitation {
+    token: String,
+    /// The account that invites, or a domain.
+    owner: String,
+    uri: String,
+    page: Option<String>,
+    expires: String,
+    /// Whether the invitation permits a registration.
+    account: bool,
+    /// Whether the owner becomes a contact.
+    contact: bool,
+    /// The address that is reserved for the invited user.
+    name: Option<String>,
+    used_by: Option<String>,
+}
+
 pub(super) async fn invite(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
     wish: Json<NewInvitation>,
-) -> Answer {
+) -> Created<Links> {
     let system = shared.system().ok_or_else(Refused::starting)?;
     let (_, owner, name) = invitations::addresses(system.options(), &wish)?;
     [owner].iter().chain(&name).try_for_each(|address| caller.authorize(address.as_str()))?;
     let issuer = caller.session().map(|session| &session.account);
     let links = invitations::make(&*system.storage(), system.options(), &wish, issuer).await?;
-    Ok(HttpResponse::Created().json(links))
+    Ok(WithStatus(links))
 }
 
 /// The order of the list: the newest end comes first.
@@ -54,23 +77,26 @@ fn cursor(text: &str) -> Option<(Reverse<u64>, String)> {
     Some((Reverse(expires.parse().ok()?), token.to_owned()))
 }
 
-fn described((token, invitation): &(Token, Invitation), options: &Options) -> Value {
+fn described((token, invitation): &(Token, Invitation), options: &Options) -> ListedInvitation {
     let domain = options.domain(token.owner.domain().as_str());
-    json!({
-        "token": token.to_string(),
-        "owner": token.owner.as_str(),
-        "uri": invitation.uri(token),
-        "page": domain.and_then(|domain| token.web_page(domain)),
-        "expires": datetime::stamp(invitation.expires),
-        "account": invitation.account,
-        "contact": invitation.contact,
-        "name": invitation.name,
-        "used_by": invitation.used_by,
-    })
+    ListedInvitation {
+        token: token.to_string(),
+        owner: token.owner.to_string(),
+        uri: invitation.uri(token),
+        page: domain.and_then(|domain| token.web_page(domain)),
+        expires: datetime::stamp(invitation.expires),
+        account: invitation.account,
+        contact: invitation.contact,
+        name: invitation.name.clone(),
+        used_by: invitation.used_by.clone(),
+    }
 }
 
-/// Invitations that have not expired.
-pub(super) async fn list(caller: ReqData<Caller>, shared: Data<Shared>, part: Query<Part>) -> Answer {
+pub(super) async fn list(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    part: Query<InvitationQuery>,
+) -> Answer<InvitationPage> {
     let system = shared.system().ok_or_else(Refused::starting)?;
     let (options, storage) = (system.options(), system.storage());
     let owners = match &part.owner {
@@ -95,10 +121,9 @@ pub(super) async fn list(caller: ReqData<Caller>, shared: Data<Shared>, part: Qu
         format!("{expires}-{token}")
     });
     let page: Vec<_> = found.iter().take(limit).map(|entry| described(entry, options)).collect();
-    Ok(HttpResponse::Ok().json(json!({ "invitations": page, "next": next })))
+    Ok(Json(InvitationPage { invitations: page, next }))
 }
 
-/// Revokes one. Its links stop working at once.
 pub(super) async fn revoke(caller: ReqData<Caller>, shared: Data<Shared>, token: Path<String>) -> Answer {
     let system = shared.system().ok_or_else(Refused::starting)?;
     let storage = system.storage();
@@ -107,5 +132,5 @@ pub(super) async fn revoke(caller: ReqData<Caller>, shared: Data<Shared>, token:
     caller.authorize(token.owner.as_str())?;
     invitation.name.iter().try_for_each(|name| caller.authorize(name))?;
     storage.write(Batch::unfenced(invitation.removal(&token))).await?;
-    Ok(HttpResponse::Ok().json(json!({})))
+    Ok(Json(Done {}))
 }

@@ -1,11 +1,14 @@
 //! Messages that programs send to accounts and rooms.
 
 use std::collections::HashMap;
+use std::convert::Infallible;
+use std::future::{Ready, ready};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use actix_web::dev::Payload;
 use actix_web::web::{Data, Json, ReqData};
-use actix_web::{HttpRequest, HttpResponse};
+use actix_web::{FromRequest, HttpRequest};
 use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use muster_proto::authorization::Target;
@@ -13,12 +16,14 @@ use muster_proto::ns;
 use muster_proto::stanza::{MessageType, Stanza};
 use muster_proto::xml::{Build, el};
 use openssl::sha::sha256;
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa::openapi::path::ParameterIn;
 
 use super::Answer;
 use super::accounts::users;
 use super::caller::Caller;
+use super::openapi::{Argument, Description, text_parameter};
 use super::refused::{Refused, accepted};
 use crate::http::state::Shared;
 
@@ -29,15 +34,44 @@ const REMEMBERED: Duration = Duration::from_secs(600);
 const KEYS_MAX: usize = 10_000;
 
 /// A message.
-#[derive(Deserialize)]
+#[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Message {
     /// An account, one of its clients, or a room.
     to: String,
     body: String,
     subject: Option<String>,
-    /// The local account that appears as the sender; in a room, the name. `None`: the server, or the room itself.
+    /// An account of this server; by default the server itself. In a room: a name that no occupant has; by default the
+    /// room itself.
     from: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct SendResult {
+    id: String,
+    /// This node has sent a message with this key before, and did not send it again.
+    repeated: bool,
+}
+
+/// The header `idempotency-key`.
+pub(super) struct IdempotencyKey(Option<String>);
+
+impl FromRequest for IdempotencyKey {
+    type Error = Infallible;
+    type Future = Ready<Result<Self, Infallible>>;
+
+    fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
+        let key = request.headers().get("idempotency-key").and_then(|key| key.to_str().ok());
+        ready(Ok(Self(key.map(str::to_owned))))
+    }
+}
+
+impl Argument for IdempotencyKey {
+    fn describe(description: &mut Description<'_>) {
+        let text = "A message with the same key and receiver is sent once in ten minutes.";
+        let header = text_parameter("idempotency-key", ParameterIn::Header);
+        description.parameter(header.description(Some(text)).build());
+    }
 }
 
 /// Messages that were sent before.
@@ -61,13 +95,12 @@ impl Sent {
     }
 }
 
-/// Sends a message, and answers when it is safe: replicated, stored or delivered.
 pub(super) async fn send(
-    request: HttpRequest,
+    IdempotencyKey(key): IdempotencyKey,
     caller: ReqData<Caller>,
     shared: Data<Shared>,
     message: Json<Message>,
-) -> Answer {
+) -> Answer<SendResult> {
     let (system, users) = users(&shared)?;
     let to = Jid::new(&message.to)
         .map_err(|error| Refused::bad(format!("{:?} is not an address: {error}", message.to)))?;
@@ -75,7 +108,6 @@ pub(super) async fn send(
     if system.options().host(to.domain().as_str()).is_some() {
         caller.require(Target::Domain(to.domain().as_str()))?;
     }
-    let key = request.headers().get("idempotency-key").and_then(|key| key.to_str().ok());
     // The key of an administrator must not suppress a message of another domain.
     let account = caller.session().map(|session| format!("{}\n", session.account)).unwrap_or_default();
     let key = key.map(|key| format!("{account}{key} {}", message.to));
@@ -83,7 +115,7 @@ pub(super) async fn send(
     let id =
         sha256(key.as_deref().map_or_else(|| rand::random::<[u8; 16]>().to_vec(), Into::into).as_slice());
     let id = HEXLOWER.encode(&id[..12]);
-    let answer = |is_repeated: bool| HttpResponse::Ok().json(json!({ "id": id, "repeated": is_repeated }));
+    let answer = |repeated| Json(SendResult { id: id.clone(), repeated });
     if key.as_ref().is_some_and(|key| shared.sent.knows(key)) {
         return Ok(answer(true));
     }

@@ -1,27 +1,15 @@
 //! The HTTP API under `/api/v1` for administrators, the dashboard, the command line and programs.
 //!
-//! `OPERATIONS` lists all routes with the required permission; `openapi.json` describes them. A test compares the
-//! two.
-
-macro_rules! operations {
-    ($($method:ident $path:literal $permission:expr => $handler:path;)*) => {
-        &[$(Operation {
-            #[cfg(test)]
-            method: stringify!($method),
-            path: $path,
-            permission: $permission,
-            route: || web::$method().to($handler),
-        }),*]
-    };
-}
+//! `OPERATIONS` lists all routes with their summaries and permissions. The OpenAPI document is generated from this list.
+//! It shows the doc comments of the request and response types.
 
 mod access;
 mod accounts;
 mod caller;
 mod cluster;
-mod earlier;
 mod invitations;
 mod messages;
+mod openapi;
 mod processes;
 mod refused;
 mod rooms;
@@ -30,13 +18,15 @@ mod sessions;
 #[cfg(test)]
 mod tests;
 
-use actix_web::HttpResponse;
+use actix_web::body::BoxBody;
 use actix_web::http::StatusCode;
 use actix_web::http::header::CACHE_CONTROL;
 use actix_web::middleware::{DefaultHeaders, from_fn};
-use actix_web::web::{self, JsonConfig, PathConfig, PayloadConfig, QueryConfig, ServiceConfig};
-use actix_web::{Resource, Route};
+use actix_web::web::{self, Json, JsonConfig, PathConfig, PayloadConfig, QueryConfig, ServiceConfig};
+use actix_web::{HttpRequest, HttpResponse, Resource, Responder, Route};
 use muster_proto::authorization::Scope;
+use serde::Serialize;
+use utoipa::ToSchema;
 
 pub(crate) use access::Access;
 pub use accounts::NewAccount;
@@ -52,16 +42,35 @@ const IMPORT_BYTES_MAX: usize = 64 * 1024 * 1024;
 const JSON_BYTES_MAX: usize = 64 * 1024;
 
 /// The result of a handler.
-type Answer = Result<HttpResponse, Refused>;
+type Answer<T = Done> = Result<Json<T>, Refused>;
+/// The result of a handler that creates something.
+type Created<T> = Result<WithStatus<T, 201>, Refused>;
+
+/// An empty object: the operation has succeeded.
+#[derive(Serialize, ToSchema)]
+struct Done {}
+
+/// A JSON response with another status than 200.
+struct WithStatus<T, const STATUS: u16>(T);
+
+impl<T: Serialize, const STATUS: u16> Responder for WithStatus<T, STATUS> {
+    type Body = BoxBody;
+
+    fn respond_to(self, _: &HttpRequest) -> HttpResponse {
+        HttpResponse::build(StatusCode::from_u16(STATUS).unwrap_or_default()).json(self.0)
+    }
+}
 
 /// A route of the API.
 struct Operation {
-    #[cfg(test)]
+    /// In lower case.
     method: &'static str,
     path: &'static str,
+    summary: &'static str,
     /// The required permission. `None`: no authentication is required.
     permission: Option<(Scope, Extent)>,
     route: fn() -> Route,
+    describe: fn(&mut openapi::Description<'_>),
 }
 
 /// Where the caller needs the scope of an operation.
@@ -86,41 +95,88 @@ const fn by_handler(scope: Scope) -> Option<(Scope, Extent)> {
     Some((scope, Extent::Handler))
 }
 
+macro_rules! operations {
+    ($(#[doc = $summary:literal] $method:ident $path:literal $permission:expr => $handler:path;)*) => {
+        &[$(Operation {
+            method: stringify!($method),
+            path: $path,
+            summary: $summary,
+            permission: $permission,
+            route: || web::$method().to($handler),
+            describe: |description| description.handler($handler),
+        }),*]
+    };
+}
+
 /// All routes, grouped by path.
 static OPERATIONS: &[Operation] = operations! {
-    get "/openapi.json" None => description;
+    /// This document.
+    get "/openapi.json" None => openapi::show;
+    /// Logs in with an administrator's account, and sets a cookie for eight hours.
     post "/session" None => sessions::log_in;
+    /// The caller and its permissions.
     get "/session" by_handler(Scope::Read) => sessions::show;
+    /// Logs out. The session ends on all nodes.
     delete "/session" by_handler(Scope::Read) => sessions::log_out;
+    /// Everything that this node knows of the cluster.
     get "/status" READ => cluster::status;
+    /// The slot of an address and its owner.
     get "/ring" READ => cluster::ring;
+    /// Drains this node, and answers when it is empty. The node keeps running, not ready, until it is stopped.
     post "/drain" NODES => cluster::drain;
+    /// All nodes and a part of the ring.
     get "/cluster" READ => cluster::show;
+    /// Nodes that recently joined, left or failed, newest first.
     get "/cluster/events" READ => cluster::events;
+    /// The metrics of the last hour of each node.
     get "/cluster/traffic" READ => cluster::traffic;
+    /// Warnings with their fixes, and certificates.
     get "/cluster/health" READ => cluster::health;
+    /// The settings of all nodes, with the source of each. Secrets are not shown.
     get "/cluster/settings" READ => cluster::settings;
+    /// The 100 sessions with the most unacknowledged messages. Their clients are disconnected, or do not read.
     get "/cluster/waiting" by_handler(Scope::Read) => cluster::waiting;
+    /// Removes a node that is down from the cluster permanently. 409: the node is not down.
     delete "/nodes/{node}" NODES => cluster::remove;
+    /// `drain` hands everything over; `return` ends a drain; `kill` and `start` need a cluster of `muster up`.
     post "/nodes/{node}/{action}" NODES => cluster::act;
+    /// A page of accounts, sorted by address.
     get "/accounts" by_handler(Scope::Read) => accounts::list;
+    /// Creates an account.
     post "/accounts" by_handler(Scope::Accounts) => accounts::create;
+    /// Creates accounts from text with an address, a space and a password on each line. Existing accounts get the password.
     post "/accounts/import" by_handler(Scope::Accounts) => accounts::import;
+    /// One account with its clients and devices.
     get "/accounts/{jid}" by_path(Scope::Read) => accounts::show;
+    /// Sets the password of an account, disables it or enables it. A new password or disabling ends its sessions.
     patch "/accounts/{jid}" by_path(Scope::Accounts) => accounts::change;
+    /// Deletes an account with all its data, and ends its sessions.
     delete "/accounts/{jid}" by_path(Scope::Accounts) => accounts::remove;
+    /// Ends all sessions of an account.
     delete "/accounts/{jid}/sessions" by_path(Scope::Accounts) => accounts::end_sessions;
+    /// Ends the session of one client.
     delete "/accounts/{jid}/sessions/{resource}" by_path(Scope::Accounts) => accounts::end_session;
+    /// The contacts of an account.
     get "/accounts/{jid}/roster" by_path(Scope::Read) => rosters::list;
+    /// Adds or changes a contact. The contact's own list does not change.
     put "/accounts/{jid}/roster/{contact}" by_path(Scope::Accounts) => rosters::set;
+    /// Removes a contact and ends the subscriptions.
     delete "/accounts/{jid}/roster/{contact}" by_path(Scope::Accounts) => rosters::remove;
+    /// Invitations that have not expired, the latest expiry first. Their links create accounts, so the scope is `accounts`.
     get "/invitations" by_handler(Scope::Accounts) => invitations::list;
+    /// Creates an invitation to register an account.
     post "/invitations" by_handler(Scope::Accounts) => invitations::invite;
+    /// Revokes an invitation. Its links stop working at once.
     delete "/invitations/{token}" by_handler(Scope::Accounts) => invitations::revoke;
+    /// A page of rooms, sorted by address: all persistent rooms, and public rooms in use.
     get "/rooms" by_handler(Scope::Read) => rooms::list;
+    /// Creates a persistent room.
     post "/rooms" by_handler(Scope::Rooms) => rooms::create;
+    /// One room with its occupants, without its messages.
     get "/rooms/{jid}" by_path(Scope::Read) => rooms::show;
+    /// Destroys a room (XEP-0045 §10.9).
     delete "/rooms/{jid}" by_path(Scope::Rooms) => rooms::remove;
+    /// Sends a message to an account or a room. Answers when the message is replicated, stored or delivered.
     post "/messages" by_handler(Scope::Messages) => messages::send;
 };
 
@@ -132,20 +188,16 @@ pub(crate) fn routes(app: &mut ServiceConfig) {
     let query = QueryConfig::default().error_handler(|error, _| refused::malformed(&error).into());
     let path = PathConfig::default().error_handler(|error, _| refused::malformed(&error).into());
     let mut scope = web::scope(PATH)
-        .app_data(json.clone())
-        .app_data(query.clone())
+        .app_data(json)
+        .app_data(query)
         .app_data(path)
         .app_data(PayloadConfig::new(IMPORT_BYTES_MAX))
         .wrap(DefaultHeaders::new().add((CACHE_CONTROL, "no-store")));
     for operations in OPERATIONS.chunk_by(|one, next| one.path == next.path) {
         scope = scope.service(resource(operations));
     }
-    for operations in earlier::OPERATIONS.chunk_by(|one, next| one.path == next.path) {
-        let resource = resource(operations).app_data(json.clone()).app_data(query.clone());
-        app.service(resource.app_data(PayloadConfig::new(IMPORT_BYTES_MAX)));
-    }
     app.service(scope.default_service(web::to(|| async {
-        Answer::Err(Refused::new(StatusCode::NOT_FOUND, "unknown path: see /api/v1/openapi.json"))
+        <Answer>::Err(Refused::new(StatusCode::NOT_FOUND, "unknown path: see /api/v1/openapi.json"))
     })));
 }
 
@@ -156,9 +208,4 @@ fn resource(operations: &'static [Operation]) -> Resource {
         resource = resource.route((operation.route)().wrap(checked));
     }
     resource
-}
-
-/// The description of the API (OpenAPI 3.1).
-async fn description() -> HttpResponse {
-    HttpResponse::Ok().content_type("application/json").body(include_str!("openapi.json"))
 }

@@ -9,11 +9,12 @@ use muster_proto::ns;
 use muster_proto::stanza::Stanza;
 use muster_proto::store::StoreError;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::admin::users::UserError;
 
 /// The body of an error, a text for people.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Refusal {
     /// The problem and its solution.
     pub error: String,

@@ -1,6 +1,5 @@
 //! Rooms: lists, details, creation and destruction.
 
-use actix_web::HttpResponse;
 use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::BareJid;
 use muster_actors::System;
@@ -10,17 +9,17 @@ use muster_proto::room::Listing;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::store::{Key, Query as Ask, Reply, collection};
 use muster_proto::xml::{Build, el};
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
-use super::Answer;
-use super::accounts::{Part, inspect};
+use super::accounts::{Address, PageQuery, inspect};
 use super::caller::Caller;
 use super::refused::{Refused, accepted};
+use super::{Answer, Created, Done, WithStatus};
 use crate::http::state::Shared;
 
 /// A new room.
-#[derive(Deserialize)]
+#[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NewRoom {
     jid: String,
@@ -29,6 +28,50 @@ pub(super) struct NewRoom {
     owner: Option<String>,
     public: Option<bool>,
     members_only: Option<bool>,
+}
+
+/// A page of rooms.
+#[derive(Serialize, ToSchema)]
+pub(super) struct RoomPage {
+    rooms: Vec<ListedRoom>,
+    /// The value of `after` for the next page.
+    next: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ListedRoom {
+    jid: String,
+    name: String,
+    public: bool,
+    open: bool,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(super) struct Room {
+    jid: String,
+    name: String,
+    description: String,
+    subject: Option<String>,
+    persistent: bool,
+    public: bool,
+    members_only: bool,
+    moderated: bool,
+    password: bool,
+    anonymous: bool,
+    owners: Vec<String>,
+    admins: Vec<String>,
+    members: u64,
+    banned: u64,
+    occupants: Vec<Occupant>,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+struct Occupant {
+    nick: String,
+    jid: String,
+    role: String,
+    affiliation: String,
+    clients: u64,
 }
 
 fn system(shared: &Shared) -> Result<System, Refused> {
@@ -45,8 +88,11 @@ fn room(shared: &Shared, jid: &str) -> Result<BareJid, Refused> {
     )
 }
 
-/// A page of rooms: all persistent rooms, and public rooms in use.
-pub(super) async fn list(caller: ReqData<Caller>, shared: Data<Shared>, part: Query<Part>) -> Answer {
+pub(super) async fn list(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    part: Query<PageQuery>,
+) -> Answer<RoomPage> {
     let system = system(&shared)?;
     let (found, has_more) =
         part.into_inner().read(&system, collection::ROOMS, caller.permitted(&shared.conferences)).await?;
@@ -59,23 +105,23 @@ pub(super) async fn list(caller: ReqData<Caller>, shared: Data<Shared>, part: Qu
     let mut rooms = Vec::new();
     for (jid, listing) in found.iter().zip(asked) {
         let Reply::Document(Some(listing)) = listing.await? else { continue };
-        let listing = Listing::from_json(&listing);
-        rooms.push(
-            json!({ "jid": jid, "name": listing.name, "public": listing.public, "open": listing.is_open }),
-        );
+        let Listing { name, public, is_open: open, .. } = Listing::from_json(&listing);
+        rooms.push(ListedRoom { jid: jid.clone(), name, public, open });
     }
-    let next = found.last().filter(|_| has_more);
-    Ok(HttpResponse::Ok().json(json!({ "rooms": rooms, "next": next })))
+    let next = found.last().filter(|_| has_more).cloned();
+    Ok(Json(RoomPage { rooms, next }))
 }
 
-/// The details of a room, without its messages.
-pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> Answer {
+pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> Answer<Room> {
     let room = room(&shared, &jid)?;
-    Ok(HttpResponse::Ok().json(inspect(&system(&shared)?, &room, "room").await?))
+    Ok(Json(inspect(&system(&shared)?, &room, "room").await?))
 }
 
-/// Creates a persistent room.
-pub(super) async fn create(caller: ReqData<Caller>, shared: Data<Shared>, new: Json<NewRoom>) -> Answer {
+pub(super) async fn create(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    new: Json<NewRoom>,
+) -> Created<Address> {
     let room = room(&shared, &new.jid)?;
     caller.authorize(room.as_str())?;
     let owner = new.owner.as_deref().map(BareJid::new).transpose();
@@ -87,16 +133,15 @@ pub(super) async fn create(caller: ReqData<Caller>, shared: Data<Shared>, new: J
         .with_some("public", new.public.map(|public| public.to_string()))
         .with_some("members-only", new.members_only.map(|only| only.to_string()));
     set(&shared, &room, &wish).await?;
-    Ok(HttpResponse::Created().json(json!({ "jid": room.as_str() })))
+    Ok(WithStatus(Address { jid: room.to_string() }))
 }
 
-/// Destroys a room (XEP-0045 §10.9).
 pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> Answer {
     let room = room(&shared, &jid)?;
     let reason = el("reason", ns::MUC_OWNER).text_of("An administrator has removed this room.");
     let destroy = el("destroy", ns::MUC_OWNER).child(reason);
     set(&shared, &room, &el("query", ns::MUC_OWNER).child(destroy)).await?;
-    Ok(HttpResponse::Ok().json(json!({})))
+    Ok(Json(Done {}))
 }
 
 async fn set(shared: &Shared, room: &BareJid, payload: &minidom::Element) -> Result<(), Refused> {

@@ -1,22 +1,21 @@
 //! Contact lists of accounts (RFC 6121 §2). The account's own session changes them, so its clients are told at once.
 
-use actix_web::HttpResponse;
 use actix_web::web::{Data, Json, Path};
 use jid::{BareJid, Jid};
 use muster_actors::System;
 use muster_proto::ns;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::xml::{Build, el};
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
-use super::Answer;
 use super::accounts::users;
 use super::refused::{Refused, accepted};
+use super::{Answer, Done};
 use crate::http::state::Shared;
 
 /// A contact.
-#[derive(Deserialize)]
+#[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Contact {
     name: Option<String>,
@@ -26,13 +25,26 @@ pub(super) struct Contact {
 }
 
 /// The direction of a subscription.
-#[derive(Clone, Copy, Deserialize)]
+#[derive(Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum Subscription {
     None,
     To,
     From,
     Both,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Roster {
+    contacts: Vec<RosterItem>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct RosterItem {
+    jid: String,
+    name: Option<String>,
+    subscription: Option<String>,
+    groups: Vec<String>,
 }
 
 async fn ask(
@@ -46,21 +58,18 @@ async fn ask(
     accepted(system.ask(question, None).await?.ok_or_else(Refused::starting)?)
 }
 
-/// All contacts of an account.
-pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> Answer {
+pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> Answer<Roster> {
     let (system, users) = users(&shared)?;
     let answer = ask(&system, users.existing(&jid).await?, IqType::Get, None).await?;
     let query = answer.child("query", ns::ROSTER);
-    let contact = |item: &minidom::Element| {
-        json!({
-            "jid": item.attr("jid"),
-            "name": item.attr("name"),
-            "subscription": item.attr("subscription"),
-            "groups": item.children().map(minidom::Element::text).collect::<Vec<_>>(),
-        })
+    let contact = |item: &minidom::Element| RosterItem {
+        jid: item.attr("jid").unwrap_or_default().to_owned(),
+        name: item.attr("name").map(str::to_owned),
+        subscription: item.attr("subscription").map(str::to_owned),
+        groups: item.children().map(minidom::Element::text).collect(),
     };
     let contacts: Vec<_> = query.iter().flat_map(|query| query.children()).map(contact).collect();
-    Ok(HttpResponse::Ok().json(json!({ "contacts": contacts })))
+    Ok(Json(Roster { contacts }))
 }
 
 fn named(contact: &str) -> Result<String, Refused> {
@@ -69,7 +78,6 @@ fn named(contact: &str) -> Result<String, Refused> {
     Ok(jid.into_bare().to_string())
 }
 
-/// Adds or changes a contact. The contact's own list does not change.
 pub(super) async fn set(
     shared: Data<Shared>,
     path: Path<(String, String)>,
@@ -90,14 +98,13 @@ pub(super) async fn set(
         .with_some("subscription", subscription)
         .children_of(groups);
     ask(&system, users.existing(&jid).await?, IqType::Set, Some(item)).await?;
-    Ok(HttpResponse::Ok().json(json!({})))
+    Ok(Json(Done {}))
 }
 
-/// Removes a contact and ends the subscriptions.
 pub(super) async fn remove(shared: Data<Shared>, path: Path<(String, String)>) -> Answer {
     let (system, users) = users(&shared)?;
     let (jid, other) = path.into_inner();
     let item = el("item", ns::ROSTER).with("jid", named(&other)?).with("subscription", "remove");
     ask(&system, users.existing(&jid).await?, IqType::Set, Some(item)).await?;
-    Ok(HttpResponse::Ok().json(json!({})))
+    Ok(Json(Done {}))
 }

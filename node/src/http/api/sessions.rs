@@ -3,25 +3,28 @@
 use actix_web::cookie::{Cookie, SameSite, time};
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, ReqData};
-use actix_web::{HttpRequest, HttpResponse};
+use actix_web::{CustomizeResponder, HttpRequest, Responder};
 use jid::BareJid;
 use muster_actors::now;
 use muster_proto::accounts::records;
 use muster_proto::authorization::Target;
 use muster_proto::sasl;
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::caller::{Caller, Credential};
 use super::refused::Refused;
-use super::{Answer, Scope};
+use super::{Answer, Done, Scope};
 use crate::admin::rpc::{Topic, ask_all};
 use crate::admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
 use crate::config::Service;
 use crate::http::Site;
 use crate::http::state::Shared;
 
-const COOKIE: &str = "muster-admin";
+pub(super) const COOKIE: &str = "muster-admin";
+
+/// The result of a handler that sets the cookie.
+type WithCookie<T> = Result<CustomizeResponder<Json<T>>, Refused>;
 
 /// The session of this browser, for an operation of this scope.
 pub(super) async fn current(
@@ -43,19 +46,36 @@ pub(super) async fn current(
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, ToSchema)]
 pub(super) struct LogIn {
+    /// The address, or its part before the @.
     jid: String,
     password: String,
 }
 
-/// Logs in.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Session {
+    name: String,
+    scopes: Vec<String>,
+    /// Whether the caller may see the nodes and all domains.
+    cluster: bool,
+    /// The value of the header `x-csrf-token` for every change; null for tokens.
+    csrf: Option<String>,
+    domains: Vec<String>,
+    /// The services that host rooms.
+    rooms: Vec<String>,
+    /// The origins of other nodes.
+    others: Vec<String>,
+    /// Whether nodes can be killed and started here.
+    development: bool,
+}
+
 pub(super) async fn log_in(
     request: HttpRequest,
     shared: Data<Shared>,
     site: Data<Site>,
     given: Json<LogIn>,
-) -> Answer {
+) -> WithCookie<Session> {
     let peer = request.peer_addr().map(|peer| peer.ip());
     let peer = peer.filter(|peer| site.serves(Service::Dashboard) && (site.is_secure || peer.is_loopback()));
     let Some(peer) = peer else {
@@ -88,10 +108,8 @@ pub(super) async fn log_in(
         return Err(Refused::new(StatusCode::FORBIDDEN, why));
     }
     shared.admin.sessions.begin(&*system.storage(), &token, &credentials, now()).await?;
-    let mut answer = HttpResponse::Ok();
-    Ok(answer
-        .cookie(cookie(token.to_string(), SESSION_SECONDS.into(), site.is_secure))
-        .json(described(&caller, &shared, &site)))
+    let cookie = cookie(token.to_string(), SESSION_SECONDS.into(), site.is_secure);
+    Ok(Json(described(&caller, &shared, &site)).customize().add_cookie(&cookie))
 }
 
 fn wrong() -> Refused {
@@ -108,31 +126,33 @@ fn cookie(value: String, seconds: i64, is_secure: bool) -> Cookie<'static> {
         .finish()
 }
 
-fn described(caller: &Caller, shared: &Shared, site: &Site) -> serde_json::Value {
+fn described(caller: &Caller, shared: &Shared, site: &Site) -> Session {
     let scopes = Scope::ALL.into_iter().filter(|scope| caller.has_scope(*scope));
-    json!({
-        "name": caller.name(),
-        "scopes": scopes.map(Scope::name).collect::<Vec<_>>(),
-        "cluster": caller.may(Target::Cluster),
-        "csrf": caller.session().map(SessionToken::csrf),
-        "domains": caller.permitted(&shared.domains),
-        "rooms": caller.permitted(&shared.conferences),
-        "others": site.others,
-        "development": shared.access.cluster_directory.is_some(),
-    })
+    Session {
+        name: caller.name().to_owned(),
+        scopes: scopes.map(|scope| scope.name().to_owned()).collect(),
+        cluster: caller.may(Target::Cluster),
+        csrf: caller.session().map(SessionToken::csrf),
+        domains: caller.permitted(&shared.domains),
+        rooms: caller.permitted(&shared.conferences),
+        others: site.others.clone(),
+        development: shared.access.cluster_directory.is_some(),
+    }
 }
 
-/// The account that is logged in.
-pub(super) async fn show(caller: ReqData<Caller>, shared: Data<Shared>, site: Data<Site>) -> Answer {
-    Ok(HttpResponse::Ok().json(described(&caller, &shared, &site)))
+pub(super) async fn show(caller: ReqData<Caller>, shared: Data<Shared>, site: Data<Site>) -> Answer<Session> {
+    Ok(Json(described(&caller, &shared, &site)))
 }
 
-/// Ends the session on all nodes, and removes the cookie from the browser.
-pub(super) async fn log_out(caller: ReqData<Caller>, shared: Data<Shared>, site: Data<Site>) -> Answer {
+pub(super) async fn log_out(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    site: Data<Site>,
+) -> WithCookie<Done> {
     if let Some(session) = caller.session() {
         let system = shared.system().ok_or_else(Refused::starting)?;
         shared.admin.sessions.end(&*system.storage(), session).await?;
-        ask_all(&system, Topic::Logout).await;
+        ask_all::<()>(&system, Topic::Logout).await;
     }
-    Ok(HttpResponse::Ok().cookie(cookie(String::new(), 0, site.is_secure)).json(json!({})))
+    Ok(Json(Done {}).customize().add_cookie(&cookie(String::new(), 0, site.is_secure)))
 }

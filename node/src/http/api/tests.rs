@@ -1,24 +1,46 @@
-use std::collections::BTreeMap;
-
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::*;
 
 #[test]
-fn every_route_is_described_with_its_scope_and_nothing_else_is() {
-    let document: Value = serde_json::from_str(include_str!("openapi.json")).unwrap();
-    let mut described = BTreeMap::new();
-    for (path, methods) in document["paths"].as_object().unwrap() {
-        for (method, operation) in methods.as_object().unwrap() {
-            let scope = operation["security"][0]["token"][0].as_str().map(str::to_owned);
-            described.insert((path.clone(), method.clone()), scope);
-        }
+fn every_operation_is_described_completely() {
+    let document = json!(openapi::document());
+    let paths = document["paths"].as_object().unwrap().values();
+    assert_eq!(paths.map(|methods| methods.as_object().unwrap().len()).sum::<usize>(), OPERATIONS.len());
+    for Operation { method, path, permission, .. } in OPERATIONS {
+        let operation = &document["paths"][path][method];
+        assert!(operation["summary"].as_str().is_some_and(|text| text.ends_with('.')), "{method} {path}");
+        let security = permission.map(|(scope, _)| json!([{ "token": [scope.name()] }, { "cookie": [] }]));
+        assert_eq!(operation["security"], security.unwrap_or(json!([])), "{method} {path}");
+        let responses = operation["responses"].as_object().unwrap();
+        let statuses: Vec<_> = responses.keys().collect();
+        assert!(matches!(statuses[..], [success, error] if success.starts_with("20") && error == "default"));
+        assert!(responses.values().all(|one| one["content"]["application/json"]["schema"].is_object()));
+        let has_body = matches!(*method, "post" | "put" | "patch");
+        let is_action = *path == "/drain" || path.ends_with("{action}");
+        assert_eq!(operation["requestBody"].is_object(), has_body && !is_action, "{method} {path}");
+        let parameters = operation["parameters"].as_array().into_iter().flatten();
+        let (in_path, others): (Vec<&Value>, Vec<_>) = parameters.partition(|one| one["in"] == "path");
+        assert_eq!(in_path.len(), path.matches('{').count(), "{method} {path}");
+        assert!(others.iter().all(|one| one["description"].is_string()), "{method} {path}");
     }
-    let routes = OPERATIONS.iter().map(|operation| {
-        let scope = operation.permission.map(|(scope, _)| scope.name().to_owned());
-        ((operation.path.to_owned(), operation.method.to_owned()), scope)
-    });
-    assert_eq!(described, routes.collect());
+    for reference in document.to_string().split("\"$ref\":\"#").skip(1) {
+        let pointer = reference.split('"').next().unwrap();
+        assert!(document.pointer(pointer).is_some(), "{pointer}");
+    }
+}
+
+#[test]
+fn query_and_header_parameters_come_from_the_handler() {
+    let document = json!(openapi::document());
+    let names = |path: &str, method: &str| {
+        let parameters = document["paths"][path][method]["parameters"].as_array().unwrap().iter();
+        parameters.map(|one| json!([one["in"], one["name"], one["required"]])).collect::<Vec<_>>()
+    };
+    let optional = ["prefix", "after", "limit", "domain", "enabled", "waiting"];
+    assert_eq!(names("/accounts", "get"), optional.map(|name| json!(["query", name, false])));
+    assert_eq!(names("/ring", "get"), [json!(["query", "jid", true])]);
+    assert_eq!(names("/messages", "post"), [json!(["header", "idempotency-key", false])]);
 }
 
 #[test]
