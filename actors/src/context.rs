@@ -10,18 +10,16 @@ use muster_cluster::{Cluster, Member, Role, Slot, Table, simulation};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Env, Timestamp};
 use muster_proto::options::Options;
-use muster_proto::room::Room;
-use muster_proto::session::Session;
 use tokio::sync::Notify;
 
 use crate::connection::fence::Fence;
 use crate::connection::registry::Sockets;
 use crate::entity::Backpressure;
 use crate::entity::panic_guard::PanicGuard;
-use crate::entity::registry::EntityRegistry;
 use crate::executor::Executor;
 use crate::federation::Dialer;
 use crate::handover::Handovers;
+use crate::kinds::{KindSpec, Kinds};
 use crate::nodes::Censuses;
 use crate::overload::login_admission::{LoginAdmission, WAITING_MAX};
 use crate::overload::pacer::Pacer;
@@ -30,7 +28,6 @@ use crate::poison::Quarantine;
 use crate::questions::Questions;
 use crate::redacted::Redacted;
 use crate::replication::repair::ReplicaRepair;
-use crate::replication::replicas::Replicas;
 use crate::sabotage;
 use crate::storage::{Known, Storage};
 use crate::store_outage::StoreOutage;
@@ -49,14 +46,8 @@ pub struct NodeContext {
     pub store_outage: StoreOutage,
     /// Credentials that are cached while the store is unreachable.
     pub known: Arc<Known>,
-    /// The sessions that this node owns.
-    pub sessions: EntityRegistry<Session>,
-    /// The rooms that this node owns.
-    pub rooms: EntityRegistry<Room>,
-    /// Replicas of sessions that other nodes own.
-    pub session_replicas: Replicas<Session>,
-    /// Replicas of rooms that other nodes own.
-    pub room_replicas: Replicas<Room>,
+    /// The entities and the replicas of each kind.
+    pub kinds: Kinds,
     /// The client connections of this node.
     pub sockets: Sockets,
     /// How other servers are reached, if they are.
@@ -111,6 +102,8 @@ pub struct Parts {
     pub options: Options,
     /// See [`NodeContext::features`].
     pub features: Features,
+    /// Kinds of entities besides the built-in ones.
+    pub more_kinds: Vec<KindSpec>,
     /// See [`NodeContext::storage`].
     pub storage: Arc<dyn Storage>,
     /// See [`NodeContext::known`].
@@ -139,10 +132,7 @@ impl NodeContext {
             storage: parts.storage,
             store_outage: StoreOutage::default(),
             known: parts.known,
-            sessions: EntityRegistry::new(&parts.executors),
-            rooms: EntityRegistry::new(&parts.executors),
-            session_replicas: Replicas::default(),
-            room_replicas: Replicas::default(),
+            kinds: Kinds::new(parts.more_kinds, &parts.executors),
             sockets,
             dialer: OnceLock::new(),
             handovers: Handovers::default(),
@@ -234,11 +224,11 @@ impl NodeContext {
         self.table.load().epoch()
     }
 
-    /// The role whose nodes own an address: sessions or rooms.
-    pub fn role_of(&self, address: &BareJid) -> Role {
-        match self.options.conference(address.domain().as_str()) {
-            Some(_) => Role::Rooms,
-            None => Role::Sessions,
+    /// The role and the slot of the entity that serves an address.
+    pub fn slot_of(&self, address: &BareJid) -> (Role, Slot) {
+        match self.kinds.entity_for(address, None, &self.options) {
+            Some((registry, entity)) => (registry.kind.role, Slot::of(entity.as_str().as_bytes())),
+            None => (Role::Sessions, Slot::of(address.as_str().as_bytes())),
         }
     }
 

@@ -15,16 +15,47 @@ use data_encoding::HEXLOWER;
 use muster_cluster::{Message, bench};
 use muster_proto::machine::ToSocket;
 use muster_proto::room::{self, Room};
-use muster_proto::session::{self, Order, Session, SessionRequest, SmEvent};
+use muster_proto::session::{self, Input, Order, Session, SessionRequest, SmEvent};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, MessageType, PresenceType};
 use muster_proto::store;
 use muster_proto::stream::StreamCondition;
-use muster_proto::wire::{NEXT, VERSION};
+use muster_proto::wire::{NEXT, OLDEST, VERSION};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::replication::journal::Item;
 use crate::transport::deliveries::RoutedMessage;
-use crate::transport::message::{Attempt, Lacking, NodeMessage, SessionMessage};
+use crate::transport::message::{Attempt, Lacking, NodeMessage};
+
+/// A message with its body.
+struct Record {
+    message: NodeMessage,
+    encode: Box<Encode>,
+    /// Decodes a payload with the types of this record, and encodes the result.
+    reencode: fn(&[u8]) -> Option<Vec<u8>>,
+}
+
+type Encode = dyn Fn(&NodeMessage) -> Option<Vec<u8>>;
+
+impl Record {
+    fn new<B: Serialize + DeserializeOwned + 'static>(message: NodeMessage, body: B) -> Self {
+        Self {
+            message,
+            encode: Box::new(move |message| bench::payload(&(message, &body))),
+            reencode: |payload| bench::payload(&bench::take::<(NodeMessage, B)>(payload)?),
+        }
+    }
+
+    /// The bytes in that version. `None`: the record is newer than the version.
+    fn payload(&self, version: u8) -> Option<Vec<u8>> {
+        NodeMessage::with_version(version, || (self.encode)(&self.message))
+    }
+}
+
+/// The versions that this build writes and reads.
+fn supported() -> std::ops::RangeInclusive<u8> {
+    OLDEST.max(VERSION - 1)..=VERSION
+}
 
 fn file(version: u8) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("src/golden/version-{version}.txt"))
@@ -34,11 +65,10 @@ fn file(version: u8) -> PathBuf {
 fn records(version: u8) -> String {
     let mut text = String::new();
     enums(&mut text);
-    for message in samples::all() {
-        // A record that is newer than the version cannot be encoded in it.
-        if let Some(payload) = NodeMessage::with_version(version, || bench::payload(&message)) {
+    for record in samples::all() {
+        if let Some(payload) = record.payload(version) {
             let hex = HEXLOWER.encode(&payload);
-            writeln!(text, "{} {hex}", name(&message)).unwrap();
+            writeln!(text, "{} {hex}", name(&record.message)).unwrap();
         }
     }
     text
@@ -52,7 +82,7 @@ fn enums(text: &mut String) {
     }
 
     list::<NodeMessage>(text);
-    list::<SessionMessage>(text);
+    list::<Input>(text);
     list::<Attempt>(text);
     list::<Lacking>(text);
     list::<RoutedMessage>(text);
@@ -77,7 +107,7 @@ fn enums(text: &mut String) {
     list::<room::config::PrivateMessages>(text);
 }
 
-fn name<T: serde::Serialize>(value: &T) -> String {
+fn name<T: Serialize>(value: &T) -> String {
     match serde_json::to_value(value).unwrap() {
         serde_json::Value::String(name) => name,
         serde_json::Value::Object(fields) => fields.into_iter().next().unwrap().0,
@@ -87,8 +117,8 @@ fn name<T: serde::Serialize>(value: &T) -> String {
 
 /// The versions on file.
 fn on_file() -> Vec<(u8, String)> {
-    let read = |version| Some((version, std::fs::read_to_string(file(version)).ok()?));
-    (NEXT - 2..NEXT).filter_map(read).collect()
+    let read = |version| (version, std::fs::read_to_string(file(version)).unwrap());
+    supported().filter(|version| *version < NEXT).map(read).collect()
 }
 
 #[test]
@@ -115,28 +145,36 @@ fn records_have_the_bytes_on_file() {
 #[test]
 fn records_on_file_are_read() {
     for (version, text) in on_file() {
-        for line in text.lines().filter(|line| !line.contains(": ")) {
+        let records = samples::all().into_iter().filter(|record| record.payload(version).is_some());
+        for (line, record) in text.lines().filter(|line| !line.contains(": ")).zip(records) {
             let hex = line.rsplit(' ').next().unwrap();
             let payload = HEXLOWER.decode(hex.as_bytes()).unwrap();
-            let again = NodeMessage::with_version(version, || {
-                bench::take::<NodeMessage>(&payload).and_then(|message| bench::payload(&message))
-            });
+            let again = NodeMessage::with_version(version, || (record.reencode)(&payload));
             assert_eq!(again, Some(payload), "version {version}: {line}");
         }
     }
 }
 
+/// Version 5 has another layout, so its nodes must not get a link.
+#[test]
+fn nodes_of_version_5_have_no_common_version() {
+    let table = crate::testing::table(1, &[("node", 1, muster_cluster::State::Up)]);
+    let with = |messages| muster_cluster::Member { messages, ..table.view().members[0].clone() };
+    assert_eq!(with(VERSION).common_version(&with(5)), None);
+    assert_eq!(with(VERSION).common_version(&with(OLDEST)).is_some(), supported().contains(&OLDEST));
+}
+
 /// A sample for each variant, or its bytes could change unnoticed.
 #[test]
 fn every_variant_has_a_sample() {
-    fn covers<T: serde::Serialize + DeserializeOwned>(samples: &[T]) {
+    fn covers<T: Serialize + DeserializeOwned>(samples: &[T]) {
         let names: Vec<String> = samples.iter().map(name).collect();
         let missing: Vec<_> =
             bench::names::<T>().iter().filter(|name| !names.iter().any(|known| known == *name)).collect();
         assert!(missing.is_empty(), "{}: {missing:?}", std::any::type_name::<T>());
     }
 
-    covers(&samples::all());
+    covers(&samples::all().into_iter().map(|record| record.message).collect::<Vec<_>>());
     covers(&samples::session_changes());
     covers(&samples::room_changes());
     covers(&samples::to_socket());
@@ -154,7 +192,7 @@ fn every_variant_has_a_sample() {
 fn snapshots_are_read_as_they_were() {
     let session: Session = samples::session();
     let room: Room = samples::room();
-    for version in VERSION - 1..=VERSION {
+    for version in supported() {
         NodeMessage::with_version(version, || {
             let payload = bench::payload(&session).unwrap();
             let read: Session = bench::take(&payload).unwrap();

@@ -6,6 +6,7 @@ use metrics::{Counter, Unit, counter, describe_counter, describe_gauge, gauge};
 use muster_cluster::Load;
 use muster_proto::BareJid;
 use muster_proto::machine::{Excess, Expired};
+use muster_proto::session::Session;
 use muster_proto::stanza::Kind;
 
 use crate::context::NodeContext;
@@ -21,6 +22,7 @@ pub fn describe() {
         Unit::Count,
         "Client sessions of the accounts whose owner is this node, including those that wait to be resumed."
     );
+    describe_gauge!("muster_entities", Unit::Count, "Entities whose owner is this node, by kind.");
     describe_gauge!("muster_rooms", Unit::Count, "Rooms in use whose owner is this node.");
     describe_gauge!(
         "muster_copies",
@@ -208,10 +210,15 @@ pub fn connection_refused() {
 #[allow(clippy::cast_precision_loss)] // gauges are floating point
 pub fn gauges(context: &NodeContext, load: Load) {
     gauge!("muster_connections").set(load.connections as f64);
-    gauge!("muster_accounts").set(context.sessions.count() as f64);
+    gauge!("muster_accounts").set(context.kinds.of::<Session>().count() as f64);
     gauge!("muster_sessions").set(load.sessions as f64);
     gauge!("muster_rooms").set(load.rooms as f64);
-    gauge!("muster_copies").set((context.session_replicas.count() + context.room_replicas.count()) as f64);
+    let mut replicas = 0;
+    for registry in context.kinds.iter() {
+        gauge!("muster_entities", "kind" => registry.kind.name).set(registry.count() as f64);
+        replicas += registry.replicas.count();
+    }
+    gauge!("muster_copies").set(replicas as f64);
     gauge!("muster_deliveries_unconfirmed").set(context.deliveries.count() as f64);
     gauge!("muster_under_replicated_slots").set(load.lacking as f64);
     gauge!("muster_slots_arriving").set(context.handovers.arriving_count() as f64);

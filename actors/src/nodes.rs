@@ -16,7 +16,8 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 use crate::context::NodeContext;
-use crate::entity::{Call, EntityKind, Look};
+use crate::entity::Call;
+use crate::kinds::EntityKind;
 use crate::questions::BARRIER;
 use crate::replication::completion::DeliveryContext;
 use crate::transport::message::NodeMessage;
@@ -119,7 +120,7 @@ impl NodeContext {
 
     fn told(self: &Arc<Self>, what: ToNodes) {
         match what {
-            ToNodes::Announce(domain, message) => self.sessions.call_each(|address| {
+            ToNodes::Announce(domain, message) => self.kinds.of::<Session>().call_each(|address| {
                 let message = || message.clone().with_to(address.clone());
                 is_account_of(address, &domain)
                     .then(|| Call::Input(session::Input::Stanza(message()), DeliveryContext::default()))
@@ -162,13 +163,15 @@ impl NodeContext {
     fn count_here(self: &Arc<Self>, domain: &str, report: Report) {
         let context = self.clone();
         let counting = Counting { census: Mutex::default(), report: Mutex::new(Some(report)) };
-        let look: Look<Session> = Arc::new(move |session: &Session| {
-            if session.sessions() > 0 {
-                let mut census = counting.census.lock().unwrap_or_else(PoisonError::into_inner);
-                census.add(session.address.as_str(), context.features.is_in_use(session));
-            }
-        });
-        self.sessions.call_each(|address| is_account_of(address, domain).then(|| Call::Look(look.clone())));
+        self.look_at(
+            |address| is_account_of(address, domain),
+            move |session: &Session| {
+                if session.sessions() > 0 {
+                    let mut census = counting.census.lock().unwrap_or_else(PoisonError::into_inner);
+                    census.add(session.address.as_str(), context.features.is_in_use(session));
+                }
+            },
+        );
     }
 
     async fn read_settings(&self) {

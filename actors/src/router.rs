@@ -7,13 +7,14 @@ use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
 use muster_cluster::{Incarnation, SendError, Slot, Table};
 use muster_proto::machine::{SocketId, ToSocket};
-use muster_proto::room::{self, Room};
-use muster_proto::session::{self, Order, Session};
+use muster_proto::session::{Input, Order, Session};
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
 
 use crate::context::NodeContext;
-use crate::entity::{Call, EntityKind};
+use crate::entity::Call;
+use crate::entity::registry::EntityRegistry;
 use crate::handover::Parked;
+use crate::kinds::{EntityKind, KindId};
 use crate::replication::completion::DeliveryContext;
 use crate::transport::deliveries::RoutedMessage;
 use crate::transport::message::NodeMessage;
@@ -39,22 +40,10 @@ impl NodeContext {
             kind = stanza.kind.name(),
             "routed"
         );
-        let domain = to.domain().as_str();
-        let is_host = to.node().is_none() && self.options.host(domain).is_some();
-        // A hosted name answers like an account. Requests of its own clients were answered by their sessions already.
-        if is_host || self.options.domain(domain).is_some() {
-            let address = to.clone().into_bare();
-            return self.call::<Session>(&address, Call::Input(session::Input::Stanza(stanza), delivery));
+        if let Some((registry, address)) = self.kinds.entity_for(to, Some(&stanza), &self.options) {
+            return self.call_in(registry, &address, Call::Input(Input::Stanza(stanza), delivery));
         }
-        if self.options.conference(domain).is_some() {
-            let address = to.clone().into_bare();
-            return self.call::<Room>(&address, Call::Input(room::Input::Stanza(stanza), delivery));
-        }
-        if self.options.remote(domain).is_some() {
-            let address = to.to_domain();
-            return self.call::<Session>(&address, Call::Input(session::Input::Stanza(stanza), delivery));
-        }
-        self.route_error(&stanza, self.options.refusal(domain), &delivery);
+        self.route_error(&stanza, self.options.refusal(to.domain().as_str()), &delivery);
         delivery.completion.settle();
     }
 
@@ -101,30 +90,46 @@ impl NodeContext {
         jid.node().is_some() && self.options.domain(jid.domain().as_str()).is_some()
     }
 
-    /// Sends an order to the session of an account.
-    pub fn order(self: &Arc<Self>, account: &BareJid, order: Order, delivery: DeliveryContext) {
-        self.call::<Session>(account, Call::Input(session::Input::Order(order), delivery));
+    /// Sends an order to the entity at an address. An account of a domain that is no longer hosted has a session, too.
+    pub fn order(self: &Arc<Self>, address: &BareJid, order: Order, delivery: DeliveryContext) {
+        let found =
+            self.kinds.entity_for(address, None, &self.options).filter(|(_, entity)| entity == address);
+        let registry = found.map_or(self.kinds.of::<Session>(), |(registry, _)| registry);
+        self.call_in(registry, address, Call::Input(Input::Order(order), delivery));
     }
 
-    /// Calls the owner of an address on any node. Calls that wait here for the slot go first.
-    pub fn call<M: EntityKind>(self: &Arc<Self>, address: &BareJid, mut call: Call<M>) {
-        let slot = Slot::of(address.as_str().as_bytes());
+    /// Calls the entity of that kind and address on any node.
+    pub fn call<M: EntityKind>(self: &Arc<Self>, address: &BareJid, call: Call) {
+        self.call_kind(M::ID, address, call);
+    }
+
+    /// As [`NodeContext::call`]. A call for a kind that only a newer node knows is refused.
+    pub fn call_kind(self: &Arc<Self>, kind: KindId, address: &BareJid, call: Call) {
+        match self.kinds.get(kind) {
+            Some(registry) => self.call_in(registry, address, call),
+            None => self.refuse_call(call, Condition::FeatureNotImplemented),
+        }
+    }
+
+    /// Calls that wait here for the slot go first.
+    fn call_in(self: &Arc<Self>, registry: &EntityRegistry, address: &BareJid, mut call: Call) {
+        let (kind, slot) = (&registry.kind, Slot::of(address.as_str().as_bytes()));
         loop {
             let table = self.table();
-            call = match self.handovers.park::<M>(slot.0, address, call) {
+            call = match self.handovers.park(kind, slot.0, address, call) {
                 Parked::Waits => return,
                 Parked::Full(call) => return self.refuse_call(call, Condition::ResourceConstraint),
                 Parked::Here(call) => call,
             };
-            let Some(owner) = table.owner(M::ROLE, slot) else {
+            let Some(owner) = table.owner(kind.role, slot) else {
                 return self.refuse_call(call, Condition::ResourceConstraint);
             };
             let owner = owner.incarnation.0;
             if owner != self.me() {
-                let goes_to = self.handovers.goes_to((M::ROLE, slot.0)).filter(|to| !self.is_dead(*to));
-                return self.call_elsewhere(goes_to.unwrap_or(owner), &table, address, call);
+                let goes_to = self.handovers.goes_to((kind.role, slot.0)).filter(|to| !self.is_dead(*to));
+                return self.call_elsewhere(goes_to.unwrap_or(owner), &table, kind.id, address, call);
             }
-            match M::registry(self).call(self, slot.0, address, call, false, || self.acts_by(&table)) {
+            match registry.call(self, slot.0, address, call, false, || self.acts_by(&table)) {
                 Ok(()) => return,
                 Err((full, true)) => return self.refuse_call(full, Condition::ResourceConstraint),
                 Err((again, false)) => call = again,
@@ -133,70 +138,69 @@ impl NodeContext {
     }
 
     /// Routes a call that waited here for its slot.
-    pub fn call_after_waiting<M: EntityKind>(self: &Arc<Self>, address: &BareJid, call: Call<M>) {
+    pub fn call_after_waiting(self: &Arc<Self>, kind: KindId, address: &BareJid, call: Call) {
+        let Some(registry) = self.kinds.get(kind) else { return };
         let (table, slot) = (self.table(), Slot::of(address.as_str().as_bytes()));
-        let owner = table.owner(M::ROLE, slot).map(|owner| owner.incarnation.0);
+        let owner = table.owner(registry.kind.role, slot).map(|owner| owner.incarnation.0);
         if let Some(other) = owner.filter(|owner| *owner != self.me()) {
-            return self.call_elsewhere(other, &table, address, call);
+            return self.call_elsewhere(other, &table, kind, address, call);
         }
-        if let Err((call, _)) = M::registry(self).call(self, slot.0, address, call, true, || true) {
-            drop(call);
+        if registry.call(self, slot.0, address, call, true, || true).is_err() {
             self.count_dropped("parked");
         }
     }
 
     /// Calls an entity on this node, which is about to own the address.
-    pub fn call_here<M: EntityKind>(self: &Arc<Self>, address: &BareJid, call: Call<M>) {
+    pub fn call_here(self: &Arc<Self>, kind: KindId, address: &BareJid, call: Call) {
+        let Some(registry) = self.kinds.get(kind) else { return };
         let slot = Slot::of(address.as_str().as_bytes()).0;
-        let call = match self.handovers.park::<M>(slot, address, call) {
+        let call = match self.handovers.park(&registry.kind, slot, address, call) {
             Parked::Waits => return,
             Parked::Full(call) | Parked::Here(call) => call,
         };
-        if let Err((call, _)) = M::registry(self).call(self, slot, address, call, true, || true) {
-            drop(call);
+        if registry.call(self, slot, address, call, true, || true).is_err() {
             self.count_dropped("delivery");
         }
     }
 
-    fn call_elsewhere<M: EntityKind>(
+    fn call_elsewhere(
         self: &Arc<Self>,
         owner: u64,
         table: &Arc<Table>,
+        kind: KindId,
         address: &BareJid,
-        call: Call<M>,
+        call: Call,
     ) {
         let Call::Input(input, delivery) = call else { return };
-        let input = match M::routed(address, input) {
-            Ok(routed) => return self.deliver_or_refuse(owner, table, routed, delivery),
-            Err(input) => input,
+        let address = address.clone();
+        let message = match input {
+            // This node keeps these until the owner confirms them.
+            Input::Stanza(_) | Input::Order(_) | Input::Closed { .. } => {
+                let routed = RoutedMessage::Input(kind, address, input);
+                return self.deliver_or_refuse(owner, table, routed, delivery);
+            }
+            // Each node tells its own entities.
+            Input::NodeLost(_) | Input::AddressesLost(_) => return,
+            input => NodeMessage::Input { epoch: self.epoch(), said: delivery.said, kind, address, input },
         };
-        match M::send(self, owner, address, input, delivery.said) {
+        match self.send(owner, message) {
             Ok(()) => {}
             // The socket keeps the input and repeats it to the next owner.
             Err((_, Condition::RecipientUnavailable)) => self.count_dropped("said"),
-            Err((input, condition)) => self.refuse_call(Call::<M>::Input(input, delivery), condition),
+            Err((NodeMessage::Input { input, .. }, condition)) => {
+                self.refuse_call(Call::Input(input, delivery), condition);
+            }
+            Err(_) => unreachable!("the message that was given back"),
         }
     }
 
-    fn refuse_call<M: EntityKind>(self: &Arc<Self>, call: Call<M>, condition: Condition) {
+    fn refuse_call(self: &Arc<Self>, call: Call, condition: Condition) {
         let Call::Input(input, delivery) = call else { return };
         let said = delivery.said;
-        self.refuse::<M>(input, condition, delivery);
+        self.refuse(input, condition, delivery);
         if let Some((socket, handled)) = said {
             self.tell(socket, ToSocket::Handled(handled));
         }
-    }
-
-    /// Refuses a call on behalf of an owner that cannot take it.
-    pub fn refuse<M: EntityKind>(
-        self: &Arc<Self>,
-        input: M::Input,
-        condition: Condition,
-        delivery: DeliveryContext,
-    ) {
-        metrics::counter!("muster_refused_total", "condition" => condition.name()).increment(1);
-        M::refuse(self, input, condition, &delivery);
-        delivery.completion.settle();
     }
 
     /// Sends a message to a socket on any node.
@@ -219,7 +223,7 @@ impl NodeContext {
             ToSocket::Resumed(how) => how.jid.to_bare(),
             _ => return,
         };
-        let gone = session::Input::Closed { socket, resumable: true };
+        let gone = Input::Closed { socket, resumable: true };
         self.call::<Session>(&account, Call::Input(gone, DeliveryContext::default()));
     }
 

@@ -1,7 +1,9 @@
 //! Ways to break a server on purpose, for `muster-chaos prove`, which must detect each of them. They exist only in
 //! builds with the feature `sabotage`, which no release has. In other builds each question is `false` at compile time.
 
-use crate::entity::{ClientInput, EntityKind};
+use muster_proto::session::Input;
+
+use crate::entity::input::{self, ClientInput};
 
 /// Effects are released before the backup has their changes.
 pub const ACKS_BEFORE_BACKUP: &str = "acks-before-backup";
@@ -15,11 +17,11 @@ pub const DEDUP_OFF: &str = "dedup-off";
 pub const POISON: &str = "poison";
 
 /// Ends the process if [`POISON`] is on and the input is marked for this entity.
-pub(crate) fn abort_if_marked<M: EntityKind>(input: &M::Input) {
+pub(crate) fn abort_if_marked(kind: &str, input: &Input) {
     if is_on(POISON)
-        && let Some(stanza) = M::stanza(input)
+        && let Some(stanza) = input::stanza(input)
     {
-        let place = if M::spoken(input) == ClientInput::Other { M::NAME } else { "sender" };
+        let place = if ClientInput::of(input) == ClientInput::Other { kind } else { "sender" };
         if String::from_utf8_lossy(&stanza.inner).contains(&format!("abort-at-{place}")) {
             // The kernel ends a process without memory by this signal. It leaves no core dump.
             let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jid::Jid;
 use muster_cluster::map::HashMap;
-use muster_cluster::{Slot, State};
+use muster_cluster::{Role, Slot, State};
 use muster_proto::machine::Timestamp;
 use muster_proto::write_queue::QueueState;
 use tokio::time::Instant;
@@ -108,7 +108,7 @@ impl NodeContext {
             return QueueState::Normal;
         }
         let (table, account) = (self.table(), account.to_bare());
-        let owner = table.owner(self.role_of(&account), Slot::of(account.as_str().as_bytes()));
+        let owner = table.owner(Role::Sessions, Slot::of(account.as_str().as_bytes()));
         let report = owner.and_then(|owner| self.store_outage.reports().get(&owner.incarnation.0).copied());
         report.map_or(QueueState::Normal, |(state, _)| state)
     }

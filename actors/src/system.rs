@@ -17,6 +17,7 @@ use muster_proto::features;
 use muster_proto::hooks::{Feature, Features};
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::options::Options;
+use muster_proto::room::Room;
 use muster_proto::stanza::StanzaError;
 use muster_proto::stream::{Newcomer, StreamCondition, StreamError};
 use tokio::time::Instant;
@@ -27,6 +28,7 @@ use crate::connection::{Connection, Wire};
 use crate::context::{NodeContext, Parts};
 use crate::executor::Executor;
 use crate::federation::{Dialer, Federation};
+use crate::kinds::KindSpec;
 use crate::metrics;
 use crate::nodes::follow_settings;
 use crate::overload::rate_limits::Admission;
@@ -65,6 +67,8 @@ pub struct Setup {
     pub federation: Option<Federation>,
     /// Additional features. They are called after those of the list.
     pub more_features: Vec<Box<dyn Feature>>,
+    /// Additional kinds of entities. The router asks them before the built-in kinds. All nodes need the same ones.
+    pub more_kinds: Vec<KindSpec>,
 }
 
 /// Why the actors of a node could not start.
@@ -107,6 +111,7 @@ impl System {
         all.extend(setup.more_features);
         let context = Arc::new(NodeContext::new(Parts {
             options: setup.options,
+            more_kinds: setup.more_kinds,
             features: Features::new(all),
             storage: storage.clone(),
             known,
@@ -140,12 +145,14 @@ impl System {
     /// The configuration cannot be used.
     pub fn simulate(
         options: Options,
+        more_kinds: Vec<KindSpec>,
         config: muster_cluster::Config,
         storage: Arc<dyn Storage>,
         environment: Arc<dyn Environment>,
     ) -> Result<Self, StartError> {
         let context = Arc::new(NodeContext::new(Parts {
             options,
+            more_kinds,
             features: Features::new(features::all()),
             storage: storage.clone(),
             known: Arc::default(),
@@ -320,11 +327,10 @@ impl System {
         }
     }
 
-    /// The nodes responsible for an account or a room.
+    /// The nodes responsible for an address.
     pub fn ring(&self, jid: &Jid) -> RingStatus {
         let table = self.context.table();
-        let slot = Slot::of(jid.to_bare().as_str().as_bytes());
-        let role = self.context.role_of(&jid.to_bare());
+        let (role, slot) = self.context.slot_of(&jid.to_bare());
         let preference = table.preference(role, slot).iter().map(|member| member.node.to_string()).collect();
         let owner = table.owner(role, slot).map(|member| member.node.to_string());
         RingStatus { jid: jid.to_bare().to_string(), slot: slot.0, owner, preference }
@@ -419,12 +425,10 @@ impl System {
 
     /// Forgets what others own now, and sends the clients away.
     fn forget_all(&self, why: &str) {
-        self.context.sessions.forget_all();
-        self.context.rooms.forget_all();
+        self.context.kinds.iter().for_each(|registry| registry.forget_all());
         self.context.deliveries.forget_all();
         self.context.handovers.forget();
-        self.context.session_replicas.clear();
-        self.context.room_replicas.clear();
+        self.context.kinds.iter().for_each(|registry| registry.replicas.clear());
         let why = StreamError::because(StreamCondition::SystemShutdown, why);
         self.context.sockets.end_some(usize::MAX, &why);
     }
@@ -459,8 +463,8 @@ impl System {
         };
         Load {
             connections: number(self.context.sockets.count()),
-            sessions: number(self.context.sessions.sessions()),
-            rooms: number(self.context.rooms.count()),
+            sessions: number(self.context.kinds.iter().map(|registry| registry.sessions()).sum()),
+            rooms: number(self.context.kinds.of::<Room>().count()),
             lacking: number(self.context.repair.lacking_count()),
             epoch: self.context.epoch(),
             phase,

@@ -52,6 +52,7 @@ pub async fn context(features: Features, limits: Limits) -> Arc<NodeContext> {
     let context = Arc::new(NodeContext::new(Parts {
         options: Options { domains: vec![domain], limits, ..Options::default() },
         features,
+        more_kinds: vec![],
         storage,
         known: Arc::default(),
         executors: vec![Executor::Arbiter(Arbiter::current())],

@@ -1,6 +1,5 @@
 //! The sessions of this node whose clients do not take their messages, for administrators.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::session::{Session, Waiting};
@@ -8,7 +7,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use crate::context::now;
-use crate::entity::{Call, Look};
 use crate::system::System;
 
 /// The time limit for all sessions to answer. A busy one is left out.
@@ -26,16 +24,16 @@ impl System {
     pub async fn waiting(&self, limit: usize) -> Vec<Waiting> {
         let (found, mut reports) = mpsc::unbounded_channel();
         let now = now();
-        let look: Look<Session> = Arc::new(move |session: &Session| {
-            if let Some(waiting) = session.waiting(now) {
-                // The receiver may have gone after the time limit.
-                let _ = found.send(waiting);
-            }
-        });
-        let is_account = |address: &jid::BareJid| address.node().is_some();
-        self.context().sessions.call_each(|address| is_account(address).then(|| Call::Look(look.clone())));
-        // The channel closes with the last call.
-        drop(look);
+        // The channel closes when the last session has answered.
+        self.context().look_at(
+            |address| address.node().is_some(),
+            move |session: &Session| {
+                if let Some(waiting) = session.waiting(now) {
+                    // The receiver may have gone after the time limit.
+                    let _ = found.send(waiting);
+                }
+            },
+        );
         let deadline = Instant::now() + LOOK_TIME_MAX;
         let mut longest = Vec::new();
         while let Ok(Some(waiting)) = timeout_at(deadline, reports.recv()).await {

@@ -18,8 +18,8 @@ use crate::membership::DesiredState;
 use crate::shared::{Addresses, Shared};
 use crate::simulation::Environment;
 use crate::tls::Tls;
-use crate::wire::Unreadable;
 use crate::wire::codec::{self, CodecError};
+use crate::wire::{Body, BodyError, Unreadable};
 use crate::{
     Config, Conflict, Fate, Incarnation, Load, MoveError, NodeId, SendError, StartError, State, Status,
     Table, TlsMaterial, View, ViewRegister, metrics as names, thread,
@@ -57,6 +57,15 @@ pub trait Inbox<M>: Send + Sync + 'static {
     /// Takes one message. Messages of one peer come in order. The call runs on a thread that was given for links, or on
     /// the cluster's own thread, and must not block.
     fn receive(&self, from: &Peer, message: M);
+
+    /// Decodes the body of a message into the message, before [`Inbox::receive`]. For a large message the call runs on a
+    /// thread for slow work. By default a message has no body.
+    ///
+    /// # Errors
+    /// The body cannot be decoded. Then the whole message is unreadable.
+    fn decode_body(&self, _message: &mut M, body: Body<'_>) -> Result<(), BodyError> {
+        body.decode()
+    }
 
     /// A message arrived that cannot be decoded. It was counted and logged. The application may have to inform the
     /// sender.
@@ -102,9 +111,19 @@ impl<M> fmt::Debug for Cluster<M> {
 /// Decodes messages and passes them to the application's inbox.
 struct Decoded<M>(Arc<dyn Inbox<M>>);
 
+impl<M: Message> Decoded<M> {
+    fn message(&self, version: u8, payload: &[u8]) -> Result<M, CodecError> {
+        M::with_version(version, || {
+            let (mut message, length) = codec::take_prefix(payload)?;
+            self.0.decode_body(&mut message, Body(&payload[length..])).map_err(|error| error.0)?;
+            Ok(message)
+        })
+    }
+}
+
 impl<M: Message> Sink for Decoded<M> {
     fn take<'a>(&self, from: &Peer, version: u8, payload: &'a [u8]) -> Result<(), Unreadable<'a>> {
-        match M::with_version(version, || codec::take_message(payload)) {
+        match self.message(version, payload) {
             Ok(message) => {
                 self.0.receive(from, message);
                 Ok(())
@@ -118,7 +137,7 @@ impl<M: Message> Sink for Decoded<M> {
     }
 
     fn decode(&self, version: u8, payload: &[u8]) -> Option<Delivery> {
-        let message: M = M::with_version(version, || codec::take_message(payload)).ok()?;
+        let message = self.message(version, payload).ok()?;
         let inbox = self.0.clone();
         Some(Box::new(move |from| inbox.receive(from, message)))
     }
@@ -216,7 +235,15 @@ impl<M: Message> Cluster<M> {
     /// The peer's outbox is full, the peer is not a member, its version does not know the message, or the message is
     /// too large. The message is given back.
     pub fn send(&self, to: Incarnation, message: M) -> Result<(), SendError<M>> {
-        self.push(to, message, Outbox::push)
+        self.send_with(to, message, &())
+    }
+
+    /// As [`Cluster::send`]. The body is encoded after the message, into the same frames: see [`Inbox::decode_body`].
+    ///
+    /// # Errors
+    /// As [`Cluster::send`].
+    pub fn send_with(&self, to: Incarnation, message: M, body: &impl Serialize) -> Result<(), SendError<M>> {
+        self.push(to, message, body, Outbox::push)
     }
 
     /// As [`Cluster::send`], for messages that may be refused. They are refused when the outbox is three quarters full;
@@ -225,18 +252,23 @@ impl<M: Message> Cluster<M> {
     /// # Errors
     /// As [`Cluster::send`].
     pub fn offer(&self, to: Incarnation, message: M) -> Result<(), SendError<M>> {
-        self.push(to, message, Outbox::offer)
+        self.push(to, message, &(), Outbox::offer)
     }
 
-    /// Encodes a message for a peer. The call can take long for a large message, and can run on any thread.
+    /// Encodes a message and its body for a peer. The call can take long for a large message, and can run on any thread.
     ///
     /// # Errors
     /// As [`Cluster::send`].
-    pub fn encode(&self, to: Incarnation, message: M) -> Result<Encoded, SendError<M>> {
+    pub fn encode(
+        &self,
+        to: Incarnation,
+        message: M,
+        body: &impl Serialize,
+    ) -> Result<Encoded, SendError<M>> {
         let version = self.shared.remotes.load().get(&to).and_then(|remote| remote.version);
         let Some(version) = version else { return Err(SendError::Unreachable(message)) };
         let (mut frames, bytes_max) = (Vec::new(), self.shared.message_bytes_max);
-        let put = || codec::put_message(&mut frames, version, &message, bytes_max);
+        let put = || codec::put_message(&mut frames, version, &(&message, body), bytes_max);
         match M::with_version(version, put) {
             Ok(count) => Ok(Encoded { version, frames, count }),
             Err(CodecError::Oversized(_)) => Err(SendError::TooLarge(message)),
@@ -270,6 +302,7 @@ impl<M: Message> Cluster<M> {
         &self,
         to: Incarnation,
         message: M,
+        body: &impl Serialize,
         push: impl FnOnce(&Outbox, &[u8], u64) -> bool,
     ) -> Result<(), SendError<M>> {
         thread_local! {
@@ -285,7 +318,7 @@ impl<M: Message> Cluster<M> {
             frame.clear();
             frame.shrink_to(FRAME_KEPT_MAX);
             let bytes_max = self.shared.message_bytes_max;
-            let put = || codec::put_message(frame, version, &message, bytes_max);
+            let put = || codec::put_message(frame, version, &(&message, body), bytes_max);
             let count = match M::with_version(version, put) {
                 Ok(count) => count,
                 Err(CodecError::Oversized(_)) => return Err(SendError::TooLarge(message)),

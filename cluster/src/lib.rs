@@ -42,4 +42,4 @@ pub use slot::{CommitIndex, Lsn, Slot, hash64};
 pub use status::{Fate, GossipFacts, LinkStatus, Load, MemberStatus, Phase, Status};
 pub use view::{Member, Role, Roles, State, View};
 pub use view_history::Step;
-pub use wire::Unreadable;
+pub use wire::{Body, BodyError, Unreadable};

@@ -339,7 +339,7 @@ impl<'a> Life<'a> {
                 let version = me.common_version(member);
                 if version.is_none() {
                     let (theirs, ours) = (member.messages, me.messages);
-                    tracing::error!(member = %member.node, theirs, ours, "the versions of two nodes are too far apart for a link");
+                    tracing::error!(member = %member.node, theirs, ours, "the versions of two nodes are too far apart for a link; stop all nodes of the older version");
                 }
                 let remote = Arc::new(Remote::new(who, address, version, &self.context.limits));
                 fresh.push(remote.clone());

@@ -1,4 +1,4 @@
-//! Stored data of this version and of the version before, on file. The tests read both, and also documents with fields
+//! Stored data of this version and of earlier ones, on file. The tests read all of them, and also documents with fields
 //! of a later version. See [`crate::wire`] for the permitted changes.
 //!
 //! `GOLDEN=write cargo test -p muster-proto golden` writes the file of this version.
@@ -148,7 +148,7 @@ fn with_more(value: serde_json::Value) -> serde_json::Value {
 }
 
 #[test]
-fn stores_of_both_versions_and_of_a_later_one_are_read() {
+fn stores_of_earlier_versions_and_of_a_later_one_are_read() {
     let mut now = lines(world().store.writes());
     if std::env::var("GOLDEN").is_ok_and(|what| what == "write") {
         std::fs::write(file(NEXT - 1), &now).unwrap();
@@ -158,7 +158,7 @@ fn stores_of_both_versions_and_of_a_later_one_are_read() {
         now = std::fs::read_to_string(file(NEXT - 1)).unwrap();
     }
     assert_eq!(now, std::fs::read_to_string(file(NEXT - 1)).unwrap(), "crate::wire says what may change");
-    for text in (NEXT - 2..NEXT).filter_map(|version| std::fs::read_to_string(file(version)).ok()) {
+    for text in (0..NEXT).filter_map(|version| std::fs::read_to_string(file(version)).ok()) {
         holds(read(&text));
         holds(read(&later(&text)));
         let credentials = text.lines().find(|line| line.starts_with(collection::CREDENTIALS)).unwrap();

@@ -237,7 +237,7 @@ pub enum ToSocket {
     SlowDown(u32),
     /// The session has received this number of the client's stanzas, but they wait for the store. The connection keeps
     /// them and reads more.
-    Received(#[serde(with = "crate::wire::VariantSince::<5>")] u64),
+    Received(u64),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),

@@ -13,7 +13,7 @@ use muster_proto::stanza::{Condition, Stanza};
 use tokio::time::Instant;
 
 use super::fair_queue::FairQueue;
-use super::{Call, EntityActor, EntityKind, State};
+use super::{Call, EntityActor, EntityKind, State, input};
 use crate::context::NodeContext;
 use crate::entity::mailbox::Envelope;
 
@@ -29,18 +29,13 @@ const COPIES_PER_UNIT: usize = 32;
 const POSTPONED_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The postponed inputs of a room.
-pub(super) struct Postponed<M: EntityKind> {
-    calls: FairQueue<(Instant, Envelope<Call<M>>)>,
+#[derive(Default)]
+pub(super) struct Postponed {
+    calls: FairQueue<(Instant, Envelope<Call>)>,
     /// The stanzas that the room has sent since it last asked the pacer.
     copies: usize,
     /// The room waits for the pacer or for a link.
     is_waiting: bool,
-}
-
-impl<M: EntityKind> Default for Postponed<M> {
-    fn default() -> Self {
-        Self { calls: FairQueue::default(), copies: 0, is_waiting: false }
-    }
 }
 
 /// Bytes that rooms will send once their changes are committed.
@@ -103,12 +98,12 @@ impl NodeContext {
 
 impl<M: EntityKind> EntityActor<M> {
     /// Handles a call, or postpones it.
-    pub(super) fn receive(&mut self, envelope: Envelope<Call<M>>, ctx: &mut Context<Self>) {
+    pub(super) fn receive(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
         if M::MULTIPLIES
             && let Call::Input(input, _) = &envelope.body
             && self.must_wait(ctx)
         {
-            let sender = M::stanza(input).and_then(|stanza| self.context.sender_of(stanza));
+            let sender = input::stanza(input).and_then(|stanza| self.context.sender_of(stanza));
             return self.postponed().calls.push(sender, (Instant::now(), envelope));
         }
         self.take(envelope.body, ctx);
@@ -133,16 +128,16 @@ impl<M: EntityKind> EntityActor<M> {
         {
             match envelope.body {
                 Call::Input(input, delivery)
-                    if M::is_groupchat(&input) && since.elapsed() > POSTPONED_TIME_MAX =>
+                    if input::is_groupchat(&input) && since.elapsed() > POSTPONED_TIME_MAX =>
                 {
-                    self.context.refuse::<M>(input, Condition::ResourceConstraint, delivery);
+                    self.context.refuse(input, Condition::ResourceConstraint, delivery);
                 }
                 call => self.take(call, ctx),
             }
         }
     }
 
-    fn postponed(&mut self) -> &mut Postponed<M> {
+    fn postponed(&mut self) -> &mut Postponed {
         self.postponed.get_or_insert_default()
     }
 

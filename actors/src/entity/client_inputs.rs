@@ -6,12 +6,13 @@ use std::time::Duration;
 use actix::{AsyncContext, Context};
 use muster_proto::archive::{self, Preference};
 use muster_proto::machine::{Out, SocketId, ToSocket};
-use muster_proto::session::is_ahead;
+use muster_proto::session::{Input, is_ahead};
 use muster_proto::stanza::Stanza;
 use muster_proto::stream::StreamError;
 use tokio::time::Instant;
 
-use super::{Call, ClientInput, EntityActor, EntityKind, State};
+use super::input::{self, ClientInput};
+use super::{Call, EntityActor, EntityKind, State};
 use crate::context::now;
 use crate::entity::mailbox::later;
 use crate::entity::unacked_inputs::{Done, Next, is_due};
@@ -30,9 +31,9 @@ pub(super) struct RepeatedInputs(VecDeque<((u32, u64), Completion)>);
 
 impl<M: EntityKind> EntityActor<M> {
     /// Handles an input once, in its order.
-    pub(super) fn hear(&mut self, input: M::Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
-        match (M::spoken(&input), delivery.said) {
-            (ClientInput::Says { sid, .. } | ClientInput::Asks { sid }, Some((socket, _))) if matches!(&self.state, State::Ready(machine) if !machine.has_client(sid)) =>
+    pub(super) fn hear(&mut self, input: Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
+        match (ClientInput::of(&input), delivery.said) {
+            (ClientInput::Says { sid, .. } | ClientInput::Asks { sid }, Some((socket, _))) if matches!(&self.state, State::Ready(machine) if !machine.has_connection(sid)) =>
             {
                 // Otherwise the connection would stay open, and everything that it sends would be lost.
                 self.context.tell(socket, ToSocket::Interrupt(StreamError::session_ended()));
@@ -72,7 +73,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn hear_said(
         &mut self,
-        input: M::Input,
+        input: Input,
         sid: u64,
         number: Option<u32>,
         counts: bool,
@@ -88,7 +89,7 @@ impl<M: EntityKind> EntityActor<M> {
             return;
         }
         let (completion, open) = Open::new();
-        let bytes = M::stanza(&input).map_or(0, Stanza::content_bytes);
+        let bytes = input::stanza(&input).map_or(0, Stanza::content_bytes);
         self.unacked.open(sid, said, number, bytes, open);
         let mut delivery = DeliveryContext { said: Some(said), ..DeliveryContext::new(completion, None) };
         if !is_alone && counts {
@@ -101,8 +102,8 @@ impl<M: EntityKind> EntityActor<M> {
         // A repeated request is answered again, because the first answer may have been lost. After an outage of the
         // store, inputs can be older than the journal's records. The room knows whether it has got such a message.
         let is_handled_again = match delivery.key.is_some_and(|key| self.journal.is_below_window(key)) {
-            true => M::is_groupchat(&input),
-            false => M::stanza(&input).is_some_and(|stanza| stanza.is_request()),
+            true => input::is_groupchat(&input),
+            false => input::stanza(&input).is_some_and(|stanza| stanza.is_request()),
         };
         let is_known = delivery.key.is_some_and(|key| match number {
             // The machine knows the stanzas that it has counted. The journal knows the inputs that a previous owner
@@ -117,7 +118,7 @@ impl<M: EntityKind> EntityActor<M> {
                 repeated.push_back(((newest.number, sid), delivery.completion.clone()));
             }
         }
-        match if is_known && !is_handled_again { M::known(input) } else { Some(input) } {
+        match if is_known && !is_handled_again { input::without_stanza(input) } else { Some(input) } {
             Some(input) => self.feed(input, delivery, false, ctx),
             None => self.came_before(delivery, ctx),
         }
@@ -127,9 +128,9 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Whether an input can wait for a room or for an archive. Then its sender must wait, too.
-    fn can_wait(&self, input: &M::Input) -> bool {
+    fn can_wait(&self, input: &Input) -> bool {
         let is_archived = self.context.options.archive != Preference::Never || self.writes.is_some();
-        M::is_groupchat(input) || is_archived && M::stanza(input).is_some_and(archive::is_worth_it)
+        input::is_groupchat(input) || is_archived && input::stanza(input).is_some_and(archive::is_worth_it)
     }
 
     /// During an outage of the store no input becomes safe. The socket may read more inputs all the same.
@@ -186,7 +187,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn hurry(&mut self, ctx: &mut Context<Self>) {
         let now = Instant::now();
         while let Some((_, sid, index)) = self.asking.pop_front_if(|(until, ..)| *until <= now) {
-            if let Some(input) = self.unacked.hurry(sid, index, M::again) {
+            if let Some(input) = self.unacked.hurry(sid, index, input::again) {
                 self.feed(input, DeliveryContext::default(), false, ctx);
             }
         }
@@ -204,7 +205,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Reports the safe inputs of one session, and handles the requests that waited for them.
     fn pump(&mut self, sid: u64, ctx: &mut Context<Self>) {
-        while let Some(next) = self.unacked.next(sid, M::again) {
+        while let Some(next) = self.unacked.next(sid, input::again) {
             match next {
                 Next::Tell(done) => self.tell_safe(done, true, ctx),
                 Next::Await(open) => self.await_safe(sid, &open),
@@ -213,7 +214,7 @@ impl<M: EntityKind> EntityActor<M> {
                     self.unacked.begin(sid, index, open);
                     self.step(ctx, DeliveryContext::new(completion, None), |machine, env, out| {
                         done.into_iter().for_each(|done| tell(machine, done, false, out));
-                        machine.handle(input, env, out);
+                        super::handle(machine, input, env, out);
                     });
                 }
             }

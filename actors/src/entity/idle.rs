@@ -27,7 +27,7 @@ impl<M: EntityKind> EntityActor<M> {
                 {
                     return owner.settle(ctx);
                 }
-                if M::registry(&owner.context).retire_if_quiet(owner.slot, &owner.address) {
+                if owner.context.kinds.of::<M>().retire_if_quiet(owner.slot, &owner.address) {
                     owner.replica.end::<M>(&owner.context, &owner.address);
                     owner.state = State::Gone;
                     ctx.stop();

@@ -4,6 +4,8 @@ use actix::{AsyncContext, Context};
 use muster_proto::stanza::Condition;
 
 use super::{Call, EntityActor, EntityKind, EntitySnapshot, GIVE_AGAIN, State};
+use crate::transport::body::DecodedBody;
+use crate::transport::message::NodeMessage;
 
 impl<M: EntityKind> EntityActor<M> {
     /// Sends the machine to the new owner of its slot.
@@ -17,21 +19,22 @@ impl<M: EntityKind> EntityActor<M> {
         }
         // This node keeps a replica, too, because the machine could be lost with the new owner before that has a
         // backup. The replica must exist before the new owner can confirm.
-        let replicas = M::replicas(&self.context);
+        let replicas = &self.context.kinds.of::<M>().replicas;
         let known = EntitySnapshot {
             machine: machine.clone(),
             journal: journal.clone(),
             formers: self.replica.keepers(),
         };
         let is_kept = replicas.keep(to, (self.context.epoch(), 0), self.address.clone(), known).is_some();
-        let Err((machine, condition)) = machine.give(&self.context, to, &journal) else {
+        let message = NodeMessage::Handover { kind: M::ID, body: DecodedBody::default() };
+        let Err(condition) = self.context.send_with(to, message, &(&self.address, &machine, &journal)) else {
             if !is_kept {
                 self.replica.end::<M>(&self.context, &self.address);
             }
             return self.left(ctx);
         };
         replicas.forget(to, &self.address);
-        self.state = State::Ready(Box::new(machine));
+        self.state = State::Ready(machine);
         if condition == Condition::ResourceConstraint {
             ctx.run_later(GIVE_AGAIN, |owner, ctx| owner.settle(ctx));
         } else {
@@ -47,6 +50,11 @@ impl<M: EntityKind> EntityActor<M> {
         for (input, delivery) in std::mem::take(&mut self.resuming) {
             self.context.call::<M>(&self.address, Call::Input(input, delivery));
         }
-        self.context.handovers.left(M::ROLE, self.slot, &self.address, &self.context);
+        self.report_left();
+    }
+
+    /// Tells the handover of the slot that it need not wait for this entity.
+    pub(super) fn report_left(&self) {
+        self.context.handovers.left((M::ROLE, self.slot), &(M::ID, self.address.clone()), &self.context);
     }
 }

@@ -18,6 +18,12 @@ pub struct Mailbox<A: Actor> {
     waiting: Arc<AtomicUsize>,
 }
 
+/// A [`Mailbox`] without the type of its actor.
+pub struct Recipient<B: Send> {
+    to: actix::Recipient<Envelope<B>>,
+    waiting: Arc<AtomicUsize>,
+}
+
 /// A message and its place in the mailbox.
 pub struct Envelope<B> {
     /// The content.
@@ -26,6 +32,14 @@ pub struct Envelope<B> {
 }
 
 struct Ticket(Arc<AtomicUsize>);
+
+impl Ticket {
+    /// Takes a place, unless `bound` messages are waiting.
+    fn take(waiting: &Arc<AtomicUsize>, bound: usize) -> Option<Self> {
+        let ticket = Self(waiting.clone());
+        (waiting.fetch_add(1, Ordering::AcqRel) < bound).then_some(ticket)
+    }
+}
 
 impl Drop for Ticket {
     fn drop(&mut self) {
@@ -96,18 +110,40 @@ impl<A: Actor> Mailbox<A> {
         A: Handler<Envelope<B>, Context = actix::Context<A>>,
         B: Send + 'static,
     {
-        if self.waiting.fetch_add(1, Ordering::AcqRel) >= bound || !self.addr.connected() {
-            self.waiting.fetch_sub(1, Ordering::AcqRel);
+        let Some(_ticket) = Ticket::take(&self.waiting, bound).filter(|_| self.addr.connected()) else {
             return Err(body);
-        }
+        };
         #[allow(clippy::disallowed_methods)] // bounded above
-        self.addr.do_send(Envelope { body, _ticket: Ticket(self.waiting.clone()) });
+        self.addr.do_send(Envelope { body, _ticket });
         Ok(())
     }
 
-    /// Whether both are the mailbox of the same actor.
-    pub fn is(&self, other: &Self) -> bool {
-        self.addr == other.addr
+    /// Removes the type of the actor.
+    pub fn recipient<B: Send + 'static>(self) -> Recipient<B>
+    where
+        A: Handler<Envelope<B>, Context = actix::Context<A>>,
+    {
+        Recipient { to: self.addr.recipient(), waiting: self.waiting }
+    }
+}
+
+impl<B: Send> Recipient<B> {
+    /// As [`Mailbox::send`].
+    ///
+    /// # Errors
+    /// Gives the content back.
+    pub fn send(&self, body: B, bound: usize) -> Result<(), B> {
+        let Some(_ticket) = Ticket::take(&self.waiting, bound).filter(|_| self.connected()) else {
+            return Err(body);
+        };
+        #[allow(clippy::disallowed_methods)] // bounded above
+        self.to.do_send(Envelope { body, _ticket });
+        Ok(())
+    }
+
+    /// Whether both belong to the same actor.
+    pub fn is<A: Actor>(&self, mailbox: &Mailbox<A>) -> bool {
+        Arc::ptr_eq(&self.waiting, &mailbox.waiting)
     }
 
     /// Whether no message is waiting.
@@ -117,6 +153,6 @@ impl<A: Actor> Mailbox<A> {
 
     /// Whether the actor is running.
     pub fn connected(&self) -> bool {
-        self.addr.connected()
+        self.to.connected()
     }
 }

@@ -1,27 +1,28 @@
-//! Entities: sessions and rooms, each an actor on the arbiter of its slot.
+//! Entities of all kinds, each an actor on the arbiter of its slot.
 //!
 //! The actor loads its machine from the store, passes inputs to it, replicates its changes and performs its effects. All
 //! decisions are in the machine.
 
 mod answers;
 mod backpressure;
+mod call;
 mod client_inputs;
 mod effects;
 mod fair_queue;
 mod idle;
-mod kind;
+pub mod input;
 mod leave;
 pub mod mailbox;
 pub mod panic_guard;
 mod poison;
 pub mod registry;
-mod room;
-mod session;
+mod replica;
 mod session_count;
 mod timer;
 pub mod unacked_inputs;
 mod writes;
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,27 +33,28 @@ use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler,
 use jid::BareJid;
 use muster_cluster::{Lsn, hash64};
 use muster_proto::machine::{Effect, Env, Out, Timestamp};
+use muster_proto::session::Input;
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Reply, StoreError};
 
 use crate::context::NodeContext;
 use crate::entity::answers::Questions;
-use crate::entity::mailbox::{Envelope, Later, Mailbox, later};
+use crate::entity::mailbox::{Envelope, Later, Mailbox, Recipient};
 use crate::entity::unacked_inputs::UnackedInputs;
+use crate::executor::Executor;
+use crate::kinds::{EntityInput, EntityKind};
 use crate::replication::completion::DeliveryContext;
 use crate::replication::journal::{DeliveryJournal, JournalDelta, SILENT_SECONDS};
 use crate::replication::sender::ReplicaSender;
 pub use backpressure::Backpressure;
 use backpressure::{Postponed, Share};
-pub use kind::{Call, ClientInput, EntityKind, EntitySnapshot, Look};
+pub use call::{Call, EntitySnapshot};
 
 /// Interval between attempts to send a machine over a full link.
 const GIVE_AGAIN: Duration = Duration::from_millis(20);
 
 /// How long a moving entity waits for its pending effects. After that its clients repeat what is not safe.
 const LEAVE_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Settled effects are reported to the backup with the next change, or after this time.
-const DONE_WAIT: Duration = Duration::from_secs(1);
 
 /// Interval between checks for a lease or for room on a link.
 const RELEASE_AGAIN: Duration = Duration::from_millis(50);
@@ -64,7 +66,7 @@ pub struct EntityActor<M: EntityKind> {
     context: Arc<NodeContext>,
     address: BareJid,
     slot: u16,
-    /// The hash of its address.
+    /// The hash of its address and its kind.
     name: u64,
     mailbox: OwnerMailbox<M>,
     state: State<M>,
@@ -74,7 +76,7 @@ pub struct EntityActor<M: EntityKind> {
     /// Settled effects that were not reported to the backup yet.
     done: Vec<u32>,
     /// Inputs of clients that are not safe yet.
-    unacked: UnackedInputs<M::Input>,
+    unacked: UnackedInputs<Input>,
     /// Waiting requests for an acknowledgement: their time limit, session and index.
     asking: VecDeque<(Instant, u64, u64)>,
     /// Whether the timer for the first of them runs.
@@ -82,7 +84,7 @@ pub struct EntityActor<M: EntityKind> {
     /// Until this time a repeated input must be recognised.
     remembers: Option<Instant>,
     /// Inputs of resuming clients that wait for the store.
-    resuming: Vec<(M::Input, DeliveryContext)>,
+    resuming: Vec<(Input, DeliveryContext)>,
     /// Effects whose changes are not committed yet.
     held: VecDeque<Held<M>>,
     /// The number of open questions to the store.
@@ -97,7 +99,7 @@ pub struct EntityActor<M: EntityKind> {
     /// Repeated inputs that wait for open questions.
     known: Vec<DeliveryContext>,
     /// Inputs of a room that wait for the pacer or for a link.
-    postponed: Option<Box<Postponed<M>>>,
+    postponed: Option<Box<Postponed>>,
     /// The new owner of the slot, and when the move began.
     leaving: Option<(u64, Instant)>,
     lingering: bool,
@@ -125,25 +127,37 @@ struct Held<M: EntityKind> {
 }
 
 enum State<M: EntityKind> {
-    Loading(VecDeque<Envelope<Call<M>>>),
+    Loading(VecDeque<Envelope<Call>>),
     /// The machine was restored from a replica. The pending effects of its previous owner go first, and then the
     /// waiting calls. A receiver that got the later ones first would drop the earlier ones as repetitions.
-    Inherited(Box<M>, VecDeque<Envelope<Call<M>>>),
+    Inherited(Box<M>, VecDeque<Envelope<Call>>),
     Ready(Box<M>),
     Gone,
 }
 
 impl<M: EntityKind> EntityActor<M> {
     /// Starts an entity from a received machine, or from the store.
-    pub fn new(
+    pub fn start(
+        executor: &Executor,
+        context: Arc<NodeContext>,
+        address: BareJid,
+        slot: u16,
+        known: Option<EntitySnapshot>,
+    ) -> Recipient<Call> {
+        Mailbox::start(executor, move |mailbox| Self::new(context, address, slot, mailbox, known)).recipient()
+    }
+
+    fn new(
         context: Arc<NodeContext>,
         address: BareJid,
         slot: u16,
         mailbox: OwnerMailbox<M>,
-        known: Option<EntitySnapshot<M>>,
+        known: Option<EntitySnapshot>,
     ) -> Self {
         let (state, journal, formers) = match known {
             Some(EntitySnapshot { machine, journal, formers }) => {
+                let machine =
+                    (machine as Box<dyn Any>).downcast().expect("a registry has machines of one kind");
                 (State::Inherited(machine, VecDeque::new()), journal, formers)
             }
             None => (State::Loading(VecDeque::new()), DeliveryJournal::default(), vec![]),
@@ -151,7 +165,7 @@ impl<M: EntityKind> EntityActor<M> {
         let remembers = (!journal.is_blank()).then(|| Instant::now() + Duration::from_secs(SILENT_SECONDS));
         Self {
             replica: ReplicaSender::new(formers),
-            name: hash64(address.as_str().as_bytes()),
+            name: hash64(address.as_str().as_bytes()) ^ u64::from(M::ID.0),
             context,
             address,
             slot,
@@ -213,17 +227,15 @@ impl<M: EntityKind> EntityActor<M> {
     /// Removes the entity from the registry. Calls that came before are routed again; none can come afterwards.
     fn retire(&mut self, ctx: &mut Context<Self>) {
         self.state = State::Gone;
-        M::registry(&self.context).retire(self.slot, &self.address, &self.mailbox);
+        self.context.kinds.of::<M>().retire(self.slot, &self.address, &self.mailbox);
         ctx.run_later(Duration::ZERO, |_, ctx| ctx.stop());
     }
 
-    fn refuse_all(&mut self, envelopes: VecDeque<Envelope<Call<M>>>, condition: Condition) {
+    fn refuse_all(&mut self, envelopes: VecDeque<Envelope<Call>>, condition: Condition) {
         for envelope in envelopes {
             match envelope.body {
-                Call::Input(input, delivery) => self.context.refuse::<M>(input, condition, delivery),
-                Call::Leave(_) => {
-                    self.context.handovers.left(M::ROLE, self.slot, &self.address, &self.context)
-                }
+                Call::Input(input, delivery) => self.context.refuse(input, condition, delivery),
+                Call::Leave(_) => self.report_left(),
                 Call::Safe(..) | Call::Done(_) | Call::Resume => {}
                 Call::Backed(..) | Call::Lacking(..) | Call::Copy | Call::Encoded(..) => {}
                 Call::Look(_) | Call::Forget => {}
@@ -231,7 +243,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    fn take(&mut self, call: Call<M>, ctx: &mut Context<Self>) {
+    fn take(&mut self, call: Call, ctx: &mut Context<Self>) {
         match call {
             Call::Input(input, delivery) => match self.state {
                 State::Gone => self.context.clone().call::<M>(&self.address, Call::Input(input, delivery)),
@@ -241,7 +253,7 @@ impl<M: EntityKind> EntityActor<M> {
             Call::Done(number) => self.posted_is_done(number, ctx),
             Call::Resume => self.inherit(ctx),
             Call::Leave(_) if matches!(self.state, State::Gone) => {
-                self.context.handovers.left(M::ROLE, self.slot, &self.address, &self.context);
+                self.report_left();
             }
             Call::Leave(to) => {
                 self.leaving = Some((to, Instant::now()));
@@ -254,7 +266,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
             Call::Lacking(by, lsn, why) => {
                 if let State::Ready(machine) = &self.state {
-                    let copied = (machine.as_ref(), &self.journal);
+                    let copied = (&self.address, machine.as_ref(), &self.journal);
                     self.replica.lacking(&self.context, self.slot, copied, by, (lsn, why));
                 }
                 self.release(ctx);
@@ -265,14 +277,14 @@ impl<M: EntityKind> EntityActor<M> {
             }
             Call::Encoded(number, encoded) => {
                 if let State::Ready(machine) = &self.state {
-                    let copied = (machine.as_ref(), &self.journal);
+                    let copied = (&self.address, machine.as_ref(), &self.journal);
                     self.replica.encoded(&self.context, self.slot, copied, number, encoded);
                 }
                 self.release(ctx);
             }
             Call::Look(look) => {
                 if let State::Ready(machine) = &self.state {
-                    look(machine);
+                    look(machine.as_ref());
                 }
             }
             Call::Forget => {
@@ -284,15 +296,15 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Passes an input to the machine. With `counting`, safe inputs of clients are counted in the same step, before the
     /// event changes their sessions.
-    fn feed(&mut self, input: M::Input, delivery: DeliveryContext, counting: bool, ctx: &mut Context<Self>) {
+    fn feed(&mut self, input: Input, delivery: DeliveryContext, counting: bool, ctx: &mut Context<Self>) {
         if self.context.panic_guard.is_over_budget(self.address.as_str()) {
-            return self.context.refuse::<M>(input, Condition::InternalServerError, delivery);
+            return self.context.refuse(input, Condition::InternalServerError, delivery);
         }
         if (self.halted && self.held.len() >= HALTED_MAX) || self.replica.waits_in_vain() {
-            return self.context.refuse::<M>(input, Condition::ResourceConstraint, delivery);
+            return self.context.refuse(input, Condition::ResourceConstraint, delivery);
         }
         let Some((input, delivery)) = self.check_quarantine(input, delivery) else { return };
-        let request = M::stanza(&input).filter(|stanza| stanza.is_request()).cloned();
+        let request = input::stanza(&input).filter(|stanza| stanza.is_request()).cloned();
         let queue = self.queue_state(&input, delivery.said.is_some());
         let done = counting.then(|| self.unacked.tell_all());
         let stepped = self.step(ctx, delivery, |machine, env, out| {
@@ -302,8 +314,8 @@ impl<M: EntityKind> EntityActor<M> {
             // If the input is repeated to another owner, nothing may be left to count there. The keys of its effects must be
             // the same nevertheless.
             out.counted = std::mem::take(&mut out.changed);
-            crate::sabotage::abort_if_marked::<M>(&input);
-            machine.handle(input, &Env { queue, ..*env }, out);
+            crate::sabotage::abort_if_marked(M::NAME, &input);
+            handle(machine, input, &Env { queue, ..*env }, out);
         });
         if let (false, Some(request)) = (stepped, request) {
             let error = request.error(Condition::InternalServerError);
@@ -346,7 +358,7 @@ impl<M: EntityKind> EntityActor<M> {
             delta = JournalDelta { seen: delivery.key, pending, done: std::mem::take(&mut self.done) };
         }
         let pending = delta.pending.as_ref().map(|pending| pending.number);
-        let copied = (machine.as_ref(), &self.journal);
+        let copied = (&self.address, machine.as_ref(), &self.journal);
         let commits = out.changed || out.counted;
         let lsn = match commits {
             true => self.replica.append(&context, self.slot, copied, out.changes, delta),
@@ -364,45 +376,6 @@ impl<M: EntityKind> EntityActor<M> {
             self.release(ctx);
         }
         true
-    }
-
-    /// Pending effects are safe. The replica can forget them.
-    fn posted_is_done(&mut self, number: u32, ctx: &mut Context<Self>) {
-        self.journal.done(number);
-        self.settle_repeated();
-        self.done.push(number);
-        if self.done.len() == 1 {
-            later(ctx, DONE_WAIT, |owner, _| {
-                let delta = JournalDelta { done: std::mem::take(&mut owner.done), ..JournalDelta::default() };
-                if let (State::Ready(machine), false) = (&owner.state, delta.is_empty()) {
-                    let copied = (machine.as_ref(), &owner.journal);
-                    owner.replica.delta(&owner.context, owner.slot, copied, delta);
-                }
-            });
-        }
-    }
-
-    /// Sends a snapshot to the slot's backup if that has none.
-    fn copy(&mut self) {
-        let State::Ready(machine) = &self.state else { return };
-        let nobody_waits = self.held.is_empty();
-        if machine.is_idle() && self.journal.is_blank() {
-            // Nothing needs a replica, and the node that keeps one may be about to leave.
-            if nobody_waits {
-                self.replica.end::<M>(&self.context, &self.address);
-            }
-            return;
-        }
-        let copied = (machine.as_ref(), &self.journal);
-        if self.leaving.is_some() {
-            return self.replica.mourn(&self.context, self.slot, copied);
-        }
-        let may_wait = nobody_waits && self.replica.is_behind(&self.context, M::ROLE, self.slot);
-        if may_wait && !self.context.repair.has_room() {
-            self.replica.lack(&self.context, M::ROLE, self.slot);
-            return self.context.copy_later(M::ROLE, self.slot, self.address.clone());
-        }
-        self.replica.refresh(&self.context, self.slot, copied);
     }
 
     /// After a step: moves to the new owner if requested, and ends if the machine is idle.
@@ -432,6 +405,13 @@ impl<M: EntityKind> EntityActor<M> {
     }
 }
 
+/// Passes an input to the machine, unless its kind ignores such inputs.
+fn handle<M: EntityKind>(machine: &mut M, input: Input, env: &Env<'_>, out: &mut Out<M>) {
+    if let Some(input) = M::Input::from_input(input) {
+        machine.handle(input, env, out);
+    }
+}
+
 impl<M: EntityKind> Actor for EntityActor<M> {
     type Context = Context<Self>;
 
@@ -450,15 +430,15 @@ impl<M: EntityKind> Drop for EntityActor<M> {
         self.state = State::Gone;
         self.count_sessions();
         if std::thread::panicking() {
-            M::registry(&self.context).retire(self.slot, &self.address, &self.mailbox);
+            self.context.kinds.of::<M>().retire(self.slot, &self.address, &self.mailbox);
         }
     }
 }
 
-impl<M: EntityKind> Handler<Envelope<Call<M>>> for EntityActor<M> {
+impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
     type Result = ();
 
-    fn handle(&mut self, envelope: Envelope<Call<M>>, ctx: &mut Context<Self>) {
+    fn handle(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
         match &mut self.state {
             State::Loading(envelopes) => return envelopes.push_back(envelope),
             State::Inherited(_, envelopes) if !matches!(envelope.body, Call::Resume | Call::Forget) => {

@@ -1,6 +1,6 @@
 //! Keeps poison messages away from the machine of an entity: see [`crate::poison`].
 
-use super::{EntityActor, EntityKind};
+use super::{EntityActor, EntityKind, Input, input};
 use crate::poison::{EFFECT_DEATHS_MAX, Reason};
 use crate::replication::completion::DeliveryContext;
 use crate::replication::journal::Item;
@@ -9,18 +9,18 @@ impl<M: EntityKind> EntityActor<M> {
     /// Returns the input with its fingerprint. An input in quarantine is refused; then its replacement is returned, if it needs one.
     pub(super) fn check_quarantine(
         &self,
-        input: M::Input,
+        input: Input,
         mut delivery: DeliveryContext,
-    ) -> Option<(M::Input, DeliveryContext)> {
+    ) -> Option<(Input, DeliveryContext)> {
         if !self.context.quarantine.is_active() {
             return Some((input, delivery));
         }
-        let fingerprint = M::fingerprint(&self.address, &input);
+        let fingerprint = input::fingerprint(&self.address, &input);
         if !self.context.quarantine.contains(fingerprint) {
             delivery.fingerprint = fingerprint;
             return Some((input, delivery));
         }
-        let Some(replacement) = M::refuse_poison(&self.context, &self.address, input, &delivery) else {
+        let Some(replacement) = self.context.refuse_quarantined(&self.address, input, &delivery) else {
             delivery.completion.settle();
             return None;
         };

@@ -8,38 +8,47 @@ use jid::BareJid;
 use muster_cluster::map::HashMap;
 
 use crate::context::NodeContext;
-use crate::entity::mailbox::Mailbox;
-use crate::entity::{Call, EntityActor, EntityKind, EntitySnapshot, OwnerMailbox};
+use crate::entity::call::Look;
+use crate::entity::mailbox::Recipient;
+use crate::entity::{Call, EntitySnapshot, OwnerMailbox, input};
 use crate::executor::Executor;
+use crate::kinds::{EntityKind, KindSpec};
+use crate::replication::replicas::Replicas;
 
 /// Messages that may wait for one entity. Further ones are refused with `resource-constraint`.
 const MAILBOX_MAX: usize = 4_096;
 /// The same around an outage of the store. A failover then repeats all messages of the outage at once.
 const OUTAGE_MAILBOX_MAX: usize = 65_536;
 
-/// The entities of one kind on this node.
-pub struct EntityRegistry<M: EntityKind> {
-    shards: Vec<Shard<M>>,
+/// The entities and the replicas of one kind on this node.
+pub struct EntityRegistry {
+    /// The kind.
+    pub kind: KindSpec,
+    /// Replicas of entities that other nodes own.
+    pub replicas: Replicas,
+    shards: Vec<Shard>,
     count: AtomicUsize,
     sessions: AtomicUsize,
 }
 
-struct Shard<M: EntityKind> {
+struct Shard {
     executor: Executor,
-    actors: Mutex<HashMap<BareJid, OwnerMailbox<M>>>,
+    actors: Mutex<HashMap<BareJid, Recipient<Call>>>,
 }
 
-impl<M: EntityKind> Shard<M> {
-    fn actors(&self) -> MutexGuard<'_, HashMap<BareJid, OwnerMailbox<M>>> {
+impl Shard {
+    fn actors(&self) -> MutexGuard<'_, HashMap<BareJid, Recipient<Call>>> {
         self.actors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<M: EntityKind> EntityRegistry<M> {
+impl EntityRegistry {
     /// A registry with one shard for each executor.
-    pub fn new(executors: &[Executor]) -> Self {
+    pub fn new(kind: KindSpec, executors: &[Executor]) -> Self {
         let shard = |executor: &Executor| Shard { executor: executor.clone(), actors: Mutex::default() };
         Self {
+            kind,
+            replicas: Replicas::default(),
             shards: executors.iter().map(shard).collect(),
             count: AtomicUsize::new(0),
             sessions: AtomicUsize::new(0),
@@ -57,20 +66,20 @@ impl<M: EntityKind> EntityRegistry<M> {
         context: &Arc<NodeContext>,
         slot: u16,
         address: &BareJid,
-        call: Call<M>,
+        call: Call,
         has_waited: bool,
         still_ours: impl FnOnce() -> bool,
-    ) -> Result<(), (Call<M>, bool)> {
+    ) -> Result<(), (Call, bool)> {
         let shard = self.shard(slot);
         let mut actors = shard.actors();
         if !still_ours() {
             return Err((call, false));
         }
         let bound = match &call {
-            Call::Input(input, _) if !has_waited && M::stanza(input).is_some() => {
+            Call::Input(input, _) if !has_waited && input::stanza(input).is_some() => {
                 let bound = if context.store_outage.is_recent() { OUTAGE_MAILBOX_MAX } else { MAILBOX_MAX };
                 // A room that is flooded with messages still hears its moderators, and occupants who leave.
-                if M::MULTIPLIES && !M::is_groupchat(input) { bound + MAILBOX_MAX } else { bound }
+                if self.kind.multiplies && !input::is_groupchat(input) { bound + MAILBOX_MAX } else { bound }
             }
             Call::Input(..)
             | Call::Safe(..)
@@ -87,7 +96,8 @@ impl<M: EntityKind> EntityRegistry<M> {
         match actors.get(address) {
             Some(mailbox) if mailbox.connected() => mailbox.send(call, bound).map_err(|call| (call, true)),
             _ => {
-                let mailbox = self.start(shard, context, slot, address, None);
+                let mailbox =
+                    (self.kind.start)(&shard.executor, context.clone(), address.clone(), slot, None);
                 let sent = mailbox.send(call, bound).map_err(|call| (call, true));
                 if actors.insert(address.clone(), mailbox).is_none() {
                     self.count.fetch_add(1, Ordering::Relaxed);
@@ -98,7 +108,7 @@ impl<M: EntityKind> EntityRegistry<M> {
     }
 
     /// Calls the entity at this address if it is running.
-    pub fn call_if_there(&self, slot: u16, address: &BareJid, call: Call<M>) {
+    pub fn call_if_there(&self, slot: u16, address: &BareJid, call: Call) {
         if let Some(mailbox) = self.shard(slot).actors().get(address) {
             drop(mailbox.send(call, usize::MAX));
         }
@@ -110,13 +120,14 @@ impl<M: EntityKind> EntityRegistry<M> {
         context: &Arc<NodeContext>,
         slot: u16,
         address: &BareJid,
-        mut known: EntitySnapshot<M>,
+        mut known: EntitySnapshot,
     ) {
         known.journal.count_death();
         let shard = self.shard(slot);
         let mut actors = shard.actors();
-        if !actors.get(address).is_some_and(Mailbox::connected) {
-            let mailbox = self.start(shard, context, slot, address, Some(known));
+        if !actors.get(address).is_some_and(Recipient::connected) {
+            let mailbox =
+                (self.kind.start)(&shard.executor, context.clone(), address.clone(), slot, Some(known));
             if actors.insert(address.clone(), mailbox).is_none() {
                 self.count.fetch_add(1, Ordering::Relaxed);
             }
@@ -124,10 +135,10 @@ impl<M: EntityKind> EntityRegistry<M> {
     }
 
     /// Starts an entity from a machine that another node handed over.
-    pub fn adopt(&self, context: &Arc<NodeContext>, slot: u16, address: &BareJid, known: EntitySnapshot<M>) {
+    pub fn adopt(&self, context: &Arc<NodeContext>, slot: u16, address: &BareJid, known: EntitySnapshot) {
         let shard = self.shard(slot);
         let mut actors = shard.actors();
-        let mailbox = self.start(shard, context, slot, address, Some(known));
+        let mailbox = (self.kind.start)(&shard.executor, context.clone(), address.clone(), slot, Some(known));
         match actors.insert(address.clone(), mailbox) {
             // The received machine is newer than one that was loaded from the store.
             Some(old) => drop(old.send(Call::Forget, usize::MAX)),
@@ -135,22 +146,8 @@ impl<M: EntityKind> EntityRegistry<M> {
         }
     }
 
-    fn start(
-        &self,
-        shard: &Shard<M>,
-        context: &Arc<NodeContext>,
-        slot: u16,
-        address: &BareJid,
-        known: Option<EntitySnapshot<M>>,
-    ) -> OwnerMailbox<M> {
-        let (context, address) = (context.clone(), address.clone());
-        Mailbox::start(&shard.executor, move |mailbox| {
-            EntityActor::new(context, address, slot, mailbox, known)
-        })
-    }
-
     /// Removes an entity, if it is still the one at its address.
-    pub fn retire(&self, slot: u16, address: &BareJid, mailbox: &OwnerMailbox<M>) {
+    pub fn retire<M: EntityKind>(&self, slot: u16, address: &BareJid, mailbox: &OwnerMailbox<M>) {
         let mut actors = self.shard(slot).actors();
         if actors.get(address).is_some_and(|there| there.is(mailbox)) {
             actors.remove(address);
@@ -161,7 +158,7 @@ impl<M: EntityKind> EntityRegistry<M> {
     /// Removes an entity if no call waits for it. Returns whether it did.
     pub fn retire_if_quiet(&self, slot: u16, address: &BareJid) -> bool {
         let mut actors = self.shard(slot).actors();
-        if !actors.get(address).is_none_or(Mailbox::is_empty) {
+        if !actors.get(address).is_none_or(Recipient::is_empty) {
             return false;
         }
         if actors.remove(address).is_some() {
@@ -171,7 +168,7 @@ impl<M: EntityKind> EntityRegistry<M> {
     }
 
     /// Calls every entity for which the function returns a call.
-    pub fn call_each(&self, mut call: impl FnMut(&BareJid) -> Option<Call<M>>) {
+    pub fn call_each(&self, mut call: impl FnMut(&BareJid) -> Option<Call>) {
         for shard in &self.shards {
             for (address, mailbox) in shard.actors().iter() {
                 if let Some(call) = call(address) {
@@ -207,7 +204,19 @@ impl<M: EntityKind> EntityRegistry<M> {
         self.sessions.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
     }
 
-    fn shard(&self, slot: u16) -> &Shard<M> {
+    fn shard(&self, slot: u16) -> &Shard {
         &self.shards[usize::from(slot) % self.shards.len()]
+    }
+}
+
+impl NodeContext {
+    /// Calls `look` with the machine of each selected entity of that kind, on the thread of the entity.
+    pub fn look_at<M: EntityKind>(
+        &self,
+        is_selected: impl Fn(&BareJid) -> bool,
+        look: impl Fn(&M) + Send + Sync + 'static,
+    ) {
+        let look: Look = Arc::new(move |machine| machine.downcast_ref().into_iter().for_each(&look));
+        self.kinds.of::<M>().call_each(|address| is_selected(address).then(|| Call::Look(look.clone())));
     }
 }

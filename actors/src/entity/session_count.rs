@@ -8,7 +8,7 @@ impl<M: EntityKind> EntityActor<M> {
         let now = if let State::Ready(machine) = &self.state { machine.sessions() } else { 0 };
         let before = std::mem::replace(&mut self.sessions, now);
         if before != now {
-            M::registry(&self.context).recount_sessions(before, now);
+            self.context.kinds.of::<M>().recount_sessions(before, now);
         }
     }
 }

@@ -188,7 +188,7 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
         let context = clumsy_world(Arc::default()).await;
         let until = async |count: usize| {
             let reached = async {
-                while context.sessions.sessions() != count {
+                while context.kinds.of::<Session>().sessions() != count {
                     tokio::task::yield_now().await;
                 }
             };
@@ -205,8 +205,8 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
             );
         }
         until(2).await;
-        assert_eq!(context.sessions.count(), 1);
-        context.sessions.forget_all();
+        assert_eq!(context.kinds.of::<Session>().count(), 1);
+        context.kinds.of::<Session>().forget_all();
         until(0).await;
         drop(clients);
     });
@@ -242,7 +242,7 @@ async fn refused(from: &str) -> (Arc<NodeContext>, tokio::net::TcpStream) {
     let (socket, client) = open(&context);
     let xml = format!("<message xmlns='jabber:client' {from} to='juliet@capulet.lit' id='m1'/>");
     let input = Input::Client { sid: 1, stanza: Stanza::parse(xml.as_bytes()).unwrap() };
-    context.refuse::<Session>(input, Condition::ResourceConstraint, DeliveryContext::said(socket, 1));
+    context.refuse(input, Condition::ResourceConstraint, DeliveryContext::said(socket, 1));
     (context, client)
 }
 

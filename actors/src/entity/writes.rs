@@ -14,7 +14,7 @@ use muster_proto::store::{Reply, StoreError, Write};
 use muster_proto::write_queue::QueueState;
 use tokio::time::{Sleep, sleep};
 
-use super::{EntityActor, EntityKind};
+use super::{EntityActor, EntityKind, Input, input};
 use crate::context::now;
 use crate::replication::completion::{Completion, DeliveryContext};
 use crate::replication::journal::DeliveryJournal;
@@ -84,9 +84,9 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// The worst state of the queues that an input would add to: that of this node, and that of the receiver's node.
-    pub(super) fn queue_state(&self, input: &M::Input, is_of_client: bool) -> QueueState {
+    pub(super) fn queue_state(&self, input: &Input, is_of_client: bool) -> QueueState {
         let own = self.context.storage.queue_state();
-        let Some(stanza) = M::stanza(input) else { return own };
+        let Some(stanza) = input::stanza(input) else { return own };
         if self.writes.as_ref().is_some_and(|writes| writes.is_rejected) {
             return QueueState::Overfull;
         }

@@ -10,7 +10,7 @@ use muster_proto::room::occupants::{Occupant, Seat};
 use muster_proto::room::{self, Room, Subject};
 use muster_proto::session::managed::{Detached, Ended, Managed, Queued};
 use muster_proto::session::resources::Resource;
-use muster_proto::session::{self, Order, Session, SessionRequest, SmEvent, roster};
+use muster_proto::session::{self, Input, Order, Session, SessionRequest, SmEvent, roster};
 use muster_proto::stanza::{Condition, Stanza};
 use muster_proto::store::{Key, Write, collection};
 use muster_proto::stream::{StreamCondition, StreamError};
@@ -19,12 +19,15 @@ use muster_proto::write_queue::QueueState;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::Record;
+use crate::kinds::EntityKind;
 use crate::nodes::ToNode;
 use crate::questions::Numbered;
 use crate::replication::completion::IdempotencyKey;
 use crate::replication::journal::{DeliveryJournal, Item, JournalDelta, PendingEffects};
+use crate::transport::body::DecodedBody;
 use crate::transport::deliveries::RoutedMessage;
-use crate::transport::message::{Attempt, Lacking, NodeMessage, SessionMessage};
+use crate::transport::message::{Attempt, Lacking, NodeMessage};
 
 const ROMEO: &str = "romeo@montague.lit/orchard";
 const JULIET: &str = "juliet@capulet.lit/balcony";
@@ -115,9 +118,7 @@ pub(super) fn items() -> Vec<Item> {
     items.extend([
         Item::Route(message()),
         Item::Fanout(presence(), vec![Jid::new(ROMEO).unwrap()]),
-        // Version 4 knows the first seven kinds of writes.
-        Item::Store(writes()[..7].to_vec()),
-        Item::Store(writes()[7..].to_vec()),
+        Item::Store(writes()),
     ]);
     items
 }
@@ -316,36 +317,65 @@ pub(super) fn to_socket() -> Vec<ToSocket> {
     ]
 }
 
-pub(super) fn mails() -> Vec<SessionMessage> {
-    let enter = |ask| SessionMessage::Enter { socket: SOCKET, ask, instead_of: Some(SOCKET) };
-    let word = |word| SessionMessage::SmEvent { sid: 1, socket: SOCKET, word };
-    let mut mails: Vec<SessionMessage> = asks().into_iter().map(enter).collect();
+pub(super) fn mails() -> Vec<Input> {
+    let enter = |ask| Input::Enter { socket: SOCKET, ask, instead_of: Some(SOCKET) };
+    let word = |word| Input::SmEvent { sid: 1, socket: SOCKET, word };
+    let mut mails: Vec<Input> = asks().into_iter().map(enter).collect();
     mails.extend(words().into_iter().map(word));
     mails.extend([
-        SessionMessage::Client { sid: 1, stanza: message() },
-        SessionMessage::Closed { socket: SOCKET, resumable: true },
-        SessionMessage::Stanza(message()),
-        SessionMessage::Order(Order::Remove),
-        SessionMessage::Reattach { sid: 1, socket: SOCKET, wrote: Some(3) },
+        Input::Client { sid: 1, stanza: message() },
+        Input::Closed { socket: SOCKET, resumable: true },
+        Input::Stanza(message()),
+        Input::Order(Order::Remove),
+        Input::Reattach { sid: 1, socket: SOCKET, wrote: Some(3) },
     ]);
     mails
 }
 
 pub(super) fn routed() -> Vec<RoutedMessage> {
     vec![
-        RoutedMessage::Session(bare(JULIET), SessionMessage::Stanza(message())),
-        RoutedMessage::Room(bare(ROOM), presence()),
+        RoutedMessage::Input(Session::ID, bare(JULIET), Input::Stanza(message())),
+        RoutedMessage::Input(Room::ID, bare(ROOM), Input::Stanza(presence())),
         RoutedMessage::Fanout(message(), vec![Jid::new(JULIET).unwrap(), Jid::new(ROMEO).unwrap()]),
     ]
 }
 
-/// Messages of every kind.
-pub(super) fn all() -> Vec<NodeMessage> {
-    let (epoch, lsn, role) = (12, 300, muster_cluster::Role::Rooms);
+/// The messages with a body for one kind of entity. The machine is the result of all the changes.
+fn of_kind<M: EntityKind>(address: &str, changes: Vec<M::Change>) -> Vec<Record> {
+    let (epoch, lsn, kind, body) = (12, 300, M::ID, DecodedBody::default);
+    let address = BareJid::new(address).unwrap();
+    let mut machine = M::new(address.clone(), vec![]);
+    let mut all = Vec::new();
+    for (index, change) in changes.into_iter().enumerate() {
+        machine.apply(change.clone());
+        let delta = if index == 0 { delta() } else { JournalDelta::default() };
+        let message = NodeMessage::Changes { epoch, lsn, kind, body: body() };
+        all.push(Record::new(message, (address.clone(), vec![change], delta)));
+    }
+    let messages = [
+        NodeMessage::Snapshot { epoch, lsn, kind, body: body() },
+        NodeMessage::Handover { kind, body: body() },
+        NodeMessage::Orphan { kind, body: body() },
+    ];
+    all.extend(messages.map(|message| Record::new(message, (address.clone(), machine.clone(), journal()))));
+    all
+}
+
+/// Records of every kind.
+pub(super) fn all() -> Vec<Record> {
+    let mut all: Vec<_> = without_body().into_iter().map(|message| Record::new(message, ())).collect();
+    all.extend(of_kind::<Session>(bare(JULIET).as_str(), session_changes()));
+    all.extend(of_kind::<Room>(bare(ROOM).as_str(), room_changes()));
+    all
+}
+
+fn without_body() -> Vec<NodeMessage> {
+    let (epoch, lsn, kind, role) = (12, 300, Room::ID, muster_cluster::Role::Rooms);
     let mut all = Vec::new();
     let address = || bare(JULIET);
-    all.extend(mails().into_iter().map(|input| NodeMessage::Session {
+    all.extend(mails().into_iter().map(|input| NodeMessage::Input {
         epoch,
+        kind: Session::ID,
         said: Some((SOCKET, 2)),
         address: address(),
         input,
@@ -359,38 +389,18 @@ pub(super) fn all() -> Vec<NodeMessage> {
         routed,
     }));
     all.extend(to_socket().into_iter().map(|message| NodeMessage::Socket { socket: SOCKET, message }));
-    all.extend(session_changes().into_iter().map(|change| NodeMessage::SessionChanged {
-        epoch,
-        lsn,
-        address: address(),
-        changes: vec![change],
-        delta: JournalDelta::default(),
-    }));
-    all.extend(room_changes().into_iter().map(|change| NodeMessage::RoomChanged {
-        epoch,
-        lsn,
-        address: bare(ROOM),
-        changes: vec![change],
-        delta: delta(),
-    }));
     for why in [Lacking::Changes, Lacking::Outdated, Lacking::Unreadable] {
-        all.push(NodeMessage::Lacking { role, address: address(), lsn, why });
+        all.push(NodeMessage::Lacking { kind, address: address(), lsn, why });
     }
     all.extend([
         NodeMessage::Confirmed { numbers: vec![1, 300] },
-        NodeMessage::AdoptSession(Box::new(session()), journal()),
-        NodeMessage::AdoptRoom(Box::new(room()), journal()),
         NodeMessage::SlotsMoved { epoch, role, slots: vec![1, 16_383], asked: true },
-        NodeMessage::CopySession { epoch, lsn, session: Box::new(session()), journal: journal() },
-        NodeMessage::CopyRoom { epoch, lsn, room: Box::new(room()), journal: journal() },
-        NodeMessage::Backed { role, address: address(), lsn },
-        NodeMessage::Forget { role, address: address() },
+        NodeMessage::Backed { kind, address: address(), lsn },
+        NodeMessage::Forget { kind, address: address() },
         NodeMessage::Acting { epoch },
         NodeMessage::WriteQueue(QueueState::Full),
         NodeMessage::KeysChanged { account: "juliet@capulet.lit".into() },
         NodeMessage::Awaited { epoch, role, slots: vec![2] },
-        NodeMessage::OrphanSession(Box::new(session()), journal()),
-        NodeMessage::OrphanRoom(Box::new(room()), journal()),
         NodeMessage::Unreadable { number: 251 },
         NodeMessage::ToNode(ToNode::CensusAsked(7, "capulet.lit".into())),
         NodeMessage::Question(Numbered { number: 251, text: "traffic".into() }),

@@ -10,13 +10,12 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_cluster::map::{HashMap, HashSet};
 use muster_cluster::{Member, Role, Slot, State};
-use muster_proto::room::Room;
-use muster_proto::session::Session;
 use tokio::time::Instant;
 
 use super::{SlotKey, lock};
 use crate::context::NodeContext;
-use crate::entity::{Call, EntityKind};
+use crate::entity::Call;
+use crate::entity::registry::EntityRegistry;
 use crate::transport::message::NodeMessage;
 
 /// How long a moved slot waits for nodes that do not report their view. Silent nodes are removed from the view before
@@ -212,11 +211,11 @@ impl NodeContext {
     }
 
     /// A machine was received whose slot moves on: so does the machine.
-    pub fn pass_on<M: EntityKind>(self: &Arc<Self>, address: &BareJid) {
-        let slot = Slot::of(address.as_str().as_bytes()).0;
-        let to = self.handovers.leaving.tell((M::ROLE, slot), address);
+    pub fn pass_on(&self, registry: &EntityRegistry, slot: u16, address: &BareJid) {
+        let to =
+            self.handovers.leaving.tell((registry.kind.role, slot), &(registry.kind.id, address.clone()));
         if let Some(to) = to {
-            M::registry(self).call_if_there(slot, address, Call::Leave(to));
+            registry.call_if_there(slot, address, Call::Leave(to));
         }
     }
 
@@ -225,10 +224,7 @@ impl NodeContext {
         let Some(to) = self.table().owner(role, Slot(slot)).map(|owner| owner.incarnation.0) else { return };
         self.handovers.leaving.begin_or_go_on((role, slot), to);
         let leaving = HashMap::from_iter([((role, slot), to)]);
-        match role {
-            Role::Sessions => self.tell_to_leave::<Session>(&leaving),
-            Role::Rooms => self.tell_to_leave::<Room>(&leaving),
-        }
+        self.tell_to_leave(&leaving);
         self.handovers.leaving.all_are_told([(role, slot)].into_iter(), |_| false, self);
     }
 }

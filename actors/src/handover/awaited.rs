@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use muster_cluster::Role;
 use muster_cluster::map::{HashMap, HashSet};
-use muster_proto::room::Room;
-use muster_proto::session::Session;
 use tokio::time::Instant;
 
 use super::arrival::Orphaned;
@@ -130,10 +128,7 @@ impl NodeContext {
     /// reported when they have left.
     pub fn awaited(self: &Arc<Self>, heir: u64, role: Role, slots: Vec<u16>) {
         let mut slots: HashSet<u16> = slots.into_iter().collect();
-        let failed = match role {
-            Role::Sessions => self.give_orphans::<Session>(heir, &slots),
-            Role::Rooms => self.give_orphans::<Room>(heir, &slots),
-        };
+        let failed = self.give_orphans(heir, role, &slots);
         // The order matters: slots go from the first list to the second.
         let leaving = self.handovers.leaving.slots(role);
         let departed = self.handovers.acting.departed(role);

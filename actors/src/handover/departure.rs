@@ -11,6 +11,10 @@ use muster_cluster::map::{HashMap, HashSet};
 
 use super::{SlotKey, lock};
 use crate::context::NodeContext;
+use crate::kinds::KindId;
+
+/// The kind and the address of an entity.
+pub type EntityId = (KindId, BareJid);
 
 /// All slots that are leaving.
 #[derive(Default)]
@@ -23,9 +27,9 @@ struct Departure {
     /// The slot has not arrived here yet. Messages for it are forwarded.
     is_awaited: bool,
     /// Entities that are still here.
-    actors: HashSet<BareJid>,
+    actors: HashSet<EntityId>,
     /// Entities that have left.
-    gone: HashSet<BareJid>,
+    gone: HashSet<EntityId>,
 }
 
 impl Departure {
@@ -61,10 +65,10 @@ impl Departures {
     }
 
     /// Records that an entity has to leave. Returns the destination if the slot is leaving.
-    pub(super) fn tell(&self, place: SlotKey, address: &BareJid) -> Option<u64> {
+    pub(super) fn tell(&self, place: SlotKey, entity: &EntityId) -> Option<u64> {
         let mut departures = lock(&self.0);
         let departure = departures.get_mut(&place)?.back_mut()?;
-        departure.actors.insert(address.clone());
+        departure.actors.insert(entity.clone());
         Some(departure.to)
     }
 
@@ -90,9 +94,9 @@ impl Departures {
     }
 
     /// An entity has left. After the last one the slot is reported to the new owner.
-    pub(super) fn left(&self, place: SlotKey, address: &BareJid, context: &NodeContext) {
+    pub(super) fn left(&self, place: SlotKey, entity: &EntityId, context: &NodeContext) {
         self.change(place, context, |departure| {
-            let left = departure.actors.take(address);
+            let left = departure.actors.take(entity);
             let is_first = left.is_some();
             departure.gone.extend(left);
             is_first
@@ -100,9 +104,9 @@ impl Departures {
     }
 
     /// Whether an entity has left while its slot is still leaving.
-    pub(super) fn has_left(&self, place: SlotKey, address: &BareJid) -> bool {
+    pub(super) fn has_left(&self, place: SlotKey, entity: &EntityId) -> bool {
         let departures = lock(&self.0);
-        departures.get(&place).is_some_and(|queue| queue.iter().any(|it| it.gone.contains(address)))
+        departures.get(&place).is_some_and(|queue| queue.iter().any(|it| it.gone.contains(entity)))
     }
 
     /// A slot has arrived that moves on. Returns whether it does.
@@ -197,8 +201,8 @@ mod tests {
         departures
     }
 
-    fn address(name: &str) -> BareJid {
-        BareJid::new(name).unwrap()
+    fn address(name: &str) -> EntityId {
+        (KindId(0), BareJid::new(name).unwrap())
     }
 
     #[actix_rt::test]

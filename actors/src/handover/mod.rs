@@ -12,7 +12,7 @@ mod difference;
 
 pub use acting::MessageOrigin;
 use arrival::{Arrival, Given};
-use departure::Departures;
+use departure::{Departures, EntityId};
 use difference::{Difference, Source};
 
 use std::collections::VecDeque;
@@ -23,13 +23,13 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_cluster::map::{HashMap, HashSet};
 use muster_cluster::{Incarnation, Role, Slot, Table, View};
-use muster_proto::room::{self, Room};
-use muster_proto::session::{self, LostAddresses, Session};
+use muster_proto::session::{Input, LostAddresses};
 use tokio::time::Instant;
 
 use crate::connection::registry::SocketCall;
 use crate::context::NodeContext;
-use crate::entity::{Call, EntityKind};
+use crate::entity::Call;
+use crate::kinds::KindSpec;
 use crate::replication::completion::DeliveryContext;
 use crate::transport::message::NodeMessage;
 
@@ -81,13 +81,13 @@ pub struct Gift {
 }
 
 /// The result of parking a call.
-pub enum Parked<M: EntityKind> {
+pub enum Parked {
     /// The slot is here; handle the call.
-    Here(Call<M>),
+    Here(Call),
     /// The call waits for the slot.
     Waits,
     /// Too many calls are waiting.
-    Full(Call<M>),
+    Full(Call),
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -101,18 +101,19 @@ impl Handovers {
     }
 
     /// Parks a call if its slot is moving to this node.
-    pub fn park<M: EntityKind>(&self, slot: u16, address: &BareJid, call: Call<M>) -> Parked<M> {
+    pub fn park(&self, kind: &KindSpec, slot: u16, address: &BareJid, call: Call) -> Parked {
         if self.arriving_count.load(Ordering::Acquire) == 0 {
             return Parked::Here(call);
         }
-        match lock(&self.arriving).get_mut(&(M::ROLE, slot)) {
+        match lock(&self.arriving).get_mut(&(kind.role, slot)) {
             None => Parked::Here(call),
             Some(arrival) if arrival.count() >= PARKED_MAX => Parked::Full(call),
             Some(arrival) => {
-                let address = address.clone();
+                let (kind, address) = (kind.id, address.clone());
                 // The sender of a call with an idempotency key repeats it.
                 let has_heir = matches!(&call, Call::Input(_, delivery) if delivery.key.is_some());
-                let go_on = move |context: &Arc<NodeContext>| context.call_after_waiting::<M>(&address, call);
+                let go_on =
+                    move |context: &Arc<NodeContext>| context.call_after_waiting(kind, &address, call);
                 arrival.park(acting::heard_now(), has_heir, Box::new(go_on));
                 Parked::Waits
             }
@@ -120,13 +121,13 @@ impl Handovers {
     }
 
     /// An entity of a leaving slot has left. After the last one the slot is reported to the new owner.
-    pub fn left(&self, role: Role, slot: u16, address: &BareJid, context: &NodeContext) {
-        self.leaving.left((role, slot), address, context);
+    pub fn left(&self, place: SlotKey, entity: &EntityId, context: &NodeContext) {
+        self.leaving.left(place, entity, context);
     }
 
     /// Whether an entity has left before its slot. Then this node has no newer state of it.
-    pub fn has_left(&self, role: Role, slot: u16, address: &BareJid) -> bool {
-        self.leaving.has_left((role, slot), address)
+    pub fn has_left(&self, place: SlotKey, entity: &EntityId) -> bool {
+        self.leaving.has_left(place, entity)
     }
 
     /// The destination of messages for a leaving slot. They take the same way as its entities, even if the slot moves
@@ -265,10 +266,9 @@ impl NodeContext {
         let difference = Difference::between(&old, &new, self.me());
         self.quarantine.note_table(&old, &new);
         self.expect_slots(&difference, new.epoch());
-        let (sessions, rooms) = self.succeed(&difference);
+        let promoted = self.succeed(&difference);
         self.change_table(&new, &difference.dead);
-        self.resume_pending::<Session>(&sessions);
-        self.resume_pending::<Room>(&rooms);
+        self.resume_pending(&promoted);
         self.let_go(&difference.leaving);
         self.let_stragglers_go(&difference.dead);
         self.mourn(&difference);
@@ -281,18 +281,15 @@ impl NodeContext {
     }
 
     /// Turns replicas of dead owners into entities if this node now owns their slots.
-    fn succeed(self: &Arc<Self>, difference: &Difference) -> (Vec<BareJid>, Vec<BareJid>) {
-        let sessions = self.promote::<Session>(|of, slot| difference.inherits(Role::Sessions, of, slot));
-        let rooms = self.promote::<Room>(|of, slot| difference.inherits(Role::Rooms, of, slot));
-        let (count, of_rooms) = (sessions.len(), rooms.len());
-        if count + of_rooms > 0 {
+    fn succeed(self: &Arc<Self>, difference: &Difference) -> Vec<EntityId> {
+        let promoted = self.promote(|role, of, slot| difference.inherits(role, of, slot));
+        if !promoted.is_empty() {
             tracing::warn!(
-                sessions = count,
-                rooms = of_rooms,
+                entities = promoted.len(),
                 "the owner of these slots is gone; this node takes over from its replicas"
             );
         }
-        (sessions, rooms)
+        promoted
     }
 
     /// Sends replicas to new backups, and marks replicas that this node no longer needs to keep.
@@ -302,17 +299,12 @@ impl NodeContext {
             let of = |member: Option<&muster_cluster::Member>| member.map(|member| member.incarnation.0);
             (of(table.owner(role, Slot(slot))), of(table.backup(role, Slot(slot))))
         };
-        let anew = |role: Role| {
-            move |slot: u16| {
-                let (owner, backup) = pair(new, role, slot);
-                // A machine that is about to leave may wait for a dead node.
-                owner != Some(me) || (owner, backup) != pair(old, role, slot)
-            }
-        };
-        self.copy_anew::<Session>(anew(Role::Sessions));
-        self.copy_anew::<Room>(anew(Role::Rooms));
-        self.mark_copies::<Session>();
-        self.mark_copies::<Room>();
+        self.copy_anew(|role, slot| {
+            let (owner, backup) = pair(new, role, slot);
+            // A machine that is about to leave may wait for a dead node.
+            owner != Some(me) || (owner, backup) != pair(old, role, slot)
+        });
+        self.mark_copies();
     }
 
     /// Expects slots that move to this node.
@@ -336,8 +328,7 @@ impl NodeContext {
             return;
         }
         leaving.iter().for_each(|(place, to)| self.handovers.leaving.begin(*place, *to));
-        self.tell_to_leave::<Session>(leaving);
-        self.tell_to_leave::<Room>(leaving);
+        self.tell_to_leave(leaving);
         let arriving = lock(&self.handovers.arriving);
         let is_awaited = |place: &SlotKey| arriving.contains_key(place);
         self.handovers.leaving.all_are_told(leaving.keys().copied(), is_awaited, self);
@@ -352,34 +343,36 @@ impl NodeContext {
             owner.filter(|owner| *owner != self.me())
         };
         if self.handovers.leaving.turn_from(dead, owner, self) {
-            self.send_stragglers::<Session>();
-            self.send_stragglers::<Room>();
+            for registry in self.kinds.iter() {
+                registry.call_each(|address| {
+                    owner(&(registry.kind.role, Slot::of(address.as_str().as_bytes()).0)).map(Call::Leave)
+                });
+            }
         }
     }
 
-    fn send_stragglers<M: EntityKind>(self: &Arc<Self>) {
-        let table = self.table();
-        M::registry(self).call_each(|address| {
-            let owner = table.owner(M::ROLE, Slot::of(address.as_str().as_bytes()))?;
-            (owner.incarnation.0 != self.me()).then_some(Call::Leave(owner.incarnation.0))
-        });
+    fn tell_to_leave(&self, leaving: &HashMap<SlotKey, u64>) {
+        for registry in self.kinds.iter() {
+            registry.call_each(|address| {
+                let place = (registry.kind.role, Slot::of(address.as_str().as_bytes()).0);
+                leaving.get(&place)?;
+                self.handovers.leaving.tell(place, &(registry.kind.id, address.clone())).map(Call::Leave)
+            });
+        }
     }
 
-    fn tell_to_leave<M: EntityKind>(self: &Arc<Self>, leaving: &HashMap<SlotKey, u64>) {
-        M::registry(self).call_each(|address| {
-            let place = (M::ROLE, Slot::of(address.as_str().as_bytes()).0);
-            leaving.get(&place)?;
-            self.handovers.leaving.tell(place, address).map(Call::Leave)
-        });
+    /// Sends an input to every entity on this node.
+    fn tell_all_entities(&self, input: &Input) {
+        for registry in self.kinds.iter() {
+            registry.call_each(|_| Some(Call::Input(input.clone(), DeliveryContext::default())));
+        }
     }
 
     fn mourn(self: &Arc<Self>, difference: &Difference) {
         self.take_in_orphans(&difference.dead);
         for node in &difference.dead {
             tracing::info!(incarnation = node, "a node is gone; the sessions of its connections were told");
-            self.sessions.call_each(|_| {
-                Some(Call::Input(session::Input::NodeLost(*node), DeliveryContext::default()))
-            });
+            self.tell_all_entities(&Input::NodeLost(*node));
         }
         if let Some(lost) = slots_of_sessions(&difference.lost) {
             self.sockets.tell_all(|| SocketCall::SlotsLost(lost.clone()));
@@ -391,15 +384,10 @@ impl NodeContext {
                 if context.options.host(address.domain().as_str()).is_none() {
                     return false;
                 }
-                let slot = Slot::of(address.as_str().as_bytes()).0;
-                gone.contains(&(context.role_of(address), slot))
+                let (role, slot) = context.slot_of(address);
+                gone.contains(&(role, slot.0))
             });
-            self.sessions.call_each(|_| {
-                Some(Call::Input(session::Input::AddressesLost(gone.clone()), DeliveryContext::default()))
-            });
-            self.rooms.call_each(|_| {
-                Some(Call::Input(room::Input::AddressesLost(gone.clone()), DeliveryContext::default()))
-            });
+            self.tell_all_entities(&Input::AddressesLost(gone));
         }
     }
 
@@ -414,10 +402,8 @@ impl NodeContext {
             .map(|(place, _)| *place)
             .collect();
         let is_orphan = |role, of, slot| orphans.contains(&(role, slot)) && self.is_dead(of);
-        let sessions = self.promote::<Session>(|of, slot| is_orphan(Role::Sessions, of, slot));
-        let rooms = self.promote::<Room>(|of, slot| is_orphan(Role::Rooms, of, slot));
-        self.resume_pending::<Session>(&sessions);
-        self.resume_pending::<Room>(&rooms);
+        let promoted = self.promote(is_orphan);
+        self.resume_pending(&promoted);
         self.drop_what_is_said_anew(dead);
         self.note_orphans(&orphans);
         self.turn_to_backups(&mut orphans);

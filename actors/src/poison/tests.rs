@@ -20,6 +20,7 @@ use super::{EFFECT_DEATHS_MAX, Fingerprint, INPUT_DEATHS_MAX, Quarantine};
 use crate::connection::registry::SocketCall;
 use crate::context::{NodeContext, now};
 use crate::entity::EntitySnapshot;
+use crate::kinds::EntityKind;
 use crate::replication::completion::DeliveryContext;
 use crate::replication::journal::DeliveryJournal;
 use crate::storage::{Memory, Storage};
@@ -201,8 +202,8 @@ fn a_pending_effect_is_repeated_until_its_limit_and_then_refused() {
             (1..deaths).for_each(|_| journal.count_death());
             let machine = Box::new(Session::new(juliet.clone(), vec![]));
             let replica = EntitySnapshot { machine, journal, formers: vec![] };
-            context.sessions.inherit(&context, slot(juliet.as_str()).0, &juliet, replica);
-            context.resume_pending::<Session>(&[juliet]);
+            context.kinds.of::<Session>().inherit(&context, slot(juliet.as_str()).0, &juliet, replica);
+            context.resume_pending(&[(Session::ID, juliet)]);
             exchange(&mut client, "", expected).await;
         });
     }

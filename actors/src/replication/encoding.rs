@@ -11,9 +11,11 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
-use crate::entity::{Call, EntityKind};
+use crate::entity::Call;
 use crate::key_derivation::in_turn;
+use crate::kinds::EntityKind;
 use crate::router::with_condition;
+use crate::transport::body::MachineRef;
 use crate::transport::message::NodeMessage;
 
 /// Snapshots that are encoded at once: half of the cores, at least one.
@@ -23,6 +25,8 @@ static TURNS: LazyLock<Semaphore> =
 static LAST: AtomicU64 = AtomicU64::new(0);
 /// In simulations, machines in one of so many slots count as large, and encoding takes this time.
 const SIMULATED: (u16, Duration) = (4, Duration::from_millis(30));
+/// A machine with more records than this is encoded on another thread. One record takes about a microsecond.
+const LARGE: usize = 500;
 /// Messages that can wait for a snapshot.
 const LATER_MAX: usize = 4_096;
 
@@ -33,37 +37,35 @@ pub struct Encoding {
     pub epoch: u64,
     /// When the encoding began.
     pub began: Instant,
-    /// The messages that wait for it, in order.
-    pub later: Vec<NodeMessage>,
+    /// The messages that wait for it, in order. An error stands for one that could not be encoded.
+    later: Vec<Result<Encoded, Condition>>,
 }
 
 /// Whether encoding a snapshot of the machine would delay the other entities of its thread.
 pub fn is_needed<M: EntityKind>(machine: &M, slot: u16) -> bool {
-    machine.is_large() || simulation::is_on() && slot.is_multiple_of(SIMULATED.0)
+    machine.records() > LARGE || simulation::is_on() && slot.is_multiple_of(SIMULATED.0)
 }
 
 impl Encoding {
     /// Encodes a snapshot for this node. The entity gets the result as [`Call::Encoded`].
     pub fn begin<M: EntityKind>(
         context: &Arc<NodeContext>,
-        slot: u16,
-        machine: &M,
-        (to, snapshot): (u64, NodeMessage),
+        to: u64,
+        message: NodeMessage,
+        (address, machine, journal): MachineRef<'_, M>,
     ) -> Self {
         let number = LAST.fetch_add(1, Ordering::Relaxed);
-        let (address, epoch) = (machine.address().clone(), context.epoch());
+        let body = (address.clone(), machine.clone(), journal.clone());
+        let (address, epoch) = (address.clone(), context.epoch());
         let context = context.clone();
         actix_rt::spawn(async move {
             if simulation::is_on() {
                 tokio::time::sleep(SIMULATED.1).await;
             }
             let encoder = context.clone();
-            let work = move || {
-                let cluster = encoder.cluster().ok_or(Condition::RecipientUnavailable)?;
-                cluster.encode(Incarnation(to), snapshot).map_err(|error| with_condition(error).1)
-            };
+            let work = move || encoder.encode(to, message, &body);
             let encoded = in_turn(&TURNS, work).await.unwrap_or(Err(Condition::InternalServerError));
-            M::registry(&context).call_if_there(slot, &address, Call::Encoded(number, encoded));
+            context.call_if_there(M::ID, &address, Call::Encoded(number, encoded));
         });
         Self { number, epoch, began: Instant::now(), later: vec![] }
     }
@@ -74,7 +76,7 @@ impl Encoding {
     }
 
     /// Lets a message wait for the snapshot. Returns `false` if too many wait.
-    pub fn hold(&mut self, message: NodeMessage) -> bool {
+    pub fn hold(&mut self, message: Result<Encoded, Condition>) -> bool {
         self.later.push(message);
         self.later.len() <= LATER_MAX
     }
@@ -85,8 +87,9 @@ impl Encoding {
     /// As [`NodeContext::send`].
     pub fn send(self, context: &NodeContext, to: u64, encoded: Encoded) -> Result<(), Condition> {
         let cluster = context.cluster().ok_or(Condition::RecipientUnavailable)?;
-        cluster.send_encoded(Incarnation(to), encoded).map_err(|error| with_condition(error).1)?;
-        let mut later = self.later.into_iter();
-        later.try_for_each(|message| context.send(to, message).map_err(|(_, condition)| condition))
+        let send =
+            |message| cluster.send_encoded(Incarnation(to), message).map_err(|error| with_condition(error).1);
+        send(encoded)?;
+        self.later.into_iter().try_for_each(|message| send(message?))
     }
 }

@@ -74,7 +74,6 @@ pub struct PendingEffects {
     #[serde(serialize_with = "wire::known")]
     pub items: Vec<Item>,
     /// The number of owners that died while these effects were pending.
-    #[serde(default, with = "wire::Since::<5>")]
     pub deaths: u8,
 }
 

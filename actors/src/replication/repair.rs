@@ -8,11 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use jid::BareJid;
 use muster_cluster::Role;
 use muster_cluster::map::{HashMap, HashSet};
-use muster_proto::room::Room;
-use muster_proto::session::Session;
 
 use crate::context::NodeContext;
-use crate::entity::{Call, EntityKind};
+use crate::entity::Call;
+use crate::kinds::KindId;
 
 /// Snapshots that are sent at once.
 const UNDER_WAY_MAX: usize = 64;
@@ -24,7 +23,7 @@ pub struct ReplicaRepair {
     /// The number of entities without a replica, by slot.
     lacking: Mutex<HashMap<(Role, u16), usize>>,
     under_way: AtomicUsize,
-    waiting: Mutex<VecDeque<(Role, u16, BareJid)>>,
+    waiting: Mutex<VecDeque<(KindId, BareJid)>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -99,8 +98,8 @@ impl Drop for Lack {
 
 impl NodeContext {
     /// Sends a snapshot of this entity when there is room.
-    pub fn copy_later(&self, role: Role, slot: u16, address: BareJid) {
-        lock(&self.repair.waiting).push_back((role, slot, address));
+    pub fn copy_later(&self, kind: KindId, address: BareJid) {
+        lock(&self.repair.waiting).push_back((kind, address));
     }
 
     /// Sends missing snapshots. Called repeatedly.
@@ -114,8 +113,7 @@ impl NodeContext {
         }
         let slots: HashSet<(Role, u16)> = lock(&self.repair.lacking).keys().copied().collect();
         if !slots.is_empty() {
-            self.copy_anew::<Session>(|slot| slots.contains(&(Role::Sessions, slot)));
-            self.copy_anew::<Room>(|slot| slots.contains(&(Role::Rooms, slot)));
+            self.copy_anew(|role, slot| slots.contains(&(role, slot)));
         }
     }
 
@@ -127,11 +125,6 @@ impl NodeContext {
             let count = room.min(waiting.len());
             waiting.drain(..count).collect()
         };
-        for (role, slot, address) in next {
-            match role {
-                Role::Sessions => Session::registry(self).call_if_there(slot, &address, Call::Copy),
-                Role::Rooms => Room::registry(self).call_if_there(slot, &address, Call::Copy),
-            }
-        }
+        next.into_iter().for_each(|(kind, address)| self.call_if_there(kind, &address, Call::Copy));
     }
 }

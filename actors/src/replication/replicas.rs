@@ -1,29 +1,32 @@
 //! The replicas that this node keeps as a backup. When an owner dies, its replicas become entities.
 
+use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::map::{HashMap, HashSet};
-use muster_cluster::{Incarnation, Slot, State};
+use muster_cluster::{Incarnation, Role, Slot, State};
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
 use crate::entity::panic_guard::PanicGuard;
-use crate::entity::{Call, EntityKind, EntitySnapshot};
+use crate::entity::{Call, EntitySnapshot};
 use crate::handover::SLOT_MOVE_MAX;
+use crate::kinds::{EntityKind, KindId};
 use crate::replication::journal::{JournalDelta, JournalTime};
 use crate::transport::message::{Lacking, NodeMessage};
 
 /// The replicas of one kind.
-pub struct Replicas<M: EntityKind> {
-    machines: Mutex<HashMap<BareJid, Replica<M>>>,
+#[derive(Default)]
+pub struct Replicas {
+    machines: Mutex<HashMap<BareJid, Replica>>,
     /// Whether some replicas may be stale. If not, no search is needed.
     some_stale: AtomicBool,
 }
 
-struct Replica<M> {
+struct Replica {
     /// The incarnation of the owner.
     of: u64,
     /// The epoch of the view in which the snapshot was made.
@@ -31,25 +34,19 @@ struct Replica<M> {
     /// The number of the last applied change.
     lsn: u64,
     /// The replica. If this node handed the machine over, `formers` are the nodes that keep the older replicas.
-    known: EntitySnapshot<M>,
+    known: EntitySnapshot,
     /// Since when the view no longer requires this replica. Another node may still need it.
     stale: Option<Instant>,
 }
 
-impl<M: EntityKind> Default for Replicas<M> {
-    fn default() -> Self {
-        Self { machines: Mutex::default(), some_stale: AtomicBool::default() }
-    }
-}
-
-impl<M: EntityKind> Replicas<M> {
+impl Replicas {
     /// Stores a snapshot, unless a newer one is there. Returns the nodes that can drop older replicas.
     pub fn keep(
         &self,
         of: u64,
         (epoch, lsn): (u64, u64),
         address: BareJid,
-        known: EntitySnapshot<M>,
+        known: EntitySnapshot,
     ) -> Option<Vec<u64>> {
         let mut machines = self.machines();
         if machines.get(&address).is_some_and(|copy| copy.of != of && copy.epoch > epoch) {
@@ -65,7 +62,7 @@ impl<M: EntityKind> Replicas<M> {
 
     /// Applies changes; `lsn` is the number of the last one. Returns whether the replica has them now. After a gap it
     /// stays unchanged until the owner sends a snapshot. If a change fails, the replica is dropped.
-    pub fn apply(
+    pub fn apply<M: EntityKind>(
         &self,
         panic_guard: &PanicGuard,
         of: u64,
@@ -75,11 +72,13 @@ impl<M: EntityKind> Replicas<M> {
         (delta, time): (JournalDelta, JournalTime),
     ) -> bool {
         let mut machines = self.machines();
-        let follows = |copy: &&mut Replica<M>| copy.of == of && copy.lsn + changes.len() as u64 == lsn;
+        let follows = |copy: &&mut Replica| copy.of == of && copy.lsn + changes.len() as u64 == lsn;
         let Some(copy) = machines.get_mut(address).filter(follows) else { return false };
-        let applied = panic_guard.guard(address.as_str(), || {
-            changes.into_iter().for_each(|change| copy.known.machine.apply(change))
-        });
+        let Some(machine) = (copy.known.machine.as_mut() as &mut dyn Any).downcast_mut::<M>() else {
+            return false;
+        };
+        let applied = panic_guard
+            .guard(address.as_str(), || changes.into_iter().for_each(|change| machine.apply(change)));
         match applied {
             Ok(()) => {
                 copy.lsn = lsn;
@@ -103,7 +102,7 @@ impl<M: EntityKind> Replicas<M> {
     }
 
     /// Removes and returns replicas, selected by owner and slot.
-    fn take(&self, mut wanted: impl FnMut(u64, u16) -> bool) -> Vec<(BareJid, Replica<M>)> {
+    fn take(&self, mut wanted: impl FnMut(u64, u16) -> bool) -> Vec<(BareJid, Replica)> {
         self.machines().extract_if(|address, copy| wanted(copy.of, slot_of(address))).collect()
     }
 
@@ -146,12 +145,12 @@ impl<M: EntityKind> Replicas<M> {
         self.machines().len()
     }
 
-    fn machines(&self) -> MutexGuard<'_, HashMap<BareJid, Replica<M>>> {
+    fn machines(&self) -> MutexGuard<'_, HashMap<BareJid, Replica>> {
         self.machines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn formers<M>(copy: Option<Replica<M>>) -> Vec<u64> {
+fn formers(copy: Option<Replica>) -> Vec<u64> {
     copy.map(|copy| copy.known.formers).unwrap_or_default()
 }
 
@@ -165,80 +164,86 @@ impl NodeContext {
         self.table().member_of(Incarnation(node)).is_none_or(|member| member.state == State::Down)
     }
 
-    /// Turns replicas of dead owners into entities, before any message is routed to them here.
-    pub fn promote<M: EntityKind>(self: &Arc<Self>, wanted: impl FnMut(u64, u16) -> bool) -> Vec<BareJid> {
-        let taken = M::replicas(self).take(wanted).into_iter();
-        let inherit = |(address, copy): (BareJid, Replica<M>)| {
-            M::registry(self).inherit(self, slot_of(&address), &address, copy.known);
-            address
-        };
-        taken.map(inherit).collect()
+    /// Turns replicas of dead owners into entities, before any message is routed to them here. `wanted` gets the role,
+    /// the owner and the slot of each replica.
+    pub fn promote(self: &Arc<Self>, wanted: impl Fn(Role, u64, u16) -> bool) -> Vec<(KindId, BareJid)> {
+        let mut promoted = Vec::new();
+        for registry in self.kinds.iter() {
+            for (address, copy) in registry.replicas.take(|of, slot| wanted(registry.kind.role, of, slot)) {
+                registry.inherit(self, slot_of(&address), &address, copy.known);
+                promoted.push((registry.kind.id, address));
+            }
+        }
+        promoted
     }
 
     /// Repeats the pending effects of the previous owners of these entities, by the current table.
-    pub fn resume_pending<M: EntityKind>(&self, promoted: &[BareJid]) {
-        for address in promoted {
-            M::registry(self).call_if_there(slot_of(address), address, Call::Resume);
-        }
+    pub fn resume_pending(&self, promoted: &[(KindId, BareJid)]) {
+        promoted.iter().for_each(|(kind, address)| self.call_if_there(*kind, address, Call::Resume));
     }
 
     /// Sends the replicas of dead owners in these slots to the new owner. Returns the slots for which not all could be
     /// sent.
-    pub fn give_orphans<M: EntityKind>(&self, heir: u64, slots: &HashSet<u16>) -> HashSet<u16> {
-        let orphans = M::replicas(self).take(|of, slot| slots.contains(&slot) && self.is_dead(of));
+    pub fn give_orphans(&self, heir: u64, role: Role, slots: &HashSet<u16>) -> HashSet<u16> {
         let mut failed = HashSet::default();
-        for (address, Replica { of, lsn, known, .. }) in orphans {
-            if self.send(heir, known.machine.clone().orphan(known.journal.clone())).is_err() {
-                failed.insert(slot_of(&address));
-                M::replicas(self).keep(of, (0, lsn), address, known);
+        for registry in self.kinds.iter().filter(|registry| registry.kind.role == role) {
+            let orphans = registry.replicas.take(|of, slot| slots.contains(&slot) && self.is_dead(of));
+            for (address, Replica { of, lsn, known, .. }) in orphans {
+                if known.machine.send_orphan(self, heir, &address, &known.journal).is_err() {
+                    failed.insert(slot_of(&address));
+                    registry.replicas.keep(of, (0, lsn), address, known);
+                }
             }
         }
         failed
     }
 
     /// Marks replicas as stale if another node is the backup or the owner now.
-    pub fn mark_copies<M: EntityKind>(&self) {
+    pub fn mark_copies(&self) {
         let (table, me) = (self.table(), self.me());
-        M::replicas(self).mark(|of, slot| {
-            let owner = table.owner(M::ROLE, Slot(slot)).map(|member| member.incarnation.0);
-            let backup = table.backup(M::ROLE, Slot(slot)).map(|member| member.incarnation.0);
-            // The previous owner of a slot that is moving here could still die.
-            owner != Some(me) && (backup != Some(me) || owner != Some(of))
-        });
+        for registry in self.kinds.iter() {
+            registry.replicas.mark(|of, slot| {
+                let owner = table.owner(registry.kind.role, Slot(slot)).map(|member| member.incarnation.0);
+                let backup = table.backup(registry.kind.role, Slot(slot)).map(|member| member.incarnation.0);
+                // The previous owner of a slot that is moving here could still die.
+                owner != Some(me) && (backup != Some(me) || owner != Some(of))
+            });
+        }
     }
 
     /// Drops replicas that no node has requested.
     pub fn dismiss_copies(&self) {
-        self.session_replicas.dismiss(SLOT_MOVE_MAX);
-        self.room_replicas.dismiss(SLOT_MOVE_MAX);
+        self.kinds.iter().for_each(|registry| registry.replicas.dismiss(SLOT_MOVE_MAX));
     }
 
     /// Tells an owner that its replica here lacks the change of that number.
-    pub fn say_lacking<M: EntityKind>(&self, of: u64, address: BareJid, lsn: u64, why: Lacking) {
-        let message = NodeMessage::Lacking { role: M::ROLE, address, lsn, why };
-        if self.send(of, message).is_err() {
+    pub fn say_lacking(&self, of: u64, kind: KindId, address: BareJid, lsn: u64, why: Lacking) {
+        if self.send(of, NodeMessage::Lacking { kind, address, lsn, why }).is_err() {
             self.count_dropped("lacking");
         }
     }
 
     /// Tells these nodes that their replicas are no longer needed.
-    pub fn say_forget<M: EntityKind>(&self, keepers: Vec<u64>, address: &BareJid) {
+    pub fn say_forget(&self, keepers: Vec<u64>, kind: KindId, address: &BareJid) {
         for keeper in keepers {
-            let message = NodeMessage::Forget { role: M::ROLE, address: address.clone() };
-            if self.send(keeper, message).is_err() {
+            if self.send(keeper, NodeMessage::Forget { kind, address: address.clone() }).is_err() {
                 self.count_dropped("forget");
             }
         }
     }
 
     /// The owner no longer needs its replica here, and no other node needs the older ones.
-    pub fn forget_copy<M: EntityKind>(&self, of: u64, address: &BareJid) {
-        self.say_forget::<M>(M::replicas(self).forget(of, address), address);
+    pub fn forget_copy(&self, of: u64, kind: KindId, address: &BareJid) {
+        if let Some(registry) = self.kinds.get(kind) {
+            self.say_forget(registry.replicas.forget(of, address), kind, address);
+        }
     }
 
     /// Sends snapshots of all entities whose slot has another backup now.
-    pub fn copy_anew<M: EntityKind>(self: &Arc<Self>, moved: impl Fn(u16) -> bool) {
-        M::registry(self).call_each(|address| moved(slot_of(address)).then_some(Call::Copy));
+    pub fn copy_anew(&self, moved: impl Fn(Role, u16) -> bool) {
+        for registry in self.kinds.iter() {
+            registry.call_each(|address| moved(registry.kind.role, slot_of(address)).then_some(Call::Copy));
+        }
     }
 }
 
@@ -252,7 +257,7 @@ mod tests {
 
     #[test]
     fn a_copy_takes_the_next_change_and_no_later_one() {
-        let (replicas, panic_guard) = (Replicas::<Session>::default(), PanicGuard::new(None));
+        let (replicas, panic_guard) = (Replicas::default(), PanicGuard::new(None));
         let address = BareJid::new("juliet@capulet.lit").unwrap();
         let machine = Box::new(Session::new(address.clone(), vec![]));
         replicas.keep(
@@ -262,7 +267,7 @@ mod tests {
             EntitySnapshot { machine, journal: DeliveryJournal::default(), formers: vec![] },
         );
         let apply = |of, lsn, count| {
-            replicas.apply(
+            replicas.apply::<Session>(
                 &panic_guard,
                 of,
                 &address,
@@ -273,13 +278,14 @@ mod tests {
         };
         assert!(apply(1, 6, 1) && apply(1, 8, 2) && apply(1, 8, 0));
         assert!(!apply(1, 10, 1) && !apply(1, 9, 0) && !apply(1, 8, 1) && !apply(2, 9, 1));
-        assert_eq!(replicas.machines()[&address].known.machine.offline.count, 3, "it stays as it was");
+        let kept = |machine: &dyn Any| machine.downcast_ref::<Session>().unwrap().offline.count;
+        assert_eq!(kept(replicas.machines()[&address].known.machine.as_ref()), 3, "it stays as it was");
         assert!(apply(1, 9, 1));
     }
 
     #[test]
     fn unused_entries_expire_unless_they_are_used_again() {
-        let replicas = Replicas::<Session>::default();
+        let replicas = Replicas::default();
         for name in ["romeo@montague.lit", "juliet@capulet.lit"] {
             let address = BareJid::new(name).unwrap();
             let machine = Box::new(Session::new(address.clone(), vec![]));

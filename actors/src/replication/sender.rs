@@ -17,12 +17,13 @@ use muster_proto::stanza::Condition;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
-use crate::entity::EntityKind;
+use crate::kinds::EntityKind;
 use crate::replication::encoding::{self, Encoding};
-use crate::replication::journal::{DeliveryJournal, JournalDelta};
+use crate::replication::journal::JournalDelta;
 use crate::replication::repair::Lack;
 use crate::sabotage;
-use crate::transport::message::Lacking;
+use crate::transport::body::{DecodedBody, MachineRef};
+use crate::transport::message::{Lacking, NodeMessage};
 
 /// How long inputs are accepted while two copies are required and there is no backup.
 const ALONE_TIME_MAX: Duration = Duration::from_secs(5);
@@ -98,7 +99,7 @@ impl ReplicaSender {
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
-        copied: (&M, &DeliveryJournal),
+        copied: MachineRef<'_, M>,
         changes: Vec<M::Change>,
         delta: JournalDelta,
     ) -> Lsn {
@@ -126,7 +127,7 @@ impl ReplicaSender {
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
-        copied: (&M, &DeliveryJournal),
+        copied: MachineRef<'_, M>,
         delta: JournalDelta,
     ) {
         let Some(at) = self.at.filter(|at| self.keeper(context, M::ROLE, slot) == Some(*at)) else { return };
@@ -140,20 +141,26 @@ impl ReplicaSender {
         context: &Arc<NodeContext>,
         slot: u16,
         at: u64,
-        copied: (&M, &DeliveryJournal),
+        copied: MachineRef<'_, M>,
         (lsn, changes, delta): (Lsn, Vec<M::Change>, JournalDelta),
         committed: Lsn,
     ) {
-        let message = copied.0.changes(context.epoch(), lsn, changes, delta);
+        let message = NodeMessage::Changes {
+            epoch: context.epoch(),
+            lsn: lsn.0,
+            kind: M::ID,
+            body: DecodedBody::default(),
+        };
+        let body = (copied.0, changes, delta);
         if let Some(encoding) = &mut self.encoding {
-            if !encoding.hold(message) {
+            if !encoding.hold(context.encode(at, message, &body)) {
                 self.fail(context, M::ROLE, slot, committed);
             }
             return;
         }
-        match context.send(at, message) {
+        match context.send_with(at, message, &body) {
             Ok(()) => {}
-            Err((_, Condition::FeatureNotImplemented)) => self.copy(context, slot, at, copied, committed),
+            Err(Condition::FeatureNotImplemented) => self.copy(context, slot, at, copied, committed),
             Err(_) => self.fail(context, M::ROLE, slot, committed),
         }
     }
@@ -163,7 +170,7 @@ impl ReplicaSender {
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
-        copied: (&M, &DeliveryJournal),
+        copied: MachineRef<'_, M>,
     ) {
         match self.keeper(context, M::ROLE, slot) {
             Some(backup) if self.at == Some(backup) => {}
@@ -191,10 +198,10 @@ impl ReplicaSender {
         context: &Arc<NodeContext>,
         slot: u16,
         backup: u64,
-        copied: (&M, &DeliveryJournal),
+        copied: MachineRef<'_, M>,
         committed: Lsn,
     ) {
-        self.copy_by(context, slot, backup, copied, committed, encoding::is_needed(copied.0, slot));
+        self.copy_by(context, slot, backup, copied, committed, encoding::is_needed(copied.1, slot));
     }
 
     /// Sends a snapshot. It is encoded on another thread if `apart` is set.
@@ -203,7 +210,7 @@ impl ReplicaSender {
         context: &Arc<NodeContext>,
         slot: u16,
         backup: u64,
-        (machine, journal): (&M, &DeliveryJournal),
+        copied: MachineRef<'_, M>,
         committed: Lsn,
         apart: bool,
     ) {
@@ -212,11 +219,16 @@ impl ReplicaSender {
         if paused_until.is_some_and(|until| until > began) {
             return self.fail(context, M::ROLE, slot, committed);
         }
-        let snapshot = machine.clone().copy(context.epoch(), lsn, journal.clone());
+        let snapshot = NodeMessage::Snapshot {
+            epoch: context.epoch(),
+            lsn: lsn.0,
+            kind: M::ID,
+            body: DecodedBody::default(),
+        };
         let mut begun = None;
         if apart {
-            begun = Some(Box::new(Encoding::begin(context, slot, machine, (backup, snapshot))));
-        } else if context.send(backup, snapshot).is_err() {
+            begun = Some(Box::new(Encoding::begin(context, backup, snapshot, copied)));
+        } else if context.send_with(backup, snapshot, &copied).is_err() {
             return self.pause(context, M::ROLE, slot, began, committed);
         }
         if self.at.is_none() {
@@ -234,7 +246,7 @@ impl ReplicaSender {
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
-        copied: (&M, &DeliveryJournal),
+        copied: MachineRef<'_, M>,
         number: u64,
         encoded: Result<Encoded, Condition>,
     ) {
@@ -320,7 +332,7 @@ impl ReplicaSender {
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
-        copied: (&M, &DeliveryJournal),
+        copied: MachineRef<'_, M>,
         by: u64,
         (lsn, why): (Lsn, Lacking),
     ) {
@@ -337,12 +349,7 @@ impl ReplicaSender {
     }
 
     /// The replica is lost. Another node gets a snapshot, if there is one.
-    fn replace<M: EntityKind>(
-        &mut self,
-        context: &Arc<NodeContext>,
-        slot: u16,
-        copied: (&M, &DeliveryJournal),
-    ) {
+    fn replace<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: u16, copied: MachineRef<'_, M>) {
         match self.keeper(context, M::ROLE, slot).filter(|_| context.owns(M::ROLE, Slot(slot))) {
             Some(backup) => {
                 self.lack(context, M::ROLE, slot);
@@ -353,12 +360,7 @@ impl ReplicaSender {
     }
 
     /// The node that holds the replica may be dead. Then no confirmation is expected from it.
-    pub fn mourn<M: EntityKind>(
-        &mut self,
-        context: &Arc<NodeContext>,
-        slot: u16,
-        copied: (&M, &DeliveryJournal),
-    ) {
+    pub fn mourn<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: u16, copied: MachineRef<'_, M>) {
         if self.at.is_some_and(|at| context.is_dead(at)) {
             self.replace(context, slot, copied);
         }
@@ -382,7 +384,7 @@ impl ReplicaSender {
     }
 
     fn let_go<M: EntityKind>(&mut self, context: &Arc<NodeContext>, address: &BareJid) {
-        context.say_forget::<M>(std::mem::take(&mut self.formers), address);
+        context.say_forget(std::mem::take(&mut self.formers), M::ID, address);
     }
 
     /// Another node, or none, will hold the replica. The present one keeps it until it is told to drop it.

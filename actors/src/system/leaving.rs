@@ -82,7 +82,7 @@ impl System {
             return 0;
         }
         let is_alive = |of| !context.is_dead(of);
-        context.session_replicas.count_of(is_alive) + context.room_replicas.count_of(is_alive)
+        context.kinds.iter().map(|registry| registry.replicas.count_of(is_alive)).sum()
     }
 
     /// Whether the member is another node and up.

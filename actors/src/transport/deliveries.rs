@@ -8,19 +8,19 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 use muster_cluster::map::{HashMap, HashSet};
 use muster_cluster::{Incarnation, Slot, Table};
-use muster_proto::room::{self, Room};
-use muster_proto::session::Session;
+use muster_proto::session::{Input, Session};
 use muster_proto::stanza::{Condition, Stanza};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
-use crate::entity::{Call, EntityKind};
+use crate::entity::Call;
 use crate::executor::Executor;
 use crate::handover::MessageOrigin;
+use crate::kinds::{EntityKind, KindId, Kinds};
 use crate::poison::{INPUT_DEATHS_MAX, Reason};
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
-use crate::transport::message::{Attempt, NodeMessage, SessionMessage};
+use crate::transport::message::{Attempt, NodeMessage};
 
 /// Unconfirmed messages to one node. Beyond this limit its link counts as full.
 const OWED_MAX: usize = 262_144;
@@ -28,12 +28,10 @@ const OWED_MAX: usize = 262_144;
 const AGAIN_AFTER: Duration = Duration::from_secs(30);
 
 /// A message with its receivers.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub enum RoutedMessage {
-    /// For the session of an account.
-    Session(BareJid, SessionMessage),
-    /// For a room.
-    Room(BareJid, Stanza),
+    /// For one entity.
+    Input(KindId, BareJid, Input),
     /// For many accounts. The `to` of the stanza is ignored.
     Fanout(Stanza, Vec<Jid>),
 }
@@ -192,12 +190,7 @@ impl NodeContext {
         condition: Condition,
     ) {
         match routed {
-            RoutedMessage::Session(_, input) => {
-                self.refuse::<Session>(input.into_input(), condition, delivery)
-            }
-            RoutedMessage::Room(_, stanza) => {
-                self.refuse::<Room>(room::Input::Stanza(stanza), condition, delivery)
-            }
+            RoutedMessage::Input(_, _, input) => self.refuse(input, condition, delivery),
             // Messages of rooms and presence are dropped, as for a receiver that is too slow.
             RoutedMessage::Fanout(..) => {
                 self.count_dropped("fanout");
@@ -229,17 +222,14 @@ impl NodeContext {
     /// Routes a received message on this node.
     fn hand_in(self: &Arc<Self>, routed: RoutedMessage, delivery: DeliveryContext) {
         match routed {
-            RoutedMessage::Session(address, input) => {
-                self.call::<Session>(&address, Call::Input(input.into_input(), delivery));
-            }
-            RoutedMessage::Room(address, stanza) => {
-                self.call::<Room>(&address, Call::Input(room::Input::Stanza(stanza), delivery));
+            RoutedMessage::Input(kind, address, input) => {
+                self.call_kind(kind, &address, Call::Input(input, delivery))
             }
             RoutedMessage::Fanout(stanza, to) => {
                 for receiver in to {
                     let (address, delivery) = (receiver.to_bare(), delivery.copy_for(&receiver));
-                    let input = SessionMessage::Stanza(stanza.clone().with_to(receiver));
-                    self.call::<Session>(&address, Call::Input(input.into_input(), delivery));
+                    let input = Input::Stanza(stanza.clone().with_to(receiver));
+                    self.call::<Session>(&address, Call::Input(input, delivery));
                 }
                 delivery.completion.settle();
             }
@@ -296,15 +286,16 @@ impl NodeContext {
                 .flat_map(InFlight::for_each_receiver)
                 .collect();
             exhausted.extend(orphans.extract_if(.., InFlight::count_death));
-            let (here, elsewhere): (Vec<_>, Vec<_>) =
-                orphans.into_iter().partition(|in_flight| in_flight.routed.owner(new) == Some(self.me()));
+            let (here, elsewhere): (Vec<_>, Vec<_>) = orphans
+                .into_iter()
+                .partition(|in_flight| in_flight.routed.owner(&self.kinds, new) == Some(self.me()));
             for in_flight in here {
                 let _hearing = MessageOrigin::again(self.me(), in_flight.delivery.is_sent_on);
                 self.hand_over_here(in_flight);
             }
             self.set_table(new.clone());
             for InFlight { routed, delivery, .. } in elsewhere {
-                let Some(owner) = routed.owner(new) else {
+                let Some(owner) = routed.owner(&self.kinds, new) else {
                     refused.push((routed, delivery));
                     continue;
                 };
@@ -335,15 +326,8 @@ impl NodeContext {
 
     /// A message to a dead node belongs to this node now, which has the replica or loads the entity from the store.
     fn hand_over_here(self: &Arc<Self>, in_flight: InFlight) {
-        let delivery = in_flight.delivery;
-        match in_flight.routed {
-            RoutedMessage::Session(address, input) => {
-                self.call_here::<Session>(&address, Call::Input(input.into_input(), delivery));
-            }
-            RoutedMessage::Room(address, stanza) => {
-                self.call_here::<Room>(&address, Call::Input(room::Input::Stanza(stanza), delivery));
-            }
-            RoutedMessage::Fanout(..) => {}
+        if let RoutedMessage::Input(kind, address, input) = in_flight.routed {
+            self.call_here(kind, &address, Call::Input(input, in_flight.delivery));
         }
     }
 
@@ -383,19 +367,14 @@ impl NodeContext {
 impl RoutedMessage {
     fn stanza(&self) -> Option<&Stanza> {
         match self {
-            Self::Session(_, SessionMessage::Stanza(stanza))
-            | Self::Room(_, stanza)
-            | Self::Fanout(stanza, _) => Some(stanza),
-            Self::Session(..) => None,
+            Self::Input(_, _, Input::Stanza(stanza)) | Self::Fanout(stanza, _) => Some(stanza),
+            Self::Input(..) => None,
         }
     }
 
-    fn owner(&self, table: &Table) -> Option<u64> {
-        let (role, address) = match self {
-            Self::Session(address, _) => (Session::ROLE, address),
-            Self::Room(address, _) => (Room::ROLE, address),
-            Self::Fanout(..) => return None,
-        };
+    fn owner(&self, kinds: &Kinds, table: &Table) -> Option<u64> {
+        let Self::Input(kind, address, _) = self else { return None };
+        let role = kinds.get(*kind)?.kind.role;
         table.owner(role, Slot::of(address.as_str().as_bytes())).map(|member| member.incarnation.0)
     }
 }
@@ -414,8 +393,8 @@ impl InFlight {
         let RoutedMessage::Fanout(stanza, to) = self.routed else { return vec![self] };
         let one = |receiver: Jid| {
             let (address, delivery) = (receiver.to_bare(), self.delivery.copy_for(&receiver));
-            let input = SessionMessage::Stanza(stanza.clone().with_to(receiver));
-            Self { routed: RoutedMessage::Session(address, input), delivery, since: self.since }
+            let input = Input::Stanza(stanza.clone().with_to(receiver));
+            Self { routed: RoutedMessage::Input(Session::ID, address, input), delivery, since: self.since }
         };
         let all = to.into_iter().map(one).collect();
         self.delivery.completion.settle();

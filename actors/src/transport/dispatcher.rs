@@ -3,15 +3,15 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use jid::BareJid;
-use muster_cluster::{Inbox, Lsn, Peer, Role, Slot, Unreadable};
-use muster_proto::room::Room;
-use muster_proto::session::Session;
+use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable};
 
 use crate::context::NodeContext;
-use crate::entity::{Call, EntityKind, EntitySnapshot};
+use crate::entity::registry::EntityRegistry;
+use crate::entity::{Call, EntitySnapshot};
 use crate::handover::{Gift, MessageOrigin};
+use crate::kinds::{EntityKind, KindId};
 use crate::replication::completion::DeliveryContext;
-use crate::replication::journal::{DeliveryJournal, JournalDelta};
+use crate::transport::body::ChangesBody;
 use crate::transport::message::{Attempt, Lacking, NodeMessage};
 
 /// The inbox of the node. The cluster starts before the [`NodeContext`] exists, so that is set later.
@@ -37,6 +37,17 @@ impl Inbox<NodeMessage> for Dispatcher {
         }
     }
 
+    fn decode_body(&self, message: &mut NodeMessage, body: Body<'_>) -> Result<(), BodyError> {
+        let Some((kind, _)) = message.body_mut() else { return body.decode() };
+        let Some(context) = self.0.get().and_then(Weak::upgrade) else { return Ok(()) };
+        let registry = context.kinds.get(kind).ok_or(BodyError::UNKNOWN_TYPE)?;
+        let decoded = (registry.kind.decode)(message, body)?;
+        if let Some((_, body)) = message.body_mut() {
+            *body = decoded;
+        }
+        Ok(())
+    }
+
     fn unreadable(&self, from: &Peer, message: &Unreadable<'_>) {
         let Some(context) = self.0.get().and_then(Weak::upgrade) else { return };
         context.refuse_unreadable(from.incarnation.0, message);
@@ -60,9 +71,9 @@ impl NodeContext {
             self.handovers.came_from(from);
         }
         match message {
-            NodeMessage::Session { said, address, input, .. } => {
+            NodeMessage::Input { said, kind, address, input, .. } => {
                 let delivery = DeliveryContext { said, ..DeliveryContext::default() };
-                self.call::<Session>(&address, Call::Input(input.into_input(), delivery));
+                self.call_kind(kind, &address, Call::Input(input, delivery));
             }
             NodeMessage::Delivery { number, key, attempt, routed, .. } => {
                 let _origin = repeated(from, attempt);
@@ -73,41 +84,19 @@ impl NodeContext {
                 self.sockets.tell(self, socket, message);
             }
             NodeMessage::Socket { .. } => {}
-            NodeMessage::AdoptSession(session, journal) => {
-                self.adopt(from, session.address.clone(), session, journal);
-            }
-            NodeMessage::AdoptRoom(room, journal) => self.adopt(from, room.address.clone(), room, journal),
-            NodeMessage::OrphanSession(session, journal) => {
-                self.inherit(session.address.clone(), session, journal);
-            }
-            NodeMessage::OrphanRoom(room, journal) => self.inherit(room.address.clone(), room, journal),
+            NodeMessage::Snapshot { body, .. }
+            | NodeMessage::Changes { body, .. }
+            | NodeMessage::Handover { body, .. }
+            | NodeMessage::Orphan { body, .. } => body.handle(self, from),
             NodeMessage::Awaited { role, slots, .. } => self.awaited(from, role, slots),
             NodeMessage::SlotsMoved { role, slots, asked, .. } => {
                 self.handovers.moved(self, role, Gift { from, asked }, &slots);
             }
-            NodeMessage::CopySession { epoch, lsn, session, journal } => {
-                self.keep::<Session>((from, epoch), session.address.clone(), lsn, session, journal);
+            NodeMessage::Backed { kind, address, lsn } => {
+                self.call_if_there(kind, &address, Call::Backed(from, Lsn(lsn)));
             }
-            NodeMessage::CopyRoom { epoch, lsn, room, journal } => {
-                self.keep::<Room>((from, epoch), room.address.clone(), lsn, room, journal);
-            }
-            NodeMessage::SessionChanged { address, lsn, changes, delta, .. } => {
-                self.change::<Session>(from, address, lsn, changes, delta);
-            }
-            NodeMessage::RoomChanged { address, lsn, changes, delta, .. } => {
-                self.change::<Room>(from, address, lsn, changes, delta);
-            }
-            NodeMessage::Backed { role: Role::Sessions, address, lsn } => {
-                self.backed::<Session>(from, &address, lsn)
-            }
-            NodeMessage::Backed { role: Role::Rooms, address, lsn } => {
-                self.backed::<Room>(from, &address, lsn)
-            }
-            NodeMessage::Lacking { role: Role::Sessions, address, lsn, why } => {
-                self.lacking::<Session>(from, &address, lsn, why);
-            }
-            NodeMessage::Lacking { role: Role::Rooms, address, lsn, why } => {
-                self.lacking::<Room>(from, &address, lsn, why);
+            NodeMessage::Lacking { kind, address, lsn, why } => {
+                self.call_if_there(kind, &address, Call::Lacking(from, Lsn(lsn), why));
             }
             NodeMessage::Unreadable { number } => self.undelivered(from, number),
             NodeMessage::Question(question) => self.asked(from, question),
@@ -118,94 +107,93 @@ impl NodeContext {
             NodeMessage::ToNode(message) => self.hear_node(from, message),
             NodeMessage::WriteQueue(state) => drop(self.store_outage.report(from, state)),
             NodeMessage::KeysChanged { account } => self.known.forget(&account),
-            NodeMessage::Forget { role: Role::Sessions, address } => {
-                self.forget_copy::<Session>(from, &address)
-            }
-            NodeMessage::Forget { role: Role::Rooms, address } => self.forget_copy::<Room>(from, &address),
+            NodeMessage::Forget { kind, address } => self.forget_copy(from, kind, &address),
         }
     }
 
     /// Receives a machine, with its journal, from its previous owner.
-    fn adopt<M: EntityKind>(
+    pub(super) fn adopt(
         self: &Arc<Self>,
+        registry: &EntityRegistry,
         from: u64,
-        address: BareJid,
-        machine: Box<M>,
-        journal: DeliveryJournal,
+        address: &BareJid,
+        mut known: EntitySnapshot,
     ) {
         let slot = Slot::of(address.as_str().as_bytes()).0;
-        let formers = std::iter::once(from).chain(M::replicas(self).remove(&address)).collect();
-        M::registry(self).adopt(self, slot, &address, EntitySnapshot { machine, journal, formers });
-        self.pass_on::<M>(&address);
-        self.resume_pending::<M>(&[address]);
+        known.formers = std::iter::once(from).chain(registry.replicas.remove(address)).collect();
+        registry.adopt(self, slot, address, known);
+        self.pass_on(registry, slot, address);
+        registry.call_if_there(slot, address, Call::Resume);
     }
 
     /// Receives the replica of a dead owner from the previous backup.
-    fn inherit<M: EntityKind>(self: &Arc<Self>, address: BareJid, machine: Box<M>, journal: DeliveryJournal) {
+    pub(super) fn inherit(
+        self: &Arc<Self>,
+        registry: &EntityRegistry,
+        address: &BareJid,
+        known: EntitySnapshot,
+    ) {
         let slot = Slot::of(address.as_str().as_bytes()).0;
-        if self.handovers.has_left(M::ROLE, slot, &address) {
+        if self.handovers.has_left((registry.kind.role, slot), &(registry.kind.id, address.clone())) {
             return;
         }
-        M::registry(self).inherit(self, slot, &address, EntitySnapshot { machine, journal, formers: vec![] });
-        self.pass_on::<M>(&address);
-        self.resume_pending::<M>(&[address]);
+        registry.inherit(self, slot, address, known);
+        self.pass_on(registry, slot, address);
+        registry.call_if_there(slot, address, Call::Resume);
     }
 
-    fn keep<M: EntityKind>(
-        self: &Arc<Self>,
-        (of, epoch): (u64, u64),
+    /// Receives a snapshot from the owner `of`, and keeps it as a replica.
+    pub(super) fn keep(
+        &self,
+        registry: &EntityRegistry,
+        of: u64,
+        (epoch, lsn): (u64, u64),
         address: BareJid,
-        lsn: u64,
-        machine: Box<M>,
-        journal: DeliveryJournal,
+        known: EntitySnapshot,
     ) {
         // A removed owner must never commit again, because its replicas belong to its successor now.
         if self.is_dead(of) {
             return;
         }
-        let known = EntitySnapshot { machine, journal, formers: vec![] };
-        match M::replicas(self).keep(of, (epoch, lsn), address.clone(), known) {
+        let kind = registry.kind.id;
+        match registry.replicas.keep(of, (epoch, lsn), address.clone(), known) {
             Some(formers) => {
-                self.say_forget::<M>(formers, &address);
-                self.say_backed::<M>(of, address, lsn);
+                self.say_forget(formers, kind, &address);
+                self.say_backed(of, kind, address, lsn);
             }
-            None => self.say_lacking::<M>(of, address, lsn, Lacking::Outdated),
+            None => self.say_lacking(of, kind, address, lsn, Lacking::Outdated),
         }
     }
 
-    fn change<M: EntityKind>(
-        self: &Arc<Self>,
+    /// Receives changes from the owner `of`, and applies them to the replica.
+    pub(super) fn change<M: EntityKind>(
+        &self,
         of: u64,
-        address: BareJid,
         lsn: u64,
-        changes: Vec<M::Change>,
-        delta: JournalDelta,
+        (address, changes, delta): ChangesBody<M::Change>,
     ) {
         if self.is_dead(of) {
             return;
         }
         let time = self.store_outage.journal_time(crate::context::now());
-        match M::replicas(self).apply(&self.panic_guard, of, &address, lsn, changes, (delta, time)) {
-            true => self.say_backed::<M>(of, address, lsn),
+        let replicas = &self.kinds.of::<M>().replicas;
+        match replicas.apply::<M>(&self.panic_guard, of, &address, lsn, changes, (delta, time)) {
+            true => self.say_backed(of, M::ID, address, lsn),
             // Without an answer the owner would wait without end.
-            false => self.say_lacking::<M>(of, address, lsn, Lacking::Changes),
+            false => self.say_lacking(of, M::ID, address, lsn, Lacking::Changes),
         }
     }
 
-    fn say_backed<M: EntityKind>(&self, of: u64, address: BareJid, lsn: u64) {
-        let message = NodeMessage::Backed { role: M::ROLE, address, lsn };
-        if self.send(of, message).is_err() {
+    fn say_backed(&self, of: u64, kind: KindId, address: BareJid, lsn: u64) {
+        if self.send(of, NodeMessage::Backed { kind, address, lsn }).is_err() {
             self.count_dropped("backed");
         }
     }
 
-    fn lacking<M: EntityKind>(self: &Arc<Self>, by: u64, address: &BareJid, lsn: u64, why: Lacking) {
-        let slot = Slot::of(address.as_str().as_bytes()).0;
-        M::registry(self).call_if_there(slot, address, Call::Lacking(by, Lsn(lsn), why));
-    }
-
-    fn backed<M: EntityKind>(self: &Arc<Self>, by: u64, address: &BareJid, lsn: u64) {
-        let slot = Slot::of(address.as_str().as_bytes()).0;
-        M::registry(self).call_if_there(slot, address, Call::Backed(by, Lsn(lsn)));
+    /// Calls an entity if it is running on this node.
+    pub fn call_if_there(&self, kind: KindId, address: &BareJid, call: Call) {
+        if let Some(registry) = self.kinds.get(kind) {
+            registry.call_if_there(Slot::of(address.as_str().as_bytes()).0, address, call);
+        }
     }
 }

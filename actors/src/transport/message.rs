@@ -3,34 +3,35 @@
 use jid::BareJid;
 use muster_cluster::{Message, Role};
 use muster_proto::machine::{SocketId, ToSocket};
-use muster_proto::room::{self, Room};
-use muster_proto::session::{self, Order, Session, SessionRequest, SmEvent};
-use muster_proto::stanza::Stanza;
+use muster_proto::session::Input;
 use muster_proto::wire;
 use muster_proto::write_queue::QueueState;
 use serde::{Deserialize, Serialize};
 
+use crate::kinds::KindId;
 use crate::nodes::ToNode;
 use crate::questions::Numbered;
 use crate::replication::completion::IdempotencyKey;
-use crate::replication::journal::{DeliveryJournal, JournalDelta};
+use crate::transport::body::DecodedBody;
 use crate::transport::deliveries::RoutedMessage;
 
 /// A message between nodes.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub enum NodeMessage {
-    /// For the session of an account.
-    Session {
+    /// An input from a socket, which keeps it until the entity has handled it.
+    Input {
         /// The epoch of the sender's view.
         epoch: u64,
         /// The socket from which the input came, and its number there.
         said: Option<(SocketId, u64)>,
-        /// The account.
+        /// The kind of the entity.
+        kind: KindId,
+        /// Its address.
         address: BareJid,
         /// The input.
-        input: SessionMessage,
+        input: Input,
     },
-    /// For accounts and rooms of the receiver. The receiver confirms the message when it is safe.
+    /// For entities of the receiver. The receiver confirms the message when it is safe.
     Delivery {
         /// The epoch of the sender's view.
         epoch: u64,
@@ -55,10 +56,14 @@ pub enum NodeMessage {
         /// The content.
         message: ToSocket,
     },
-    /// A session moves to the receiver.
-    AdoptSession(Box<Session>, DeliveryJournal),
-    /// A room moves to the receiver.
-    AdoptRoom(Box<Room>, DeliveryJournal),
+    /// An entity moves to the receiver.
+    Handover {
+        /// The kind of the entity.
+        kind: KindId,
+        /// A [`MachineBody`](super::body::MachineBody). Its bytes follow the message.
+        #[serde(skip)]
+        body: DecodedBody,
+    },
     /// These slots have moved to the receiver completely.
     SlotsMoved {
         /// The epoch of the sender's view.
@@ -70,58 +75,34 @@ pub enum NodeMessage {
         /// Whether the receiver requested them.
         asked: bool,
     },
-    /// A snapshot of a session. The receiver keeps it as a replica.
-    CopySession {
+    /// A snapshot of an entity. The receiver keeps it as a replica.
+    Snapshot {
         /// The epoch of the owner's view.
         epoch: u64,
         /// The number of the last change.
         lsn: u64,
-        /// The session.
-        session: Box<Session>,
-        /// Its journal.
-        journal: DeliveryJournal,
+        /// The kind of the entity.
+        kind: KindId,
+        /// A [`MachineBody`](super::body::MachineBody). Its bytes follow the message.
+        #[serde(skip)]
+        body: DecodedBody,
     },
-    /// A snapshot of a room. The receiver keeps it as a replica.
-    CopyRoom {
+    /// Changes of an entity. The receiver has its replica.
+    Changes {
         /// The epoch of the owner's view.
         epoch: u64,
         /// The number of the last change.
         lsn: u64,
-        /// The room.
-        room: Box<Room>,
-        /// Its journal.
-        journal: DeliveryJournal,
-    },
-    /// Changes of a session. The receiver has its replica.
-    SessionChanged {
-        /// The epoch of the owner's view.
-        epoch: u64,
-        /// The number of the last change.
-        lsn: u64,
-        /// The account.
-        address: BareJid,
-        /// The changes, in order.
-        changes: Vec<session::Change>,
-        /// The change of its journal.
-        delta: JournalDelta,
-    },
-    /// Changes of a room. The receiver has its replica.
-    RoomChanged {
-        /// The epoch of the owner's view.
-        epoch: u64,
-        /// The number of the last change.
-        lsn: u64,
-        /// The room.
-        address: BareJid,
-        /// The changes, in order.
-        changes: Vec<room::Change>,
-        /// The change of its journal.
-        delta: JournalDelta,
+        /// The kind of the entity.
+        kind: KindId,
+        /// A [`ChangesBody`](super::body::ChangesBody). Its bytes follow the message.
+        #[serde(skip)]
+        body: DecodedBody,
     },
     /// The sender's replica has every change up to this one.
     Backed {
-        /// The role that owns the entity.
-        role: Role,
+        /// The kind of the entity.
+        kind: KindId,
         /// The address.
         address: BareJid,
         /// The number of the change.
@@ -129,15 +110,15 @@ pub enum NodeMessage {
     },
     /// A replica is no longer needed.
     Forget {
-        /// The role that owns the entity.
-        role: Role,
+        /// The kind of the entity.
+        kind: KindId,
         /// The address.
         address: BareJid,
     },
     /// The sender does not have the replica that the receiver expects there, or misses a change.
     Lacking {
-        /// The role that owns the entity.
-        role: Role,
+        /// The kind of the entity.
+        kind: KindId,
         /// The address.
         address: BareJid,
         /// The number of the change that the sender could not apply.
@@ -164,10 +145,14 @@ pub enum NodeMessage {
         /// The slots.
         slots: Vec<u16>,
     },
-    /// The replica of a session whose owner is dead. The receiver owns the slot and may lack it.
-    OrphanSession(Box<Session>, DeliveryJournal),
-    /// The replica of a room whose owner is dead. The receiver owns the slot and may lack it.
-    OrphanRoom(Box<Room>, DeliveryJournal),
+    /// The replica of an entity whose owner is dead. The receiver owns the slot and may lack it.
+    Orphan {
+        /// The kind of the entity.
+        kind: KindId,
+        /// A [`MachineBody`](super::body::MachineBody). Its bytes follow the message.
+        #[serde(skip)]
+        body: DecodedBody,
+    },
     /// The sender cannot decode a message of the receiver.
     Unreadable {
         /// Its number.
@@ -180,7 +165,7 @@ pub enum NodeMessage {
     /// Its answer.
     Answer(Numbered),
     /// The state of the sender's queue of writes. It is repeated twice a second unless it is normal.
-    WriteQueue(#[serde(with = "wire::VariantSince::<5>")] QueueState),
+    WriteQueue(QueueState),
     /// For tests of upgrades. The next version has one more kind of message.
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "wire::VariantSince::<{ wire::NEXT }>")] u64),
@@ -208,85 +193,6 @@ pub enum Lacking {
     Unreadable,
 }
 
-/// An input of a session that comes from another node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum SessionMessage {
-    /// A socket requests a session.
-    Enter {
-        /// The socket.
-        socket: SocketId,
-        /// The request.
-        ask: SessionRequest,
-        /// The connection that the request would replace. The socket knows of it, and its client is still connected.
-        instead_of: Option<SocketId>,
-    },
-    /// A client sent a stanza.
-    Client {
-        /// The number of the session.
-        sid: u64,
-        /// The stanza.
-        stanza: Stanza,
-    },
-    /// A connection ended.
-    Closed {
-        /// The socket.
-        socket: SocketId,
-        /// Whether the client may resume.
-        resumable: bool,
-    },
-    /// A stanza arrived for the account.
-    Stanza(Stanza),
-    /// An order of the administrator or of another session.
-    Order(Order),
-    /// An event of a managed stream.
-    SmEvent {
-        /// The number of the session.
-        sid: u64,
-        /// The socket.
-        socket: SocketId,
-        /// The event.
-        word: SmEvent,
-    },
-    /// The owner of the session has died, and its socket attaches to the new owner.
-    Reattach {
-        /// The number of the session.
-        sid: u64,
-        /// The socket.
-        socket: SocketId,
-        /// The number of the last stanza that it wrote, if its stream is managed.
-        wrote: Option<u32>,
-    },
-}
-
-impl SessionMessage {
-    /// Converts an input. None: the input never crosses links.
-    pub fn from_input(input: session::Input) -> Option<Self> {
-        Some(match input {
-            session::Input::Enter { socket, ask, instead_of } => Self::Enter { socket, ask, instead_of },
-            session::Input::Client { sid, stanza } => Self::Client { sid, stanza },
-            session::Input::Closed { socket, resumable } => Self::Closed { socket, resumable },
-            session::Input::SmEvent { sid, socket, word } => Self::SmEvent { sid, socket, word },
-            session::Input::Stanza(stanza) => Self::Stanza(stanza),
-            session::Input::Order(order) => Self::Order(order),
-            session::Input::Reattach { sid, socket, wrote } => Self::Reattach { sid, socket, wrote },
-            session::Input::NodeLost(_) | session::Input::AddressesLost(_) => return None,
-        })
-    }
-
-    /// Converts back into an input.
-    pub fn into_input(self) -> session::Input {
-        match self {
-            Self::Enter { socket, ask, instead_of } => session::Input::Enter { socket, ask, instead_of },
-            Self::Client { sid, stanza } => session::Input::Client { sid, stanza },
-            Self::Closed { socket, resumable } => session::Input::Closed { socket, resumable },
-            Self::SmEvent { sid, socket, word } => session::Input::SmEvent { sid, socket, word },
-            Self::Reattach { sid, socket, wrote } => session::Input::Reattach { sid, socket, wrote },
-            Self::Stanza(stanza) => session::Input::Stanza(stanza),
-            Self::Order(order) => session::Input::Order(order),
-        }
-    }
-}
-
 impl Message for NodeMessage {
     const VERSION: u8 = wire::VERSION;
 
@@ -299,26 +205,19 @@ impl Message for NodeMessage {
 impl NodeMessage {
     /// Whether the message is part of a handover.
     pub fn is_given(&self) -> bool {
-        matches!(
-            self,
-            Self::AdoptSession(..)
-                | Self::AdoptRoom(..)
-                | Self::OrphanSession(..)
-                | Self::OrphanRoom(..)
-                | Self::SlotsMoved { .. }
-        )
+        matches!(self, Self::Handover { .. } | Self::Orphan { .. } | Self::SlotsMoved { .. })
     }
 
     /// Whether the message begins new work that can be refused with an answer.
     pub fn begins(&self) -> bool {
         match self {
             // An order has no sender who could be told of a refusal.
-            Self::Delivery { routed: RoutedMessage::Session(_, SessionMessage::Order(_)), .. } => false,
+            Self::Delivery { routed: RoutedMessage::Input(_, _, Input::Order(_)), .. } => false,
             Self::Delivery { attempt, routed, .. } => {
                 *attempt == Attempt::First && !matches!(routed, RoutedMessage::Fanout(..))
             }
-            Self::Session { input, .. } => {
-                matches!(input, SessionMessage::Enter { .. } | SessionMessage::Client { .. })
+            Self::Input { input, .. } => {
+                matches!(input, Input::Enter { .. } | Input::Client { .. })
             }
             _ => false,
         }
@@ -327,21 +226,17 @@ impl NodeMessage {
     /// The epoch of the view by which the sender chose the receiver. None: neither that nor the order matters.
     pub fn epoch(&self) -> Option<u64> {
         match self {
-            Self::Session { epoch, .. }
+            Self::Input { epoch, .. }
             | Self::Delivery { epoch, .. }
-            | Self::CopySession { epoch, .. }
-            | Self::CopyRoom { epoch, .. }
-            | Self::SessionChanged { epoch, .. }
-            | Self::RoomChanged { epoch, .. }
+            | Self::Snapshot { epoch, .. }
+            | Self::Changes { epoch, .. }
             | Self::Awaited { epoch, .. }
             | Self::Acting { epoch } => Some(*epoch),
             // The sender may know by its view that a node is dead. Other nodes discard messages of the dead node by the
             // same view.
             Self::SlotsMoved { epoch, .. } => Some(*epoch),
             // These need no view, but earlier messages must be handled first.
-            Self::AdoptSession(..) | Self::AdoptRoom(..) => Some(0),
-            Self::OrphanSession(..) | Self::OrphanRoom(..) => Some(0),
-            Self::Forget { .. } => Some(0),
+            Self::Handover { .. } | Self::Orphan { .. } | Self::Forget { .. } => Some(0),
             Self::Socket { .. } | Self::Confirmed { .. } | Self::KeysChanged { .. } | Self::WriteQueue(_) => {
                 None
             }

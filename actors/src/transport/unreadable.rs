@@ -6,29 +6,25 @@ use std::sync::Arc;
 use jid::BareJid;
 use muster_cluster::Unreadable;
 use muster_proto::machine::{SocketId, ToSocket};
-use muster_proto::room::Room;
-use muster_proto::session::Session;
 use muster_proto::stream::{StreamCondition, StreamError};
 
 use crate::context::NodeContext;
-use crate::entity::EntityKind;
+use crate::kinds::KindId;
 use crate::transport::message::{Lacking, NodeMessage};
 
 impl NodeContext {
     /// Informs the sender of a message that cannot be decoded.
     pub fn refuse_unreadable(self: &Arc<Self>, from: u64, message: &Unreadable<'_>) {
         match message.kind {
-            "SessionChanged" => self.refuse_copy::<Session>(from, message, Lacking::Changes),
-            "RoomChanged" => self.refuse_copy::<Room>(from, message, Lacking::Changes),
-            "CopySession" => self.refuse_copy::<Session>(from, message, Lacking::Unreadable),
-            "CopyRoom" => self.refuse_copy::<Room>(from, message, Lacking::Unreadable),
+            "Changes" => self.refuse_copy(from, message, Lacking::Changes),
+            "Snapshot" => self.refuse_copy(from, message, Lacking::Unreadable),
             "Delivery" => {
                 let Some((_epoch, number)) = message.head::<(u64, u64)>() else { return };
                 if self.send(from, NodeMessage::Unreadable { number }).is_err() {
                     self.count_dropped("unreadable"); // and delivered again after a while
                 }
             }
-            "Session" => {
+            "Input" => {
                 let Some((_epoch, Some((socket, _)))) = message.head::<(u64, Option<(SocketId, u64)>)>()
                 else {
                     return;
@@ -44,11 +40,13 @@ impl NodeContext {
         }
     }
 
-    fn refuse_copy<M: EntityKind>(&self, from: u64, message: &Unreadable<'_>, why: Lacking) {
-        let Some((_epoch, lsn, address)) = message.head::<(u64, u64, BareJid)>() else { return };
+    fn refuse_copy(&self, from: u64, message: &Unreadable<'_>, why: Lacking) {
+        let Some((_epoch, lsn, kind, address)) = message.head::<(u64, u64, KindId, BareJid)>() else {
+            return;
+        };
         // A removed owner must not get an answer, because it could commit again.
         if !self.is_dead(from) {
-            self.say_lacking::<M>(from, address, lsn, why);
+            self.say_lacking(from, kind, address, lsn, why);
         }
     }
 

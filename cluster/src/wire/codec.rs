@@ -31,6 +31,9 @@ pub(crate) enum CodecError {
     /// Longer than allowed.
     #[error("{0} bytes are too many")]
     Oversized(usize),
+    /// The application does not know the type of a body.
+    #[error("the type of its body is unknown")]
+    UnknownBody,
 }
 
 type Bounded<const MAX: usize> = Configuration<LittleEndian, Varint, Limit<MAX>>;
@@ -108,11 +111,19 @@ pub(crate) fn take<T: DeserializeOwned>(payload: &[u8]) -> Result<T, CodecError>
 /// # Errors
 /// As [`take`].
 pub(crate) fn take_message<T: DeserializeOwned>(payload: &[u8]) -> Result<T, CodecError> {
+    all(take_prefix(payload)?, payload)
+}
+
+/// Reads a value from the beginning of a message. Returns the value and its length in bytes.
+///
+/// # Errors
+/// The message does not begin with a value of that type.
+pub(crate) fn take_prefix<T: DeserializeOwned>(payload: &[u8]) -> Result<(T, usize), CodecError> {
     if payload.len() <= PAYLOAD_MAX {
-        return take(payload);
+        return Ok(bincode::serde::decode_from_slice(payload, configuration())?);
     }
     let large: Bounded<LARGE_CLAIM_MAX> = bincode::config::standard().with_limit::<LARGE_CLAIM_MAX>();
-    all(bincode::serde::decode_from_slice(payload, large)?, payload)
+    Ok(bincode::serde::decode_from_slice(payload, large)?)
 }
 
 fn all<T>((value, used): (T, usize), payload: &[u8]) -> Result<T, CodecError> {

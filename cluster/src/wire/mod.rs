@@ -1,6 +1,7 @@
 //! The control frames of links. Their format is frozen: variants are only appended, and `golden/` holds the bytes of
 //! each.
 
+mod body;
 pub(crate) mod codec;
 pub(crate) mod frame;
 #[cfg(test)]
@@ -10,6 +11,7 @@ mod golden;
 mod unreadable;
 mod variants;
 
+pub use body::{Body, BodyError};
 pub use unreadable::Unreadable;
 pub(crate) use variants::variants;
 

@@ -59,6 +59,7 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
         copies_min: config.cluster.copies_min,
         log_jids: config.log.jids,
         federation: None,
+        more_kinds: vec![],
         more_features: match receivers(&config.webhooks, &config.redis_streams) {
             none if none.is_empty() => vec![],
             receivers => vec![Box::new(Events(receivers))],

@@ -46,7 +46,7 @@ pub struct Entry {
     /// The reason for the affiliation.
     pub reason: Option<String>,
     /// The user became a member by registering a nickname (XEP-0045 §7.10). This membership ends when the room is restricted.
-    #[serde(default, with = "crate::wire::Since::<5>")]
+    #[serde(default)]
     pub self_registered: bool,
 }
 

@@ -156,7 +156,7 @@ pub enum Change {
     /// A message in the history was replaced by a tombstone.
     Replaced(Past),
     /// A stanza was refused. The change only replicates its idempotency key.
-    Refused(#[serde(with = "crate::wire::VariantSince::<5>")] ()),
+    Refused(()),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] crate::next::Fragile),

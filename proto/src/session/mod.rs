@@ -43,7 +43,6 @@ use crate::machine::{Env, Machine, Out, SocketId, Timestamp};
 use crate::pubsub::Nodes;
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, collection};
-use crate::wire::VariantSince;
 
 pub(crate) use federation::TWO_WAY;
 pub use managed::{Managed, SmEvent};
@@ -113,7 +112,8 @@ pub enum SessionRequest {
     },
 }
 
-/// An input of an account.
+/// An input of an entity. A new variant goes before those that never cross links, because serde numbers these differently.
+#[derive(Clone, Serialize, Deserialize)]
 pub enum Input {
     /// A socket has logged in and wants a session.
     Enter {
@@ -159,12 +159,14 @@ pub enum Input {
     },
     /// A stanza has arrived for this account or one of its resources.
     Stanza(Stanza),
-    /// Every socket of that node is gone.
-    NodeLost(u64),
-    /// The sessions of these accounts, and these rooms, were lost with their nodes.
-    AddressesLost(LostAddresses),
     /// An order of an administrator, or of another account's session.
     Order(Order),
+    /// Every socket of that node is gone.
+    #[serde(skip)]
+    NodeLost(u64),
+    /// The sessions of these accounts, and these rooms, were lost with their nodes.
+    #[serde(skip)]
+    AddressesLost(LostAddresses),
 }
 
 /// Tells whether the session of an account, or a room, is lost.
@@ -182,9 +184,9 @@ pub enum Order {
     /// The server of this remote domain cannot be reached.
     Unreachable(Unreachable),
     /// Clients have lost their access: end their sessions and their push registrations.
-    Revoke(#[serde(with = "VariantSince::<5>")] Revocation),
+    Revoke(Revocation),
     /// This other account was removed: remove it from the roster and from all nodes.
-    Forget(#[serde(with = "VariantSince::<5>")] BareJid),
+    Forget(BareJid),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),

@@ -7,7 +7,7 @@ pub mod conversation;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-use muster_wire::{VariantSince, byte_list};
+use muster_wire::byte_list;
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 
 /// A named set of stored things of one shape, one per owner.
@@ -183,7 +183,7 @@ pub enum Write {
     /// Removes a thing of any shape, whole.
     Remove(Key),
     /// Sets a document if it has the expected value. The other writes of the batch take effect in both cases.
-    Swap(#[serde(with = "VariantSince::<5>")] Box<Swap>),
+    Swap(Box<Swap>),
 }
 
 /// An atomic compare-and-set of a document. The writer reads the document afterwards to learn the result.

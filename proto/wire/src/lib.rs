@@ -16,6 +16,8 @@
 //! - Nothing else changes: no field or variant is removed, reordered, or gets another type. Once no supported version lacks
 //!   an addition (two versions later), its mark can go.
 //!
+//! A node refuses messages for a kind of entity that it does not know, and keeps no replica of such an entity.
+//!
 //! State of features needs none of this: `feature/state.rs` sends it as JSON, and carries state along that it does not know.
 //!
 //! # What is stored
@@ -23,7 +25,7 @@
 //! required that an older version did not write. Older versions ignore what they do not know. When an older version replaces
 //! a document, the new fields in it are lost: data of a new feature belongs into a collection of its own.
 //!
-//! `proto/src/golden/` and `actors/src/golden/` have the bytes of every record in both versions; tests compare them.
+//! `proto/src/golden/` has the stored data of all versions, and `actors/src/golden/` the bytes of every record. Tests compare them.
 
 use std::cell::Cell;
 
@@ -31,9 +33,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::Error};
 
 /// The version that comes next. The build feature `next-version` has it, with a field and a variant more in each kind of record,
 /// so that tests can run clusters of two versions.
-pub const NEXT: u8 = 6;
+pub const NEXT: u8 = 8;
 
-/// The version of the records that this build writes. It also reads and writes the one before.
+/// The oldest version that any node of this code supports. The records of version 5 and earlier have another layout.
+/// No version 6 exists, so nodes of version 5 are two versions away and both sides refuse the link.
+pub const OLDEST: u8 = 7;
+
+/// The version of the records that this build writes. It also reads and writes the one before, from [`OLDEST`] on.
 pub const VERSION: u8 = if cfg!(feature = "next-version") { NEXT } else { NEXT - 1 };
 
 thread_local! {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use muster_actors::{ClientListener, ListenerTls, Status, System, storage};
+use muster_actors::{ClientListener, KindSpec, ListenerTls, Status, System, storage};
 use muster_cluster::{Config, Limits, Roles, simulation};
 use muster_proto::options::Options;
 use muster_proto::service::Live;
@@ -45,6 +45,8 @@ struct All {
 pub struct Setting {
     /// The options for users.
     pub options: Options,
+    /// Kinds of entities besides the built-in ones.
+    pub more_kinds: Vec<KindSpec>,
     /// The limits of the queue of writes.
     pub storage: storage::Config,
     /// The limits between nodes.
@@ -156,7 +158,8 @@ impl Nodes {
         let config = Config { limits, roles, messages: version, ..Config::alone(environment::name(place)) };
         // Clones of the options share the settings of administrators; real nodes do not.
         let options = Options { live: Live::default(), ..all.setting.options.clone() };
-        let system = System::simulate(options, config, storage, environment.clone());
+        let system =
+            System::simulate(options, all.setting.more_kinds.clone(), config, storage, environment.clone());
         let system = system.expect("the configuration is plain");
         tokio::task::spawn_local(accept(all.network.clone(), place, system.clone()));
         drop(outside);

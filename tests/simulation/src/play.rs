@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
+use muster_actors::KindSpec;
 use muster_actors::storage::{self, Batch};
 use muster_cluster::Limits;
 use muster_proto::BareJid;
@@ -80,6 +81,8 @@ pub struct Script {
     pub limits: Limits,
     /// Nodes have two versions, and each changes its version with a restart.
     pub two_versions: bool,
+    /// Kinds of entities besides the built-in ones.
+    pub more_kinds: Vec<KindSpec>,
 }
 
 /// Runs the history of a seed. One history in four has a fault during a planned operation. A verbose history is printed
@@ -130,6 +133,7 @@ pub(crate) fn simulate<F: Future + 'static>(
             count,
             Setting {
                 options: options(),
+                more_kinds: script.more_kinds.clone(),
                 limits: script.limits.clone(),
                 storage: script.storage.clone(),
                 owners: count - script.edges,

@@ -1,0 +1,52 @@
+//! The calls that an entity receives.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use muster_cluster::{Encoded, Lsn};
+use muster_proto::session::Input;
+use muster_proto::stanza::Condition;
+
+use crate::replication::completion::DeliveryContext;
+use crate::replication::journal::DeliveryJournal;
+use crate::transport::body::AnyMachine;
+use crate::transport::message::Lacking;
+
+/// A machine that was received from another node, or restored from a replica.
+pub struct EntitySnapshot {
+    /// The machine.
+    pub machine: Box<dyn AnyMachine>,
+    /// The journal of its previous owner.
+    pub journal: DeliveryJournal,
+    /// Nodes that keep an older replica until the new backup has one.
+    pub formers: Vec<u64>,
+}
+
+/// Looks at a machine.
+pub type Look = Arc<dyn Fn(&dyn Any) + Send + Sync>;
+
+/// A call to an entity.
+pub enum Call {
+    /// An input for its machine.
+    Input(Input, DeliveryContext),
+    /// A pending input of this session's client is safe.
+    Safe(u64),
+    /// The pending effects of that number are safe.
+    Done(u32),
+    /// The entity was restored from a replica: repeat the pending effects of its previous owner.
+    Resume,
+    /// Move to this node.
+    Leave(u64),
+    /// That node holds a replica with every change up to this one.
+    Backed(u64, Lsn),
+    /// That node has no replica, or could not apply the change of that number.
+    Lacking(u64, Lsn, Lacking),
+    /// The slot may have another backup.
+    Copy,
+    /// The snapshot of that number was encoded, or could not be.
+    Encoded(u64, Result<Encoded, Condition>),
+    /// Look at the machine.
+    Look(Look),
+    /// The slot was lost, or the node was removed from the cluster: end at once and drop all state.
+    Forget,
+}

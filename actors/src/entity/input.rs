@@ -1,0 +1,173 @@
+//! How an actor treats each input, for all kinds of entities: its order, its repetition and its refusal.
+
+use std::sync::Arc;
+
+use jid::BareJid;
+use muster_proto::machine::ToSocket;
+use muster_proto::session::{Input, SessionRequest, SmEvent};
+use muster_proto::stanza::{Condition, Kind, MessageType, Stanza};
+use muster_proto::stream::{StreamCondition, StreamError};
+
+use crate::context::NodeContext;
+use crate::poison::{Fingerprint, Reason};
+use crate::replication::completion::DeliveryContext;
+
+/// How an input relates to the other inputs of its client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientInput {
+    /// The input has no number.
+    Other,
+    /// The client is informed when all effects of the input are safe.
+    Says {
+        /// The number of the session.
+        sid: u64,
+        /// The number of the stanza in a managed stream.
+        number: Option<u32>,
+        /// Whether a repetition would have a second effect.
+        counts: bool,
+    },
+    /// The client asks which of its earlier inputs are safe.
+    Asks {
+        /// The number of the session.
+        sid: u64,
+    },
+    /// A new connection asks which inputs are safe.
+    Resumes,
+}
+
+impl ClientInput {
+    /// Classifies an input.
+    pub fn of(input: &Input) -> Self {
+        match input {
+            Input::Client { sid, .. } => Self::Says { sid: *sid, number: None, counts: true },
+            Input::SmEvent { sid, word, .. } => match word {
+                SmEvent::Stanza(number, _) | SmEvent::Answered(number, _) => {
+                    Self::Says { sid: *sid, number: Some(*number), counts: true }
+                }
+                SmEvent::AckRequested(_) => Self::Asks { sid: *sid },
+                SmEvent::Enable { .. } | SmEvent::Acked(_) | SmEvent::Active(_) | SmEvent::Written(_) => {
+                    Self::Says { sid: *sid, number: None, counts: false }
+                }
+            },
+            Input::Enter { ask: SessionRequest::Resume { .. }, .. } => Self::Resumes,
+            _ => Self::Other,
+        }
+    }
+}
+
+/// The stanza in an input, if it has one.
+pub fn stanza(input: &Input) -> Option<&Stanza> {
+    match input {
+        Input::Stanza(stanza) | Input::Client { stanza, .. } => Some(stanza),
+        Input::SmEvent { word: SmEvent::Stanza(_, stanza), .. } => Some(stanza),
+        Input::Enter { .. } | Input::SmEvent { .. } | Input::Closed { .. } => None,
+        Input::Reattach { .. } | Input::NodeLost(_) | Input::AddressesLost(_) | Input::Order(_) => None,
+    }
+}
+
+/// Whether the input is a message to all occupants of a room.
+pub fn is_groupchat(input: &Input) -> bool {
+    stanza(input).is_some_and(|stanza| stanza.kind == Kind::Message(MessageType::Groupchat))
+}
+
+/// The fingerprint of an input for the entity at `address`. None: the input is never repeated.
+pub fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
+    Some(match input {
+        Input::Stanza(stanza)
+        | Input::Client { stanza, .. }
+        | Input::SmEvent { word: SmEvent::Stanza(_, stanza), .. } => Fingerprint::of_stanza(address, stanza),
+        Input::Enter { ask, .. } => Fingerprint::of_event(address, ask),
+        Input::SmEvent { sid, word, .. } => Fingerprint::of_event(address, &(sid, word)),
+        Input::Reattach { sid, socket, .. } => Fingerprint::of_event(address, &(sid, socket)),
+        Input::Closed { socket, .. } => Fingerprint::of_event(address, socket),
+        Input::Order(order) => Fingerprint::of_event(address, order),
+        Input::NodeLost(_) | Input::AddressesLost(_) => return None,
+    })
+}
+
+/// Replaces an input that a previous owner has handled already. None: nothing is left to do.
+pub fn without_stanza(input: Input) -> Option<Input> {
+    match input {
+        // The stanza was handled, but its number must still be counted.
+        Input::SmEvent { sid, socket, word: SmEvent::Stanza(number, _) | SmEvent::Answered(number, _) } => {
+            Some(Input::SmEvent { sid, socket, word: SmEvent::Answered(number, None) })
+        }
+        _ => None,
+    }
+}
+
+/// A copy of a request for an acknowledgement, to handle it a second time.
+pub fn again(input: &Input) -> Option<Input> {
+    matches!(input, Input::SmEvent { word: SmEvent::AckRequested(_), .. }).then(|| input.clone())
+}
+
+impl NodeContext {
+    /// Refuses an input on behalf of an owner that cannot take it.
+    pub fn refuse(self: &Arc<Self>, input: Input, condition: Condition, delivery: DeliveryContext) {
+        metrics::counter!("muster_refused_total", "condition" => condition.name()).increment(1);
+        self.report_refusal(input, condition, &delivery);
+        delivery.completion.settle();
+    }
+
+    /// Informs the sender of an input that it was refused.
+    fn report_refusal(self: &Arc<Self>, input: Input, condition: Condition, delivery: &DeliveryContext) {
+        match input {
+            Input::Stanza(stanza) => self.route_error(&stanza, condition, delivery),
+            Input::Enter { socket, ask: SessionRequest::Bind { .. }, .. } => {
+                self.tell(socket, ToSocket::Refused(condition.into()))
+            }
+            Input::SmEvent { socket, word: SmEvent::Enable { .. }, .. } => {
+                self.tell(socket, ToSocket::NotEnabled(condition));
+            }
+            Input::Client { stanza, .. } => {
+                let Some((socket, _)) = delivery.said else { return };
+                match stanza.from {
+                    None => stanza
+                        .error(condition)
+                        .into_iter()
+                        .for_each(|error| self.tell(socket, ToSocket::Stanza(error))),
+                    // Another server or a component. The entity of its domain cannot send errors to it either.
+                    Some(_) => self.tell(socket, too_busy()),
+                }
+            }
+            // The next acknowledgement includes this one.
+            Input::SmEvent { word: SmEvent::Acked(_), .. } => {}
+            // A stanza that was not handled must not be counted. The client resumes and repeats it.
+            Input::SmEvent { socket, .. } | Input::Enter { socket, .. } | Input::Reattach { socket, .. } => {
+                self.tell(socket, too_busy());
+            }
+            Input::Closed { .. } | Input::NodeLost(_) | Input::AddressesLost(_) | Input::Order(_) => {}
+        }
+    }
+
+    /// Refuses an input that is in quarantine. Returns the input that the machine gets in its place.
+    pub(super) fn refuse_quarantined(
+        self: &Arc<Self>,
+        address: &BareJid,
+        input: Input,
+        delivery: &DeliveryContext,
+    ) -> Option<Input> {
+        let (sid, socket, number, stanza) = match (input, delivery.said) {
+            (Input::SmEvent { sid, socket, word: SmEvent::Stanza(number, stanza) }, _) => {
+                (sid, socket, Some(number), stanza)
+            }
+            (Input::Client { sid, stanza }, Some((socket, _))) => (sid, socket, None, stanza),
+            (Input::Stanza(stanza), _) => {
+                self.refuse_poison(&stanza, Reason::Quarantine, delivery);
+                return None;
+            }
+            (input, _) => {
+                self.report_poison(Some(address), None, Reason::Quarantine);
+                self.report_refusal(input, Condition::InternalServerError, delivery);
+                return None;
+            }
+        };
+        let word = self.refuse_poison_of_socket((address, socket), number, &stanza, Reason::Quarantine);
+        Some(Input::SmEvent { sid, socket, word })
+    }
+}
+
+fn too_busy() -> ToSocket {
+    let why = "too busy; please resume in a while";
+    ToSocket::Interrupt(StreamError::because(StreamCondition::ResourceConstraint, why))
+}

@@ -1,0 +1,53 @@
+//! Keeps the replica of an entity current between its steps.
+
+use std::time::Duration;
+
+use actix::Context;
+
+use super::{EntityActor, EntityKind, State};
+use crate::entity::mailbox::later;
+use crate::replication::journal::JournalDelta;
+
+/// Settled effects are reported to the backup with the next change, or after this time.
+const DONE_WAIT: Duration = Duration::from_secs(1);
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Pending effects are safe. The replica can forget them.
+    pub(super) fn posted_is_done(&mut self, number: u32, ctx: &mut Context<Self>) {
+        self.journal.done(number);
+        self.settle_repeated();
+        self.done.push(number);
+        if self.done.len() == 1 {
+            later(ctx, DONE_WAIT, |owner, _| {
+                let delta = JournalDelta { done: std::mem::take(&mut owner.done), ..JournalDelta::default() };
+                if let (State::Ready(machine), false) = (&owner.state, delta.is_empty()) {
+                    let copied = (&owner.address, machine.as_ref(), &owner.journal);
+                    owner.replica.delta(&owner.context, owner.slot, copied, delta);
+                }
+            });
+        }
+    }
+
+    /// Sends a snapshot to the slot's backup if that has none.
+    pub(super) fn copy(&mut self) {
+        let State::Ready(machine) = &self.state else { return };
+        let nobody_waits = self.held.is_empty();
+        if machine.is_idle() && self.journal.is_blank() {
+            // Nothing needs a replica, and the node that keeps one may be about to leave.
+            if nobody_waits {
+                self.replica.end::<M>(&self.context, &self.address);
+            }
+            return;
+        }
+        let copied = (&self.address, machine.as_ref(), &self.journal);
+        if self.leaving.is_some() {
+            return self.replica.mourn(&self.context, self.slot, copied);
+        }
+        let may_wait = nobody_waits && self.replica.is_behind(&self.context, M::ROLE, self.slot);
+        if may_wait && !self.context.repair.has_room() {
+            self.replica.lack(&self.context, M::ROLE, self.slot);
+            return self.context.copy_later(M::ID, self.address.clone());
+        }
+        self.replica.refresh(&self.context, self.slot, copied);
+    }
+}

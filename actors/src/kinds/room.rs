@@ -1,0 +1,35 @@
+//! Rooms as a kind of entity.
+
+use jid::{BareJid, Jid};
+use muster_cluster::Role;
+use muster_proto::options::Options;
+use muster_proto::room::{self, Room};
+use muster_proto::session::Input;
+use muster_proto::stanza::Stanza;
+
+use super::{EntityInput, EntityKind, KindId};
+
+impl EntityKind for Room {
+    const ID: KindId = KindId(1);
+    const NAME: &'static str = "room";
+    const ROLE: Role = Role::Rooms;
+    const MULTIPLIES: bool = true;
+
+    fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
+        (to.node().is_some() && options.conference(to.domain().as_str()).is_some()).then(|| to.to_bare())
+    }
+
+    fn records(&self) -> usize {
+        Self::records(self)
+    }
+}
+
+impl EntityInput for room::Input {
+    fn from_input(input: Input) -> Option<Self> {
+        match input {
+            Input::Stanza(stanza) => Some(Self::Stanza(stanza)),
+            Input::AddressesLost(lost) => Some(Self::AddressesLost(lost)),
+            _ => None,
+        }
+    }
+}
