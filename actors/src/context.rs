@@ -12,6 +12,7 @@ use muster_proto::machine::{Env, Timestamp};
 use muster_proto::options::Options;
 use tokio::sync::Notify;
 
+use crate::accounts::AccountProviders;
 use crate::connection::fence::Fence;
 use crate::connection::registry::Sockets;
 use crate::entity::Backpressure;
@@ -29,7 +30,7 @@ use crate::questions::Questions;
 use crate::redacted::Redacted;
 use crate::replication::repair::ReplicaRepair;
 use crate::sabotage;
-use crate::storage::{Known, Storage};
+use crate::storage::Storage;
 use crate::store_outage::StoreOutage;
 use crate::transport::deliveries::Deliveries;
 use crate::transport::message::NodeMessage;
@@ -44,8 +45,8 @@ pub struct NodeContext {
     pub storage: Arc<dyn Storage>,
     /// Whether writes wait for the store on any node.
     pub store_outage: StoreOutage,
-    /// Credentials that are cached while the store is unreachable.
-    pub known: Arc<Known>,
+    /// The providers of accounts.
+    pub providers: Arc<AccountProviders>,
     /// The entities and the replicas of each kind.
     pub kinds: Kinds,
     /// The client connections of this node.
@@ -106,8 +107,8 @@ pub struct Parts {
     pub more_kinds: Vec<KindSpec>,
     /// See [`NodeContext::storage`].
     pub storage: Arc<dyn Storage>,
-    /// See [`NodeContext::known`].
-    pub known: Arc<Known>,
+    /// See [`NodeContext::providers`].
+    pub providers: Arc<AccountProviders>,
     /// The threads on which actors run.
     pub executors: Vec<Executor>,
     /// See [`NodeContext::fence`].
@@ -131,7 +132,7 @@ impl NodeContext {
             features: parts.features,
             storage: parts.storage,
             store_outage: StoreOutage::default(),
-            known: parts.known,
+            providers: parts.providers,
             kinds: Kinds::new(parts.more_kinds, &parts.executors),
             sockets,
             dialer: OnceLock::new(),
@@ -260,7 +261,7 @@ impl NodeContext {
     /// From now on, informs other nodes when credentials change, because they may have cached old ones.
     pub fn tell_changed_keys(self: &Arc<Self>) {
         let context = Arc::downgrade(self);
-        self.known.on_change(move |account| {
+        self.providers.cache.on_change(move |account| {
             let Some(context) = context.upgrade() else { return };
             for member in &context.table().view().members {
                 let account = account.to_owned();

@@ -4,7 +4,8 @@ use std::sync::LazyLock;
 use std::thread::available_parallelism;
 
 use muster_cluster::simulation;
-use muster_proto::sasl::{Credentials, PasswordError};
+use muster_proto::sasl::{self, Credentials, PasswordError};
+use muster_proto::store::StoreError;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, spawn_blocking};
 
@@ -18,6 +19,20 @@ static TURNS: LazyLock<Semaphore> =
 /// The password is empty or has prohibited characters.
 pub fn derive(password: &str, iterations: u32) -> Result<Credentials, PasswordError> {
     Credentials::derive(password, seed(), iterations)
+}
+
+/// Runs [`sasl::is_password`] on a thread for slow work.
+///
+/// # Errors
+/// The runtime ends.
+pub async fn is_password(
+    password: &str,
+    found: Option<Credentials>,
+    iterations: u32,
+) -> Result<bool, StoreError> {
+    let password = password.to_owned();
+    let compared = apart(move || sasl::is_password(&password, found.as_ref(), iterations)).await;
+    compared.map_err(|error| StoreError::Failed(error.to_string()))
 }
 
 /// Unpredictable bytes.
@@ -58,7 +73,7 @@ fn cost() {
     const COUNT: u32 = 300;
     let start = std::time::Instant::now();
     for _ in 0..COUNT {
-        derive("wherefore art thou", muster_proto::sasl::ITERATIONS).unwrap();
+        derive("wherefore art thou", sasl::ITERATIONS).unwrap();
     }
     println!("keys of one password: {:.2?}", start.elapsed() / COUNT);
 }

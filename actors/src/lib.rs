@@ -32,7 +32,7 @@ mod testing;
 mod transport;
 mod waiting;
 
-pub use accounts::{AccountHost, FileDeleter};
+pub use accounts::{AccountHost, AccountProviders, Accounts, CacheLimits, FileDeleter};
 pub use connection::Wire;
 pub use connection::listener::{ClientListener, ListenerTls};
 pub use context::now;

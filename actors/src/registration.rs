@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use jid::BareJid;
 use muster_proto::Element;
-use muster_proto::accounts::records::{exists, look_up};
 use muster_proto::accounts::{self, AccountError, Operation};
 use muster_proto::invitations::{self, Invitation, Reservation, Token};
 use muster_proto::machine::store_error;
@@ -59,7 +58,7 @@ impl NodeContext {
         let Newcomer { account, password, invitation } = newcomer;
         self.check_reservation(&account, invitation.as_ref()).await?;
         // The creation checks this again under a lock. This check saves the derivation.
-        if exists(&self.storage.query(look_up(&account)).await.map_err(|error| store_error(&error))?) {
+        if self.providers.exists(&account).await.map_err(|error| store_error(&error))?.is_some() {
             return Err(AccountError::Exists.into());
         }
         let rounds = self.options.sasl_iterations;

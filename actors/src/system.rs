@@ -3,6 +3,7 @@
 mod leaving;
 mod members;
 
+use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use muster_proto::stanza::StanzaError;
 use muster_proto::stream::{Newcomer, StreamCondition, StreamError};
 use tokio::time::Instant;
 
+use crate::accounts::{AccountProviders, Accounts, CacheLimits};
 use crate::connection::fence::FENCED_TIME_MAX;
 use crate::connection::listener::ClientListener;
 use crate::connection::{Connection, Wire};
@@ -34,7 +36,7 @@ use crate::nodes::follow_settings;
 use crate::overload::rate_limits::Admission;
 use crate::poison::follow_quarantine;
 use crate::status::{NodeStatus, RingSample, RingStatus, Status};
-use crate::storage::{self, CredentialCache, Remembered, Storage};
+use crate::storage::{self, Storage};
 use crate::transport::dispatcher::Dispatcher;
 use crate::transport::message::NodeMessage;
 
@@ -53,8 +55,10 @@ pub struct Setup {
     pub data: PathBuf,
     /// The store.
     pub storage: storage::Config,
-    /// Limits for credentials that are cached while the store is unreachable.
-    pub remembered: Remembered,
+    /// The providers of accounts, by domain. The store provides the accounts of all other domains.
+    pub providers: HashMap<String, Arc<dyn Accounts>>,
+    /// Limits for credentials that are cached while their provider is unavailable.
+    pub credential_cache: CacheLimits,
     /// The node and its cluster.
     pub cluster: muster_cluster::Config,
     /// How long clients stay connected while the node has no lease.
@@ -99,11 +103,13 @@ impl System {
     ///
     /// # Errors
     /// A fault that another attempt would not solve. The error names what to fix.
-    pub async fn start(setup: Setup) -> Result<Self, StartError> {
+    pub async fn start(mut setup: Setup) -> Result<Self, StartError> {
         metrics::describe();
-        let credential_cache =
-            CredentialCache::new(storage::open_when_reachable(&setup.storage).await?, setup.remembered);
-        let (known, storage): (_, Arc<dyn Storage>) = (credential_cache.known(), Arc::new(credential_cache));
+        let storage = storage::open_when_reachable(&setup.storage).await?;
+        let providers = AccountProviders::new(storage.clone(), setup.providers, setup.credential_cache);
+        for domain in &mut setup.options.domains {
+            domain.provider = providers.capabilities(&domain.name);
+        }
         muster_cluster::admission::admit(&setup.cluster, &*storage.register()).await?;
         let arbiters =
             (0..setup.arbiters.max(1)).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
@@ -114,7 +120,7 @@ impl System {
             more_kinds: setup.more_kinds,
             features: Features::new(all),
             storage: storage.clone(),
-            known,
+            providers,
             executors: arbiters.iter().map(|arbiter| Executor::Arbiter(arbiter.handle())).collect(),
             fenced_time_max: setup.fenced_time_max,
             copies_min: setup.copies_min,
@@ -150,12 +156,13 @@ impl System {
         storage: Arc<dyn Storage>,
         environment: Arc<dyn Environment>,
     ) -> Result<Self, StartError> {
+        let limits = CacheLimits { accounts_max: 1_000, time_max: Duration::MAX };
         let context = Arc::new(NodeContext::new(Parts {
             options,
             more_kinds,
             features: Features::new(features::all()),
             storage: storage.clone(),
-            known: Arc::default(),
+            providers: AccountProviders::new(storage.clone(), HashMap::new(), limits),
             executors: vec![Executor::Here],
             fenced_time_max: FENCED_TIME_MAX,
             copies_min: 1,

@@ -5,9 +5,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::accounts::records;
+use crate::accounts::{Change, records, stored};
 use crate::ns;
 use crate::sasl::Credentials;
+use crate::store::Reply;
 use crate::store::{Key, Write, collection};
 use crate::testing::{Client, World};
 use crate::wire::NEXT;
@@ -25,7 +26,9 @@ fn file(version: u8) -> PathBuf {
 fn world() -> World {
     let mut world = World::default();
     let credentials = Credentials::derive("r0m30", std::array::from_fn(|at| at as u8), 16).unwrap();
-    world.store.write(&records::creation(&JULIET.parse().unwrap(), &credentials)).unwrap();
+    let juliet = JULIET.parse().unwrap();
+    let account = stored::writes(&juliet, Change::Create(&credentials), Reply::Done).unwrap();
+    world.store.write(&[records::creation(&juliet), account].concat()).unwrap();
     let romeo = world.enter("romeo@montague.lit/orchard");
     let juliet = world.enter("juliet@capulet.lit/balcony");
     world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit'/>");

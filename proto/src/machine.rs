@@ -6,7 +6,7 @@
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::accounts::{Operation, Outcome};
+use crate::accounts::{AccountQuery, Operation, Outcome};
 use crate::hooks::Features;
 use crate::options::Options;
 use crate::sasl::Credentials;
@@ -52,6 +52,9 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     /// An entry of its log.
     type Change: Clone + Serialize + DeserializeOwned + Send + 'static;
 
+    /// Whether the answer to [`AccountQuery::Exists`] precedes the answers to [`Machine::load`].
+    const IS_ACCOUNT: bool = false;
+
     /// The questions to the store before the first input.
     fn load(address: &BareJid) -> Vec<Query>;
 
@@ -83,6 +86,35 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     fn commit(&mut self, change: Self::Change, out: &mut Out<Self>) {
         out.record(&change);
         self.apply(change);
+    }
+}
+
+/// A query for the store or for the provider of accounts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Read {
+    /// For the store.
+    Store(Query),
+    /// For the provider of the domain's accounts.
+    Accounts(AccountQuery),
+}
+
+impl Read {
+    /// The queries whose answers [`Machine::new`] takes.
+    pub fn initial<M: Machine>(address: &BareJid) -> impl Iterator<Item = Self> {
+        let account = M::IS_ACCOUNT.then(|| Self::Accounts(AccountQuery::Exists(address.clone())));
+        account.into_iter().chain(M::load(address).into_iter().map(Self::Store))
+    }
+}
+
+impl From<Query> for Read {
+    fn from(query: Query) -> Self {
+        Self::Store(query)
+    }
+}
+
+impl From<AccountQuery> for Read {
+    fn from(query: AccountQuery) -> Self {
+        Self::Accounts(query)
     }
 }
 
@@ -154,8 +186,8 @@ pub enum Effect<M: Machine> {
     },
     /// Send a message to a connection.
     Socket(SocketId, ToSocket),
-    /// Ask the store.
-    Ask(Query, Then<M>),
+    /// Ask the store or the provider of accounts. Answers arrive in order.
+    Ask(Read, Then<M>),
     /// Write to the store for a request. Continues with [`Reply::Done`], or with an error for the requester.
     Store(Vec<Write>, Then<M>),
     /// Write to the store for an accepted input. The write is repeated until it succeeds.
@@ -298,12 +330,12 @@ impl<M: Machine> Out<M> {
         }
     }
 
-    /// Asks the store, and continues with `then`.
-    pub fn ask<F>(&mut self, query: Query, then: F)
+    /// Asks the store or the provider of accounts, and continues with `then`.
+    pub fn ask<F>(&mut self, query: impl Into<Read>, then: F)
     where
         F: FnOnce(&mut M, Result<Reply, StoreError>, &Env<'_>, &mut Self) + Send + 'static,
     {
-        self.effects.push(Effect::Ask(query, Box::new(then)));
+        self.effects.push(Effect::Ask(query.into(), Box::new(then)));
     }
 
     /// Writes the data of an accepted input. The write cannot fail: it is repeated until the store has it, also by the

@@ -115,6 +115,8 @@ pub struct Domain {
     pub web_url: String,
     /// Where people reach those who run it (XEP-0157): a purpose such as `abuse`, and URIs.
     pub contacts: Vec<(String, Vec<String>)>,
+    /// The abilities of the provider of its accounts. The node sets them when it starts.
+    pub provider: crate::accounts::Capabilities,
 }
 
 /// The users who may invite others to register an account.

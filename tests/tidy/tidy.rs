@@ -234,6 +234,39 @@ fn what_is_dangerous_stays_in_its_place() {
     assert_none(faults);
 }
 
+#[test]
+fn only_the_provider_reads_and_writes_stored_accounts() {
+    const WORDS: [&str; 6] = [
+        "stored::look_up",
+        "stored::apply",
+        "stored::query",
+        "collection::CREDENTIALS",
+        "collection::ACCOUNTS",
+        "collection::DISABLED",
+    ];
+    // The last two only leave the credentials out of a list.
+    const ALLOWED: [&str; 3] = ["accounts/stored.rs", "accounts/records.rs", "admin/archives.rs"];
+    let mut faults = Vec::new();
+    for (name, text) in sources() {
+        if name.contains("test") || name.contains("golden") || ALLOWED.iter().any(|file| name.ends_with(file))
+        {
+            continue;
+        }
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        for (number, line) in
+            code.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//"))
+        {
+            if WORDS.iter().any(|word| line.contains(word)) {
+                faults.push(format!(
+                    "{name}:{}: ask the provider of the domain (AccountProviders)",
+                    number + 1
+                ));
+            }
+        }
+    }
+    assert_none(faults);
+}
+
 /// The arguments of the call whose opening parenthesis is the first one in the text.
 fn arguments(text: &str) -> &str {
     let mut depth = 0;

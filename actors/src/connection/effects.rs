@@ -5,7 +5,6 @@ use std::time::Duration;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture, fut};
 use jid::BareJid;
 use muster_cluster::Slot;
-use muster_proto::accounts::records;
 use muster_proto::accounts::registration::no_invitation;
 use muster_proto::invitations::Token;
 use muster_proto::sasl::{Failure, Refusal};
@@ -54,6 +53,7 @@ impl Socket {
                     }
                 }));
             }
+            Effect::VerifyPassword(check) => self.verify_password(check, ctx),
             Effect::LoggedIn(account) => {
                 metrics::counter!("muster_logins_total").increment(1);
                 if self.take_attempt().as_ref() == Some(&account) {
@@ -181,13 +181,12 @@ impl Socket {
     }
 
     fn fetch_keys(&mut self, account: BareJid, ctx: &mut Context<Self>) {
-        let question = records::look_up(&account);
         let entered = self.enter(Want::LogIn, ctx, |socket, ctx| {
-            let revision = socket.context.known.revision();
-            let answer = socket.context.storage.query(question);
-            ctx.spawn(answer.into_actor(socket).map(move |answer, socket, ctx| {
+            let providers = socket.context.providers.clone();
+            let revision = providers.cache.revision();
+            let answer = async move { providers.scram_keys(&account).await };
+            ctx.spawn(answer.into_actor(socket).map(move |found, socket, ctx| {
                 socket.set_pass(None);
-                let found = answer.and_then(records::credentials);
                 if let Ok(Some(credentials)) = &found {
                     socket.note_credentials(revision, credentials);
                 }

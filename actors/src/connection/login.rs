@@ -5,11 +5,10 @@
 
 use actix::{ActorFutureExt, AsyncContext, Context, SpawnHandle, WrapFuture};
 use jid::BareJid;
-use muster_proto::accounts::records;
-use muster_proto::sasl::{Credentials, tokens};
+use muster_proto::sasl::{Credentials, PasswordCheck, tokens};
 use muster_proto::session::SessionRequest;
 use muster_proto::store::{Query, Reply, StoreError};
-use muster_proto::stream::{Profile, StreamCondition, StreamError};
+use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
 
 use super::{Socket, State};
 use crate::overload::login_admission::Pass;
@@ -72,21 +71,33 @@ impl Socket {
         }
     }
 
+    /// Lets the provider of the account check a password.
+    pub(super) fn verify_password(&self, check: PasswordCheck, ctx: &mut Context<Self>) {
+        let providers = self.context.providers.clone();
+        let is_right = async move { providers.verify_password(&check.account, &check.password).await };
+        ctx.spawn(is_right.into_actor(self).map(|is_right, socket, ctx| {
+            socket.feed(Input::PasswordVerified(is_right), ctx);
+            socket.wake();
+        }));
+    }
+
     /// Requests a session, unless the password, the token or the account was revoked since the lookup.
     pub(super) fn ask_if_still_valid(&mut self, request: SessionRequest, ctx: &mut Context<Self>) {
-        let outdated =
-            self.log_in.as_ref().filter(|log_in| log_in.revision != Some(self.context.known.revision()));
+        let outdated = self
+            .log_in
+            .as_ref()
+            .filter(|log_in| log_in.revision != Some(self.context.providers.cache.revision()));
         let (Some(keys), Some(account)) =
             (outdated.and_then(|log_in| log_in.keys.clone()), self.stream.account())
         else {
             return self.ask(request);
         };
-        let stored = self.context.storage.query(records::look_up(account));
+        let (providers, address) = (self.context.providers.clone(), account.clone());
         let token = outdated.and_then(|log_in| log_in.token.clone());
         let token = token
             .map(|client| self.context.storage.query(Query::Field(tokens::key(account.as_str()), client)));
         let is_valid = async move {
-            let stored = records::credentials(stored.await?)?;
+            let stored = providers.scram_keys(&address).await?;
             let is_revoked = match token {
                 Some(token) => token.await? == Reply::Document(None),
                 None => false,

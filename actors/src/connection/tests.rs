@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actix::Context;
 use actix::dev::ContextFut;
-use muster_proto::accounts::records;
+use muster_proto::accounts::stored::look_up;
 use muster_proto::hooks::Features;
 use muster_proto::machine::{SocketId, ToSocket};
 use muster_proto::options::Limits;
@@ -149,10 +149,10 @@ async fn a_client_that_authenticated_before_its_credentials_changed_gets_no_sess
         client.write_all(log_in.as_bytes()).await.unwrap();
         hears(&mut client, "<success").await;
         let romeo = jid::BareJid::new("romeo@capulet.lit").unwrap();
-        let key = records::look_up(&romeo).key().clone();
+        let key = look_up(&romeo).key().clone();
         let write = muster_proto::store::Write::Put(key, serde_json::to_vec(&stored).unwrap());
         context.storage.write(Batch::unfenced(vec![write])).await.unwrap();
-        context.known.forget(romeo.as_str());
+        context.providers.cache.forget(romeo.as_str());
         client.write_all(bind.as_bytes()).await.unwrap();
         hears(&mut client, answer).await;
     }
@@ -195,7 +195,7 @@ async fn a_client_whose_token_is_revoked_during_its_login_gets_no_session() {
     hears(&mut client, "<token").await;
     let tokens = muster_proto::sasl::tokens::key("romeo@capulet.lit");
     context.storage.write(Batch::unfenced(vec![muster_proto::store::Write::Remove(tokens)])).await.unwrap();
-    context.known.forget("romeo@capulet.lit");
+    context.providers.cache.forget("romeo@capulet.lit");
     client.write_all(bind.as_bytes()).await.unwrap();
     hears(&mut client, "<not-authorized").await;
 }

@@ -11,8 +11,8 @@ use muster_proto::stream::Input;
 use muster_proto::write_queue::QueueState;
 
 use super::Socket;
+use crate::accounts::AccountProviders;
 use crate::sabotage;
-use crate::storage::{Batch, Storage};
 
 impl Socket {
     /// Reads the tokens of a client that logs in with one.
@@ -35,7 +35,7 @@ impl Socket {
     ) {
         let (used, kept) = (self.note_token(None), tokens.as_ref().map(|_| client.clone()));
         let now = self.context.env().now;
-        let saved = save(self.context.storage.clone(), account, client, tokens, used.is_some(), now);
+        let saved = save(self.context.providers.clone(), account, client, tokens, used.is_some(), now);
         ctx.spawn(saved.into_actor(self).map(|saved, socket, ctx| {
             socket.note_token(if saved.is_ok() { kept } else { used });
             socket.feed(Input::TokensSaved(saved), ctx);
@@ -50,13 +50,14 @@ fn read(reply: Reply) -> Result<Option<ClientTokens>, StoreError> {
 }
 
 async fn save(
-    storage: Arc<dyn Storage>,
+    providers: Arc<AccountProviders>,
     account: BareJid,
     client: String,
     tokens: Option<ClientTokens>,
     has_used_token: bool,
     now: Timestamp,
 ) -> Result<(), StoreError> {
+    let storage = providers.storage();
     // A login does not wait for the end of an outage.
     if tokens.is_some() && storage.queue_state() != QueueState::Normal {
         return Err(StoreError::Away("it accepts no writes".to_owned()));
@@ -74,6 +75,6 @@ async fn save(
     }
     match tokens::writes(account.as_str(), client, tokens, &stored, now) {
         writes if writes.is_empty() => Ok(()),
-        writes => storage.write(Batch::unfenced(writes)).await,
+        writes => providers.write(writes).await,
     }
 }

@@ -153,7 +153,7 @@ impl<M: EntityKind> EntityActor<M> {
                 self.continue_after(self.context.census(&domain), then, delivery, ctx)
             }
             Effect::Ask(query, then) => {
-                let answer = self.context.storage.query(query);
+                let answer = self.context.providers.read(query);
                 self.expect(answer, then, Completion::default(), delivery.answered(), ctx);
             }
             Effect::Store(writes, then) => {

@@ -372,7 +372,11 @@ mod tests {
             done.push(first);
         }
         assert!(owner.is_clear() && !copy.is_clear());
-        assert!(owner.pending(&[Effect::<Session>::Ask(query(), Box::new(|_, _, _, _| {}))], NOW).is_none());
+        assert!(
+            owner
+                .pending(&[Effect::<Session>::Ask(query().into(), Box::new(|_, _, _, _| {}))], NOW)
+                .is_none()
+        );
     }
 
     fn query() -> muster_proto::store::Query {

@@ -106,7 +106,7 @@ impl NodeContext {
             NodeMessage::Acting { epoch } => self.heard_acting(from, epoch),
             NodeMessage::ToNode(message) => self.hear_node(from, message),
             NodeMessage::WriteQueue(state) => drop(self.store_outage.report(from, state)),
-            NodeMessage::KeysChanged { account } => self.known.forget(&account),
+            NodeMessage::KeysChanged { account } => self.providers.cache.forget(&account),
             NodeMessage::Forget { kind, address } => self.forget_copy(from, kind, &address),
         }
     }

@@ -10,7 +10,6 @@ mod config;
 mod contract;
 #[cfg(test)]
 mod cost;
-mod credential_cache;
 mod error;
 pub mod measured;
 mod memory;
@@ -33,7 +32,6 @@ use muster_store::{Query, QueueState, Reply, Write};
 
 pub use compression::CompressedArchives;
 pub use config::{Config, Kind, Synchronous, Topology};
-pub use credential_cache::{CredentialCache, Known, Remembered};
 pub use error::StartError;
 pub use measured::Measured;
 pub use memory::Memory;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use jid::BareJid;
+use muster_actors::AccountProviders;
 use muster_actors::storage::{Batch, Storage};
-use muster_proto::accounts::records;
 use muster_proto::archive::Measured;
 use muster_proto::options::Domain;
 use muster_proto::store::{
@@ -57,6 +57,8 @@ pub struct ArchiveSize {
 pub struct Archives {
     /// Where they are.
     pub storage: Arc<dyn Storage>,
+    /// The accounts.
+    pub providers: Arc<AccountProviders>,
     /// The domains of the archives.
     pub domains: Vec<Domain>,
 }
@@ -69,13 +71,12 @@ impl Archives {
     pub async fn all(&self) -> Result<Vec<ArchiveSize>, ArchiveError> {
         let mut sizes = vec![];
         for domain in &self.domains {
+            let rooms = self.fields(Key::new(collection::ROOMS, domain.conference.as_str())).await?;
             let places = [
-                (Key::new(collection::ACCOUNTS, domain.name.as_str()), collection::ARCHIVE),
-                (Key::new(collection::ROOMS, domain.conference.as_str()), collection::HISTORY),
+                (self.providers.all(&domain.name).await?, collection::ARCHIVE),
+                (rooms.into_iter().map(|(address, _)| address).collect(), collection::HISTORY),
             ];
-            for (list, archive) in places {
-                let addresses: Vec<String> =
-                    self.fields(list).await?.into_iter().map(|(address, _)| address).collect();
+            for (addresses, archive) in places {
                 for some in addresses.chunks(ASKED_AT_ONCE) {
                     let measured =
                         some.iter().map(|address| self.measure(Key::new(archive, address.as_str())));
@@ -221,7 +222,7 @@ impl Archives {
             return Err(ArchiveError::Room(BareJid::new(address).map_err(|_| unknown(address))?));
         }
         let account = BareJid::new(address).map_err(|_| unknown(address))?;
-        match records::exists(&self.storage.query(records::look_up(&account)).await?) {
+        match self.providers.exists(&account).await?.is_some() {
             true => Ok(account),
             false => Err(ArchiveError::Unknown(account)),
         }
@@ -285,7 +286,7 @@ mod tests {
             conference: "conference.montague.lit".into(),
             ..Domain::default()
         };
-        Archives { storage, domains: vec![domain] }
+        Archives { providers: AccountProviders::of_store(storage.clone()), storage, domains: vec![domain] }
     }
 
     #[tokio::test]

@@ -1,8 +1,8 @@
 //! Invitations that an operator makes, through a node or straight in the store.
 
 use jid::BareJid;
+use muster_actors::AccountProviders;
 use muster_actors::storage::{Batch, Storage};
-use muster_proto::accounts::records;
 use muster_proto::datetime;
 use muster_proto::invitations::{Invitation, OPEN_OF_ADMIN_MAX, Token};
 use muster_proto::machine::Timestamp;
@@ -46,15 +46,16 @@ pub struct Links {
 /// # Errors
 /// It names no domain or account of the configuration, or an account that exists.
 pub(crate) async fn make(
-    storage: &dyn Storage,
+    providers: &AccountProviders,
     options: &Options,
     wish: &NewInvitation,
     issuer: Option<&BareJid>,
 ) -> Result<Links, UserError> {
     let (domain, owner, name) = addresses(options, wish)?;
+    let storage = providers.storage();
     for (jid, must_exist) in [(name.as_ref(), false), (wish.from.is_some().then_some(&owner), true)] {
         let Some(jid) = jid else { continue };
-        match (records::exists(&storage.query(records::look_up(jid)).await?), must_exist) {
+        match (providers.exists(jid).await?.is_some(), must_exist) {
             (true, false) => return Err(UserError::Exists(jid.clone())),
             (false, true) => return Err(UserError::Unknown(jid.clone())),
             _ => {}

@@ -11,9 +11,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jid::BareJid;
+use muster_actors::AccountProviders;
 use muster_actors::storage::{Batch, Storage};
 use muster_proto::accounts::records;
 use muster_proto::machine::Timestamp;
+use muster_proto::sasl::Credentials;
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use openssl::sha::sha256;
 use serde::{Deserialize, Serialize};
@@ -55,10 +57,9 @@ impl SessionToken {
         self.hash(b"id")
     }
 
-    /// A hash of the answer to [`records::look_up`]. `None`: the account does not exist.
-    fn fingerprint(&self, credentials: &Reply) -> Option<String> {
-        let Reply::Document(Some(stored)) = credentials else { return None };
-        Some(self.hash(stored))
+    /// A hash of the keys and the state of the account.
+    fn fingerprint(&self, credentials: &Credentials) -> String {
+        self.hash(&serde_json::to_vec(credentials).expect("keys are plain data"))
     }
 
     fn hash(&self, bytes: &[u8]) -> String {
@@ -100,17 +101,17 @@ pub(crate) struct SessionStore {
 }
 
 impl SessionStore {
-    /// Begins a session. `credentials` is the answer to [`records::look_up`] that the password was checked against.
+    /// Begins a session. The password was checked against `credentials`.
     /// While the store is unavailable, the session exists only in the cache.
     pub(crate) async fn begin(
         &self,
         storage: &dyn Storage,
         token: &SessionToken,
-        credentials: &Reply,
+        credentials: &Credentials,
         now: Timestamp,
     ) -> Result<(), StoreError> {
         let expires = Timestamp(now.0 + u64::from(SESSION_SECONDS) * 1_000);
-        let session = Session { expires, credentials: token.fingerprint(credentials) };
+        let session = Session { expires, credentials: Some(token.fingerprint(credentials)) };
         let key = || records::dashboard_sessions(&token.account);
         match storage.query(Query::Map(key())).await {
             Err(StoreError::Away(_)) => {}
@@ -131,13 +132,13 @@ impl SessionStore {
     /// Checks the session of a request.
     pub(crate) async fn check(
         &self,
-        storage: &dyn Storage,
+        providers: &AccountProviders,
         token: &SessionToken,
         now: Timestamp,
     ) -> Result<Validity, StoreError> {
-        let id = token.id();
+        let (id, storage) = (token.id(), providers.storage());
         let stored = storage.query(Query::Field(records::dashboard_sessions(&token.account), id.clone()));
-        let credentials = token.fingerprint(&storage.query(records::look_up(&token.account)).await?);
+        let credentials = providers.scram_keys(&token.account).await?.map(|found| token.fingerprint(&found));
         let (session, validity) = match stored.await {
             Ok(Reply::Document(Some(json))) => (read(&json), Validity::Confirmed),
             Ok(_) => (None, Validity::Ended),
@@ -193,7 +194,9 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use muster_actors::storage::{CredentialCache, Memory, Remembered};
+    use muster_actors::CacheLimits;
+    use muster_actors::storage::Memory;
+    use muster_proto::accounts::stored;
 
     use super::*;
 
@@ -203,28 +206,28 @@ mod tests {
         BareJid::new("admin@capulet.lit").unwrap()
     }
 
-    async fn storage() -> CredentialCache {
-        let limits = Remembered { accounts_max: 10, time_max: Duration::MAX };
-        let storage = CredentialCache::new(Arc::new(Memory::default()), limits);
-        let account = Write::Put(records::look_up(&admin()).key().clone(), b"{}".to_vec());
+    async fn providers() -> Arc<AccountProviders> {
+        let storage = Arc::new(Memory::default());
+        let account = Write::Put(stored::look_up(&admin()).key().clone(), b"{}".to_vec());
         storage.write(Batch::unfenced(vec![account])).await.unwrap();
-        storage
+        let limits = CacheLimits { accounts_max: 10, time_max: Duration::MAX };
+        AccountProviders::new(storage, Default::default(), limits)
     }
 
-    async fn log_in(node: &SessionStore, storage: &dyn Storage, now: Timestamp) -> SessionToken {
-        let (token, credentials) =
-            (SessionToken::new(admin()), storage.query(records::look_up(&admin())).await);
-        node.begin(storage, &token, &credentials.unwrap(), now).await.unwrap();
+    async fn log_in(node: &SessionStore, providers: &AccountProviders, now: Timestamp) -> SessionToken {
+        let (token, credentials) = (SessionToken::new(admin()), providers.scram_keys(&admin()).await);
+        node.begin(providers.storage(), &token, &credentials.unwrap().unwrap(), now).await.unwrap();
         token
     }
 
     #[tokio::test]
     async fn a_session_begins_and_ends_on_all_nodes() {
-        let (storage, one, other) = (storage().await, SessionStore::default(), SessionStore::default());
-        let check = async |token, now| other.check(&storage, token, now).await.unwrap();
-        let (token, oldest) = (log_in(&one, &storage, NOW).await, log_in(&one, &storage, Timestamp(0)).await);
+        let (providers, one, other) = (providers().await, SessionStore::default(), SessionStore::default());
+        let check = async |token, now| other.check(&providers, token, now).await.unwrap();
+        let (token, oldest) =
+            (log_in(&one, &providers, NOW).await, log_in(&one, &providers, Timestamp(0)).await);
         for _ in 1..SESSIONS_MAX {
-            log_in(&one, &storage, NOW).await;
+            log_in(&one, &providers, NOW).await;
         }
         assert_eq!(check(&oldest, NOW).await, Validity::Ended);
         assert_eq!(
@@ -232,18 +235,18 @@ mod tests {
             Validity::Ended
         );
         assert_eq!(check(&token, NOW).await, Validity::Confirmed);
-        one.end(&storage, &token).await.unwrap();
+        one.end(providers.storage(), &token).await.unwrap();
         assert_eq!(check(&token, NOW).await, Validity::Ended);
     }
 
     #[tokio::test]
     async fn only_sessions_in_use_work_while_the_store_is_unavailable() {
-        let (storage, node) = (storage().await, SessionStore::default());
-        let check = async |token, now| node.check(&storage, token, now).await.unwrap();
-        let (before, ended) = (log_in(&node, &storage, NOW).await, log_in(&node, &storage, NOW).await);
-        node.end(&storage, &ended).await.unwrap();
-        storage.close().await;
-        let during = log_in(&node, &storage, NOW).await;
+        let (providers, node) = (providers().await, SessionStore::default());
+        let check = async |token, now| node.check(&providers, token, now).await.unwrap();
+        let (before, ended) = (log_in(&node, &providers, NOW).await, log_in(&node, &providers, NOW).await);
+        node.end(providers.storage(), &ended).await.unwrap();
+        providers.storage().close().await;
+        let during = log_in(&node, &providers, NOW).await;
         assert_eq!([check(&before, NOW).await, check(&during, NOW).await], [Validity::Cached; 2]);
         assert_eq!(check(&ended, NOW).await, Validity::Ended);
         assert_eq!(check(&before, Timestamp(NOW.0 + CACHE_MILLIS)).await, Validity::Ended);

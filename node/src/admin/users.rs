@@ -10,7 +10,7 @@ use muster_actors::{AccountHost, System};
 use muster_proto::accounts::records;
 use muster_proto::accounts::{self, AccountError, Host, Operation};
 use muster_proto::sasl::{self, Credentials, Hash};
-use muster_proto::store::{Key, Query, Reply, StoreError, collection};
+use muster_proto::store::StoreError;
 use tokio::sync::Semaphore;
 
 use crate::admin::auth_password;
@@ -40,6 +40,9 @@ pub enum UserError {
     /// The operation cannot be completed now.
     #[error("{0}: {1}")]
     Unavailable(BareJid, AccountError),
+    /// The provider of the account refuses changes.
+    #[error("{0} cannot be changed here: the accounts of its domain are managed in another system")]
+    ReadOnly(BareJid),
     /// The account exists already.
     #[error("{0} exists already; `muster user password` changes its password")]
     Exists(BareJid),
@@ -78,9 +81,7 @@ impl Users {
     pub async fn list(&self) -> Result<Vec<String>, UserError> {
         let mut all = Vec::new();
         for domain in &self.domains {
-            if let Reply::Map(fields) = self.host.query(Query::Map(accounts_of(domain))).await? {
-                all.extend(fields.into_iter().map(|(jid, _)| jid));
-            }
+            all.extend(self.host.providers.all(domain).await?);
         }
         all.sort();
         Ok(all)
@@ -142,9 +143,9 @@ impl Users {
 
     /// An unchanged password revokes nothing, so an import can be repeated.
     async fn import_one(&self, jid: BareJid, secret: String) -> Result<BareJid, UserError> {
-        let reply = self.host.query(records::look_up(&jid)).await?;
-        let (exists, keys) = (records::exists(&reply), auth_password::read(&secret));
-        let is_unchanged = match (records::credentials(reply).ok().flatten(), &keys) {
+        let found = self.host.exists(&jid).await?;
+        let (exists, keys) = (found.is_some(), auth_password::read(&secret));
+        let is_unchanged = match (found, &keys) {
             (None, _) => false,
             (Some(old), Some(new)) => {
                 Hash::ALL.into_iter().all(|hash| new.keys(hash).is_none() || new.keys(hash) == old.keys(hash))
@@ -174,7 +175,7 @@ impl Users {
     }
 
     async fn exists(&self, jid: &BareJid) -> Result<bool, UserError> {
-        Ok(records::exists(&self.host.query(records::look_up(jid)).await?))
+        Ok(self.host.exists(jid).await?.is_some())
     }
 
     async fn run(&self, jid: BareJid, operation: Operation) -> Result<BareJid, UserError> {
@@ -182,6 +183,7 @@ impl Users {
             Ok(()) => Ok(jid),
             Err(AccountError::Exists) => Err(UserError::Exists(jid)),
             Err(AccountError::Unknown) => Err(UserError::Unknown(jid)),
+            Err(AccountError::ReadOnly) => Err(UserError::ReadOnly(jid)),
             Err(AccountError::Store(error)) => Err(error.into()),
             Err(error) => Err(UserError::Unavailable(jid, error)),
         }
@@ -208,10 +210,6 @@ impl Users {
             false => Err(UserError::Domain(jid.domain().to_string())),
         }
     }
-}
-
-fn accounts_of(domain: &str) -> Key {
-    Key::new(collection::ACCOUNTS, domain)
 }
 
 /// Runs slow work on a thread of its own. At most one such thread runs for each core.
@@ -287,8 +285,8 @@ mod tests {
         assert!(matches!(both[..], [Ok(_), Err(UserError::Exists(_))] | [Err(UserError::Exists(_)), Ok(_)]));
         let keys = format!("SCRAM-SHA-1$16:c2FsdA==${0}=:{0}=", "A".repeat(27));
         users.import(lines(&format!("paris@capulet.lit {keys}")).unwrap()).await.unwrap();
-        let stored = users.host.query(records::look_up(&"paris@capulet.lit".parse().unwrap())).await.unwrap();
-        assert!(!sasl::is_password(&keys, records::credentials(stored).unwrap().as_ref(), 16));
+        let stored = users.host.providers.scram_keys(&"paris@capulet.lit".parse().unwrap()).await.unwrap();
+        assert!(!sasl::is_password(&keys, stored.as_ref(), 16));
         assert!(matches!(lines(&format!("paris@capulet.lit {keys}x")), Err(UserError::Keys(1))));
         assert!(matches!(users.add("romeo@montague.lit", "x").await, Err(UserError::Domain(_))));
         assert!(matches!(users.add("capulet.lit", "x").await, Err(UserError::Jid(..))));

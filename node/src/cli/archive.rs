@@ -91,5 +91,8 @@ fn with<T>(
 ) -> Result<T, Failure> {
     let config = file.load()?;
     let domains = config.options.domains.clone();
-    user::with_store(&config, async |storage| work(Archives { storage, domains }).await.map_err(refused))
+    user::with_store(&config, async |storage| {
+        let providers = muster_actors::AccountProviders::of_store(storage.clone());
+        work(Archives { storage, providers, domains }).await.map_err(refused)
+    })
 }

@@ -123,7 +123,14 @@ fn invite(config: &Config, wish: &NewInvitation) -> Result<(), Failure> {
     let links: Links = match Remote::find(config)? {
         Some(node) => serde_json::from_value(node.post("/invitations", wish)?.done()?).map_err(refused)?,
         None => with_store(config, async |storage| {
-            invitations::make(&*storage, &config.options, wish, None).await.map_err(refused)
+            invitations::make(
+                &muster_actors::AccountProviders::of_store(storage),
+                &config.options,
+                wish,
+                None,
+            )
+            .await
+            .map_err(refused)
         })?,
     };
     if let Some(page) = &links.page {

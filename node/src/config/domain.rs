@@ -107,6 +107,7 @@ pub(super) fn check(sections: &Sections, faults: &mut Faults) -> Vec<options::Do
         web_url(domain, &path, faults);
         if let [name, conference, pubsub, upload] = names_of.as_slice() {
             domains.push(options::Domain {
+                provider: Default::default(),
                 name: name.clone(),
                 conference: conference.clone(),
                 pubsub: pubsub.clone(),

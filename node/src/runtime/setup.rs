@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jid::BareJid;
+use muster_actors::CacheLimits;
 use muster_actors::Setup;
-use muster_actors::storage::Remembered;
 use muster_cluster::{Endpoint, Network, NodeId, NodeIdError, Roles, Secret, TlsMaterial};
 use muster_proto::events::Events;
 use muster_proto::options::Component;
@@ -50,7 +50,8 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
         arbiters: if config.node.threads == 0 { cores } else { config.node.threads },
         data: config.node.data.clone(),
         storage: config.storage.clone(),
-        remembered: Remembered {
+        providers: Default::default(),
+        credential_cache: CacheLimits {
             accounts_max: config.auth.credential_cache_max,
             time_max: Duration::from_secs(config.auth.credential_cache_seconds_max),
         },

@@ -7,7 +7,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::records;
-use super::{AccountError, Host, Message, Outcome, Pages, fields, value};
+use super::{AccountError, Change, Host, Message, Outcome, Pages, fields, value};
 use crate::invitations::{Invitation, Token};
 use crate::machine::Timestamp;
 use crate::sasl::{Credentials, tokens};
@@ -119,14 +119,6 @@ fn records(domain: &str) -> Key {
     Key::new(collection::REVOCATIONS, domain)
 }
 
-async fn stored(host: &impl Host, address: &BareJid) -> Result<Vec<u8>, AccountError> {
-    value(host, records::look_up(address)).await?.ok_or(AccountError::Unknown)
-}
-
-fn read(json: &[u8]) -> Credentials {
-    serde_json::from_slice(json).unwrap_or_default()
-}
-
 pub(super) async fn set_password(
     host: &impl Host,
     address: &BareJid,
@@ -139,16 +131,17 @@ pub(super) async fn set_password(
         async || Ok::<_, StoreError>(by.is_some() && revocation.is_recorded(host, address).await?);
     for _ in 0..if by.is_some() { 1 } else { ATTEMPTS_MAX } {
         let was_revoked = is_revoked().await?;
-        let old = stored(host, address).await?;
+        let old = host.exists(address).await?.ok_or(AccountError::Unknown)?;
         if was_revoked || is_revoked().await? {
             break;
         }
         let mut writes = revocation.writes(host, address).await?;
-        writes.extend(records::password(address, old, new));
-        writes.push(Write::Remove(tokens::key(address.as_str())));
-        host.write(writes).await?;
-        if read(&stored(host, address).await?).fingerprint() == new.fingerprint() {
-            return revocation.enforce(host, address).await;
+        writes
+            .extend([records::dashboard_sessions(address), tokens::key(address.as_str())].map(Write::Remove));
+        match host.change(address, Change::SetPassword(new, &old), writes).await {
+            Ok(()) => return revocation.enforce(host, address).await,
+            Err(AccountError::Busy) => {}
+            Err(error) => return Err(error),
         }
     }
     Err(AccountError::Busy)
@@ -158,11 +151,11 @@ pub(super) async fn set_enabled(host: &impl Host, address: &BareJid, enabled: bo
     let revocation = Revocation::default();
     for _ in 0..ATTEMPTS_MAX {
         let mut writes = if enabled { vec![] } else { revocation.writes(host, address).await? };
-        let damaged = || StoreError::Failed("the credentials cannot be read; set a new password".into());
-        writes.extend(records::switch(address, &stored(host, address).await?, !enabled).ok_or_else(damaged)?);
-        host.write(writes).await?;
-        if read(&stored(host, address).await?).disabled != enabled {
-            return if enabled { Ok(()) } else { revocation.enforce(host, address).await };
+        writes.push(Write::Remove(records::dashboard_sessions(address)));
+        match host.change(address, Change::Disable(!enabled), writes).await {
+            Ok(()) if !enabled => return revocation.enforce(host, address).await,
+            Err(AccountError::Busy) => {}
+            outcome => return outcome,
         }
     }
     Err(AccountError::Busy)

@@ -4,7 +4,7 @@ use jid::BareJid;
 
 use super::lock::Lock;
 use super::records;
-use super::{AccountError, Host, Outcome, references, removal, value};
+use super::{AccountError, Change, Host, Outcome, references, removal, value};
 use crate::invitations::{GRACE, Invitation, Token};
 use crate::machine::Timestamp;
 use crate::sasl::Credentials;
@@ -20,18 +20,16 @@ pub(super) async fn create(
 ) -> Outcome {
     let lock = Lock::take(host, address.as_str()).await?;
     let created = async {
-        if value(host, records::look_up(address)).await?.is_some() {
+        if host.exists(address).await?.is_some() {
             return Err(AccountError::Exists);
         }
         removal::complete(host, address, &lock).await?;
         let generation = removal::removed_at(host, address).await?;
         let credentials = Credentials { generation, ..credentials.clone() };
         lock.check(host)?;
-        host.write(records::creation(address, &credentials).into_iter().chain(more).collect()).await?;
-        // A slow write can outlast the lock. Then the compare-and-set of the credentials decides.
-        let stored = records::credentials(host.query(records::look_up(address)).await?)?;
-        let is_own = stored.is_some_and(|stored| stored.fingerprint() == credentials.fingerprint());
-        is_own.then_some(()).ok_or(AccountError::Exists)
+        // A slow write can outlast the lock. Then the provider decides.
+        let writes = records::creation(address).into_iter().chain(more).collect();
+        host.change(address, Change::Create(&credentials), writes).await
     }
     .await;
     lock.release(host).await;
@@ -46,7 +44,7 @@ pub async fn invitation(host: &impl Host, token: &Token, at: Timestamp) -> Resul
     let stored = value(host, Query::Field(token.key(), token.id.clone())).await?;
     let open = stored.and_then(|json| Invitation::read(&json)).filter(|invitation| invitation.is_open(at));
     if open.is_some() && token.owner.node().is_some() {
-        let owner = records::credentials(host.query(records::look_up(&token.owner)).await?)?;
+        let owner = host.exists(&token.owner).await?;
         owner.filter(|owner| !owner.disabled).ok_or(AccountError::NoInvitation)?;
     }
     open.ok_or(AccountError::NoInvitation)

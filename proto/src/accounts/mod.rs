@@ -1,16 +1,19 @@
 //! Operations on accounts: creation, changes of access, and removal.
 //!
 //! Registration, ad-hoc commands, the API and the command line all use these operations. An operation takes several steps, and
-//! reaches the store and the cluster only through a [`Host`]. The store records unfinished work, and [`resume`] completes it.
+//! reaches the store, the provider of accounts and the cluster only through a [`Host`].
+//! The store records unfinished work, and [`resume`] completes it.
 
 mod access;
 mod creation;
 pub(crate) mod files;
 mod lock;
+mod provider;
 pub mod records;
 pub(crate) mod references;
 pub mod registration;
 mod removal;
+pub mod stored;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +23,7 @@ use jid::BareJid;
 
 pub use self::access::Revocation;
 pub use self::creation::{invitation, register};
+pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
 use crate::invitations::Token;
 use crate::machine::{Timestamp, store_error};
 use crate::options::Options;
@@ -49,6 +53,15 @@ pub trait Host {
     fn query(&self, query: Query) -> impl Future<Output = Result<Reply, StoreError>>;
     /// Writes one batch without a fencing token.
     fn write(&self, writes: Vec<Write>) -> impl Future<Output = Result<(), StoreError>>;
+    /// The account, if its provider has it. The credentials can lack keys that the account has.
+    fn exists(&self, address: &BareJid) -> impl Future<Output = Result<Option<Credentials>, StoreError>>;
+    /// Lets the provider make a change, and stores the `related` writes. The store as a provider does both in one batch.
+    fn change(
+        &self,
+        address: &BareJid,
+        change: Change<'_>,
+        related: Vec<Write>,
+    ) -> impl Future<Output = Outcome>;
     /// Deletes an uploaded file. Returns whether the file is gone.
     fn delete_file(&self, place: Place) -> impl Future<Output = bool>;
     /// Whether [`Host::deliver`] reaches a cluster.
@@ -110,6 +123,9 @@ pub enum AccountError {
     /// The invitation reserves another address.
     #[error("This invitation is for {0}.")]
     OtherName(String),
+    /// The provider of the domain's accounts is read-only.
+    #[error("The accounts of this domain are managed in another system and cannot be changed here.")]
+    ReadOnly,
     /// Another operation is in progress.
     #[error("Another change of this account is in progress. Please try again in a minute.")]
     Busy,
@@ -123,7 +139,7 @@ pub enum AccountError {
         "The change is stored, but not yet applied everywhere. The server completes it as soon as possible."
     )]
     Unconfirmed,
-    /// The store failed.
+    /// The store or the provider failed.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
@@ -135,7 +151,7 @@ impl From<AccountError> for StanzaError {
             AccountError::NoInvitation => return registration::no_invitation(),
             AccountError::Exists => Condition::Conflict,
             AccountError::Unknown => Condition::RegistrationRequired,
-            AccountError::OtherName(_) => Condition::NotAllowed,
+            AccountError::OtherName(_) | AccountError::ReadOnly => Condition::NotAllowed,
             AccountError::Busy | AccountError::NotPurged | AccountError::Unconfirmed => {
                 Condition::ResourceConstraint
             }

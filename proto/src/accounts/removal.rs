@@ -8,7 +8,7 @@ use jid::BareJid;
 use super::lock::Lock;
 use super::records;
 use super::{
-    AccountError, Host, Message, Outcome, PAUSE, Pages, Revocation, fields, files, references, value,
+    AccountError, Change, Host, Message, Outcome, PAUSE, Pages, Revocation, fields, files, references, value,
 };
 use crate::options::HostKind;
 use crate::sasl::Hash;
@@ -37,13 +37,17 @@ pub(super) async fn removed_at(host: &impl Host, address: &BareJid) -> Result<Op
 }
 
 pub(super) async fn close(host: &impl Host, address: &BareJid) -> Outcome {
+    // A removal that the provider refuses must not be recorded.
+    if host.options().domain(address.domain().as_str()).is_some_and(|domain| domain.provider.is_read_only) {
+        return Err(AccountError::ReadOnly);
+    }
     let lock = Lock::take(host, address.as_str()).await?;
     let closed = async {
-        value(host, records::look_up(address)).await?.ok_or(AccountError::Unknown)?;
+        host.exists(address).await?.ok_or(AccountError::Unknown)?;
         // The record comes first, because a batch is atomic only within one slot.
         let record = Write::SetField(records(address.domain().as_str()), address.to_string(), vec![]);
         host.write(vec![record]).await?;
-        Ok(host.write(records::closing(address)).await?)
+        host.change(address, Change::Remove, records::closing(address)).await
     }
     .await;
     lock.release(host).await;
@@ -84,7 +88,7 @@ pub(super) async fn resume(host: &impl Host, domain: &str) -> Result<(), StoreEr
 /// Removes the data that a node does not need to complete the removal later.
 async fn erase_without_cluster(host: &impl Host, address: &BareJid) -> Outcome {
     const NEEDED: [&str; 3] = [collection::ROSTER, collection::REQUESTS, collection::FEATURES];
-    if value(host, records::look_up(address)).await?.is_some() {
+    if host.exists(address).await?.is_some() {
         return Ok(());
     }
     files::discard(host, address).await?;
@@ -99,7 +103,7 @@ pub(super) async fn complete(host: &impl Host, address: &BareJid, lock: &Lock) -
     if value(host, Query::Field(records.clone(), address.to_string())).await?.is_none() {
         return Ok(());
     }
-    host.write(preparation(host, address).await?).await?;
+    host.change(address, Change::Remove, preparation(host, address).await?).await?;
     let mut is_complete = true;
     if host.has_cluster() {
         host.deliver(vec![Message::Barrier]).await;
@@ -121,7 +125,7 @@ pub(super) async fn complete(host: &impl Host, address: &BareJid, lock: &Lock) -
     writes.extend(records::erasure(address));
     writes.push(Revocation::default().confirmation(address));
     writes.push(Write::Put(tombstone(address), host.now().0.to_string().into_bytes()));
-    host.write(writes).await?;
+    host.change(address, Change::Remove, writes).await?;
     Ok(host.write(vec![Write::RemoveField(records, address.to_string())]).await?)
 }
 

@@ -26,7 +26,7 @@ fn keys(password: &str) -> Box<Credentials> {
 }
 
 fn stored(world: &World) -> Option<Credentials> {
-    records::credentials(world.store.ask(&records::look_up(&jid(JULIET))).unwrap()).unwrap()
+    records::credentials(world.store.ask(&stored::look_up(&jid(JULIET))).unwrap()).unwrap()
 }
 
 /// Runs two operations step by step. The second one begins after `delay` steps of the first one.

@@ -4,6 +4,7 @@ use minidom::Element;
 use serde::{Deserialize, Serialize};
 
 use super::is_own;
+use crate::accounts::{AccountQuery, Selection};
 use crate::form::Form;
 use crate::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use crate::machine::{Out, store_error};
@@ -112,8 +113,7 @@ fn ask(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     }
     // People without a vCard are found by their user names.
     let prefix = text("nick").filter(|_| wanted.len() == 1);
-    let accounts = Key::new(collection::ACCOUNTS, domain.name.as_str());
-    let (iq, has_form) = (iq.clone(), form.is_some());
+    let (iq, has_form, name) = (iq.clone(), form.is_some(), domain.name.clone());
     cx.out.ask(Query::Map(directory(&domain.name)), move |session, reply, env, out: &mut Out<Session>| {
         let found = match reply {
             Ok(Reply::Map(all)) => {
@@ -125,7 +125,7 @@ fn ask(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
         };
         let Some(prefix) = prefix else { return out.route(iq.result(Some(&result(&found, has_form)))) };
         let names = Names { prefix, limit: FOUND_MAX, ..Names::default() };
-        out.ask(Query::Names(accounts, names), move |_, reply, _, out| match reply {
+        out.ask(AccountQuery::List(name, Selection::All, names), move |_, reply, _, out| match reply {
             Ok(named) => out.route(iq.result(Some(&result(&with_names(found, named), has_form)))),
             Err(error) => out.refuse(&iq, store_error(&error)),
         });

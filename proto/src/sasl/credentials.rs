@@ -98,7 +98,7 @@ impl Hash {
     }
 }
 
-/// The stored form of a password. An imported account can lack the keys of any hash.
+/// The stored form of a password. An account can have any subset of the keys, or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
     /// For SCRAM-SHA-1.
@@ -170,6 +170,11 @@ impl Credentials {
         self.primary().map(|(_, keys)| keys.stored_key).unwrap_or_default()
     }
 
+    /// Whether the account has the keys of any hash.
+    pub fn has_keys(&self) -> bool {
+        Hash::ALL.into_iter().any(|hash| self.keys(hash).is_some())
+    }
+
     /// The keys for this hash, if the account has them.
     pub fn keys(&self, hash: Hash) -> Option<&Keys> {
         match hash {
@@ -219,6 +224,20 @@ pub fn is_password(password: &str, stored: Option<&Credentials>, iterations: u32
     let keys = stored.and_then(Credentials::primary);
     let known = keys.is_some();
     Derivation::new(password, keys.unwrap_or_else(|| (Hash::Sha256, nothing())), known, None).run().is_right
+}
+
+/// A password that the provider of the account has to check.
+pub struct PasswordCheck {
+    /// The account. It may not exist.
+    pub account: jid::BareJid,
+    /// The password as the client has sent it, without preparation.
+    pub password: String,
+}
+
+impl fmt::Debug for PasswordCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PasswordCheck").field("account", &self.account).finish_non_exhaustive()
+    }
 }
 
 /// The result of a [`Derivation`].

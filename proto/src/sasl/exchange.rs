@@ -2,12 +2,13 @@
 
 use jid::BareJid;
 
-use super::credentials::{Credentials, Derivation, Derived, Hash, Keys, prepare};
+use super::credentials::{Credentials, Derivation, Derived, Hash, Keys, PasswordCheck, prepare};
 use super::failure::{Failure, Refusal};
 use super::mechanism::Mechanism;
 use super::scram::{Binding, Challenged, ClientFirst};
 use super::tokens::{ClientTokens, TokenOwner, TokenWish};
 use super::upgrade::{NewKeys, Upgrade};
+use crate::accounts::Capabilities;
 use crate::machine::Timestamp;
 use crate::store::StoreError;
 use crate::stream::TlsFacts;
@@ -31,6 +32,8 @@ pub struct Circumstances {
     pub secret: [u8; 32],
     /// The number of iterations that unknown users seem to have.
     pub iterations: u32,
+    /// The abilities of the provider of the domain's accounts.
+    pub provider: Capabilities,
 }
 
 /// The next step of an exchange.
@@ -44,6 +47,8 @@ pub enum Step {
     Tokens(BareJid, String),
     /// Compare a password with stored keys.
     Derive(Derivation),
+    /// Let the provider check the password of an account without keys.
+    Verify(PasswordCheck),
     /// The log-in succeeded.
     Success {
         /// The account.
@@ -91,7 +96,7 @@ enum State {
     /// SCRAM waits for the proof of the client.
     Proof { challenged: Challenged, known: bool },
     /// PLAIN waits for the stored keys.
-    Password(String),
+    Password { sent: String, prepared: String },
     /// PLAIN waits for the comparison. `known`: the account exists.
     Comparison { known: bool },
     /// EXTERNAL waits until the store has confirmed that the account exists.
@@ -143,7 +148,8 @@ impl Exchange {
         let state = std::mem::replace(&mut self.state, State::Over);
         if let Ok(Some(found)) = &credentials {
             self.is_disabled = found.disabled;
-            self.upgrade = Upgrade::of(found, &self.at.nonce, self.at.iterations);
+            let can_upgrade = found.has_keys() && !self.at.provider.is_read_only;
+            self.upgrade = Upgrade::of(found, &self.at.nonce, self.at.iterations).filter(|_| can_upgrade);
             if let (Some(account), Some(client)) = (&self.account, &self.at.client) {
                 self.owner = Some(TokenOwner::new(account.as_str(), client, found, &self.at.secret));
             }
@@ -153,7 +159,13 @@ impl Exchange {
             (State::Keys { first, hash, binding }, Ok(found)) => {
                 Ok(self.challenge(first, hash, &binding, found))
             }
-            (State::Password(password), Ok(found)) => Ok(self.compare(password, found)),
+            (State::Password { sent, prepared }, Ok(found)) => Ok(match self.account.clone() {
+                Some(account) if self.at.provider.verifies(found.as_ref()) => {
+                    self.state = State::Comparison { known: found.is_some() };
+                    Step::Verify(PasswordCheck { account, password: sent })
+                }
+                _ => self.compare(prepared, found),
+            }),
             (State::Existence, Ok(Some(_))) => self.success(None),
             (State::Token(proof), Ok(Some(_))) => match (self.account.clone(), self.at.client.clone()) {
                 (Some(account), Some(client)) => {
@@ -204,9 +216,15 @@ impl Exchange {
     /// Handles the result of a comparison.
     pub fn derived(&mut self, derived: Derived) -> Step {
         self.new_keys = derived.new_keys;
-        let step = match std::mem::replace(&mut self.state, State::Over) {
-            State::Comparison { .. } if derived.is_right => self.success(None),
-            State::Comparison { known: false } => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
+        self.verified(Ok(derived.is_right))
+    }
+
+    /// Handles the answer whether the password is correct.
+    pub fn verified(&mut self, is_right: Result<bool, StoreError>) -> Step {
+        let step = match (std::mem::replace(&mut self.state, State::Over), is_right) {
+            (_, Err(error)) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
+            (State::Comparison { known: true }, Ok(true)) => self.success(None),
+            (State::Comparison { known: false }, _) => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
             _ => Err(Failure::NotAuthorized.into()),
         };
         self.or_failure(step)
@@ -364,14 +382,14 @@ impl Exchange {
             return Err(Failure::MalformedRequest.because("the user name or the password is empty"));
         }
         self.check_authzid(Some(authzid).filter(|authzid| !authzid.is_empty()))?;
-        let password =
+        let prepared =
             prepare(password).map_err(|error| Failure::NotAuthorized.because(error.to_string()))?;
         Ok(match self.account.clone() {
             Some(account) => {
-                self.state = State::Password(password);
+                self.state = State::Password { sent: password.to_owned(), prepared };
                 Step::Lookup(account)
             }
-            None => self.compare(password, None),
+            None => self.compare(prepared, None),
         })
     }
 

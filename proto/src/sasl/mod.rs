@@ -14,8 +14,8 @@ pub mod tokens;
 pub mod upgrade;
 
 pub use credentials::{
-    Credentials, Derivation, Derived, Hash, ITERATIONS, ITERATIONS_MIN, Keys, PasswordError, is_password,
-    prepare,
+    Credentials, Derivation, Derived, Hash, ITERATIONS, ITERATIONS_MIN, Keys, PasswordCheck, PasswordError,
+    is_password, prepare,
 };
 pub use exchange::{Circumstances, Exchange, Step, account_named};
 pub use failure::{Failure, Refusal};

@@ -18,6 +18,7 @@ fn at(nonce: &str) -> Circumstances {
         nonce: nonce.to_owned(),
         secret: [3; 32],
         iterations: ITERATIONS,
+        provider: Default::default(),
     }
 }
 

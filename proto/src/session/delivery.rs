@@ -1,7 +1,7 @@
 //! Delivery of stanzas to an account: the rules of RFC 6121 §8.5 as one pure function, and its use.
 
 use super::{Change, Resource, Session};
-use crate::accounts::records;
+use crate::accounts::{AccountQuery, records};
 use crate::hooks::{AddressKind, Cx, Event, Filter, Verdict};
 use crate::machine::{Env, Machine, Out, store_error};
 use crate::ns;
@@ -105,7 +105,7 @@ impl Session {
             return self.arrive(stanza, env, out);
         }
         // The account may have been created after this machine was loaded.
-        out.ask(records::look_up(&self.address), move |session, reply, env, out| match reply {
+        out.ask(AccountQuery::Exists(self.address.clone()), move |session, reply, env, out| match reply {
             Ok(reply) => {
                 if records::exists(&reply) && !session.exists {
                     session.created(reply, out);

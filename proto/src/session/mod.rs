@@ -278,12 +278,12 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
 impl Machine for Session {
     type Input = Input;
     type Change = Change;
+    const IS_ACCOUNT: bool = true;
 
     fn load(address: &BareJid) -> Vec<Query> {
         let key = |collection| Key::new(collection, address.as_str());
         let newest = Page { limit: 1, newest: true, ..Page::default() };
         vec![
-            records::look_up(address),
             Query::Map(key(collection::ROSTER)),
             Query::Map(key(collection::REQUESTS)),
             Query::Count(key(collection::OFFLINE)),

@@ -26,13 +26,13 @@ impl State for Generation {
     }
 }
 
-/// The change that gives a session its generation. `credentials` is the answer to [`records::look_up`].
+/// The change that gives a session its generation. `credentials` is the answer to [`crate::accounts::AccountQuery::Exists`].
 pub(super) fn generation(credentials: Reply) -> Option<FeatureChange> {
     Some(FeatureChange::new::<Generation>(&records::credentials(credentials).ok()??.generation?))
 }
 
 impl Session {
-    /// The account was created after this machine was loaded. `credentials` is the answer to [`records::look_up`].
+    /// The account was created after this machine was loaded. `credentials` is the answer to [`crate::accounts::AccountQuery::Exists`].
     pub(super) fn created(&mut self, credentials: Reply, out: &mut Out<Self>) {
         self.commit(Change::Exists, out);
         if let Some(change) = generation(credentials) {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::resume::is_ahead;
 use super::{Change, Managed, Session, SessionRequest, managed};
-use crate::accounts::records;
+use crate::accounts::AccountQuery;
 use crate::hooks::{Event, States};
 use crate::machine::{Env, Machine, Out, SocketId, ToSocket, store_error};
 use crate::pubsub::Nodes;
@@ -167,7 +167,7 @@ impl Session {
             };
         }
         // The client has logged in, so the account may have been created after this machine was loaded.
-        out.ask(records::look_up(&self.address), move |session, reply, env, out| match reply {
+        out.ask(AccountQuery::Exists(self.address.clone()), move |session, reply, env, out| match reply {
             Ok(reply @ Reply::Document(Some(_))) => {
                 session.created(reply, out);
                 session.bind(socket, wish, env, out);

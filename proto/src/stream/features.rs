@@ -37,6 +37,7 @@ impl Stream {
     /// The mechanisms that are offered.
     pub(super) fn mechanisms(&self, domain: &Domain) -> Vec<Mechanism> {
         let has_keys = |mechanism: &Mechanism| match (mechanism, &self.peer) {
+            (Mechanism::Scram { hash, .. }, _) if !domain.provider.scram.contains(hash) => false,
             (Mechanism::Scram { hash, .. }, Peer::Named(named)) => named.hashes.contains(hash),
             // Older passwords lack these keys. So the client must have said whose it is (XEP-0388 §2.1).
             (Mechanism::Scram { hash: Hash::Sha512, .. }, _) => false,
@@ -92,7 +93,7 @@ impl Stream {
         };
         // The account exists and lacks keys (XEP-0480 §2.1).
         let is_weak = matches!(&self.peer, Peer::Named(named) if !named.hashes.contains(&Hash::Sha512));
-        let upgrade = is_weak.then(tasks::offer);
+        let upgrade = (is_weak && !domain.provider.is_read_only).then(tasks::offer);
         let authentication =
             el("authentication", ns::SASL2).children_of(names(ns::SASL2)).child(self.inline(domain, env));
         let mut features = vec![

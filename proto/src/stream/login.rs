@@ -115,6 +115,7 @@ impl Stream {
             nonce: self.chance.draw(env),
             secret: env.options.sasl_secret,
             iterations: env.options.sasl_iterations,
+            provider: domain.provider,
         };
         let (exchange, step) = Exchange::start(mechanism, initial.as_deref(), at);
         Ok((Box::new(LogIn { exchange, wishes }), step))
@@ -149,6 +150,7 @@ impl Stream {
             Input::Credentials(found) => log_in.exchange.found(found),
             Input::Tokens(found) => log_in.exchange.found_tokens(found, env.now),
             Input::Derived(derived) => log_in.exchange.derived(derived),
+            Input::PasswordVerified(is_right) => log_in.exchange.verified(is_right),
             _ => return Ok(State::Asking(log_in)),
         };
         self.proceed(log_in, step, env, out)
@@ -184,6 +186,10 @@ impl Stream {
             }
             Step::Derive(derivation) => {
                 out.push(Effect::Derive(derivation));
+                Ok(State::Asking(log_in))
+            }
+            Step::Verify(check) => {
+                out.push(Effect::VerifyPassword(check));
                 Ok(State::Asking(log_in))
             }
             Step::Success { account, anonymous, data } => {

@@ -37,7 +37,7 @@ use crate::invitations::Token;
 use crate::machine::Resumption;
 use crate::sasl::tokens::ClientTokens;
 use crate::sasl::upgrade::NewKeys;
-use crate::sasl::{Credentials, Derivation, Derived, Refusal};
+use crate::sasl::{Credentials, Derivation, Derived, PasswordCheck, Refusal};
 use crate::session::{SessionRequest, SmEvent};
 use crate::stanza::{Condition, Kind, Stanza, StanzaError};
 use crate::store::StoreError;
@@ -96,6 +96,8 @@ pub enum Input<'a> {
     KeysSaved(Result<bool, StoreError>),
     /// The answer to [`Effect::Derive`].
     Derived(Derived),
+    /// The answer to [`Effect::VerifyPassword`]: whether the password is correct.
+    PasswordVerified(Result<bool, StoreError>),
     /// The answer to [`SessionRequest::Bind`]: the resource is bound. It includes the results of the requests that came
     /// with it.
     Bound(FullJid, Option<Box<str>>),
@@ -174,6 +176,8 @@ pub enum Effect {
     },
     /// Run [`Derivation::run`] where slow things run and say [`Input::Derived`].
     Derive(Derivation),
+    /// Ask the provider of the account, and answer with [`Input::PasswordVerified`].
+    VerifyPassword(PasswordCheck),
     /// Ask the server of the claimed domain whether the key is valid, and say [`Input::Verified`].
     Verify(server::Claim),
     /// The other side has judged the key that this stream was opened for.

@@ -115,6 +115,7 @@ impl Stream {
                 | Input::TokensSaved(_)
                 | Input::KeysSaved(_)
                 | Input::Derived(_)
+                | Input::PasswordVerified(_)
                 | Input::Registered(_)
                 | Input::Invited(_)
                 | Input::Bound(..)

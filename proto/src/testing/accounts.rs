@@ -9,9 +9,10 @@ use std::time::Duration;
 use jid::BareJid;
 
 use super::World;
-use crate::accounts::{Host, Message, Operation, Outcome};
+use crate::accounts::{Change, Host, Message, Operation, Outcome, stored};
 use crate::machine::Timestamp;
 use crate::options::Options;
+use crate::sasl::Credentials;
 use crate::store::{Query, Reply, StoreError, Write};
 use crate::upload::Place;
 
@@ -88,6 +89,14 @@ impl Host for TestHost<'_> {
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
         yield_once().await;
         self.world.borrow_mut().store.write(&writes).map(drop)
+    }
+
+    async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
+        Ok(stored::account(&self.query(stored::look_up(address)).await?))
+    }
+
+    async fn change(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
+        stored::apply(address, change, related, |query| self.query(query), |writes| self.write(writes)).await
     }
 
     async fn delete_file(&self, place: Place) -> bool {

@@ -380,7 +380,9 @@ fn env<'a>(random: &mut u64, now: Timestamp, options: &'a Options, features: &'a
 }
 
 fn load<M: Machine>(store: &MemoryStore, address: &BareJid) -> Copies<M> {
-    let replies = M::load(address).iter().map(|query| store.ask(query)).collect::<Result<Vec<_>, _>>();
+    let replies = crate::machine::Read::initial::<M>(address)
+        .map(|read| store.read(read))
+        .collect::<Result<Vec<_>, _>>();
     Copies::new(address.clone(), replies.expect("a test fails the store only while machines are in memory"))
 }
 

@@ -64,7 +64,7 @@ impl World {
         for effect in out.effects {
             match effect {
                 Effect::Ask(query, then) => {
-                    let answer = self.store.ask(&query);
+                    let answer = self.store.read(query);
                     self.answer(Event::SessionThen(address.clone(), then, answer));
                 }
                 Effect::Store(writes, then) => self.write(Event::SessionWrite(address.clone(), writes, then)),
@@ -102,7 +102,7 @@ impl World {
         for effect in out.effects {
             match effect {
                 Effect::Ask(query, then) => {
-                    let answer = self.store.ask(&query);
+                    let answer = self.store.read(query);
                     self.answer(Event::RoomThen(address.clone(), then, answer));
                 }
                 Effect::Store(writes, then) => {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::accounts::stored;
+use crate::machine::Read;
 use crate::store::{Collection, Key, Page, Query, Reply, Size, StoreError, Write};
 
 /// A store in memory.
@@ -21,6 +23,17 @@ enum Thing {
 }
 
 impl MemoryStore {
+    /// Answers a query of a machine. This store is the provider of all accounts.
+    ///
+    /// # Errors
+    /// As [`MemoryStore::ask`].
+    pub fn read(&self, read: Read) -> Result<Reply, StoreError> {
+        match read {
+            Read::Store(query) => self.ask(&query),
+            Read::Accounts(query) => self.ask(&stored::query(query)),
+        }
+    }
+
     /// Answers a question.
     ///
     /// # Errors

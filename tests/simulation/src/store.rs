@@ -7,9 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use muster_actors::storage::{
-    Backend, Batch, Config, CredentialCache, Mark, Memory, Pending, Remembered, RetryingStorage, Storage,
-};
+use muster_actors::storage::{Backend, Batch, Config, Mark, Memory, Pending, RetryingStorage, Storage};
 use muster_cluster::{MemoryRegister, RegisterError, ViewRegister};
 use muster_proto::store::{Key, Page, Query, Reply, StoreError};
 use tokio::sync::{mpsc, oneshot};
@@ -153,10 +151,7 @@ impl Store {
         let line = Arc::new(Line { of, jobs, waiting: waiting.clone(), store: self.clone() });
         let queue =
             Arc::new(RetryingStorage::without_thread(line, config.queue_bytes_max, config.queue_time()));
-        let cache = CredentialCache::new(
-            queue.clone(),
-            Remembered { accounts_max: 1_000, time_max: Duration::from_secs(86_400) },
-        );
+        let storage = queue.clone();
         let store = self.clone();
         let serve = async move {
             while let Some((sent, job)) = todo.recv().await {
@@ -174,7 +169,7 @@ impl Store {
                 queue.tick();
             }
         };
-        (Arc::new(cache), async move {
+        (storage, async move {
             tokio::select! { biased; () = serve => {}, () = tick => {} }
         })
     }

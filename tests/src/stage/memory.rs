@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Instant;
 
-use muster_proto::accounts::records;
+use muster_proto::accounts::{records, stored};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Env, ToSocket};
 use muster_proto::options::{Domain, Inviters, Limits, Options};
@@ -160,7 +160,7 @@ impl Machines {
                 panic!("there are no streams between servers in memory")
             }
             Effect::Lookup(account) => {
-                let answer = self.world.store.ask(&records::look_up(&account)).and_then(records::credentials);
+                let answer = self.world.store.ask(&stored::look_up(&account)).and_then(records::credentials);
                 self.feed(number, Input::Credentials(answer));
             }
             Effect::FindTokens { account, client } => {
@@ -174,7 +174,9 @@ impl Machines {
                 let saved = self.world.store.write(&writes).map(drop);
                 self.feed(number, Input::TokensSaved(saved));
             }
-            Effect::SaveKeys { .. } => panic!("all accounts in memory have all keys"),
+            Effect::SaveKeys { .. } | Effect::VerifyPassword(_) => {
+                panic!("all accounts in memory have all keys")
+            }
             Effect::Derive(derivation) => self.feed(number, Input::Derived(derivation.run())),
             Effect::LoggedIn(_) | Effect::LogInFailed { .. } | Effect::TooLarge { .. } => {}
             Effect::CheckInvitation(_) => {

@@ -28,6 +28,7 @@ type Bound = oneshot::Sender<Vec<(Kind, SocketAddr)>>;
 /// Lives.
 pub(crate) async fn live(
     config: Config,
+    extend: Box<dyn FnOnce(&mut muster_actors::Setup) + Send>,
     folder: &DataDir,
     shared: Arc<Shared>,
     mut orders: Orders,
@@ -51,6 +52,7 @@ pub(crate) async fn live(
     let uploads = upload::bind(&config)?;
     addresses.extend(uploads.addresses());
     let mut setup = setup::setup(&config)?;
+    extend(&mut setup);
     setup.cluster.lock = folder.lock.clone();
     let uploads = uploads.serve(&config, setup.options.upload.as_ref())?;
     setup.federation = federation(&config)?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use muster_actors::System;
+use muster_actors::{Setup, System};
 use tokio::sync::{mpsc, oneshot};
 
 use super::lifecycle;
@@ -34,6 +34,17 @@ impl Node {
     ///
     /// # Errors A port, a certificate or a file cannot be used.
     pub fn start(config: Config) -> Result<Running, StartError> {
+        Self::start_with(config, |_| {})
+    }
+
+    /// As [`Node::start`]. `extend` adds what a configuration cannot name, for example a provider of accounts.
+    ///
+    /// # Errors As [`Node::start`].
+    pub fn start_with(
+        config: Config,
+        extend: impl FnOnce(&mut Setup) + Send + 'static,
+    ) -> Result<Running, StartError> {
+        let extend = Box::new(extend);
         let (commands, orders) = mpsc::unbounded_channel();
         let (bound, is_bound) = oneshot::channel();
         let folder = DataDir::open(&config)?;
@@ -42,7 +53,8 @@ impl Node {
         let inside = shared.clone();
         let thread = thread
             .spawn(move || {
-                actix_rt::System::new().block_on(lifecycle::live(config, &folder, inside, orders, bound))
+                actix_rt::System::new()
+                    .block_on(lifecycle::live(config, extend, &folder, inside, orders, bound))
             })
             .map_err(StartError::Thread)?;
         match is_bound.blocking_recv() {

@@ -1,8 +1,12 @@
 //! Accounts: lists, details, creation, changes and deletion.
 
 use actix_web::web::{Bytes, Data, Json, Path, Query, ReqData};
+use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::System;
+use muster_proto::accounts::AccountQuery::List;
+use muster_proto::accounts::Selection;
+use muster_proto::machine::Read;
 use muster_proto::ns;
 use muster_proto::sasl::tokens::ClientTokens;
 use muster_proto::session::Order;
@@ -141,11 +145,11 @@ struct Device {
 }
 
 impl PageQuery {
-    /// A page of addresses from the directories of these names, and whether there are more.
+    /// A page of addresses from the lists of these domains, and whether there are more.
     pub(super) async fn read(
         self,
         system: &System,
-        directory: &'static str,
+        query: fn(String, Names) -> Read,
         names: Vec<String>,
     ) -> Result<(Vec<String>, bool), Refused> {
         let limit = self.limit.unwrap_or(PAGE).clamp(1, PAGE_MAX);
@@ -155,11 +159,7 @@ impl PageQuery {
         for name in names.into_iter().filter(|name| domain.as_ref().is_none_or(|domain| domain == name)) {
             let (prefix, after) = (self.prefix.to_lowercase(), self.after.clone());
             let names = Names { prefix, after, limit: limit + 1 };
-            let Reply::Map(some) =
-                system.storage().query(Ask::Names(Key::new(directory, name), names)).await?
-            else {
-                continue;
-            };
+            let Reply::Map(some) = system.providers().read(query(name, names)).await? else { continue };
             found.extend(some.into_iter().map(|(jid, _)| jid));
         }
         found.sort_unstable();
@@ -183,31 +183,27 @@ pub(super) async fn list(
     filter: Query<AccountFilter>,
 ) -> Answer<AccountPage> {
     let (system, _) = users(&shared)?;
-    let directory = match (filter.enabled, filter.waiting) {
-        (None, None) => collection::ACCOUNTS,
-        (Some(false), None) => collection::DISABLED,
-        (None, Some(true)) => collection::WAITING,
+    let query: fn(String, Names) -> Read = match (filter.enabled, filter.waiting) {
+        (None, None) => |domain, names| List(domain, Selection::All, names).into(),
+        (Some(false), None) => |domain, names| List(domain, Selection::Disabled, names).into(),
+        (None, Some(true)) => |domain, names| Ask::Names(Key::new(collection::WAITING, domain), names).into(),
         _ => return Err(Refused::bad("either enabled=false or waiting=true can be given")),
     };
-    let (found, has_more) =
-        part.into_inner().read(&system, directory, caller.permitted(&shared.domains)).await?;
-    let is_disabled = |jid: &String| {
-        let domain = jid.rsplit_once('@').map_or("", |(_, domain)| domain);
-        system.storage().query(Ask::Field(Key::new(collection::DISABLED, domain), jid.clone()))
+    let (found, has_more) = part.into_inner().read(&system, query, caller.permitted(&shared.domains)).await?;
+    let is_disabled = async |jid: &String| match BareJid::stored(jid) {
+        Ok(address) => system.providers().is_disabled(&address).await,
+        Err(_) => Ok(false),
     };
+    let disabled = try_join_all(found.iter().map(&is_disabled)).await?;
     let messages = |jid: &String| {
         filter
             .waiting
             .map(|_| system.storage().query(Ask::Count(Key::new(collection::OFFLINE, jid.as_str()))))
     };
-    let asked: Vec<_> = found.iter().map(|jid| (is_disabled(jid), messages(jid))).collect();
+    let asked: Vec<_> = disabled.into_iter().zip(found.iter().map(messages)).collect();
     let mut accounts = Vec::new();
     for (jid, (disabled, messages)) in found.iter().zip(asked) {
-        let mut account = ListedAccount {
-            jid: jid.clone(),
-            enabled: disabled.await? == Reply::Document(None),
-            messages: None,
-        };
+        let mut account = ListedAccount { jid: jid.clone(), enabled: !disabled, messages: None };
         if let Some(messages) = messages {
             // An entry can be older than the last message that was fetched or removed.
             let Reply::Count(count @ 1..) = messages.await? else { continue };
@@ -252,11 +248,10 @@ pub(super) async fn show(
     let ask = |query| system.storage().query(query);
     let archive = details.archive.unwrap_or(true).then(|| ask(Ask::Count(key(collection::ARCHIVE))));
     let devices = ask(Ask::Map(key(collection::TOKENS)));
-    let disabled = ask(Ask::Field(Key::new(collection::DISABLED, jid.domain().as_str()), jid.to_string()));
     let mut account: Value = inspect(&system, &jid, "account").await?;
     name_nodes(&system, &mut account["clients"]);
     account["jid"] = jid.as_str().into();
-    account["enabled"] = (disabled.await? == Reply::Document(None)).into();
+    account["enabled"] = (!system.providers().is_disabled(&jid).await?).into();
     if let Some(archive) = archive {
         account["archived"] =
             if let Reply::Count(count) = archive.await? { count.into() } else { Value::Null };

@@ -63,7 +63,7 @@ pub(super) async fn invite(
     let (_, owner, name) = invitations::addresses(system.options(), &wish)?;
     [owner].iter().chain(&name).try_for_each(|address| caller.authorize(address.as_str()))?;
     let issuer = caller.session().map(|session| &session.account);
-    let links = invitations::make(&*system.storage(), system.options(), &wish, issuer).await?;
+    let links = invitations::make(system.providers(), system.options(), &wish, issuer).await?;
     Ok(WithStatus(links))
 }
 

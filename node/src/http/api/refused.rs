@@ -73,7 +73,7 @@ impl From<UserError> for Refused {
                 StatusCode::BAD_REQUEST
             }
             UserError::Keys(_) | UserError::WhichDomain | UserError::TooMany(..) => StatusCode::BAD_REQUEST,
-            UserError::Exists(_) => StatusCode::CONFLICT,
+            UserError::Exists(_) | UserError::ReadOnly(_) => StatusCode::CONFLICT,
             UserError::Unknown(_) => StatusCode::NOT_FOUND,
             UserError::Store(_) | UserError::Unavailable(..) => StatusCode::SERVICE_UNAVAILABLE,
         };

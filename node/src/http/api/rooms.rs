@@ -94,8 +94,9 @@ pub(super) async fn list(
     part: Query<PageQuery>,
 ) -> Answer<RoomPage> {
     let system = system(&shared)?;
+    let query = |domain, names| Ask::Names(Key::new(collection::ROOMS, domain), names).into();
     let (found, has_more) =
-        part.into_inner().read(&system, collection::ROOMS, caller.permitted(&shared.conferences)).await?;
+        part.into_inner().read(&system, query, caller.permitted(&shared.conferences)).await?;
     let storage = system.storage();
     let listing = |jid: &String| {
         let domain = jid.rsplit_once('@').map_or("", |(_, domain)| domain);

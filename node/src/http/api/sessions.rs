@@ -6,9 +6,7 @@ use actix_web::web::{Data, Json, ReqData};
 use actix_web::{CustomizeResponder, HttpRequest, Responder};
 use jid::BareJid;
 use muster_actors::now;
-use muster_proto::accounts::records;
 use muster_proto::authorization::Target;
-use muster_proto::sasl;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -35,8 +33,8 @@ pub(super) async fn current(
     let nobody = || Refused::new(StatusCode::UNAUTHORIZED, "please log in");
     let token =
         request.cookie(COOKIE).and_then(|cookie| SessionToken::parse(cookie.value())).ok_or_else(nobody)?;
-    let storage = shared.system().ok_or_else(Refused::starting)?.storage();
-    match shared.admin.sessions.check(&*storage, &token, now()).await? {
+    let system = shared.system().ok_or_else(Refused::starting)?;
+    match shared.admin.sessions.check(system.providers(), &token, now()).await? {
         Validity::Ended => Err(nobody()),
         Validity::Cached if scope != Scope::Read => {
             let why = "the dashboard cannot make changes while the store is unavailable";
@@ -90,14 +88,9 @@ pub(super) async fn log_in(
         Refused::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
     })?;
     tokio::time::sleep(wait).await;
-    let credentials = system.storage().query(records::look_up(&account)).await?;
-    let stored = records::credentials(credentials.clone())?;
-    let (keys, iterations) = (stored.clone(), system.iterations());
-    let check = move || sasl::is_password(&password, keys.as_ref(), iterations);
-    let is_right = tokio::task::spawn_blocking(check).await.unwrap_or(false);
-    let stored = stored.filter(|stored| is_right && !stored.disabled);
+    let stored = system.providers().authenticate(&account, &password, system.iterations()).await?;
     tracing::info!(target: "muster::audit", who = %account, %peer, right = stored.is_some(), "login to the dashboard");
-    stored.ok_or_else(wrong)?;
+    let credentials = stored.ok_or_else(wrong)?;
     system.log_in_succeeded(peer, &account);
     let token = SessionToken::new(account.clone());
     let caller = Caller::new(Credential::Session(token.clone()), Scope::Read, shared.access.options.clone());

@@ -4,7 +4,7 @@ use jid::BareJid;
 
 use super::call::Call;
 use super::{Command, bad};
-use crate::accounts::records;
+use crate::accounts::AccountQuery;
 use crate::datetime;
 use crate::form::{Field, Form, FormKind};
 use crate::hooks::Cx;
@@ -91,7 +91,7 @@ impl Command for CreateAccount {
         let name = BareJid::of(username, call.domain()).map_err(refusal)?;
         let invitation = Invitation { name: Some(name.to_string()), ..invitation };
         let reserved = Query::Field(invitations::reservations(call.domain()), name.to_string());
-        cx.out.ask(records::look_up(&name), move |_, found, _, out| {
+        cx.out.ask(AccountQuery::Exists(name.clone()), move |_, found, _, out| {
             out.ask(reserved, move |session, reserved, env, out| {
                 let is_reserved = |json: &[u8]| {
                     serde_json::from_slice::<Reservation>(json).is_ok_and(|it| it.expires > env.now)

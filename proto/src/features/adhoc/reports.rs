@@ -4,34 +4,35 @@ use minidom::Element;
 
 use super::call::Call;
 use super::{Command, accounts, bad};
+use crate::accounts::{AccountQuery, Selection};
 use crate::authorization::Scope;
 use crate::form::{Field, FieldKind, Form, FormKind};
 use crate::hooks::Cx;
-use crate::machine::Env;
+use crate::machine::{Env, Read};
 use crate::ns;
 use crate::options::Domain;
 use crate::session::Item;
 use crate::stanza::StanzaError;
-use crate::store::{Collection, Key, Query, Reply, StoreError, collection};
+use crate::store::{Key, Names, Query, Reply, StoreError, collection};
 use crate::xml::{Build, el};
 
 /// Most accounts in one list: it goes out as one stanza.
 const LIST_MAX: usize = 1_000;
 
-/// Tells how many accounts are in a directory of the domain.
+/// Tells how many accounts the domain has.
 pub(super) struct Count {
     node: &'static str,
     name: &'static str,
-    directory: Collection,
+    selection: Selection,
     var: &'static str,
     label: &'static str,
 }
 
-/// Lists the accounts of a directory of the domain.
+/// Lists the accounts of the domain.
 pub(super) struct List {
     node: &'static str,
     name: &'static str,
-    directory: Collection,
+    selection: Selection,
     var: &'static str,
     label: &'static str,
 }
@@ -40,7 +41,7 @@ pub(super) struct List {
 pub(super) static REGISTERED_COUNT: Count = Count {
     node: "http://jabber.org/protocol/admin#get-registered-users-num",
     name: "Get Number of Registered Users",
-    directory: collection::ACCOUNTS,
+    selection: Selection::All,
     var: "registeredusersnum",
     label: "The number of registered users",
 };
@@ -49,7 +50,7 @@ pub(super) static REGISTERED_COUNT: Count = Count {
 pub(super) static DISABLED_COUNT: Count = Count {
     node: "http://jabber.org/protocol/admin#get-disabled-users-num",
     name: "Get Number of Disabled Users",
-    directory: collection::DISABLED,
+    selection: Selection::Disabled,
     var: "disabledusersnum",
     label: "The number of disabled users",
 };
@@ -58,7 +59,7 @@ pub(super) static DISABLED_COUNT: Count = Count {
 pub(super) static REGISTERED_LIST: List = List {
     node: "http://jabber.org/protocol/admin#get-registered-users-list",
     name: "Get List of Registered Users",
-    directory: collection::ACCOUNTS,
+    selection: Selection::All,
     var: "registereduserjids",
     label: "The list of all users",
 };
@@ -67,7 +68,7 @@ pub(super) static REGISTERED_LIST: List = List {
 pub(super) static DISABLED_LIST: List = List {
     node: "http://jabber.org/protocol/admin#get-disabled-users-list",
     name: "Get List of Disabled Users",
-    directory: collection::DISABLED,
+    selection: Selection::Disabled,
     var: "disableduserjids",
     label: "The list of all disabled users",
 };
@@ -91,7 +92,7 @@ fn result() -> Form {
 fn report(
     cx: &mut Cx<'_, '_>,
     call: Call,
-    query: Query,
+    query: impl Into<Read>,
     show: impl FnOnce(Reply) -> Option<Element> + Send + 'static,
 ) {
     cx.out.ask(query, move |_, reply, _, out| {
@@ -118,8 +119,8 @@ impl Command for Count {
 
     fn run(&self, cx: &mut Cx<'_, '_>, call: Call, _: &Form) -> Result<(), StanzaError> {
         let field = Field::text(self.var).label(self.label);
-        let directory = Key::new(self.directory, call.domain());
-        report(cx, call, Query::Count(directory), move |reply| {
+        let query = AccountQuery::Count(call.domain().to_owned(), self.selection);
+        report(cx, call, query, move |reply| {
             let Reply::Count(count) = reply else { return None };
             Some(result().field(field.value(count.to_string())).to_element())
         });
@@ -148,10 +149,11 @@ impl Command for List {
             }
         };
         let field = Field::new(FieldKind::TextMulti, self.var).label(self.label);
-        let directory = Key::new(self.directory, call.domain());
-        report(cx, call, Query::Map(directory), move |reply| {
+        let names = Names { limit: most.min(LIST_MAX), ..Names::default() };
+        let query = AccountQuery::List(call.domain().to_owned(), self.selection, names);
+        report(cx, call, query, move |reply| {
             let Reply::Map(accounts) = reply else { return None };
-            let jids = accounts.into_iter().map(|(jid, _)| jid).take(most.min(LIST_MAX));
+            let jids = accounts.into_iter().map(|(jid, _)| jid);
             Some(result().field(field.values(jids)).to_element())
         });
         Ok(())

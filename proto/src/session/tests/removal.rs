@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::BareJid;
-use crate::accounts::records::closing;
+use crate::accounts::Operation;
 use crate::session::{Input, Order};
 use crate::store::collection;
 use crate::stream::error::StreamCondition;
@@ -12,7 +12,7 @@ fn a_removed_account_is_forgotten_and_its_contacts_are_told() {
     let mut world = World::default();
     let (romeo, juliet) = lovers(&mut world);
     let address = BareJid::new("romeo@montague.lit").unwrap();
-    world.store.write(&closing(&address)).unwrap();
+    world.operate(&address, Operation::Close).unwrap();
     world.session_input("romeo@montague.lit", Input::Order(Order::Remove));
     assert_eq!(world.ended(romeo).unwrap().condition, StreamCondition::NotAuthorized);
     let heard = hears(&mut world, juliet);

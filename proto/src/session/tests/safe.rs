@@ -128,7 +128,9 @@ fn a_new_owner_delivers_stored_messages_before_newer_ones() {
         let xml = "<message type='chat' from='romeo@montague.lit/x' to='juliet@capulet.lit'><body>newer</body></message>";
         Input::Stanza(crate::testing::stanza(xml))
     };
-    let is_read = |effect: &Effect<Session>| matches!(effect, Effect::Ask(Query::Page(..), _));
+    let is_read = |effect: &Effect<Session>| {
+        matches!(effect, Effect::Ask(crate::machine::Read::Store(Query::Page(..)), _))
+    };
     let mut heir = session.clone();
     let newer = step(&mut heir, said()).effects;
     assert!(matches!(&newer[..], [read, Effect::Persist(..)] if is_read(read)), "it queues behind them");

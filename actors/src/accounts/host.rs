@@ -6,16 +6,18 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jid::BareJid;
 use muster_cluster::simulation;
-use muster_proto::accounts::{Host, Message, Operation, Outcome};
+use muster_proto::accounts::{Change, Host, Message, Operation, Outcome};
 use muster_proto::machine::Timestamp;
 use muster_proto::options::Options;
+use muster_proto::sasl::Credentials;
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use muster_proto::upload::Place;
 
+use super::AccountProviders;
 use crate::context::{NodeContext, now};
 use crate::questions::until_safe;
 use crate::replication::completion::DeliveryContext;
-use crate::storage::{Batch, Storage};
+use crate::storage::Storage;
 use crate::system::System;
 
 /// Deletes an uploaded file, and can block. A file that does not exist is no error.
@@ -23,7 +25,8 @@ pub type FileDeleter = Arc<dyn Fn(&Place) -> std::io::Result<()> + Send + Sync>;
 
 /// The host of operations on accounts.
 pub struct AccountHost {
-    storage: Arc<dyn Storage>,
+    /// The accounts and the store.
+    pub providers: Arc<AccountProviders>,
     files: Option<FileDeleter>,
     process: Process,
 }
@@ -36,7 +39,11 @@ enum Process {
 impl AccountHost {
     /// A host without a cluster. Running nodes complete its operations later.
     pub fn of_store(storage: Arc<dyn Storage>, options: Options, files: Option<FileDeleter>) -> Self {
-        Self { storage, files, process: Process::CommandLine(Box::new(options)) }
+        Self {
+            providers: AccountProviders::of_store(storage),
+            files,
+            process: Process::CommandLine(Box::new(options)),
+        }
     }
 }
 
@@ -44,7 +51,7 @@ impl NodeContext {
     /// The host of operations on this node.
     pub fn accounts(self: &Arc<Self>) -> AccountHost {
         let files = self.file_deleter.get().cloned();
-        AccountHost { storage: self.storage.clone(), files, process: Process::Node(self.clone()) }
+        AccountHost { providers: self.providers.clone(), files, process: Process::Node(self.clone()) }
     }
 
     /// Runs an operation that the account `who` has requested, and writes the audit log.
@@ -79,6 +86,11 @@ impl NodeContext {
 }
 
 impl System {
+    /// The providers of the accounts.
+    pub fn providers(&self) -> &Arc<AccountProviders> {
+        &self.context().providers
+    }
+
     /// The host of operations on this node.
     pub fn accounts(&self) -> AccountHost {
         self.context().accounts()
@@ -111,11 +123,19 @@ impl Host for AccountHost {
     }
 
     async fn query(&self, query: Query) -> Result<Reply, StoreError> {
-        self.storage.query(query).await
+        self.providers.storage().query(query).await
     }
 
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-        self.storage.write(Batch::unfenced(writes)).await
+        self.providers.write(writes).await
+    }
+
+    async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
+        self.providers.exists(address).await
+    }
+
+    async fn change(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
+        self.providers.change(address, change, related).await
     }
 
     async fn delete_file(&self, place: Place) -> bool {

@@ -1,0 +1,128 @@
+//! Caches credentials of recently used accounts, so that they can log in while their provider is unavailable. It holds SCRAM
+//! keys only, never passwords, and is bounded in number and time. When credentials change, this node and all others
+//! remove them from the cache.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use muster_proto::sasl::Credentials;
+use muster_proto::store::StoreError;
+
+/// Called with the account whose credentials have changed.
+type Changed = Box<dyn Fn(&str) + Send + Sync>;
+
+/// The limits of the credential cache. By default nothing is cached.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CacheLimits {
+    /// Number of accounts. Each takes about 900 bytes.
+    pub accounts_max: usize,
+    /// How long cached credentials are valid after the provider last confirmed them.
+    pub time_max: Duration,
+}
+
+/// The cached credentials.
+#[derive(Default)]
+pub(crate) struct CredentialCache {
+    limits: CacheLimits,
+    generations: Mutex<CacheGenerations>,
+    changed: OnceLock<Changed>,
+    revision: AtomicU64,
+}
+
+/// An entry that is used moves to the young generation. When that is full, it replaces the old generation.
+#[derive(Default)]
+struct CacheGenerations {
+    young: HashMap<Box<str>, (Credentials, Instant)>,
+    old: HashMap<Box<str>, (Credentials, Instant)>,
+}
+
+/// A change of an account in progress. Dropping it removes the account from the caches of all nodes.
+pub(super) struct Invalidation<'a>(&'a CredentialCache, Box<str>);
+
+impl Drop for Invalidation<'_> {
+    fn drop(&mut self) {
+        let Self(cache, account) = self;
+        cache.forget(account);
+        cache.changed.get().into_iter().for_each(|changed| changed(account));
+    }
+}
+
+impl CredentialCache {
+    pub(super) fn new(limits: CacheLimits) -> Self {
+        Self { limits, ..Self::default() }
+    }
+
+    /// Calls `changed` from now on with each account that this node changes. Only the first call has an effect.
+    pub(crate) fn on_change(&self, changed: impl Fn(&str) + Send + Sync + 'static) {
+        drop(self.changed.set(Box::new(changed)));
+    }
+
+    /// A number that rises whenever any node changes credentials.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision.load(Ordering::Acquire)
+    }
+
+    /// A node has changed or removed these credentials.
+    pub(crate) fn forget(&self, account: &str) {
+        let mut generations = self.generations();
+        generations.remove(account);
+        self.revision.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Begins a change of an account. The result must live until the change has ended.
+    pub(super) fn invalidate(&self, account: &str) -> Invalidation<'_> {
+        self.forget(account);
+        Invalidation(self, account.into())
+    }
+
+    /// The answer of a provider, or the cached answer if the provider is unavailable.
+    pub(super) async fn read(
+        &self,
+        account: &str,
+        answer: impl Future<Output = Result<Option<Credentials>, StoreError>>,
+        is_complete: fn(&Credentials) -> bool,
+    ) -> Result<Option<Credentials>, StoreError> {
+        let revision = self.revision();
+        let answer = answer.await;
+        let mut generations = self.generations();
+        match &answer {
+            // After a change in the meantime, the answer can be out of date.
+            Ok(Some(found)) if is_complete(found) && revision == self.revision() => {
+                generations.insert(account, found, self.limits.accounts_max);
+            }
+            Ok(None) => generations.remove(account),
+            Err(StoreError::Away(_)) => {
+                let cached = generations.young.get(account).or_else(|| generations.old.get(account));
+                if let Some((found, _)) = cached.filter(|(_, at)| at.elapsed() < self.limits.time_max) {
+                    metrics::counter!("muster_keys_recalled_total").increment(1);
+                    return Ok(Some(found.clone()));
+                }
+            }
+            Ok(Some(_)) | Err(StoreError::Stale | StoreError::Failed(_)) => {}
+        }
+        answer
+    }
+
+    fn generations(&self) -> MutexGuard<'_, CacheGenerations> {
+        self.generations.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl CacheGenerations {
+    fn insert(&mut self, account: &str, found: &Credentials, accounts_max: usize) {
+        self.remove(account);
+        if self.young.len() >= accounts_max.div_ceil(2) {
+            self.old = std::mem::take(&mut self.young);
+        }
+        if accounts_max > 0 {
+            self.young.insert(account.into(), (found.clone(), Instant::now()));
+        }
+    }
+
+    fn remove(&mut self, account: &str) {
+        self.young.remove(account);
+        self.old.remove(account);
+    }
+}

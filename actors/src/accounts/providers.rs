@@ -1,0 +1,176 @@
+//! The only way to the accounts: it selects the provider of the domain, and keeps the credential cache current.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Either};
+use jid::BareJid;
+use muster_proto::accounts::{AccountError, AccountQuery, Capabilities, Change, Outcome, Selection};
+use muster_proto::machine::Read;
+use muster_proto::sasl::Credentials;
+use muster_proto::store::{Names, Reply, StoreError, Write, collection};
+
+use super::Accounts;
+use super::cache::{CacheLimits, CredentialCache};
+use super::stored::StoredAccounts;
+use crate::key_derivation;
+use crate::storage::{Batch, Pending, Storage};
+
+/// The providers of all domains, behind one credential cache. The methods fail with the error of the provider.
+pub struct AccountProviders {
+    stored: StoredAccounts,
+    by_domain: HashMap<String, Arc<dyn Accounts>>,
+    pub(crate) cache: CredentialCache,
+}
+
+impl AccountProviders {
+    /// The store provides the accounts of each domain that is not in `by_domain`.
+    pub fn new(
+        storage: Arc<dyn Storage>,
+        by_domain: HashMap<String, Arc<dyn Accounts>>,
+        limits: CacheLimits,
+    ) -> Arc<Self> {
+        Arc::new(Self { stored: StoredAccounts(storage), by_domain, cache: CredentialCache::new(limits) })
+    }
+
+    /// The store provides all accounts, and nothing is cached.
+    pub fn of_store(storage: Arc<dyn Storage>) -> Arc<Self> {
+        Self::new(storage, HashMap::new(), CacheLimits::default())
+    }
+
+    /// The store, which has all other data of the accounts.
+    pub fn storage(&self) -> &dyn Storage {
+        &*self.stored.0
+    }
+
+    pub(super) fn of(&self, domain: &str) -> &dyn Accounts {
+        match self.by_domain.get(domain) {
+            Some(provider) => &**provider,
+            None => &self.stored,
+        }
+    }
+
+    /// The abilities of the provider of a domain.
+    pub(crate) fn capabilities(&self, domain: &str) -> Capabilities {
+        Capabilities { scram: self.of(domain).mechanisms(), is_read_only: self.of(domain).is_read_only() }
+    }
+
+    /// See [`Accounts::exists`]. The cache answers while the provider is unavailable.
+    pub async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
+        let found = self.of(address.domain().as_str()).exists(address);
+        // An answer without keys can be incomplete, so it must not serve a later login.
+        self.cache.read(address.as_str(), found, Credentials::has_keys).await
+    }
+
+    /// See [`Accounts::scram_keys`]. The cache answers while the provider is unavailable.
+    pub async fn scram_keys(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
+        let found = self.of(address.domain().as_str()).scram_keys(address);
+        self.cache.read(address.as_str(), found, |_| true).await
+    }
+
+    /// Whether the account is disabled. This bypasses the cache, so that long lists do not displace active accounts.
+    pub async fn is_disabled(&self, address: &BareJid) -> Result<bool, StoreError> {
+        Ok(self.of(address.domain().as_str()).exists(address).await?.is_some_and(|found| found.disabled))
+    }
+
+    /// See [`Accounts::verify_password`]. An empty password is wrong, because LDAP would accept it (RFC 4513 §5.1.2).
+    pub(crate) async fn verify_password(
+        &self,
+        address: &BareJid,
+        password: &str,
+    ) -> Result<bool, StoreError> {
+        Ok(!password.is_empty()
+            && self.of(address.domain().as_str()).verify_password(address, password).await?)
+    }
+
+    /// The credentials of an enabled account, if this is its password. An unknown account costs `iterations` of PBKDF2.
+    pub async fn authenticate(
+        &self,
+        address: &BareJid,
+        password: &str,
+        iterations: u32,
+    ) -> Result<Option<Credentials>, StoreError> {
+        let found = self.scram_keys(address).await?;
+        let is_right = match self.capabilities(address.domain().as_str()).verifies(found.as_ref()) {
+            true => self.verify_password(address, password).await?,
+            false => key_derivation::is_password(password, found.clone(), iterations).await?,
+        };
+        Ok(found.filter(|found| is_right && !found.disabled))
+    }
+
+    /// The addresses of all accounts of a domain, sorted.
+    pub async fn all(&self, domain: &str) -> Result<Vec<String>, StoreError> {
+        self.of(domain).list(domain, Selection::All, Names { limit: usize::MAX, ..Names::default() }).await
+    }
+
+    /// Sends a query to the store or to a provider. The request starts at once, as with [`Storage::query`].
+    pub fn read(
+        self: &Arc<Self>,
+        read: Read,
+    ) -> Either<Pending<Reply>, BoxFuture<'static, Result<Reply, StoreError>>> {
+        let (providers, query) = match read {
+            Read::Store(query) => return Either::Left(self.storage().query(query)),
+            Read::Accounts(query) => (self.clone(), query),
+        };
+        let mut answer = async move { providers.answer(query).await }.boxed();
+        match (&mut answer).now_or_never() {
+            Some(reply) => Either::Left(Pending::ready(reply)),
+            None => Either::Right(answer),
+        }
+    }
+
+    async fn answer(&self, query: AccountQuery) -> Result<Reply, StoreError> {
+        Ok(match query {
+            AccountQuery::Exists(address) => Reply::Document(self.exists(&address).await?.map(
+                |Credentials { disabled, generation, .. }| {
+                    let state = Credentials { disabled, generation, ..Credentials::default() };
+                    serde_json::to_vec(&state).expect("the state of an account is plain data")
+                },
+            )),
+            AccountQuery::List(domain, selection, names) => {
+                let addresses = self.of(&domain).list(&domain, selection, names).await?;
+                Reply::Map(addresses.into_iter().map(|address| (address, vec![])).collect())
+            }
+            AccountQuery::Count(domain, selection) => {
+                Reply::Count(self.of(&domain).count(&domain, selection).await?)
+            }
+        })
+    }
+
+    /// Lets the provider make a change, and stores the `related` writes. All nodes remove the account from their caches.
+    pub(crate) async fn change(
+        &self,
+        address: &BareJid,
+        change: Change<'_>,
+        mut related: Vec<Write>,
+    ) -> Outcome {
+        let provider = self.of(address.domain().as_str());
+        if provider.is_read_only() {
+            return Err(AccountError::ReadOnly);
+        }
+        let _invalidation = self.cache.invalidate(address.as_str());
+        match change {
+            Change::Create(new) => provider.create(address, new, &mut related).await?,
+            Change::SetPassword(new, old) => provider.set_password(address, new, old, &mut related).await?,
+            Change::AddKeys(keys) => provider.add_keys(address, keys).await?,
+            Change::Disable(disabled) => provider.disable(address, disabled, &mut related).await?,
+            Change::Remove => provider.remove(address, &mut related).await?,
+        }
+        if !related.is_empty() {
+            self.write(related).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes other data of accounts to the store. Logins in progress notice a token that this revokes (XEP-0484).
+    pub(crate) async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        let mut invalidations = Vec::new();
+        for write in &writes {
+            if matches!(write, Write::RemoveField(key, _) if key.collection == collection::TOKENS) {
+                invalidations.push(self.cache.invalidate(&write.key().owner));
+            }
+        }
+        self.storage().write(Batch::unfenced(writes)).await
+    }
+}

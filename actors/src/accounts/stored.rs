@@ -1,0 +1,90 @@
+//! The provider that keeps accounts in the store. [`muster_proto::accounts::stored`] has its queries and writes.
+
+use std::mem::take;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use jid::BareJid;
+use muster_proto::accounts::{AccountQuery, Change, Outcome, Selection, records, stored};
+use muster_proto::sasl::upgrade::NewKeys;
+use muster_proto::sasl::{self, Credentials, Hash};
+use muster_proto::store::{Names, Reply, StoreError, Write};
+
+use super::Accounts;
+use crate::key_derivation;
+use crate::storage::{Batch, Storage};
+
+/// The accounts in a store.
+pub(super) struct StoredAccounts(pub(super) Arc<dyn Storage>);
+
+impl StoredAccounts {
+    async fn apply(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
+        let write = |writes| self.0.write(Batch::unfenced(writes));
+        stored::apply(address, change, related, |query| self.0.query(query), write).await
+    }
+}
+
+#[async_trait]
+impl Accounts for StoredAccounts {
+    fn mechanisms(&self) -> &'static [Hash] {
+        &Hash::ALL
+    }
+
+    fn is_read_only(&self) -> bool {
+        false
+    }
+
+    async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
+        Ok(stored::account(&self.0.query(stored::look_up(address)).await?))
+    }
+
+    async fn scram_keys(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
+        records::credentials(self.0.query(stored::look_up(address)).await?)
+    }
+
+    async fn verify_password(&self, address: &BareJid, password: &str) -> Result<bool, StoreError> {
+        key_derivation::is_password(password, self.scram_keys(address).await?, sasl::ITERATIONS).await
+    }
+
+    async fn list(
+        &self,
+        domain: &str,
+        selection: Selection,
+        names: Names,
+    ) -> Result<Vec<String>, StoreError> {
+        let query = stored::query(AccountQuery::List(domain.to_owned(), selection, names));
+        let Reply::Map(fields) = self.0.query(query).await? else { return Ok(vec![]) };
+        Ok(fields.into_iter().map(|(address, _)| address).collect())
+    }
+
+    async fn count(&self, domain: &str, selection: Selection) -> Result<u64, StoreError> {
+        let query = stored::query(AccountQuery::Count(domain.to_owned(), selection));
+        Ok(if let Reply::Count(count) = self.0.query(query).await? { count } else { 0 })
+    }
+
+    async fn create(&self, address: &BareJid, new: &Credentials, related: &mut Vec<Write>) -> Outcome {
+        self.apply(address, Change::Create(new), take(related)).await
+    }
+
+    async fn set_password(
+        &self,
+        address: &BareJid,
+        new: &Credentials,
+        old: &Credentials,
+        related: &mut Vec<Write>,
+    ) -> Outcome {
+        self.apply(address, Change::SetPassword(new, old), take(related)).await
+    }
+
+    async fn add_keys(&self, address: &BareJid, keys: &NewKeys) -> Outcome {
+        self.apply(address, Change::AddKeys(keys), vec![]).await
+    }
+
+    async fn disable(&self, address: &BareJid, disabled: bool, related: &mut Vec<Write>) -> Outcome {
+        self.apply(address, Change::Disable(disabled), take(related)).await
+    }
+
+    async fn remove(&self, address: &BareJid, related: &mut Vec<Write>) -> Outcome {
+        self.apply(address, Change::Remove, take(related)).await
+    }
+}

@@ -1,0 +1,178 @@
+//! A provider of accounts that another crate adds: it is read-only and can only verify passwords, like an LDAP directory.
+
+#![allow(clippy::unwrap_used)] // all of it is a test
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use jid::BareJid;
+use muster::config::Kind;
+use muster::{Config, Node, Running};
+use muster_actors::Accounts;
+use muster_proto::accounts::Selection;
+use muster_proto::sasl::Credentials;
+use muster_proto::store::{Names, StoreError};
+
+const DOMAIN: &str = "company.example";
+const USERS: [&str; 2] = ["juliet@company.example", "romeo@company.example"];
+/// SASLprep would replace the no-break space. A directory needs the password as the user typed it.
+const PASSWORD: &str = "company\u{a0}password";
+
+#[derive(Default)]
+struct Directory {
+    is_unavailable: AtomicBool,
+}
+
+impl Directory {
+    fn answer<T>(&self, answer: T) -> Result<T, StoreError> {
+        match self.is_unavailable.load(Ordering::SeqCst) {
+            true => Err(StoreError::Away("the directory does not answer".into())),
+            false => Ok(answer),
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl Accounts for Directory {
+    async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
+        self.answer(USERS.contains(&address.as_str()).then(Credentials::default))
+    }
+
+    /// The directory also knows users who have no account here.
+    async fn verify_password(&self, _: &BareJid, password: &str) -> Result<bool, StoreError> {
+        self.answer(password == PASSWORD)
+    }
+
+    async fn list(&self, _: &str, selection: Selection, names: Names) -> Result<Vec<String>, StoreError> {
+        let selected = USERS.into_iter().filter(|user| selection == Selection::All && names.has(user));
+        self.answer(selected.take(names.limit).map(str::to_owned).collect())
+    }
+}
+
+fn start(data: &std::path::Path, directory: Arc<Directory>) -> Running {
+    let text = format!(
+        "[node]\ndata = \"data\"\n[storage]\npath = \"db\"\n[[domain]]\nname = \"capulet.lit\"\n\
+         [[domain]]\nname = \"{DOMAIN}\"\nregistration = true\nadmins = [\"{}\"]\n\
+         [[listener]]\nkind = \"client\"\naddress = \"127.0.0.1:1\"\ntls = \"none\"\nrate_limited = false\n",
+        USERS[0]
+    );
+    let mut config = Config::parse(&data.join("muster.toml"), &text, &[]).unwrap();
+    config.listeners[0].address.set_port(0);
+    let running = Node::start_with(config, |setup| {
+        setup.providers.insert(DOMAIN.into(), directory);
+    });
+    let running = running.unwrap();
+    assert!(running.wait_until_ready(Duration::from_secs(60)));
+    running
+}
+
+struct Client(TcpStream);
+
+impl Client {
+    fn connect(node: &Running) -> Self {
+        let tcp = TcpStream::connect(node.addresses(Kind::Client)[0]).unwrap();
+        tcp.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        Self(tcp)
+    }
+
+    /// Sends text, and reads until the answer contains one of `ends`.
+    fn ask(&mut self, text: &str, ends: &[&str]) -> String {
+        self.0.write_all(text.as_bytes()).unwrap();
+        let mut heard = String::new();
+        while !ends.iter().any(|end| heard.contains(end)) {
+            let mut bytes = [0; 4096];
+            let count = self.0.read(&mut bytes).unwrap();
+            assert!(count > 0, "the stream ended after {heard}");
+            heard += &String::from_utf8_lossy(&bytes[..count]);
+        }
+        heard
+    }
+
+    /// Opens a stream with these attributes, and returns its features.
+    fn open(&mut self, attributes: &str) -> String {
+        let namespaces = "xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'";
+        self.ask(&format!("<stream:stream {namespaces} version='1.0' {attributes}>"), &["</stream:features>"])
+    }
+
+    /// Connects and tries PLAIN. Returns the answer, too.
+    fn authenticate(node: &Running, user: &str, password: &str) -> (Self, String) {
+        let mut client = Self::connect(node);
+        client.open(&format!("to='{DOMAIN}'"));
+        let message = STANDARD.encode(format!("\0{user}\0{password}"));
+        let auth =
+            format!("<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{message}</auth>");
+        let answer = client.ask(&auth, &["<success", "</failure>"]);
+        (client, answer)
+    }
+
+    fn log_in(node: &Running, user: &str) -> Self {
+        let (mut client, answer) = Self::authenticate(node, user, PASSWORD);
+        assert!(answer.contains("<success"), "{answer}");
+        client.open(&format!("to='{DOMAIN}'"));
+        assert!(client.set("<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").contains("<jid>"));
+        client
+    }
+
+    fn set(&mut self, payload: &str) -> String {
+        self.ask(
+            &format!("<iq type='set' id='1' to='{DOMAIN}'>{payload}</iq>"),
+            &["</iq>", "type='result'/>"],
+        )
+    }
+}
+
+#[test]
+fn users_of_a_directory_log_in_with_plain_and_exchange_messages() {
+    let data = tempfile::tempdir().unwrap();
+    let node = start(data.path(), Arc::default());
+    assert!(Client::connect(&node).open("to='capulet.lit'").contains(">SCRAM-SHA-256<"));
+    for from in ["", "from='juliet@company.example'", "from='paris@company.example'"] {
+        let features = Client::connect(&node).open(&format!("to='{DOMAIN}' {from}"));
+        assert!(features.contains(">PLAIN<") && !features.contains("SCRAM"), "{features}");
+    }
+    for (user, password) in [("juliet", "wrong"), ("paris", PASSWORD)] {
+        assert!(Client::authenticate(&node, user, password).1.contains("<not-authorized"), "{user}");
+    }
+    let mut juliet = Client::log_in(&node, "juliet");
+    let message = |to: &str| format!("<message type='chat' to='{to}@{DOMAIN}'><body>Hello</body></message>");
+    assert!(juliet.ask(&(message("romeo") + &message("paris")), &["</message>"]).contains("from='paris@"));
+    Client::log_in(&node, "romeo").ask("<presence/>", &["<body>Hello</body>"]);
+    let node = "http://jabber.org/protocol/admin#get-registered-users-num";
+    let count = juliet.set(&format!("<command xmlns='http://jabber.org/protocol/commands' node='{node}'/>"));
+    assert!(count.contains("<value>2</value>"), "{count}");
+}
+
+#[test]
+fn an_unavailable_directory_causes_a_temporary_failure() {
+    let (data, directory) = (tempfile::tempdir().unwrap(), Arc::<Directory>::default());
+    let node = start(data.path(), directory.clone());
+    Client::log_in(&node, "juliet");
+    directory.is_unavailable.store(true, Ordering::SeqCst);
+    // The cache has Juliet's account, so her login fails at the check of the password.
+    for user in ["juliet", "romeo"] {
+        assert!(Client::authenticate(&node, user, PASSWORD).1.contains("<temporary-auth-failure"), "{user}");
+    }
+    directory.is_unavailable.store(false, Ordering::SeqCst);
+    Client::log_in(&node, "romeo");
+}
+
+#[test]
+fn a_read_only_directory_refuses_changes() {
+    let data = tempfile::tempdir().unwrap();
+    let node = start(data.path(), Arc::default());
+    let mut unknown = Client::connect(&node);
+    unknown.open(&format!("to='{DOMAIN}'"));
+    let fields = |user| format!("<username>{user}</username><password>a long new password</password>");
+    let juliet = || Client::log_in(&node, "juliet");
+    for (mut client, content) in
+        [(unknown, fields("paris")), (juliet(), fields("juliet")), (juliet(), "<remove/>".into())]
+    {
+        let answer = client.set(&format!("<query xmlns='jabber:iq:register'>{content}</query>"));
+        assert!(answer.contains("<not-allowed") && answer.contains("managed in another system"), "{answer}");
+    }
+    juliet();
+}

@@ -1,0 +1,66 @@
+//! The requests to the provider of a domain's accounts, as data. The trait `Accounts` of `muster-actors` carries them out.
+
+use jid::BareJid;
+
+use crate::sasl::upgrade::NewKeys;
+use crate::sasl::{Credentials, Hash};
+use crate::store::Names;
+
+/// The abilities of a provider. The default describes the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Capabilities {
+    /// The hashes of the SCRAM mechanisms that the domain offers.
+    pub scram: &'static [Hash],
+    /// The provider refuses every [`Change`].
+    pub is_read_only: bool,
+}
+
+impl Default for Capabilities {
+    fn default() -> Self {
+        Self { scram: &Hash::ALL, is_read_only: false }
+    }
+}
+
+impl Capabilities {
+    /// Whether the provider checks the password of this account. Otherwise the server compares the password with the keys.
+    ///
+    /// An unknown account is checked like the other accounts of its domain, so the duration does not reveal its absence.
+    pub fn verifies(self, found: Option<&Credentials>) -> bool {
+        found.map_or(self.scram.is_empty(), |found| !found.has_keys())
+    }
+}
+
+/// A subset of the accounts of a domain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Selection {
+    /// All accounts.
+    All,
+    /// The disabled accounts.
+    Disabled,
+}
+
+/// A query of a machine. Each is answered with a [`crate::store::Reply`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AccountQuery {
+    /// Whether the account exists. The answer is a `Document`: see [`super::records::exists`].
+    Exists(BareJid),
+    /// Addresses of accounts in this domain. The answer is a `Map` with empty values.
+    List(String, Selection, Names),
+    /// The number of accounts in this domain. The answer is a `Count`.
+    Count(String, Selection),
+}
+
+/// A change of one account.
+#[derive(Clone, Copy, Debug)]
+pub enum Change<'a> {
+    /// Creates the account.
+    Create(&'a Credentials),
+    /// Sets the keys of a new password. The account must still have the second credentials.
+    SetPassword(&'a Credentials, &'a Credentials),
+    /// Adds keys of the present password (XEP-0480).
+    AddKeys(&'a NewKeys),
+    /// Disables the account, or enables it again.
+    Disable(bool),
+    /// Removes the account.
+    Remove,
+}
