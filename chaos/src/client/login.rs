@@ -314,12 +314,7 @@ fn enable(manners: &Manners, out: &mut Vec<u8>) {
 
 /// The value of an attribute of an element's first tag.
 pub(crate) fn attribute(stanza: &[u8], name: &str) -> Option<String> {
-    let text = std::str::from_utf8(stanza).ok()?;
-    let tag = &text[..text.find('>')?];
-    let at = [' ', '\t', '\n'].iter().find_map(|space| tag.find(&format!("{space}{name}=")))?;
-    let value = &tag[at + name.len() + 2..];
-    let quote = value.chars().next()?;
-    value[1..].split(quote).next().map(str::to_owned)
+    muster_xml::framer::attribute(stanza, name).map(str::to_owned)
 }
 
 /// Whether a server may send this element without a request.

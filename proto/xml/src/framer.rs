@@ -89,8 +89,17 @@ impl Framer {
     }
 }
 
+/// The value of an attribute in the first tag of an element, as it is written.
+pub fn attribute<'a>(element: &'a [u8], name: &str) -> Option<&'a str> {
+    let tag = std::str::from_utf8(&element[..tag_end(element, 0)?]).ok()?;
+    let is_name =
+        |at: &usize| tag[..*at].ends_with([' ', '\t', '\n']) && tag[at + name.len()..].starts_with('=');
+    let value = &tag[tag.match_indices(name).map(|(at, _)| at).find(is_name)? + name.len() + 1..];
+    value.get(1..)?.split(value.chars().next()?).next()
+}
+
 /// The position of the `>` that ends the tag or CDATA section at `open`, if it is there.
-pub fn tag_end(bytes: &[u8], open: usize) -> Option<usize> {
+fn tag_end(bytes: &[u8], open: usize) -> Option<usize> {
     let mut at = open + 1;
     match *bytes.get(at)? {
         b'/' => return memchr(b'>', &bytes[at..]).map(|found| at + found),
@@ -142,6 +151,13 @@ mod tests {
     #[test]
     fn a_stream_is_cut_into_its_stanzas() {
         assert_eq!(frames(&[STREAM.as_bytes()]), FRAMES);
+    }
+
+    #[test]
+    fn attributes_are_found_in_the_first_tag_only() {
+        let found =
+            ["to", "id", "o", "n"].map(|name| attribute(b"<a to='x'\nid=\"'>\"><b n='1'/></a>", name));
+        assert_eq!(found, [Some("x"), Some("'>"), None, None]);
     }
 
     #[test]

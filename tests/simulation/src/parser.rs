@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use muster_proto::xml::framer::{Frame, Framer, tag_end};
+use muster_proto::xml::framer::{Frame, Framer, attribute};
 
 /// A child of the stream, or the start tag of the stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,19 +11,17 @@ pub struct Element {
     pub name: String,
     /// The whole element as text.
     pub xml: String,
-    tag: usize,
 }
 
 impl Element {
     fn new(xml: &str) -> Self {
-        let tag = tag_end(xml.as_bytes(), 0).unwrap_or(xml.len());
-        let name = xml[1..tag].split([' ', '>', '/', '\n']).next().unwrap_or_default().to_owned();
-        Self { name, xml: xml.to_owned(), tag }
+        let name = xml[1..].split([' ', '>', '/', '\n']).next().unwrap_or_default().to_owned();
+        Self { name, xml: xml.to_owned() }
     }
 
     /// The value of an attribute.
     pub fn attr(&self, name: &str) -> Option<&str> {
-        attr(&self.xml[..self.tag], name)
+        attribute(self.xml.as_bytes(), name)
     }
 
     /// Whether the element is a stanza, and thus counted (XEP-0198 §4).
@@ -35,15 +33,6 @@ impl Element {
     pub fn has(&self, text: &str) -> bool {
         self.xml.contains(text)
     }
-}
-
-fn attr<'a>(tag: &'a str, name: &str) -> Option<&'a str> {
-    let at = tag
-        .match_indices(name)
-        .find(|(at, _)| tag[..*at].ends_with(' ') && tag[at + name.len()..].starts_with('='))?;
-    let value = &tag[at.0 + name.len() + 1..];
-    let quote = value.chars().next()?;
-    value[1..].split(quote).next()
 }
 
 /// A parser of one stream.
