@@ -13,6 +13,7 @@ use muster_proto::options::Options;
 use tokio::sync::Notify;
 
 use crate::accounts::AccountProviders;
+use crate::admin_rpc::Requests;
 use crate::connection::fence::Fence;
 use crate::connection::registry::Sockets;
 use crate::entity::Backpressure;
@@ -21,12 +22,10 @@ use crate::executor::Executor;
 use crate::federation::Dialer;
 use crate::handover::Handovers;
 use crate::kinds::{KindSpec, Kinds};
-use crate::nodes::Censuses;
 use crate::overload::login_admission::{LoginAdmission, WAITING_MAX};
 use crate::overload::pacer::Pacer;
 use crate::overload::rate_limits::RateLimits;
 use crate::poison::Quarantine;
-use crate::questions::Questions;
 use crate::redacted::Redacted;
 use crate::replication::repair::ReplicaRepair;
 use crate::sabotage;
@@ -67,8 +66,8 @@ pub struct NodeContext {
     pub quarantine: Quarantine,
     /// Limits for connections and log-in attempts.
     pub rate_limits: RateLimits,
-    /// Questions for operators.
-    pub questions: Questions,
+    /// Administrative requests.
+    pub requests: Requests,
     /// Limits for concurrent log-ins.
     pub login_admission: Arc<LoginAdmission>,
     /// Whether the node is about to drain: it is not ready, and still takes connections.
@@ -79,8 +78,6 @@ pub struct NodeContext {
     pub fence: Fence,
     /// The threads on which actors run.
     pub executors: Vec<Executor>,
-    /// Questions to other nodes.
-    pub censuses: Censuses,
     /// Makes the node read the settings of administrators again.
     pub settings_outdated: Arc<Notify>,
     /// Deletes the files of removed accounts.
@@ -144,12 +141,11 @@ impl NodeContext {
             quarantine: Quarantine::default(),
             login_admission,
             rate_limits,
-            questions: Questions::default(),
+            requests: Requests::default(),
             leaving: AtomicBool::new(false),
             draining: AtomicBool::new(false),
             fence: Fence::new(parts.fenced_time_max),
             executors: parts.executors,
-            censuses: Censuses::default(),
             settings_outdated: Arc::default(),
             file_deleter: OnceLock::new(),
             repair: ReplicaRepair::new(parts.copies_min),

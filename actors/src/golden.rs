@@ -23,6 +23,7 @@ use muster_proto::wire::{NEXT, OLDEST, VERSION};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::admin_rpc::{Request, Response};
 use crate::replication::journal::Item;
 use crate::transport::deliveries::RoutedMessage;
 use crate::transport::message::{Attempt, Lacking, NodeMessage};
@@ -82,6 +83,8 @@ fn enums(text: &mut String) {
     }
 
     list::<NodeMessage>(text);
+    list::<Request>(text);
+    list::<Response>(text);
     list::<Input>(text);
     list::<Attempt>(text);
     list::<Lacking>(text);
@@ -185,6 +188,8 @@ fn every_variant_has_a_sample() {
     covers(&samples::writes());
     covers(&samples::routed());
     covers(&samples::mails());
+    covers(&samples::requests());
+    covers(&samples::responses());
 }
 
 /// Snapshots contain the complete state of a machine.

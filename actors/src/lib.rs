@@ -1,6 +1,7 @@
 //! Connections, sessions and rooms as supervised actors. Decisions are made in `proto`.
 
 mod accounts;
+mod admin_rpc;
 mod connection;
 mod context;
 mod entity;
@@ -15,7 +16,6 @@ mod metrics;
 mod nodes;
 mod overload;
 mod poison;
-mod questions;
 mod redacted;
 mod registration;
 mod replication;
@@ -33,6 +33,7 @@ mod transport;
 mod waiting;
 
 pub use accounts::{AccountHost, AccountProviders, Accounts, CacheLimits, FileDeleter};
+pub use admin_rpc::{AdminRequest, AskError};
 pub use connection::Wire;
 pub use connection::listener::{ClientListener, ListenerTls};
 pub use context::now;
@@ -41,7 +42,6 @@ pub use kinds::{EntityInput, EntityKind, KindId, KindSpec};
 pub use muster_storage::{self as storage, redis_stream};
 pub use overload::rate_limits::{Admission, network};
 pub use overload::{KeyedSemaphore, Permit};
-pub use questions::{AskError, Question};
 pub use status::{NodeStatus, RingSample, RingStatus, Status};
 pub use system::{Setup, StartError, System};
 pub use waiting::keep_longest;

@@ -14,8 +14,8 @@ use muster_proto::store::{Query, Reply, StoreError, Write};
 use muster_proto::upload::Place;
 
 use super::AccountProviders;
+use crate::admin_rpc::until_safe;
 use crate::context::{NodeContext, now};
-use crate::questions::until_safe;
 use crate::replication::completion::DeliveryContext;
 use crate::storage::Storage;
 use crate::system::System;

@@ -8,6 +8,7 @@ use muster_proto::room::config::Config;
 use muster_proto::room::history::Past;
 use muster_proto::room::occupants::{Occupant, Seat};
 use muster_proto::room::{self, Room, Subject};
+use muster_proto::service::{Census, ToNodes};
 use muster_proto::session::managed::{Detached, Ended, Managed, Queued};
 use muster_proto::session::resources::Resource;
 use muster_proto::session::{self, Input, Order, Session, SessionRequest, SmEvent, roster};
@@ -20,9 +21,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::Record;
+use crate::admin_rpc::{Request, Response};
 use crate::kinds::EntityKind;
-use crate::nodes::ToNode;
-use crate::questions::Numbered;
 use crate::replication::completion::IdempotencyKey;
 use crate::replication::journal::{DeliveryJournal, Item, JournalDelta, PendingEffects};
 use crate::transport::body::DecodedBody;
@@ -369,6 +369,21 @@ pub(super) fn all() -> Vec<Record> {
     all
 }
 
+pub(super) fn requests() -> Vec<Request> {
+    vec![
+        Request::Barrier,
+        Request::Notify(ToNodes::Announce("capulet.lit".into(), message())),
+        Request::Notify(ToNodes::Changed("capulet.lit".into(), "admins".into(), Some("[]".into()))),
+        Request::OnlineUsers("capulet.lit".into()),
+        Request::Admin("traffic".into()),
+    ]
+}
+
+pub(super) fn responses() -> Vec<Response> {
+    let census = Census { active: 1, idle: 2, accounts: vec![("juliet@capulet.lit".into(), true)] };
+    vec![Response::Done, Response::OnlineUsers(census), Response::Text("[]".into())]
+}
+
 fn without_body() -> Vec<NodeMessage> {
     let (epoch, lsn, kind, role) = (12, 300, Room::ID, muster_cluster::Role::Rooms);
     let mut all = Vec::new();
@@ -402,9 +417,8 @@ fn without_body() -> Vec<NodeMessage> {
         NodeMessage::KeysChanged { account: "juliet@capulet.lit".into() },
         NodeMessage::Awaited { epoch, role, slots: vec![2] },
         NodeMessage::Unreadable { number: 251 },
-        NodeMessage::ToNode(ToNode::CensusAsked(7, "capulet.lit".into())),
-        NodeMessage::Question(Numbered { number: 251, text: "traffic".into() }),
-        NodeMessage::Answer(Numbered { number: 251, text: "[]".into() }),
     ]);
+    all.extend(requests().into_iter().map(|request| NodeMessage::Request { id: 251, request }));
+    all.extend(responses().into_iter().map(|response| NodeMessage::Response { id: 251, response }));
     all
 }

@@ -21,9 +21,9 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::lock;
+use crate::admin_rpc::Request;
 use crate::context::NodeContext;
 use crate::executor::Executor;
-use crate::questions::BARRIER;
 
 /// How the credit of a class of work follows the delay.
 #[derive(Clone, Copy)]
@@ -204,7 +204,7 @@ impl NodeContext {
         let rtt = self.cluster().and_then(|cluster| cluster.rtt(Incarnation(node))).unwrap_or_default();
         // The additional half covers jitter.
         let (distance, since) = (rtt * 3 / 2, Instant::now());
-        drop(timeout(distance + DELAY_MAX, self.ask_node(node, BARRIER)).await);
+        drop(self.request(node, Request::Barrier, distance + DELAY_MAX).await);
         since.elapsed().saturating_sub(distance)
     }
 }

@@ -99,12 +99,11 @@ impl NodeContext {
                 self.call_if_there(kind, &address, Call::Lacking(from, Lsn(lsn), why));
             }
             NodeMessage::Unreadable { number } => self.undelivered(from, number),
-            NodeMessage::Question(question) => self.asked(from, question),
-            NodeMessage::Answer(answer) => self.answered(answer),
+            NodeMessage::Request { id, request } => self.handle_request(from, id, request),
+            NodeMessage::Response { id, response } => self.handle_response(id, response),
             #[cfg(feature = "next-version")]
             NodeMessage::Steps(_) => {}
             NodeMessage::Acting { epoch } => self.heard_acting(from, epoch),
-            NodeMessage::ToNode(message) => self.hear_node(from, message),
             NodeMessage::WriteQueue(state) => drop(self.store_outage.report(from, state)),
             NodeMessage::KeysChanged { account } => self.providers.cache.forget(&account),
             NodeMessage::Forget { kind, address } => self.forget_copy(from, kind, &address),

@@ -8,9 +8,8 @@ use muster_proto::wire;
 use muster_proto::write_queue::QueueState;
 use serde::{Deserialize, Serialize};
 
+use crate::admin_rpc::{Request, Response};
 use crate::kinds::KindId;
-use crate::nodes::ToNode;
-use crate::questions::Numbered;
 use crate::replication::completion::IdempotencyKey;
 use crate::transport::body::DecodedBody;
 use crate::transport::deliveries::RoutedMessage;
@@ -158,12 +157,20 @@ pub enum NodeMessage {
         /// Its number.
         number: u64,
     },
-    /// A notice or a request for the node itself, not for an account or a room.
-    ToNode(ToNode),
-    /// A question for an operator.
-    Question(Numbered),
-    /// Its answer.
-    Answer(Numbered),
+    /// A request for the node itself, not for an account or a room.
+    Request {
+        /// The sender has chosen it at random.
+        id: u64,
+        /// The request.
+        request: Request,
+    },
+    /// The response to a request.
+    Response {
+        /// The id of the request.
+        id: u64,
+        /// The response.
+        response: Response,
+    },
     /// The state of the sender's queue of writes. It is repeated twice a second unless it is normal.
     WriteQueue(QueueState),
     /// For tests of upgrades. The next version has one more kind of message.
@@ -240,8 +247,8 @@ impl NodeMessage {
             Self::Socket { .. } | Self::Confirmed { .. } | Self::KeysChanged { .. } | Self::WriteQueue(_) => {
                 None
             }
-            Self::Backed { .. } | Self::Lacking { .. } | Self::Unreadable { .. } | Self::ToNode(_) => None,
-            Self::Question(_) | Self::Answer(_) => None,
+            Self::Backed { .. } | Self::Lacking { .. } | Self::Unreadable { .. } => None,
+            Self::Request { .. } | Self::Response { .. } => None,
             #[cfg(feature = "next-version")]
             Self::Steps(_) => None,
         }

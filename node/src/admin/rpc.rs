@@ -1,4 +1,4 @@
-//! Questions between nodes, so that each node can show the whole cluster.
+//! Requests between nodes, so that each node can show the whole cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::{AdminState, health, member_events, settings, traffic};
 use crate::config::Config;
 use crate::runtime::drain;
 
-/// A question between nodes.
+/// The subject of a request between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Topic {
     Events,
@@ -55,21 +55,21 @@ impl Topic {
     }
 }
 
-/// Records the figures of this node, and answers the questions of all nodes.
+/// Records the figures of this node, and answers the requests of all nodes.
 pub(crate) async fn answer_nodes(system: System, state: Arc<AdminState>, config: Config) {
     actix_rt::spawn(traffic::sample(state.clone()));
     actix_rt::spawn(member_events::follow(system.clone(), state.clone()));
     let waiting = Arc::new(Waiting::default());
-    let mut questions = system.questions();
-    while let Some(question) = questions.recv().await {
-        let topic = Topic::ALL.into_iter().find(|topic| topic.name() == &*question.text);
+    let mut requests = system.admin_requests();
+    while let Some(request) = requests.recv().await {
+        let topic = Topic::ALL.into_iter().find(|topic| topic.name() == &*request.text);
         let answer = match topic {
             Some(Topic::Events) => state.events.to_json(),
             Some(Topic::Traffic) => json!(state.traffic.last_hour()),
             Some(Topic::Health) => json!(health::of_node(&system, &config)),
             Some(Topic::Settings) => settings::of_node(&config),
             Some(Topic::Waiting) => {
-                actix_rt::spawn(waiting.clone().answer(system.clone(), question));
+                actix_rt::spawn(waiting.clone().answer(system.clone(), request));
                 continue;
             }
             Some(Topic::Drain) => {
@@ -94,10 +94,10 @@ pub(crate) async fn answer_nodes(system: System, state: Arc<AdminState>, config:
                 state.sessions.clear_cache();
                 Value::Null
             }
-            // A newer node can ask questions that this version does not know.
+            // A newer node can send requests that this version does not know.
             None => Value::Null,
         };
-        question.answer(answer.to_string());
+        request.answer(answer.to_string());
     }
 }
 

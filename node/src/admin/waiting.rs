@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use muster_actors::{Question, System};
+use muster_actors::{AdminRequest, System};
 use serde_json::json;
 use tokio::sync::Mutex;
 
@@ -17,13 +17,13 @@ const INTERVAL_MIN: Duration = Duration::from_secs(2);
 pub(crate) struct Waiting(Mutex<Option<(Instant, String)>>);
 
 impl Waiting {
-    /// Answers a question of a node.
-    pub(crate) async fn answer(self: Arc<Self>, system: System, question: Question) {
+    /// Answers a request of a node.
+    pub(crate) async fn answer(self: Arc<Self>, system: System, request: AdminRequest) {
         let mut last = self.0.lock().await;
         let answer = match last.take().filter(|(at, _)| at.elapsed() < INTERVAL_MIN) {
             Some(answer) => answer,
             None => (Instant::now(), json!(system.waiting(SESSIONS_MAX).await).to_string()),
         };
-        question.answer(last.insert(answer).1.as_str());
+        request.answer(last.insert(answer).1.as_str());
     }
 }

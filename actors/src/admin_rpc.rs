@@ -1,0 +1,332 @@
+//! Administrative requests: this node asks a node, an account or a room, and waits for the response.
+//!
+//! Nodes get a [`Request`]. Accounts and rooms get a stanza from an address of the server itself, so it is routed like
+//! any other. The resource of that address contains the node and the id of the request.
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
+
+use jid::{BareJid, Jid};
+use muster_cluster::map::HashMap;
+use muster_cluster::{hash64, simulation};
+use muster_proto::service::{Census, ToNodes};
+use muster_proto::session::Order;
+use muster_proto::stanza::Stanza;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::context::NodeContext;
+use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
+use crate::system::System;
+use crate::transport::message::NodeMessage;
+
+/// The time limit for an answer.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+/// The number of waiting requests of the administration API. Later ones get no answer.
+const WAITING_MAX: usize = 64;
+/// The beginning of the resources to which answers are sent.
+const RESOURCE: &str = "muster-";
+
+/// A request to a node itself, not to an account or a room.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// The node responds when its threads have run their queued work. Links keep the order, so the response confirms that
+    /// all earlier messages have arrived.
+    Barrier,
+    /// A message of an entity to all nodes. The node handles it, and then responds as to a barrier.
+    Notify(ToNodes),
+    /// Asks for the online users of this domain.
+    OnlineUsers(Box<str>),
+    /// A request of the administration API: see [`System::admin_requests`].
+    Admin(Box<str>),
+}
+
+/// The response to a [`Request`], or to a stanza of [`System::ask`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Response {
+    /// The barrier has passed.
+    Done,
+    /// The online users of the responding node.
+    OnlineUsers(Census),
+    /// The answer of the administration API, or a stanza as XML.
+    Text(Box<str>),
+}
+
+/// The reason why a request has no answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AskError {
+    /// The node cannot be reached, or runs a version that does not know requests.
+    #[error("the node cannot be reached now, or runs an older version")]
+    Unreachable,
+    /// No answer came in time.
+    #[error("no answer came in time; please try again")]
+    Late,
+}
+
+/// A request of the administration API of some node.
+pub struct AdminRequest {
+    /// The text.
+    pub text: Box<str>,
+    id: u64,
+    from: u64,
+    context: Weak<NodeContext>,
+}
+
+impl AdminRequest {
+    /// Sends the answer. If it cannot be sent, the asking node reports a timeout.
+    pub fn answer(self, text: impl Into<Box<str>>) {
+        let Some(context) = self.context.upgrade() else { return };
+        context.respond(self.from, self.id, Response::Text(text.into()));
+    }
+}
+
+/// The pending requests of this node, and the receiver of requests for its administration API.
+#[derive(Default)]
+pub struct Requests {
+    pending: Mutex<HashMap<u64, oneshot::Sender<Response>>>,
+    admin: OnceLock<mpsc::Sender<AdminRequest>>,
+}
+
+impl Requests {
+    fn pending(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Response>>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A request without a response yet. It is forgotten when dropped.
+struct PendingRequest {
+    context: Arc<NodeContext>,
+    id: u64,
+    response: oneshot::Receiver<Response>,
+}
+
+impl PendingRequest {
+    fn new(context: &Arc<NodeContext>) -> Self {
+        // The id is unpredictable, so that no client can forge the response.
+        let id = simulation::random();
+        let (sender, response) = oneshot::channel();
+        context.requests.pending().insert(id, sender);
+        Self { context: context.clone(), id, response }
+    }
+
+    async fn wait(mut self, time_max: Duration) -> Result<Response, AskError> {
+        let response = tokio::time::timeout(time_max, &mut self.response).await;
+        response.ok().and_then(Result::ok).ok_or(AskError::Late)
+    }
+}
+
+impl Drop for PendingRequest {
+    fn drop(&mut self) {
+        self.context.requests.pending().remove(&self.id);
+    }
+}
+
+impl Response {
+    fn into_text(self) -> Result<Box<str>, AskError> {
+        let Self::Text(text) = self else { return Err(AskError::Unreachable) };
+        Ok(text)
+    }
+
+    fn into_stanza(self) -> Result<Stanza, AskError> {
+        Stanza::parse(self.into_text()?.as_bytes()).map_err(|_| AskError::Unreachable)
+    }
+}
+
+/// The node and the id of the request in this address.
+fn asked_from(jid: &Jid) -> Option<(u64, u64)> {
+    let (node, number) = jid.resource()?.as_str().strip_prefix(RESOURCE)?.split_once('-')?;
+    Some((node.parse().ok()?, number.parse().ok()?))
+}
+
+impl NodeContext {
+    /// Takes a stanza that answers a request of a node.
+    ///
+    /// # Errors Returns the stanza if it has another receiver.
+    pub fn take_answer(self: &Arc<Self>, stanza: Stanza) -> Result<(), Stanza> {
+        let ours = stanza.to.as_ref().filter(|to| self.options.host(to.domain().as_str()).is_some());
+        let Some((node, id)) = ours.and_then(asked_from) else { return Err(stanza) };
+        if stanza.is_answer() {
+            let text = String::from_utf8_lossy(&stanza.to_xml()).into();
+            self.respond(node, id, Response::Text(text));
+        }
+        Ok(())
+    }
+
+    /// Sends a request to the node of that incarnation, which can be this one. The request leaves at once; the future waits
+    /// at most `time_max` for the response.
+    pub fn request(
+        self: &Arc<Self>,
+        node: u64,
+        request: Request,
+        time_max: Duration,
+    ) -> impl Future<Output = Result<Response, AskError>> + use<> {
+        let pending = PendingRequest::new(self);
+        let is_sent = if node == self.me() {
+            self.handle_request(node, pending.id, request);
+            true
+        } else {
+            self.send(node, NodeMessage::Request { id: pending.id, request }).is_ok()
+        };
+        async move { if is_sent { pending.wait(time_max).await } else { Err(AskError::Unreachable) } }
+    }
+
+    /// Handles a request of a node.
+    pub fn handle_request(self: &Arc<Self>, from: u64, id: u64, request: Request) {
+        let context = self.clone();
+        match request {
+            Request::Barrier => {
+                let passed = Completion::new(move || context.respond(from, id, Response::Done));
+                for executor in &self.executors {
+                    let passed = passed.clone();
+                    executor.run(move || passed.settle());
+                }
+                passed.settle();
+            }
+            Request::Notify(what) => {
+                self.told(what);
+                self.handle_request(from, id, Request::Barrier);
+            }
+            Request::OnlineUsers(domain) => {
+                let report = move |census| context.respond(from, id, Response::OnlineUsers(census));
+                self.count_here(&domain, Box::new(report));
+            }
+            Request::Admin(text) => {
+                let request = AdminRequest { text, id, from, context: Arc::downgrade(self) };
+                if self.requests.admin.get().is_none_or(|admin| admin.try_send(request).is_err()) {
+                    self.count_dropped("admin_request");
+                }
+            }
+        }
+    }
+
+    fn respond(&self, to: u64, id: u64, response: Response) {
+        if to == self.me() {
+            self.handle_response(id, response);
+        } else if self.send(to, NodeMessage::Response { id, response }).is_err() {
+            self.count_dropped("answer");
+        }
+    }
+
+    /// Passes a response to the task that waits for it, if that task still waits.
+    pub fn handle_response(&self, id: u64, response: Response) {
+        let waiting = self.requests.pending().remove(&id);
+        drop(waiting.map(|waiting| waiting.send(response)));
+    }
+}
+
+impl System {
+    /// The requests that nodes send by [`System::ask_node`], this one included. Only the first call gets them.
+    pub fn admin_requests(&self) -> mpsc::Receiver<AdminRequest> {
+        let (sender, requests) = mpsc::channel(WAITING_MAX);
+        let _ = self.context().requests.admin.set(sender);
+        requests
+    }
+
+    /// Asks the administration API of the node of that incarnation.
+    ///
+    /// # Errors
+    /// There is no answer.
+    pub async fn ask_node(&self, node: u64, text: &str) -> Result<Box<str>, AskError> {
+        self.context().request(node, Request::Admin(text.into()), ANSWER_TIME_MAX).await?.into_text()
+    }
+
+    /// Sends a request, or a message to a room, in the name of the server. Returns the answer. `None`: the message is
+    /// safe and was not refused.
+    ///
+    /// # Errors There is no answer.
+    pub async fn ask(&self, stanza: Stanza, key: Option<&str>) -> Result<Option<Stanza>, AskError> {
+        let context = self.context();
+        let mut pending = PendingRequest::new(context);
+        let domain =
+            context.options.domains.first().map(|domain| &*domain.name).ok_or(AskError::Unreachable)?;
+        let from = format!("{domain}/{RESOURCE}{}-{}", context.me(), pending.id);
+        let from = Jid::new(&from).map_err(|_| AskError::Unreachable)?;
+        let is_request = stanza.is_request();
+        if !is_request {
+            self.send(stanza.with_from(from), key).await?;
+            // An error has arrived before the message was safe.
+            return Ok(pending.response.try_recv().ok().and_then(|response| response.into_stanza().ok()));
+        }
+        let id = pending.id.to_string();
+        context.route(stanza.with_from(from).with_id(&id), DeliveryContext::default());
+        pending.wait(ANSWER_TIME_MAX).await?.into_stanza().map(Some)
+    }
+
+    /// Sends a message and waits until it is safe: replicated, stored or answered. A message with the same key is not delivered twice
+    /// within ten minutes, whichever nodes send it.
+    ///
+    /// # Errors
+    /// It is not known whether the message is safe.
+    pub async fn send(&self, message: Stanza, key: Option<&str>) -> Result<(), AskError> {
+        let key = key.map(|key| IdempotencyKey::new(hash64(key.as_bytes()), 0, 1));
+        until_safe(|completion| self.context().route(message, DeliveryContext::new(completion, key))).await
+    }
+
+    /// Sends an order to the session of an account, and waits until its owner has carried it out.
+    ///
+    /// # Errors
+    /// It is not known whether the order was carried out.
+    pub async fn order(&self, account: &BareJid, order: Order) -> Result<(), AskError> {
+        until_safe(|completion| self.context().order(account, order, DeliveryContext::new(completion, None)))
+            .await
+    }
+
+    /// Checks an attempt to log in over HTTP against the limits for clients. Returns its delay; `None`: too many
+    /// attempts have failed.
+    pub fn log_in_attempt(&self, address: std::net::IpAddr, account: &BareJid) -> Option<Duration> {
+        self.context().rate_limits.attempt(address, Some(account)).ok()
+    }
+
+    /// The account has logged in from this address.
+    pub fn log_in_succeeded(&self, address: std::net::IpAddr, account: &BareJid) {
+        self.context().rate_limits.succeeded(address, account);
+    }
+}
+
+/// Starts a delivery and waits for its completion.
+pub async fn until_safe(deliver: impl FnOnce(Completion)) -> Result<(), AskError> {
+    let (done, safe) = oneshot::channel();
+    deliver(Completion::new(move || {
+        // The sending task may have ended.
+        let _ = done.send(());
+    }));
+    match tokio::time::timeout(ANSWER_TIME_MAX, safe).await {
+        Ok(Ok(())) => Ok(()),
+        _ => Err(AskError::Late),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_is_handled_at_once_and_forgotten_after_its_response_or_timeout() {
+        actix::System::new().block_on(async {
+            let features = muster_proto::hooks::Features::new(vec![]);
+            let context = crate::testing::context(features, Default::default()).await;
+            let request = |request| context.request(context.me(), request, ANSWER_TIME_MAX);
+            let change = ToNodes::Changed("capulet.lit".into(), "welcome".into(), Some("\"Hi\"".into()));
+            let notified = request(Request::Notify(change));
+            assert_eq!(context.options.live.of("capulet.lit").welcome.as_deref(), Some("Hi"));
+            assert!(matches!(notified.await, Ok(Response::Done)));
+            let users = request(Request::OnlineUsers("capulet.lit".into())).await;
+            assert!(matches!(users, Ok(Response::OnlineUsers(census)) if census == Census::default()));
+            // Nobody receives requests of the administration API here, and the node has no cluster.
+            let unanswered = context.request(context.me(), Request::Admin("health".into()), Duration::ZERO);
+            assert_eq!(unanswered.await.err(), Some(AskError::Late));
+            let unsent = context.request(context.me() + 1, Request::Barrier, ANSWER_TIME_MAX);
+            assert_eq!(unsent.await.err(), Some(AskError::Unreachable));
+            assert!(context.requests.pending().is_empty());
+        });
+    }
+
+    #[test]
+    fn the_address_of_a_request_names_its_node_and_id() {
+        let asked = |jid: &str| asked_from(&Jid::new(jid).unwrap());
+        assert_eq!(asked("capulet.lit/muster-1700000000000001-7"), Some((1_700_000_000_000_001, 7)));
+        assert_eq!(asked("capulet.lit/muster-x-7"), None);
+        assert_eq!(asked("capulet.lit/orchard"), None);
+        assert_eq!(asked("capulet.lit"), None);
+    }
+}
