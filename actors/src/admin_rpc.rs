@@ -9,7 +9,7 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
 use muster_cluster::{hash64, simulation};
-use muster_proto::service::{Census, ToNodes};
+use muster_proto::runtime_settings::{Census, ToNodes};
 use muster_proto::session::Order;
 use muster_proto::stanza::Stanza;
 use serde::{Deserialize, Serialize};

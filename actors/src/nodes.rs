@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use jid::BareJid;
-use muster_proto::service::{Census, ToNodes};
+use muster_proto::runtime_settings::{Census, ToNodes};
 use muster_proto::session::{self, Session};
 use muster_proto::store::{Key, Query, Reply, collection};
 use tokio::sync::Notify;

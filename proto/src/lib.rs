@@ -22,8 +22,8 @@ pub mod next;
 pub mod options;
 pub mod pubsub;
 pub mod room;
+pub mod runtime_settings;
 pub mod sasl;
-pub mod service;
 pub mod session;
 pub mod stream;
 #[doc(hidden)]

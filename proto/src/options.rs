@@ -14,7 +14,7 @@ use crate::calls::CallServers;
 use crate::federation::{Federation, parent_domain};
 use crate::machine::Timestamp;
 use crate::room::config::Defaults;
-use crate::service::Live;
+use crate::runtime_settings::Live;
 use crate::stanza::{Condition, StanzaError};
 use crate::upload::Upload;
 

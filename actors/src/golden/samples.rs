@@ -8,7 +8,7 @@ use muster_proto::room::config::Config;
 use muster_proto::room::history::Past;
 use muster_proto::room::occupants::{Occupant, Seat};
 use muster_proto::room::{self, Room, Subject};
-use muster_proto::service::{Census, ToNodes};
+use muster_proto::runtime_settings::{Census, ToNodes};
 use muster_proto::session::managed::{Detached, Ended, Managed, Queued};
 use muster_proto::session::resources::Resource;
 use muster_proto::session::{self, Input, Order, Session, SessionRequest, SmEvent, roster};

@@ -11,8 +11,8 @@ use super::{
     AccountError, Change, Host, Message, Outcome, PAUSE, Pages, Revocation, fields, files, references, value,
 };
 use crate::options::HostKind;
+use crate::runtime_settings::ToNodes;
 use crate::sasl::Hash;
-use crate::service::ToNodes;
 use crate::session::Order;
 use crate::stanza::{PresenceType, Stanza};
 use crate::store::{Key, Query, StoreError, Write, collection};

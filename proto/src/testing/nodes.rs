@@ -4,7 +4,7 @@ use jid::BareJid;
 
 use super::{Copies, Event, World};
 use crate::machine::{Env, Out};
-use crate::service::{Census, ToNodes};
+use crate::runtime_settings::{Census, ToNodes};
 use crate::session::Session;
 
 /// A continuation of a session with its answer.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use muster_actors::{ClientListener, KindSpec, ListenerTls, Status, System, storage};
 use muster_cluster::{Config, Limits, Roles, simulation};
 use muster_proto::options::Options;
-use muster_proto::service::Live;
+use muster_proto::runtime_settings::Live;
 use muster_proto::wire::{InForce, VERSION};
 use tokio::task::{AbortHandle, LocalSet};
 use tokio::time::Instant;

@@ -8,7 +8,7 @@ use crate::form::{Field, FieldKind, Form};
 use crate::hooks::Cx;
 use crate::machine::Env;
 use crate::options::Domain;
-use crate::service::{NOTICE_BYTES_MAX, Notice, ToNodes};
+use crate::runtime_settings::{NOTICE_BYTES_MAX, Notice, ToNodes};
 use crate::stanza::StanzaError;
 
 /// Sends a notice to all connected users.

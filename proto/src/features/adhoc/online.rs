@@ -7,7 +7,7 @@ use crate::hooks::Cx;
 use crate::machine::{Effect, Env, Out};
 use crate::ns;
 use crate::options::Domain;
-use crate::service::{Census, LIST_MAX};
+use crate::runtime_settings::{Census, LIST_MAX};
 use crate::session::Session;
 use crate::stanza::StanzaError;
 

@@ -11,7 +11,7 @@ use crate::hooks::Cx;
 use crate::machine::{Env, Out};
 use crate::ns;
 use crate::options::Domain;
-use crate::service::{LIST_MAX, Settings, ToNodes};
+use crate::runtime_settings::{LIST_MAX, Settings, ToNodes};
 use crate::session::Session;
 use crate::stanza::StanzaError;
 use crate::store::{Key, Write, collection};
