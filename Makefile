@@ -191,9 +191,12 @@ fuzz-xml: needs ## Fuzz parse, tree and write by coverage, with an allocation li
 	  -max_total_time=$(or $(SECONDS),60) -max_len=1024 -timeout=20 -entropic_scale_per_exec_time=1 -artifact_prefix=$(TARGET)/fuzz/ \
 	  $(or $(INPUT),$(TARGET)/fuzz/corpus proto/fuzz/seeds)
 
+# A macro declares these modules, so `cargo fmt` does not find them.
+FEATURE_FILES := $(wildcard proto/features/src/*/*.rs proto/features/src/*/*/mod.rs)
+
 .PHONY: check
 check: needs web manifests ## Check format, lints, house rules, documentation, manifests, dependencies and workflows; STRICT=1 skips nothing
-	cargo fmt --all --check
+	cargo fmt --all --check && rustfmt --check $(FEATURE_FILES)
 	cargo clippy --workspace --all-targets --locked -- -D warnings
 	$(TEST) -q --test tidy
 	RUSTDOCFLAGS="-D warnings" cargo doc -q --workspace --no-deps --document-private-items --locked
@@ -205,7 +208,7 @@ check: needs web manifests ## Check format, lints, house rules, documentation, m
 .PHONY: fix
 fix: ## Repair what can be repaired: format and lints
 	cargo clippy --fix --allow-dirty --allow-staged --workspace --all-targets
-	cargo fmt --all
+	cargo fmt --all && rustfmt $(FEATURE_FILES)
 
 KUBERNETES_VALIDATE := $(TOOLS)/kubernetes/bin/kubernetes-validate
 $(KUBERNETES_VALIDATE):

@@ -14,7 +14,6 @@ use actix_rt::Arbiter;
 use jid::Jid;
 use muster_cluster::simulation::{Environment, Pipe};
 use muster_cluster::{Cluster, Fate, Load, MemberStatus, MoveError, Phase, Role, Slot, TlsMaterial};
-use muster_proto::features;
 use muster_proto::hooks::{Feature, Features};
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::options::Options;
@@ -69,8 +68,8 @@ pub struct Setup {
     pub log_jids: bool,
     /// How other servers are reached, if they are.
     pub federation: Option<Federation>,
-    /// Additional features. They are called after those of the list.
-    pub more_features: Vec<Box<dyn Feature>>,
+    /// The features, in the order in which their hooks run.
+    pub features: Vec<Box<dyn Feature>>,
     /// Additional kinds of entities. The router asks them before the built-in kinds. All nodes need the same ones.
     pub more_kinds: Vec<KindSpec>,
 }
@@ -113,12 +112,10 @@ impl System {
         muster_cluster::admission::admit(&setup.cluster, &*storage.register()).await?;
         let arbiters =
             (0..setup.arbiters.max(1)).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
-        let mut all = features::all();
-        all.extend(setup.more_features);
         let context = Arc::new(NodeContext::new(Parts {
             options: setup.options,
+            features: Features::new(setup.features),
             more_kinds: setup.more_kinds,
-            features: Features::new(all),
             storage: storage.clone(),
             providers,
             executors: arbiters.iter().map(|arbiter| Executor::Arbiter(arbiter.handle())).collect(),
@@ -151,6 +148,7 @@ impl System {
     /// The configuration cannot be used.
     pub fn simulate(
         options: Options,
+        features: Vec<Box<dyn Feature>>,
         more_kinds: Vec<KindSpec>,
         config: muster_cluster::Config,
         storage: Arc<dyn Storage>,
@@ -159,8 +157,8 @@ impl System {
         let limits = CacheLimits { accounts_max: 1_000, time_max: Duration::MAX };
         let context = Arc::new(NodeContext::new(Parts {
             options,
+            features: Features::new(features),
             more_kinds,
-            features: Features::new(features::all()),
             storage: storage.clone(),
             providers: AccountProviders::new(storage.clone(), HashMap::new(), limits),
             executors: vec![Executor::Here],

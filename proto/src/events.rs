@@ -188,7 +188,6 @@ pub fn parse_field(field: &str) -> Option<(&str, Timestamp)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::features;
     use crate::hooks::Features;
     use crate::store::{Names, Query, Reply};
     use crate::testing::World;
@@ -219,13 +218,12 @@ mod tests {
             kinds: kinds.to_vec(),
             addresses: vec![address.to_owned()],
         };
-        let mut all = features::all();
-        all.push(Box::new(Events(vec![
+        let events = Events(vec![
             receiver("bot", &[EventKind::Message], "juliet@capulet.lit"),
             receiver("log", &[EventKind::Connected], "montague.lit"),
-        ])));
+        ]);
         let mut world = World::default();
-        world.features = Features::new(all);
+        world.features = Features::new(vec![Box::new(events)]);
         let juliet = world.enter("juliet@capulet.lit/balcony");
         let romeo = world.enter("romeo@montague.lit/orchard");
         for text in ["one", "two"] {

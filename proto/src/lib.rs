@@ -10,10 +10,7 @@ pub mod datetime;
 pub mod disco;
 pub mod events;
 pub mod export;
-pub mod features;
 pub mod federation;
-#[cfg(test)]
-mod golden;
 pub mod hooks;
 pub mod invitations;
 pub mod machine;

@@ -164,6 +164,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("proto/xml", &["muster-wire"], IO),
     ("proto/store", &["muster-wire"], IO),
     ("proto", &["muster-wire", "muster-xml", "muster-store"], IO),
+    ("proto/features", &["muster-proto"], IO),
     ("cluster", &[], &["actix", "actix-rt", "jid", "minidom", "rxml", "xmpp-parsers"]),
     ("actors/storage", &["muster-store", "muster-cluster"], &["actix", "jid", "minidom"]),
     (
@@ -173,13 +174,13 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ),
     (
         "node",
-        &["muster-proto", "muster-cluster", "muster-actors"],
+        &["muster-proto", "muster-features", "muster-cluster", "muster-actors"],
         &["chitchat", "bincode", "redis", "rusqlite", "tokio-postgres"],
     ),
-    ("tests", &["muster", "muster-proto"], &[]),
+    ("tests", &["muster", "muster-features", "muster-proto"], &[]),
     (
         "tests/simulation",
-        &["muster-proto", "muster-cluster", "muster-actors"],
+        &["muster-proto", "muster-features", "muster-cluster", "muster-actors"],
         &["actix", "chitchat", "bincode"],
     ),
     ("tests/tidy", &[], &[]),
@@ -317,21 +318,37 @@ fn no_failed_write_is_ignored() {
 
 #[test]
 fn every_feature_is_in_the_list() {
-    let list = std::fs::read_to_string(root().join("proto/src/features/mod.rs")).unwrap();
-    let mut faults = Vec::new();
+    let list = std::fs::read_to_string(root().join("proto/features/src/lib.rs")).unwrap();
+    let listed: Vec<_> = list.split(|char: char| !char.is_alphanumeric()).collect();
+    let (mut faults, mut found) = (Vec::new(), 0);
     for (name, text) in sources() {
-        let Some(file) = name.strip_prefix("proto/src/features/").and_then(|file| file.strip_suffix(".rs"))
-        else {
+        if !name.strip_prefix("proto/features/src/").is_some_and(|file| file.contains('/')) {
             continue;
-        };
+        }
         for line in text.lines().filter_map(|line| line.strip_prefix("impl Feature for ")) {
             let feature = line.split([' ', '<']).next().unwrap();
-            if !list.contains(&format!("::{feature}")) {
-                faults.push(format!("{name}: {feature} is not in the list of features ({file}::{feature})"));
+            found += 1;
+            if !listed.contains(&feature) {
+                faults.push(format!("{name}: {feature} is not in the list in proto/features/src/lib.rs"));
             }
         }
     }
+    assert!(found > 30, "the features are not where this test looks");
     assert_none(faults);
+}
+
+/// The arrows keep the features out of the dependencies of the core. This rule keeps their code out of its files.
+#[test]
+fn no_core_file_names_a_feature() {
+    let names_one = |(name, text): (String, String)| {
+        let is_core = ["proto/src/", "actors/src/"].iter().any(|core| name.starts_with(core));
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        // `Events` is not in the list: a node builds it from its configuration.
+        let is_exempt = name.contains("test") || name == "proto/src/events.rs";
+        let has_feature = code.contains("muster_features") || code.contains("impl Feature for");
+        (is_core && !is_exempt && has_feature).then(|| format!("{name}: features belong in proto/features"))
+    };
+    assert_none(sources().into_iter().filter_map(names_one).collect());
 }
 
 #[test]

@@ -99,7 +99,7 @@ impl Feature for Answered {
 fn requests_that_wait_for_the_store_are_answered_in_their_order() {
     actix::System::new().block_on(async {
         let heard = Arc::new(Mutex::new(vec![]));
-        let mut features = muster_proto::features::all();
+        let mut features = muster_features::all();
         features.push(Box::new(Answered(heard.clone())));
         let context = testing::context(Features::new(features), Limits::default()).await;
         let ids: Vec<String> = (0..200).map(|number| number.to_string()).collect();

@@ -63,7 +63,7 @@ fn iq() -> Stanza {
 /// A record with private fields.
 fn from_json<T: DeserializeOwned>(value: Value) -> T {
     // A change of a feature can be decoded only after its state type is registered.
-    drop(muster_proto::hooks::Features::new(muster_proto::features::all()));
+    drop(muster_proto::hooks::Features::new(muster_features::all()));
     serde_json::from_value(value).unwrap()
 }
 

@@ -77,7 +77,7 @@ async fn exchange(client: &mut TcpStream, text: &str, expected: &str) -> String 
 }
 
 async fn node_with_romeo(is_managed: bool) -> (Arc<NodeContext>, TcpStream) {
-    let context = testing::context(Features::new(muster_proto::features::all()), Limits::default()).await;
+    let context = testing::context(Features::new(muster_features::all()), Limits::default()).await;
     let (_, client) = testing::connection(&context);
     client.set_nonblocking(true).unwrap();
     let mut client = TcpStream::from_std(client).unwrap();

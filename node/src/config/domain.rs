@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use jid::BareJid;
-use muster_proto::features::contact_addresses::PURPOSES;
+use muster_features::server::contact_addresses::PURPOSES;
 use muster_proto::options::{self, Inviters, RoomCreators};
 use serde::{Deserialize, Serialize};
 use url::Url;

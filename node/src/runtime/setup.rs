@@ -45,6 +45,11 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
     let secret = config.calls.secret_file.as_ref().map(|file| read_secret(file)).transpose()?;
     options.calls = config.calls.servers(secret.map(trimmed)).map(Arc::new);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let mut features = muster_features::all();
+    let receivers = receivers(&config.webhooks, &config.redis_streams);
+    if !receivers.is_empty() {
+        features.push(Box::new(Events(receivers)));
+    }
     Ok(Setup {
         options,
         arbiters: if config.node.threads == 0 { cores } else { config.node.threads },
@@ -60,11 +65,8 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
         copies_min: config.cluster.copies_min,
         log_jids: config.log.jids,
         federation: None,
+        features,
         more_kinds: vec![],
-        more_features: match receivers(&config.webhooks, &config.redis_streams) {
-            none if none.is_empty() => vec![],
-            receivers => vec![Box::new(Events(receivers))],
-        },
     })
 }
 

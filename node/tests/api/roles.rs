@@ -210,7 +210,7 @@ fn each_role_may_do_exactly_what_the_table_says() {
             }
         }
     }
-    walk_xmpp(World::new(api.options()));
+    walk_xmpp(World::with_features(api.options(), muster_features::all()));
 }
 
 /// Has the same effect as the command "Edit Admin List".
@@ -293,7 +293,13 @@ fn the_audit_log_names_every_account() {
     }
     let many: Vec<_> = (0..101).map(|index| format!("many{index}@capulet.lit")).collect();
     let disable = command("disable-user", &many.iter().map(String::as_str).collect::<Vec<_>>());
-    assert!(succeeds(&mut World::new(api.options()), "capulet@capulet.lit", "set", "capulet.lit", &disable));
+    assert!(succeeds(
+        &mut World::with_features(api.options(), muster_features::all()),
+        "capulet@capulet.lit",
+        "set",
+        "capulet.lit",
+        &disable
+    ));
     assert!(many.iter().all(|jid| is_logged("capulet@capulet.lit", jid)));
 }
 

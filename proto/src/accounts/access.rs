@@ -30,12 +30,12 @@ pub struct Revocation {
 
 impl Revocation {
     /// Whether the revocation applies to data that this resource has created. Older data names no resource.
-    pub(crate) fn covers(&self, resource: Option<&str>) -> bool {
+    pub fn covers(&self, resource: Option<&str>) -> bool {
         self.device.as_ref().zip(resource).is_none_or(|(device, name)| tokens::is_device(name, device))
     }
 
     /// Whether this session ends.
-    pub(crate) fn ends(&self, client: &Resource) -> bool {
+    pub fn ends(&self, client: &Resource) -> bool {
         self.covers(Some(client.jid.resource().as_str()))
             && self.except != Some(client.sid)
             && self.until.is_none_or(|until| client.sid / 1_000 <= until.0)

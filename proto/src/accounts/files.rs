@@ -28,7 +28,7 @@ fn enqueue(domain: &str, due: u64, path: &str) -> Write {
 }
 
 /// The writes that add a slot to the index, and remove the slots before `first_day`. `id` is in microseconds since 1970.
-pub(crate) fn record(account: &BareJid, id: u64, place: &Place, first_day: u64) -> Vec<Write> {
+pub fn record(account: &BareJid, id: u64, place: &Place, first_day: u64) -> Vec<Write> {
     let expired = (first_day * MICROSECONDS_PER_DAY).saturating_sub(1);
     vec![Write::Trim(index(account), expired), Write::Append(index(account), id, place.path().into_bytes())]
 }

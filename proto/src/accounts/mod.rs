@@ -6,16 +6,14 @@
 
 mod access;
 mod creation;
-pub(crate) mod files;
+pub mod files;
 mod lock;
 mod provider;
 pub mod records;
-pub(crate) mod references;
+pub mod references;
 pub mod registration;
 mod removal;
 pub mod stored;
-#[cfg(test)]
-mod tests;
 
 use std::time::Duration;
 

@@ -27,7 +27,7 @@ pub fn credentials(reply: Reply) -> Result<Option<Credentials>, StoreError> {
 }
 
 /// The data of a new account. The account begins empty, whatever an earlier account of that name may have left behind.
-pub(crate) fn creation(address: &BareJid) -> Vec<Write> {
+pub fn creation(address: &BareJid) -> Vec<Write> {
     let mut writes: Vec<_> = erasure(address).collect();
     let (state, json) = NEW_ACCOUNT;
     let features = Key::new(collection::FEATURES, address.as_str());

@@ -13,19 +13,19 @@ pub(crate) const CONTACT: &str = "contact";
 /// A temporary room has an affiliation of the account.
 pub(crate) const AFFILIATION: &str = "affiliation";
 /// A room has given the account a hat.
-pub(crate) const HAT: &str = "hat";
+pub const HAT: &str = "hat";
 
 pub(super) fn key(account: &BareJid) -> Key {
     Key::new(collection::REFERENCES, account.as_str())
 }
 
 /// Whether an account of a hosted domain can have this address.
-pub(crate) fn is_local(address: &BareJid, options: &Options) -> bool {
+pub fn is_local(address: &BareJid, options: &Options) -> bool {
     address.node().is_some() && options.domain(address.domain().as_str()).is_some()
 }
 
 /// The write that adds or removes a reference.
-pub(crate) fn write(account: &BareJid, holder: &BareJid, reason: &str, exists: bool) -> Write {
+pub fn write(account: &BareJid, holder: &BareJid, reason: &str, exists: bool) -> Write {
     let field = format!("{holder}\n{reason}");
     match exists {
         true => Write::SetField(key(account), field, vec![]),

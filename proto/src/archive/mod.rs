@@ -9,7 +9,7 @@ mod search;
 mod words;
 
 use jid::{BareJid, Jid};
-pub(crate) use muster_store::conversation::{self, attribute};
+pub use muster_store::conversation::{self, attribute};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::{Env, Machine, Out, Timestamp};
@@ -19,12 +19,12 @@ use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::store::{Query, Reply, StoreError};
 
 pub use owners::reading_points;
-pub use retention::{Measured, keep_limits};
+pub use retention::{CHECKED_EVERY, Measured, keep_limits};
 pub(crate) use search::result;
 pub use search::{LongSearch, Search, ends, form, metadata};
 
 /// A day, in the unit of ids.
-const DAY: u64 = 86_400_000_000;
+pub const DAY: u64 = 86_400_000_000;
 
 /// The messages that an account archives unless its user chooses otherwise (XEP-0441 §2.2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use crate::options::Options;
 use crate::store::{Key, Page, Query, Reply, Size, Write, collection};
 
 /// On average, one of so many messages causes a check. So an archive can exceed its limits by some messages.
-const CHECKED_EVERY: u64 = 64;
+pub const CHECKED_EVERY: u64 = 64;
 /// Entries that the store counts at once.
 const COUNTED_MAX: usize = 4_096;
 /// Entries that the store removes at once.
@@ -221,6 +221,3 @@ impl Check {
         out.persist(vec![self.size.write(&self.archive)]);
     }
 }
-
-#[cfg(test)]
-mod tests;

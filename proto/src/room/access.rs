@@ -9,7 +9,7 @@ use crate::stanza::{Condition, Stanza, StanzaError};
 
 impl Room {
     /// Whether a user is in the room, administers it, or could enter it without a password.
-    pub(crate) fn shows_content(&self, user: &BareJid, env: &Env<'_>) -> bool {
+    pub fn shows_content(&self, user: &BareJid, env: &Env<'_>) -> bool {
         let least = match (&self.config.password, self.config.members_only) {
             (Some(_), _) => Affiliation::Admin,
             (None, true) => Affiliation::Member,
@@ -19,7 +19,7 @@ impl Room {
     }
 
     /// Whether a user can read the name, the description and the picture. A public room shows them to everybody.
-    pub(crate) fn shows_description(&self, user: &BareJid, env: &Env<'_>) -> bool {
+    pub fn shows_description(&self, user: &BareJid, env: &Env<'_>) -> bool {
         self.config.public
             || self.affiliation(user, env) >= Affiliation::Member
             || self.shows_content(user, env)
@@ -29,7 +29,7 @@ impl Room {
     ///
     /// # Errors
     /// `forbidden`, with a text for people.
-    pub(crate) fn may_read(&self, iq: &Stanza, env: &Env<'_>) -> Result<(), StanzaError> {
+    pub fn may_read(&self, iq: &Stanza, env: &Env<'_>) -> Result<(), StanzaError> {
         match iq.from.as_ref().is_some_and(|from| self.shows_content(&from.to_bare(), env)) {
             true => Ok(()),
             false => Err(Condition::Forbidden.text("You may not read the history of this room.")),

@@ -21,7 +21,7 @@ use crate::store::Write;
 use crate::xml::{Build, el};
 
 /// The maximum length of a reason, in bytes. The room stores reasons and sends them to all occupants.
-pub(crate) const REASON_BYTES_MAX: usize = 2_048;
+pub const REASON_BYTES_MAX: usize = 2_048;
 
 /// An `<item/>` of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,7 +114,8 @@ impl Room {
         own >= least || (is_open && (own >= Affiliation::Member || is_there()))
     }
 
-    pub(crate) fn is_moderator(&self, iq: &Stanza, user: &BareJid, env: &Env<'_>) -> bool {
+    /// Whether the sender of a request may act as a moderator.
+    pub fn is_moderator(&self, iq: &Stanza, user: &BareJid, env: &Env<'_>) -> bool {
         let role = self.sender(iq).map_or(Role::None, |sender| sender.role);
         role == Role::Moderator || self.affiliation(user, env) >= Affiliation::Admin
     }

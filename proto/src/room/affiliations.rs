@@ -117,7 +117,7 @@ impl Role {
 
 impl Room {
     /// The affiliation of a user. Administrators of the domain own all its rooms.
-    pub(crate) fn affiliation(&self, user: &BareJid, env: &Env<'_>) -> Affiliation {
+    pub fn affiliation(&self, user: &BareJid, env: &Env<'_>) -> Affiliation {
         if self.is_service_admin(user, env) {
             return Affiliation::Owner;
         }
@@ -134,7 +134,7 @@ impl Room {
     }
 
     /// The address of a member who is not in the room, found by address or registered nickname.
-    pub(crate) fn absent_member(&self, name: &str) -> Option<BareJid> {
+    pub fn absent_member(&self, name: &str) -> Option<BareJid> {
         let jid = Jid::new(name).ok()?;
         let user = match jid.resource() {
             Some(nick) if jid.to_bare() == self.address => {

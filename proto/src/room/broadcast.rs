@@ -117,7 +117,7 @@ impl Room {
     }
 
     /// Sends the presence of some users again, for example after a change of their hats.
-    pub(crate) fn show_again(&mut self, users: &[BareJid], env: &Env<'_>, out: &mut Out<Self>) {
+    pub fn show_again(&mut self, users: &[BareJid], env: &Env<'_>, out: &mut Out<Self>) {
         let mut news = Vec::new();
         for who in users.iter().flat_map(|user| self.occupants.of_user(user)) {
             self.tell(who, &who.shown().presence, &Notice::default(), Audience::Own, env, out);
@@ -143,7 +143,7 @@ impl Room {
     }
 
     /// Sends all occupants a message that contains only status codes (XEP-0045 §10.2.1).
-    pub(crate) fn tell_status(&self, codes: &[u16], out: &mut Out<Self>) {
+    pub fn tell_status(&self, codes: &[u16], out: &mut Out<Self>) {
         if codes.is_empty() || self.occupants.is_empty() {
             return;
         }
@@ -204,7 +204,7 @@ impl Room {
 }
 
 /// Sends one stanza to one or more receivers.
-pub(crate) fn deliver(stanza: Stanza, mut to: Vec<Jid>, out: &mut Out<Room>) {
+pub fn deliver(stanza: Stanza, mut to: Vec<Jid>, out: &mut Out<Room>) {
     match to.len() {
         0 => {}
         1 => out.route(stanza.with_to(to.remove(0))),

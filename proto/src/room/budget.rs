@@ -181,8 +181,8 @@ impl Room {
     /// Charges the presences of these users, which are sent again.
     ///
     /// # Errors
-    /// As [`Room::charge_changes`].
-    pub(crate) fn charge_showing(
+    /// `resource-constraint`: too many people were changed lately.
+    pub fn charge_showing(
         &mut self,
         shown: &[BareJid],
         user: &BareJid,
@@ -211,12 +211,7 @@ impl Room {
     ///
     /// # Errors
     /// `resource-constraint`: earlier searches have read too much.
-    pub(crate) fn may_search(
-        &mut self,
-        iq: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) -> Result<(), StanzaError> {
+    pub fn may_search(&mut self, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) -> Result<(), StanzaError> {
         let Some(from) = &iq.from else { return Ok(()) };
         let (now, rate) = (Duration::from_millis(env.now.0), reading(env));
         let share = self.budget.share(&from.to_bare(), env);
@@ -229,7 +224,7 @@ impl Room {
     }
 
     /// Charges the user for a part of the history that was read.
-    pub(crate) fn charge_reading(&mut self, asker: Option<&Jid>, points: u64, env: &Env<'_>) {
+    pub fn charge_reading(&mut self, asker: Option<&Jid>, points: u64, env: &Env<'_>) {
         let now = Duration::from_millis(env.now.0);
         if let Some(share) = asker.and_then(|asker| self.budget.share(&asker.to_bare(), env)) {
             share.reading.charge(points, &reading(env), now);
@@ -237,7 +232,7 @@ impl Room {
     }
 
     /// The long search of a user in this room's history.
-    pub(crate) fn long_search(&mut self, asker: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch> {
+    pub fn long_search(&mut self, asker: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch> {
         let share = self.budget.share(&asker?.to_bare(), env)?;
         Some(&mut share.search)
     }

@@ -40,7 +40,7 @@ impl Room {
     }
 
     /// A description of the room for administrators, as JSON.
-    pub(crate) fn inspect(&self) -> Value {
+    pub fn inspect(&self) -> Value {
         let occupant = |occupant: &super::Occupant| {
             json!({
                 "nick": occupant.nick(),
@@ -76,7 +76,7 @@ impl Room {
 }
 
 /// A JSON text as the payload of an answer.
-pub(crate) fn payload(name: &'static str, value: &Value) -> minidom::Element {
+pub fn payload(name: &'static str, value: &Value) -> minidom::Element {
     use crate::xml::Build;
     el(name, ns::INSPECTION).text_of(value.to_string())
 }

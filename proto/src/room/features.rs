@@ -50,12 +50,12 @@ impl Room {
     }
 
     /// Changes the state of a feature in memory. The change is lost when the room ends.
-    pub(crate) fn change_state<S: State>(&mut self, change: &S::Change, out: &mut Out<Self>) {
+    pub fn change_state<S: State>(&mut self, change: &S::Change, out: &mut Out<Self>) {
         self.commit(Change::Feature(FeatureChange::new::<S>(change)), out);
     }
 
     /// Changes the state of a feature and stores it. No request waits for the result.
-    pub(crate) fn remember_state<S: State>(&mut self, change: &S::Change, out: &mut Out<Self>) {
+    pub fn remember_state<S: State>(&mut self, change: &S::Change, out: &mut Out<Self>) {
         self.change_state::<S>(change, out);
         if self.config.persistent {
             let write = self.feature_write(S::NAME, self.features.json(S::NAME));
@@ -65,7 +65,7 @@ impl Room {
 
     /// Changes the state of a feature and stores one field of it: see [`State::from_fields`]. `json` is the new content of
     /// the field; `None` removes it.
-    pub(crate) fn remember_field<S: State>(
+    pub fn remember_field<S: State>(
         &mut self,
         change: &S::Change,
         field: &str,
@@ -82,7 +82,7 @@ impl Room {
     /// Changes the state of a feature for a request, together with other writes, and continues when the store has
     /// written them. If they cannot be stored, the request is refused. The request waits for earlier changes that are
     /// being written.
-    pub(crate) fn save_state<S: State>(
+    pub fn save_state<S: State>(
         &mut self,
         change: &S::Change,
         mut writes: Vec<Write>,

@@ -176,7 +176,8 @@ fn remove_author(message: &mut Stanza) {
 }
 
 impl Room {
-    pub(crate) fn history_key(&self) -> Key {
+    /// The key of the archive of the room.
+    pub fn history_key(&self) -> Key {
         Key::new(collection::HISTORY, self.address.as_str())
     }
 

@@ -57,7 +57,7 @@ impl Invitations {
 }
 
 /// Whether a message of a room contains an invitation or a refusal, and not only a notice for occupants.
-pub(crate) fn is_mediated(message: &Stanza) -> bool {
+pub fn is_mediated(message: &Stanza) -> bool {
     let x = message.facts.contains(Facts::MUC_USER).then(|| message.child("x", ns::MUC_USER)).flatten();
     x.is_some_and(|x| x.has_child("invite", ns::MUC_USER) || x.has_child("decline", ns::MUC_USER))
 }

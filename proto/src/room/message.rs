@@ -130,13 +130,7 @@ impl Room {
 
     /// Sends a message of an occupant or of the room to all occupants, and adds it to the history. `author` is the
     /// element that identifies the occupant, as XML.
-    pub(crate) fn publish(
-        &mut self,
-        mut said: Stanza,
-        author: Option<String>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    pub fn publish(&mut self, mut said: Stanza, author: Option<String>, env: &Env<'_>, out: &mut Out<Self>) {
         let id = archive::next_id(self.history.last_id(), env.now);
         let is_kept = self.is_worth_keeping(&said);
         self.mark(&mut said, author, is_kept.then_some(id));

@@ -1,7 +1,7 @@
 //! A room (XEP-0045): occupants, configuration, affiliations and recent messages.
 
 mod access;
-pub(crate) mod admin;
+pub mod admin;
 pub mod affiliations;
 mod anonymity;
 mod broadcast;
@@ -29,20 +29,18 @@ mod register;
 mod relay;
 mod removal;
 mod request;
-pub(crate) mod retract;
+pub mod retract;
 mod settings;
 mod strangers;
-#[cfg(test)]
-mod tests;
 mod versions;
 
 use jid::{BareJid, FullJid, Jid};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use broadcast::deliver;
-pub(crate) use creation::payload;
+pub use broadcast::deliver;
+pub use creation::payload;
 pub use features::remove_forged;
-pub(crate) use invite::is_mediated;
+pub use invite::is_mediated;
 pub(crate) use leave::lost;
 pub use persist::Listing;
 
@@ -348,23 +346,28 @@ impl Room {
         self.occupants.seats_len() + self.affiliations.len() + self.history.iter().count()
     }
 
+    /// The number of occupants.
+    pub fn occupant_count(&self) -> usize {
+        self.occupants.len()
+    }
+
     /// The occupant who sent a stanza.
-    pub(crate) fn sender(&self, stanza: &Stanza) -> Option<&Occupant> {
+    pub fn sender(&self, stanza: &Stanza) -> Option<&Occupant> {
         self.occupants.at(stanza.from.as_ref()?)
     }
 
     /// Whether a user is in the room with any client.
-    pub(crate) fn has_user(&self, user: &BareJid) -> bool {
+    pub fn has_user(&self, user: &BareJid) -> bool {
         self.occupants.of_user(user).next().is_some()
     }
 
     /// Whether a client is in the room.
-    pub(crate) fn has_client(&self, client: &Jid) -> bool {
+    pub fn has_client(&self, client: &Jid) -> bool {
         self.occupants.at(client).is_some()
     }
 
     /// The id of the newest message in the history.
-    pub(crate) fn newest_message_id(&self) -> u64 {
+    pub fn newest_message_id(&self) -> u64 {
         self.history.last_id()
     }
 
@@ -374,7 +377,7 @@ impl Room {
     }
 
     /// Whether the room remains after the last occupant has left.
-    pub(crate) fn is_persistent(&self) -> bool {
+    pub fn is_persistent(&self) -> bool {
         self.config.persistent
     }
 
@@ -384,7 +387,7 @@ impl Room {
     }
 
     /// The occupant with this nickname.
-    pub(crate) fn occupant(&self, nick: &str) -> Option<&Occupant> {
+    pub fn occupant(&self, nick: &str) -> Option<&Occupant> {
         self.occupants.named(nick)
     }
 

@@ -9,7 +9,7 @@ use crate::store::{Page, Query, Reply, Write};
 
 impl Room {
     /// Continues with the message of this id, from memory or from the store.
-    pub(crate) fn recall<F>(&mut self, id: u64, env: &Env<'_>, out: &mut Out<Self>, then: F)
+    pub fn recall<F>(&mut self, id: u64, env: &Env<'_>, out: &mut Out<Self>, then: F)
     where
         F: FnOnce(&mut Self, Result<Stanza, StanzaError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
     {
@@ -35,7 +35,7 @@ impl Room {
     }
 
     /// Replaces a message in the history and in the archive.
-    pub(crate) fn replace(&mut self, id: u64, stanza: Stanza, out: &mut Out<Self>) {
+    pub fn replace(&mut self, id: u64, stanza: Stanza, out: &mut Out<Self>) {
         if self.config.persistent {
             out.persist(vec![Write::Append(self.history_key(), id, stanza.to_xml())]);
         }
@@ -46,6 +46,6 @@ impl Room {
 }
 
 /// The room has no message of this id.
-pub(crate) fn forgotten() -> StanzaError {
+pub fn forgotten() -> StanzaError {
     Condition::ItemNotFound.text("The room has no such message, or does not remember it any more.")
 }

@@ -67,7 +67,7 @@ impl Hash {
     }
 
     /// `HMAC(key, bytes)`.
-    pub(crate) fn hmac(self, key: &[u8], bytes: &[u8]) -> Vec<u8> {
+    pub fn hmac(self, key: &[u8], bytes: &[u8]) -> Vec<u8> {
         const ANY_KEY: &str = "HMAC takes keys of any length";
         match self {
             Self::Sha1 => {

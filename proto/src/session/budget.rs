@@ -215,7 +215,7 @@ impl Session {
     }
 
     /// Whether this domain may send or get one more report of abuse now. Reports of its own users are counted apart.
-    pub(crate) fn takes_report(&mut self, is_own: bool, env: &Env<'_>) -> bool {
+    pub fn takes_report(&mut self, is_own: bool, env: &Env<'_>) -> bool {
         let rate = if env.options.host(self.address.as_str()).is_some() { OF_DOMAIN } else { FROM_DOMAIN };
         let remote = self.under_way.remote();
         remote.is_charged = true;
@@ -310,7 +310,7 @@ impl Session {
     }
 
     /// Charges work whose cost is only known afterwards. The debt has a limit, because one request of an honest user can cost much.
-    pub(crate) fn charge_work(&mut self, points: u64, env: &Env<'_>) {
+    pub fn charge_work(&mut self, points: u64, env: &Env<'_>) {
         let (now, rate) = (Duration::from_millis(env.now.0), work(&env.options.limits));
         let per_minute = rate.tokens * (MINUTE.as_secs() / WORK_PERIOD.as_secs());
         let work = &mut self.under_way.budget.work;
@@ -320,7 +320,7 @@ impl Session {
     }
 
     /// Charges work that follows from a message, unless the account is far over its budget. Then the work is not done.
-    pub(crate) fn takes_work(&mut self, points: u64, env: &Env<'_>) -> bool {
+    pub fn takes_work(&mut self, points: u64, env: &Env<'_>) -> bool {
         let (now, rate) = (Duration::from_millis(env.now.0), work(&env.options.limits));
         let work = &mut self.under_way.budget.work;
         let may = work.wait(0, &rate, now) <= DEBT_MAX;

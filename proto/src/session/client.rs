@@ -113,7 +113,7 @@ impl Session {
     }
 
     /// Sends a message in the name of the account, for a component that may do so (XEP-0356 §4.2).
-    pub(crate) fn speak(&mut self, message: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub fn speak(&mut self, message: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let (place, way) = (self.place(message.to.as_ref(), env), self.way(message.to.as_ref(), env));
         let mut cx = Cx { place, session: self, sid: None, env, out };
         env.features.tell(&mut cx, &Event::Sent(&message));
@@ -124,7 +124,7 @@ impl Session {
     }
 
     /// Sends a client's presence again because the server has changed it.
-    pub(crate) fn repeat_presence(&mut self, sid: u64, presence: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub fn repeat_presence(&mut self, sid: u64, presence: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         self.client(sid, presence, env, out);
     }
 

@@ -11,7 +11,7 @@ use crate::xml::el;
 
 impl Session {
     /// Whether this is a guest who may not exchange stanzas with the server of that address.
-    pub(crate) fn is_isolated_from(&self, other: &Jid, env: &Env<'_>) -> bool {
+    pub fn is_isolated_from(&self, other: &Jid, env: &Env<'_>) -> bool {
         self.anonymous
             && env.options.is_foreign(other)
             && !env

@@ -23,7 +23,7 @@ mod request;
 pub mod resources;
 mod resume;
 pub mod roster;
-pub(crate) mod strangers;
+pub mod strangers;
 mod subscribing;
 pub mod subscription;
 mod unacked;
@@ -46,7 +46,7 @@ use crate::store::{Key, Page, Query, Reply, collection};
 
 pub(crate) use federation::TWO_WAY;
 pub use managed::{Managed, SmEvent};
-pub(crate) use negotiation::manage;
+pub use negotiation::manage;
 pub use offline::Offline;
 pub use removal::Generation;
 pub use resources::Resource;
@@ -396,6 +396,3 @@ impl Machine for Session {
         self.settle(first, env, out);
     }
 }
-
-#[cfg(test)]
-mod tests;

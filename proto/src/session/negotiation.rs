@@ -89,7 +89,7 @@ impl Session {
 }
 
 /// Starts stream management for a client that requests it with its resource (XEP-0198 §9.1).
-pub(crate) fn manage(cx: &mut Cx<'_, '_>, wish: &Element) -> Option<Element> {
+pub fn manage(cx: &mut Cx<'_, '_>, wish: &Element) -> Option<Element> {
     let managed = cx.sid.zip(enable(wish)).and_then(|(sid, word)| match word {
         SmEvent::Enable { resume, max } => cx.session.enable(sid, resume, max, cx.env, cx.out),
         _ => None,

@@ -324,7 +324,7 @@ impl Session {
     }
 
     /// The time of the next timer.
-    pub(super) fn next_timer(&self) -> Option<Timestamp> {
+    pub fn next_timer(&self) -> Option<Timestamp> {
         let detached = self.detached().map(|(_, detached)| detached.until);
         let requests = self.under_way.requests.next_timeout();
         let features = self.resources.iter().filter_map(|resource| resource.features.next_timer());

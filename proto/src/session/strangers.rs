@@ -20,7 +20,7 @@ const OFFLINE_SHARES: u64 = 100;
 
 /// The relation of another address to the user. Each has budgets of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Relation {
+pub enum Relation {
     /// An address in the roster, a client of the user, or the user's server.
     Contact,
     /// An address to which a client sends its presence directly: mostly a room that the user has entered.
@@ -49,7 +49,7 @@ impl State for OfflineSenders {
 impl Session {
     /// The relation of a sender or receiver. The bare address of the account counts as a stranger, because strangers can cause its
     /// messages: carbon copies, and requests to approve a subscription.
-    pub(crate) fn relation(&self, other: Option<&Jid>) -> Relation {
+    pub fn relation(&self, other: Option<&Jid>) -> Relation {
         let Some(other) = other else { return Relation::Contact };
         let is_server = other.node().is_none() && other.domain() == self.address.domain();
         if is_server
@@ -72,7 +72,7 @@ impl Session {
 
     /// Whether the offline store takes this message. Above its limit it has a reserve for contacts, who may use all of it.
     /// Strangers who have not filled the store may use half of the reserve.
-    pub(crate) fn has_room(&self, message: &Stanza, env: &Env<'_>) -> bool {
+    pub fn has_room(&self, message: &Stanza, env: &Env<'_>) -> bool {
         let max = env.options.limits.offline_messages_max as u64;
         match self.offline.count.checked_sub(max) {
             _ if self.anonymous => false,

@@ -58,7 +58,7 @@ pub(super) struct Remote {
 
 impl Session {
     /// A number for an event or an upload that is higher than those before.
-    pub(crate) fn next_event(&mut self, now: Timestamp) -> u64 {
+    pub fn next_event(&mut self, now: Timestamp) -> u64 {
         self.under_way.event_last = archive::next_id(self.under_way.event_last, now);
         self.under_way.event_last
     }
@@ -105,12 +105,12 @@ impl Session {
     }
 
     /// The id of the current message in the account's archive, if it was archived.
-    pub(crate) fn just_archived(&self) -> Option<u64> {
+    pub fn just_archived(&self) -> Option<u64> {
         self.under_way.archived
     }
 
     /// Stores the id of the current message in the archive.
-    pub(crate) fn note_archived(&mut self, id: u64) {
+    pub fn note_archived(&mut self, id: u64) {
         self.under_way.archived = Some(id);
     }
 

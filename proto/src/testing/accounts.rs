@@ -17,16 +17,16 @@ use crate::store::{Query, Reply, StoreError, Write};
 use crate::upload::Place;
 
 /// A host that yields before each request to the store, so that tests can interleave and interrupt operations.
-pub(crate) struct TestHost<'a> {
+pub struct TestHost<'a> {
     world: RefCell<&'a mut World>,
     options: Options,
     random: Cell<u64>,
     /// See [`Host::has_cluster`].
-    pub(crate) has_cluster: bool,
+    pub has_cluster: bool,
     /// All receivers refuse their messages.
-    pub(crate) is_overloaded: bool,
+    pub is_overloaded: bool,
     /// The deleted files.
-    pub(crate) deleted: RefCell<Vec<Place>>,
+    pub deleted: RefCell<Vec<Place>>,
 }
 
 impl World {
@@ -38,7 +38,8 @@ impl World {
         finish(operation.run(&self.host(), account))
     }
 
-    pub(crate) fn host(&mut self) -> TestHost<'_> {
+    /// The environment for operations on accounts.
+    pub fn host(&mut self) -> TestHost<'_> {
         TestHost {
             options: self.options.clone(),
             world: RefCell::new(self),
@@ -51,7 +52,7 @@ impl World {
 }
 
 /// Polls a future until it is ready.
-pub(crate) fn finish<T>(future: impl Future<Output = T>) -> T {
+pub fn finish<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {

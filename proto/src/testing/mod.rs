@@ -3,7 +3,7 @@
 //! Machines are created on demand and dropped when idle, so only stored data remains. Every change is also applied to a
 //! second copy of the machine, which must stay equal.
 
-pub(crate) mod accounts;
+pub mod accounts;
 mod copies;
 mod fixtures;
 mod managed;
@@ -109,14 +109,13 @@ impl Default for World {
 }
 
 impl World {
-    /// An empty world.
+    /// An empty world without features.
     pub fn new(options: Options) -> Self {
         Self::with_features(options, vec![])
     }
 
-    /// An environment with additional features.
-    pub fn with_features(options: Options, more: Vec<Box<dyn Feature>>) -> Self {
-        let features = crate::features::all().into_iter().chain(more).collect();
+    /// An empty world with these features.
+    pub fn with_features(options: Options, features: Vec<Box<dyn Feature>>) -> Self {
         Self {
             options,
             store: MemoryStore::default(),

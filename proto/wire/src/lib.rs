@@ -25,7 +25,7 @@
 //! required that an older version did not write. Older versions ignore what they do not know. When an older version replaces
 //! a document, the new fields in it are lost: data of a new feature belongs into a collection of its own.
 //!
-//! `proto/src/golden/` has the stored data of all versions, and `actors/src/golden/` the bytes of every record. Tests compare them.
+//! `proto/features/src/tests/golden/` has the stored data of all versions, and `actors/src/golden/` the bytes of every record. Tests compare them.
 
 use std::cell::Cell;
 

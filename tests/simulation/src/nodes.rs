@@ -158,8 +158,14 @@ impl Nodes {
         let config = Config { limits, roles, messages: version, ..Config::alone(environment::name(place)) };
         // Clones of the options share the settings of administrators; real nodes do not.
         let options = Options { live: Live::default(), ..all.setting.options.clone() };
-        let system =
-            System::simulate(options, all.setting.more_kinds.clone(), config, storage, environment.clone());
+        let system = System::simulate(
+            options,
+            muster_features::all(),
+            all.setting.more_kinds.clone(),
+            config,
+            storage,
+            environment.clone(),
+        );
         let system = system.expect("the configuration is plain");
         tokio::task::spawn_local(accept(all.network.clone(), place, system.clone()));
         drop(outside);

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Instant;
 
+use muster_proto::BareJid;
 use muster_proto::accounts::{records, stored};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Env, ToSocket};
@@ -15,7 +16,6 @@ use muster_proto::stanza::Condition;
 use muster_proto::store::{Query, Reply, collection};
 use muster_proto::stream::{Channel, Effect, Input, Newcomer, Stream, Timeout, Wrote};
 use muster_proto::testing::{self, World};
-use muster_proto::{BareJid, features};
 
 use super::{House, PASSWORD};
 use crate::client::mask::DOMAINS;
@@ -58,8 +58,8 @@ struct Line {
 impl Default for Memory {
     fn default() -> Self {
         let machines = Machines {
-            world: World::new(options()),
-            features: Features::new(features::all()),
+            world: World::with_features(options(), muster_features::all()),
+            features: Features::new(muster_features::all()),
             lines: vec![],
         };
         Self(Rc::new(RefCell::new(machines)))

@@ -51,7 +51,7 @@ impl Session {
     }
 
     /// Whether such a sender may cause one more notification to the server of an app (XEP-0357).
-    pub(crate) fn may_notify(&mut self, sender: Relation, env: &Env<'_>) -> bool {
+    pub fn may_notify(&mut self, sender: Relation, env: &Env<'_>) -> bool {
         self.budget_of(sender).notifications.take(1, &NOTIFICATIONS, Duration::from_millis(env.now.0))
     }
 
@@ -103,7 +103,7 @@ impl Session {
     }
 
     /// Whether the archive may be read once more because a contact retracts a message (XEP-0424).
-    pub(crate) fn may_search_for_contact(&mut self, env: &Env<'_>) -> bool {
+    pub fn may_search_for_contact(&mut self, env: &Env<'_>) -> bool {
         let rare = self.under_way.budget.rare.get_or_insert_default();
         rare.retractions.take(1, &RETRACTIONS, Duration::from_millis(env.now.0))
     }

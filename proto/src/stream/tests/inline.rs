@@ -60,7 +60,7 @@ fn a_resource_comes_with_the_log_in_and_is_the_same_each_time() {
     assert_eq!(binds(&mut logs_in(wish)).0, name);
     let answer = "<bound xmlns='urn:xmpp:bind:0'><enabled xmlns='urn:xmpp:sm:3'/></bound>";
     let jid: FullJid = "juliet@capulet.lit/Dino/x".parse().unwrap();
-    let offers = || Features::new(vec![Box::new(crate::features::core_specs::StreamManagement)]);
+    let offers = || Features::new(vec![Box::new(OffersManagement)]);
     scene.features = offers();
     scene.answers(Input::Bound(jid.clone(), Some(answer.into())));
     let heard = scene.hears();
@@ -233,4 +233,18 @@ fn an_imported_account_is_offered_only_the_mechanisms_of_its_keys() {
     scene.answers(Input::Credentials(Ok(juliet().map(|keys| Credentials { sha256: None, ..keys }))));
     let heard = scene.hears();
     assert!(heard.contains(">SCRAM-SHA-1<") && !heard.contains(">SCRAM-SHA-256<"), "{heard}");
+}
+
+/// Offers stream management after the login.
+struct OffersManagement;
+
+impl crate::hooks::Feature for OffersManagement {
+    fn spec(&self) -> crate::hooks::Spec {
+        crate::hooks::Spec::xep("XEP-0198", "", "")
+    }
+
+    fn register(&self, hooks: &mut crate::hooks::Hooks) {
+        hooks.stream_feature(|_, _| Some(crate::Element::bare("sm", crate::ns::SM)));
+        hooks.with_bind(crate::ns::SM, "enable", crate::session::manage);
+    }
 }

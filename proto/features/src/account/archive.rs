@@ -1,0 +1,237 @@
+//! Message Archive Management (XEP-0313) for accounts, with stable ids (XEP-0359) and preferences (XEP-0441).
+//!
+//! The log entry leaves with the step that delivers the message, and the store has it before the message is acknowledged.
+
+use jid::Jid;
+use minidom::Element;
+use muster_proto::archive::{self, Preference, Search};
+use muster_proto::hooks::{
+    AddressKind, Answer, Cx, Event, Feature, Filter, Hooks, Moment, RoomCx, Spec, State, Verdict,
+};
+use muster_proto::machine::Env;
+use muster_proto::ns;
+use muster_proto::session::delivery::{Fate, fate};
+use muster_proto::session::{Change, Session};
+use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
+use muster_proto::store::{Key, Write, collection};
+use muster_proto::xml::{Build, el};
+use serde::{Deserialize, Serialize};
+
+use crate::is_own;
+
+/// Addresses in the lists of one account's preferences.
+const LISTED_MAX: usize = 1_000;
+
+/// XEP-0313.
+pub struct Archive;
+
+/// XEP-0441.
+pub struct ArchivePreferences;
+
+/// Which conversations the user wants archived.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Preferences {
+    /// As the domain has it, if `None`.
+    default: Option<Preference>,
+    always: Vec<Jid>,
+    never: Vec<Jid>,
+}
+
+impl State for Preferences {
+    type Change = Self;
+    const NAME: &'static str = "archive";
+
+    fn apply(&mut self, preferences: Self) {
+        *self = preferences;
+    }
+}
+
+impl Feature for Archive {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0313", "1.1.3", "Message Archive Management")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.announce(AddressKind::Host, &[ns::MAM]);
+        hooks.announce(AddressKind::Account, &[ns::MAM, ns::MAM_EXTENDED, ns::MAM_GROUPCHAT, ns::SID]);
+        hooks.iq_get(AddressKind::Account, ns::MAM, "query", |cx, iq| {
+            own(cx, iq).map(|()| Answer::Result(Some(archive::form(AddressKind::Account, cx.env)))).into()
+        });
+        hooks.iq_get(AddressKind::Account, ns::MAM, "metadata", |cx, iq| metadata(cx, iq).into());
+        hooks.iq_set(AddressKind::Account, ns::MAM, "query", |cx, iq| search(cx, iq).into());
+        hooks.filter(Filter::ToAccount, arrived);
+        hooks.on(Moment::Sent, sent);
+        hooks.announce(AddressKind::Room, &[ns::MAM, ns::MAM_EXTENDED, ns::SID]);
+        hooks.room_iq(IqType::Get, ns::MAM, "query", |cx, iq| {
+            cx.room
+                .may_read(iq, cx.env)
+                .map(|()| Answer::Result(Some(archive::form(AddressKind::Room, cx.env))))
+                .into()
+        });
+        hooks.room_iq(IqType::Get, ns::MAM, "metadata", |cx, iq| room_metadata(cx, iq).into());
+        hooks.room_iq(IqType::Set, ns::MAM, "query", |cx, iq| room_search(cx, iq).into());
+    }
+}
+
+impl Feature for ArchivePreferences {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0441", "0.2.0", "Message Archive Management Preferences")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.state::<Preferences>();
+        hooks.iq_get(AddressKind::Account, ns::MAM, "prefs", |cx, iq| {
+            own(cx, iq).map(|()| Answer::Result(Some(preferences(cx.session, cx.env)))).into()
+        });
+        hooks.iq_set(AddressKind::Account, ns::MAM, "prefs", |cx, iq| prefer(cx, iq).into());
+    }
+}
+
+fn key(session: &Session) -> Key {
+    Key::new(collection::ARCHIVE, session.address.as_str())
+}
+
+/// Strangers do not learn whether the account exists.
+fn own(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
+    if is_own(cx, iq) {
+        return Ok(());
+    }
+    Err(StanzaError::from(Condition::Forbidden).text("Only the user can read this archive."))
+}
+
+fn metadata(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    own(cx, iq)?;
+    archive::metadata(cx.session, key(cx.session), iq.clone(), cx.env, cx.out);
+    Ok(Answer::Later)
+}
+
+fn room_metadata(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    cx.room.may_read(iq, cx.env)?;
+    archive::metadata(cx.room, cx.room.history_key(), iq.clone(), cx.env, cx.out);
+    Ok(Answer::Later)
+}
+
+fn room_search(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    cx.room.may_read(iq, cx.env)?;
+    cx.room.may_search(iq, cx.env, cx.out)?;
+    Search::parse(iq, cx.room.history_key(), cx.env)?.run(cx.room, cx.env, cx.out);
+    Ok(Answer::Later)
+}
+
+fn search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    own(cx, iq)?;
+    Search::parse(iq, key(cx.session), cx.env)?.run(cx.session, cx.env, cx.out);
+    Ok(Answer::Later)
+}
+
+/// A message has arrived, perhaps from the user. It gets its id before it is delivered to any client.
+fn arrived(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
+    if !matches!(message.kind, Kind::Message(_)) {
+        return Verdict::Pass;
+    }
+    let peer = message.from.as_ref().filter(|from| !cx.session.is_own(from)).or(message.to.as_ref());
+    let resource = message.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
+    // A message that the account refuses is not archived (§5.1).
+    let is_accepted = || match fate(message.kind, cx.session.exists, resource, &cx.session.resources) {
+        Fate::Deliver(_) => true,
+        Fate::Keep => cx.session.has_room(message, cx.env),
+        Fate::Refuse(_) | Fate::Drop | Fate::Server => false,
+    };
+    let is_archived = archive::is_worth_it(message) && wants(cx, peer) && is_accepted();
+    let id = is_archived.then(|| archive::next_id(cx.session.archived, cx.env.now));
+    archive::stamp(message, &cx.session.address, id);
+    if let Some(id) = id {
+        store(cx, id, message);
+    }
+    Verdict::Pass
+}
+
+/// A client has sent a message. A message to the user's own address is archived when it arrives there.
+fn sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+    let Event::Sent(message) = event else { return };
+    let is_to_self = message.to.as_ref().is_none_or(|to| cx.session.is_own(to));
+    if !is_to_self && archive::is_worth_it(message) && wants(cx, message.to.as_ref()) {
+        let id = archive::next_id(cx.session.archived, cx.env.now);
+        store(cx, id, message);
+    }
+}
+
+fn store(cx: &mut Cx<'_, '_>, id: u64, message: &Stanza) {
+    let last = cx.session.archived;
+    let write = Write::Append(key(cx.session), id, message.to_xml());
+    cx.commit(Change::Archived(id));
+    cx.session.note_archived(id);
+    cx.out.persist(vec![write]);
+    archive::keep_limits(cx.session, key(cx.session), last, id, cx.env, cx.out);
+}
+
+/// XEP-0441 §2: the lists go before the default.
+fn wants(cx: &Cx<'_, '_>, peer: Option<&Jid>) -> bool {
+    let Some(peer) = peer.filter(|_| cx.session.exists && !cx.session.anonymous) else { return false };
+    let preferences = cx.session.features.get::<Preferences>();
+    let lists = |list: fn(&Preferences) -> &Vec<Jid>| {
+        let matches = |listed: &Jid| match listed.resource() {
+            Some(_) => listed == peer,
+            None => *listed == peer.to_bare(),
+        };
+        preferences.is_some_and(|preferences| list(preferences).iter().any(matches))
+    };
+    match preferences.and_then(|preferences| preferences.default).unwrap_or(cx.env.options.archive) {
+        _ if lists(|preferences| &preferences.never) => false,
+        _ if lists(|preferences| &preferences.always) => true,
+        Preference::Always => true,
+        Preference::Roster => cx.session.roster.item(&peer.to_bare()).is_some(),
+        Preference::Never => false,
+    }
+}
+
+fn name(preference: Preference) -> &'static str {
+    match preference {
+        Preference::Always => "always",
+        Preference::Roster => "roster",
+        Preference::Never => "never",
+    }
+}
+
+fn preferences(session: &Session, env: &Env<'_>) -> Element {
+    let preferences = session.features.get::<Preferences>().cloned().unwrap_or_default();
+    let list = |name, list: &[Jid]| {
+        el(name, ns::MAM).children_of(list.iter().map(|jid| el("jid", ns::MAM).text_of(jid.as_str())))
+    };
+    el("prefs", ns::MAM)
+        .with("default", name(preferences.default.unwrap_or(env.options.archive)))
+        .child(list("always", &preferences.always))
+        .child(list("never", &preferences.never))
+}
+
+fn prefer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    own(cx, iq)?;
+    let element = iq.child("prefs", ns::MAM).ok_or(Condition::BadRequest)?;
+    let default = match element.attr("default") {
+        Some("always") => Preference::Always,
+        Some("roster") => Preference::Roster,
+        Some("never") => Preference::Never,
+        _ => return Err(StanzaError::from(Condition::BadRequest).text("default is always, roster or never.")),
+    };
+    let list = |name| -> Result<Vec<Jid>, StanzaError> {
+        let jids =
+            element.get_child(name, ns::MAM).into_iter().flat_map(Element::children).map(Element::text);
+        jids.take(LISTED_MAX + 1).map(|jid| Ok(Jid::new(&jid)?)).collect()
+    };
+    let (always, never) = (list("always")?, list("never")?);
+    if always.len().max(never.len()) > LISTED_MAX {
+        let text = format!("A list may have {LISTED_MAX} addresses.");
+        return Err(StanzaError::from(Condition::PolicyViolation).text(text));
+    }
+    let iq = iq.clone();
+    let change = Preferences { default: Some(default), always, never };
+    cx.save::<Preferences>(&change, move |session, saved, env, out| match saved {
+        Ok(()) => out.route(iq.result(Some(&preferences(session, env)))),
+        Err(error) => out.refuse(&iq, error),
+    });
+    Ok(Answer::Later)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,231 @@
+//! Blocking Command (XEP-0191): an account hears nothing from blocked addresses and says nothing to them.
+//!
+//! Subscriptions stay, and to a blocked contact the user looks offline ("polite blocking", §4).
+
+use std::collections::BTreeSet;
+
+use jid::{BareJid, Jid};
+use minidom::Element;
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Filter, Hooks, Spec, State, Verdict};
+use muster_proto::machine::{Env, Out};
+use muster_proto::ns;
+use muster_proto::session::Session;
+use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
+use muster_proto::xml::{Build, el};
+use serde::{Deserialize, Serialize};
+
+use super::reports;
+use crate::is_own;
+
+/// Addresses that one account may block.
+const BLOCKED_MAX: usize = 1_000;
+/// Bytes of all these addresses: the list is copied with the account, and written with each change.
+const BLOCKED_BYTES_MAX: usize = 128 * 1024;
+
+/// XEP-0191.
+pub struct Blocking;
+
+/// Addresses that the user has blocked: domains, bare or full JIDs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Blocked(BTreeSet<Jid>);
+
+/// A change of the list.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub enum Change {
+    Block(Vec<Jid>),
+    Unblock(Vec<Jid>),
+    UnblockAll,
+}
+
+impl State for Blocked {
+    type Change = Change;
+    const NAME: &'static str = "blocking";
+
+    fn apply(&mut self, change: Change) {
+        match change {
+            Change::Block(new) => self.0.extend(new),
+            Change::Unblock(old) => {
+                for jid in old {
+                    self.0.remove(&jid);
+                }
+            }
+            Change::UnblockAll => self.0.clear(),
+        }
+    }
+}
+
+impl Blocked {
+    /// §3.7, §6: a domain covers all of its addresses, a bare JID all of its resources. An account asks this for each contact, so it must be
+    /// fast.
+    fn blocks(&self, jid: &Jid) -> bool {
+        if self.0.is_empty() {
+            return false;
+        }
+        let bare = jid.to_bare();
+        self.0.contains(jid) || self.0.contains::<Jid>(&bare) || self.0.contains::<Jid>(&bare.to_domain())
+    }
+}
+
+/// Whether a client has requested the list. Then it is informed of changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Follows(bool);
+
+impl State for Follows {
+    type Change = ();
+    const NAME: &'static str = "blocking-follower";
+
+    fn apply(&mut self, (): ()) {
+        self.0 = true;
+    }
+}
+
+impl Feature for Blocking {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0191", "1.3", "Blocking Command")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.announce(AddressKind::Host, &[ns::BLOCKING]);
+        hooks.announce(AddressKind::Account, &[ns::BLOCKING]);
+        hooks.state::<Blocked>();
+        hooks.state::<Follows>();
+        hooks.iq_get(AddressKind::Account, ns::BLOCKING, "blocklist", list);
+        hooks.iq_set(AddressKind::Account, ns::BLOCKING, "block", |cx, iq| block(cx, iq).into());
+        hooks.iq_set(AddressKind::Account, ns::BLOCKING, "unblock", |cx, iq| unblock(cx, iq).into());
+        hooks.filter(Filter::FromClient, outgoing);
+        hooks.filter(Filter::ToAccount, incoming);
+        hooks.hide_presence(|session, contact| is_blocked(session, contact));
+    }
+}
+
+fn is_blocked(session: &Session, jid: &Jid) -> bool {
+    session.features.get::<Blocked>().is_some_and(|blocked| blocked.blocks(jid)) && !session.is_own(jid)
+}
+
+/// §3.5: the user learns that the address is blocked.
+fn outgoing(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+    match &stanza.to {
+        Some(to) if is_blocked(cx.session, to) => {
+            let error = StanzaError::from(Condition::NotAcceptable).detail("blocked", ns::BLOCKING_ERRORS);
+            // XEP-0191 §3.2, the last example.
+            let error = error.of_type(ErrorType::Cancel);
+            Verdict::Refuse(error.text("You have blocked this address."))
+        }
+        _ => Verdict::Pass,
+    }
+}
+
+/// §3.5: presence ends without an answer; anything else is answered as if the user were offline.
+fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+    match (&stanza.from, stanza.kind) {
+        (Some(from), kind) if is_blocked(cx.session, from) => match kind {
+            Kind::Presence(_) => Verdict::Drop,
+            Kind::Message(_) | Kind::Iq(_) => Verdict::Refuse(Condition::ServiceUnavailable.into()),
+        },
+        _ => Verdict::Pass,
+    }
+}
+
+fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+    let Some(sid) = cx.sid.filter(|_| is_own(cx, iq)) else {
+        return Answer::Error(Condition::Forbidden.into());
+    };
+    cx.change_client::<Follows>(sid, &());
+    let blocked = cx.session.features.get::<Blocked>().cloned().unwrap_or_default();
+    Answer::Result(Some(payload("blocklist", &blocked.0)))
+}
+
+fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    let new = addresses(cx, iq, "block")?;
+    if new.is_empty() {
+        return Err(StanzaError::from(Condition::BadRequest).text("The request names no address to block."));
+    }
+    let known = cx.session.features.get::<Blocked>().into_iter().flat_map(|blocked| &blocked.0);
+    let (count, bytes) =
+        known.chain(&new).fold((0, 0), |(count, bytes), jid| (count + 1, bytes + jid.as_str().len()));
+    if count > BLOCKED_MAX || bytes > BLOCKED_BYTES_MAX {
+        let text = format!("An account may block {BLOCKED_MAX} addresses of usual length.");
+        return Err(StanzaError::from(Condition::ResourceConstraint).text(text));
+    }
+    // Contacts that see the user now must see the user go offline.
+    let mut before = contacts(cx, &Blocked(new.iter().cloned().collect()));
+    before.retain(|contact| !is_blocked(cx.session, contact));
+    let push = payload("block", &new);
+    let iq = iq.clone();
+    cx.save::<Blocked>(&Change::Block(new), move |session, saved, env, out| {
+        if let Err(error) = saved {
+            return out.refuse(&iq, error);
+        }
+        before.iter().for_each(|contact| session.hide_from(contact, out));
+        tell_clients(session, &push, env, out);
+        out.route(iq.result(None));
+        if let Some(block) = iq.child("block", ns::BLOCKING) {
+            reports::tell_admins(session, &block, env, out);
+        }
+    });
+    Ok(Answer::Later)
+}
+
+fn unblock(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    let old = addresses(cx, iq, "unblock")?;
+    let push = payload("unblock", &old);
+    let mut freed = cx.session.features.get::<Blocked>().cloned().unwrap_or_default();
+    if !old.is_empty() {
+        freed.0 = old.iter().filter(|jid| freed.0.contains(*jid)).cloned().collect();
+    }
+    let hidden = contacts(cx, &freed);
+    let change = if old.is_empty() { Change::UnblockAll } else { Change::Unblock(old) };
+    let iq = iq.clone();
+    cx.save::<Blocked>(&change, move |session, saved, env, out| {
+        if let Err(error) = saved {
+            return out.refuse(&iq, error);
+        }
+        tell_clients(session, &push, env, out);
+        out.route(iq.result(None));
+        hidden.iter().for_each(|contact| session.show_to(contact, env, out));
+    });
+    Ok(Answer::Later)
+}
+
+/// The addresses of a request by the user.
+fn addresses(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<Vec<Jid>, StanzaError> {
+    if !is_own(cx, iq) {
+        return Err(Condition::Forbidden.into());
+    }
+    let list = iq.child(name, ns::BLOCKING).ok_or(Condition::BadRequest)?;
+    let items = list.children().filter(|item| item.is("item", ns::BLOCKING));
+    items
+        .map(|item| {
+            let jid = item.attr("jid").ok_or(Condition::BadRequest)?;
+            Jid::new(jid).map_err(|_| {
+                StanzaError::from(Condition::JidMalformed).text(format!("{jid} is not an address."))
+            })
+        })
+        .collect()
+}
+
+/// The contacts among these addresses that are subscribed to the user's presence.
+fn contacts(cx: &Cx<'_, '_>, addresses: &Blocked) -> Vec<BareJid> {
+    let subscribed = cx.session.roster.iter().filter(|(_, item)| item.from).map(|(contact, _)| contact);
+    subscribed.filter(|contact| addresses.blocks(contact)).cloned().collect()
+}
+
+fn payload<'a>(name: &'static str, addresses: impl IntoIterator<Item = &'a Jid>) -> Element {
+    let item = |jid: &Jid| el("item", ns::BLOCKING).with("jid", jid.as_str());
+    el(name, ns::BLOCKING).children_of(addresses.into_iter().map(item))
+}
+
+/// §3.3: all clients that have asked for the list.
+fn tell_clients(session: &mut Session, push: &Element, env: &Env<'_>, out: &mut Out<Session>) {
+    let following = session.resources.iter().filter(|client| client.features.get::<Follows>().is_some());
+    let following: Vec<_> = following.map(|client| (client.sid, client.jid.clone())).collect();
+    for (sid, jid) in following {
+        let id = format!("block-{:016x}", env.random);
+        let push = Stanza::iq(IqType::Set, &id, Some(push)).with_from(session.address.clone()).with_to(jid);
+        session.deliver(sid, push, env, out);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,163 @@
+//! Client Access Management (XEP-0494): users see which clients can use their account, and revoke access.
+
+use minidom::Element;
+use muster_proto::accounts::Operation;
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::machine::{Env, Timestamp, store_error};
+use muster_proto::sasl::tokens::{self, ClientTokens, resource_of};
+use muster_proto::session::{Resource, Session};
+use muster_proto::stanza::{Condition, Stanza, StanzaError};
+use muster_proto::store::{Query, Reply};
+use muster_proto::xml::{Build, el};
+use muster_proto::{datetime, ns};
+
+use crate::is_own;
+
+/// How the ids of clients begin that have no token: the name of the resource follows.
+const SESSION: &str = "session/";
+/// No client with a token has a longer id.
+const ID_BYTES_MAX: usize = 64;
+
+/// XEP-0494.
+pub struct ClientAccess;
+
+impl Feature for ClientAccess {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0494", "0.1.0", "Client Access Management")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.announce(AddressKind::Account, &[ns::CLIENT_ACCESS]);
+        hooks.iq_get(AddressKind::Account, ns::CLIENT_ACCESS, "list", list);
+        hooks.iq_set(AddressKind::Account, ns::CLIENT_ACCESS, "revoke", revoke);
+    }
+}
+
+/// The tokens of all clients, by the name of the client.
+fn read(reply: Reply) -> Vec<(String, ClientTokens)> {
+    let Reply::Map(fields) = reply else { return vec![] };
+    let read = |(name, json): (String, Vec<u8>)| Some((name, serde_json::from_slice(&json).ok()?));
+    fields.into_iter().filter_map(read).collect()
+}
+
+/// Whether a session belongs to the client of these tokens.
+fn is_of(client: &Resource, name: &str, session: &Session, env: &Env<'_>) -> bool {
+    let id = resource_of(session.address.as_str(), name, &env.options.sasl_secret);
+    tokens::is_device(client.jid.resource().as_str(), &id)
+}
+
+fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+    if !is_own(cx, iq) {
+        return Answer::Error(Condition::ServiceUnavailable.into());
+    }
+    let iq = iq.clone();
+    let all = Query::Map(tokens::key(cx.session.address.as_str()));
+    cx.out.ask(all, move |session, reply, env, out| match reply {
+        Ok(reply) => {
+            let clients = clients(session, &read(reply), env);
+            out.route(iq.result(Some(&el("clients", ns::CLIENT_ACCESS).children_of(clients))));
+        }
+        Err(error) => out.refuse(&iq, store_error(&error)),
+    });
+    Answer::Later
+}
+
+/// Clients with tokens, then sessions of others.
+fn clients(session: &Session, tokens: &[(String, ClientTokens)], env: &Env<'_>) -> Vec<Element> {
+    let mut others: Vec<&Resource> = session.resources.iter().collect();
+    let mut clients = vec![];
+    for (name, tokens) in tokens.iter().filter(|(_, tokens)| tokens.expires() > env.now) {
+        let connected = others.iter().position(|client| is_of(client, name, session, env));
+        let connected = connected.map(|at| others.remove(at));
+        let seen = if connected.is_some() { env.now } else { tokens.renewed() };
+        let names = [("software", &tokens.software), ("device", &tokens.device)];
+        let names = names.into_iter().filter_map(|(name, text)| Some((name, text.as_deref()?)));
+        clients.push(describe(name, connected.is_some(), (tokens.since, seen), &["password", "fast"], names));
+    }
+    for client in others {
+        let id = format!("{SESSION}{}", client.jid.resource());
+        let since = Timestamp(client.sid / 1_000);
+        let name = client.jid.resource().as_str().to_owned();
+        clients.push(describe(&id, true, (since, env.now), &["password"], [("device", name.as_str())]));
+    }
+    clients
+}
+
+fn describe<'a>(
+    id: &str,
+    is_connected: bool,
+    (since, seen): (Timestamp, Timestamp),
+    ways: &[&'static str],
+    names: impl IntoIterator<Item = (&'static str, &'a str)>,
+) -> Element {
+    let bare = |name: &'static str| el(name, ns::CLIENT_ACCESS);
+    let names = names.into_iter().map(|(name, text)| bare(name).text_of(text));
+    bare("client")
+        .with("id", id)
+        .with("connected", is_connected.to_string())
+        .with("type", "session")
+        .child(bare("first-seen").text_of(datetime::stamp(since)))
+        .child(bare("last-seen").text_of(datetime::stamp(seen)))
+        .child(bare("auth").children_of(ways.iter().copied().map(bare)))
+        .child(bare("permission").with("status", "unrestricted"))
+        .child(bare("user-agent").children_of(names))
+}
+
+/// Revokes the tokens, sessions, push registrations and invitations of a client.
+/// The client may know the password, and the answer warns the user of this (§3.2).
+fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+    let revoke = iq.child("revoke", ns::CLIENT_ACCESS);
+    let Some(id) = revoke.as_ref().and_then(|revoke| revoke.attr("id")).filter(|_| is_own(cx, iq)) else {
+        return Answer::Error(Condition::BadRequest.into());
+    };
+    if cx.session.anonymous {
+        return Answer::Error(Condition::NotAllowed.text("A guest has no other clients."));
+    }
+    let address = cx.session.address.clone();
+    let device = match id.strip_prefix(SESSION) {
+        Some(name) if cx.session.resource_named(name).is_some() => name.to_owned(),
+        None if id.len() <= ID_BYTES_MAX => resource_of(address.as_str(), id, &cx.env.options.sasl_secret),
+        _ => return Answer::Error(Condition::ItemNotFound.text("This client is not connected any more.")),
+    };
+    // A client that revokes itself gets the answer before its stream ends.
+    let requester = iq.from.as_ref().and_then(|from| from.resource());
+    let is_requester = requester.is_some_and(|name| tokens::is_device(name.as_str(), &device));
+    if is_requester {
+        cx.out.refuse(iq, password_is_known());
+    }
+    let (iq, operation) = (iq.clone(), Operation::RevokeDevice { client: id.to_owned(), device });
+    cx.out.operate(address, operation, move |_, outcome, _, out| match outcome {
+        Ok(()) if is_requester => {}
+        Ok(()) => out.refuse(&iq, password_is_known()),
+        Err(error) => out.refuse(&iq, error),
+    });
+    Answer::Later
+}
+
+fn password_is_known() -> StanzaError {
+    let text =
+        "This client was logged out. It may still know your password: change the password to keep it out.";
+    Condition::ServiceUnavailable.text(text).detail("password-reset-required", ns::CLIENT_ACCESS)
+}
+
+#[cfg(test)]
+mod tests {
+
+    #[test]
+    fn a_user_sees_the_other_clients_and_ends_one() {
+        let mut world = crate::testing::new_world();
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        let thief = world.enter("juliet@capulet.lit/street");
+        world.says(juliet, "<iq id='l' type='get'><list xmlns='urn:xmpp:cam:0'/></iq>");
+        let heard = world.hears_xml(juliet).concat();
+        assert!(heard.contains("id='session/street'") && heard.contains("id='session/balcony'"), "{heard}");
+        world.says(juliet, "<iq id='r' type='set'><revoke xmlns='urn:xmpp:cam:0' id='session/street'/></iq>");
+        let heard = world.hears_xml(juliet).concat();
+        assert!(heard.contains("<password-reset-required"), "{heard}");
+        assert!(world.ended(thief).is_some() && world.ended(juliet).is_none());
+        let romeo = world.enter("romeo@montague.lit/orchard");
+        world
+            .says(romeo, "<iq id='l' type='get' to='juliet@capulet.lit'><list xmlns='urn:xmpp:cam:0'/></iq>");
+        assert!(world.hears_xml(romeo).concat().contains("<service-unavailable"));
+    }
+}

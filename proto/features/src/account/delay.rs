@@ -1,0 +1,71 @@
+//! Delayed Delivery (XEP-0203): a client may say when it wrote a message, but not in the name of the server.
+
+use jid::Jid;
+use minidom::Element;
+use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, Hooks, Spec, Verdict};
+use muster_proto::ns;
+use muster_proto::stanza::{Facts, Stanza};
+
+/// XEP-0203. Sessions and rooms write the server's own stamps.
+pub struct Delay;
+
+impl Feature for Delay {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0203", "2.0", "Delayed Delivery")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.announce(AddressKind::Host, &[ns::DELAY]);
+        hooks.filter(Filter::FromClient, remove_forged);
+    }
+}
+
+fn remove_forged(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+    if stanza.facts.contains(Facts::DELAY) {
+        let is_forged = |child: &Element| child.is("delay", ns::DELAY) && is_foreign(cx, child);
+        let children = stanza.children();
+        if children.iter().any(is_forged) {
+            stanza.set_children(children.iter().filter(|child| !is_forged(child)));
+        }
+    }
+    Verdict::Pass
+}
+
+/// Whether a stamp names an address of ours that is not the client's own: the server, a room, another account.
+fn is_foreign(cx: &Cx<'_, '_>, delay: &Element) -> bool {
+    let Some(from) = delay.attr("from") else { return false };
+    let Ok(from) = Jid::new(from) else { return true };
+    let is_ours = cx.env.options.host(from.domain().as_str()).is_some();
+    is_ours && !cx.session.is_own(&from)
+}
+
+#[cfg(test)]
+mod tests {
+
+    #[test]
+    fn a_client_speaks_of_delays_for_itself_only() {
+        let mut world = crate::testing::new_world();
+        let (romeo, juliet) =
+            (world.enter("romeo@montague.lit/orchard"), world.enter("juliet@capulet.lit/balcony"));
+        for (from, passes) in [
+            ("romeo@montague.lit/orchard", true),
+            ("romeo@montague.lit", true),
+            ("elsewhere.lit", true),
+            ("montague.lit", false),
+            ("Capulet.lit", false),
+            ("juliet@capulet.lit", false),
+            ("conference.capulet.lit", false),
+            ("orchard@conference.montague.lit/juliet", false),
+            ("@", false),
+        ] {
+            let delay = format!("<delay xmlns='urn:xmpp:delay' from='{from}' stamp='2001-01-01T00:00:00Z'/>");
+            world.says(
+                romeo,
+                &format!("<message to='juliet@capulet.lit' type='chat'><body>Hist!</body>{delay}</message>"),
+            );
+            let heard = world.hears_xml(juliet).concat();
+            assert!(heard.contains("Hist!"));
+            assert_eq!(heard.contains("2001-01-01"), passes, "{from}: {heard}");
+        }
+    }
+}

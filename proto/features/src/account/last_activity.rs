@@ -1,0 +1,145 @@
+//! Last Activity (XEP-0012): the time since a user was last available, for contacts that may see the user's presence,
+//! and the uptime of the server.
+
+use muster_proto::hooks::{AddressKind, Answer, Cx, Event, Feature, Hooks, Moment, Spec, State};
+use muster_proto::machine::Timestamp;
+use muster_proto::ns;
+use muster_proto::session::Session;
+use muster_proto::stanza::{Condition, Stanza};
+use muster_proto::xml::{Build, el};
+use serde::{Deserialize, Serialize};
+
+use crate::trusts;
+
+/// XEP-0012.
+pub struct LastActivity;
+
+/// When the last client of the user left.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Left {
+    /// In seconds since 1970.
+    at: u64,
+    /// The status of the last presence.
+    status: String,
+    /// When that client had logged in, in seconds since 1970.
+    #[serde(default)]
+    log_in: u64,
+}
+
+impl Left {
+    /// When, in seconds since 1970.
+    pub(crate) fn seconds(&self) -> u64 {
+        self.at
+    }
+}
+
+impl State for Left {
+    type Change = Self;
+    const NAME: &'static str = "last";
+
+    fn apply(&mut self, left: Self) {
+        *self = left;
+    }
+}
+
+impl Feature for LastActivity {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0012", "2.0", "Last Activity")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.announce(AddressKind::Host, &[ns::LAST]);
+        hooks.announce(AddressKind::Account, &[ns::LAST]);
+        hooks.state::<Left>();
+        hooks.iq_get(AddressKind::Host, ns::LAST, "query", uptime);
+        hooks.iq_get(AddressKind::Account, ns::LAST, "query", last);
+        hooks.on(Moment::Unavailable, left);
+    }
+}
+
+fn seconds(cx: &Cx<'_, '_>, since: u64, status: &str) -> Answer {
+    let seconds = (cx.env.now.0 / 1_000).saturating_sub(since);
+    Answer::Result(Some(el("query", ns::LAST).with("seconds", seconds.to_string()).text_of(status)))
+}
+
+/// §5: the time since this node started.
+fn uptime(cx: &mut Cx<'_, '_>, _: &Stanza) -> Answer {
+    seconds(cx, cx.env.options.started.0 / 1_000, "")
+}
+
+/// §3: an available user has been active 0 seconds ago.
+fn last(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+    if !trusts(cx, iq) {
+        return Answer::Error(Condition::Forbidden.into());
+    }
+    if cx.session.available().next().is_some() {
+        return seconds(cx, u64::MAX, "");
+    }
+    match cx.session.features.get::<Left>() {
+        Some(Left { at, status, .. }) => seconds(cx, *at, status),
+        None => Answer::Error(Condition::ItemNotFound.into()),
+    }
+}
+
+/// When a session was bound: its number is made of that time.
+fn bound_at(sid: u64) -> Timestamp {
+    Timestamp(sid / 1_000)
+}
+
+/// When the account was last logged in to, if that is known.
+pub(crate) fn last_log_in(session: &Session) -> Option<Timestamp> {
+    let now = session.resources.iter().map(|client| bound_at(client.sid)).max();
+    let before = || session.features.get::<Left>().filter(|left| left.log_in > 0);
+    now.or_else(|| before().map(|left| Timestamp(left.log_in * 1_000)))
+}
+
+fn left(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+    let Event::Unavailable(presence) = event else { return };
+    if cx.session.available().next().is_none() {
+        let status = if presence.inner.is_empty() { None } else { presence.child_text("status") };
+        let log_in = cx.sid.map_or(0, |sid| bound_at(sid).0 / 1_000);
+        let left = Left { at: cx.env.now.0 / 1_000, status: status.unwrap_or_default(), log_in };
+        cx.persist::<Left>(&left);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::machine::Timestamp;
+    use muster_proto::store::{Key, Write, collection};
+
+    use crate::testing::{Client, World};
+
+    fn asks(world: &mut World, client: Client, to: &str) -> String {
+        world.says(client, &format!("<iq id='l' type='get' to='{to}'><query xmlns='jabber:iq:last'/></iq>"));
+        world.hears_xml(client).pop().expect("an answer")
+    }
+
+    #[test]
+    fn a_contact_learns_when_the_user_left_and_what_they_said() {
+        let mut world = crate::testing::new_world();
+        let roster = Key::new(collection::ROSTER, "juliet@capulet.lit");
+        let item = br#"{"from":true}"#.to_vec();
+        world.store.write(&[Write::SetField(roster, "romeo@montague.lit".into(), item)]).unwrap();
+        let romeo = world.enter("romeo@montague.lit/orchard");
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        assert!(asks(&mut world, romeo, "juliet@capulet.lit").contains("seconds='0'"));
+        world.says(juliet, "<presence type='unavailable'><status>Heading home</status></presence>");
+        world.closes(juliet);
+        world.hears(romeo);
+        world.now = Timestamp(world.now.0 + 903_000);
+        let answer = asks(&mut world, romeo, "juliet@capulet.lit");
+        assert!(answer.contains("seconds='903'>Heading home<"), "{answer}");
+        let tybalt = world.enter("tybalt@capulet.lit/street");
+        assert!(asks(&mut world, tybalt, "juliet@capulet.lit").contains("<forbidden"));
+        assert!(asks(&mut world, tybalt, "nobody@capulet.lit").contains("<forbidden"));
+    }
+
+    #[test]
+    fn the_server_says_how_long_it_runs() {
+        let mut world = crate::testing::new_world();
+        world.options.started = Timestamp(world.now.0 - 5_000);
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        assert!(asks(&mut world, juliet, "capulet.lit").contains("seconds='5'"));
+    }
+}

@@ -1,0 +1,237 @@
+//! Private XML Storage (XEP-0049): a map of an account, one field for each kind of element, for its owner only.
+
+use minidom::Element;
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::machine::{Out, store_error};
+use muster_proto::ns;
+use muster_proto::session::Session;
+use muster_proto::stanza::{Condition, ErrorType, Stanza, StanzaError};
+use muster_proto::store::{Key, Query, Reply, Write, collection};
+use muster_proto::xml::{Build, el, writer};
+
+use super::bookmarks;
+use crate::is_own;
+
+/// Kinds of element that one account may store. With the bound of one stanza, this bounds the whole.
+const FIELDS_MAX: u64 = 64;
+
+/// XEP-0049.
+pub struct Private;
+
+/// The number of fields that were written since the account was loaded.
+#[derive(Clone, Debug, Default)]
+struct FieldsWritten(u64);
+
+fn written(session: &mut Session) -> &mut u64 {
+    &mut session.transient().value::<FieldsWritten>().0
+}
+
+impl Feature for Private {
+    fn spec(&self) -> Spec {
+        Spec { name: "XEP-0049", version: "1.2", title: "Private XML Storage" }
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.announce(AddressKind::Host, &[ns::PRIVATE]);
+        hooks.iq_get(AddressKind::Account, ns::PRIVATE, "query", |cx, iq| read(cx, iq).into());
+        hooks.iq_set(AddressKind::Account, ns::PRIVATE, "query", |cx, iq| write(cx, iq).into());
+    }
+}
+
+/// Only the user, and only one with an account.
+fn may_use(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
+    match () {
+        () if !is_own(cx, iq) => Err(StanzaError::from(Condition::Forbidden).of_type(ErrorType::Cancel)),
+        () if cx.session.anonymous => Err(Condition::NotAllowed.into()),
+        () => Ok(()),
+    }
+}
+
+fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    may_use(cx, iq)?;
+    let query = iq.child("query", ns::PRIVATE).ok_or(Condition::BadRequest)?;
+    let mut children = query.children();
+    let (Some(wanted), None) = (children.next(), children.next()) else {
+        return Err(Condition::BadRequest.into());
+    };
+    let (wanted, iq) = (wanted.clone(), iq.clone());
+    cx.out.ask(
+        Query::Field(key(cx.session.address.as_str()), field(&wanted)),
+        move |session, reply, env, out| match reply {
+            Ok(reply) => {
+                let stored = match reply {
+                    Reply::Document(Some(bytes)) => muster_proto::xml::parse(&bytes),
+                    _ => None,
+                };
+                let content = stored.unwrap_or_else(|| Element::bare(wanted.name(), wanted.ns()));
+                if bookmarks::is_storage(&wanted) {
+                    return bookmarks::answer_private(&mut Cx::of_account(session, env, out), iq, content);
+                }
+                out.route(iq.result(Some(&el("query", ns::PRIVATE).child(content))));
+            }
+            Err(error) => out.refuse(&iq, store_error(&error)),
+        },
+    );
+    Ok(Answer::Later)
+}
+
+fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    may_use(cx, iq)?;
+    let query = iq.child("query", ns::PRIVATE).ok_or(Condition::BadRequest)?;
+    let children: Vec<&Element> = query.children().collect();
+    if children.is_empty() || children.iter().any(|child| child.ns() == ns::PRIVATE) {
+        return Err(Condition::NotAcceptable.into());
+    }
+    let key = key(cx.session.address.as_str());
+    let writes = children.iter().map(|child| {
+        let mut bytes = vec![];
+        writer::element(child, "", &mut bytes);
+        Write::SetField(key.clone(), field(child), bytes)
+    });
+    let (writes, first, iq) = (writes.collect::<Vec<_>>(), field(children[0]), iq.clone());
+    let marks = children.into_iter().find(|child| bookmarks::is_storage(child)).cloned();
+    let before = *written(cx.session);
+    cx.out.ask(Query::Count(key.clone()), move |session, reply, _, out| match reply {
+        // The store answers in order, so this count does not include writes that were requested later.
+        Ok(Reply::Count(count)) if count + *written(session) - before + writes.len() as u64 <= FIELDS_MAX => {
+            *written(session) += writes.len() as u64;
+            keep(writes, marks, iq, out);
+        }
+        // An account at its limit may still replace existing elements.
+        Ok(_) if writes.len() == 1 => {
+            out.ask(Query::Field(key, first), move |_, reply, _, out| match reply {
+                Ok(Reply::Document(Some(_))) => keep(writes, marks, iq, out),
+                Ok(_) => out.refuse(&iq, too_many()),
+                Err(error) => out.refuse(&iq, store_error(&error)),
+            })
+        }
+        Ok(_) => out.refuse(&iq, too_many()),
+        Err(error) => out.refuse(&iq, store_error(&error)),
+    });
+    Ok(Answer::Later)
+}
+
+/// Stores elements. Bookmarks among them also change the node that newer clients use.
+fn keep(writes: Vec<Write>, marks: Option<Element>, iq: Stanza, out: &mut Out<Session>) {
+    out.store(writes, move |session, reply, env, out| match (reply, marks) {
+        (Ok(_), None) => out.route(iq.result(None)),
+        (Ok(_), Some(marks)) => {
+            bookmarks::replace(&mut Cx::of_account(session, env, out), marks, move |cx, saved| match saved {
+                Ok(()) => cx.out.route(iq.result(None)),
+                Err(error) => cx.out.refuse(&iq, error),
+            });
+        }
+        (Err(error), _) => out.refuse(&iq, store_error(&error)),
+    });
+}
+
+/// Stores the element with all bookmarks, which the client has published instead.
+pub(crate) fn keep_bookmarks(cx: &mut Cx<'_, '_>, storage: Element, iq: Stanza) {
+    let mut bytes = vec![];
+    writer::element(&storage, "", &mut bytes);
+    let write = Write::SetField(key(cx.session.address.as_str()), field(&storage), bytes);
+    keep(vec![write], Some(storage), iq, cx.out);
+}
+
+fn too_many() -> StanzaError {
+    let text = format!("An account may store {FIELDS_MAX} kinds of element.");
+    StanzaError::from(Condition::ResourceConstraint).text(text)
+}
+
+pub(crate) fn key(account: &str) -> Key {
+    Key::new(collection::PRIVATE, account)
+}
+
+/// A namespace has no spaces, so the two cannot run into each other.
+pub(crate) fn field(element: &Element) -> String {
+    format!("{} {}", element.name(), element.ns())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Client, World};
+
+    fn asks(world: &mut World, client: Client, kind: &str, to: &str, content: &str) -> String {
+        world.says(
+            client,
+            &format!("<iq id='x' type='{kind}'{to}><query xmlns='jabber:iq:private'>{content}</query></iq>"),
+        );
+        let mut answers = world.hears_xml(client);
+        assert_eq!(answers.len(), 1, "{content} gets one answer");
+        answers.remove(0)
+    }
+
+    #[test]
+    fn unloaded_machines_are_restored() {
+        let mut world = crate::testing::new_world();
+        let hamlet = world.enter("hamlet@capulet.lit/denmark");
+        let empty = "<query xmlns='jabber:iq:private'><exodus xmlns='exodus:prefs'/></query></iq>";
+        let asked = "<exodus xmlns='exodus:prefs'/>";
+        assert!(asks(&mut world, hamlet, "get", "", asked).ends_with(empty));
+        let content = "<exodus xmlns='exodus:prefs'><nick>Hamlet</nick></exodus>";
+        assert!(asks(&mut world, hamlet, "set", "", content).contains("type='result'"));
+        assert!(asks(&mut world, hamlet, "get", "", asked).contains(content));
+        assert!(
+            asks(&mut world, hamlet, "get", "", "<exodus xmlns='other'/>")
+                .contains("<exodus xmlns='other'/>")
+        );
+    }
+
+    #[test]
+    fn only_the_user_can_read_it() {
+        let mut world = crate::testing::new_world();
+        world.account("hamlet@capulet.lit");
+        let macbeth = world.enter("macbeth@capulet.lit/castle");
+        for kind in ["get", "set"] {
+            let heard = asks(&mut world, macbeth, kind, " to='hamlet@capulet.lit'", "<a xmlns='b'/>");
+            assert!(heard.contains("<forbidden"), "{heard}");
+        }
+    }
+
+    #[test]
+    fn requests_without_sense_are_refused() {
+        let mut world = crate::testing::new_world();
+        let hamlet = world.enter("hamlet@capulet.lit/denmark");
+        assert!(asks(&mut world, hamlet, "get", "", "").contains("<bad-request"));
+        assert!(asks(&mut world, hamlet, "get", "", "<a xmlns='a'/><b xmlns='b'/>").contains("<bad-request"));
+        assert!(asks(&mut world, hamlet, "set", "", "").contains("<not-acceptable"));
+        assert!(asks(&mut world, hamlet, "set", "", "<a/>").contains("<not-acceptable"));
+    }
+
+    #[test]
+    fn the_bound_holds_for_writes_that_come_together() {
+        let mut world = crate::testing::new_world();
+        let hamlet = world.enter("hamlet@capulet.lit/denmark");
+        let fields = |first: u64, count: u64| -> String {
+            (first..first + count).map(|number| format!("<a xmlns='urn:{number}'/>")).collect()
+        };
+        world.store_waits();
+        for number in 0..10 {
+            let fields = fields(number * 30, 30);
+            world.says(
+                hamlet,
+                &format!(
+                    "<iq id='{number}' type='set'><query xmlns='jabber:iq:private'>{fields}</query></iq>"
+                ),
+            );
+        }
+        world.store_answers();
+        let taken = world.hears_xml(hamlet).iter().filter(|answer| answer.contains("type='result'")).count();
+        assert_eq!(taken, 2, "of ten times 30, twice fits into {FIELDS_MAX}");
+    }
+
+    #[test]
+    fn there_is_an_end_to_it_but_what_is_there_can_be_changed() {
+        let mut world = crate::testing::new_world();
+        let hamlet = world.enter("hamlet@capulet.lit/denmark");
+        for number in 0..FIELDS_MAX {
+            let heard = asks(&mut world, hamlet, "set", "", &format!("<a xmlns='urn:{number}'/>"));
+            assert!(heard.contains("type='result'"), "{heard}");
+        }
+        assert!(
+            asks(&mut world, hamlet, "set", "", "<a xmlns='urn:more'/>").contains("<resource-constraint")
+        );
+        assert!(asks(&mut world, hamlet, "set", "", "<a xmlns='urn:1'>new</a>").contains("type='result'"));
+    }
+}

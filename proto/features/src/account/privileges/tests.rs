@@ -1,0 +1,111 @@
+use super::*;
+use crate::testing::{Client, World};
+
+const BRIDGE: &str = "bridge.capulet.lit";
+
+/// A component with these rights, and Juliet.
+fn stage(rights: Rights) -> (World, Client, Client) {
+    let mut world = crate::testing::new_world();
+    world.options.components.push(Component {
+        name: BRIDGE.into(),
+        secret: b"secret".to_vec(),
+        rights,
+        ..Component::default()
+    });
+    let bridge = world.connect(&BareJid::new(BRIDGE).unwrap(), None, false);
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    (world, bridge, juliet)
+}
+
+fn all() -> Rights {
+    Rights {
+        rosters: Access::Both,
+        messages: true,
+        requests: [("urn:xmpp:ping".to_owned(), Access::Get)].into(),
+        delegated: vec!["urn:example".into()],
+    }
+}
+
+fn answer(world: &mut World, bridge: Client, stanza: &str) -> String {
+    world.says(bridge, stanza);
+    world.hears_xml(bridge).concat()
+}
+
+#[test]
+fn a_component_learns_its_rights_and_uses_rosters() {
+    let (mut world, bridge, juliet) = stage(all());
+    let told = world.hears_xml(bridge).concat();
+    assert!(
+        told.contains("access='roster' push='false' type='both'") && told.contains("namespace='urn:example'"),
+        "{told}"
+    );
+    world.says(juliet, "<iq id='i' type='get'><query xmlns='jabber:iq:roster'/></iq>");
+    world.hears(juliet);
+    let item = "<query xmlns='jabber:iq:roster'><item jid='romeo@montague.lit'/></query>";
+    let iq = |kind: &str, query: &str| {
+        format!("<iq id='r' type='{kind}' from='{BRIDGE}' to='juliet@capulet.lit'>{query}</iq>")
+    };
+    assert!(answer(&mut world, bridge, &iq("set", item)).contains("type='result'"));
+    assert!(world.hears_xml(juliet).concat().contains("romeo@montague.lit"), "her client is told");
+    let roster = answer(&mut world, bridge, &iq("get", "<query xmlns='jabber:iq:roster'/>"));
+    assert!(roster.contains("romeo@montague.lit"), "{roster}");
+    world.leaves(bridge);
+    let back = world.connect(&BareJid::new(BRIDGE).unwrap(), None, false);
+    assert!(
+        world.hears_xml(back).concat().contains("<perm "),
+        "a connection that replaces a lost one is told"
+    );
+}
+
+#[test]
+fn a_component_speaks_and_asks_for_an_account() {
+    let (mut world, bridge, _) = stage(all());
+    let romeo = world.enter("romeo@montague.lit/orchard");
+    world.hears(bridge);
+    // slixmpp writes the message in the namespace of its stream.
+    for namespace in ["jabber:client", "jabber:component:accept"] {
+        let message = format!(
+            "<message xmlns='{namespace}' type='chat' from='juliet@capulet.lit' to='romeo@montague.lit'><body>Ay me</body></message>"
+        );
+        let forwarded = format!("<forwarded xmlns='urn:xmpp:forward:0'>{message}</forwarded>");
+        let privilege = format!("<privilege xmlns='urn:xmpp:privilege:2'>{forwarded}</privilege>");
+        world.says(bridge, &format!("<message from='{BRIDGE}' to='capulet.lit'>{privilege}</message>"));
+        let heard = world.hears_xml(romeo).concat();
+        assert!(heard.contains("from='juliet@capulet.lit'") && heard.contains("<body>Ay me"), "{heard}");
+    }
+    let inner =
+        "<iq xmlns='jabber:client' id='x' type='get' to='capulet.lit'><ping xmlns='urn:xmpp:ping'/></iq>";
+    let asks = |inner: &str| {
+        let payload = format!("<privileged_iq xmlns='urn:xmpp:privilege:2'>{inner}</privileged_iq>");
+        format!("<iq id='p' type='get' from='{BRIDGE}' to='juliet@capulet.lit'>{payload}</iq>")
+    };
+    let heard = answer(&mut world, bridge, &asks(inner));
+    assert!(heard.contains("<privilege ") && heard.contains("id='x'"), "{heard}");
+    let version = inner.replace("ping xmlns='urn:xmpp:ping'", "query xmlns='jabber:iq:version'");
+    assert!(answer(&mut world, bridge, &asks(&version)).contains("<forbidden"));
+}
+
+#[test]
+fn a_component_without_rights_does_nothing_of_that() {
+    let (mut world, bridge, _) = stage(Rights::default());
+    assert!(world.hears(bridge).is_empty());
+    let query = "<query xmlns='jabber:iq:roster'/>";
+    let iq = format!("<iq id='r' type='get' from='{BRIDGE}' to='juliet@capulet.lit'>{query}</iq>");
+    assert!(answer(&mut world, bridge, &iq).contains("<forbidden"));
+}
+
+#[test]
+fn a_component_answers_in_place_of_the_server() {
+    let (mut world, bridge, juliet) = stage(all());
+    world.hears(bridge);
+    world.says(juliet, "<iq id='d' type='get'><query xmlns='urn:example'/></iq>");
+    let asked = world.hears(bridge).into_iter().find(Stanza::is_request).expect("the request is handed over");
+    let inner = "<iq xmlns='jabber:client' id='d' type='result' to='juliet@capulet.lit/balcony'><query xmlns='urn:example'>yes</query></iq>";
+    let (id, to) = (asked.id.clone().unwrap(), asked.from.clone().unwrap());
+    let wrapped = format!(
+        "<delegation xmlns='urn:xmpp:delegation:2'><forwarded xmlns='urn:xmpp:forward:0'>{inner}</forwarded></delegation>"
+    );
+    world.says(bridge, &format!("<iq id='{id}' type='result' from='{BRIDGE}' to='{to}'>{wrapped}</iq>"));
+    let heard = world.hears_xml(juliet).concat();
+    assert!(heard.contains("id='d'") && heard.contains(">yes<"), "{heard}");
+}

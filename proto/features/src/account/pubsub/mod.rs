@@ -1,0 +1,80 @@
+//! Personal Eventing Protocol (XEP-0163) and Publish-Subscribe (XEP-0060). [`muster_proto::pubsub`] has the rules of nodes.
+
+use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, Hooks, Moment, Spec, Verdict};
+use muster_proto::ns;
+use muster_proto::pubsub::{approval, notify, owner, requests};
+use muster_proto::stanza::{Condition, IqType, Kind, Stanza};
+
+/// XEP-0163.
+pub struct Pep;
+
+/// XEP-0060.
+pub struct PublishSubscribe;
+
+macro_rules! abilities {
+    ($($name:literal)*) => { [$(concat!("http://jabber.org/protocol/pubsub#", $name)),*] };
+}
+
+/// Features that accounts and the service have (XEP-0060 §10).
+const BOTH: [&str; 30] = abilities! {
+    "access-authorize" "access-open" "access-whitelist" "auto-create" "config-node" "config-node-max" "create-and-configure"
+    "create-nodes" "delete-items" "delete-nodes" "instant-nodes" "item-ids" "last-published" "manage-subscriptions"
+    "member-affiliation" "meta-data" "modify-affiliations" "multi-items" "outcast-affiliation" "persistent-items" "publish"
+    "publish-options" "publish-only-affiliation" "publisher-affiliation" "purge-nodes" "retract-items" "retrieve-items" "rsm"
+    "subscribe" "subscription-options"
+};
+const BOTH_LISTS: [&str; 3] =
+    abilities! { "retrieve-affiliations" "retrieve-default" "retrieve-subscriptions" };
+/// Features that only accounts have, because they need a roster and the capabilities of clients.
+const ACCOUNT: [&str; 5] = abilities! { "access-presence" "access-roster" "auto-subscribe" "filtered-notifications" "presence-notifications" };
+
+impl Feature for Pep {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0163", "1.2.2", "Personal Eventing Protocol")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.announce(AddressKind::Account, &ACCOUNT);
+        // Some clients look at the domain for what its accounts can do before they use OMEMO or keep secrets.
+        for features in [&[ns::PUBSUB][..], &BOTH, &BOTH_LISTS, &ACCOUNT] {
+            hooks.announce(AddressKind::Host, features);
+        }
+        hooks.on(Moment::Available, notify::own_last_items);
+        hooks.on(Moment::Delivered, notify::answer_probe);
+        hooks.filter(Filter::ToAccount, notify::answer_interests);
+    }
+}
+
+impl Feature for PublishSubscribe {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0060", "1.30.0", "Publish-Subscribe")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        for place in [AddressKind::Account, AddressKind::PubSub] {
+            hooks.announce(place, &[ns::PUBSUB]);
+            hooks.announce(place, &BOTH);
+            hooks.announce(place, &BOTH_LISTS);
+            hooks.iq_get(place, ns::PUBSUB, "pubsub", |cx, iq| requests::read(cx, iq).into());
+            hooks.iq_set(place, ns::PUBSUB, "pubsub", |cx, iq| requests::write(cx, iq).into());
+            hooks.iq_get(place, ns::PUBSUB_OWNER, "pubsub", |cx, iq| owner::read(cx, iq).into());
+            hooks.iq_set(place, ns::PUBSUB_OWNER, "pubsub", |cx, iq| owner::write(cx, iq).into());
+        }
+        hooks.filter(Filter::ToAccount, notify::refuse_forged);
+        hooks.filter(Filter::ToAccount, approval::at_account);
+        hooks.filter(Filter::FromClient, refuse_anonymous);
+    }
+}
+
+/// Users without an account get a new address with each log-in, so nothing at the service could be theirs.
+fn refuse_anonymous(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+    let is_refused =
+        cx.place == AddressKind::PubSub && cx.session.anonymous && stanza.kind == Kind::Iq(IqType::Set);
+    match is_refused {
+        true => Verdict::Refuse(Condition::Forbidden.text("You need an account to do this.")),
+        false => Verdict::Pass,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,129 @@
+//! In-Band Registration (XEP-0077) for those who are logged in: change the password, or remove the account.
+//!
+//! Making accounts before logging in belongs to the stream.
+
+use jid::BareJid;
+use minidom::Element;
+use muster_proto::accounts::registration::{check, value};
+use muster_proto::accounts::{AccountError, Operation};
+use muster_proto::form::Form;
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::ns;
+use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
+use muster_proto::xml::{Build, el};
+
+use crate::is_own;
+
+/// XEP-0077.
+pub struct Register;
+
+impl Feature for Register {
+    fn spec(&self) -> Spec {
+        Spec { name: "XEP-0077", version: "2.4", title: "In-Band Registration" }
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.announce(AddressKind::Host, &[ns::REGISTER]);
+        // Without `to`, it is the account that is asked (RFC 6120 §10.3.3).
+        for place in [AddressKind::Host, AddressKind::Account] {
+            hooks.iq_get(place, ns::REGISTER, "query", answer);
+            hooks.iq_set(place, ns::REGISTER, "query", answer);
+        }
+    }
+}
+
+fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+    if !is_own(cx, iq) {
+        return Answer::Error(Condition::ServiceUnavailable.into());
+    }
+    let at_home = iq.to.as_ref().is_none_or(|to| to.domain() == cx.session.address.domain());
+    if !at_home || cx.session.anonymous {
+        let text = "You can change or remove only the account that you are logged in with.";
+        return Answer::Error(Condition::NotAllowed.text(text));
+    }
+    if iq.kind == Kind::Iq(IqType::Get) {
+        return Answer::Result(Some(registration(&cx.session.address)));
+    }
+    let query = iq.child("query", ns::REGISTER);
+    let done = match query {
+        Some(query) if query.has_child("remove", ns::REGISTER) => remove(cx, iq, &query),
+        Some(query) => change(cx, iq, &query),
+        None => Err(Condition::BadRequest.into()),
+    };
+    if let Err(error) = done {
+        cx.out.refuse(&without_content(iq), error);
+    }
+    Answer::Later
+}
+
+/// Errors must not repeat a password (§3.3).
+fn without_content(iq: &Stanza) -> Stanza {
+    let mut iq = iq.clone();
+    iq.set_children([]);
+    iq
+}
+
+fn registration(address: &BareJid) -> Element {
+    let username = address.node().map(|node| node.as_str()).unwrap_or_default();
+    el("query", ns::REGISTER)
+        .child(el("registered", ns::REGISTER))
+        .child(el("username", ns::REGISTER).text_of(username))
+        .child(el("password", ns::REGISTER))
+}
+
+fn change(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<(), StanzaError> {
+    let form = Form::inside(query)?;
+    let value = |name| value(query, form.as_ref(), name);
+    let missing = || Condition::BadRequest.text("A user name and a new password are needed.");
+    let username = value("username").ok_or_else(missing)?;
+    let password = value("password").filter(|password| !password.is_empty()).ok_or_else(missing)?;
+    if !names(&username, &cx.session.address) {
+        return Err(StanzaError::from(Condition::NotAllowed).text("That is not your account."));
+    }
+    let domain = cx.env.options.domain(cx.session.address.domain().as_str());
+    check(&password, domain.map_or(0, |domain| domain.password_chars_min))?;
+    let (iq, by) = (without_content(iq), cx.sid);
+    cx.out.derive(password, move |session, credentials, _, out| {
+        if by.is_some_and(|sid| session.resource(sid).is_none()) {
+            return out
+                .refuse(&iq, Condition::NotAuthorized.text("Your session has ended. Please log in again."));
+        }
+        let operation = Operation::SetPassword(Box::new(credentials), by);
+        out.operate(session.address.clone(), operation, move |_, outcome, _, out| match outcome {
+            // The client must know that the new password is stored.
+            Ok(()) | Err(AccountError::Unconfirmed) => out.route(iq.result(None)),
+            Err(error) => out.refuse(&iq, error),
+        });
+    });
+    Ok(())
+}
+
+/// Whether a user name means this account; some clients send the whole address.
+fn names(username: &str, address: &BareJid) -> bool {
+    let domain = address.domain().as_str();
+    let jid = if username.contains('@') { BareJid::new(username) } else { BareJid::of(username, domain) };
+    jid.is_ok_and(|jid| jid == *address)
+}
+
+fn remove(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<(), StanzaError> {
+    if query.children().count() != 1 {
+        return Err(Condition::BadRequest.into());
+    }
+    let iq = iq.clone();
+    cx.out.operate(cx.session.address.clone(), Operation::Close, move |session, closed, _, out| {
+        if let Err(error) = closed {
+            return out.refuse(&iq, error);
+        }
+        // The result goes first, because the purge ends the stream.
+        out.route(iq.result(None));
+        out.operate(session.address.clone(), Operation::Purge, |_, purged, _, _| {
+            if let Err(error) = purged {
+                tracing::warn!(?error, "the removal of an account is not complete and will be repeated");
+            }
+        });
+    });
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

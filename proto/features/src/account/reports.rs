@@ -1,0 +1,275 @@
+//! Blocking Command Reports (XEP-0377): who blocks an address can tell the administrators why.
+//!
+//! If the user agrees (`<report-origin/>`, §5), the server of the reported address gets the report as well, without the user's name: a
+//! message from this domain to the contact address for abuse (XEP-0157). Reports from other servers are such messages, too. Sent to a
+//! domain of ours, they reach its administrators.
+
+use jid::Jid;
+use minidom::Element;
+use muster_proto::federation::report_in;
+use muster_proto::form::Form;
+use muster_proto::hooks::{AddressKind, Feature, FeatureChange, Filter, Hooks, Spec, State, Verdict};
+use muster_proto::machine::{Env, Machine, Out};
+use muster_proto::ns;
+use muster_proto::options::Options;
+use muster_proto::session::{Change, Session};
+use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, MessageType, Stanza};
+use muster_proto::upload::day;
+use muster_proto::xml::{Build, el};
+use serde::{Deserialize, Serialize};
+
+/// Reports that administrators get from one account in a day.
+const REPORTS_MAX: u32 = 20;
+/// Characters of a report's text that administrators get.
+const TEXT_CHARS_MAX: usize = 2_000;
+
+/// XEP-0377.
+pub struct Reports;
+
+/// How many reports the account has sent on its last day with reports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sent {
+    /// Days since 1970.
+    day: u64,
+    count: u32,
+}
+
+impl State for Sent {
+    type Change = Self;
+    const NAME: &'static str = "reports";
+
+    fn apply(&mut self, sent: Self) {
+        *self = sent;
+    }
+}
+
+impl Feature for Reports {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0377", "0.4.1", "Blocking Command Reports")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.announce(AddressKind::Host, &[ns::REPORTING]);
+        hooks.announce(AddressKind::Account, &[ns::REPORTING]);
+        hooks.state::<Sent>();
+        hooks.filter(Filter::ToHost, |cx, message| {
+            let is_read =
+                cx.place == AddressKind::Host && message.kind != Kind::Message(MessageType::Headline);
+            let Some(report) = report_in(message).filter(|_| is_read) else { return Verdict::Pass };
+            arrived(cx.session, message, report, cx.env, cx.out);
+            Verdict::Drop
+        });
+    }
+}
+
+/// Sends the reports of a `<block/>` to the administrators of the user's domain.
+pub(crate) fn tell_admins(session: &mut Session, block: &Element, env: &Env<'_>, out: &mut Out<Session>) {
+    for item in block.children() {
+        let Some(report) = item.get_child("report", ns::REPORTING) else { continue };
+        let today = day(env.now);
+        let sent =
+            session.features.get::<Sent>().copied().filter(|sent| sent.day == today).unwrap_or_default();
+        if sent.count >= REPORTS_MAX {
+            return;
+        }
+        let sent = Sent { day: today, count: sent.count + 1 };
+        session.commit(Change::Feature(FeatureChange::new::<Sent>(&sent)), out);
+        let id = format!("report-{:x}-{}", env.random, sent.count);
+        let reported = item.attr("jid").unwrap_or_default();
+        let begin = format!("{} has blocked {reported} and reports this address", session.address);
+        let message = message(session, &id, &begin, reported, report);
+        to_admins(session, &message, env, out);
+        let is_elsewhere = Jid::new(reported).is_ok_and(|jid| {
+            jid.domain() != session.address.domain() && !session.is_isolated_from(&jid, env)
+        });
+        if is_elsewhere && report.has_child("report-origin", ns::REPORTING) {
+            // The domain sends it on, so that its receiver does not learn who reports.
+            let own = Stanza::message(MessageType::Normal).with_id(&id).with(report).with(&address(reported));
+            out.route(own.with_from(session.address.clone()).with_to(session.address.to_domain()));
+        }
+    }
+}
+
+/// A report has arrived at a local domain: from a local account about a remote address, or from another server about a
+/// local account.
+fn arrived(domain: &mut Session, message: &Stanza, report: Element, env: &Env<'_>, out: &mut Out<Session>) {
+    let reported = message.child("jid", ns::JID).and_then(|jid| Jid::new(jid.text().trim()).ok());
+    let (Some(from), Some(reported)) = (&message.from, reported) else {
+        let text = "A report names an address in a <jid/> element of the namespace urn:xmpp:jid:0.";
+        return out.refuse(message, Condition::BadRequest.text(text));
+    };
+    let is_ours = |jid: &Jid| jid.domain() == domain.address.domain();
+    match (is_ours(from), is_ours(&reported)) {
+        (is_own, _) if !domain.takes_report(is_own, env) => {
+            let text = "This server has got too many reports. Please try again in an hour.";
+            out.refuse(message, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
+        }
+        (true, false) => send_on(domain, reported, report, env, out),
+        (false, true) => {
+            let id = format!("report-{:x}", env.random);
+            let begin = format!("The server {} reports {reported}", from.domain());
+            let told = self::message(domain, &id, &begin, reported.as_str(), &report);
+            to_admins(domain, &told, env, out);
+        }
+        _ => out.refuse(message, Condition::ItemNotFound.text("The reported address is not at this server.")),
+    }
+}
+
+/// Sends a report to the domain of the reported address, if its server says where.
+fn send_on(domain: &mut Session, reported: Jid, report: Element, env: &Env<'_>, out: &mut Out<Session>) {
+    let id = format!("report-{:x}", env.random);
+    let begin = format!("A user of {} has blocked {reported} and reports this address", domain.address);
+    let message = message(domain, &id, &begin, reported.as_str(), &report);
+    let to: Jid = reported.to_domain().into();
+    if env.options.domain(to.domain().as_str()).is_some() {
+        return out.route(message.with_to(to));
+    }
+    let ask = el("query", ns::DISCO_INFO);
+    domain.request(IqType::Get, to, &ask, env, out, move |_, answer, env, out| {
+        let info = answer.and_then(|answer| answer.child("query", ns::DISCO_INFO));
+        if let Some(contact) = info.and_then(|info| contact(&info, env.options)) {
+            out.route(message.with_to(contact));
+        }
+    });
+}
+
+/// The contact address for abuse that a server announces. It cannot make this server write to its own users.
+fn contact(info: &Element, options: &Options) -> Option<Jid> {
+    let forms = info.children().filter_map(|form| Form::parse(form).ok());
+    let form = forms.into_iter().find(|form| form.form_type() == Some(ns::SERVER_INFO))?;
+    let addresses = form.values("abuse-addresses").iter().filter_map(|uri| uri.strip_prefix("xmpp:"));
+    let mut jids = addresses.filter_map(|address| Jid::new(address.split('?').next()?).ok());
+    jids.find(|jid| options.host(jid.domain().as_str()).is_none())
+}
+
+fn to_admins(session: &Session, message: &Stanza, env: &Env<'_>, out: &mut Out<Session>) {
+    let domain = env.options.domain(session.address.domain().as_str());
+    let admins = domain.into_iter().flat_map(|domain| &domain.admins);
+    admins.for_each(|admin| out.route(message.clone().with_to(admin.clone())));
+}
+
+fn address(jid: &str) -> Element {
+    el("jid", ns::JID).text_of(jid)
+}
+
+/// A message of the domain with a report, for people and for programs.
+fn message(session: &Session, id: &str, begin: &str, reported: &str, report: &Element) -> Stanza {
+    let body = Element::builder("body", ns::CLIENT).append(text(begin, report)).build();
+    let message = Stanza::message(MessageType::Normal).with_from(session.address.to_domain()).with_id(id);
+    message.with(&body).with(report).with(&address(reported))
+}
+
+fn text(begin: &str, report: &Element) -> String {
+    let what = match report.attr("reason") {
+        Some("urn:xmpp:reporting:spam") => "for spam",
+        Some("urn:xmpp:reporting:abuse") => "for abuse",
+        _ => "without a known reason",
+    };
+    let mut text = format!("{begin} {what}.");
+    for said in report.children().filter(|child| child.is("text", ns::REPORTING)) {
+        let said: String = said.text().trim().chars().take(TEXT_CHARS_MAX).collect();
+        text.push_str(&format!("\n\n{said}"));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::federation::{FROM_DOMAIN, Federation, Rules};
+
+    use super::REPORTS_MAX;
+    use crate::testing::World;
+
+    #[test]
+    fn administrators_learn_whom_a_user_has_blocked_and_why() {
+        let mut world = crate::testing::new_world();
+        let admin = world.enter("admin@capulet.lit/desk");
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        let block = |number: u32, report: &str| {
+            format!(
+                "<iq id='b' type='set'><block xmlns='urn:xmpp:blocking'>\
+                 <item jid='spam{number}@far.example'>{report}</item></block></iq>"
+            )
+        };
+        world.says(juliet, &block(0, ""));
+        assert!(world.hears(admin).is_empty(), "a block without a report is private");
+        let report = "<report xmlns='urn:xmpp:reporting:1' reason='urn:xmpp:reporting:spam'>\
+                      <text xml:lang='en'>Never came trouble to my house like this.</text></report>";
+        world.says(juliet, &block(1, report));
+        let told = world.hears_xml(admin).pop().expect("a message");
+        for part in
+            ["from='capulet.lit'", "juliet@capulet.lit", "spam1@far.example", "spam", "Never came trouble"]
+        {
+            assert!(told.contains(part), "{part} in {told}");
+        }
+        (2..REPORTS_MAX + 10).for_each(|number| world.says(juliet, &block(number, report)));
+        assert_eq!(world.hears(admin).len(), REPORTS_MAX as usize - 1);
+    }
+    const REPORT: &str =
+        "<report xmlns='urn:xmpp:reporting:1' reason='urn:xmpp:reporting:spam'><report-origin/></report>";
+
+    /// A world with an administrator, and a connection of the server `far.example`.
+    fn federated() -> (World, crate::testing::Client, crate::testing::Client) {
+        let mut world = crate::testing::new_world();
+        world.options.federation = Federation::new(Rules { dns: true, ..Rules::default() });
+        let far = world.connect(&"far.example".parse().unwrap(), Some("both/capulet.lit"), false);
+        let admin = world.enter("admin@capulet.lit/desk");
+        (world, admin, far)
+    }
+
+    #[test]
+    fn the_other_server_gets_a_report_at_its_contact_address_if_the_user_agrees() {
+        for (report, contact, is_sent) in [
+            (REPORT, "xmpp:abuse@far.example?message", true),
+            (REPORT, "mailto:abuse@far.example", false),
+            (REPORT, "xmpp:romeo@montague.lit", false),
+            ("<report xmlns='urn:xmpp:reporting:1'/>", "xmpp:abuse@far.example", false),
+        ] {
+            let (mut world, admin, far) = federated();
+            let juliet = world.enter("juliet@capulet.lit/balcony");
+            world.says(
+                juliet,
+                &format!(
+                    "<iq id='b' type='set'><block xmlns='urn:xmpp:blocking'>\
+                     <item jid='spam@far.example'>{report}</item></block></iq>"
+                ),
+            );
+            assert_eq!(world.hears(admin).len(), 1);
+            for asked in world.hears(far) {
+                let id = asked.id.clone().unwrap();
+                world.says(
+                    far,
+                    &format!(
+                        "<iq type='result' id='{id}' from='far.example' to='capulet.lit'>\
+                         <query xmlns='http://jabber.org/protocol/disco#info'><x xmlns='jabber:x:data' type='result'>\
+                         <field var='FORM_TYPE' type='hidden'><value>http://jabber.org/network/serverinfo</value></field>\
+                         <field var='abuse-addresses' type='list-multi'><value>{contact}</value></field></x></query></iq>"
+                    ),
+                );
+            }
+            let sent = world.hears_xml(far);
+            assert_eq!(sent.len(), usize::from(is_sent), "{contact} {sent:?}");
+            for message in sent {
+                assert!(message.contains("to='abuse@far.example'") && message.contains("spam@far.example"));
+                assert!(!message.contains("juliet"), "{message}");
+            }
+        }
+    }
+
+    #[test]
+    fn reports_of_other_servers_reach_the_administrators_at_a_limited_rate() {
+        let (mut world, admin, far) = federated();
+        let report = |jid: &str| {
+            let jid = format!("<jid xmlns='urn:xmpp:jid:0'>{jid}</jid>");
+            format!("<message from='far.example' to='capulet.lit' id='r'>{REPORT}{jid}</message>")
+        };
+        world.says(far, &report("juliet@capulet.lit"));
+        let told = world.hears_xml(admin).pop().expect("a message");
+        assert!(told.contains("The server far.example reports juliet@capulet.lit for spam."), "{told}");
+        world.says(far, &report("somebody@montague.lit"));
+        assert!(world.hears_xml(far)[0].contains("item-not-found"));
+        (0..100).for_each(|_| world.says(far, &report("juliet@capulet.lit")));
+        assert_eq!(world.hears(admin).len() as u64, FROM_DOMAIN.tokens - 2);
+        assert!(world.hears_xml(far)[0].contains("resource-constraint"));
+    }
+}

@@ -1,0 +1,183 @@
+//! An execution of a command: its requester, its session id, and the possible answers.
+
+use data_encoding::HEXLOWER;
+use jid::{BareJid, Jid};
+use minidom::Element;
+use muster_proto::form::Form;
+use muster_proto::hooks::{Cx, State};
+use muster_proto::machine::{Env, Out, Timestamp, store_error};
+use muster_proto::ns;
+use muster_proto::sasl::Hash;
+use muster_proto::session::Session;
+use muster_proto::stanza::{Condition, Stanza, StanzaError};
+use muster_proto::store::StoreError;
+use muster_proto::xml::{Build, el};
+use serde::{Deserialize, Serialize};
+
+use super::bad;
+
+/// How long a form may lie on the desk, in milliseconds.
+const LIFETIME_MS: u64 = 10 * 60 * 1000;
+
+/// Forms of one client that are open at once; the oldest is given up first.
+const OPEN_MAX: usize = 8;
+
+/// An execution of a command.
+pub struct Call {
+    iq: Stanza,
+    node: &'static str,
+    session: String,
+    domain: String,
+}
+
+/// Commands of one client that wait for their form.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Open(Vec<OpenCommand>);
+
+/// A command that waits for its form.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenCommand {
+    session: String,
+    node: String,
+    until: Timestamp,
+}
+
+/// A change of the open sessions.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum OpenChange {
+    /// The client was asked for a form.
+    Asked(OpenCommand),
+    /// The command of this session is over.
+    Ended(String),
+}
+
+impl State for Open {
+    type Change = OpenChange;
+    const NAME: &'static str = "commands";
+
+    fn apply(&mut self, change: OpenChange) {
+        match change {
+            OpenChange::Asked(command) => {
+                self.0.push(command);
+                self.0.drain(..self.0.len().saturating_sub(OPEN_MAX));
+            }
+            OpenChange::Ended(session) => self.0.retain(|command| command.session != session),
+        }
+    }
+}
+
+impl Call {
+    /// The first step.
+    pub(super) fn begin(env: &Env<'_>, iq: &Stanza, node: &'static str, domain: &str) -> Self {
+        Self { iq: iq.clone(), node, session: session_id(env, iq), domain: domain.to_owned() }
+    }
+
+    /// The second step: this client was asked for the form of this command lately, and has not completed it.
+    pub(super) fn resume(
+        cx: &Cx<'_, '_>,
+        iq: &Stanza,
+        node: &'static str,
+        domain: &str,
+        id: &str,
+    ) -> Result<Self, StanzaError> {
+        let client = cx.sid.and_then(|sid| cx.session.resource(sid));
+        let open = client.and_then(|client| client.features.get::<Open>());
+        let command = open.and_then(|open| open.0.iter().find(|it| it.session == id && it.node == node));
+        let command = command.ok_or_else(|| bad("bad-sessionid").text("This form is not open any more."))?;
+        if cx.env.now > command.until {
+            let error = Condition::NotAllowed.text("This form was open for too long.");
+            return Err(error.detail("session-expired", ns::COMMANDS));
+        }
+        Ok(Self { iq: iq.clone(), node, session: id.to_owned(), domain: domain.to_owned() })
+    }
+
+    /// The domain that is administered.
+    pub(super) fn domain(&self) -> &str {
+        &self.domain
+    }
+
+    /// Whether these are accounts of the domain.
+    ///
+    /// # Errors
+    /// `bad-payload`, naming the first that is not.
+    pub(super) fn account(&self, jid: &Jid) -> Result<BareJid, StanzaError> {
+        let is_account = jid.node().is_some() && jid.domain().as_str() == self.domain;
+        let refusal = || bad("bad-payload").text(format!("{jid} is not an account of {}", self.domain));
+        is_account.then(|| jid.to_bare()).ok_or_else(refusal)
+    }
+
+    /// Asks for a form.
+    pub(super) fn ask(&self, form: &Form, cx: &mut Cx<'_, '_>) {
+        let until = Timestamp(cx.env.now.0 + LIFETIME_MS);
+        let command = OpenCommand { session: self.session.clone(), node: self.node.to_owned(), until };
+        if let Some(sid) = cx.sid {
+            cx.change_client::<Open>(sid, &OpenChange::Asked(command));
+        }
+        let actions =
+            el("actions", ns::COMMANDS).with("execute", "complete").child(el("complete", ns::COMMANDS));
+        self.answer("executing", [actions, form.to_element()], cx.out);
+    }
+
+    /// Gives up.
+    pub(super) fn cancel(&self, out: &mut Out<Session>) {
+        self.answer("canceled", [], out);
+    }
+
+    /// Done, with a word for people.
+    pub(super) fn done(&self, text: &str, out: &mut Out<Session>) {
+        self.answer("completed", [note("info", text)], out);
+    }
+
+    /// Completed, with a warning (§3.6).
+    pub(super) fn warn(&self, text: &str, out: &mut Out<Session>) {
+        self.answer("completed", [note("warn", text)], out);
+    }
+
+    /// Completed, with the requested report.
+    pub(super) fn report(&self, result: Element, out: &mut Out<Session>) {
+        self.answer("completed", [result], out);
+    }
+
+    /// The command failed (§3.6).
+    pub(super) fn failed(&self, text: &str, out: &mut Out<Session>) {
+        self.answer("completed", [note("error", text)], out);
+    }
+
+    /// The store did not do as it was asked.
+    pub(super) fn away(&self, error: &StoreError, out: &mut Out<Session>) {
+        out.refuse(&self.iq, store_error(error));
+    }
+
+    /// The resource of the requester.
+    pub(super) fn resource(&self) -> Option<&str> {
+        Some(self.iq.from.as_ref()?.resource()?.as_str())
+    }
+
+    fn answer(&self, status: &str, payload: impl IntoIterator<Item = Element>, out: &mut Out<Session>) {
+        let command = el("command", ns::COMMANDS)
+            .with("node", self.node)
+            .with("sessionid", &self.session)
+            .with("status", status)
+            .children_of(payload);
+        out.route(self.iq.result(Some(&command)));
+    }
+}
+
+fn note(kind: &str, text: &str) -> Element {
+    el("note", ns::COMMANDS).with("type", kind).text_of(text)
+}
+
+/// An unpredictable session id for an execution.
+fn session_id(env: &Env<'_>, iq: &Stanza) -> String {
+    let from = iq.from.as_ref().map(Jid::as_str).unwrap_or_default();
+    let what = format!("ad-hoc session {} {} {from}", env.random, env.now.0);
+    let digest = Hash::Sha256.hmac(&env.options.sasl_secret, what.as_bytes());
+    HEXLOWER.encode(&digest[..16])
+}
+
+/// The command of this session is over: its id cannot be used again.
+pub(super) fn end(cx: &mut Cx<'_, '_>, session: &str) {
+    if let Some(sid) = cx.sid {
+        cx.change_client::<Open>(sid, &OpenChange::Ended(session.to_owned()));
+    }
+}

@@ -1,0 +1,169 @@
+//! Commands that make invitations (XEP-0401 §4).
+
+use jid::BareJid;
+use muster_proto::accounts::AccountQuery;
+use muster_proto::datetime;
+use muster_proto::form::{Field, Form, FormKind};
+use muster_proto::hooks::Cx;
+use muster_proto::invitations::{
+    self, Invitation, LIFETIME, OPEN_MAX, OPEN_OF_ADMIN_MAX, Reservation, Token,
+};
+use muster_proto::machine::{Env, Out, Timestamp};
+use muster_proto::options::{Domain, Inviters};
+use muster_proto::sasl::Hash;
+use muster_proto::session::Session;
+use muster_proto::stanza::StanzaError;
+use muster_proto::store::{Query, Reply, Write};
+
+use super::call::Call;
+use super::{Command, bad};
+
+/// The form type of invitations.
+const INVITATION: &str = "urn:xmpp:invite#invitation";
+
+/// Invites a person to become a contact and, where allowed, to register an account.
+pub(super) struct Invite;
+
+/// Invites a person to register an account. The inviting user may choose its name.
+pub(super) struct CreateAccount;
+
+/// Whether an account may invite newcomers to have an account.
+fn may_give_accounts(domain: &Domain, account: &BareJid, env: &Env<'_>) -> bool {
+    match domain.invitations {
+        Inviters::Nobody => false,
+        Inviters::Admins => env.options.administers(account, &domain.name),
+        Inviters::Users => true,
+    }
+}
+
+impl Command for Invite {
+    fn node(&self) -> &'static str {
+        "urn:xmpp:invite#invite"
+    }
+
+    fn name(&self) -> &'static str {
+        "Invite a User"
+    }
+
+    fn is_for(&self, account: &BareJid, domain: &Domain, _: &Env<'_>) -> bool {
+        account.domain().as_str() == domain.name
+    }
+
+    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+        None
+    }
+
+    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, _: &Form) -> Result<(), StanzaError> {
+        let domain = cx.env.options.domain(call.domain());
+        let account = domain.is_some_and(|domain| may_give_accounts(domain, &cx.session.address, cx.env));
+        make(cx, call, Invitation { account, contact: true, ..Invitation::default() });
+        Ok(())
+    }
+}
+
+impl Command for CreateAccount {
+    fn node(&self) -> &'static str {
+        "urn:xmpp:invite#create-account"
+    }
+
+    fn name(&self) -> &'static str {
+        "Invite a User to Create an Account"
+    }
+
+    fn is_for(&self, account: &BareJid, domain: &Domain, env: &Env<'_>) -> bool {
+        account.domain().as_str() == domain.name && may_give_accounts(domain, account, env)
+    }
+
+    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+        let form = Form::new(FormKind::Form, self.node()).title("Inviting a User to Create an Account");
+        let form = form
+            .instructions("The invited user chooses the password, and the user name if you leave it empty.");
+        let contact = Field::boolean("roster-subscription", true).label("Become contacts");
+        Some(form.field(Field::text("username").label("User name")).field(contact))
+    }
+
+    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+        let contact = form.boolean("roster-subscription").map_err(|_| bad("bad-payload"))?.unwrap_or(false);
+        let invitation = Invitation { account: true, contact, ..Invitation::default() };
+        let Some(username) = form.value("username").map(str::trim).filter(|name| !name.is_empty()) else {
+            make(cx, call, invitation);
+            return Ok(());
+        };
+        let refusal = |error| bad("bad-payload").text(format!("This cannot be a user name: {error}."));
+        let name = BareJid::of(username, call.domain()).map_err(refusal)?;
+        let invitation = Invitation { name: Some(name.to_string()), ..invitation };
+        let reserved = Query::Field(invitations::reservations(call.domain()), name.to_string());
+        cx.out.ask(AccountQuery::Exists(name.clone()), move |_, found, _, out| {
+            out.ask(reserved, move |session, reserved, env, out| {
+                let is_reserved = |json: &[u8]| {
+                    serde_json::from_slice::<Reservation>(json).is_ok_and(|it| it.expires > env.now)
+                };
+                match (found, reserved) {
+                    (Err(error), _) | (_, Err(error)) => call.away(&error, out),
+                    (Ok(Reply::Document(Some(_))), _) => call.failed(&format!("{name} exists already."), out),
+                    (_, Ok(Reply::Document(Some(json)))) if is_reserved(&json) => {
+                        call.failed(&format!("{name} is reserved by another invitation."), out);
+                    }
+                    _ => make(&mut Cx::of_account(session, env, out), call, invitation),
+                }
+            });
+        });
+        Ok(())
+    }
+}
+
+/// 96 unpredictable bits.
+fn random(env: &Env<'_>, account: &BareJid) -> [u8; 12] {
+    let what = format!("invitation {} {} {account}", env.random, env.now.0);
+    let digest = Hash::Sha256.hmac(&env.options.sasl_secret, what.as_bytes());
+    std::array::from_fn(|at| digest[at])
+}
+
+/// Stores an invitation of this account and answers with its links.
+fn make(cx: &mut Cx<'_, '_>, call: Call, invitation: Invitation) {
+    let token = Token::new(cx.session.address.clone(), random(cx.env, &cx.session.address));
+    let resource = call.resource().map(str::to_owned);
+    let invitation = Invitation { expires: Timestamp(cx.env.now.0 + LIFETIME), resource, ..invitation };
+    cx.out.ask(Query::Map(token.key()), move |session, reply, env, out| {
+        let fields = match reply {
+            Ok(Reply::Map(fields)) => fields,
+            Ok(_) => vec![],
+            Err(error) => return call.away(&error, out),
+        };
+        // The access of the client may have been revoked during the query.
+        if call.resource().and_then(|name| session.resource_named(name)).is_none() {
+            return call.failed("Your session has ended. Please log in again.", out);
+        }
+        let has_ended =
+            |json: &[u8]| Invitation::read(json).is_none_or(|invitation| invitation.expires <= env.now);
+        let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, json)| has_ended(json));
+        let domain = env.options.domain(call.domain());
+        let is_admin = domain.is_some_and(|domain| env.options.administers(&session.address, &domain.name));
+        let most = if is_admin { OPEN_OF_ADMIN_MAX } else { OPEN_MAX };
+        if open.len() >= most {
+            let text =
+                format!("You have created {most} invitations in the last days. Please try again later.");
+            return call.failed(&text, out);
+        }
+        let mut writes = invitation.creation(&token);
+        writes.extend(old.into_iter().map(|(id, _)| Write::RemoveField(token.key(), id)));
+        store(call, token, invitation, writes, out);
+    });
+}
+
+fn store(call: Call, token: Token, invitation: Invitation, writes: Vec<Write>, out: &mut Out<Session>) {
+    out.store(writes, move |_, reply, env, out| {
+        if let Err(error) = reply {
+            return call.away(&error, out);
+        }
+        let page = env.options.domain(call.domain()).and_then(|domain| token.web_page(domain));
+        let field = |var, label, value: String| Field::text(var).label(label).value(value);
+        let mut form = Form::new(FormKind::Result, INVITATION);
+        form = form.field(field("uri", "Link for apps", invitation.uri(&token)));
+        if let Some(page) = page {
+            form = form.field(field("landing-url", "Link for browsers", page));
+        }
+        form = form.field(field("expire", "Valid until", datetime::stamp(invitation.expires)));
+        call.report(form.to_element(), out);
+    });
+}

@@ -1,0 +1,266 @@
+//! Ad-Hoc Commands (XEP-0050): each command has one form, is filled in once, and checks the requester's permission.
+//!
+//! A client that is asked for a form gets a session id. Only this client can use it, and only once.
+
+mod accounts;
+mod call;
+mod disabling;
+mod inspection;
+mod invitations;
+mod notices;
+mod online;
+mod persons;
+mod reports;
+mod sequence;
+mod settings;
+
+use std::collections::BTreeSet;
+
+use jid::BareJid;
+use muster_proto::authorization::{Principal, Scope, Target};
+use muster_proto::form::{Form, FormKind};
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::machine::Env;
+use muster_proto::ns;
+use muster_proto::options::Domain;
+use muster_proto::stanza::{Condition, Stanza, StanzaError};
+
+use self::call::{Call, Open};
+use crate::is_own;
+
+/// A command that the server offers.
+pub trait Command: Sync {
+    /// The node of the command in service discovery.
+    fn node(&self) -> &'static str;
+
+    /// The name that clients show.
+    fn name(&self) -> &'static str;
+
+    /// Whether this account may run it at that domain. Administrators may, unless a command says something else.
+    fn is_for(&self, account: &BareJid, domain: &Domain, env: &Env<'_>) -> bool {
+        env.options.administers(account, &domain.name)
+    }
+
+    /// The scope that the requester needs for each account that the form names.
+    fn scope(&self) -> Scope {
+        Scope::Accounts
+    }
+
+    /// The form to fill in. `None`: the command runs at once.
+    fn form(&self, domain: &Domain, env: &Env<'_>) -> Option<Form>;
+
+    /// Runs the command, which answers through `call`.
+    ///
+    /// # Errors A fault of the form. The requester may try again.
+    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError>;
+}
+
+/// Every command, in the order in which they are listed.
+static COMMANDS: &[&dyn Command] = &[
+    &accounts::AddUser,
+    &accounts::DeleteUser,
+    &disabling::DisableUser,
+    &disabling::EnableUser,
+    &accounts::ChangePassword,
+    &accounts::EndSession,
+    &reports::REGISTERED_COUNT,
+    &reports::REGISTERED_LIST,
+    &reports::DISABLED_COUNT,
+    &reports::DISABLED_LIST,
+    &online::ONLINE_COUNT,
+    &online::ONLINE_LIST,
+    &online::ACTIVE_COUNT,
+    &online::ACTIVE_LIST,
+    &online::IDLE_COUNT,
+    &online::IDLE_LIST,
+    &persons::Statistics,
+    &persons::LastLogIn,
+    &reports::ShowRoster,
+    &notices::Announce,
+    &notices::SET_MOTD,
+    &notices::EDIT_MOTD,
+    &notices::DELETE_MOTD,
+    &notices::SET_WELCOME,
+    &notices::DELETE_WELCOME,
+    &settings::BLACKLIST,
+    &settings::WHITELIST,
+    &settings::ADMINS,
+    &invitations::Invite,
+    &invitations::CreateAccount,
+];
+
+/// Commands that would end all nodes at once (XEP-0133 §4.30, §4.31).
+const STOPPING: [&str; 2] =
+    ["http://jabber.org/protocol/admin#restart", "http://jabber.org/protocol/admin#shutdown"];
+
+/// The number of addresses in one line of the audit log. A larger change has several lines.
+const SUBJECTS_PER_LINE: usize = 100;
+/// The fields that name the accounts on which a command acts.
+const ACCOUNT_FIELDS: [&str; 2] = ["accountjid", "accountjids"];
+/// Further fields for the audit log.
+const AUDITED_FIELDS: [&str; 4] = ["adminjids", "blacklistjids", "whitelistjids", "username"];
+
+/// XEP-0050.
+pub struct AdHoc;
+
+/// XEP-0133: its commands are in `COMMANDS`.
+pub struct Administration;
+
+impl Feature for AdHoc {
+    fn spec(&self) -> Spec {
+        Spec { name: "XEP-0050", version: "1.3.0", title: "Ad-Hoc Commands" }
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.announce(AddressKind::Host, &[ns::COMMANDS]);
+        hooks.state::<Open>();
+        hooks.iq_set(AddressKind::Host, ns::COMMANDS, "command", |cx, iq| {
+            execute(cx, iq).map(|()| Answer::Later).into()
+        });
+        // Some clients look for the commands at the administrator's own address.
+        hooks.iq_set(AddressKind::Account, ns::COMMANDS, "command", |cx, iq| match is_own(cx, iq) {
+            true => execute(cx, iq).map(|()| Answer::Later).into(),
+            false => Answer::Error(Condition::ServiceUnavailable.into()),
+        });
+    }
+}
+
+impl Feature for Administration {
+    fn spec(&self) -> Spec {
+        Spec { name: "XEP-0133", version: "1.3.1", title: "Service Administration" }
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.iq_get(AddressKind::Account, ns::ACCOUNT, "account", persons::answer);
+        super::notices::register(hooks);
+        inspection::register(hooks);
+    }
+}
+
+/// The domain that the stanza is sent to, and the account that sends it.
+fn asked<'a>(cx: &Cx<'a, '_>, iq: &Stanza) -> Option<(&'a Domain, BareJid)> {
+    let domain = cx.env.options.domain(iq.to.as_ref()?.domain().as_str())?;
+    let account = iq.from.as_ref()?.to_bare();
+    (!cx.session.anonymous).then_some((domain, account))
+}
+
+/// The commands that the sender may run.
+pub fn commands_for(cx: &Cx<'_, '_>, iq: &Stanza) -> impl Iterator<Item = &'static dyn Command> {
+    let (asked, env) = (asked(cx, iq), cx.env);
+    let may = move |command: &&dyn Command| {
+        asked.as_ref().is_some_and(|(domain, account)| command.is_for(account, domain, env))
+    };
+    COMMANDS.iter().copied().filter(may)
+}
+
+/// The command of this node.
+///
+/// # Errors
+/// `item-not-found` if there is none; `forbidden` if the sender may not run it.
+pub fn find(cx: &Cx<'_, '_>, iq: &Stanza, node: &str) -> Result<&'static dyn Command, StanzaError> {
+    if STOPPING.contains(&node) {
+        let text = "Nodes are restarted and stopped one after the other, so that users notice nothing: see `muster node drain`.";
+        return Err(Condition::FeatureNotImplemented.text(text));
+    }
+    let command = COMMANDS.iter().find(|command| command.node() == node).ok_or(Condition::ItemNotFound)?;
+    let (domain, account) = asked(cx, iq).ok_or(Condition::Forbidden)?;
+    match command.is_for(&account, domain, cx.env) {
+        true => Ok(*command),
+        false => Err(Condition::Forbidden.into()),
+    }
+}
+
+/// `bad-request` with a condition of XEP-0050 §4.4.
+fn bad(detail: &str) -> StanzaError {
+    StanzaError::from(Condition::BadRequest).detail(detail, ns::COMMANDS)
+}
+
+/// Refuses a form that names an account with more rights than the requester has. The command itself refuses malformed
+/// addresses and those of other domains.
+fn authorize(
+    who: &BareJid,
+    scope: Scope,
+    call: &Call,
+    form: &Form,
+    env: &Env<'_>,
+) -> Result<(), StanzaError> {
+    let named = ACCOUNT_FIELDS.into_iter().flat_map(|var| form.jids(var).unwrap_or_default());
+    for account in named.filter_map(|jid| call.account(&jid).ok()) {
+        if !env.options.allows(Principal::Account(who), scope, Target::Address(&account)) {
+            let text =
+                format!("{account} has more rights than you. Please ask an administrator of the cluster.");
+            return Err(Condition::Forbidden.text(text));
+        }
+    }
+    Ok(())
+}
+
+/// Writes the audit log of a command. `forms` are the offered and the submitted form, so the log also names the entries
+/// that a list loses.
+fn audit(who: &BareJid, command: &str, domain: &str, forms: &[&Form], refused: bool) {
+    let vars = ACCOUNT_FIELDS.into_iter().chain(AUDITED_FIELDS);
+    let fields = vars.flat_map(|var| forms.iter().filter_map(move |form| form.get(var)));
+    let named: BTreeSet<_> = fields.flat_map(|field| &field.values).map(String::as_str).collect();
+    let named = if named.is_empty() { vec![""] } else { Vec::from_iter(named) };
+    for accounts in named.chunks(SUBJECTS_PER_LINE).map(|line| line.join(" ")) {
+        tracing::info!(target: "muster::audit", %who, command, domain, accounts, refused, "administration");
+    }
+}
+
+fn execute(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
+    let command_element = iq.child("command", ns::COMMANDS).ok_or(Condition::BadRequest)?;
+    let node = command_element.attr("node").ok_or(Condition::BadRequest)?;
+    let command = find(cx, iq, node)?;
+    let (domain, who) = asked(cx, iq).ok_or(Condition::Forbidden)?;
+    let session = command_element.attr("sessionid").filter(|id| !id.is_empty());
+    let call = match session {
+        None => Call::begin(cx.env, iq, command.node(), &domain.name),
+        Some(id) => Call::resume(cx, iq, command.node(), &domain.name, id)?,
+    };
+    let is_new = session.is_none();
+    match command_element.attr("action").unwrap_or("execute") {
+        "cancel" if is_new => return Err(bad("bad-sessionid")),
+        "cancel" => {
+            call.cancel(cx.out);
+            session.into_iter().for_each(|id| call::end(cx, id));
+            return Ok(());
+        }
+        // There is one form, which "execute" completes.
+        "execute" | "complete" | "next" => {}
+        "prev" => return Err(bad("bad-action")),
+        _ => return Err(bad("malformed-action")),
+    }
+    let submitted = Form::inside(&command_element).map_err(|_| bad("bad-payload"))?;
+    let run = |cx: &mut Cx<'_, '_>, call: Call, offered: &Form, form: &Form| {
+        let is_admin = cx.env.options.administers(&who, &domain.name);
+        let done =
+            authorize(&who, command.scope(), &call, form, cx.env).and_then(|()| command.run(cx, call, form));
+        if is_admin {
+            audit(&who, command.name(), &domain.name, &[offered, form], done.is_err());
+        }
+        done
+    };
+    match (command.form(domain, cx.env), submitted) {
+        (None, _) => {
+            let empty = Form::new(FormKind::Submit, ns::ADMIN);
+            run(cx, call, &empty, &empty)
+        }
+        (Some(form), None) if is_new => {
+            call.ask(&form, cx);
+            Ok(())
+        }
+        (Some(_), None) => Err(bad("bad-payload")),
+        // A form of another kind than asked for; one that does not say is taken at its word (XEP-0068 §3.1).
+        (Some(asked), Some(form)) if form.form_type().is_some_and(|it| Some(it) != asked.form_type()) => {
+            Err(bad("bad-payload"))
+        }
+        (Some(offered), Some(form)) => {
+            run(cx, call, &offered, &form)?;
+            session.into_iter().for_each(|id| call::end(cx, id));
+            Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,108 @@
+//! Commands that list connected users (XEP-0133 §4.15 to §4.17, §4.20 to §4.22). Every node is asked.
+
+use muster_proto::form::{Field, FieldKind, Form, FormKind};
+use muster_proto::hooks::Cx;
+use muster_proto::machine::{Effect, Env, Out};
+use muster_proto::ns;
+use muster_proto::options::Domain;
+use muster_proto::runtime_settings::{Census, LIST_MAX};
+use muster_proto::session::Session;
+use muster_proto::stanza::StanzaError;
+
+use super::call::Call;
+use super::{Command, bad};
+
+/// Which accounts are meant.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Which {
+    Online,
+    Active,
+    Idle,
+}
+
+/// Tells how many there are, or lists them.
+#[derive(Clone, Copy)]
+pub(super) struct Online {
+    node: &'static str,
+    name: &'static str,
+    which: Which,
+    lists: bool,
+    var: &'static str,
+    label: &'static str,
+}
+
+macro_rules! online {
+    ($($name:ident $node:literal $title:literal $which:ident $lists:literal $var:literal $label:literal;)*) => {
+        $(pub(super) static $name: Online = Online {
+            node: concat!("http://jabber.org/protocol/admin#", $node),
+            name: $title,
+            which: Which::$which,
+            lists: $lists,
+            var: $var,
+            label: $label,
+        };)*
+    };
+}
+
+online! {
+    ONLINE_COUNT "get-online-users-num" "Get Number of Online Users" Online false "onlineusersnum" "The number of online users";
+    ACTIVE_COUNT "get-active-users-num" "Get Number of Active Users" Active false "activeusersnum" "The number of active users";
+    IDLE_COUNT "get-idle-users-num" "Get Number of Idle Users" Idle false "idleusersnum" "The number of idle users";
+    ONLINE_LIST "get-online-users-list" "Get List of Online Users" Online true "onlineuserjids" "The list of all online users";
+    ACTIVE_LIST "get-active-users" "Get List of Active Users" Active true "activeuserjids" "The list of active users";
+    IDLE_LIST "get-idle-users" "Get List of Idle Users" Idle true "activeuserjids" "The list of idle users";
+}
+
+impl Online {
+    fn field(&self, census: Census, most: usize) -> Field {
+        let is_meant = |is_active: bool| match self.which {
+            Which::Online => true,
+            Which::Active => is_active,
+            Which::Idle => !is_active,
+        };
+        if self.lists {
+            let mut accounts: Vec<_> =
+                census.accounts.into_iter().filter(|(_, is_active)| is_meant(*is_active)).collect();
+            accounts.sort();
+            let accounts = accounts.into_iter().map(|(account, _)| account).take(most);
+            return Field::new(FieldKind::JidMulti, self.var).label(self.label).values(accounts);
+        }
+        let number = match self.which {
+            Which::Online => census.active + census.idle,
+            Which::Active => census.active,
+            Which::Idle => census.idle,
+        };
+        Field::text(self.var).label(self.label).value(number.to_string())
+    }
+}
+
+impl Command for Online {
+    fn node(&self) -> &'static str {
+        self.node
+    }
+
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+        self.lists.then(|| super::reports::list_form(self.name))
+    }
+
+    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+        let most = match form.value("max_items") {
+            None | Some("" | "none") => LIST_MAX,
+            Some(number) => {
+                number.parse().map_err(|_| bad("bad-payload").text("max_items is not a number"))?
+            }
+        };
+        let this = *self;
+        let domain = call.domain().into();
+        let then = Box::new(move |_: &mut Session, census: Census, _: &Env<'_>, out: &mut Out<Session>| {
+            let result = Form::new(FormKind::Result, ns::ADMIN).field(this.field(census, most.min(LIST_MAX)));
+            call.report(result.to_element(), out);
+        });
+        cx.out.effects.push(Effect::Census(domain, then));
+        Ok(())
+    }
+}

@@ -1,0 +1,49 @@
+//! Runs one operation on several accounts in turn, and answers the command.
+
+use jid::BareJid;
+use muster_proto::accounts::{AccountError, Operation};
+use muster_proto::machine::Out;
+use muster_proto::session::Session;
+
+use super::call::Call;
+
+/// The remaining accounts, and the failures so far.
+struct Sequence {
+    operation: Operation,
+    waiting: Vec<BareJid>,
+    failures: Vec<String>,
+    success: &'static str,
+    call: Call,
+}
+
+/// Starts the operation. The answer has the text `success` if the operation succeeds for all accounts.
+pub(super) fn run(
+    operation: Operation,
+    accounts: Vec<BareJid>,
+    success: &'static str,
+    call: Call,
+    out: &mut Out<Session>,
+) {
+    Sequence { operation, waiting: accounts, failures: vec![], success, call }.advance(out);
+}
+
+impl Sequence {
+    fn advance(mut self, out: &mut Out<Session>) {
+        let Some(account) = self.waiting.pop() else {
+            return match self.failures.is_empty() {
+                true => self.call.done(self.success, out),
+                false => self.call.failed(&self.failures.join(" "), out),
+            };
+        };
+        out.operate(account.clone(), self.operation.clone(), move |_, outcome, _, out| {
+            match outcome {
+                Ok(()) => {}
+                Err(AccountError::Store(error)) => return self.call.away(&error, out),
+                Err(AccountError::Exists) => self.failures.push(format!("{account} exists already.")),
+                Err(AccountError::Unknown) => self.failures.push(format!("{account} does not exist.")),
+                Err(error) => self.failures.push(format!("{account}: {error}")),
+            }
+            self.advance(out);
+        });
+    }
+}

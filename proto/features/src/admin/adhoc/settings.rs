@@ -1,0 +1,145 @@
+//! Commands that edit lists (XEP-0133 §4.11, §4.12, §4.29): blocked addresses, permitted addresses, and administrators.
+
+use std::collections::BTreeSet;
+
+use minidom::Element;
+use muster_proto::form::{Field, FieldKind, Form, FormKind};
+use muster_proto::hooks::Cx;
+use muster_proto::machine::{Env, Out};
+use muster_proto::ns;
+use muster_proto::options::Domain;
+use muster_proto::runtime_settings::{LIST_MAX, Settings, ToNodes};
+use muster_proto::session::Session;
+use muster_proto::stanza::StanzaError;
+use muster_proto::store::{Key, Write, collection};
+
+use super::call::Call;
+use super::{Command, bad};
+
+/// Edits a list of addresses.
+pub(super) struct EditList {
+    node: &'static str,
+    name: &'static str,
+    instructions: &'static str,
+    /// The name of the form's field.
+    var: &'static str,
+    /// The name of the field of [`Settings`].
+    field: &'static str,
+    get: fn(&Settings) -> &BTreeSet<String>,
+}
+
+/// §4.11.
+pub(super) static BLACKLIST: EditList = EditList {
+    node: "http://jabber.org/protocol/admin#edit-blacklist",
+    name: "Edit Blacklist",
+    instructions: "Local users cannot talk with these addresses and domains.",
+    var: "blacklistjids",
+    field: "blocked",
+    get: |settings| &settings.blocked,
+};
+
+/// §4.12.
+pub(super) static WHITELIST: EditList = EditList {
+    node: "http://jabber.org/protocol/admin#edit-whitelist",
+    name: "Edit Whitelist",
+    instructions: "If the list has entries, these are the only remote addresses and domains that local users can reach.",
+    var: "whitelistjids",
+    field: "allowed",
+    get: |settings| &settings.allowed,
+};
+
+/// §4.29.
+pub(super) static ADMINS: EditList = EditList {
+    node: "http://jabber.org/protocol/admin#edit-admin",
+    name: "Edit Admin List",
+    instructions: "These accounts administer the domain. Those that the configuration file names stay.",
+    var: "adminjids",
+    field: "admins",
+    get: |settings| &settings.admins,
+};
+
+/// An empty form of these commands.
+pub(super) fn form(title: &str, instructions: &str) -> Form {
+    Form::new(FormKind::Form, ns::ADMIN).title(title).instructions(instructions)
+}
+
+/// The answer of a command that has set a field.
+pub(super) fn result(var: &str, values: impl IntoIterator<Item = String>) -> Option<Element> {
+    let field = Field::new(FieldKind::JidMulti, var).values(values);
+    (!field.values.is_empty()).then(|| Form::new(FormKind::Result, ns::ADMIN).field(field).to_element())
+}
+
+/// Stores a field of the settings, and answers when it is in force on every node.
+pub(super) fn change(
+    call: Call,
+    field: &'static str,
+    json: Option<String>,
+    result: Option<Element>,
+    out: &mut Out<Session>,
+) {
+    let key = Key::new(collection::SETTINGS, call.domain());
+    let write = match &json {
+        Some(json) => Write::SetField(key, field.to_owned(), json.clone().into_bytes()),
+        None => Write::RemoveField(key, field.to_owned()),
+    };
+    out.store(vec![write], move |_, reply, _, out| {
+        if let Err(error) = reply {
+            return call.away(&error, out);
+        }
+        let changed = ToNodes::Changed(call.domain().into(), field.into(), json.map(Into::into));
+        out.tell_nodes(changed, move |_, silent, _, out| match (silent, result) {
+            (0, Some(result)) => call.report(result, out),
+            (0, None) => call.done("Done.", out),
+            _ => call.warn(
+                "The change is stored, but not all nodes have confirmed it. They apply it within a minute.",
+                out,
+            ),
+        });
+    });
+}
+
+impl Command for EditList {
+    fn node(&self) -> &'static str {
+        self.node
+    }
+
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn form(&self, domain: &Domain, env: &Env<'_>) -> Option<Form> {
+        let settings = env.options.live.of(&domain.name);
+        let mut now = (self.get)(&settings).clone();
+        if self.field == "admins" {
+            now.extend(domain.admins.iter().map(ToString::to_string));
+        }
+        let field = Field::new(FieldKind::JidMulti, self.var).label("Addresses").values(now);
+        Some(form(self.name, self.instructions).field(field))
+    }
+
+    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+        let jids =
+            form.jids(self.var).map_err(|_| bad("bad-payload").text("One entry is not a valid address."))?;
+        if jids.len() > LIST_MAX {
+            return Err(bad("bad-payload").text(format!("The list may have {LIST_MAX} entries.")));
+        }
+        let list: BTreeSet<String> = match self.field {
+            "admins" => {
+                let accounts = jids.iter().map(|jid| call.account(jid)).collect::<Result<Vec<_>, _>>()?;
+                accounts.iter().map(ToString::to_string).collect()
+            }
+            _ => jids.iter().map(ToString::to_string).collect(),
+        };
+        if self.field == "blocked" && list.iter().any(|entry| *entry == call.domain()) {
+            return Err(bad("bad-payload").text("This is the server's own domain."));
+        }
+        // An administrator from the configuration is not stored, and so loses the right when the operator removes the name.
+        let domain = cx.env.options.domain(call.domain()).filter(|_| self.field == "admins");
+        let is_configured =
+            |entry: &str| domain.is_some_and(|it| it.admins.iter().any(|admin| admin.as_str() == entry));
+        let stored: Vec<_> = list.iter().filter(|entry| !is_configured(entry)).collect();
+        let json = if stored.is_empty() { None } else { serde_json::to_string(&stored).ok() };
+        change(call, self.field, json, result(self.var, list), cx.out);
+        Ok(())
+    }
+}

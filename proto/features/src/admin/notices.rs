@@ -1,0 +1,122 @@
+//! Delivers notices of administrators to users (XEP-0133 §4.24, §4.27), and applies the service's lists of addresses
+//! (§4.11, §4.12).
+
+use jid::Jid;
+use muster_proto::hooks::{AddressKind, Cx, Event, Filter, Hooks, Moment, RoomFilter, State, Verdict};
+use muster_proto::machine::{Env, Timestamp};
+use muster_proto::ns;
+use muster_proto::options::Domain;
+use muster_proto::stanza::{Condition, MessageType, Stanza, StanzaError};
+use muster_proto::xml::{Build, el};
+use serde::{Deserialize, Serialize};
+
+/// The notices that a user has received.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Told {
+    /// The account is new, and has never been used.
+    is_new: bool,
+    /// The time of the last message of the day that the user has received.
+    motd: Timestamp,
+}
+
+impl State for Told {
+    type Change = Self;
+    const NAME: &'static str = muster_proto::accounts::records::NEW_ACCOUNT.0;
+
+    fn apply(&mut self, told: Self) {
+        *self = told;
+    }
+}
+
+/// Registers the parts of XEP-0133 that are not commands.
+pub(crate) fn register(hooks: &mut Hooks) {
+    hooks.state::<Told>();
+    hooks.on(Moment::Available, greet);
+    hooks.filter(Filter::FromClient, |cx, stanza| {
+        let (domain, is_exempt) = judge(cx);
+        let other = stanza.to.as_ref();
+        // The server itself answers all users with an account.
+        let other = other.filter(|to| !is_exempt && cx.place != AddressKind::Host && !cx.session.is_own(to));
+        // Local accounts on the blacklist cannot communicate.
+        let own = other.map(|_| Jid::from(cx.session.address.clone()));
+        match verdict(cx.env, domain, own.as_ref()) {
+            Verdict::Pass => verdict(cx.env, domain, other),
+            refused => refused,
+        }
+    });
+    hooks.filter(Filter::ToAccount, |cx, stanza| {
+        let (domain, is_exempt) = judge(cx);
+        verdict(cx.env, domain, stanza.from.as_ref().filter(|_| !is_exempt))
+    });
+    hooks.room_filter(RoomFilter::Into, |cx, stanza| {
+        let domain = cx.env.options.conference(cx.room.address.domain().as_str());
+        verdict(cx.env, domain, stanza.from.as_ref())
+    });
+}
+
+/// A message of the domain to people.
+pub(crate) fn message(domain: &str, subject: &str, text: &str) -> Stanza {
+    let mut message = Stanza::message(MessageType::Headline);
+    message.from = Jid::new(domain).ok();
+    message.with(&el("subject", ns::CLIENT).text_of(subject)).with(&el("body", ns::CLIENT).text_of(text))
+}
+
+/// A client has become available: its user gets new notices.
+fn greet(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
+    let Some(sid) = cx.sid else { return };
+    let domain = cx.session.address.domain().as_str().to_owned();
+    let told = cx.session.features.get::<Told>().cloned().unwrap_or_default();
+    let settings = cx.env.options.live.of(&domain);
+    let motd = settings.motd.as_ref().filter(|notice| notice.since > told.motd);
+    if motd.is_none() && !told.is_new || cx.session.anonymous {
+        return;
+    }
+    let welcome = settings.welcome.as_ref().filter(|_| told.is_new).map(|text| ("Welcome", text));
+    let motd_since = motd.map_or(told.motd, |notice| notice.since);
+    let notices = welcome.into_iter().chain(motd.map(|notice| ("Message of the day", &notice.text)));
+    let to = cx.session.resource(sid).map(|client| client.jid.clone());
+    for (subject, text) in notices {
+        let notice = message(&domain, subject, text);
+        if let Some(to) = &to {
+            cx.deliver(sid, notice.with_to(to.clone()));
+        }
+    }
+    cx.persist::<Told>(&Told { is_new: false, motd: motd_since });
+}
+
+/// The domain whose lists apply to an account. Administrators are exempt, because otherwise they could lock themselves
+/// out.
+fn judge<'a>(cx: &Cx<'a, '_>) -> (Option<&'a Domain>, bool) {
+    if !cx.env.options.live.has_lists() {
+        return (None, true);
+    }
+    let domain = cx.env.options.domain(cx.session.address.domain().as_str());
+    let is_exempt = domain.is_none_or(|domain| cx.env.options.administers(&cx.session.address, &domain.name));
+    (domain, is_exempt)
+}
+
+fn verdict(env: &Env<'_>, domain: Option<&Domain>, other: Option<&Jid>) -> Verdict {
+    let (Some(domain), Some(other), true) = (domain, other, env.options.live.has_lists()) else {
+        return Verdict::Pass;
+    };
+    let settings = env.options.live.of(&domain.name);
+    let is_here = env.options.domain(other.domain().as_str()).is_some()
+        || env.options.host(other.domain().as_str()).is_some();
+    let is_blocked = match is_here {
+        // The whitelist only applies to other domains.
+        true => settings.blocked.contains(other.to_bare().as_str()),
+        false => settings.forbids(other),
+    };
+    let is_admin = || env.options.administers(&other.to_bare(), &domain.name);
+    match is_blocked && !is_admin() {
+        true => Verdict::Refuse(refusal(other)),
+        false => Verdict::Pass,
+    }
+}
+
+fn refusal(other: &Jid) -> StanzaError {
+    let text =
+        format!("The administrators of this server do not allow messages from and to {}.", other.to_bare());
+    Condition::PolicyViolation.text(text)
+}

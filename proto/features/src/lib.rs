@@ -1,0 +1,102 @@
+//! The features of the server: one file for each specification, built on [`muster_proto::hooks`].
+//!
+//! To add a feature, write its file and add one line to the list below. A specification that the state machines
+//! implement is one line in `core_specs.rs`.
+
+mod core_specs;
+#[cfg(test)]
+mod testing;
+
+use muster_proto::hooks::{Cx, Feature, Spec};
+use muster_proto::stanza::Stanza;
+
+/// Declares the modules and [`all`]. The line `file: Type, …;` names a file of the directory and its features.
+///
+/// `cargo fmt` does not see modules that a macro declares; `make fix` formats them.
+macro_rules! features {
+    ($($(#[$doc:meta])* $directory:ident { $($file:ident $(: $($feature:ident),+)?;)* })*) => {
+        $($(#[$doc])* pub mod $directory { $(pub mod $file;)* })*
+
+        /// Every feature, in the order in which its hooks run.
+        pub fn all() -> Vec<Box<dyn Feature>> {
+            let mut all: Vec<Box<dyn Feature>> = vec![$($($($(Box::new($directory::$file::$feature),)+)?)*)*];
+            all.extend(core_specs::all());
+            all
+        }
+    };
+}
+
+features! {
+    /// Requests to a domain, and service discovery.
+    server {
+        disco: Disco;
+        caps: Caps;
+        interests;
+        contact_addresses: ContactAddresses;
+        ping: Ping;
+        version: Version;
+        time: Time;
+        upload: FileUpload;
+        external_services: ExternalServices;
+        user_search: UserSearch;
+    }
+    /// Commands of administrators.
+    admin {
+        adhoc: AdHoc, Administration;
+        notices;
+    }
+    /// Features of accounts and their clients.
+    account {
+        blocking: Blocking;
+        archive: Archive, ArchivePreferences;
+        carbons: Carbons;
+        pubsub: Pep, PublishSubscribe;
+        avatars: AvatarConversion;
+        bookmarks: Bookmarks;
+        client_state: ClientState;
+        client_access: ClientAccess;
+        privileges: PrivilegedEntity, Delegation;
+        push: Push;
+        last_activity: LastActivity;
+        reports: Reports;
+        vcard: Vcard;
+        vcard4: Vcard4;
+        private: Private;
+        register: Register;
+        delay: Delay;
+    }
+    /// Features of rooms.
+    room {
+        occupant_id: OccupantIds;
+        retraction: Retraction;
+        moderation: Moderation;
+        hats: Hats;
+        channel_search: ChannelSearch;
+        slow_mode: SlowMode;
+        mentions: Mentions;
+        room_activity: RoomActivity;
+        room_avatar: RoomAvatar;
+    }
+}
+
+/// All that the server implements: what the machines themselves are, then the features in order of number.
+pub fn table() -> Vec<Spec> {
+    let mut specs: Vec<_> = all().iter().map(|feature| feature.spec()).collect();
+    specs.sort_by_key(|spec| spec.name);
+    core_specs::CORE.into_iter().chain(specs).collect()
+}
+
+/// Whether the account itself sent the stanza.
+fn is_own(cx: &Cx<'_, '_>, stanza: &Stanza) -> bool {
+    stanza.from.as_ref().is_some_and(|from| cx.session.is_own(from))
+}
+
+/// Whether the sender may know that the account exists: it is the account itself, or gets its presence.
+fn trusts(cx: &Cx<'_, '_>, stanza: &Stanza) -> bool {
+    let subscribed =
+        |stanza: &Stanza| stanza.from.as_ref().is_some_and(|from| cx.session.roster.is_from(&from.to_bare()));
+    cx.session.exists && (is_own(cx, stanza) || subscribed(stanza))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,294 @@
+//! The rooms that everybody may find: the list of a conference domain (XEP-0045 §6.3) and the search in it (XEP-0433). Both
+//! answer page by page (XEP-0059), so that a client can take each answer at once.
+
+use minidom::Element;
+use muster_proto::form::{Field, Form, FormKind, wrong};
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::machine::{Out, store_error};
+use muster_proto::ns;
+use muster_proto::room::Listing;
+use muster_proto::session::Session;
+use muster_proto::stanza::{Condition, Stanza, StanzaError};
+use muster_proto::store::{Key, Query, Reply, collection};
+use muster_proto::xml::{Build, el};
+
+/// Rooms on one page.
+const PAGE_MAX: usize = 1_000;
+/// Bytes of one page, about.
+const PAGE_BYTES_MAX: usize = 128 * 1024;
+/// Rooms in the directory that are read for one point of `limits.work_per_minute_max`.
+const ROOMS_PER_POINT: usize = 20;
+/// Characters of a name or description in a list.
+const TEXT_CHARS_MAX: usize = 200;
+/// The sort keys of a page. The directory does not know the number of occupants, so both keys give the same order.
+const ORDERS: [(&str, &str); 2] = [
+    ("{urn:xmpp:channel-search:0:order}address", "Address"),
+    ("{urn:xmpp:channel-search:0:order}nusers", "Number of online users"),
+];
+
+/// XEP-0433.
+pub struct ChannelSearch;
+
+/// A room that can be found.
+struct Found {
+    address: String,
+    listing: Listing,
+}
+
+/// Which part of a list is asked for (XEP-0059 §2).
+struct Page {
+    max: usize,
+    after: Option<String>,
+    before: Option<String>,
+}
+
+impl Feature for ChannelSearch {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0433", "0.1.0", "Extended Channel Search")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.announce(AddressKind::Rooms, &[ns::CHANNEL_SEARCH, ns::RSM]);
+        hooks.iq_get(AddressKind::Rooms, ns::CHANNEL_SEARCH, "search", |cx, iq| search(cx, iq).into());
+    }
+}
+
+impl Found {
+    fn bytes(&self) -> usize {
+        let Listing { name, description, .. } = &self.listing;
+        2 * self.address.len() + name.len() + description.len() + 100
+    }
+}
+
+impl Page {
+    fn parse(set: Option<&Element>) -> Result<Self, StanzaError> {
+        let text = |name| set.and_then(|set| set.get_child(name, ns::RSM)).map(Element::text);
+        let max = text("max").map(|max| max.trim().parse::<usize>().map_err(|_| wrong("max", &max)));
+        Ok(Self {
+            max: max.transpose()?.unwrap_or(PAGE_MAX).min(PAGE_MAX),
+            after: text("after").filter(|id| !id.is_empty()),
+            before: text("before"),
+        })
+    }
+
+    /// The page, and where in the list it begins. The list is in order of addresses.
+    fn cut<'a>(&self, all: &'a [Found]) -> (usize, &'a [Found]) {
+        let start = self.after.as_ref().map_or(0, |after| all.partition_point(|room| room.address <= *after));
+        let before = self.before.as_ref().filter(|before| !before.is_empty());
+        let end = before.map_or(all.len(), |before| all.partition_point(|room| room.address < *before));
+        let part = &all[start..end.max(start)];
+        let mut bytes = 0;
+        let fits = |room: &&Found| {
+            bytes += room.bytes();
+            bytes <= PAGE_BYTES_MAX
+        };
+        if self.before.is_some() {
+            let count = part.iter().rev().take(self.max).take_while(fits).count();
+            return (start + part.len() - count, &part[part.len() - count..]);
+        }
+        let count = part.iter().take(self.max).take_while(fits).count();
+        (start, &part[..count])
+    }
+}
+
+/// Which page an answer has.
+fn set((start, page): (usize, &[Found]), all: usize) -> Element {
+    let ends = [("first", page.first()), ("last", page.last())];
+    let end = |(name, room): (&'static str, Option<&Found>)| {
+        let end = el(name, ns::RSM).text_of(&room?.address);
+        Some(if name == "first" { end.with("index", start.to_string()) } else { end })
+    };
+    el("set", ns::RSM)
+        .children_of(ends.into_iter().filter_map(end))
+        .child(el("count", ns::RSM).text_of(all.to_string()))
+}
+
+/// Reads the directory, and answers with what `write` makes of it.
+fn answer(
+    cx: &mut Cx<'_, '_>,
+    iq: &Stanza,
+    write: impl FnOnce(Vec<Found>) -> Element + Send + 'static,
+) -> Answer {
+    let service = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
+    let (directory, iq) = (Key::new(collection::ROOMS, service), iq.clone());
+    cx.out.ask(Query::Map(directory), move |session, reply, env, out: &mut Out<Session>| match reply {
+        Ok(Reply::Map(rooms)) => {
+            session.charge_work((rooms.len() / ROOMS_PER_POINT) as u64, env);
+            let rooms = rooms
+                .into_iter()
+                .map(|(address, json)| Found { address, listing: Listing::from_json(&json) });
+            out.route(iq.result(Some(&write(rooms.filter(|room| room.listing.public).collect()))));
+        }
+        Ok(_) => out.refuse(&iq, Condition::InternalServerError),
+        Err(error) => out.refuse(&iq, store_error(&error)),
+    });
+    Answer::Later
+}
+
+/// The list of rooms as disco#items has it. A client that does not ask for pages gets the first.
+pub fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    let query = iq.child("query", ns::DISCO_ITEMS);
+    let asked = query.as_ref().and_then(|query| query.get_child("set", ns::RSM));
+    let (page, is_paged) = (Page::parse(asked)?, asked.is_some());
+    Ok(answer(cx, iq, move |rooms| {
+        let (start, found) = page.cut(&rooms);
+        let item = |room: &Found| {
+            let name = Some(shortened(&room.listing.name)).filter(|name| !name.is_empty());
+            el("item", ns::DISCO_ITEMS).with("jid", &room.address).with_some("name", name)
+        };
+        let set = (is_paged || found.len() < rooms.len()).then(|| set((start, found), rooms.len()));
+        el("query", ns::DISCO_ITEMS).children_of(found.iter().map(item)).children_of(set)
+    }))
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(TEXT_CHARS_MAX).collect()
+}
+
+fn form() -> Form {
+    Form::new(FormKind::Form, ns::CHANNEL_SEARCH_PARAMS)
+        .field(Field::text("q").label("Search for"))
+        .field(Field::boolean("all", false).label("Return all entries (ignore search terms)"))
+        .field(Field::boolean("sinname", true).label("Search in name"))
+        .field(Field::boolean("sindescription", true).label("Search in description"))
+        .field(Field::boolean("sinaddress", true).label("Search in address"))
+        .field(Field::choices("types", &[("xep-0045", "XEP-0045 Multi-User Chats")]).value("xep-0045"))
+        .field(Field::choice("key", &ORDERS).label("Sort results by").value(ORDERS[0].0))
+}
+
+fn search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    let element = iq.child("search", ns::CHANNEL_SEARCH).ok_or(Condition::BadRequest)?;
+    let Some(asked) = Form::inside(&element)? else {
+        let form = el("search", ns::CHANNEL_SEARCH).child(form().to_element());
+        return Ok(Answer::Result(Some(form)));
+    };
+    let page = Page::parse(element.get_child("set", ns::RSM))?;
+    let fault = |error: StanzaError, name| error.detail(name, ns::CHANNEL_SEARCH_ERROR);
+    if asked.value("key").is_some_and(|key| ORDERS.iter().all(|(known, _)| *known != key)) {
+        let error = Condition::FeatureNotImplemented.text("Rooms cannot be sorted by this.");
+        return Err(fault(error, "invalid-sort-key"));
+    }
+    let words: Vec<_> =
+        asked.value("q").unwrap_or_default().split_whitespace().map(str::to_lowercase).collect();
+    match (asked.boolean("all")?.unwrap_or(false), words.is_empty()) {
+        (true, false) => {
+            let error = Condition::BadRequest.text("Search for words, or for all rooms, not for both.");
+            return Err(fault(error, "conflicting-fields"));
+        }
+        (false, true) => {
+            return Err(fault(Condition::BadRequest.text("Enter a search term."), "no-search-conditions"));
+        }
+        _ => {}
+    }
+    let flag = |name| asked.boolean(name).map(|flag| flag.unwrap_or(true));
+    let (name, description) = (flag("sinname")?, flag("sindescription")?);
+    let address = flag("sinaddress")? && flag("sinaddr")?;
+    let types = asked.values("types");
+    let has_rooms = types.is_empty() || types.iter().any(|kind| kind == "xep-0045");
+    Ok(answer(cx, iq, move |mut rooms| {
+        rooms.retain(|room| {
+            let texts = [
+                (name, &room.listing.name),
+                (description, &room.listing.description),
+                (address, &room.address),
+            ];
+            let texts = texts
+                .map(|(is_searched, text)| if is_searched { text.to_lowercase() } else { String::new() });
+            has_rooms && words.iter().all(|word| texts.iter().any(|text| text.contains(word)))
+        });
+        let page = page.cut(&rooms);
+        el("result", ns::CHANNEL_SEARCH).children_of(page.1.iter().map(item)).child(set(page, rooms.len()))
+    }))
+}
+
+/// A room as XEP-0433 §7.2 describes it.
+fn item(room: &Found) -> Element {
+    let Listing { name, description, lang, is_open, is_anonymous, .. } = &room.listing;
+    let text =
+        |name, text: &str| (!text.is_empty()).then(|| el(name, ns::CHANNEL_SEARCH).text_of(shortened(text)));
+    let anonymity =
+        if *is_anonymous { "muc_semianonymous" } else { "{urn:xmpp:channel-search:0:anonymity}none" };
+    el("item", ns::CHANNEL_SEARCH)
+        .with("address", &room.address)
+        .children_of(text("name", name))
+        .children_of(text("description", description))
+        .children_of(text("language", lang))
+        .children_of(text("service-type", "xep-0045"))
+        .children_of(text("is-open", if *is_open { "true" } else { "false" }))
+        .children_of(text("anonymity-mode", anonymity))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+
+    fn asks(world: &mut World, payload: &str) -> String {
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        world.says(juliet, &format!("<iq to='conference.capulet.lit' type='get' id='q'>{payload}</iq>"));
+        world.hears_xml(juliet).concat()
+    }
+
+    fn rooms(count: usize, name: &str) -> World {
+        let mut world = crate::testing::new_world();
+        let directory = || Key::new(collection::ROOMS, "conference.capulet.lit");
+        for number in 0..count {
+            let listing =
+                Listing { name: name.to_owned(), public: true, is_open: true, ..Listing::default() };
+            let field = format!("r{number:03}@conference.capulet.lit");
+            let write = muster_proto::store::Write::SetField(directory(), field, listing.to_json());
+            world.store.write(&[write]).unwrap();
+        }
+        world
+    }
+
+    #[test]
+    fn a_list_of_long_names_comes_in_pages() {
+        let mut world = rooms(300, &"n".repeat(4_000));
+        let items = |set: &str| format!("<query xmlns='{}'>{set}</query>", ns::DISCO_ITEMS);
+        let (mut after, mut found) = (String::new(), 0);
+        while found < 300 {
+            let heard = asks(&mut world, &items(&after));
+            let count = heard.matches("<item ").count();
+            assert!(count > 0 && heard.len() < 2 * PAGE_BYTES_MAX, "{count} rooms in {} bytes", heard.len());
+            found += count;
+            let (_, last) = heard.split_once("<last>").unwrap();
+            let last = last.split_once('<').unwrap().0;
+            after = format!("<set xmlns='{}'><after>{last}</after></set>", ns::RSM);
+        }
+        assert_eq!(found, 300);
+        let last = asks(&mut world, &items(&format!("<set xmlns='{}'><max>2</max><before/></set>", ns::RSM)));
+        assert!(last.contains("<first index='298'>r298@") && last.contains("<count>300</count>"), "{last}");
+        assert!(!asks(&mut rooms(2, "Hall"), &items("")).contains("<set"), "a short list is whole");
+    }
+
+    #[test]
+    fn rooms_are_found_by_words() {
+        let mut world = rooms(3, "The Great Hall");
+        let search = |fields: &[(&str, &str)]| {
+            let field =
+                |(var, value): &(&str, &str)| format!("<field var='{var}'><value>{value}</value></field>");
+            let fields: String = fields.iter().map(field).collect();
+            let form = format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>");
+            format!("<search xmlns='{}'>{form}</search>", ns::CHANNEL_SEARCH)
+        };
+        let empty = format!("<search xmlns='{}'/>", ns::CHANNEL_SEARCH);
+        assert!(asks(&mut world, &empty).contains("type='form'"));
+        for (fields, count) in [
+            (&[("q", "hall great")][..], 3),
+            (&[("q", "r001")], 1),
+            (&[("q", "r001"), ("sinaddress", "0")], 0),
+            (&[("all", "1")], 3),
+            (&[("all", "1"), ("types", "xep-0369")], 0),
+        ] {
+            let heard = asks(&mut world, &search(fields));
+            assert!(
+                heard.contains("<result ") && heard.matches("<item ").count() == count,
+                "{fields:?}: {heard}"
+            );
+        }
+        assert!(asks(&mut world, &search(&[])).contains("<no-search-conditions"));
+        assert!(asks(&mut world, &search(&[("all", "1"), ("q", "x")])).contains("<conflicting-fields"));
+        assert!(asks(&mut world, &search(&[("all", "1"), ("key", "x")])).contains("<invalid-sort-key"));
+    }
+}

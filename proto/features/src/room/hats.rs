@@ -1,0 +1,326 @@
+//! Hats (XEP-0317): titles such as "Teacher" that administrators of a room define and give to people. The room shows them in
+//! presence.
+
+use std::collections::BTreeMap;
+
+use data_encoding::HEXLOWER;
+use jid::BareJid;
+use minidom::Element;
+use muster_proto::accounts::references;
+use muster_proto::form::{Field, FieldKind, Form, FormKind};
+use muster_proto::hooks::{
+    AddressKind, Answer, Feature, Hooks, RoomCx, RoomEvent, RoomHookPoint, Spec, State,
+};
+use muster_proto::ns;
+use muster_proto::room::Room;
+use muster_proto::room::affiliations::Affiliation;
+use muster_proto::room::occupants::Occupant;
+use muster_proto::stanza::{Condition, IqType, Kind, PresenceType, Stanza, StanzaError};
+use muster_proto::store::Write;
+use muster_proto::xml::{Build, el};
+use serde::{Deserialize, Serialize};
+use sha1::{Digest, Sha1};
+
+/// Hats of one room.
+const HATS_MAX: usize = 50;
+/// People of one room who wear hats.
+const WEARERS_MAX: usize = 1_000;
+/// Longest title, URI or hue, in bytes.
+const TEXT_BYTES_MAX: usize = 256;
+
+/// XEP-0317.
+pub struct Hats;
+
+/// The hats of a room, and who wears which.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Wardrobe {
+    hats: Vec<Hat>,
+    /// URIs of hats, by user.
+    worn: BTreeMap<BareJid, Vec<String>>,
+}
+
+/// A hat.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Hat {
+    uri: String,
+    title: String,
+    hue: Option<String>,
+}
+
+/// A change of the hats.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum HatChange {
+    /// A hat is new, or has another title or hue.
+    Made(Hat),
+    /// The hat is deleted.
+    Destroyed(String),
+    /// The user has the hat from now on.
+    Assigned(BareJid, String),
+    /// The user loses the hat.
+    Unassigned(BareJid, String),
+}
+
+impl State for Wardrobe {
+    type Change = HatChange;
+    const NAME: &'static str = "hats";
+
+    fn apply(&mut self, change: HatChange) {
+        match change {
+            HatChange::Made(new) => match self.hats.iter_mut().find(|hat| hat.uri == new.uri) {
+                Some(hat) => *hat = new,
+                None => self.hats.push(new),
+            },
+            HatChange::Destroyed(uri) => {
+                self.hats.retain(|hat| hat.uri != uri);
+                self.worn.values_mut().for_each(|worn| worn.retain(|other| *other != uri));
+            }
+            HatChange::Assigned(user, uri) => {
+                let worn = self.worn.entry(user).or_default();
+                worn.retain(|other| *other != uri);
+                worn.push(uri);
+            }
+            HatChange::Unassigned(user, uri) => {
+                self.worn.entry(user).or_default().retain(|other| *other != uri);
+            }
+        }
+        self.worn.retain(|_, worn| !worn.is_empty());
+    }
+}
+
+impl Wardrobe {
+    fn hat(&self, uri: &str) -> Option<&Hat> {
+        self.hats.iter().find(|hat| hat.uri == uri)
+    }
+
+    fn of(&self, user: &BareJid) -> impl Iterator<Item = &Hat> {
+        self.worn.get(user).into_iter().flatten().filter_map(|uri| self.hat(uri))
+    }
+
+    /// The users whose presence shows a change.
+    fn concerned(&self, change: &HatChange) -> Vec<BareJid> {
+        match change {
+            HatChange::Assigned(user, _) | HatChange::Unassigned(user, _) => vec![user.clone()],
+            HatChange::Made(Hat { uri, .. }) | HatChange::Destroyed(uri) => {
+                let wearers = self.worn.iter().filter(|(_, worn)| worn.contains(uri));
+                wearers.map(|(user, _)| user.clone()).collect()
+            }
+        }
+    }
+}
+
+/// The commands of a room (§4), and what each is called.
+const COMMANDS: [(&str, &str); 6] = [
+    ("urn:xmpp:hats:commands:create", "Create a hat, or change it"),
+    ("urn:xmpp:hats:commands:destroy", "Destroy a hat"),
+    ("urn:xmpp:hats:commands:list", "List all hats"),
+    ("urn:xmpp:hats:commands:assign", "Assign a hat to a user"),
+    ("urn:xmpp:hats:commands:unassign", "Remove a hat from a user"),
+    ("urn:xmpp:hats:commands:list-assigned", "List the assigned hats"),
+];
+
+impl Feature for Hats {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0317", "0.3.1", "Hats")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.state::<Wardrobe>();
+        hooks.announce(AddressKind::Room, &[ns::HATS, ns::COMMANDS]);
+        hooks.room_iq(IqType::Set, ns::COMMANDS, "command", |cx, iq| command(cx, iq).into());
+        hooks.room_commands(&COMMANDS);
+        hooks.room_presence(show);
+        hooks.room_info(details);
+        hooks.on_room(RoomHookPoint::AccountRemoved, forget);
+        hooks.on_room(RoomHookPoint::Destroying, unindex);
+    }
+}
+
+/// Adds the hats of an occupant to its presence.
+fn show(room: &Room, who: &Occupant, presence: &mut Stanza) {
+    let Some(wardrobe) = room.features.get::<Wardrobe>() else { return };
+    let hat = |hat: &Hat| {
+        el("hat", ns::HATS).with("title", &hat.title).with("uri", &hat.uri).with_some("hue", hat.hue.as_ref())
+    };
+    let mut hats = wardrobe.of(&who.user).map(hat).peekable();
+    if hats.peek().is_some() && presence.kind != Kind::Presence(PresenceType::Unavailable) {
+        presence.push(&el("hats", ns::HATS).children_of(hats));
+    }
+}
+
+/// Takes all hats from a user whose account was deleted.
+fn forget(RoomCx { room, out, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
+    let RoomEvent::AccountRemoved(user) = *event else { return };
+    let worn = room.features.get::<Wardrobe>().and_then(|wardrobe| wardrobe.worn.get(user)).cloned();
+    for uri in worn.into_iter().flatten() {
+        room.remember_state::<Wardrobe>(&HatChange::Unassigned(user.clone(), uri), out);
+    }
+}
+
+/// The writes that update the index by which the removal of an account finds its hats.
+fn index(cx: &RoomCx<'_, '_>, mut wardrobe: Wardrobe, change: &HatChange) -> Vec<Write> {
+    let users = wardrobe.concerned(change);
+    wardrobe.apply(change.clone());
+    let write =
+        |user| references::write(user, &cx.room.address, references::HAT, wardrobe.worn.contains_key(user));
+    users.iter().filter(|user| references::is_local(user, cx.env.options)).map(write).collect()
+}
+
+/// Removes all hats of a room from that index.
+fn unindex(cx: &mut RoomCx<'_, '_>, _: &RoomEvent<'_>) {
+    if let Some(wardrobe) = cx.room.features.get::<Wardrobe>().filter(|wardrobe| !wardrobe.worn.is_empty()) {
+        let write = |user| references::write(user, &cx.room.address, references::HAT, false);
+        cx.out.persist(wardrobe.worn.keys().map(write).collect());
+    }
+}
+
+/// The field of disco#info about hats: a hash that changes with the list (§2).
+fn details(room: &Room, with_content: bool) -> Option<Field> {
+    let wardrobe = room.features.get::<Wardrobe>().filter(|_| with_content)?;
+    let list = serde_json::to_vec(&wardrobe.hats).unwrap_or_default();
+    let hash = HEXLOWER.encode(&Sha1::digest(list));
+    Some(Field::text("hats#hash").label("Hats hash").value(hash))
+}
+
+/// All forms have one step, so a command needs no memory of the one before.
+fn command(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    let command = iq.child("command", ns::COMMANDS).ok_or(Condition::BadRequest)?;
+    let node = command.attr("node").unwrap_or_default();
+    let (node, _) = COMMANDS.into_iter().find(|(known, _)| *known == node).ok_or_else(no_command)?;
+    let user = iq.from.as_ref().ok_or(Condition::BadRequest)?.to_bare();
+    if cx.room.affiliation(&user, cx.env) < Affiliation::Admin {
+        return Err(Condition::Forbidden.text("Only administrators and owners of this room may do that."));
+    }
+    let session =
+        command.attr("sessionid").map_or_else(|| format!("{:016x}", cx.env.random), ToOwned::to_owned);
+    let answer = move |status: &str, form: Option<Element>| {
+        el("command", ns::COMMANDS)
+            .with("node", node)
+            .with("sessionid", &session)
+            .with("status", status)
+            .children_of(form)
+    };
+    if command.attr("action") == Some("cancel") {
+        return Ok(Answer::Result(Some(answer("canceled", None))));
+    }
+    let wardrobe = cx.room.features.get::<Wardrobe>().cloned().unwrap_or_default();
+    let form = Form::inside(&command)?.filter(|form| form.kind == FormKind::Submit);
+    let change = match (node.rsplit(':').next().unwrap_or_default(), form) {
+        ("list", _) => return Ok(Answer::Result(Some(answer("completed", Some(list(&wardrobe)))))),
+        ("list-assigned", _) => {
+            return Ok(Answer::Result(Some(answer("completed", Some(assigned(&wardrobe))))));
+        }
+        (step, None) => return Ok(Answer::Result(Some(answer("executing", Some(ask(step, &wardrobe)))))),
+        (step, Some(form)) => read(step, &form, &wardrobe)?,
+    };
+    let is_for_all = matches!(change, HatChange::Made(_) | HatChange::Destroyed(_));
+    let wearers = wardrobe.concerned(&change);
+    cx.room.charge_showing(&wearers, &user, cx.env, cx.out)?;
+    let writes = index(cx, wardrobe, &change);
+    cx.room.save_state::<Wardrobe>(&change, writes, iq.clone(), cx.env, cx.out, move |room, iq, env, out| {
+        out.route(iq.result(Some(&answer("completed", None))));
+        room.show_again(&wearers, env, out);
+        if is_for_all {
+            room.tell_status(&[104], out);
+        }
+    });
+    Ok(Answer::Later)
+}
+
+fn no_command() -> StanzaError {
+    Condition::ItemNotFound.text("This room has no such command.")
+}
+
+/// The form that a command needs.
+fn ask(step: &str, wardrobe: &Wardrobe) -> Element {
+    let form = Form::new(FormKind::Form, ns::HATS_COMMANDS);
+    let options: Vec<_> = wardrobe.hats.iter().map(|hat| (hat.uri.as_str(), hat.title.as_str())).collect();
+    let hat = Field::choice("hats#uri", &options).label("Hat").required();
+    let user = Field::new(FieldKind::JidSingle, "hats#jid").label("Address of the user").required();
+    let form = match step {
+        "create" => form
+            .title("Create a hat")
+            .field(Field::text("hats#title").label("Title").required())
+            .field(Field::text("hats#uri").label("URI that names the hat").required())
+            .field(Field::text("hats#hue").label("Colour, as an angle from 0 to 360")),
+        "destroy" => form.title("Destroy a hat").field(hat),
+        _ => form.title("User of the hat").field(user).field(hat),
+    };
+    form.to_element()
+}
+
+fn read(step: &str, form: &Form, wardrobe: &Wardrobe) -> Result<HatChange, StanzaError> {
+    let text =
+        |var: &str| match form.value(var).map(str::trim).filter(|text| !text.is_empty()) {
+            Some(text) if text.len() > TEXT_BYTES_MAX => Err(Condition::NotAcceptable
+                .text(format!("This text is longer than {TEXT_BYTES_MAX} bytes: {var}."))),
+            text => Ok(text.map(ToOwned::to_owned)),
+        };
+    let required = |var: &str| {
+        text(var)?.ok_or_else(|| Condition::BadRequest.text(format!("The form lacks a value: {var}.")))
+    };
+    let uri = required("hats#uri")?;
+    let is_known = wardrobe.hat(&uri).is_some();
+    if step == "create" {
+        if !is_known && wardrobe.hats.len() >= HATS_MAX {
+            return Err(Condition::ResourceConstraint.text(format!("A room can have {HATS_MAX} hats.")));
+        }
+        let hue = text("hats#hue")?;
+        if hue.as_ref().is_some_and(|hue| !hue.parse().is_ok_and(|hue: f64| (0.0..=360.0).contains(&hue))) {
+            return Err(Condition::NotAcceptable.text("The colour is an angle from 0 to 360."));
+        }
+        return Ok(HatChange::Made(Hat { uri, title: required("hats#title")?, hue }));
+    }
+    if !is_known {
+        return Err(Condition::ItemNotFound.text("This room has no such hat."));
+    }
+    if step == "destroy" {
+        return Ok(HatChange::Destroyed(uri));
+    }
+    let user = form.jids("hats#jid")?.into_iter().next();
+    let user = user.ok_or_else(|| Condition::BadRequest.text("The form names no user."))?.into_bare();
+    if step == "unassign" {
+        return Ok(HatChange::Unassigned(user, uri));
+    }
+    if wardrobe.worn.len() >= WEARERS_MAX && !wardrobe.worn.contains_key(&user) {
+        return Err(
+            Condition::ResourceConstraint.text(format!("{WEARERS_MAX} users can have hats in a room."))
+        );
+    }
+    Ok(HatChange::Assigned(user, uri))
+}
+
+fn list(wardrobe: &Wardrobe) -> Element {
+    table("Hats", wardrobe.hats.iter().map(|hat| (None, hat)))
+}
+
+fn assigned(wardrobe: &Wardrobe) -> Element {
+    let worn = |user| wardrobe.of(user).map(move |hat| (Some(user), hat));
+    table("Assigned hats", wardrobe.worn.keys().flat_map(worn))
+}
+
+/// A result with several items (XEP-0004 §3.4).
+fn table<'a>(title: &str, rows: impl Iterator<Item = (Option<&'a BareJid>, &'a Hat)>) -> Element {
+    let field = |var: &str, value: Option<&str>| {
+        el("field", ns::DATA)
+            .with("var", var)
+            .children_of(value.map(|value| el("value", ns::DATA).text_of(value)))
+    };
+    let row = |(user, hat): (Option<&BareJid>, &Hat)| {
+        el("item", ns::DATA)
+            .children_of(user.map(|user| field("hats#jid", Some(user.as_str()))))
+            .child(field("hats#title", Some(&hat.title)))
+            .child(field("hats#uri", Some(&hat.uri)))
+            .child(field("hats#hue", Some(hat.hue.as_deref().unwrap_or_default())))
+    };
+    let names = ["hats#jid", "hats#title", "hats#uri", "hats#hue"];
+    el("x", ns::DATA)
+        .with("type", "result")
+        .child(el("title", ns::DATA).text_of(title))
+        .child(el("reported", ns::DATA).children_of(names.map(|name| field(name, None))))
+        .children_of(rows.map(row))
+}
+
+#[cfg(test)]
+mod tests;

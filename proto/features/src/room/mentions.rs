@@ -1,0 +1,110 @@
+//! MUC Mention Notifications (XEP-0452): members who are mentioned in a room without being there get the message, if
+//! the owner of the room has enabled this.
+
+use jid::BareJid;
+use minidom::Element;
+use muster_proto::hooks::{Feature, Hooks, RoomEvent, RoomHookPoint, Spec};
+use muster_proto::machine::{Env, Out};
+use muster_proto::room::Room;
+use muster_proto::stanza::{MessageType, Stanza};
+use muster_proto::xml::{Build, el, parse};
+use muster_proto::{datetime, ns};
+
+/// The limit of notified members for each message.
+const TOLD_MAX: usize = 20;
+/// The limit of bytes that these notifications have together. Each is stored for a member who is away.
+const BYTES_MAX: usize = 128 * 1024;
+/// The limit of mentions that are looked up for each message.
+const MENTIONS_MAX: usize = 100;
+
+/// XEP-0452.
+pub struct Mentions;
+
+impl Feature for Mentions {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0452", "0.2.2", "MUC Mention Notifications")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.on_room(RoomHookPoint::MessageSent, |cx, event| {
+            if let RoomEvent::MessageSent { message, .. } = event
+                && cx.room.config().forward_mentions
+            {
+                forward(cx.room, message, cx.env, cx.out);
+            }
+        });
+    }
+}
+
+/// Tells the members who are mentioned (XEP-0372) and not there. A member can be named by the address or by the nickname that is
+/// registered with the room.
+fn forward(room: &Room, said: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
+    let children = said.children();
+    let is_mention =
+        |child: &&Element| child.is("reference", ns::REFERENCE) && child.attr("type") == Some("mention");
+    let uris = children.iter().filter(is_mention).filter_map(|child| child.attr("uri"));
+    let mut absent: Vec<BareJid> =
+        uris.take(MENTIONS_MAX).filter_map(|uri| room.absent_member(uri.strip_prefix("xmpp:")?)).collect();
+    absent.sort_unstable();
+    absent.dedup();
+    absent.retain(|user| room.shows_content(user, env));
+    let Some(message) = (!absent.is_empty()).then(|| parse(&said.to_xml())).flatten() else { return };
+    let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(env.now));
+    let forwarded = el("forwarded", ns::FORWARD).child(delay).child(message);
+    // The hint is necessary to store the message for an offline user.
+    let notice = Stanza::message(MessageType::Normal)
+        .with_from(room.address.clone())
+        .with(&el("mentions", ns::MENTIONS).child(forwarded))
+        .with(&el("store", ns::HINTS));
+    let told = (BYTES_MAX / notice.bytes()).clamp(1, TOLD_MAX);
+    for user in absent.into_iter().take(told) {
+        out.route(notice.clone().with_to(user));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_who_are_not_there_hear_that_they_are_mentioned() {
+        for wanted in [true, false] {
+            let mut world = crate::testing::new_world();
+            let juliet = world.enter("juliet@capulet.lit/balcony");
+            let romeo = world.enter("romeo@montague.lit/orchard");
+            let nurse = world.enter("nurse@capulet.lit/hall");
+            let room = "hall@conference.capulet.lit";
+            world.says(juliet, &format!("<presence to='{room}/J'><x xmlns='{}'/></presence>", ns::MUC));
+            let field =
+                format!("<field var='muc#roomconfig_forwardmentions'><value>{wanted}</value></field>");
+            let form = format!("<x xmlns='jabber:x:data' type='submit'>{field}</x>");
+            let set = |query: String| format!("<iq to='{room}' type='set' id='c'>{query}</iq>");
+            world.says(juliet, &set(format!("<query xmlns='{}'>{form}</query>", ns::MUC_OWNER)));
+            let item = "<item affiliation='member' jid='romeo@montague.lit' nick='Montague'/>";
+            world.says(juliet, &set(format!("<query xmlns='{}'>{item}</query>", ns::MUC_ADMIN)));
+            let mention =
+                |uri: &str| format!("<reference xmlns='{}' type='mention' uri='xmpp:{uri}'/>", ns::REFERENCE);
+            let mentions = [
+                &format!("{room}/Montague"),
+                "romeo@montague.lit",
+                "nurse@capulet.lit",
+                "juliet@capulet.lit",
+            ];
+            let mentions = mentions.map(mention).concat();
+            world.hears(juliet);
+            world.says(
+                juliet,
+                &format!("<message to='{room}' type='groupchat'><body>Hist!</body>{mentions}</message>"),
+            );
+            let heard = world.hears_xml(romeo);
+            let told: Vec<_> = heard.iter().filter(|heard| heard.contains("<mentions ")).collect();
+            assert_eq!(told.len(), usize::from(wanted), "{heard:?}");
+            assert!(
+                told.iter().all(|told| told.contains("Hist!") && told.contains("<stanza-id")),
+                "{told:?}"
+            );
+            assert!(world.hears(nurse).is_empty(), "she is no member");
+            assert_eq!(world.hears(juliet).len(), 1, "she is there");
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Message Retraction (XEP-0424): the author of a message retracts it. The retraction is delivered like any message. In
+//! archives and in the history of rooms a tombstone replaces the retracted message.
+
+use jid::{BareJid, Jid};
+use minidom::Element;
+use muster_proto::archive::{attribute, conversation};
+use muster_proto::hooks::{
+    AddressKind, Cx, Event, Feature, Filter, Hooks, Moment, RoomCx, RoomFilter, Spec, Verdict,
+};
+use muster_proto::machine::{Env, Out, Timestamp};
+use muster_proto::session::Session;
+use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza};
+use muster_proto::store::{Key, Page, Query, Reply, Write, collection};
+use muster_proto::xml::{Build, el};
+use muster_proto::{datetime, ns};
+
+use super::occupant_id;
+use crate::is_own;
+
+/// The newest messages of an account among which a message that its user retracts is looked for. Messages of rooms are found by
+/// their id.
+const SEARCHED_MAX: usize = 2_000;
+/// The same for a message that a contact retracts: the contact causes the work, and the user's account bears it.
+const SEARCHED_FOR_CONTACTS_MAX: usize = 500;
+/// Messages that are read from the store at once.
+const CHUNK: usize = 250;
+/// How often a failed query of an archive is repeated.
+const RETRIES_MAX: u8 = 8;
+
+/// XEP-0424.
+pub struct Retraction;
+
+impl Feature for Retraction {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0424", "0.4.2", "Message Retraction")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        for place in [AddressKind::Host, AddressKind::Account, AddressKind::Room] {
+            hooks.announce(place, &[ns::RETRACT, ns::RETRACT_TOMBSTONE]);
+        }
+        hooks.filter(Filter::ToAccount, arrived);
+        hooks.on(Moment::Sent, sent);
+        hooks.room_filter(RoomFilter::OutOf, said);
+    }
+}
+
+/// The element that says that a message was retracted, when, and by which message (§5).
+pub fn retracted(by: Option<&str>, at: Timestamp) -> Element {
+    el("retracted", ns::RETRACT).with_some("id", by).with("stamp", datetime::stamp(at))
+}
+
+/// The remains of a retracted message: its head, and the ids that a server gave it. `None` if the message is a
+/// tombstone or a retraction itself, because those stay (§6).
+pub fn tombstone(message: &Stanza, retracted: &Element) -> Option<Stanza> {
+    let children = message.children();
+    if message.facts.contains(Facts::RETRACT)
+        || children.iter().any(|child| child.is("retracted", ns::RETRACT))
+    {
+        return None;
+    }
+    let is_id = |child: &&Element| child.is("stanza-id", ns::SID) || child.is("occupant-id", ns::OCCUPANT_ID);
+    let mut tombstone = message.clone();
+    tombstone.set_children(children.iter().filter(is_id).chain([retracted]));
+    Some(tombstone)
+}
+
+/// An occupant retracts a message. The room removes the text if the same person wrote it.
+fn said(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
+    if !message.facts.contains(Facts::RETRACT) {
+        return Verdict::Pass;
+    }
+    let Some(retract) = message.child("retract", ns::RETRACT) else { return Verdict::Pass };
+    if retract.has_child("moderated", ns::MODERATE) {
+        return Verdict::Refuse(
+            Condition::Forbidden.text("Only the room can say that a moderator did this."),
+        );
+    }
+    let nick = message.from.as_ref().and_then(|from| from.resource());
+    let author = nick.and_then(|nick| cx.room.occupant(nick.as_str()));
+    let author = author.map(|author| occupant_id::of(cx.room, &author.user));
+    let (Some(author), Some(id)) = (author, retract.attr("id").and_then(|id| id.parse().ok())) else {
+        return Verdict::Pass;
+    };
+    let retracted = retracted(message.id.as_deref(), cx.env.now);
+    retract_in_room(cx, id, author, retracted, RETRIES_MAX);
+    Verdict::Pass
+}
+
+fn retract_in_room(cx: &mut RoomCx<'_, '_>, id: u64, author: String, retracted: Element, retries: u8) {
+    cx.room.recall(id, cx.env, cx.out, move |room, found, _, out| {
+        let old = match found {
+            Ok(old) => old,
+            Err(error) if error.condition == Condition::ItemNotFound || retries == 0 => return,
+            // The store is available again when it has the retraction itself.
+            Err(_) => {
+                return out.persist_then(vec![], move |room, env, out| {
+                    retract_in_room(&mut RoomCx { room, env, out }, id, author, retracted, retries - 1);
+                });
+            }
+        };
+        let is_author =
+            old.child("occupant-id", ns::OCCUPANT_ID).is_some_and(|id| id.attr("id") == Some(&author));
+        if let Some(tombstone) = tombstone(&old, &retracted).filter(|_| is_author) {
+            room.replace(id, tombstone, out);
+        }
+    });
+}
+
+/// Strangers retract nothing from the archive: a search costs more than a message.
+fn arrived(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
+    if message.facts.contains(Facts::RETRACT) {
+        let from = message.from.as_ref().map(Jid::to_bare);
+        let is_known =
+            is_own(cx, message) || from.is_some_and(|from| cx.session.roster.item(&from).is_some());
+        if is_known {
+            bury(cx, message);
+        }
+    }
+    Verdict::Pass
+}
+
+/// A message to the user's own account is handled when it arrives there.
+fn sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+    let Event::Sent(message) = event else { return };
+    let is_to_self = message.to.as_ref().is_none_or(|to| cx.session.is_own(to));
+    if message.facts.contains(Facts::RETRACT) && !is_to_self {
+        bury(cx, message);
+    }
+}
+
+/// Looks for the message that is retracted in the account's archive.
+fn bury(cx: &mut Cx<'_, '_>, message: &Stanza) {
+    let is_talk = matches!(message.kind, Kind::Message(MessageType::Normal | MessageType::Chat));
+    let id = message.child("retract", ns::RETRACT).and_then(|retract| Some(retract.attr("id")?.to_owned()));
+    let (Some(id), Some(from), true) = (id, message.from.as_ref().map(Jid::to_bare), is_talk) else { return };
+    let search = Search {
+        key: Key::new(collection::ARCHIVE, cx.session.address.as_str()),
+        id,
+        from,
+        to: message.to.as_ref().map_or_else(|| cx.session.address.clone(), Jid::to_bare),
+        retracted: retracted(message.id.as_deref(), cx.env.now),
+        before: None,
+        retries: 0,
+        is_of_contact: !is_own(cx, message),
+        left: if is_own(cx, message) { SEARCHED_MAX } else { SEARCHED_FOR_CONTACTS_MAX },
+    };
+    if cx.session.exists && !cx.session.anonymous {
+        search.run(cx.session, cx.env, cx.out);
+    }
+}
+
+/// The search for a message by the `id` that its author gave it.
+struct Search {
+    key: Key,
+    id: String,
+    from: BareJid,
+    to: BareJid,
+    retracted: Element,
+    before: Option<u64>,
+    is_of_contact: bool,
+    left: usize,
+    retries: u8,
+}
+
+impl Search {
+    /// Without enough budget the message stays in the archive. Clients hide it all the same, because the retraction is archived, too.
+    fn run(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+        let may_read = match self.is_of_contact {
+            true => session.may_search_for_contact(env),
+            false => session.takes_work(muster_proto::archive::reading_points(0), env),
+        };
+        if !may_read {
+            return;
+        }
+        let page = Page { before: self.before, limit: CHUNK, newest: true, ..Page::default() };
+        let conversation = conversation::between(&self.key.owner, self.from.as_str(), self.to.as_str());
+        out.ask(Query::Tagged(self.key.clone(), page, conversation), move |session, reply, env, out| {
+            let Ok(Reply::Page(entries)) = reply else {
+                // The store is available again when it has the retraction itself.
+                self.retries += 1;
+                if self.retries <= RETRIES_MAX {
+                    out.persist_then(vec![], move |session, env, out| self.run(session, env, out));
+                }
+                return;
+            };
+            if let Some((id, xml)) = entries.iter().rev().find(|(_, xml)| self.is_it(xml)) {
+                let old = Stanza::parse(xml).ok();
+                let Some(tombstone) = old.and_then(|old| tombstone(&old, &self.retracted)) else { return };
+                return out.persist(vec![Write::Append(self.key, *id, tombstone.to_xml())]);
+            }
+            self.left = self.left.saturating_sub(CHUNK);
+            self.before = entries.first().map(|(id, _)| *id);
+            if entries.len() == CHUNK && self.left > 0 {
+                self.run(session, env, out);
+            }
+        });
+    }
+
+    /// Whether the same person has sent it in the same conversation (§6).
+    fn is_it(&self, xml: &[u8]) -> bool {
+        let is = |name, user: &BareJid| {
+            attribute(xml, name).is_some_and(|address| address.split('/').next() == Some(user.as_str()))
+        };
+        attribute(xml, "id").is_some_and(|id| id == self.id) && is("from", &self.from) && is("to", &self.to)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,198 @@
+use super::*;
+use crate::testing::{Client, World};
+
+const ROOM: &str = "hall@conference.capulet.lit";
+
+/// Everything that the archive of an address has, as text.
+fn archive(world: &mut World, client: Client, to: &str) -> Vec<String> {
+    world.hears(client);
+    world.says(client, &format!("<iq id='q' type='set' to='{to}'><query xmlns='urn:xmpp:mam:2'/></iq>"));
+    let mut heard = world.hears_xml(client);
+    assert!(heard.pop().is_some_and(|last| last.contains("complete='true'")));
+    heard
+}
+
+fn retract(id: &str, own: &str) -> String {
+    format!(
+        "id='{own}'><retract xmlns='{}' id='{id}'/><body>/me retracted a message</body></message>",
+        ns::RETRACT
+    )
+}
+
+#[test]
+fn both_archives_of_a_conversation_have_a_tombstone_and_the_retraction() {
+    let mut world = crate::testing::new_world();
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    let romeo = world.enter("romeo@montague.lit/orchard");
+    world.says(
+        juliet,
+        "<iq type='set' id='r'><query xmlns='jabber:iq:roster'><item jid='romeo@montague.lit'/></query></iq>",
+    );
+    let talk = |text: &str| {
+        format!("<message to='juliet@capulet.lit' type='chat' id='m'><body>{text}</body></message>")
+    };
+    world.says(juliet, "<message to='romeo@montague.lit' type='chat' id='m'><body>hers</body></message>");
+    world.says(romeo, &talk("wrong"));
+    // Enough that the store is asked more than once.
+    for _ in 0..CHUNK {
+        world.says(romeo, &talk("more").replace("id='m'", ""));
+    }
+    world.says(romeo, &format!("<message to='juliet@capulet.lit' type='chat' {}", retract("m", "r")));
+    for (client, owner) in [(juliet, "juliet@capulet.lit"), (romeo, "romeo@montague.lit")] {
+        let mut world_says = |query: &str| {
+            world.hears(client);
+            world.says(
+                client,
+                &format!(
+                    "<iq id='q' type='set' to='{owner}'><query xmlns='urn:xmpp:mam:2'>{query}</query></iq>"
+                ),
+            );
+            world.hears_xml(client).concat()
+        };
+        let oldest = world_says("<set xmlns='http://jabber.org/protocol/rsm'><max>2</max></set>");
+        assert!(oldest.contains("hers") && !oldest.contains("wrong"), "{oldest}");
+        assert!(oldest.contains("<retracted xmlns='urn:xmpp:message-retract:1' id='r' stamp='"), "{oldest}");
+        let newest = world_says("<set xmlns='http://jabber.org/protocol/rsm'><max>1</max><before/></set>");
+        assert!(newest.contains("<retract "), "{newest}");
+    }
+}
+
+#[test]
+fn strangers_and_other_people_retract_nothing() {
+    let mut world = crate::testing::new_world();
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    let romeo = world.enter("romeo@montague.lit/orchard");
+    world.says(romeo, "<message to='juliet@capulet.lit' type='chat' id='m'><body>kept</body></message>");
+    world.says(romeo, &format!("<message to='juliet@capulet.lit' type='chat' {}", retract("m", "r")));
+    assert!(archive(&mut world, juliet, "juliet@capulet.lit")[0].contains("kept"), "he is no contact");
+    world.says(juliet, &format!("<message to='romeo@montague.lit' type='chat' {}", retract("m", "s")));
+    assert!(archive(&mut world, juliet, "juliet@capulet.lit")[0].contains("kept"), "she did not write it");
+}
+
+/// A room with three messages of Romeo; yields their ids.
+fn room(world: &mut World, persistent: bool) -> (Client, Client, Vec<String>) {
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    let romeo = world.enter("romeo@montague.lit/orchard");
+    let join = |nick: &str| format!("<presence to='{ROOM}/{nick}'><x xmlns='{}'/></presence>", ns::MUC);
+    world.says(juliet, &join("J"));
+    let persistent = u8::from(persistent);
+    let field = format!("<field var='muc#roomconfig_persistentroom'><value>{persistent}</value></field>");
+    let history = "<field var='muc#maxhistoryfetch'><value>3</value></field>";
+    let form = format!("<x xmlns='jabber:x:data' type='submit'>{field}{history}</x>");
+    world.says(
+        juliet,
+        &format!("<iq to='{ROOM}' type='set' id='c'><query xmlns='{}'>{form}</query></iq>", ns::MUC_OWNER),
+    );
+    world.says(romeo, &join("R"));
+    world.hears(juliet);
+    for text in ["one", "two", "three"] {
+        world.says(romeo, &format!("<message to='{ROOM}' type='groupchat'><body>{text}</body></message>"));
+        world.now.0 += 1_000;
+    }
+    let id = |message: Stanza| message.child("stanza-id", ns::SID).unwrap().attr("id").unwrap().to_owned();
+    let ids = world.hears(juliet).into_iter().map(id).collect();
+    (juliet, romeo, ids)
+}
+
+#[test]
+fn a_room_forgets_what_its_author_or_a_moderator_retracts() {
+    for persistent in [true, false] {
+        let mut world = crate::testing::new_world();
+        let (juliet, romeo, ids) = room(&mut world, persistent);
+        let groupchat = |rest: String| format!("<message to='{ROOM}' type='groupchat' {rest}");
+        world.says(juliet, &groupchat(retract(&ids[1], "x")));
+        world.says(romeo, &groupchat(retract(&ids[0], "y")));
+        let moderate = |id: &str| {
+            format!(
+                "<iq to='{ROOM}' type='set' id='m'><moderate xmlns='{}' id='{id}'><retract xmlns='{}'/>\
+                 <reason>Rude</reason></moderate></iq>",
+                ns::MODERATE,
+                ns::RETRACT
+            )
+        };
+        world.says(romeo, &moderate(&ids[2]));
+        assert!(world.hears_xml(romeo).pop().unwrap().contains("<forbidden"));
+        world.says(juliet, &moderate(&ids[2]));
+        assert!(world.hears_xml(juliet).pop().unwrap().contains("type='result'"));
+        let notice = world.hears_xml(romeo).pop().unwrap();
+        let expected = format!("<retract xmlns='urn:xmpp:message-retract:1' id='{}'><moderated", ids[2]);
+        assert!(notice.contains(&format!("from='{ROOM}'")) && notice.contains(&expected), "{notice}");
+        assert!(notice.contains("by='hall@conference.capulet.lit/J'") && notice.contains("Rude"), "{notice}");
+
+        let nurse = world.enter("nurse@capulet.lit/hall");
+        world.says(nurse, &format!("<presence to='{ROOM}/N'><x xmlns='{}'/></presence>", ns::MUC));
+        let heard = world.hears_xml(nurse).concat();
+        assert!(!heard.contains("three"), "{heard}");
+        if persistent {
+            let archive = archive(&mut world, nurse, ROOM);
+            assert!(
+                archive[0].contains("<retracted") && archive[0].contains("<occupant-id"),
+                "{}",
+                archive[0]
+            );
+            assert!(archive[1].contains("two"), "only its author retracts it");
+            assert!(archive[2].contains("<moderated") && !archive[2].contains("three"), "{}", archive[2]);
+            assert_eq!(archive.len(), 6, "retractions are archived");
+        }
+        world.says(juliet, &moderate(&ids[2]));
+        assert!(world.hears_xml(juliet).concat().contains("<item-not-found"), "it is gone");
+        // As clients of 2023 ask.
+        let former = format!(
+            "<iq to='{ROOM}' type='set' id='m'><apply-to xmlns='{}' id='{}'><moderate xmlns='{}'><retract xmlns='{}'/>\
+             </moderate></apply-to></iq>",
+            ns::FASTEN,
+            ids[1],
+            ns::MODERATE_0,
+            ns::RETRACT_0
+        );
+        world.says(juliet, &former);
+        let heard = world.hears_xml(juliet).concat();
+        assert_eq!(heard.contains("type='result'"), persistent, "{heard}");
+    }
+}
+
+#[test]
+fn clients_cannot_forge_moderation() {
+    let mut world = crate::testing::new_world();
+    let (_, romeo, ids) = room(&mut world, false);
+    world.hears(romeo);
+    let forged = format!(
+        "<message to='{ROOM}' type='groupchat'><retract xmlns='{}' id='{}'><moderated xmlns='{}' by='{ROOM}/J'/></retract></message>",
+        ns::RETRACT,
+        ids[0],
+        ns::MODERATE
+    );
+    world.says(romeo, &forged);
+    assert!(world.hears_xml(romeo).concat().contains("<forbidden"));
+}
+
+#[test]
+fn a_flood_of_retractions_reads_the_archive_a_limited_number_of_times() {
+    let mut world = crate::testing::new_world();
+    world.options.limits.work_per_minute_max = 600;
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    let romeo = world.enter("romeo@montague.lit/orchard");
+    world.says(
+        juliet,
+        "<iq type='set' id='r'><query xmlns='jabber:iq:roster'><item jid='romeo@montague.lit'/></query></iq>",
+    );
+    world.wait(60);
+    let say = |world: &mut World, rest: String| {
+        world.says(romeo, &format!("<message to='juliet@capulet.lit' type='chat' {rest}"));
+    };
+    (0..200).for_each(|id| say(&mut world, format!("id='{id}'><body>a</body></message>")));
+    (0..200).for_each(|id| say(&mut world, retract(&id.to_string(), "r")));
+    world.wait(120);
+    let mut left = |client, owner: &str| {
+        let page = "<set xmlns='http://jabber.org/protocol/rsm'><max>100</max></set>";
+        world.hears(client);
+        world.says(
+            client,
+            &format!("<iq id='q' type='set' to='{owner}'><query xmlns='urn:xmpp:mam:2'>{page}</query></iq>"),
+        );
+        world.hears_xml(client).iter().filter(|heard| heard.contains("<retracted")).count()
+    };
+    let own = left(romeo, "romeo@montague.lit");
+    assert!((10..20).contains(&own), "50 points and 100 on credit: {own}");
+    assert_eq!(left(juliet, "juliet@capulet.lit"), 100, "the user does not pay for a contact");
+}

@@ -1,0 +1,161 @@
+//! MUC Avatars (XEP-0486): an owner gives a room a vCard with a picture, and disco#info has the hash of the picture.
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use data_encoding::HEXLOWER;
+use minidom::Element;
+use muster_proto::form::{Field, FieldKind};
+use muster_proto::hooks::{AddressKind, Answer, Feature, Hooks, RoomCx, Spec, State};
+use muster_proto::machine::store_error;
+use muster_proto::ns;
+use muster_proto::room::Room;
+use muster_proto::room::affiliations::Affiliation;
+use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
+use muster_proto::store::{Key, Query, Reply, Write, collection};
+use muster_proto::xml::writer;
+use serde::{Deserialize, Serialize};
+use sha1::{Digest, Sha1};
+
+use crate::account::vcard;
+
+/// Pictures in one vCard: the same one in several formats (§5.1).
+const PHOTOS_MAX: usize = 4;
+
+/// XEP-0486.
+pub struct RoomAvatar;
+
+/// The hash of each picture in the room's vCard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hashes(Vec<String>);
+
+impl State for Hashes {
+    type Change = Self;
+    const NAME: &'static str = "avatar";
+
+    fn apply(&mut self, hashes: Self) {
+        *self = hashes;
+    }
+}
+
+impl Feature for RoomAvatar {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0486", "0.1.0", "MUC Avatars")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.state::<Hashes>();
+        hooks.announce(AddressKind::Rooms, &[ns::VCARD]);
+        hooks.announce(AddressKind::Room, &[ns::VCARD]);
+        hooks.room_info(details);
+        hooks.room_iq(IqType::Get, ns::VCARD, "vCard", read);
+        hooks.room_iq(IqType::Set, ns::VCARD, "vCard", |cx, iq| write(cx, iq).into());
+    }
+}
+
+/// The field of disco#info about the picture.
+fn details(room: &Room, _: bool) -> Option<Field> {
+    let hashes = room.features.get::<Hashes>().filter(|_| room.is_persistent())?;
+    let field = Field::new(FieldKind::TextMulti, "muc#roominfo_avatarhash").label("Avatar hash");
+    Some(field.values(hashes.0.iter()))
+}
+
+fn key(room: &Room) -> Key {
+    Key::new(collection::VCARD, room.address.as_str())
+}
+
+fn read(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Answer {
+    if !iq.from.as_ref().is_some_and(|from| cx.room.shows_description(&from.to_bare(), cx.env)) {
+        return Answer::Error(Condition::Forbidden.text("You may not see the picture of this room."));
+    }
+    let iq = iq.clone();
+    cx.out.ask(Query::Document(key(cx.room)), move |_, reply, _, out| match reply {
+        Ok(Reply::Document(Some(stored))) => out.route(vcard::result(&iq, stored.into())),
+        Ok(_) => out.refuse(&iq, Condition::ItemNotFound.text("This room has no picture.")),
+        Err(error) => out.refuse(&iq, store_error(&error)),
+    });
+    Answer::Later
+}
+
+fn write(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    let user = iq.from.as_ref().ok_or(Condition::BadRequest)?.to_bare();
+    if cx.room.affiliation(&user, cx.env) < Affiliation::Owner {
+        return Err(Condition::Forbidden.text("Only owners can give this room a picture."));
+    }
+    if !cx.room.is_persistent() {
+        return Err(Condition::NotAllowed.text("Only a persistent room can have a picture."));
+    }
+    let vcard = iq.child("vCard", ns::VCARD).ok_or(Condition::BadRequest)?;
+    let hashes = hashes(&vcard)?;
+    let mut bytes = Vec::with_capacity(iq.inner.len() + 64);
+    writer::element(&vcard, "", &mut bytes);
+    let most = cx.env.options.limits.vcard_bytes_max;
+    if bytes.len() > most {
+        let text = format!("The picture is too large: {most} bytes are possible, as text (base64).");
+        return Err(Condition::PolicyViolation.text(text));
+    }
+    let is_empty = vcard.children().next().is_none();
+    let write = if is_empty { Write::Remove(key(cx.room)) } else { Write::Put(key(cx.room), bytes) };
+    cx.room.save_state::<Hashes>(&hashes, vec![write], iq.clone(), cx.env, cx.out, |room, iq, _, out| {
+        out.route(iq.result(None));
+        room.tell_status(&[104], out);
+    });
+    Ok(Answer::Later)
+}
+
+/// The hashes as XEP-0153 §2.1 has them: SHA-1 of the picture, in hexadecimal digits.
+fn hashes(vcard: &Element) -> Result<Hashes, StanzaError> {
+    let photos: Vec<_> = vcard.children().filter(|child| child.is("PHOTO", ns::VCARD)).collect();
+    if photos.len() > PHOTOS_MAX {
+        return Err(
+            Condition::NotAcceptable.text(format!("A room can have {PHOTOS_MAX} forms of its picture."))
+        );
+    }
+    let hash = |photo: &&Element| {
+        let base64 = photo.get_child("BINVAL", ns::VCARD).map(Element::text).unwrap_or_default();
+        let picture = STANDARD.decode(base64.split_ascii_whitespace().collect::<String>());
+        let picture = picture.map_err(|_| Condition::BadRequest.text("The picture is not valid base64."))?;
+        let hash = || HEXLOWER.encode(&Sha1::digest(&picture));
+        Ok((!picture.is_empty()).then(hash))
+    };
+    let hashes = photos.iter().map(hash).collect::<Result<Vec<_>, StanzaError>>()?;
+    Ok(Hashes(hashes.into_iter().flatten().collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+
+    #[test]
+    fn an_owner_gives_a_persistent_room_a_picture() {
+        let mut world = crate::testing::new_world();
+        world.options.rooms.persistent = true;
+        let (juliet, romeo) =
+            (world.enter("juliet@capulet.lit/balcony"), world.enter("romeo@montague.lit/orchard"));
+        let room = "hall@conference.capulet.lit";
+        for (client, nick) in [(juliet, "J"), (romeo, "R")] {
+            world.says(client, &format!("<presence to='{room}/{nick}'><x xmlns='{}'/></presence>", ns::MUC));
+            world.says(juliet, &format!("<message to='{room}' type='groupchat'><body>open</body></message>"));
+        }
+        let photo = "<PHOTO><TYPE>image/png</TYPE><BINVAL>aGk=</BINVAL></PHOTO>";
+        let set = |photo: &str| {
+            format!("<iq to='{room}' type='set' id='s'><vCard xmlns='vcard-temp'>{photo}</vCard></iq>")
+        };
+        let asks = |world: &mut World, client, iq: &str| {
+            world.hears(client);
+            world.says(client, iq);
+            world.hears_xml(client).concat()
+        };
+        assert!(asks(&mut world, romeo, &set(photo)).contains("<forbidden"));
+        let heard = asks(&mut world, juliet, &set(photo));
+        assert!(heard.contains("type='result'") && heard.contains("code='104'"), "{heard}");
+        let get = format!("<iq to='{room}' type='get' id='g'><vCard xmlns='vcard-temp'/></iq>");
+        assert!(asks(&mut world, romeo, &get).contains(photo));
+        let info = format!("<iq to='{room}' type='get' id='i'><query xmlns='{}'/></iq>", ns::DISCO_INFO);
+        // The SHA-1 of "hi".
+        let hash = "c22b5f9178342609428d6f51b2c5af4c0bde6a42";
+        assert!(asks(&mut world, romeo, &info).contains(hash));
+        assert!(asks(&mut world, juliet, &set("")).contains("type='result'"));
+        assert!(!asks(&mut world, romeo, &info).contains("avatarhash"));
+        assert!(asks(&mut world, romeo, &get).contains("<item-not-found"));
+    }
+}

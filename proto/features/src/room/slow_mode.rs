@@ -1,0 +1,110 @@
+//! MUC Slow Mode (XEP-0500): in a room whose owner wants it, everybody but administrators waits between two messages.
+
+use std::collections::BTreeMap;
+
+use jid::BareJid;
+use muster_proto::form::Field;
+use muster_proto::hooks::{Feature, Hooks, RoomCx, RoomFilter, Spec, State, Verdict};
+use muster_proto::machine::Timestamp;
+use muster_proto::room::affiliations::Affiliation;
+use muster_proto::stanza::{Condition, ErrorType, Facts, Stanza};
+use serde::{Deserialize, Serialize};
+
+/// XEP-0500.
+pub struct SlowMode;
+
+/// Occupants who wrote recently, with the times.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Writers(BTreeMap<BareJid, Timestamp>);
+
+/// An occupant writes. Entries of occupants who have waited long enough are removed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Wrote {
+    user: BareJid,
+    at: Timestamp,
+    forgotten: Timestamp,
+}
+
+impl State for Writers {
+    type Change = Wrote;
+    const NAME: &'static str = "slow-mode";
+
+    fn apply(&mut self, wrote: Wrote) {
+        self.0.retain(|_, at| *at > wrote.forgotten);
+        self.0.insert(wrote.user, wrote.at);
+    }
+}
+
+impl Feature for SlowMode {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0500", "0.1.1", "MUC Slow Mode")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.state::<Writers>();
+        hooks.room_filter(RoomFilter::OutOf, writes);
+        hooks.room_info(|room, _| {
+            let seconds = Some(room.config().slow_mode_seconds).filter(|seconds| *seconds > 0)?;
+            let field = Field::text("muc#roominfo_slow_mode_duration").label("Seconds between two messages");
+            Some(field.value(seconds.to_string()))
+        });
+    }
+}
+
+/// All connections and nicknames of a person count together (§9).
+fn writes(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
+    let seconds = cx.room.config().slow_mode_seconds;
+    if seconds == 0 || !message.facts.contains(Facts::BODY) {
+        return Verdict::Pass;
+    }
+    let nick = message.from.as_ref().and_then(|from| from.resource());
+    let Some(author) = nick.and_then(|nick| cx.room.occupant(nick.as_str())) else { return Verdict::Pass };
+    if author.affiliation >= Affiliation::Admin {
+        return Verdict::Pass;
+    }
+    let user = author.user.clone();
+    let forgotten = Timestamp(cx.env.now.0.saturating_sub(u64::from(seconds) * 1_000));
+    let last = cx.room.features.get::<Writers>().and_then(|writers| writers.0.get(&user));
+    if last.is_some_and(|last| *last > forgotten) {
+        let text = format!("This room is in slow mode: wait {seconds} seconds between two messages.");
+        return Verdict::Refuse(Condition::PolicyViolation.text(text).of_type(ErrorType::Wait));
+    }
+    cx.room.change_state::<Writers>(&Wrote { user, at: cx.env.now, forgotten }, cx.out);
+    Verdict::Pass
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::ns;
+
+    use crate::testing::World;
+
+    #[test]
+    fn people_wait_between_two_messages() {
+        let mut world = crate::testing::new_world();
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        let romeo = world.enter("romeo@montague.lit/orchard");
+        let room = "hall@conference.capulet.lit";
+        let enter = |nick: &str| format!("<presence to='{room}/{nick}'><x xmlns='{}'/></presence>", ns::MUC);
+        world.says(juliet, &enter("J"));
+        let field = "<field var='muc#roomconfig_slow_mode_duration'><value>20</value></field>";
+        let form = format!(
+            "<query xmlns='{}'><x xmlns='jabber:x:data' type='submit'>{field}</x></query>",
+            ns::MUC_OWNER
+        );
+        world.says(juliet, &format!("<iq to='{room}' type='set' id='c'>{form}</iq>"));
+        world.says(romeo, &enter("R"));
+        let says = |world: &mut World, client, more: &str| {
+            world.hears(client);
+            world.says(client, &format!("<message to='{room}' type='groupchat'>{more}</message>"));
+            !world.hears_xml(client).concat().contains("<policy-violation")
+        };
+        let body = "<body>Hist!</body>";
+        assert!(says(&mut world, romeo, body));
+        assert!(!says(&mut world, romeo, body));
+        assert!(says(&mut world, romeo, "<composing xmlns='http://jabber.org/protocol/chatstates'/>"));
+        assert!(says(&mut world, juliet, body) && says(&mut world, juliet, body), "she owns the room");
+        world.now.0 += 20_000;
+        assert!(says(&mut world, romeo, body));
+    }
+}

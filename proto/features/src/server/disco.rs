@@ -1,0 +1,178 @@
+//! Service Discovery (XEP-0030): what the server, its rooms and its accounts are and can do, and what belongs to them.
+
+use minidom::Element;
+use muster_proto::disco::{Identity, Info, Item, items};
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::ns;
+use muster_proto::pubsub;
+use muster_proto::stanza::{Condition, Stanza, StanzaError};
+
+use super::{caps, upload};
+use crate::admin::adhoc;
+use crate::room::channel_search;
+use crate::trusts;
+
+/// XEP-0030.
+pub struct Disco;
+
+impl Feature for Disco {
+    fn spec(&self) -> Spec {
+        Spec { name: "XEP-0030", version: "2.5.0", title: "Service Discovery" }
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        for place in AddressKind::ALL {
+            hooks.announce(place, &[ns::DISCO_INFO, ns::DISCO_ITEMS]);
+        }
+        // A room answers for itself.
+        for place in AddressKind::ALL.into_iter().filter(|place| *place != AddressKind::Room) {
+            hooks.iq_get(place, ns::DISCO_INFO, "query", info);
+            hooks.iq_get(place, ns::DISCO_ITEMS, "query", items_of);
+        }
+    }
+}
+
+fn info(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+    let query = iq.child("query", ns::DISCO_INFO);
+    let node = node_of(query.as_ref());
+    let info = match cx.place {
+        AddressKind::Host => host_info(cx, iq, node),
+        AddressKind::Account => account_info(cx, iq, node),
+        AddressKind::PubSub => match node {
+            None => Ok(service_info(cx)),
+            Some(node) => pubsub::info(cx, iq, node),
+        },
+        AddressKind::Rooms | AddressKind::Room => rooms_info(cx, node),
+        AddressKind::Upload => upload::info(cx, node),
+    };
+    info.map(|query| Answer::Result(Some(query))).into()
+}
+
+fn items_of(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+    let query = iq.child("query", ns::DISCO_ITEMS);
+    let node = node_of(query.as_ref());
+    match cx.place {
+        AddressKind::Host => host_items(cx, iq, node).map(|query| Answer::Result(Some(query))).into(),
+        AddressKind::Account => Answer::Result(Some(account_items(cx, iq, node))),
+        AddressKind::PubSub => match node {
+            None => Answer::Result(Some(nodes(cx, iq, vec![]))),
+            Some(node) => pubsub::items_of(cx, iq, node).map(|query| Answer::Result(Some(query))).into(),
+        },
+        AddressKind::Upload => Answer::Result(Some(items(node, []))),
+        AddressKind::Rooms | AddressKind::Room if node.is_some() => {
+            Answer::Error(Condition::ItemNotFound.into())
+        }
+        AddressKind::Rooms | AddressKind::Room => channel_search::list(cx, iq).into(),
+    }
+}
+
+fn node_of(query: Option<&Element>) -> Option<&str> {
+    query?.attr("node").filter(|node| !node.is_empty())
+}
+
+fn host_info(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Element, StanzaError> {
+    let name = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
+    let domain = cx.env.options.domain(name).ok_or(Condition::ItemNotFound)?;
+    match node {
+        None => Ok(caps::host(domain, cx.env).to_element(None)),
+        Some(asked) if asked == caps::node(domain, cx.env) => Ok(caps::host(domain, cx.env).to_element(node)),
+        Some(ns::COMMANDS) => {
+            let info =
+                Info::new("automation", "command-list", "Commands").with([ns::DISCO_INFO, ns::DISCO_ITEMS]);
+            Ok(info.to_element(node))
+        }
+        Some(asked) => {
+            let command = adhoc::find(cx, iq, asked)?;
+            let info = Info::new("automation", "command-node", command.name());
+            Ok(info.with([ns::DISCO_INFO, ns::COMMANDS, ns::DATA]).to_element(node))
+        }
+    }
+}
+
+fn host_items(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Element, StanzaError> {
+    let name = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
+    match node {
+        None => {
+            let options = cx.env.options;
+            let services = options.domain(name).into_iter().flat_map(|domain| {
+                let (rooms, pubsub, upload) = (&domain.conference, &domain.pubsub, &domain.upload);
+                [(rooms.as_str(), "Rooms"), (pubsub, "Publish-subscribe"), (upload, "Files")]
+            });
+            let services = services.filter(|(address, _)| !address.is_empty());
+            let services = services.map(|(address, name)| (address, None, Some(name)));
+            let is_below = |other: &str| other.strip_suffix(name).is_some_and(|rest| rest.ends_with('.'));
+            let components = options.components.iter().map(|component| component.name.as_str());
+            let components = components.filter(|name| is_below(name)).map(|name| (name, None, None));
+            Ok(items(None, services.chain(components)))
+        }
+        Some(ns::COMMANDS) => {
+            let commands = adhoc::commands_for(cx, iq);
+            Ok(items(node, commands.map(|command| (name, Some(command.node()), Some(command.name())))))
+        }
+        // A command has no items of its own.
+        Some(asked) => adhoc::find(cx, iq, asked).map(|_| items(node, [])),
+    }
+}
+
+/// Strangers must not learn whether an account exists (§8).
+fn account_info(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Element, StanzaError> {
+    if !trusts(cx, iq) {
+        return Err(Condition::ServiceUnavailable.into());
+    }
+    if let Some(node) = node {
+        return pubsub::info(cx, iq, node);
+    }
+    let kind = match () {
+        () if cx.session.anonymous => "anonymous",
+        () if cx.env.options.administers(&cx.session.address, cx.session.address.domain().as_str()) => {
+            "admin"
+        }
+        () => "registered",
+    };
+    let mut info = Info::new("account", kind, "");
+    info.identities.push(Identity { category: "pubsub", kind: "pep", name: String::new() });
+    let full_text = cx.env.options.archive_search.then_some(ns::FULL_TEXT);
+    Ok(info.with(cx.env.features.announced(AddressKind::Account)).with(full_text).to_element(None))
+}
+
+/// Strangers get an empty list, whatever they ask for (§8).
+fn account_items(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Element {
+    match node {
+        _ if !trusts(cx, iq) => items(node, []),
+        Some(ns::COMMANDS) => {
+            let (address, commands) = (cx.session.address.as_str(), adhoc::commands_for(cx, iq));
+            items(node, commands.map(|command| (address, Some(command.node()), Some(command.name()))))
+        }
+        Some(name) => pubsub::items_of(cx, iq, name).unwrap_or_else(|_| items(node, [])),
+        None => {
+            let resources = cx.session.available();
+            nodes(cx, iq, resources.map(|resource| (resource.jid.as_str(), None, None)).collect())
+        }
+    }
+}
+
+/// Adds the publish-subscribe nodes that the sender may read (XEP-0060 §5.2).
+fn nodes<'a>(cx: &'a Cx<'_, '_>, iq: &Stanza, mut others: Vec<Item<'a>>) -> Element {
+    let address = cx.session.address.as_str();
+    let visible = pubsub::visible(cx, iq);
+    others.extend(visible.into_iter().map(|(name, title)| (address, Some(name), title)));
+    items(None, others)
+}
+
+fn service_info(cx: &Cx<'_, '_>) -> Element {
+    let features = cx.env.features.announced(AddressKind::PubSub);
+    Info::new("pubsub", "service", "Publish-subscribe").with(features).to_element(None)
+}
+
+fn rooms_info(cx: &Cx<'_, '_>, node: Option<&str>) -> Result<Element, StanzaError> {
+    match node {
+        None => {
+            let features = cx.env.features.announced(AddressKind::Rooms);
+            Ok(Info::new("conference", "text", "Rooms").with(features).to_element(None))
+        }
+        Some(_) => Err(Condition::ItemNotFound.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

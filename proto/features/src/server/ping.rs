@@ -1,0 +1,59 @@
+//! XMPP Ping (XEP-0199): answers pings to the server, its services and accounts. Pings between clients pass by.
+
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::ns;
+use muster_proto::stanza::{Condition, Stanza};
+
+use crate::trusts;
+
+/// XEP-0199.
+pub struct Ping;
+
+impl Feature for Ping {
+    fn spec(&self) -> Spec {
+        Spec { name: "XEP-0199", version: "2.0.1", title: "XMPP Ping" }
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        for place in AddressKind::ALL.into_iter().filter(|place| *place != AddressKind::Room) {
+            hooks.announce(place, &[ns::PING]);
+            hooks.iq_get(place, ns::PING, "ping", answer);
+        }
+    }
+}
+
+/// An answer would tell a stranger that the account exists (§5).
+fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+    match cx.place {
+        AddressKind::Account if !trusts(cx, iq) => Answer::Error(Condition::ServiceUnavailable.into()),
+        _ => Answer::Result(None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    #[test]
+    fn the_server_its_rooms_and_the_own_account_answer() {
+        let mut world = crate::testing::new_world();
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        for to in ["", " to='capulet.lit'", " to='juliet@capulet.lit'", " to='conference.capulet.lit'"] {
+            world.says(juliet, &format!("<iq id='p' type='get'{to}><ping xmlns='urn:xmpp:ping'/></iq>"));
+            let [answer] = &world.hears_xml(juliet)[..] else { panic!("one answer") };
+            assert!(answer.contains("id='p' type='result'"), "{answer}");
+        }
+    }
+
+    #[test]
+    fn a_stranger_does_not_learn_whether_an_account_exists() {
+        let mut world = crate::testing::new_world();
+        world.account("romeo@montague.lit");
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        for to in ["romeo@montague.lit", "nobody@montague.lit"] {
+            world
+                .says(juliet, &format!("<iq id='p' type='get' to='{to}'><ping xmlns='urn:xmpp:ping'/></iq>"));
+            let [answer] = &world.hears_xml(juliet)[..] else { panic!("one answer") };
+            assert!(answer.contains("service-unavailable"), "{answer}");
+        }
+    }
+}

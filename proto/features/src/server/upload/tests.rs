@@ -1,0 +1,108 @@
+use std::sync::Arc;
+
+use muster_proto::upload::Upload;
+
+use crate::testing::{Client, World};
+
+const DAY: u64 = 86_400_000;
+
+fn world() -> World {
+    let mut world = crate::testing::new_world();
+    world.options.upload = Some(Arc::new(Upload {
+        url: "https://capulet.lit/upload".into(),
+        secret: [7; 32],
+        file_bytes_max: 1_000,
+        account_bytes_max: 2_000,
+        days_max: 30,
+        bucket: None,
+    }));
+    world.options.domains[1].upload = "upload.capulet.lit".into();
+    world
+}
+
+fn asks(world: &mut World, client: Client, size: &str, more: &str) -> String {
+    world.says(
+        client,
+        &format!(
+            "<iq id='u' type='get' to='upload.capulet.lit'><request xmlns='urn:xmpp:http:upload:0' \
+             filename='très cool.jpg' size='{size}' content-type='image/jpeg'>{more}</request></iq>"
+        ),
+    );
+    world.hears_xml(client).pop().expect("an answer")
+}
+
+#[test]
+fn clients_find_the_service_and_its_limit() {
+    let mut world = world();
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    let mut ask = |to: &str, what: &str| {
+        let query = format!("<query xmlns='http://jabber.org/protocol/disco#{what}'/>");
+        world.says(juliet, &format!("<iq id='d' type='get' to='{to}'>{query}</iq>"));
+        world.hears_xml(juliet).pop().unwrap()
+    };
+    assert!(ask("capulet.lit", "items").contains("jid='upload.capulet.lit'"));
+    let info = ask("upload.capulet.lit", "info");
+    for part in ["category='store'", "type='file'", "var='urn:xmpp:http:upload:0'", "<value>1000</value>"] {
+        assert!(info.contains(part), "{part} in {info}");
+    }
+    assert!(!ask("montague.lit", "items").contains("upload"));
+}
+
+#[test]
+fn a_client_gets_a_slot() {
+    let mut world = world();
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    let slot = asks(&mut world, juliet, "500", "");
+    assert!(
+        slot.contains("type='result'") && slot.contains("<put url='https://capulet.lit/upload/"),
+        "{slot}"
+    );
+    assert!(slot.contains("/tr%C3%A8s%20cool.jpg'"), "{slot}");
+    assert_ne!(slot, asks(&mut world, juliet, "500", ""), "each file has an address of its own");
+}
+
+#[test]
+fn a_file_that_is_too_large_or_without_size_is_refused() {
+    let mut world = world();
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    let error = asks(&mut world, juliet, "1001", "");
+    assert!(error.contains("<file-too-large") && error.contains("<max-file-size>1000<"), "{error}");
+    for size in ["0", "-1", "many", ""] {
+        assert!(asks(&mut world, juliet, size, "").contains("<bad-request"), "{size}");
+    }
+    let purpose = "<permanent xmlns='urn:xmpp:http:upload:purpose:0'/>";
+    assert!(asks(&mut world, juliet, "5", purpose).contains("<feature-not-implemented"));
+    let purpose = "<message xmlns='urn:xmpp:http:upload:purpose:0'/>";
+    assert!(asks(&mut world, juliet, "5", purpose).contains("<slot"));
+}
+
+#[test]
+fn an_account_that_has_uploaded_much_has_to_wait_until_old_files_are_gone() {
+    let mut world = world();
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    let start = world.now.0;
+    assert!(asks(&mut world, juliet, "1000", "").contains("<slot"));
+    world.now.0 = start + DAY;
+    assert!(asks(&mut world, juliet, "1000", "").contains("<slot"));
+    // The sums are in the store.
+    world.closes(juliet);
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    let error = asks(&mut world, juliet, "1", "");
+    // World begins on 2023-11-14.
+    assert!(error.contains("<retry") && error.contains("stamp='2023-12-15T00:00:00.000Z'"), "{error}");
+    world.now.0 = start + 31 * DAY;
+    assert!(asks(&mut world, juliet, "1000", "").contains("<slot"));
+    assert!(asks(&mut world, juliet, "1", "").contains("<retry"));
+}
+
+#[test]
+fn guests_and_strangers_cannot_upload() {
+    let mut world = world();
+    let guest = world.connect(&"guest@capulet.lit".parse().unwrap(), None, true);
+    assert!(asks(&mut world, guest, "5", "").contains("<forbidden"));
+    world.arrives(
+        "<iq id='u' type='get' from='a@far.example/b' to='upload.capulet.lit'>\
+         <request xmlns='urn:xmpp:http:upload:0' filename='a' size='5'/></iq>",
+    );
+    assert!(String::from_utf8(world.outside[0].to_xml()).unwrap().contains("<forbidden"));
+}

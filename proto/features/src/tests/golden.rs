@@ -1,0 +1,177 @@
+//! Stored data of this version and of earlier ones, on file. The tests read all of them, and also documents with fields
+//! of a later version. See [`muster_proto::wire`] for the permitted changes.
+//!
+//! `GOLDEN=write cargo test -p muster-features golden` writes the file of this version.
+
+use std::path::{Path, PathBuf};
+
+use muster_proto::accounts::{Change, records, stored};
+use muster_proto::ns;
+use muster_proto::sasl::Credentials;
+use muster_proto::store::Reply;
+use muster_proto::store::{Key, Write, collection};
+use muster_proto::wire::NEXT;
+
+use crate::testing::{Client, World};
+
+const JULIET: &str = "juliet@capulet.lit";
+const ROOM: &str = "coven@conference.capulet.lit";
+/// Stands for a line break in the name of a field.
+const LINE_BREAK: &str = "\\n";
+
+fn file(version: u8) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("src/tests/golden/stored-{version}.txt"))
+}
+
+/// A test stage with stored data in each collection.
+fn world() -> World {
+    let mut world = crate::testing::new_world();
+    let credentials = Credentials::derive("r0m30", std::array::from_fn(|at| at as u8), 16).unwrap();
+    let juliet = JULIET.parse().unwrap();
+    let account = stored::writes(&juliet, Change::Create(&credentials), Reply::Done).unwrap();
+    world.store.write(&[records::creation(&juliet), account].concat()).unwrap();
+    let romeo = world.enter("romeo@montague.lit/orchard");
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit'/>");
+    world.says(juliet, "<presence type='subscribed' to='romeo@montague.lit'/>");
+    let item = "<item jid='romeo@montague.lit' name='Romeo'><group>Friends</group></item>";
+    world.says(juliet, &format!("<iq type='set' id='1'><query xmlns='{}'>{item}</query></iq>", ns::ROSTER));
+    world.says(juliet, "<iq type='set' id='2'><vCard xmlns='vcard-temp'><FN>Juliet</FN></vCard></iq>");
+    let notes = "<notes xmlns='urn:notes'>dagger</notes>";
+    world.says(juliet, &format!("<iq type='set' id='3'><query xmlns='{}'>{notes}</query></iq>", ns::PRIVATE));
+    open_room(&mut world, juliet);
+    world.closes(juliet);
+    world.says(romeo, "<message to='juliet@capulet.lit' type='chat'><body>Art thou there?</body></message>");
+    let tybalt = world.enter("tybalt@montague.lit/street");
+    world.says(tybalt, "<presence type='subscribe' to='juliet@capulet.lit'/>");
+    world
+}
+
+fn open_room(world: &mut World, juliet: Client) {
+    let enter = format!("<presence to='{ROOM}/witch'><x xmlns='{}'/></presence>", ns::MUC);
+    world.says(juliet, &enter);
+    let fields = [("roomconfig_persistentroom", "1"), ("roomconfig_roomname", "Cave")]
+        .map(|(name, value)| format!("<field var='muc#{name}'><value>{value}</value></field>"))
+        .concat();
+    let form = format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>");
+    let set = |query: &str| format!("<iq to='{ROOM}' type='set' id='4'>{query}</iq>");
+    world.says(juliet, &set(&format!("<query xmlns='{}'>{form}</query>", ns::MUC_OWNER)));
+    let member = "<item affiliation='member' jid='romeo@montague.lit' nick='r'/>";
+    world.says(juliet, &set(&format!("<query xmlns='{}'>{member}</query>", ns::MUC_ADMIN)));
+    world.says(juliet, &format!("<message to='{ROOM}' type='groupchat'><subject>Fire</subject></message>"));
+    world.says(juliet, &format!("<message to='{ROOM}' type='groupchat'><body>Thrice</body></message>"));
+}
+
+/// The writes that create a store, one on each line: collection, owner, name or id, value.
+fn lines(writes: Vec<Write>) -> String {
+    let line = |write: Write| {
+        let (name, value) = match &write {
+            Write::Put(_, value) => (String::new(), value),
+            Write::SetField(_, name, value) => (name.clone(), value),
+            Write::Append(_, id, value) => (id.to_string(), value),
+            other => panic!("{other:?} stores nothing"),
+        };
+        let Key { collection, owner } = write.key();
+        let name = name.replace('\n', LINE_BREAK);
+        format!("{collection}\t{owner}\t{name}\t{}\n", String::from_utf8_lossy(value))
+    };
+    writes.into_iter().map(line).collect()
+}
+
+fn read(text: &str) -> World {
+    let mut world = crate::testing::new_world();
+    for line in text.lines() {
+        let [collection, owner, name, value] = line.split('\t').collect::<Vec<_>>()[..] else {
+            panic!("four fields: {line}");
+        };
+        let collection = collection::ALL.into_iter().find(|known| *known == collection).unwrap();
+        let (key, value) = (Key::new(collection, owner), value.as_bytes().to_vec());
+        let write = match (name, name.parse()) {
+            ("", _) => Write::Put(key, value),
+            (_, Ok(id)) => Write::Append(key, id, value),
+            (name, Err(_)) => Write::SetField(key, name.replace(LINE_BREAK, "\n"), value),
+        };
+        world.store.write(&[write]).unwrap();
+    }
+    world
+}
+
+/// Checks that all stored data is found.
+fn holds(mut world: World) {
+    let juliet = world.bind("juliet@capulet.lit/balcony");
+    world.says(juliet, &format!("<iq type='get' id='1'><query xmlns='{}'/></iq>", ns::ROSTER));
+    world.says(juliet, "<iq type='get' id='2'><vCard xmlns='vcard-temp'/></iq>");
+    let notes = "<notes xmlns='urn:notes'/>";
+    world.says(juliet, &format!("<iq type='get' id='3'><query xmlns='{}'>{notes}</query></iq>", ns::PRIVATE));
+    world.says(juliet, "<presence/>");
+    let enter = format!("<presence to='{ROOM}/witch'><x xmlns='{}'/></presence>", ns::MUC);
+    world.says(juliet, &enter);
+    world
+        .says(juliet, &format!("<iq type='get' to='{ROOM}' id='5'><query xmlns='{}'/></iq>", ns::DISCO_INFO));
+    let heard = world.hears_xml(juliet).concat();
+    let all = [
+        "name='Romeo' subscription='from'",
+        "<group>Friends</group>",
+        "<FN>Juliet</FN>",
+        "dagger",
+        "Art thou there?",
+        "tybalt@montague.lit",
+        "affiliation='owner'",
+        "<subject>Fire</subject>",
+        "Thrice",
+        "Cave",
+    ];
+    let missing: Vec<_> = all.iter().filter(|text| !heard.contains(*text)).collect();
+    assert!(missing.is_empty(), "{missing:?} in {heard}");
+}
+
+/// The same store as a later version might write it: each document has another field, and each element another child.
+fn later(text: &str) -> String {
+    let line = |line: &str| match line.rsplit_once('\t') {
+        Some((key, value)) if value.starts_with('{') => {
+            let value: serde_json::Value = serde_json::from_str(value).unwrap();
+            format!("{key}\t{}\n", with_more(value))
+        }
+        Some((key, value)) if value.contains("</") => {
+            let (inner, end) = value.rsplit_once("</").unwrap();
+            format!("{key}\t{inner}<later xmlns='urn:later'/></{end}\n")
+        }
+        _ => format!("{line}\n"),
+    };
+    text.lines().map(line).collect()
+}
+
+fn with_more(value: serde_json::Value) -> serde_json::Value {
+    match value {
+        serde_json::Value::Object(fields) => {
+            let more = ("later".to_owned(), serde_json::json!({ "added": [1] }));
+            fields.into_iter().map(|(name, value)| (name, with_more(value))).chain([more]).collect()
+        }
+        other => other,
+    }
+}
+
+#[test]
+fn stores_of_earlier_versions_and_of_a_later_one_are_read() {
+    let mut now = lines(world().store.writes());
+    if std::env::var("GOLDEN").is_ok_and(|what| what == "write") {
+        std::fs::write(file(NEXT - 1), &now).unwrap();
+    }
+    if cfg!(feature = "next-version") {
+        holds(read(&now));
+        now = std::fs::read_to_string(file(NEXT - 1)).unwrap();
+    }
+    assert_eq!(
+        now,
+        std::fs::read_to_string(file(NEXT - 1)).unwrap(),
+        "muster_proto::wire says what may change"
+    );
+    for text in (0..NEXT).filter_map(|version| std::fs::read_to_string(file(version)).ok()) {
+        holds(read(&text));
+        holds(read(&later(&text)));
+        let credentials = text.lines().find(|line| line.starts_with(collection::CREDENTIALS)).unwrap();
+        let credentials = later(credentials);
+        let json = credentials.rsplit('\t').next().unwrap();
+        assert!(serde_json::from_str::<Credentials>(json).is_ok());
+    }
+}

@@ -1,0 +1,9 @@
+//! Tests of the list of features, and conversations with the state machines while all features are present.
+
+mod accounts;
+mod export;
+mod golden;
+mod list;
+mod retention;
+mod room;
+mod session;

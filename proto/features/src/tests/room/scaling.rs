@@ -1,0 +1,200 @@
+//! The cost of a large room: one effect for each message, whatever the number of occupants.
+
+use muster_proto::hooks::Features;
+use muster_proto::machine::{Effect, Env, Machine, Out, Timestamp};
+use muster_proto::room::{Input, Room};
+use muster_proto::stanza::Trace;
+
+use super::*;
+
+const CROWD: usize = 500;
+
+/// A step of a room outside the world.
+fn step(room: &mut Room, xml: &str) -> Out<Room> {
+    take(room, crate::testing::stanza(xml))
+}
+
+fn take(room: &mut Room, stanza: Stanza) -> Out<Room> {
+    at(Timestamp(1_700_000_000_000), |env, out| room.handle(Input::Stanza(stanza), env, out))
+}
+
+fn at(now: Timestamp, act: impl FnOnce(&Env<'_>, &mut Out<Room>)) -> Out<Room> {
+    let mut options = crate::testing::options();
+    options.domains[0].room_creators = RoomCreators::Anyone;
+    let features = Features::new(vec![]);
+    let env = Env { now, random: 7, options: &options, features: &features, queue: Default::default() };
+    let mut out = Out::default();
+    act(&env, &mut out);
+    out
+}
+
+fn crowd() -> Room {
+    let mut room = Room::new(ROOM.parse().unwrap(), vec![]);
+    for number in 0..CROWD {
+        step(&mut room, &join(&format!("u{number}"), &format!("n{number}")));
+        if number == 0 {
+            let unlock = "<query xmlns='http://jabber.org/protocol/muc#owner'><x xmlns='jabber:x:data' type='submit'/></query>";
+            step(
+                &mut room,
+                &format!("<iq type='set' id='u' from='u0@shakespeare.lit/r' to='{ROOM}'>{unlock}</iq>"),
+            );
+        }
+    }
+    room
+}
+
+fn join(user: &str, nick: &str) -> String {
+    format!(
+        "<presence from='{user}@shakespeare.lit/r' to='{ROOM}/{nick}'><x xmlns='{}'/></presence>",
+        ns::MUC
+    )
+}
+
+#[test]
+fn a_message_is_one_payload_to_many_receivers() {
+    let mut room = crowd();
+    let out = step(
+        &mut room,
+        &format!(
+            "<message type='groupchat' from='u7@shakespeare.lit/r' to='{ROOM}'><body>hi</body></message>"
+        ),
+    );
+    let [Effect::Fanout { stanza, to }] = out.effects.as_slice() else {
+        panic!("{} effects", out.effects.len())
+    };
+    assert_eq!((brief(stanza).as_str(), to.len()), ("n7: hi", CROWD));
+    assert_eq!(out.changes.len(), 1);
+}
+
+#[test]
+fn entering_costs_one_presence_for_each_who_is_there() {
+    let mut room = crowd();
+    let out = step(&mut room, &join("late", "late"));
+    // Each occupant's presence; the newcomer's to the moderator, to the others, and to itself; the subject.
+    assert_eq!(out.effects.len(), CROWD + 4);
+}
+
+#[test]
+fn a_snapshot_and_the_changes_after_it_make_the_same_room() {
+    let mut room = crowd();
+    let mut copy: Room = serde_json::from_slice(&serde_json::to_vec(&room).unwrap()).unwrap();
+    for xml in [
+        format!(
+            "<message type='groupchat' from='u0@shakespeare.lit/r' to='{ROOM}'><subject>Fire</subject></message>"
+        ),
+        format!(
+            "<message type='groupchat' from='u7@shakespeare.lit/r' to='{ROOM}'><body>hi</body></message>"
+        ),
+        format!("<presence from='u7@shakespeare.lit/r' to='{ROOM}/other'/>"),
+        format!("<presence from='u8@shakespeare.lit/r' to='{ROOM}/n8' type='unavailable'/>"),
+        format!(
+            "<iq type='set' id='k' from='u0@shakespeare.lit/r' to='{ROOM}'><query xmlns='{}'><item nick='n9' role='none'/></query></iq>",
+            ns::MUC_ADMIN
+        ),
+    ] {
+        for change in step(&mut room, &xml).changes {
+            copy.apply(change);
+        }
+    }
+    assert_eq!(serde_json::to_value(&copy).unwrap(), serde_json::to_value(&room).unwrap());
+    assert_eq!(
+        step(
+            &mut copy,
+            &format!(
+                "<message type='groupchat' from='u9@shakespeare.lit/r' to='{ROOM}'><body>hi</body></message>"
+            )
+        )
+        .changes,
+        []
+    );
+}
+
+#[test]
+fn effects_of_a_stanza_have_its_trace() {
+    let mut room = crowd();
+    let mut stanza =
+        crate::testing::stanza(&format!("<presence from='late@shakespeare.lit/r' to='{ROOM}/late'/>"));
+    stanza.trace = Trace(42);
+    for effect in take(&mut room, stanza).effects {
+        let (Effect::Route(stanza) | Effect::Fanout { stanza, .. }) = effect else {
+            panic!("another effect")
+        };
+        assert_eq!(stanza.trace.0, 42);
+    }
+}
+
+#[test]
+fn a_crowded_room_shows_large_presences_without_their_content() {
+    let mut room = crowd();
+    for (bytes, is_shown) in [(4_000, true), (5_000, false)] {
+        let status = "x".repeat(bytes);
+        let presence = format!(
+            "<presence from='u7@shakespeare.lit/r' to='{ROOM}/n7'><status>{status}</status></presence>"
+        );
+        let out = step(&mut room, &presence);
+        let told = out.effects.iter().find_map(|effect| match effect {
+            Effect::Fanout { stanza, .. } => stanza.child_text("status").map(|status| status.len()),
+            _ => None,
+        });
+        assert_eq!(told, is_shown.then_some(bytes));
+    }
+}
+
+/// The number of receivers of all stanzas of a step.
+fn sent(out: &Out<Room>) -> usize {
+    let receivers = |effect: &Effect<Room>| match effect {
+        Effect::Fanout { to, .. } => to.len(),
+        Effect::Route(_) => 1,
+        _ => 0,
+    };
+    out.effects.iter().map(receivers).sum()
+}
+
+/// The number of presences that the room sends in each step because of a request of its owner.
+fn steps(room: &mut Room, payload: &str) -> Vec<usize> {
+    let request = format!("<iq type='set' id='q' from='u0@shakespeare.lit/r' to='{ROOM}'>{payload}</iq>");
+    let mut steps = vec![sent(&step(room, &request))];
+    while let Some(now) = room.next_timer() {
+        steps.push(sent(&at(now, |env, out| room.on_timer(env, out))));
+    }
+    steps
+}
+
+fn roles(role: &str) -> String {
+    let item = |number| format!("<item nick='n{number}' role='{role}'/>");
+    format!("<query xmlns='{}'>{}</query>", ns::MUC_ADMIN, (1..CROWD).map(item).collect::<String>())
+}
+
+fn configuration(name: &str, value: &str) -> String {
+    let field = format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>");
+    format!("<query xmlns='{}'><x xmlns='jabber:x:data' type='submit'>{field}</x></query>", ns::MUC_OWNER)
+}
+
+#[test]
+fn a_change_of_everybody_is_told_in_steps() {
+    let hidden = configuration("presencebroadcast", "moderator");
+    // All others are told of each. A new role is also shown to its owner; a new configuration is a message to all.
+    for (request, more) in [(roles("visitor"), CROWD - 1), (hidden, CROWD)] {
+        let mut room = crowd();
+        let told = steps(&mut room, &request);
+        assert!(told.iter().all(|sent| *sent <= 10_000 + 2 * CROWD), "{told:?}");
+        assert_eq!(told.iter().sum::<usize>(), (CROWD - 1) * (CROWD - 1) + more + 1);
+        assert_eq!(steps(&mut room, &roles("participant")), [1], "so soon it is refused");
+        assert!(steps(&mut room, &roles("none"))[0] >= CROWD, "removing people is always possible");
+    }
+}
+
+#[test]
+fn strangers_leave_at_once_and_the_others_are_told_in_steps() {
+    let mut room = crowd();
+    let members =
+        (1..=CROWD / 2).map(|number| format!("<item jid='u{number}@shakespeare.lit' affiliation='member'/>"));
+    let members = format!("<query xmlns='{}'>{}</query>", ns::MUC_ADMIN, members.collect::<String>());
+    steps(&mut room, &members);
+    let told = steps(&mut room, &configuration("membersonly", "1"));
+    let (strangers, rest) = (CROWD / 2 - 1, CROWD / 2 + 1);
+    assert_eq!(room.occupant_count(), rest);
+    assert!(told.len() > 2 && told.iter().all(|sent| *sent <= 10_000 + CROWD), "{told:?}");
+    // Each stranger is told itself; all get the message about the configuration.
+    assert_eq!(told.iter().sum::<usize>(), strangers * rest + strangers + rest + 1);
+}

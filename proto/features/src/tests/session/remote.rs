@@ -1,0 +1,178 @@
+//! A remote domain: what components hear and say, and what becomes of it without them.
+
+use muster_proto::options::{Component, Unconfirmed};
+
+use super::*;
+
+const GATEWAY: &str = "gateway.capulet.lit";
+
+fn world() -> World {
+    let mut world = crate::testing::new_world();
+    world.options.components.push(Component {
+        name: GATEWAY.into(),
+        secret: b"secret".to_vec(),
+        ..Component::default()
+    });
+    world
+}
+
+fn component(world: &mut World) -> Client {
+    world.connect(&GATEWAY.parse().unwrap(), None, false)
+}
+
+fn calls(world: &mut World, client: Client, id: u32) {
+    let to = format!("nurse@{GATEWAY}");
+    world.says(client, &format!("<message to='{to}' type='chat' id='{id}'><body>{id}</body></message>"));
+}
+
+fn ids(heard: Vec<Stanza>) -> Vec<String> {
+    heard.into_iter().map(|stanza| stanza.id.as_deref().unwrap_or_default().to_owned()).collect()
+}
+
+#[test]
+fn a_component_speaks_for_every_address_of_its_domain_and_no_other() {
+    let mut world = world();
+    let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
+    calls(&mut world, juliet, 1);
+    assert_eq!(short(world.hears(gateway)), [format!("message chat {JULIET}: 1")]);
+    world.says(
+        gateway,
+        &format!("<message from='nurse@{GATEWAY}/x' to='{JULIET}' type='chat'><body>Anon</body></message>"),
+    );
+    assert_eq!(short(world.hears(juliet)), [format!("message chat nurse@{GATEWAY}/x: Anon")]);
+    for forged in [ROMEO, "capulet.lit"] {
+        world.says(
+            gateway,
+            &format!("<message from='{forged}' to='{JULIET}' type='chat'><body>I</body></message>"),
+        );
+        assert!(world.hears(juliet).is_empty(), "{forged}");
+    }
+}
+
+#[test]
+fn a_component_can_subscribe_to_presence_as_any_stranger_can() {
+    let mut world = world();
+    let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
+    world.says(gateway, &format!("<presence type='probe' from='{GATEWAY}' to='juliet@capulet.lit'/>"));
+    assert_eq!(short(world.hears(gateway)), ["presence unsubscribed juliet@capulet.lit"]);
+    world.says(gateway, &format!("<presence type='subscribe' from='{GATEWAY}' to='juliet@capulet.lit'/>"));
+    world.says(juliet, &format!("<presence type='subscribed' to='{GATEWAY}'/>"));
+    let heard = short(world.hears(gateway));
+    assert_eq!(heard, ["presence subscribed juliet@capulet.lit".to_owned(), format!("presence {JULIET}")]);
+}
+
+#[test]
+fn stanzas_wait_for_a_disconnected_component() {
+    let mut world = world();
+    let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
+    calls(&mut world, juliet, 1);
+    calls(&mut world, juliet, 2);
+    world.acks(gateway, 1);
+    world.leaves(gateway);
+    calls(&mut world, juliet, 3);
+    let back = component(&mut world);
+    assert_eq!(ids(world.hears(back)), ["2", "3"]);
+    assert!(world.hears(juliet).is_empty());
+}
+
+#[test]
+fn senders_are_told_when_no_component_comes_in_time() {
+    let mut world = world();
+    let juliet = world.enter(JULIET);
+    calls(&mut world, juliet, 1);
+    let error = world.hears(juliet).pop().unwrap();
+    assert!(String::from_utf8_lossy(&error.to_xml()).contains("not connected"), "{error:?}");
+    let gateway = component(&mut world);
+    world.leaves(gateway);
+    calls(&mut world, juliet, 2);
+    assert!(world.hears(juliet).is_empty(), "it waits");
+    world.wait(31);
+    assert_eq!(ids(world.hears(juliet)), ["2"]);
+    assert!(world.session(GATEWAY).is_none(), "nothing is kept of it");
+}
+
+#[test]
+fn several_components_share_a_domain_and_cover_for_each_other() {
+    let mut world = world();
+    let people: Vec<_> =
+        (0..20).map(|number| world.enter(&format!("guest{number}@capulet.lit/feast"))).collect();
+    let (one, other) = (component(&mut world), component(&mut world));
+    for id in 0..3 {
+        people.iter().for_each(|guest| calls(&mut world, *guest, id));
+    }
+    let (to_one, to_other) = (world.hears(one), world.hears(other));
+    assert_eq!(to_one.len() + to_other.len(), 60);
+    assert!(!to_one.is_empty() && !to_other.is_empty(), "they share the load");
+    let of = |heard: &[Stanza]| {
+        heard.iter().map(|stanza| stanza.from.clone()).collect::<std::collections::HashSet<_>>()
+    };
+    assert!(of(&to_one).is_disjoint(&of(&to_other)), "each guest talks to one of them");
+
+    let ping =
+        format!("<iq type='get' id='p' from='{GATEWAY}' to='capulet.lit'><ping xmlns='urn:xmpp:ping'/></iq>");
+    for component in [one, other] {
+        world.says(component, &ping);
+        assert_eq!(short(world.hears(component)), ["iq result capulet.lit"], "who asks gets the answer");
+    }
+    world.leaves(one);
+    // The messages, and the answer to its ping.
+    assert_eq!(world.hears(other).len(), to_one.len() + 1, "what the lost one had not acknowledged");
+}
+
+fn asks(world: &mut World, client: Client, id: u32) {
+    let version = "<query xmlns='jabber:iq:version'/>";
+    world.says(client, &format!("<iq type='get' id='{id}' to='{GATEWAY}'>{version}</iq>"));
+}
+
+#[test]
+fn who_waits_for_a_lost_component_is_told_if_it_has_read_the_request() {
+    let mut world = world();
+    let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
+    (1..=3).for_each(|id| asks(&mut world, juliet, id));
+    world.acks(gateway, 2);
+    world.says(gateway, &format!("<iq type='result' id='1' from='{GATEWAY}' to='{JULIET}'/>"));
+    assert_eq!(ids(world.hears(juliet)), ["1"]);
+    world.leaves(gateway);
+    let refused = world.hears(juliet);
+    assert!(String::from_utf8_lossy(&refused[0].to_xml()).contains("interrupted"), "{refused:?}");
+    assert_eq!(ids(refused), ["2"], "1 was answered, and 3 was not read");
+    let back = component(&mut world);
+    assert_eq!(ids(world.hears(back)), ["3"]);
+    world.acks(back, 3);
+    world.leaves(back);
+    assert_eq!(ids(world.hears(juliet)), ["3"]);
+}
+
+#[test]
+fn nothing_comes_twice_if_the_configuration_says_so() {
+    for is_covered in [false, true] {
+        let mut world = world();
+        world.options.components[0].unconfirmed = Unconfirmed::Refuse;
+        let (juliet, gateway) = (world.enter(JULIET), component(&mut world));
+        (1..=3).for_each(|id| calls(&mut world, juliet, id));
+        world.acks(gateway, 1);
+        let other = is_covered.then(|| component(&mut world));
+        world.leaves(gateway);
+        assert_eq!(ids(world.hears(juliet)), ["2", "3"]);
+        calls(&mut world, juliet, 4);
+        let other = other.unwrap_or_else(|| component(&mut world));
+        assert_eq!(ids(world.hears(other)), ["4"]);
+        assert!(world.hears(juliet).is_empty());
+    }
+}
+
+#[test]
+fn a_new_connection_does_not_overtake_another_one() {
+    let mut world = world();
+    let people: Vec<_> =
+        (0..20).map(|number| world.enter(&format!("guest{number}@capulet.lit/feast"))).collect();
+    let one = component(&mut world);
+    people.iter().for_each(|guest| calls(&mut world, *guest, 1));
+    let other = component(&mut world);
+    people.iter().for_each(|guest| calls(&mut world, *guest, 2));
+    assert_eq!((world.hears(one).len(), world.hears(other).len()), (40, 0));
+    world.acks(one, 40);
+    people.iter().for_each(|guest| calls(&mut world, *guest, 3));
+    let (to_one, to_other) = (world.hears(one).len(), world.hears(other).len());
+    assert!(to_one > 0 && to_other > 0 && to_one + to_other == 20, "{to_one} {to_other}");
+}

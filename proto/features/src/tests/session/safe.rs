@@ -1,0 +1,155 @@
+//! Managed clients whose node outlives the owner of their account, and stanzas that are counted late.
+
+use jid::BareJid;
+use muster_proto::hooks::Features;
+use muster_proto::machine::{Effect, Env, Machine, Out, SocketId, Timestamp, ToSocket};
+use muster_proto::session::{Change, Input, Session, SessionRequest, SmEvent};
+use muster_proto::stanza::MessageType;
+use muster_proto::store::{Query, Reply, StoreError};
+
+use super::*;
+use crate::testing::options;
+
+const MESSAGE: &str = "<message to='romeo@montague.lit' type='chat'><body/></message>";
+
+/// A step of a machine without a replica.
+fn step(session: &mut Session, input: Input) -> Out<Session> {
+    with_env(|env, out| session.handle(input, env, out))
+}
+
+fn with_env(step: impl FnOnce(&Env<'_>, &mut Out<Session>)) -> Out<Session> {
+    let (options, features, mut out) = (options(), Features::new(vec![]), Out::default());
+    let env = Env {
+        now: Timestamp(1),
+        random: 1,
+        options: &options,
+        features: &features,
+        queue: Default::default(),
+    };
+    step(&env, &mut out);
+    out
+}
+
+/// Juliet's session, with one client.
+fn juliet() -> Session {
+    let mut session = Session::new(BareJid::new("juliet@capulet.lit").unwrap(), vec![]);
+    let socket = SocketId { node: 1, number: 1 };
+    let ask = SessionRequest::Bind { resource: Some("balcony".into()), anonymous: true, inline: None };
+    step(&mut session, Input::Enter { socket, ask, instead_of: None });
+    session
+}
+
+#[test]
+fn a_stanza_is_counted_when_all_that_it_led_to_is_safe() {
+    let mut session = juliet();
+    let (sid, socket) = (session.resources[0].sid, session.resources[0].socket);
+    let word = |word| Input::SmEvent { sid, socket, word };
+    step(&mut session, word(SmEvent::Enable { resume: false, max: None }));
+    let said = || word(SmEvent::Stanza(1, crate::testing::stanza(MESSAGE)));
+    let out = step(&mut session, said());
+    assert!(out.changes.is_empty() && matches!(&out.effects[..], [Effect::Route(_)]));
+    assert!(step(&mut session, said()).effects.is_empty(), "it has come before");
+    let heard = |session: &Session| session.resources[0].managed.as_ref().unwrap().heard;
+    assert_eq!(heard(&session), 0);
+    session.count(sid, 2, &mut Out::default());
+    assert_eq!(heard(&session), 0, "nobody said that");
+    session.count(sid, 1, &mut Out::default());
+    assert_eq!(heard(&session), 1);
+}
+
+#[test]
+fn a_socket_that_outlives_its_owner_gets_what_it_did_not_write() {
+    let mut world = crate::testing::new_world();
+    let (romeo, juliet) = lovers(&mut world);
+    world.enables(juliet, true, None);
+    for _ in 1..=3 {
+        world.says(romeo, &MESSAGE.replace("romeo@montague.lit", JULIET));
+    }
+    world.acks(juliet, 1);
+    let told = world.takes(juliet);
+    let mut session = world.session("juliet@capulet.lit").unwrap().clone();
+    let (sid, socket) = (session.resources[0].sid, session.resources[0].socket);
+    let mut reattach = |socket, wrote| -> Vec<ToSocket> {
+        let effects = step(&mut session, Input::Reattach { sid, socket, wrote }).effects.into_iter();
+        effects.map(|effect| if let Effect::Socket(_, told) = effect { told } else { panic!() }).collect()
+    };
+    assert_eq!(reattach(socket, Some(2)), told[told.len() - 1..], "as it was written the first time");
+    let other = reattach(SocketId { node: 9, ..socket }, Some(2));
+    assert!(matches!(&other[..], [ToSocket::Interrupt(_)]), "a connection that was replaced");
+}
+
+#[test]
+fn delayed_requests_do_not_affect_newer_sessions() {
+    let mut session = Session::new(BareJid::new("juliet@capulet.lit").unwrap(), vec![]);
+    let (late, socket) = (SocketId { node: 1, number: 1 }, SocketId { node: 2, number: 7 });
+    let bind = || SessionRequest::Bind { resource: Some("balcony".into()), anonymous: true, inline: None };
+    step(&mut session, Input::Enter { socket, ask: bind(), instead_of: None });
+    let sid = session.resources[0].sid;
+    step(&mut session, Input::SmEvent { sid, socket, word: SmEvent::Enable { resume: true, max: None } });
+    let id = muster_proto::session::managed::id(sid, session.resources[0].managed.as_ref().unwrap().nonce);
+    for ask in [bind(), SessionRequest::Resume { id, h: 0 }] {
+        // A request of an earlier connection may have been delayed for as long.
+        for instead_of in [None, Some(SocketId { node: 2, number: 6 })] {
+            let out = step(&mut session, Input::Enter { socket: late, ask: ask.clone(), instead_of });
+            let asked = (late, ToSocket::AskAgain(socket));
+            assert!(
+                matches!(&out.effects[..], [Effect::Socket(to, told)] if (*to, told) == (asked.0, &asked.1))
+            );
+            assert!(out.changes.is_empty(), "its connection may be gone");
+        }
+    }
+    step(&mut session, Input::Enter { socket: late, ask: bind(), instead_of: Some(socket) });
+    assert_eq!(session.resources[0].socket, late, "the new one wins if it is there (RFC 6120 §7.7.2.2)");
+}
+
+#[test]
+fn refused_messages_for_an_ended_session_are_remembered() {
+    let mut session = juliet();
+    for kind in ["groupchat", "normal"] {
+        let from = "cave@conference.capulet.lit/romeo";
+        let xml = format!("<message type='{kind}' from='{from}' to='juliet@capulet.lit/gone'/>");
+        let out = step(&mut session, Input::Stanza(crate::testing::stanza(&xml)));
+        assert_eq!(out.changes, [Change::Refused]);
+        let answers = |effect: &Effect<Session>| matches!(effect, Effect::Route(error) if error.kind == Kind::Message(MessageType::Error));
+        assert!(out.effects.len() == 1 && out.effects.iter().all(answers), "{kind}");
+    }
+}
+
+/// The owner of the account died while it read her stored messages. The new owner knows that messages wait, and that
+/// she is available.
+#[test]
+fn a_new_owner_delivers_stored_messages_before_newer_ones() {
+    let mut session = juliet();
+    let sid = session.resources[0].sid;
+    step(&mut session, Input::Client { sid, stanza: crate::testing::stanza("<presence/>") });
+    session.anonymous = false;
+    session.apply(Change::Kept(7));
+    let said = || {
+        let xml = "<message type='chat' from='romeo@montague.lit/x' to='juliet@capulet.lit'><body>newer</body></message>";
+        Input::Stanza(crate::testing::stanza(xml))
+    };
+    let is_read = |effect: &Effect<Session>| {
+        matches!(effect, Effect::Ask(muster_proto::machine::Read::Store(Query::Page(..)), _))
+    };
+    let mut heir = session.clone();
+    let newer = step(&mut heir, said()).effects;
+    assert!(matches!(&newer[..], [read, Effect::Persist(..)] if is_read(read)), "it queues behind them");
+    // No new message is needed to start the delivery.
+    let mut heir = session.clone();
+    let went_on = with_env(|env, out| heir.on_takeover(1, env, out));
+    assert!(went_on.effects.len() == 1 && went_on.effects.iter().all(is_read));
+    // While one of them may still be written, the store may not have it yet.
+    let Some(Effect::Ask(_, then)) = went_on.effects.into_iter().next() else { panic!() };
+    with_env(|env, out| then(&mut heir, Ok(Reply::Page(vec![])), env, out));
+    assert_eq!(heir.offline.count, 1);
+    // An unreadable message does not delay the others.
+    let mut heir = session.clone();
+    let Some(Effect::Ask(_, then)) =
+        with_env(|env, out| heir.on_takeover(0, env, out)).effects.into_iter().next()
+    else {
+        panic!()
+    };
+    with_env(|env, out| then(&mut heir, Err(StoreError::Away(String::new())), env, out));
+    let newer = step(&mut heir, said()).effects;
+    assert!(matches!(&newer[..], [Effect::Socket(..), read] if is_read(read)));
+}
