@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 
 use crate::admin::users::UserError;
 
-/// The body of an error, a text for people.
+/// The body of an error: a readable description.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Refusal {
     /// The problem and its solution.

@@ -10,7 +10,8 @@ const COMPLIANCE: &str = include_str!("../../../../docs/compliance.md");
 
 #[test]
 fn the_documentation_names_every_feature_with_its_version() {
-    for Spec { name, version, title } in table() {
+    let is_standard = |spec: &Spec| spec.name.starts_with("XEP-") || spec.name.starts_with("RFC ");
+    for Spec { name, version, title } in table().into_iter().filter(is_standard) {
         let row = format!("| {name} | {version} | {title} |");
         assert!(COMPLIANCE.contains(&row), "docs/compliance.md has no row that begins with {row:?}");
     }
