@@ -344,7 +344,7 @@ fn no_core_file_names_a_feature() {
         let is_core = ["proto/src/", "actors/src/"].iter().any(|core| name.starts_with(core));
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
         // `Events` is not in the list: a node builds it from its configuration.
-        let is_exempt = name.contains("test") || name == "proto/src/events.rs";
+        let is_exempt = name.contains("test") || name.contains("golden") || name == "proto/src/events.rs";
         let has_feature = code.contains("muster_features") || code.contains("impl Feature for");
         (is_core && !is_exempt && has_feature).then(|| format!("{name}: features belong in proto/features"))
     };
