@@ -194,7 +194,7 @@ pub(super) async fn list(
         Ok(address) => system.providers().is_disabled(&address).await,
         Err(_) => Ok(false),
     };
-    let disabled = try_join_all(found.iter().map(&is_disabled)).await?;
+    let disabled = try_join_all(found.iter().map(is_disabled)).await?;
     let messages = |jid: &String| {
         filter
             .waiting
