@@ -13,9 +13,9 @@ use muster_proto::machine::{Machine, SocketId, Timestamp};
 use muster_proto::room::affiliations::{Affiliation, Role};
 use muster_proto::room::occupants::{Occupant, Seat};
 use muster_proto::room::{self, Room};
-use muster_proto::session::managed::{Managed, Queued};
 use muster_proto::session::resources::Resource;
 use muster_proto::session::{self, Session, roster};
+use muster_proto::sm_queue::{Queued, SmQueue};
 use muster_proto::stanza::Stanza;
 
 const RUNS: usize = 7;
@@ -56,7 +56,7 @@ fn account(contacts: usize, name_bytes: usize, clients: u64, messages: usize, by
             features: States::default(),
         };
         session.apply(session::Change::Bound(client, false));
-        session.apply(session::Change::Managed(sid, Managed::default()));
+        session.apply(session::Change::Managed(sid, SmQueue::default()));
         for _ in 0..messages {
             let queued = Queued { stanza: stanza("message", bytes), at: Timestamp(1), share: 0, kept: 0 };
             session.apply(session::Change::Sent(sid, queued));

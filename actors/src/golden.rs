@@ -180,6 +180,7 @@ fn every_variant_has_a_sample() {
     covers(&samples::all().into_iter().map(|record| record.message).collect::<Vec<_>>());
     covers(&samples::session_changes());
     covers(&samples::room_changes());
+    covers(&samples::remote_domain_changes());
     covers(&samples::to_socket());
     covers(&samples::words());
     covers(&samples::asks());

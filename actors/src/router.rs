@@ -7,6 +7,7 @@ use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
 use muster_cluster::{Incarnation, SendError, Slot, Table};
 use muster_proto::machine::{SocketId, ToSocket};
+use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::session::{Input, Order, Session};
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
 
@@ -90,21 +91,22 @@ impl NodeContext {
         jid.node().is_some() && self.options.domain(jid.domain().as_str()).is_some()
     }
 
-    /// Sends an order to the entity at an address. An account of a domain that is no longer hosted has a session, too.
+    /// Sends an order to the entity at an address.
     pub fn order(self: &Arc<Self>, address: &BareJid, order: Order, delivery: DeliveryContext) {
-        let found =
-            self.kinds.entity_for(address, None, &self.options).filter(|(_, entity)| entity == address);
-        let registry = found.map_or(self.kinds.of::<Session>(), |(registry, _)| registry);
-        self.call_in(registry, address, Call::Input(Input::Order(order), delivery));
+        self.call_in(self.kind_at(address), address, Call::Input(Input::Order(order), delivery));
     }
 
-    /// Calls the entity of that kind and address on any node.
-    pub fn call<M: EntityKind>(self: &Arc<Self>, address: &BareJid, call: Call) {
-        self.call_kind(M::ID, address, call);
+    /// The kind of the entity that has this address. The configuration may no longer have its domain.
+    fn kind_at(&self, address: &BareJid) -> &EntityRegistry {
+        match self.kinds.entity_for(address, None, &self.options) {
+            Some((registry, entity)) if entity == *address => registry,
+            _ if address.node().is_none() => self.kinds.of::<RemoteDomain>(),
+            _ => self.kinds.of::<Session>(),
+        }
     }
 
-    /// As [`NodeContext::call`]. A call for a kind that only a newer node knows is refused.
-    pub fn call_kind(self: &Arc<Self>, kind: KindId, address: &BareJid, call: Call) {
+    /// Calls the entity of that kind and address on any node. A call for a kind that only a newer node knows is refused.
+    pub fn call(self: &Arc<Self>, kind: KindId, address: &BareJid, call: Call) {
         match self.kinds.get(kind) {
             Some(registry) => self.call_in(registry, address, call),
             None => self.refuse_call(call, Condition::FeatureNotImplemented),
@@ -224,7 +226,7 @@ impl NodeContext {
             _ => return,
         };
         let gone = Input::Closed { socket, resumable: true };
-        self.call::<Session>(&account, Call::Input(gone, DeliveryContext::default()));
+        self.call_in(self.kind_at(&account), &account, Call::Input(gone, DeliveryContext::default()));
     }
 
     /// Whether the link to that node is so full that no new work should begin.

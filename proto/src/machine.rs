@@ -202,7 +202,7 @@ pub enum Effect<M: Machine> {
     Tell(ToNodes, Told<M>),
     /// Count the accounts of a domain that are online, on all nodes.
     Census(Box<str>, Counted<M>),
-    /// Connect to another server. Either the connection enters the session of its domain, or that session gets
+    /// Connect to another server. Either the connection enters the machine of its domain, or that machine gets
     /// [`Order::Unreachable`].
     Connect(Connect),
 }

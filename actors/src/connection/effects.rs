@@ -207,7 +207,7 @@ impl Socket {
             return self.end(StreamCondition::NotAuthorized.into(), ctx);
         }
         let want = match ask {
-            SessionRequest::Bind { .. } => Want::Bind,
+            SessionRequest::Bind { .. } | SessionRequest::Server(_) | SessionRequest::Component => Want::Bind,
             SessionRequest::Resume { .. } => Want::Resume,
         };
         let entered = self.enter(want, ctx, move |socket, ctx| socket.ask_if_still_valid(ask, ctx));

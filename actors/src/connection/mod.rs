@@ -26,14 +26,13 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, ActorFuture, AsyncContext, Context, Handler};
 use muster_cluster::Slot;
 use muster_proto::machine::SocketId;
-use muster_proto::session::{Input as SessionInput, Session};
+use muster_proto::session::Input as SessionInput;
 use muster_proto::stream::{Channel, Ending, Framing, Input, Profile, Stream, StreamError, Timeout};
 
 use crate::connection::backlog::Backlog;
 use crate::connection::listener::{ClientListener, ListenerTls};
 use crate::connection::registry::SocketCall;
 use crate::context::NodeContext;
-use crate::entity::Call;
 use crate::entity::mailbox::{Envelope, Later};
 use crate::federation::Attempt;
 use crate::federation::measured::Measured;
@@ -317,7 +316,7 @@ impl Socket {
         self.set_pass(None);
         if let (true, Some(account)) = (std::mem::take(&mut self.attached), self.stream.account()) {
             let gone = SessionInput::Closed { socket: self.id, resumable };
-            self.context.call::<Session>(&account.clone(), Call::Input(gone, DeliveryContext::default()));
+            self.call_entity(account, gone, DeliveryContext::default());
         }
     }
 

@@ -6,13 +6,17 @@ use std::collections::VecDeque;
 use actix::Context;
 use jid::BareJid;
 use muster_cluster::clock;
+use muster_proto::component::Component;
 use muster_proto::machine::SocketId;
-use muster_proto::session::{Input, Session, SessionRequest, SmEvent, is_ahead};
+use muster_proto::remote_domain::RemoteDomain;
+use muster_proto::session::{Input, Session, SessionRequest, SmEvent};
+use muster_proto::sm_queue::is_ahead;
 use muster_proto::stanza::Stanza;
-use muster_proto::stream::{StreamCondition, StreamError};
+use muster_proto::stream::{Profile, StreamCondition, StreamError};
 
 use super::Socket;
 use crate::entity::Call;
+use crate::kinds::EntityKind;
 use crate::poison::{INPUT_DEATHS_MAX, Reason};
 use crate::replication::completion::DeliveryContext;
 
@@ -97,6 +101,16 @@ impl UnackedEvents {
 }
 
 impl Socket {
+    /// Sends an input to the entity that this connection belongs to.
+    pub(super) fn call_entity(&self, address: &BareJid, input: Input, delivery: DeliveryContext) {
+        let kind = match self.listener.profile {
+            Profile::Client => Session::ID,
+            Profile::Server => RemoteDomain::ID,
+            Profile::Component => Component::ID,
+        };
+        self.context.call(kind, address, Call::Input(input, delivery));
+    }
+
     /// Requests a session.
     pub(super) fn ask(&mut self, ask: SessionRequest) {
         self.attached = true;
@@ -116,7 +130,7 @@ impl Socket {
     fn ask_for(&self, instead_of: Option<SocketId>) {
         if let (Some(ask), Some(account)) = (&self.unhandled.ask, self.stream.account()) {
             let input = Input::Enter { socket: self.id, ask: SessionRequest::clone(ask), instead_of };
-            self.context.call::<Session>(account, Call::Input(input, DeliveryContext::default()));
+            self.call_entity(account, input, DeliveryContext::default());
         }
     }
 
@@ -139,7 +153,7 @@ impl Socket {
             Said::Client(stanza) => Input::Client { sid, stanza },
             Said::SmEvent(word) => Input::SmEvent { sid, socket: self.id, word },
         };
-        self.context.call::<Session>(account, Call::Input(input, DeliveryContext::said(self.id, number)));
+        self.call_entity(account, input, DeliveryContext::said(self.id, number));
     }
 
     /// The session misses a stanza: repeats it and all later unconfirmed events. If a dead owner without a replica had
@@ -174,7 +188,7 @@ impl Socket {
         let (Some(sid), Some(account)) = (self.sid, self.stream.account().cloned()) else { return };
         self.unhandled.asked_again = true;
         let input = Input::Reattach { sid: sid.get(), socket: self.id, wrote: self.stream.wrote() };
-        self.context.call::<Session>(&account, Call::Input(input, DeliveryContext::default()));
+        self.call_entity(&account, input, DeliveryContext::default());
     }
 
     /// Counts the death of an owner for each unconfirmed event, and refuses the stanzas that reach their repetition limit.

@@ -113,7 +113,7 @@ impl NodeContext {
     fn report_refusal(self: &Arc<Self>, input: Input, condition: Condition, delivery: &DeliveryContext) {
         match input {
             Input::Stanza(stanza) => self.route_error(&stanza, condition, delivery),
-            Input::Enter { socket, ask: SessionRequest::Bind { .. }, .. } => {
+            Input::Enter { socket, ask, .. } if !matches!(ask, SessionRequest::Resume { .. }) => {
                 self.tell(socket, ToSocket::Refused(condition.into()))
             }
             Input::SmEvent { socket, word: SmEvent::Enable { .. }, .. } => {

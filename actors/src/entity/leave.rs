@@ -48,7 +48,7 @@ impl<M: EntityKind> EntityActor<M> {
         self.retire(ctx);
         self.take_postponed(ctx);
         for (input, delivery) in std::mem::take(&mut self.resuming) {
-            self.context.call::<M>(&self.address, Call::Input(input, delivery));
+            self.context.call(M::ID, &self.address, Call::Input(input, delivery));
         }
         self.report_left();
     }

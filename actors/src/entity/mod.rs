@@ -246,7 +246,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn take(&mut self, call: Call, ctx: &mut Context<Self>) {
         match call {
             Call::Input(input, delivery) => match self.state {
-                State::Gone => self.context.clone().call::<M>(&self.address, Call::Input(input, delivery)),
+                State::Gone => self.context.clone().call(M::ID, &self.address, Call::Input(input, delivery)),
                 State::Loading(_) | State::Inherited(..) | State::Ready(_) => self.hear(input, delivery, ctx),
             },
             Call::Safe(sid) => self.safe(sid, ctx),

@@ -14,6 +14,7 @@ use tokio::io::AsyncReadExt;
 
 use super::Call;
 use crate::context::NodeContext;
+use crate::kinds::EntityKind;
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::testing;
 
@@ -125,7 +126,8 @@ fn a_room_that_panics_keeps_its_occupants() {
         let (socket, _client) = testing::connection(&context);
         let ask = SessionRequest::Bind { resource: Some("a".into()), anonymous: false, inline: None };
         let bind = Input::Enter { socket, ask, instead_of: None };
-        context.call::<Session>(
+        context.call(
+            Session::ID,
             &"romeo@capulet.lit".parse().unwrap(),
             Call::Input(bind, DeliveryContext::default()),
         );
@@ -199,7 +201,8 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
             let ask = SessionRequest::Bind { resource: None, anonymous: false, inline: None };
             let socket = SocketId { node: 7, number };
             let bind = Input::Enter { socket, ask, instead_of: None };
-            context.call::<Session>(
+            context.call(
+                Session::ID,
                 &"romeo@capulet.lit".parse().unwrap(),
                 Call::Input(bind, DeliveryContext::default()),
             );
@@ -228,7 +231,7 @@ fn a_connection_that_its_session_does_not_know_is_closed() {
         );
         let input = Input::Client { sid: 1, stanza: stanza.unwrap() };
         let romeo = "romeo@capulet.lit".parse().unwrap();
-        context.call::<Session>(&romeo, Call::Input(input, DeliveryContext::said(socket, 1)));
+        context.call(Session::ID, &romeo, Call::Input(input, DeliveryContext::said(socket, 1)));
         let mut written = String::new();
         let end = tokio::time::timeout(Duration::from_secs(10), client.read_to_string(&mut written)).await;
         end.expect("the connection is closed").unwrap();

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use muster_proto::machine::SocketId;
-use muster_proto::session::is_ahead;
+use muster_proto::sm_queue::is_ahead;
 
 use crate::replication::completion::Open;
 

@@ -1,4 +1,4 @@
-//! Connections that this node makes to other servers: for the session of their domain, or to ask whether a key is valid.
+//! Connections that this node makes to other servers: for the entity of their domain, or to ask whether a key is valid.
 
 pub(crate) mod dane;
 mod dial;
@@ -69,8 +69,8 @@ pub struct Attempt {
 }
 
 enum Waiting {
-    /// The session of the remote domain.
-    Session,
+    /// The entity of the remote domain.
+    Domain,
     /// A connection whose other side has shown a key.
     Claim(oneshot::Sender<bool>),
     Nobody,
@@ -94,11 +94,11 @@ impl Dialer {
 }
 
 impl NodeContext {
-    /// Connects to another server for the session of its domain.
+    /// Connects to another server for the entity of its domain.
     pub fn connect_to_server(self: &Arc<Self>, connect: Connect) {
         let outgoing = Outgoing { from: connect.from, to: connect.to, claim: None };
         let pause = if connect.again { AGAIN_AFTER } else { Duration::ZERO };
-        self.dial(outgoing, Waiting::Session, pause);
+        self.dial(outgoing, Waiting::Domain, pause);
     }
 
     /// Whether a connection comes from the domain that it claims: DNS names the certificate that it has shown, or the server of the
@@ -206,7 +206,7 @@ impl NodeContext {
 }
 
 impl Attempt {
-    /// The session has taken the connection.
+    /// The entity of the domain has taken the connection.
     pub fn succeeded(&mut self) {
         self.waiting = Waiting::Nobody;
     }
@@ -263,7 +263,7 @@ impl Drop for Attempt {
             };
             self.context.dial_after(Duration::ZERO, next, self.fallback.take());
         }
-        if let Waiting::Session = self.waiting {
+        if let Waiting::Domain = self.waiting {
             let why = Unreachable { from: self.outgoing.from.clone(), error: self.error.clone() };
             let order = Order::Unreachable(why);
             self.context.order(&self.outgoing.to, order, DeliveryContext::default());

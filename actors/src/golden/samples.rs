@@ -1,17 +1,21 @@
 //! One record of each kind, with all of its fields set.
 
 use jid::{BareJid, FullJid, Jid};
+use muster_proto::component::{self, Component, ComponentConnection, RequestChange};
+use muster_proto::external::{self, Protocol};
 use muster_proto::hooks::States;
 use muster_proto::machine::{Machine, Resumption, SocketId, Timestamp, ToSocket};
+use muster_proto::remote_domain::{Direction, RemoteDomain};
 use muster_proto::room::affiliations::{Affiliation, Entry, Role};
 use muster_proto::room::config::Config;
 use muster_proto::room::history::Past;
 use muster_proto::room::occupants::{Occupant, Seat};
 use muster_proto::room::{self, Room, Subject};
 use muster_proto::runtime_settings::{Census, ToNodes};
-use muster_proto::session::managed::{Detached, Ended, Managed, Queued};
+use muster_proto::session::managed::Ended;
 use muster_proto::session::resources::Resource;
 use muster_proto::session::{self, Input, Order, Session, SessionRequest, SmEvent, roster};
+use muster_proto::sm_queue::{Detached, Queued, SmQueue};
 use muster_proto::stanza::{Condition, Stanza};
 use muster_proto::store::{Key, Write, collection};
 use muster_proto::stream::{StreamCondition, StreamError};
@@ -139,9 +143,9 @@ fn journal() -> DeliveryJournal {
     journal
 }
 
-fn managed() -> Managed {
+fn managed() -> SmQueue {
     let queued = Queued { stanza: message(), at: AT, share: 3, kept: 0 };
-    Managed {
+    SmQueue {
         nonce: 11,
         seconds_max: 600,
         heard: 12,
@@ -149,6 +153,7 @@ fn managed() -> Managed {
         bytes: 280,
         queue: [queued].into(),
         detached: Some(Detached { until: AT, sent: 12 }),
+        ..SmQueue::default()
     }
 }
 
@@ -261,6 +266,36 @@ pub(super) fn room() -> Room {
     room
 }
 
+/// The changes of a domain whose connections have this state.
+fn external_changes<P: Protocol>(state: P, changes: [P::Change; 2]) -> Vec<external::Change<P>> {
+    use external::Change;
+    let mut all = vec![
+        Change::Added(1, SOCKET, state.clone()),
+        Change::Removed(1),
+        Change::Added(2, SOCKET, state),
+        Change::Attached(2, 3, SOCKET),
+        Change::Sent(3, message(), AT),
+        Change::Sent(3, iq(), AT),
+        Change::Acked(3, 1),
+        Change::InboundHandled(3, 4),
+        Change::Detached(3, Detached { until: AT, sent: 2 }),
+        Change::Refused,
+    ];
+    all.extend(changes.map(|change| Change::State(3, change)));
+    all
+}
+
+pub(super) fn remote_domain_changes() -> Vec<external::Change<Direction>> {
+    let local = || "capulet.lit".into();
+    external_changes(Direction::Inbound, [Direction::Outbound(local()), Direction::Bidirectional(local())])
+}
+
+fn component_changes() -> Vec<external::Change<ComponentConnection>> {
+    let changes =
+        [RequestChange::answered(&iq()), RequestChange::Came(component::Request::of(&iq()).unwrap())];
+    external_changes(ComponentConnection::new(7), changes)
+}
+
 pub(super) fn asks() -> Vec<SessionRequest> {
     vec![
         SessionRequest::Bind {
@@ -269,6 +304,8 @@ pub(super) fn asks() -> Vec<SessionRequest> {
             inline: Some("<bind xmlns='urn:xmpp:bind:0'/>".into()),
         },
         SessionRequest::Resume { id: "AAAA".into(), h: 5 },
+        SessionRequest::Server(Direction::Inbound),
+        SessionRequest::Component,
     ]
 }
 
@@ -368,6 +405,8 @@ pub(super) fn all() -> Vec<Record> {
     let mut all: Vec<_> = without_body().into_iter().map(|message| Record::new(message, ())).collect();
     all.extend(of_kind::<Session>(bare(JULIET).as_str(), session_changes()));
     all.extend(of_kind::<Room>(bare(ROOM).as_str(), room_changes()));
+    all.extend(of_kind::<RemoteDomain>("verona.lit", remote_domain_changes()));
+    all.extend(of_kind::<Component>("gateway.capulet.lit", component_changes()));
     all
 }
 

@@ -3,6 +3,8 @@
 //! A new kind is one file in this directory and one line in [`built_in`]. Replication, failover, handover and routing
 //! work for every kind in the table.
 
+mod component;
+mod remote_domain;
 mod room;
 mod session;
 
@@ -10,8 +12,10 @@ use std::sync::Arc;
 
 use jid::{BareJid, Jid};
 use muster_cluster::{Body, BodyError, Role};
+use muster_proto::component::Component;
 use muster_proto::machine::{Machine, Out};
 use muster_proto::options::Options;
+use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::room::Room;
 use muster_proto::session::{Input, Session};
 use muster_proto::stanza::Stanza;
@@ -27,7 +31,12 @@ use crate::transport::message::NodeMessage;
 
 /// The kinds that every node has. The router asks them in this order.
 fn built_in() -> Vec<KindSpec> {
-    vec![KindSpec::of::<Session>(), KindSpec::of::<Room>()]
+    vec![
+        KindSpec::of::<Session>(),
+        KindSpec::of::<Room>(),
+        KindSpec::of::<Component>(),
+        KindSpec::of::<RemoteDomain>(),
+    ]
 }
 
 /// Identifies a kind of entity on links. The number of a kind never changes. Numbers from 128 on are free for kinds

@@ -13,11 +13,7 @@ impl EntityKind for Session {
     const NAME: &'static str = "session";
 
     fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
-        let domain = to.domain().as_str();
-        if options.domain(domain).is_some() || options.is_server(to) {
-            return Some(to.to_bare());
-        }
-        options.remote(domain).map(|_| to.to_domain())
+        (options.domain(to.domain().as_str()).is_some() || options.is_server(to)).then(|| to.to_bare())
     }
 
     fn records(&self) -> usize {
@@ -25,8 +21,7 @@ impl EntityKind for Session {
     }
 
     fn sessions(&self) -> usize {
-        // A remote domain has connections, but no clients.
-        if self.address.node().is_some() { self.resources.len() } else { 0 }
+        self.resources.len()
     }
 
     fn has_connection(&self, sid: u64) -> bool {

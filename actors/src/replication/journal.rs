@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 
 use jid::{BareJid, Jid};
 use muster_proto::machine::{Effect, Machine, Timestamp};
-use muster_proto::session::{Order, is_ahead};
+use muster_proto::session::Order;
+use muster_proto::sm_queue::is_ahead;
 use muster_proto::stanza::{Facts, Stanza};
 use muster_proto::store::Write;
 use muster_proto::wire;

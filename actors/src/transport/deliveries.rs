@@ -223,13 +223,13 @@ impl NodeContext {
     fn hand_in(self: &Arc<Self>, routed: RoutedMessage, delivery: DeliveryContext) {
         match routed {
             RoutedMessage::Input(kind, address, input) => {
-                self.call_kind(kind, &address, Call::Input(input, delivery))
+                self.call(kind, &address, Call::Input(input, delivery))
             }
             RoutedMessage::Fanout(stanza, to) => {
                 for receiver in to {
                     let (address, delivery) = (receiver.to_bare(), delivery.copy_for(&receiver));
                     let input = Input::Stanza(stanza.clone().with_to(receiver));
-                    self.call::<Session>(&address, Call::Input(input, delivery));
+                    self.call(Session::ID, &address, Call::Input(input, delivery));
                 }
                 delivery.completion.settle();
             }

@@ -73,7 +73,7 @@ impl NodeContext {
         match message {
             NodeMessage::Input { said, kind, address, input, .. } => {
                 let delivery = DeliveryContext { said, ..DeliveryContext::default() };
-                self.call_kind(kind, &address, Call::Input(input, delivery));
+                self.call(kind, &address, Call::Input(input, delivery));
             }
             NodeMessage::Delivery { number, key, attempt, routed, .. } => {
                 let _origin = repeated(from, attempt);

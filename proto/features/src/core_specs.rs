@@ -10,7 +10,7 @@ const fn rfc(name: &'static str, title: &'static str) -> Spec {
     Spec { name, version: "", title }
 }
 
-/// Managed streams: see [`muster_proto::stream`] and [`muster_proto::session::managed`].
+/// Managed streams: see [`muster_proto::stream`] and [`muster_proto::sm_queue`].
 pub struct StreamManagement;
 
 impl Feature for StreamManagement {

@@ -119,6 +119,7 @@ type Description = Box<dyn Fn(&Domain) -> Option<Form> + Send + Sync>;
 type OnBind = Box<dyn Fn(&mut Cx<'_, '_>, &Element) -> Option<Element> + Send + Sync>;
 type StreamFeature = Box<dyn Fn(&Domain, &Env<'_>) -> Option<Element> + Send + Sync>;
 type Interceptor = fn(&mut Cx<'_, '_>, &Stanza) -> Option<Answer>;
+type OnExternal = fn(&Env<'_>, &mut Stanza) -> Verdict;
 type Greetings = fn(&Env<'_>, &str) -> Vec<Stanza>;
 type OnPublish = fn(&mut Cx<'_, '_>, &Stanza, &Element) -> Result<Answer, StanzaError>;
 
@@ -151,6 +152,7 @@ pub struct Hooks {
     events: [Vec<OnEvent>; 13],
     hides: Vec<Hides>,
     inactive: Vec<fn(&Resource) -> bool>,
+    external_filters: Vec<OnExternal>,
     component_greetings: Vec<Greetings>,
     nodes: Vec<(&'static str, NodeHooks)>,
     pub(super) room: RoomHooks,
@@ -209,6 +211,11 @@ impl Hooks {
         F: Fn(&mut Cx<'_, '_>, &mut Stanza) -> Verdict + Send + Sync + 'static,
     {
         self.filters[filter as usize].push(Box::new(hook));
+    }
+
+    /// Looks at each stanza from another server or a component, and may change, drop or refuse it. `from` and `to` are set.
+    pub fn filter_external(&mut self, hook: OnExternal) {
+        self.external_filters.push(hook);
     }
 
     /// Hears of each event of this kind.
@@ -348,6 +355,11 @@ impl Features {
     pub fn filter(&self, filter: Filter, cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         let verdicts = self.hooks.filters[filter as usize].iter().map(|hook| hook(cx, stanza));
         first_but_pass(verdicts)
+    }
+
+    /// Takes a stanza from another server or a component past its filters.
+    pub fn filter_external(&self, env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
+        first_but_pass(self.hooks.external_filters.iter().map(|hook| hook(env, stanza)))
     }
 
     /// Tells of an event.

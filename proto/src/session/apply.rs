@@ -1,8 +1,8 @@
 //! Applies changes to a session. No other code modifies replicated state.
 
-use super::managed::{Acknowledged, Managed};
 use super::{Change, Offline, Resource, Roster, Session};
 use crate::hooks::States;
+use crate::sm_queue::{Acknowledged, SmQueue};
 
 /// The number of expired sessions that are remembered for one account.
 const ENDED_MAX: usize = 4;
@@ -84,7 +84,7 @@ impl Session {
             Change::Managed(sid, managed) => {
                 self.change(sid, |resource| resource.managed = Some(Box::new(managed)));
             }
-            Change::InboundHandled(sid, number) => self.manage(sid, |managed| managed.heard = number),
+            Change::InboundHandled(sid, number) => self.manage(sid, |managed| managed.count(number)),
             Change::Sent(sid, queued) => {
                 self.shares = self.shares.max(queued.share);
                 self.manage(sid, |managed| managed.push(queued));
@@ -117,7 +117,7 @@ impl Session {
         }
     }
 
-    fn manage<T: Default>(&mut self, sid: u64, change: impl FnOnce(&mut Managed) -> T) -> T {
+    fn manage<T: Default>(&mut self, sid: u64, change: impl FnOnce(&mut SmQueue) -> T) -> T {
         let resource = self.resources.iter_mut().find(|resource| resource.sid == sid);
         resource.and_then(|resource| resource.managed.as_deref_mut()).map(change).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! Limits the cost that one account or one remote domain causes for others: bytes of messages, and work. Each has a token bucket.
+//! Limits the cost that one account causes for others: bytes of messages, and work. Each has a token bucket.
 //!
 //! An account that exceeds its budget is slowed down first: its connections are read less often. If that is not
 //! sufficient, its stanzas are refused. After thousands of refused stanzas its streams are closed.
@@ -12,9 +12,9 @@ use jid::{BareJid, Jid};
 
 use super::Session;
 use crate::archive::LongSearch;
-use crate::federation::{FROM_DOMAIN, OF_DOMAIN};
+use crate::federation::OF_DOMAIN;
 use crate::hooks::AddressKind;
-use crate::machine::{Effect, Env, Excess, Out, Timestamp, ToSocket};
+use crate::machine::{Effect, Env, Excess, Machine, Out, SocketId, Timestamp, ToSocket};
 use crate::ns;
 use crate::options::Limits;
 use crate::stanza::{
@@ -39,7 +39,7 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(10);
 /// This number of refusals in a minute ends the stream.
 const REFUSALS: Rate = Rate { tokens: 10_000, period: MINUTE };
 /// The maximum size of a presence. The session keeps it, and sends it to all subscribers.
-const PRESENCE_BYTES_MAX: usize = 16 * 1_024;
+pub(crate) const PRESENCE_BYTES_MAX: usize = 16 * 1_024;
 /// The number of clients of one account that get their copies of messages and presences without extra cost.
 const CLIENTS_FREE: usize = 4;
 /// The maximum size of a presence of an account with more clients, because each gets it. Presences of ordinary clients have some hundred
@@ -86,9 +86,9 @@ mod points {
     pub(super) const WRITTEN_BYTES: usize = 4 * 1_024;
 }
 
-/// The remaining budget of an account. It is not replicated, so a new owner starts with a full budget.
+/// The remaining budget of an account or a remote domain. It is not replicated, so a new owner starts with a full budget.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Budget {
+pub(crate) struct Budget {
     messages: TokenBucket,
     work: TokenBucket,
     rare: Option<Box<Rare>>,
@@ -115,7 +115,7 @@ struct Rare {
 impl Budget {
     /// Charges a cost, and returns the time until the account is within its budget. More than [`DEBT_MAX`]: the stanza
     /// was refused.
-    fn charge(&mut self, is_message: bool, cost: u64, rate: &Rate, now: Duration) -> Duration {
+    pub(crate) fn charge(&mut self, is_message: bool, cost: u64, rate: &Rate, now: Duration) -> Duration {
         let bucket = if is_message { &mut self.messages } else { &mut self.work };
         let mut wait = bucket.wait(cost, rate, now);
         if wait > WAIT_MAX {
@@ -138,6 +138,59 @@ impl Budget {
         bucket.charge(cost, rate, now);
         wait
     }
+
+    /// The time since 1970 at which the budget has recovered.
+    pub(crate) fn full_at(&self) -> Duration {
+        self.messages.full_at().max(self.work.full_at())
+    }
+
+    /// Describes who exceeds a budget. The log names somebody here only from time to time.
+    pub(crate) fn excess(
+        &mut self,
+        account: BareJid,
+        limit: &'static str,
+        is_refused: bool,
+        env: &Env<'_>,
+    ) -> Excess {
+        let now = Duration::from_millis(env.now.0);
+        let rare = self.rare.get_or_insert_default();
+        let is_logged = is_refused && now >= rare.logged;
+        if is_logged {
+            rare.logged = now + LOG_AGAIN;
+        }
+        Excess { account, limit, is_refused, is_logged }
+    }
+
+    /// Counts a stanza that a limit has refused, and pauses its socket. After thousands, returns the error that ends the stream.
+    pub(crate) fn count_refusal<M: Machine>(
+        &mut self,
+        socket: SocketId,
+        connections: usize,
+        env: &Env<'_>,
+        out: &mut Out<M>,
+    ) -> Option<StreamError> {
+        let now = Duration::from_millis(env.now.0);
+        let refusals = &mut self.rare.get_or_insert_default().refusals;
+        let is_flood = !refusals.take(1, &REFUSALS, now);
+        // The pause grows to eleven times as much while thousands are refused.
+        let times = 1 + refusals.full_at().saturating_sub(now).min(MINUTE).as_secs() / 6;
+        let times = times.saturating_mul(connections as u64);
+        out.socket(socket, pause(PAUSE_AFTER_REFUSAL * u32::try_from(times).unwrap_or(u32::MAX)));
+        let why = "you keep sending although the server has refused thousands of your stanzas";
+        is_flood.then(|| StreamError::because(StreamCondition::PolicyViolation, why))
+    }
+}
+
+/// Pauses the socket of a sender that is within its budget after `wait`. `false`: the stanza must be refused instead.
+pub(crate) fn slow_down<M: Machine>(socket: SocketId, wait: Duration, out: &mut Out<M>) -> bool {
+    if wait <= DEBT_MAX {
+        out.socket(socket, pause(wait.min(PAUSE_MAX)));
+    }
+    wait <= DEBT_MAX
+}
+
+fn pause(time: Duration) -> ToSocket {
+    ToSocket::SlowDown(u32::try_from(time.as_millis()).unwrap_or(u32::MAX))
 }
 
 impl Session {
@@ -190,37 +243,12 @@ impl Session {
         self.exceeds(sid, limit, wait.max(wait_for_work), env, out)
     }
 
-    /// Charges a stanza of another server to its domain.
-    ///
-    /// # Errors
-    /// `resource-constraint`: the domain is far over its limits. `policy-violation`: the stanza is not acceptable at any time.
-    pub(super) fn charge_domain(
-        &mut self,
-        sid: u64,
-        stanza: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) -> Result<(), StanzaError> {
-        check_size(stanza, PRESENCE_BYTES_MAX)?;
-        let (rules, now) = (env.options.federation.rules(), Duration::from_millis(env.now.0));
-        self.under_way.remote().is_charged = true;
-        let (rule, budget) = (rules.of(self.address.as_str()), &mut self.under_way.budget);
-        let bytes = budget.charge(true, stanza.content_bytes() as u64, &rule.bytes(), now);
-        let stanzas = budget.charge(false, 1, &rule.stanzas(), now);
-        match (bytes.max(stanzas), bytes > stanzas) {
-            (Duration::ZERO, _) => Ok(()),
-            (wait, true) => self.exceeds(sid, "bytes_per_minute_max", wait, env, out),
-            (wait, false) => self.exceeds(sid, "stanzas_per_minute_max", wait, env, out),
-        }
-    }
-
     /// Whether this domain may send or get one more report of abuse now. Reports of its own users are counted apart.
     pub fn takes_report(&mut self, is_own: bool, env: &Env<'_>) -> bool {
-        let rate = if env.options.host(self.address.as_str()).is_some() { OF_DOMAIN } else { FROM_DOMAIN };
         let remote = self.under_way.remote();
         remote.is_charged = true;
         let reports = if is_own { &mut remote.own_reports } else { &mut remote.reports };
-        reports.take(1, &rate, Duration::from_millis(env.now.0))
+        reports.take(1, &OF_DOMAIN, Duration::from_millis(env.now.0))
     }
 
     /// Whether the session must stay because of the budget of its domain.
@@ -230,14 +258,13 @@ impl Session {
 
     /// The time at which the budget of a domain without a connection has recovered.
     pub(super) fn charged_until(&self) -> Option<Timestamp> {
-        let Budget { messages, work, .. } = &self.under_way.budget;
         let reports = self
             .under_way
             .remote
             .as_ref()
             .map(|remote| remote.reports.full_at().max(remote.own_reports.full_at()))
             .unwrap_or_default();
-        let full_at = messages.full_at().max(work.full_at()).max(reports).as_millis();
+        let full_at = self.under_way.budget.full_at().max(reports).as_millis();
         let until = Timestamp(u64::try_from(full_at).unwrap_or(u64::MAX).saturating_add(1));
         (self.is_charged() && self.resources.is_empty()).then_some(until)
     }
@@ -249,17 +276,6 @@ impl Session {
         }
     }
 
-    /// Describes who exceeds a budget. The log names somebody here only from time to time.
-    fn excess(&mut self, account: BareJid, limit: &'static str, is_refused: bool, env: &Env<'_>) -> Excess {
-        let now = Duration::from_millis(env.now.0);
-        let rare = self.under_way.budget.rare.get_or_insert_default();
-        let is_logged = is_refused && now >= rare.logged;
-        if is_logged {
-            rare.logged = now + LOG_AGAIN;
-        }
-        Excess { account, limit, is_refused, is_logged }
-    }
-
     /// The account exceeds its budget, and will be within it after this time.
     fn exceeds(
         &mut self,
@@ -269,43 +285,24 @@ impl Session {
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) -> Result<(), StanzaError> {
-        let is_refused = wait > DEBT_MAX;
-        out.excess = Some(self.excess(self.address.clone(), limit, is_refused, env));
-        if !is_refused {
-            self.slow_down(sid, wait.min(PAUSE_MAX), out);
-        } else {
+        let is_refused = !self.resource(sid).is_some_and(|client| slow_down(client.socket, wait, out));
+        out.excess = Some(self.under_way.budget.excess(self.address.clone(), limit, is_refused, env));
+        if is_refused {
             self.refused(sid, env, out);
-            let text = match self.address.node() {
-                Some(_) if limit == PER_DAY => {
-                    "You have sent as much as this server allows in a day. Please try again later."
-                }
-                Some(_) => "You have exceeded the rate limit of this server. Please try again in a minute.",
-                None => "Your server sends more than this server accepts. Please try again in a minute.",
+            let text = match limit {
+                PER_DAY => "You have sent as much as this server allows in a day. Please try again later.",
+                _ => "You have exceeded the rate limit of this server. Please try again in a minute.",
             };
             return Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
         }
         Ok(())
     }
 
-    fn slow_down(&self, sid: u64, pause: Duration, out: &mut Out<Self>) {
-        if let Some(resource) = self.resource(sid) {
-            let millis = u32::try_from(pause.as_millis()).unwrap_or(u32::MAX);
-            out.socket(resource.socket, ToSocket::SlowDown(millis));
-        }
-    }
-
     /// A stanza was refused because of a limit. Thousands of them end the stream.
     fn refused(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
-        let now = Duration::from_millis(env.now.0);
-        let refusals = &mut self.under_way.budget.rare.get_or_insert_default().refusals;
-        let is_flood = !refusals.take(1, &REFUSALS, now);
-        // The pause grows to eleven times as much while thousands are refused.
-        let times = 1 + refusals.full_at().saturating_sub(now).min(MINUTE).as_secs() / 6;
-        let times = times.saturating_mul(self.resources.len() as u64);
-        self.slow_down(sid, PAUSE_AFTER_REFUSAL * u32::try_from(times).unwrap_or(u32::MAX), out);
-        if is_flood {
-            let why = "you keep sending although the server has refused thousands of your stanzas";
-            self.end(sid, StreamError::because(StreamCondition::PolicyViolation, why), env, out);
+        let Some(socket) = self.resource(sid).map(|client| client.socket) else { return };
+        if let Some(why) = self.under_way.budget.count_refusal(socket, self.resources.len(), env, out) {
+            self.end(sid, why, env, out);
         }
     }
 
@@ -465,7 +462,7 @@ fn work(limits: &Limits) -> Rate {
 }
 
 /// A presence is stored as long as its client is available, and sent to all its receivers.
-fn check_size(stanza: &Stanza, bytes_max: usize) -> Result<(), StanzaError> {
+pub(crate) fn check_size(stanza: &Stanza, bytes_max: usize) -> Result<(), StanzaError> {
     if matches!(stanza.kind, Kind::Presence(_)) && stanza.content_bytes() > bytes_max {
         let text = format!("This presence is too large: {bytes_max} bytes are allowed.");
         return Err(Condition::PolicyViolation.text(text));

@@ -11,9 +11,6 @@ use crate::options::HostKind;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::write_queue;
 
-/// The bytes of two bare addresses that form a key in the store. An index of PostgreSQL takes 2,704.
-const PAIR_BYTES_MAX: usize = 2_600;
-
 /// Where an address leads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Way {
@@ -35,9 +32,6 @@ impl Session {
 
     fn handle_client(&mut self, sid: u64, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(resource) = self.resource(sid) else { return };
-        if self.address.node().is_none() {
-            return self.take_in(sid, stanza, env, out);
-        }
         // Subscriptions are between accounts (RFC 6121 §3.1.2), all else is between clients (RFC 6120 §8.1.2.1).
         stanza.from = Some(match verb(&stanza) {
             Some(_) => self.address.clone().into(),
@@ -51,7 +45,7 @@ impl Session {
             let text = "A request needs an id and a payload.";
             return self.bounce(sid, &stanza, Condition::BadRequest.text(text), env, out);
         }
-        if let Err(error) = self.check_storable(&stanza, env, out) {
+        if let Err(error) = write_queue::check(&stanza, env.queue, || self.commit(Change::Refused, out)) {
             return self.bounce(sid, &stanza, error, env, out);
         }
         let place = self.place(stanza.to.as_ref(), env);
@@ -88,28 +82,6 @@ impl Session {
             (Kind::Iq(_) | Kind::Message(_), Way::Own) => self.arrive(stanza, env, out),
             (Kind::Iq(_) | Kind::Message(_), Way::Away) => out.route(stanza),
         }
-    }
-
-    /// Checks that the store can take the writes that a new stanza may cause.
-    pub(super) fn check_storable(
-        &mut self,
-        stanza: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) -> Result<(), StanzaError> {
-        // A room decides about its own messages.
-        if write_queue::refuses(env.queue, stanza) && stanza.kind != Kind::Message(MessageType::Groupchat) {
-            self.commit(Change::Refused, out);
-            return Err(write_queue::refusal());
-        }
-        let bare_bytes =
-            |jid: &Jid| jid.as_str().len() - jid.resource().map_or(0, |name| name.as_str().len());
-        if matches!(stanza.kind, Kind::Presence(_))
-            && stanza.from.iter().chain(&stanza.to).map(bare_bytes).sum::<usize>() > PAIR_BYTES_MAX
-        {
-            return Err(Condition::PolicyViolation.text("This address is too long."));
-        }
-        Ok(())
     }
 
     /// Sends a message in the name of the account, for a component that may do so (XEP-0356 §4.2).

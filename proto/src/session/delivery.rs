@@ -119,7 +119,7 @@ impl Session {
     /// Handles a stanza from another address to a hosted domain. Local clients get their answers at their own session.
     fn receive_for_host(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(host) = env.options.host(self.address.domain().as_str()) else {
-            return self.send_out(stanza, env, out);
+            return out.refuse(&stanza, env.options.refusal(self.address.as_str()));
         };
         let place = host.into();
         match stanza.kind {

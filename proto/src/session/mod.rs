@@ -1,14 +1,11 @@
 //! An account in use: its bound resources, its roster, and everything that happens to them.
 
 mod apply;
-mod budget;
+pub(crate) mod budget;
 mod client;
-mod component;
-mod component_requests;
 pub(crate) mod daily;
 pub mod delivery;
 mod directed;
-mod federation;
 mod guests;
 mod inviting;
 mod iq;
@@ -17,7 +14,6 @@ mod negotiation;
 pub mod offline;
 mod offline_delivery;
 mod presence;
-mod remote;
 mod removal;
 mod request;
 pub mod resources;
@@ -41,16 +37,16 @@ use crate::hooks::state::StateKind;
 use crate::hooks::{Event, FeatureChange, States};
 use crate::machine::{Env, Machine, Out, SocketId, Timestamp};
 use crate::pubsub::Nodes;
+use crate::remote_domain::Direction;
+use crate::sm_queue::{Detached, Queued, SmQueue};
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, collection};
 
-pub(crate) use federation::TWO_WAY;
-pub use managed::{Managed, SmEvent};
+pub use managed::SmEvent;
 pub use negotiation::manage;
 pub use offline::Offline;
 pub use removal::Generation;
 pub use resources::Resource;
-pub use resume::is_ahead;
 pub use roster::{Item, Roster};
 use under_way::UnderWay;
 pub use waiting::Waiting;
@@ -110,6 +106,10 @@ pub enum SessionRequest {
         /// The client has handled our stanzas up to this number.
         h: u32,
     },
+    /// A request of another server's connection, to its [`RemoteDomain`](crate::remote_domain::RemoteDomain).
+    Server(Direction),
+    /// A request of a component's connection, to its [`Component`](crate::component::Component).
+    Component,
 }
 
 /// An input of an entity. A new variant goes before those that never cross links, because serde numbers these differently.
@@ -172,7 +172,7 @@ pub enum Input {
 /// Tells whether the session of an account, or a room, is lost.
 pub type LostAddresses = std::sync::Arc<dyn Fn(&BareJid) -> bool + Send + Sync>;
 
-/// Orders for the session of an account.
+/// Orders for an entity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
     /// The account was removed: close every stream and forget it.
@@ -211,17 +211,17 @@ pub enum Change {
     /// A resource is gone.
     Unbound(u64),
     /// A client's stream is managed from now on.
-    Managed(u64, Managed),
+    Managed(u64, SmQueue),
     /// The stanzas of a managed client were handled up to this number.
     InboundHandled(u64, u32),
     /// A stanza was sent to the client.
-    Sent(u64, managed::Queued),
+    Sent(u64, Queued),
     /// The client has handled the stanzas up to this number.
     Acked(u64, u32),
     /// A client without stream management has received the shared message with this number.
     Read(u64),
     /// A managed client has no connection.
-    Detached(u64, managed::Detached),
+    Detached(u64, Detached),
     /// The client continues on this connection, and has handled the server's stanzas up to this number.
     Attached(u64, SocketId, u32),
     /// Its time was over.
@@ -266,7 +266,6 @@ pub enum Change {
 /// The types in [`Session::features`] and [`Resource::features`] that the session itself uses.
 pub(crate) fn state_kinds() -> Vec<StateKind> {
     vec![
-        StateKind::of::<component_requests::Requests>(),
         StateKind::of::<daily::SentInDay>(),
         StateKind::of::<negotiation::ReadsArchive>(),
         StateKind::of::<strangers::OfflineSenders>(),
@@ -347,7 +346,7 @@ impl Machine for Session {
             Input::Order(Order::Forget(account)) => self.forget_account(&account, env, out),
             Input::Order(Order::EndStreams) => self.end_streams(env, out),
             Input::Order(Order::EndResource(name)) => self.end_resource(&name, env, out),
-            Input::Order(Order::Unreachable(why)) => self.remote_unreachable(why, env, out),
+            Input::Order(Order::Unreachable(_)) => {}
             #[cfg(feature = "next-version")]
             Input::Order(Order::Steps(_)) => {}
         }
@@ -367,7 +366,6 @@ impl Machine for Session {
             true => self.await_written(self.offline.taken, out),
             false => self.return_unconfirmed(out),
         }
-        self.connect_again(env, out);
         self.hand_over(out);
         self.settle(first, env, out);
     }

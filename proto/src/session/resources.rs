@@ -3,12 +3,12 @@
 use jid::{FullJid, Jid};
 use serde::{Deserialize, Serialize};
 
-use super::resume::is_ahead;
-use super::{Change, Managed, Session, SessionRequest, managed};
+use super::{Change, Session, SessionRequest, managed};
 use crate::accounts::AccountQuery;
 use crate::hooks::{Event, States};
 use crate::machine::{Env, Machine, Out, SocketId, ToSocket, store_error};
 use crate::pubsub::Nodes;
+use crate::sm_queue::{SmQueue, is_ahead};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::Reply;
 use crate::stream::error::{StreamCondition, StreamError};
@@ -35,7 +35,7 @@ pub struct Resource {
     /// The receivers of its directed presence (RFC 6121 §4.6).
     pub directed: Vec<Jid>,
     /// Set if its stream is managed (XEP-0198).
-    pub managed: Option<Box<Managed>>,
+    pub managed: Option<Box<SmQueue>>,
     /// The state of features for this resource.
     pub features: States,
 }
@@ -62,6 +62,11 @@ pub(super) struct Wish {
 }
 
 impl Resource {
+    /// Whether the client has a connection.
+    pub fn is_attached(&self) -> bool {
+        self.managed.as_ref().is_none_or(|managed| managed.is_attached())
+    }
+
     /// Whether the client has sent available presence.
     pub fn is_available(&self) -> bool {
         self.presence.is_some()
@@ -110,9 +115,6 @@ impl Session {
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
-        if self.address.node().is_none() {
-            return self.serve_remote(socket, ask, env, out);
-        }
         if let Some(holder) = self.holder(&ask).filter(|holder| *holder != socket)
             && instead_of != Some(holder)
         {
@@ -130,6 +132,9 @@ impl Session {
                 }
             }
             SessionRequest::Resume { id, h } => self.resume(socket, &id, h, env, out),
+            SessionRequest::Server(_) | SessionRequest::Component => {
+                refuse(socket, Condition::NotAllowed, out)
+            }
         }
     }
 
@@ -145,6 +150,7 @@ impl Session {
                     managed.is_some_and(|managed| managed.is_attached() || is_ahead(managed.acked(), *h))
                 })
             }
+            SessionRequest::Server(_) | SessionRequest::Component => None,
         };
         holder.map(|resource| resource.socket)
     }
@@ -246,11 +252,8 @@ impl Session {
     /// Ends one stream and releases its resource.
     pub(super) fn end(&mut self, sid: u64, why: StreamError, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(resource) = self.resource(sid) else { return };
-        if resource.managed.as_ref().is_none_or(|managed| managed.is_attached()) {
+        if resource.is_attached() {
             out.socket(resource.socket, ToSocket::End(why));
-        }
-        if self.address.node().is_none() {
-            return self.remote_lost(sid, env, out);
         }
         self.close(sid, env, out);
     }

@@ -1,11 +1,10 @@
 //! Stream management (XEP-0198): the events of managed clients, lost connections, and resumption.
 
-use super::managed::{self, Detached, Ended, Managed, Queued, SmEvent};
-use super::under_way::Came;
+use super::managed::{self, Ended, SmEvent};
 use super::{Change, Session};
 use crate::hooks::Event;
-use crate::machine::{Env, Machine, Out, Resumption, SocketId, Timestamp, ToSocket};
-use crate::options::RemoteKind;
+use crate::machine::{Env, Machine, Out, SocketId, Timestamp, ToSocket};
+use crate::sm_queue::{self, Detached, Queued, SmQueue, TooHigh};
 use crate::stanza::{Facts, Kind, Stanza};
 use crate::stream::error::{StreamCondition, StreamError};
 
@@ -46,84 +45,29 @@ impl Session {
     }
 
     fn managed_word(&mut self, sid: u64, word: SmEvent, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(resource) = self.resources.iter_mut().find(|resource| resource.sid == sid) else { return };
+        let (socket, Some(managed)) = (resource.socket, &mut resource.managed) else { return };
         match word {
             SmEvent::Stanza(number, stanza) => {
-                if self.is_next(sid, number, out) {
+                if managed.accept(number, socket, out) {
                     self.client(sid, stanza, env, out);
                 }
             }
             SmEvent::Answered(number, answer) => {
-                if let (true, Some(answer)) = (self.is_next(sid, number, out), answer) {
-                    match env.options.remote(self.address.domain().as_str()) {
-                        // Another server may read no stanzas on the connection that it has opened.
-                        Some(RemoteKind::Server) => self.send_out(answer, env, out),
-                        _ => self.deliver(sid, answer, env, out),
-                    }
+                if let (true, Some(answer)) = (managed.accept(number, socket, out), answer) {
+                    self.deliver(sid, answer, env, out);
                 }
             }
             SmEvent::Acked(h) => self.acked(sid, h, env, out),
-            SmEvent::AckRequested(number) => {
-                let Some((socket, heard)) =
-                    self.managed(sid).map(|(socket, managed)| (socket, managed.heard))
-                else {
-                    return;
-                };
-                out.socket(socket, ToSocket::Ack(heard));
-                if is_ahead(number, self.came(sid, heard).last) {
-                    // The former request for a repetition may have been lost.
-                    self.ask_again(sid, out);
-                }
-            }
+            SmEvent::AckRequested(number) => managed.acknowledge(number, socket, out),
             SmEvent::Enable { .. } | SmEvent::Active(_) | SmEvent::Written(_) => {}
         }
     }
 
-    /// Whether this is the next stanza. A repeated stanza is not handled again. After a gap no stanza is handled, and
-    /// the connection must repeat the missing ones. A stanza counts as handled when all its effects are safe.
-    fn is_next(&mut self, sid: u64, number: u32, out: &mut Out<Self>) -> bool {
-        let Some((_, managed)) = self.managed(sid) else { return false };
-        let next = self.came(sid, managed.heard).last.wrapping_add(1);
-        if number == next {
-            // The stanza is noted before it is handled: if it causes a panic, it is not repeated.
-            self.note_came(Came { sid, last: number, asked: false });
-        } else if is_ahead(number, next) && !self.came(sid, managed.heard).asked {
-            self.ask_again(sid, out);
-        }
-        number == next
-    }
-
-    /// Requests missing stanzas again from the connection of a client.
-    fn ask_again(&mut self, sid: u64, out: &mut Out<Self>) {
-        let Some((socket, managed)) = self.managed(sid) else { return };
-        let came = self.came(sid, managed.heard);
-        out.socket(socket, ToSocket::Repeat(came.last.wrapping_add(1)));
-        self.note_came(Came { asked: true, ..came });
-    }
-
-    fn note_came(&mut self, came: Came) {
-        let all = &mut self.under_way.came;
-        all.retain(|known| known.sid != came.sid);
-        all.push(came);
-    }
-
-    /// The received stanzas after this number of handled ones.
-    fn came(&self, sid: u64, heard: u32) -> Came {
-        let came = self.under_way.came.iter().find(|came| came.sid == sid).copied();
-        came.filter(|came| !is_ahead(heard, came.last)).unwrap_or(Came { sid, last: heard, asked: false })
-    }
-
     /// All effects of the client's stanzas up to that number are safe, so they count as handled.
     pub fn count(&mut self, sid: u64, number: u32, out: &mut Out<Self>) {
-        let heard = self.managed(sid).map(|(_, managed)| managed.heard);
-        let Some(came) = heard.map(|heard| self.came(sid, heard)) else {
-            return self.under_way.came.retain(|known| known.sid != sid);
-        };
-        // A late event of an abandoned connection does not count.
-        if heard.is_some_and(|heard| is_ahead(number, heard)) && !is_ahead(number, came.last) {
+        if self.managed(sid).is_some_and(|(_, managed)| managed.can_count(number)) {
             self.commit(Change::InboundHandled(sid, number), out);
-        }
-        if came.last == number && !came.asked {
-            self.under_way.came.retain(|known| known.sid != sid);
         }
     }
 
@@ -131,40 +75,12 @@ impl Session {
     /// not written yet.
     pub(super) fn reattach(&mut self, sid: u64, socket: SocketId, wrote: Option<u32>, out: &mut Out<Self>) {
         let resource = self.resource(sid).filter(|resource| resource.socket == socket);
-        let managed = resource.map(|resource| resource.managed.as_deref());
-        match (managed, wrote) {
-            (Some(Some(managed)), Some(wrote)) if managed.is_attached() && managed.handled(wrote).is_ok() => {
-                let first = managed.acked();
-                self.say_again(sid, socket, first, wrote, |queued| queued.stanza.clone(), out);
-            }
-            (Some(None), None) => {}
-            // The client has requested management, and the answer is on its way.
-            (Some(Some(managed)), None) if managed.is_attached() => {}
-            _ => {
-                let why = "the node that held this session is gone; please reconnect";
-                let why = StreamError::because(StreamCondition::SystemShutdown, why);
-                out.socket(socket, ToSocket::Interrupt(why));
-            }
-        }
-    }
-
-    /// The queued stanzas of a client, without those that the connection has written up to `wrote`.
-    pub(super) fn say_again(
-        &self,
-        sid: u64,
-        socket: SocketId,
-        first: u32,
-        wrote: u32,
-        stanza: impl Fn(&Queued) -> Stanza,
-        out: &mut Out<Self>,
-    ) {
-        let Some((_, managed)) = self.managed(sid) else { return };
-        let mut number = first;
-        for queued in &managed.queue {
-            number = number.wrapping_add(1);
-            if is_ahead(number, wrote) {
-                out.socket(socket, ToSocket::SmStanza(number, stanza(queued)));
-            }
+        let continues = resource.is_some_and(|resource| match &resource.managed {
+            Some(managed) => managed.reattach(wrote, socket, out),
+            None => wrote.is_none(),
+        });
+        if !continues {
+            out.socket(socket, sm_queue::interruption());
         }
     }
 
@@ -183,7 +99,7 @@ impl Session {
         let limit = u32::try_from(env.options.limits.resume_seconds_max).unwrap_or(u32::MAX);
         // Anonymous users cannot resume, because they get another address with each log-in.
         let seconds_max = if resume && !self.anonymous { max.unwrap_or(limit).min(limit) } else { 0 };
-        let managed = Managed { nonce: env.random, seconds_max, ..Managed::default() };
+        let managed = SmQueue { nonce: env.random, seconds_max, ..SmQueue::default() };
         let answer = enabled(sid, &managed);
         self.commit(Change::Managed(sid, managed), out);
         Some(answer)
@@ -198,7 +114,7 @@ impl Session {
                 self.commit(Change::Acked(sid, h), out);
                 self.go_on_delivering(confirmed, out);
             }
-            Err(managed::TooHigh) => {
+            Err(TooHigh) => {
                 out.socket(socket, ToSocket::End(StreamError::handled_too_high(h, managed.sent)));
                 self.close(sid, env, out);
             }
@@ -249,13 +165,9 @@ impl Session {
     fn replay(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(resource) = self.resource(sid) else { return };
         let (socket, Some(managed)) = (resource.socket, &resource.managed) else { return };
-        let sent = managed.acked();
-        let resumption =
-            Resumption { sid, jid: resource.jid.clone(), heard: managed.heard, sent, bytes: managed.bytes };
-        out.socket(socket, ToSocket::Resumed(Box::new(resumption)));
         let domain = self.address.domain().as_str();
         let late = |queued: &Queued| stamped(queued.stanza.clone(), domain, queued.at);
-        self.say_again(sid, socket, sent, sent, late, out);
+        managed.replay((sid, resource.jid.clone()), socket, late, out);
         tracing::debug!(sid, h = managed.heard, again = managed.queue.len(), now = env.now.0, "resumed");
     }
 
@@ -265,7 +177,6 @@ impl Session {
         let sid = resource.sid;
         match resource.managed.as_ref().map(|managed| managed.is_attached()) {
             Some(false) => {} // known, or replaced
-            Some(true) if self.address.node().is_none() => self.remote_lost(sid, env, out),
             Some(true) if resumable => self.lost(sid, env, out),
             Some(true) | None => self.close(sid, env, out),
         }
@@ -296,12 +207,7 @@ impl Session {
     pub(super) fn expire(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
         let Some((socket, managed)) = self.managed(sid) else { return };
         if managed.is_attached() {
-            let why =
-                StreamError::because(StreamCondition::PolicyViolation, "too many unacknowledged stanzas");
-            out.socket(socket, ToSocket::End(why));
-        }
-        if self.address.node().is_none() {
-            return self.give_up_remote(sid, env, out);
+            out.socket(socket, sm_queue::overflow());
         }
         if managed.is_resumable() {
             let until = Timestamp(env.now.0 + env.options.limits.resume_seconds_max * 1_000);
@@ -358,28 +264,23 @@ impl Session {
         self.resources.iter().filter_map(|resource| {
             let managed = resource.managed.as_ref()?;
             let mut detached = managed.detached?;
-            if self.address.node().is_some() && self.came(resource.sid, managed.heard).last != managed.heard {
+            if managed.received() != managed.heard {
                 detached.until.0 += UNSTORED_MILLIS_MAX;
             }
             Some((resource.sid, detached))
         })
     }
 
-    fn managed(&self, sid: u64) -> Option<(SocketId, &Managed)> {
+    pub(super) fn managed(&self, sid: u64) -> Option<(SocketId, &SmQueue)> {
         let resource = self.resource(sid)?;
         Some((resource.socket, resource.managed.as_deref()?))
     }
 }
 
 /// The answer to a client whose stream is now managed.
-fn enabled(sid: u64, managed: &Managed) -> ToSocket {
+fn enabled(sid: u64, managed: &SmQueue) -> ToSocket {
     let id = managed.is_resumable().then(|| managed::id(sid, managed.nonce));
     ToSocket::Enabled { id, max: managed.seconds_max }
-}
-
-/// Whether a number is higher than another; numbers wrap at 2^32.
-pub fn is_ahead(number: u32, of: u32) -> bool {
-    number != of && number.wrapping_sub(of) <= u32::MAX / 2
 }
 
 /// Adds the original time to a delayed message (XEP-0203 §2), unless it has one.

@@ -2,24 +2,12 @@
 //! (XEP-0198 §4).
 
 use super::delivery::carbon_original;
-use super::managed::{Managed, Queued};
 use super::{Change, Session};
 use crate::machine::{Env, Machine, Out, ToSocket};
 use crate::session::delivery::{Fate, fate, nobody_there};
 use crate::session::resume::stamped;
+use crate::sm_queue::{self, Queued, SmQueue};
 use crate::stanza::{Condition, Facts, Kind, MessageType, Stanza};
-
-/// A connected client can have this many times more unacknowledged stanzas than a disconnected one. It is asked for
-/// acknowledgements, but a room with many occupants sends many stanzas at once.
-const ATTACHED_TIMES: usize = 8;
-/// The same factor for bytes, if the client acknowledges stanzas from time to time: the answer to one request can be
-/// large.
-const ATTACHED_BYTES_TIMES: usize = 2;
-/// From this number of managed clients on, they share the limit for unacknowledged bytes. So a copy of the account stays small
-/// enough to be sent to another node.
-const CLIENTS_WITH_OWN_LIMIT: usize = 4;
-/// The maximum time between acknowledgements of a client with many unacknowledged bytes, in milliseconds.
-const PROGRESS_MILLIS: u64 = 30_000;
 
 /// A message that is being delivered to several clients of the account.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,10 +45,7 @@ impl Session {
             share.into_iter().for_each(|share| share.read = true);
             return out.socket(resource.socket, ToSocket::Stanza(stanza));
         };
-        if managed.is_attached() {
-            let number = managed.sent.wrapping_add(1);
-            out.socket(resource.socket, ToSocket::SmStanza(number, stanza.clone()));
-        }
+        managed.send(&stanza, resource.socket, out);
         let share = share.map_or(0, |share| {
             share.queued = true;
             share.number
@@ -74,45 +59,24 @@ impl Session {
 
     /// The bytes that a client may leave unacknowledged while it is away.
     fn unacked_bytes_max(&self, env: &Env<'_>) -> usize {
-        let bytes_max = env.options.limits.resume_queue_bytes_max;
-        if self.resources.len() <= CLIENTS_WITH_OWN_LIMIT {
-            return bytes_max;
-        }
         let clients = self.resources.iter().filter(|resource| resource.managed.is_some()).count();
-        bytes_max.saturating_mul(CLIENTS_WITH_OWN_LIMIT) / clients.max(CLIENTS_WITH_OWN_LIMIT)
+        sm_queue::bytes_max(clients, &env.options.limits)
     }
 
     fn is_too_much(&self, sid: u64, env: &Env<'_>) -> bool {
-        self.managed_of(sid).is_some_and(|managed| {
-            self.overflows(managed, (0, 0), env)
-                && self.overflows(managed, self.share_of_strangers(managed, env), env)
+        let bytes_max = self.unacked_bytes_max(env);
+        self.managed(sid).is_some_and(|(_, managed)| {
+            managed.overflows(bytes_max, (0, 0), env)
+                && managed.overflows(bytes_max, self.share_of_strangers(managed, env), env)
         })
     }
 
-    /// Whether a queue exceeds its limit without this number of stanzas and bytes.
-    fn overflows(&self, managed: &Managed, (count, bytes): (usize, usize), env: &Env<'_>) -> bool {
-        let count_max = env.options.limits.resume_queue_max;
-        let is_long = match managed.missed() {
-            Some(missed) => missed.saturating_sub(count) > count_max,
-            None => managed.queue.len() > count_max.saturating_mul(ATTACHED_TIMES),
-        };
-        let oldest = managed.queue.front().map_or(env.now, |queued| queued.at);
-        let is_moving = managed.is_attached() && env.now.0.saturating_sub(oldest.0) < PROGRESS_MILLIS;
-        let bytes_max = self.unacked_bytes_max(env);
-        let bytes_max = if is_moving {
-            bytes_max.saturating_mul(ATTACHED_BYTES_TIMES)
-        } else {
-            bytes_max.saturating_add(bytes)
-        };
-        is_long || managed.bytes > bytes_max
-    }
-
     /// The stanzas and bytes of strangers that do not count against the limit of a queue. They are at most as much as the limit.
-    fn share_of_strangers(&self, managed: &Managed, env: &Env<'_>) -> (usize, usize) {
+    fn share_of_strangers(&self, managed: &SmQueue, env: &Env<'_>) -> (usize, usize) {
         // Strangers are not refused while the client is connected, so the plain limit applies to their stanzas then.
         let is_flooded = managed.is_attached()
             && managed.queue.back().is_some_and(|last| self.is_from_stranger(&last.stanza));
-        if is_flooded || self.address.node().is_none() {
+        if is_flooded {
             return (0, 0);
         }
         let stanzas =

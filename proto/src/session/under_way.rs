@@ -1,11 +1,11 @@
 //! The end of each step: it counts open questions to the store and delivers answers to own clients directly.
 
+use super::Session;
 use super::budget::Budget;
 use super::daily::Unstored;
 use super::offline_delivery::Delivery;
 use super::request::Requests;
 use super::unacked::Share;
-use super::{Session, Unreachable};
 use crate::archive;
 use crate::hooks::Transient;
 use crate::machine::{Effect, Env, Out, Timestamp};
@@ -17,8 +17,6 @@ use crate::token_bucket::TokenBucket;
 pub(crate) struct UnderWay {
     /// The number of open questions to the store.
     pub(super) questions: usize,
-    /// Received stanzas of managed clients that do not count as handled yet.
-    pub(super) came: Vec<Came>,
     /// The number of writes of a former owner that are being repeated. They can contain stored messages.
     pub(super) writes_again: usize,
     /// The remaining budget of the account for messages.
@@ -37,17 +35,15 @@ pub(crate) struct UnderWay {
     features: Transient,
     /// Unanswered requests of the server.
     pub(super) requests: Requests,
-    /// Only for the session of a remote domain.
+    /// Only for the session of a hosted domain.
     pub(super) remote: Option<Box<Remote>>,
     /// The last number of an event for programs, in microseconds since 1970.
     event_last: u64,
 }
 
-/// Operations in progress with a remote domain.
+/// The reports of abuse that a hosted domain exchanges with other servers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Remote {
-    /// Failed connections: the time until which no new attempt is made, and the reason.
-    pub(super) unreachable: Vec<(Timestamp, Unreachable)>,
     /// The domain has used a part of its budget. The session stays until the budget has recovered, also without a connection.
     pub(super) is_charged: bool,
     /// The remaining reports of abuse of the domain.
@@ -65,20 +61,10 @@ impl Session {
 }
 
 impl UnderWay {
-    /// The operations in progress with the remote domain of this session.
+    /// The budgets for reports of this hosted domain.
     pub(super) fn remote(&mut self) -> &mut Remote {
         self.remote.get_or_insert_default()
     }
-}
-
-/// Received stanzas of a managed client. They count as handled when all their effects are safe.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Came {
-    pub(super) sid: u64,
-    /// The number of the last stanza.
-    pub(super) last: u32,
-    /// Later stanzas are missing, and the connection was asked to repeat them.
-    pub(super) asked: bool,
 }
 
 /// The continuation of an answer: [`crate::machine::Then`] or [`crate::machine::Derived`].

@@ -60,11 +60,11 @@ impl Stream {
             reader.skip_excess(self.profile);
         }
         self.peer = Peer::LoggedIn(Who { account: domain, anonymous: false });
-        out.push(Effect::Enter(SessionRequest::Bind { resource: None, anonymous: false, inline: None }));
+        out.push(Effect::Enter(SessionRequest::Component));
         Ok(State::Joining)
     }
 
-    /// The session of the domain has taken the connection.
+    /// The machine of the domain has taken the connection.
     pub(super) fn joined(&mut self, how: Resumption, env: &Env<'_>, out: &mut Output<'_>) -> State {
         match self.profile {
             Profile::Component => out.write(|_, bytes| bytes.extend_from_slice(b"<handshake/>")),
@@ -144,7 +144,7 @@ impl Stream {
     }
 }
 
-/// The session of the domain has not taken the connection.
+/// The machine of the domain has not taken the connection.
 pub(super) fn refused(error: StanzaError) -> StreamError {
     let text = error.text.unwrap_or_else(|| error.condition.usual_text().to_owned());
     StreamError::because(StreamCondition::ResourceConstraint, text)

@@ -9,7 +9,7 @@ use super::framing::Output;
 use super::{Profile, State, Stream, StreamError, Wrote};
 use crate::machine::Env;
 use crate::ns;
-use crate::session::is_ahead;
+use crate::sm_queue::is_ahead;
 use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use crate::xml::limits::{Outbound, server_bytes_max};
 use crate::xml::{Build, el};

@@ -9,7 +9,8 @@ use super::Stream;
 use super::framing::Output;
 use crate::machine::Env;
 use crate::ns;
-use crate::session::{SmEvent, is_ahead};
+use crate::session::SmEvent;
+use crate::sm_queue::is_ahead;
 use crate::stanza::{IqType, Kind, Stanza};
 
 /// How the id of such a ping begins. The number of the last stanza before it follows.

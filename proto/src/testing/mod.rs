@@ -5,6 +5,7 @@
 
 pub mod accounts;
 mod copies;
+mod external;
 mod fixtures;
 mod managed;
 mod nodes;
@@ -54,6 +55,7 @@ pub struct World {
     random: u64,
     sessions: BTreeMap<BareJid, Copies<Session>>,
     rooms: BTreeMap<BareJid, Copies<Room>>,
+    external: external::ExternalDomains,
     sockets: Vec<Socket>,
     events: VecDeque<Event>,
     /// Answers of a slow store.
@@ -127,6 +129,7 @@ impl World {
             random: 0,
             sessions: BTreeMap::new(),
             rooms: BTreeMap::new(),
+            external: Default::default(),
             sockets: vec![],
             events: VecDeque::new(),
             answers: None,
@@ -320,6 +323,7 @@ impl World {
         }
         self.sessions.retain(|_, copies| !copies.machine().is_idle());
         self.rooms.retain(|_, copies| !copies.machine().is_idle());
+        self.external.remove_idle();
     }
 
     fn answer(&mut self, event: Event) {

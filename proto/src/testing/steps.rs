@@ -5,6 +5,10 @@ use super::*;
 impl World {
     pub(super) fn step(&mut self, event: Event) {
         match event {
+            Event::Session(address, input) if self.is_external(&address) => {
+                self.external_step(address, Some(input))
+            }
+            Event::SessionAlarm(address) if self.is_external(&address) => self.external_step(address, None),
             Event::Session(address, input) => {
                 let counted = counted(&input);
                 self.session_step(address.clone(), |machine, env, out| {

@@ -156,8 +156,10 @@ impl Machines {
         match effect {
             Effect::Write(bytes) => self.lines[number].unread.extend(bytes),
             Effect::StartTls => panic!("there is no TLS in memory"),
-            Effect::Verify(_) | Effect::Verified(_) => {
-                panic!("there are no streams between servers in memory")
+            Effect::Verify(_)
+            | Effect::Verified(_)
+            | Effect::Enter(SessionRequest::Server(_) | SessionRequest::Component) => {
+                panic!("there are no streams of servers or components in memory")
             }
             Effect::Lookup(account) => {
                 let answer = self.world.store.ask(&stored::look_up(&account)).and_then(records::credentials);

@@ -1,8 +1,9 @@
 //! Delayed Delivery (XEP-0203): a client may say when it wrote a message, but not in the name of the server.
 
-use jid::Jid;
+use jid::{BareJid, Jid};
 use minidom::Element;
-use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, Hooks, Spec, Verdict};
+use muster_proto::hooks::{AddressKind, Feature, Filter, Hooks, Spec, Verdict};
+use muster_proto::machine::Env;
 use muster_proto::ns;
 use muster_proto::stanza::{Facts, Stanza};
 
@@ -16,13 +17,15 @@ impl Feature for Delay {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::DELAY]);
-        hooks.filter(Filter::FromClient, remove_forged);
+        hooks.filter(Filter::FromClient, |cx, stanza| remove_forged(cx.env, stanza));
+        hooks.filter_external(remove_forged);
     }
 }
 
-fn remove_forged(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+fn remove_forged(env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
     if stanza.facts.contains(Facts::DELAY) {
-        let is_forged = |child: &Element| child.is("delay", ns::DELAY) && is_foreign(cx, child);
+        let sender = stanza.from.as_ref().map(Jid::to_bare);
+        let is_forged = |child: &Element| child.is("delay", ns::DELAY) && is_foreign(env, child, sender.as_ref());
         let children = stanza.children();
         if children.iter().any(is_forged) {
             stanza.set_children(children.iter().filter(|child| !is_forged(child)));
@@ -31,12 +34,12 @@ fn remove_forged(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     Verdict::Pass
 }
 
-/// Whether a stamp names an address of ours that is not the client's own: the server, a room, another account.
-fn is_foreign(cx: &Cx<'_, '_>, delay: &Element) -> bool {
+/// Whether a stamp names an address of ours that is not the sender's own: the server, a room, another account.
+fn is_foreign(env: &Env<'_>, delay: &Element, sender: Option<&BareJid>) -> bool {
     let Some(from) = delay.attr("from") else { return false };
     let Ok(from) = Jid::new(from) else { return true };
-    let is_ours = cx.env.options.host(from.domain().as_str()).is_some();
-    is_ours && !cx.session.is_own(&from)
+    let is_ours = env.options.host(from.domain().as_str()).is_some();
+    is_ours && sender != Some(&from.into_bare())
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ impl Feature for PrivilegedEntity {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.greet_component(advertisements);
-        hooks.filter(Filter::FromClient, message_of_component);
+        hooks.filter_external(message_of_component);
         hooks.filter(Filter::ToAccount, message_for_account);
         hooks.iq_get(AddressKind::Account, ns::PRIVILEGE, "privileged_iq", |cx, iq| request(cx, iq).into());
         hooks.iq_set(AddressKind::Account, ns::PRIVILEGE, "privileged_iq", |cx, iq| request(cx, iq).into());
@@ -72,25 +72,25 @@ fn forwarded(message: &Stanza) -> Option<Result<(BareJid, Stanza), StanzaError>>
 
 /// A component sends a message to a domain of ours: the session of the account in whose name it is sends the message itself, so that
 /// it is archived and copied as any other.
-fn message_of_component(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    let is_remote = cx.session.address.node().is_none() && matches!(stanza.kind, Kind::Message(_));
-    let to = stanza.to.as_ref().filter(|to| is_remote && to.node().is_none());
-    if to.is_none_or(|to| cx.env.options.domain(to.domain().as_str()).is_none()) {
+fn message_of_component(env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
+    let is_message = matches!(stanza.kind, Kind::Message(_));
+    let to = stanza.to.as_ref().filter(|to| is_message && to.node().is_none());
+    if to.is_none_or(|to| env.options.domain(to.domain().as_str()).is_none()) {
         return Verdict::Pass;
     }
     let Some(forwarded) = forwarded(stanza) else { return Verdict::Pass };
-    let may = cx.env.options.component_rights(stanza.from.as_ref()).is_some_and(|rights| rights.messages);
+    let may = env.options.component_rights(stanza.from.as_ref()).is_some_and(|rights| rights.messages);
     match forwarded {
-        Ok((from, _)) if !may || cx.env.options.domain(from.domain().as_str()).is_none() => {
+        Ok((from, _)) if !may || env.options.domain(from.domain().as_str()).is_none() => {
             Verdict::Refuse(Condition::Forbidden.into())
         }
         Ok((from, message)) if from.node().is_none() => {
-            cx.out.route(message);
-            Verdict::Drop
+            *stanza = message;
+            Verdict::Pass
         }
         Ok((from, _)) => {
-            cx.out.route(stanza.clone().with_to(from));
-            Verdict::Drop
+            stanza.to = Some(from.into());
+            Verdict::Pass
         }
         Err(error) => Verdict::Refuse(error),
     }

@@ -212,7 +212,7 @@ mod tests {
     fn federated() -> (World, crate::testing::Client, crate::testing::Client) {
         let mut world = crate::testing::new_world();
         world.options.federation = Federation::new(Rules { dns: true, ..Rules::default() });
-        let far = world.connect(&"far.example".parse().unwrap(), Some("both/capulet.lit"), false);
+        let far = world.connect_server("far.example", muster_proto::remote_domain::Direction::Bidirectional("capulet.lit".into()));
         let admin = world.enter("admin@capulet.lit/desk");
         (world, admin, far)
     }

@@ -7,7 +7,6 @@ use jid::{BareJid, Jid};
 use super::{MINUTE, Session, WORK_PERIOD, points, sent, work};
 use crate::machine::{Env, Out};
 use crate::ns;
-use crate::session::remote::is_attached;
 use crate::session::strangers::Relation;
 use crate::stanza::{Condition, IqType, Kind, MessageType, Stanza, StanzaError};
 use crate::token_bucket::{Rate, TokenBucket};
@@ -61,7 +60,8 @@ impl Session {
         let may = points == 0
             || self.budget_of(Relation::Stranger).events.take(points, &work(&env.options.limits), now);
         if !may {
-            out.excess = Some(self.excess(self.address.clone(), "work_per_minute_max", true, env));
+            out.excess =
+                Some(self.under_way.budget.excess(self.address.clone(), "work_per_minute_max", true, env));
         }
         may
     }
@@ -94,8 +94,12 @@ impl Session {
         let budget = self.budget_of(self.relation(answer.to.as_ref()));
         budget.unanswered = budget.unanswered.checked_sub(1)?;
         if budget.answers.wait(0, &rate, now) > MINUTE {
-            out.excess =
-                Some(self.excess(answer.to.as_ref()?.to_bare(), "sent_bytes_per_minute_max", true, env));
+            out.excess = Some(self.under_way.budget.excess(
+                answer.to.as_ref()?.to_bare(),
+                "sent_bytes_per_minute_max",
+                true,
+                env,
+            ));
             return Some(Err(Condition::ResourceConstraint.into()));
         }
         budget.answers.charge(answer.content_bytes() as u64, &rate, now);
@@ -129,7 +133,8 @@ impl Session {
         {
             return true;
         }
-        out.excess = Some(self.excess(by.clone(), "room_sent_bytes_per_minute_max", true, env));
+        out.excess =
+            Some(self.under_way.budget.excess(by.clone(), "room_sent_bytes_per_minute_max", true, env));
         false
     }
 
@@ -156,7 +161,7 @@ impl Session {
                 && self
                     .resources
                     .iter()
-                    .any(|client| is_attached(client) && stanza.to.as_ref() == Some(&client.jid))
+                    .any(|client| client.is_attached() && stanza.to.as_ref() == Some(&client.jid))
         };
         let is_full = self.has_full_queue(env) && !is_awaited();
         // The account itself asks its user to approve the subscription of a stranger (XEP-0060 §8.6).
@@ -184,7 +189,7 @@ impl Session {
                 return true;
             }
         };
-        out.excess = Some(self.excess(self.address.clone(), limit, true, env));
+        out.excess = Some(self.under_way.budget.excess(self.address.clone(), limit, true, env));
         false
     }
 

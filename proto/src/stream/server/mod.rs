@@ -15,8 +15,9 @@ use super::{Channel, Effect, Ending, Peer, State, Stream, StreamCondition, Strea
 use crate::machine::Env;
 use crate::ns;
 use crate::options::{Options, RemoteKind};
+use crate::remote_domain::Direction;
 use crate::sasl::Hash;
-use crate::session::{SessionRequest, TWO_WAY};
+use crate::session::SessionRequest;
 use crate::xml::el;
 use crate::xml::reader::Header;
 
@@ -176,8 +177,7 @@ impl Stream {
         if let Channel::Tls(facts) = &mut self.channel {
             *facts = None;
         }
-        let resource = self.use_for(ours);
-        out.push(Effect::Enter(SessionRequest::Bind { resource, anonymous: false, inline: None }));
+        out.push(Effect::Enter(SessionRequest::Server(self.direction(ours))));
         State::Joining
     }
 
@@ -192,11 +192,12 @@ impl Stream {
         }
     }
 
-    /// Informs the session of the other domain for which local domain this connection can be used.
-    fn use_for(&self, ours: &str) -> Option<String> {
-        match self.is_two_way() {
-            true => Some(format!("{TWO_WAY}{ours}")),
-            false => self.is_outgoing().then(|| ours.to_owned()),
+    /// The side that sends stanzas on this connection.
+    fn direction(&self, ours: &str) -> Direction {
+        match (self.is_two_way(), self.is_outgoing()) {
+            (true, _) => Direction::Bidirectional(ours.into()),
+            (false, true) => Direction::Outbound(ours.into()),
+            (false, false) => Direction::Inbound,
         }
     }
 

@@ -209,12 +209,12 @@ fn both_sides_speak_on_one_stream() {
     let (mut caller, mut called) = (Side::caller(None), Side::called());
     called.sees = &[OURS];
     meet(&mut caller, &mut called);
-    for (side, name) in [(&caller, "both/capulet.lit"), (&called, "both/montague.lit")] {
-        let resource = side.happened.iter().find_map(|effect| match effect {
-            Effect::Enter(SessionRequest::Bind { resource, .. }) => resource.clone(),
+    for (side, name) in [(&caller, "capulet.lit"), (&called, "montague.lit")] {
+        let direction = side.happened.iter().find_map(|effect| match effect {
+            Effect::Enter(SessionRequest::Server(direction)) => Some(direction.clone()),
             _ => None,
         });
-        assert_eq!(resource.as_deref(), Some(name));
+        assert_eq!(direction, Some(crate::remote_domain::Direction::Bidirectional(name.into())));
     }
     let message = |from: &str| {
         crate::testing::stanza(&format!("<message from='{from}' to='a@{OURS}'><body>Hi</body></message>"))

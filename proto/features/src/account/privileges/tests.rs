@@ -12,7 +12,7 @@ fn stage(rights: Rights) -> (World, Client, Client) {
         rights,
         ..Component::default()
     });
-    let bridge = world.connect(&BareJid::new(BRIDGE).unwrap(), None, false);
+    let bridge = world.connect_component(BRIDGE);
     let juliet = world.enter("juliet@capulet.lit/balcony");
     (world, bridge, juliet)
 }
@@ -50,7 +50,7 @@ fn a_component_learns_its_rights_and_uses_rosters() {
     let roster = answer(&mut world, bridge, &iq("get", "<query xmlns='jabber:iq:roster'/>"));
     assert!(roster.contains("romeo@montague.lit"), "{roster}");
     world.leaves(bridge);
-    let back = world.connect(&BareJid::new(BRIDGE).unwrap(), None, false);
+    let back = world.connect_component(BRIDGE);
     assert!(
         world.hears_xml(back).concat().contains("<perm "),
         "a connection that replaces a lost one is told"

@@ -446,7 +446,7 @@ fn answers_of_the_stream_itself_are_counted() {
 
 #[test]
 fn a_connection_that_was_never_managed_costs_a_pointer() {
-    assert_eq!(size_of::<Option<Box<muster_proto::session::Managed>>>(), size_of::<usize>());
+    assert_eq!(size_of::<Option<Box<muster_proto::sm_queue::SmQueue>>>(), size_of::<usize>());
     let mut world = crate::testing::new_world();
     lovers(&mut world);
     assert_eq!(world.session("juliet@capulet.lit").unwrap().next_timer(), None);

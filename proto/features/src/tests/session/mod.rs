@@ -2,13 +2,13 @@
 
 mod binding;
 mod budget;
-mod federation;
+mod component;
 mod managed;
 mod messages;
 mod negotiation;
 mod offline;
 mod presence;
-mod remote;
+mod remote_domain;
 mod removal;
 mod roster;
 mod safe;

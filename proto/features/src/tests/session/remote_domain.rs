@@ -2,6 +2,7 @@
 
 use muster_proto::federation::{Federation, Peer, Rule, Rules};
 use muster_proto::machine::ToSocket;
+use muster_proto::remote_domain::Direction::{self, Bidirectional, Inbound, Outbound};
 use muster_proto::session::{Input, Order, Unreachable};
 use muster_proto::stream::error::StreamCondition;
 
@@ -31,8 +32,8 @@ fn connects(world: &mut World) -> Vec<(String, bool)> {
     world.connects.drain(..).map(|connect| (connect.from.into(), connect.again)).collect()
 }
 
-fn connects_to(world: &mut World, local: Option<&str>) -> Client {
-    world.connect(&OTHER.parse().unwrap(), local, false)
+fn connects_to(world: &mut World, direction: Direction) -> Client {
+    world.connect_server(OTHER, direction)
 }
 
 #[test]
@@ -43,11 +44,11 @@ fn the_first_stanza_makes_a_connection_and_all_wait_for_it_in_order() {
     writes(&mut world, juliet, 2);
     writes(&mut world, romeo, 3);
     assert_eq!(connects(&mut world), [("capulet.lit".into(), false), ("montague.lit".into(), false)]);
-    let link = connects_to(&mut world, Some("capulet.lit"));
+    let link = connects_to(&mut world, Outbound("capulet.lit".into()));
     assert_eq!(ids(world.hears(link)), ["1", "2"]);
     writes(&mut world, juliet, 4);
     assert_eq!(ids(world.hears(link)), ["4"]);
-    let second = connects_to(&mut world, Some("capulet.lit"));
+    let second = connects_to(&mut world, Outbound("capulet.lit".into()));
     assert!(world.refused(second).is_some(), "one connection for two domains");
 }
 
@@ -57,16 +58,16 @@ fn a_lost_connection_is_made_again_if_something_waits() {
     let juliet = world.enter(JULIET);
     writes(&mut world, juliet, 1);
     writes(&mut world, juliet, 2);
-    let link = connects_to(&mut world, Some("capulet.lit"));
+    let link = connects_to(&mut world, Outbound("capulet.lit".into()));
     world.acks(link, 1);
     connects(&mut world);
     world.leaves(link);
     assert_eq!(connects(&mut world), [("capulet.lit".into(), true)]);
-    let link = connects_to(&mut world, Some("capulet.lit"));
+    let link = connects_to(&mut world, Outbound("capulet.lit".into()));
     assert_eq!(ids(world.hears(link)), ["2"]);
     world.acks(link, 2);
     world.leaves(link);
-    assert!(connects(&mut world).is_empty() && world.session(OTHER).is_none(), "nothing waits");
+    assert!(connects(&mut world).is_empty() && world.remote_domain(OTHER).is_none(), "nothing waits");
 }
 
 #[test]
@@ -87,7 +88,7 @@ fn senders_learn_that_a_server_cannot_be_reached() {
 #[test]
 fn the_other_server_speaks_for_its_domain_and_hears_nothing_on_that_connection() {
     let mut world = world();
-    let (juliet, inbound) = (world.enter(JULIET), connects_to(&mut world, None));
+    let (juliet, inbound) = (world.enter(JULIET), connects_to(&mut world, Inbound));
     world.says(
         inbound,
         &format!("<message from='nurse@{OTHER}/x' to='{JULIET}' type='chat'><body>Anon</body></message>"),
@@ -102,13 +103,13 @@ fn the_other_server_speaks_for_its_domain_and_hears_nothing_on_that_connection()
 fn strangers_of_other_servers_learn_no_more_than_local_ones() {
     let mut world = world();
     world.enter(JULIET);
-    let inbound = connects_to(&mut world, None);
+    let inbound = connects_to(&mut world, Inbound);
     let link = {
         world
             .says(inbound, &format!("<presence type='probe' from='nurse@{OTHER}' to='juliet@capulet.lit'/>"));
         world
             .says(inbound, &format!("<presence type='probe' from='nurse@{OTHER}' to='nobody@capulet.lit'/>"));
-        connects_to(&mut world, Some("capulet.lit"))
+        connects_to(&mut world, Outbound("capulet.lit".into()))
     };
     let heard = short(world.hears(link));
     assert_eq!(
@@ -122,9 +123,9 @@ fn both_servers_speak_on_one_connection_also_if_both_made_one() {
     let mut world = world();
     let juliet = world.enter(JULIET);
     writes(&mut world, juliet, 1);
-    let theirs = connects_to(&mut world, Some("both/capulet.lit"));
+    let theirs = connects_to(&mut world, Bidirectional("capulet.lit".into()));
     assert_eq!(ids(world.hears(theirs)), ["1"], "what waits for our connection takes theirs");
-    let ours = connects_to(&mut world, Some("both/capulet.lit"));
+    let ours = connects_to(&mut world, Bidirectional("capulet.lit".into()));
     writes(&mut world, juliet, 2);
     assert_eq!((ids(world.hears(theirs)), ids(world.hears(ours))), (vec!["2".into()], vec![]));
     for link in [theirs, ours] {
@@ -136,7 +137,7 @@ fn both_servers_speak_on_one_connection_also_if_both_made_one() {
     }
     world.leaves(theirs);
     connects(&mut world);
-    let next = connects_to(&mut world, Some("both/capulet.lit"));
+    let next = connects_to(&mut world, Bidirectional("capulet.lit".into()));
     assert_eq!(ids(world.hears(next)), ["1", "2"], "nothing was acknowledged");
 }
 
@@ -145,12 +146,13 @@ fn each_connection_has_a_number_of_its_own() {
     let mut world = world();
     let juliet = world.enter(JULIET);
     writes(&mut world, juliet, 1);
-    let first = connects_to(&mut world, Some("both/capulet.lit"));
-    let sid =
-        |world: &World| world.session(OTHER).unwrap().resources.iter().map(|it| it.sid).collect::<Vec<_>>();
+    let first = connects_to(&mut world, Bidirectional("capulet.lit".into()));
+    let sid = |world: &World| {
+        world.remote_domain(OTHER).unwrap().connections.iter().map(|it| it.sid).collect::<Vec<_>>()
+    };
     let before = sid(&world);
     world.leaves(first);
-    let second = connects_to(&mut world, Some("both/capulet.lit"));
+    let second = connects_to(&mut world, Bidirectional("capulet.lit".into()));
     assert_eq!(ids(world.hears(second)), ["1"]);
     // Received stanzas are identified by this number, and counted from one on each connection.
     assert_ne!(sid(&world), before);
@@ -171,18 +173,18 @@ fn a_domain_that_sends_too_much_is_slowed_down_then_refused_and_at_last_disconne
     let mut world = world();
     let rule = Rule { stanzas_per_minute_max: 600, ..Rule::default() };
     world.options.federation.replace(Rules { dns: true, others: rule, ..Rules::default() });
-    let (juliet, link) = (world.enter(JULIET), connects_to(&mut world, None));
+    let (juliet, link) = (world.enter(JULIET), connects_to(&mut world, Inbound));
     assert_eq!(floods(&mut world, link, juliet, 600), (600, 0));
     let (delivered, pause) = floods(&mut world, link, juliet, 300);
     assert!((99..=101).contains(&delivered) && pause > 2_000, "{delivered} {pause}");
-    let other = world.connect(&"third.example".parse().unwrap(), None, false);
+    let other = world.connect_server("third.example", Inbound);
     let message =
         format!("<message from='a@third.example/x' to='{JULIET}' type='chat'><body>Hi</body></message>");
     world.says(other, &message);
     assert_eq!(world.hears(juliet).len(), 1, "another domain has its own limits");
     world.leaves(link);
-    assert!(world.session(OTHER).is_some(), "a new connection brings no new budget");
-    let link = connects_to(&mut world, None);
+    assert!(world.remote_domain(OTHER).is_some(), "a new connection brings no new budget");
+    let link = connects_to(&mut world, Inbound);
     assert_eq!(floods(&mut world, link, juliet, 10_000).0, 0);
     assert_eq!(world.ended(link).map(|error| error.condition), Some(StreamCondition::PolicyViolation));
 }
@@ -192,7 +194,7 @@ fn a_domain_has_a_limited_number_of_connections() {
     let mut world = world();
     let peer = Peer { name: OTHER.into(), rule: Rule { connections_max: 2, ..Rule::default() }, route: None };
     world.options.federation.replace(Rules { dns: true, peers: vec![peer], ..Rules::default() });
-    let links: Vec<_> = (0..3).map(|_| connects_to(&mut world, None)).collect();
+    let links: Vec<_> = (0..3).map(|_| connects_to(&mut world, Inbound)).collect();
     let refused: Vec<_> =
         links.iter().map(|link| world.refused(*link).map(|error| error.condition)).collect();
     assert_eq!(refused, [None, None, Some(Condition::ResourceConstraint)]);
@@ -201,7 +203,7 @@ fn a_domain_has_a_limited_number_of_connections() {
 #[test]
 fn a_domain_that_is_refused_from_now_on_is_disconnected_when_it_speaks() {
     let mut world = world();
-    let (juliet, link) = (world.enter(JULIET), connects_to(&mut world, Some("both/capulet.lit")));
+    let (juliet, link) = (world.enter(JULIET), connects_to(&mut world, Bidirectional("capulet.lit".into())));
     world.options.federation.replace(Rules { dns: true, deny: vec![OTHER.into()], ..Rules::default() });
     assert_eq!(floods(&mut world, link, juliet, 1).0, 0);
     assert_eq!(world.ended(link).map(|error| error.condition), Some(StreamCondition::PolicyViolation));
@@ -212,7 +214,7 @@ fn too_much_for_a_server_causes_one_attempt_to_connect() {
     let mut world = world();
     world.options.limits.resume_queue_max = 10;
     // With a connection the session stays in memory, as it does for some seconds in a node.
-    let (juliet, _inbound) = (world.enter(JULIET), connects_to(&mut world, None));
+    let (juliet, _inbound) = (world.enter(JULIET), connects_to(&mut world, Inbound));
     (0..100).for_each(|id| writes(&mut world, juliet, id));
     assert_eq!(connects(&mut world).len(), 1);
     assert_eq!(world.hears(juliet).len(), 100, "every sender is told");
@@ -221,11 +223,11 @@ fn too_much_for_a_server_causes_one_attempt_to_connect() {
 #[test]
 fn an_error_of_the_stream_leaves_on_the_outgoing_connection() {
     let mut world = world();
-    let inbound = connects_to(&mut world, None);
+    let inbound = connects_to(&mut world, Inbound);
     let error = format!("<message type='error' id='e' from='{JULIET}' to='nurse@{OTHER}'/>");
     world.word(inbound, muster_proto::session::SmEvent::Answered(1, Some(crate::testing::stanza(&error))));
     assert!(world.hears(inbound).is_empty());
-    let outbound = connects_to(&mut world, Some("capulet.lit"));
+    let outbound = connects_to(&mut world, Outbound("capulet.lit".into()));
     assert_eq!(ids(world.hears(outbound)), ["e"]);
 }
 
@@ -244,7 +246,7 @@ fn a_page_of_items_fits_into_a_stanza_of_another_server() {
         let item = format!("<item id='{id}'><t xmlns='urn:t'>{}</t></item>", "a".repeat(60_000));
         world.says(juliet, &request("type='set'", &format!("<publish node='n'>{item}</publish>")));
     }
-    let link = connects_to(&mut world, Some("pubsub.capulet.lit"));
+    let link = connects_to(&mut world, Outbound("pubsub.capulet.lit".into()));
     world.arrives(&request(&format!("type='get' from='nurse@{OTHER}/a'"), "<items node='n'/>"));
     assert_eq!(world.hears_xml(link).concat().matches("<item ").count(), 2);
 }

@@ -6,7 +6,6 @@ use std::collections::VecDeque;
 use jid::Jid;
 use serde::{Deserialize, Serialize};
 
-use crate::hooks::State;
 use crate::stanza::{IqType, Stanza};
 
 /// The greatest number of requests that are remembered for a connection. The oldest are forgotten.
@@ -33,11 +32,8 @@ pub enum RequestChange {
     Answered(Request),
 }
 
-impl State for Requests {
-    type Change = RequestChange;
-    const NAME: &'static str = "component-requests";
-
-    fn apply(&mut self, change: RequestChange) {
+impl Requests {
+    pub(super) fn apply(&mut self, change: RequestChange) {
         let (RequestChange::Came(request) | RequestChange::Answered(request)) = &change;
         self.0.retain(|known| known != request);
         if let RequestChange::Came(request) = change {
@@ -45,9 +41,7 @@ impl State for Requests {
             self.0.drain(..self.0.len().saturating_sub(REQUESTS_MAX));
         }
     }
-}
 
-impl Requests {
     /// All of them.
     pub fn all(&self) -> Vec<Request> {
         self.0.iter().cloned().collect()

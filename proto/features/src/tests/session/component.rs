@@ -1,4 +1,4 @@
-//! A remote domain: what components hear and say, and what becomes of it without them.
+//! The domain of a component: what components hear and say, and what becomes of it without them.
 
 use muster_proto::options::{Component, Unconfirmed};
 
@@ -17,7 +17,7 @@ fn world() -> World {
 }
 
 fn component(world: &mut World) -> Client {
-    world.connect(&GATEWAY.parse().unwrap(), None, false)
+    world.connect_component(GATEWAY)
 }
 
 fn calls(world: &mut World, client: Client, id: u32) {
@@ -88,7 +88,7 @@ fn senders_are_told_when_no_component_comes_in_time() {
     assert!(world.hears(juliet).is_empty(), "it waits");
     world.wait(31);
     assert_eq!(ids(world.hears(juliet)), ["2"]);
-    assert!(world.session(GATEWAY).is_none(), "nothing is kept of it");
+    assert!(world.component(GATEWAY).is_none(), "nothing is kept of it");
 }
 
 #[test]

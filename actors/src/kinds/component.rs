@@ -1,0 +1,30 @@
+//! Domains of external components as a kind of entity.
+
+use jid::{BareJid, Jid};
+use muster_proto::component::Component;
+use muster_proto::machine::Out;
+use muster_proto::options::Options;
+use muster_proto::stanza::Stanza;
+
+use super::{EntityKind, KindId};
+
+impl EntityKind for Component {
+    const ID: KindId = KindId(3);
+    const NAME: &'static str = "component";
+
+    fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
+        options.component(to.domain().as_str()).map(|_| to.to_domain())
+    }
+
+    fn records(&self) -> usize {
+        Self::records(self)
+    }
+
+    fn has_connection(&self, sid: u64) -> bool {
+        self.connection(sid).is_some()
+    }
+
+    fn count(&mut self, sid: u64, number: u32, out: &mut Out<Self>) {
+        Self::count(self, sid, number, out);
+    }
+}

@@ -1,0 +1,30 @@
+//! Domains of other servers as a kind of entity.
+
+use jid::{BareJid, Jid};
+use muster_proto::machine::Out;
+use muster_proto::options::{Options, RemoteKind};
+use muster_proto::remote_domain::RemoteDomain;
+use muster_proto::stanza::Stanza;
+
+use super::{EntityKind, KindId};
+
+impl EntityKind for RemoteDomain {
+    const ID: KindId = KindId(2);
+    const NAME: &'static str = "remote_domain";
+
+    fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
+        (options.remote(to.domain().as_str()) == Some(RemoteKind::Server)).then(|| to.to_domain())
+    }
+
+    fn records(&self) -> usize {
+        Self::records(self)
+    }
+
+    fn has_connection(&self, sid: u64) -> bool {
+        self.connection(sid).is_some()
+    }
+
+    fn count(&mut self, sid: u64, number: u32, out: &mut Out<Self>) {
+        Self::count(self, sid, number, out);
+    }
+}

@@ -1,0 +1,190 @@
+//! A domain that external components serve (XEP-0114): which connection gets a stanza, and what happens to stanzas when a
+//! connection is lost.
+
+mod requests;
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use jid::{BareJid, Jid};
+use serde::{Deserialize, Serialize};
+
+use crate::external::{Change, Connection, ExternalDomain, Output, Protocol, refuse};
+use crate::machine::{Env, Machine, SocketId, ToSocket};
+use crate::options::Unconfirmed;
+use crate::session::SessionRequest;
+use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
+use requests::Requests;
+pub use requests::{Request, RequestChange};
+
+/// The character between the name of a connection and the id of its request. The answer brings both back, whichever node owns
+/// the domain by then.
+const ASKED_BY: char = '~';
+/// After a new connection has come, the stanzas of some addresses would go there. For this time they stay with another
+/// connection while it has unconfirmed stanzas of the same addresses, so that their order holds.
+const SETTLING_MILLIS: u64 = 60_000;
+
+/// The machine of a domain that external components serve.
+pub type Component = ExternalDomain<ComponentConnection>;
+
+/// The state of one connection of a component.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ComponentConnection {
+    /// A random name. A socket that replaces a lost one keeps it.
+    name: Box<str>,
+    requests: Requests,
+}
+
+impl ComponentConnection {
+    /// A new connection, named after a random number.
+    pub fn new(random: u64) -> Self {
+        Self { name: format!("{random:016x}").into(), requests: Requests::default() }
+    }
+}
+
+impl Protocol for ComponentConnection {
+    type Change = RequestChange;
+    type Transient = ();
+
+    fn apply(&mut self, change: RequestChange) {
+        self.requests.apply(change);
+    }
+
+    fn enter(
+        domain: &mut Component,
+        socket: SocketId,
+        _: SessionRequest,
+        env: &Env<'_>,
+        out: &mut Output<Self>,
+    ) {
+        if env.options.component(domain.address.as_str()).is_none() {
+            return out.socket(socket, ToSocket::Refused(Condition::NotAllowed.into()));
+        }
+        // The socket has asked before, and the answer was lost with a node.
+        let known = domain.connections.iter().find(|connection| connection.socket == socket);
+        let sid = match known.or_else(|| domain.connections.iter().find(|it| !it.queue.is_attached())) {
+            Some(connection) => connection.sid,
+            None if domain.connections.len() >= env.options.limits.resources_max => {
+                let text = "Too many connections serve this domain already.";
+                return out.socket(socket, ToSocket::Refused(Condition::ResourceConstraint.text(text)));
+            }
+            None => domain.add(socket, Self::new(env.random), env, out),
+        };
+        let Some(sid) = domain.attach(sid, socket, env, out) else { return };
+        for message in env.features.component_greetings(env, domain.address.as_str()) {
+            domain.write(sid, message, env, out);
+        }
+    }
+
+    fn send(domain: &mut Component, mut stanza: Stanza, env: &Env<'_>, out: &mut Output<Self>) {
+        let asked_by = stanza.is_answer().then(|| domain.asked_by(&mut stanza)).flatten();
+        let Some(sid) = asked_by.or_else(|| domain.connection_for(&stanza, env)) else {
+            return refuse(&stanza, Self::unavailable(&domain.address), out);
+        };
+        if let Some(request) = Request::of(&stanza) {
+            domain.commit(Change::State(sid, RequestChange::Came(request)), out);
+        }
+        domain.write(sid, stanza, env, out);
+    }
+
+    fn answer(domain: &mut Component, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Output<Self>) {
+        domain.write(sid, stanza, env, out);
+    }
+
+    /// If the component has several connections, the answer to a request must find the right one.
+    fn admit(
+        domain: &mut Component,
+        sid: u64,
+        stanza: &mut Stanza,
+        _: &Env<'_>,
+        out: &mut Output<Self>,
+    ) -> bool {
+        if stanza.is_answer() {
+            domain.commit(Change::State(sid, RequestChange::answered(stanza)), out);
+        } else if domain.connections.len() > 1
+            && stanza.is_request()
+            && let (Some(id), Some(connection)) = (&stanza.id, domain.connection(sid))
+        {
+            stanza.id = Some(format!("{}{ASKED_BY}{id}", connection.state.name).into());
+        }
+        true
+    }
+
+    /// The unconfirmed stanzas go to another connection, wait for one, or are refused. A request that the component has read
+    /// and not answered is always refused: the component may have done what was requested.
+    fn lost(domain: &mut Component, sid: u64, env: &Env<'_>, out: &mut Output<Self>) {
+        let Some(sent) = domain.connection(sid).map(|connection| connection.queue.sent) else { return };
+        let settings = env.options.component(domain.address.as_str());
+        let refuses = settings.is_some_and(|settings| settings.unconfirmed == Unconfirmed::Refuse);
+        let unconfirmed = domain.unconfirmed(sid);
+        domain.refuse_unanswered(sid, &unconfirmed, out);
+        if domain.connections.iter().any(|other| other.sid != sid && other.queue.is_attached()) {
+            domain.commit(Change::Removed(sid), out);
+        } else if refuses {
+            domain.commit(Change::Acked(sid, sent), out);
+            domain.detach(sid, env, out);
+        } else {
+            return domain.detach(sid, env, out);
+        }
+        for stanza in unconfirmed {
+            match refuses {
+                true => refuse(&stanza, Self::unavailable(&domain.address), out),
+                false => Self::send(domain, stanza, env, out),
+            }
+        }
+    }
+
+    fn unavailable(domain: &BareJid) -> StanzaError {
+        let text = format!("{domain} is not connected at the moment. Please try again later.");
+        Condition::ServiceUnavailable.text(text).of_type(ErrorType::Wait)
+    }
+}
+
+impl Component {
+    /// The connection that waits for this answer. The answer gets the original id of the request.
+    fn asked_by(&self, answer: &mut Stanza) -> Option<u64> {
+        let (name, id) = answer.id.as_deref()?.split_once(ASKED_BY)?;
+        let connection = self.connections.iter().find(|connection| *connection.state.name == *name)?;
+        answer.id = Some(id.into());
+        connection.queue.is_attached().then_some(connection.sid)
+    }
+
+    /// The connection for a stanza: always the same one for two addresses. A lost connection gets stanzas only if there is no
+    /// other.
+    fn connection_for(&self, stanza: &Stanza, env: &Env<'_>) -> Option<u64> {
+        if let [only] = self.connections.as_slice() {
+            return Some(only.sid);
+        }
+        let pair = pair(stanza);
+        let weight = |connection: &&Connection<ComponentConnection>| {
+            let mut hasher = DefaultHasher::new();
+            (&pair, &connection.state.name).hash(&mut hasher);
+            (connection.queue.is_attached(), hasher.finish())
+        };
+        let chosen = self.connections.iter().max_by_key(weight)?;
+        if env.now.0 > chosen.sid / 1_000 + SETTLING_MILLIS {
+            return Some(chosen.sid);
+        }
+        let has_some = |Connection { queue, .. }: &&Connection<ComponentConnection>| {
+            queue.is_attached() && queue.queue.iter().any(|queued| self::pair(&queued.stanza) == pair)
+        };
+        Some(self.connections.iter().find(has_some).unwrap_or(chosen).sid)
+    }
+
+    fn refuse_unanswered(&mut self, sid: u64, unconfirmed: &[Stanza], out: &mut Output<ComponentConnection>) {
+        let requests = self.connection(sid).map(|it| it.state.requests.all()).unwrap_or_default();
+        let unconfirmed: Vec<_> = unconfirmed.iter().filter_map(Request::of).collect();
+        for request in requests.into_iter().filter(|request| !unconfirmed.contains(request)) {
+            self.commit(Change::State(sid, RequestChange::Answered(request.clone())), out);
+            let text = format!("{} was interrupted. It may have done what you requested.", self.address);
+            if let Some(stanza) = request.to_stanza() {
+                out.refuse(&stanza, Condition::RemoteServerTimeout.text(text));
+            }
+        }
+    }
+}
+
+/// The sender and the receiver of a stanza.
+fn pair(stanza: &Stanza) -> (Option<BareJid>, Option<BareJid>) {
+    let bare = |jid: &Option<Jid>| jid.as_ref().map(Jid::to_bare);
+    (bare(&stanza.from), bare(&stanza.to))
+}

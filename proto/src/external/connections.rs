@@ -1,0 +1,105 @@
+//! The life of a connection to an external domain, and the stanzas that go out on it.
+
+use super::{Change, ExternalDomain, Protocol};
+use crate::machine::{Env, Machine, Out, SocketId, Timestamp, ToSocket};
+use crate::sm_queue::{self, Detached};
+use crate::stanza::{Kind, PresenceType, Stanza, StanzaError};
+use crate::stream::error::StreamError;
+
+/// How long stanzas wait for a connection, in milliseconds.
+const DETACHED_MILLIS_MAX: u64 = 30_000;
+
+impl<P: Protocol> ExternalDomain<P> {
+    /// Adds a connection and returns its number.
+    pub(crate) fn add(&mut self, socket: SocketId, state: P, env: &Env<'_>, out: &mut Out<Self>) -> u64 {
+        let sid = self.next_sid(env);
+        self.commit(Change::Added(sid, socket, state), out);
+        sid
+    }
+
+    fn next_sid(&self, env: &Env<'_>) -> u64 {
+        (env.now.0 * 1_000).max(self.sid_last + 1)
+    }
+
+    /// Tells a socket that it serves a connection, and sends it the waiting stanzas. Returns the number of the connection.
+    ///
+    /// A socket that replaces a lost one gets another number. The peer counts from the start on each socket, so its first
+    /// stanzas would otherwise look like repetitions.
+    pub(crate) fn attach(
+        &mut self,
+        old: u64,
+        socket: SocketId,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) -> Option<u64> {
+        let sid = if self.connection(old)?.socket == socket { old } else { self.next_sid(env) };
+        let jid = self.address.with_resource_str(&sid.to_string()).ok()?;
+        self.commit(Change::Attached(old, sid, socket), out);
+        self.connection(sid)?.queue.replay((sid, jid), socket, |queued| queued.stanza.clone(), out);
+        Some(sid)
+    }
+
+    /// Lets the stanzas of a connection wait for a socket.
+    pub(crate) fn detach(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(connection) = self.connection(sid) else { return };
+        let detached =
+            Detached { until: Timestamp(env.now.0 + DETACHED_MILLIS_MAX), sent: connection.queue.sent };
+        self.commit(Change::Detached(sid, detached), out);
+    }
+
+    /// Sends a stanza to the socket of a connection, if there is one, and queues it until the peer confirms it.
+    pub(crate) fn write(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(connection) = self.connection(sid) else { return };
+        connection.queue.send(&stanza, connection.socket, out);
+        self.commit(Change::Sent(sid, stanza, env.now), out);
+        let bytes_max = sm_queue::bytes_max(self.connections.len(), &env.options.limits);
+        if self.connection(sid).is_some_and(|connection| connection.queue.overflows(bytes_max, (0, 0), env)) {
+            self.overflowing.push(sid);
+        }
+    }
+
+    /// The stanzas of a connection that the peer has not confirmed.
+    pub(crate) fn unconfirmed(&self, sid: u64) -> Vec<Stanza> {
+        let queue = self.connection(sid).into_iter().flat_map(|connection| &connection.queue.queue);
+        queue.map(|queued| queued.stanza.clone()).collect()
+    }
+
+    /// Removes a connection, and answers its unconfirmed stanzas with an error.
+    pub(crate) fn refuse_all(&mut self, sid: u64, error: &StanzaError, out: &mut Out<Self>) {
+        let unconfirmed = self.unconfirmed(sid);
+        self.commit(Change::Removed(sid), out);
+        unconfirmed.iter().for_each(|stanza| refuse(stanza, error.clone(), out));
+    }
+
+    /// Ends the stream of a connection.
+    pub(crate) fn end(&mut self, sid: u64, why: StreamError, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(connection) = self.connection(sid) else { return };
+        if connection.queue.is_attached() {
+            out.socket(connection.socket, ToSocket::End(why));
+        }
+        P::lost(self, sid, env, out);
+    }
+
+    /// The selected sockets are gone.
+    pub(super) fn lose(&mut self, is_gone: impl Fn(SocketId) -> bool, env: &Env<'_>, out: &mut Out<Self>) {
+        for sid in self.sids(|connection| connection.queue.is_attached() && is_gone(connection.socket)) {
+            P::lost(self, sid, env, out);
+        }
+    }
+
+    /// The time limit of a lost connection has passed, or a queue has exceeded its limit.
+    pub(super) fn expire(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(connection) = self.connection(sid) else { return };
+        if connection.queue.is_attached() {
+            out.socket(connection.socket, sm_queue::overflow());
+        }
+        P::give_up(self, sid, env, out);
+    }
+}
+
+/// Informs a sender that the domain cannot be reached. Unavailable presence and probes need no error.
+pub(crate) fn refuse<M: Machine>(stanza: &Stanza, error: StanzaError, out: &mut Out<M>) {
+    if !matches!(stanza.kind, Kind::Presence(PresenceType::Unavailable | PresenceType::Probe)) {
+        out.refuse(stanza, error);
+    }
+}

@@ -1,0 +1,265 @@
+//! The part that remote domains and components share: a domain outside this server, and its connections.
+//!
+//! Each connection has an [`SmQueue`]. So stanzas for the domain are delivered in order, survive the death of a node, and
+//! wait for a while when the connection is lost. All stanzas from and to the domain pass here.
+
+mod connections;
+mod inbound;
+
+use jid::BareJid;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::machine::{Env, Machine, Out, SocketId, Timestamp};
+use crate::session::{Input, Order, SessionRequest};
+use crate::sm_queue::{self, Detached, PendingInbound, Queued, SmQueue};
+use crate::stanza::{Stanza, StanzaError};
+use crate::store::{Query, Reply};
+use crate::token_bucket::TokenBucket;
+
+pub(crate) use connections::refuse;
+
+/// The rules for one type of connection. The implementing type is the state that each such connection has.
+pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
+    /// A change of that state.
+    type Change: Clone + Serialize + DeserializeOwned + Send + 'static;
+    /// State of the domain that is not replicated.
+    type Transient: Clone + Default + Send;
+
+    /// Applies a change.
+    fn apply(&mut self, change: Self::Change);
+
+    /// A connection has authenticated for the domain.
+    fn enter(
+        domain: &mut ExternalDomain<Self>,
+        socket: SocketId,
+        request: SessionRequest,
+        env: &Env<'_>,
+        out: &mut Output<Self>,
+    );
+
+    /// Sends a stanza to the domain.
+    fn send(domain: &mut ExternalDomain<Self>, stanza: Stanza, env: &Env<'_>, out: &mut Output<Self>);
+
+    /// Sends the answer that the stream of this connection has made to one of its stanzas.
+    fn answer(
+        domain: &mut ExternalDomain<Self>,
+        sid: u64,
+        stanza: Stanza,
+        env: &Env<'_>,
+        out: &mut Output<Self>,
+    );
+
+    /// Examines a stanza of the domain. Returns whether the stanza continues.
+    fn admit(
+        domain: &mut ExternalDomain<Self>,
+        sid: u64,
+        stanza: &mut Stanza,
+        env: &Env<'_>,
+        out: &mut Output<Self>,
+    ) -> bool;
+
+    /// A connection is lost.
+    fn lost(domain: &mut ExternalDomain<Self>, sid: u64, env: &Env<'_>, out: &mut Output<Self>);
+
+    /// No connection came in time, or too many stanzas wait. Removes the connection and refuses its stanzas.
+    fn give_up(domain: &mut ExternalDomain<Self>, sid: u64, _env: &Env<'_>, out: &mut Output<Self>) {
+        domain.refuse_all(sid, &Self::unavailable(&domain.address), out);
+    }
+
+    /// The error for a sender whose stanza did not reach the domain.
+    fn unavailable(domain: &BareJid) -> StanzaError;
+
+    /// Handles an order.
+    fn order(_domain: &mut ExternalDomain<Self>, _order: Order, _env: &Env<'_>, _out: &mut Output<Self>) {}
+
+    /// The domain has a new owner.
+    fn on_takeover(_domain: &mut ExternalDomain<Self>, _out: &mut Output<Self>) {}
+}
+
+/// The result of a step of an [`ExternalDomain`].
+pub type Output<P> = Out<ExternalDomain<P>>;
+
+/// A domain that another server or a component serves. Serialised, it is its own snapshot.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub struct ExternalDomain<P: Protocol> {
+    /// The domain.
+    pub address: BareJid,
+    /// Its connections, including those that are lost or being made.
+    pub connections: Vec<Connection<P>>,
+    /// The greatest number given to a connection so far.
+    sid_last: u64,
+    #[serde(skip)]
+    pub(crate) transient: P::Transient,
+    /// The remaining reports of abuse of the domain.
+    #[serde(skip)]
+    reports: TokenBucket,
+    /// The machine stays in memory until its budgets have recovered, so that a new connection gets no new budget.
+    #[serde(skip)]
+    charged_until: Option<Timestamp>,
+    /// Connections whose queue exceeds its limit. They end with this step.
+    #[serde(skip)]
+    overflowing: Vec<u64>,
+}
+
+/// A connection of an [`ExternalDomain`].
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Connection<P> {
+    /// Its number: the time at which it came, in microseconds since 1970.
+    pub sid: u64,
+    /// Its socket, or the last one.
+    pub socket: SocketId,
+    /// The stanzas that the peer has not confirmed.
+    pub queue: SmQueue,
+    /// The state that its protocol adds.
+    pub state: P,
+}
+
+/// Records of the log of an [`ExternalDomain`]. The first field is the number of a connection. Variants are only appended.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub enum Change<P: Protocol> {
+    /// A connection was added, with an empty queue.
+    Added(u64, SocketId, P),
+    /// A connection was removed.
+    Removed(u64),
+    /// A connection continues on this socket, under the second number.
+    Attached(u64, u64, SocketId),
+    /// A connection has no socket.
+    Detached(u64, Detached),
+    /// A stanza was sent at this time.
+    Sent(u64, Stanza, Timestamp),
+    /// The peer has confirmed the stanzas up to this number.
+    Acked(u64, u32),
+    /// The stanzas of the peer were handled up to this number.
+    InboundHandled(u64, u32),
+    /// The state that the protocol adds has changed.
+    State(u64, P::Change),
+    /// A stanza was refused. The change only replicates its idempotency key.
+    Refused,
+}
+
+impl<P: Protocol> Machine for ExternalDomain<P> {
+    type Input = Input;
+    type Change = Change<P>;
+
+    fn load(_: &BareJid) -> Vec<Query> {
+        vec![]
+    }
+
+    fn new(address: BareJid, _: Vec<Reply>) -> Self {
+        Self {
+            address,
+            connections: vec![],
+            sid_last: 0,
+            transient: P::Transient::default(),
+            reports: TokenBucket::default(),
+            charged_until: None,
+            overflowing: vec![],
+        }
+    }
+
+    fn handle(&mut self, input: Input, env: &Env<'_>, out: &mut Out<Self>) {
+        match input {
+            Input::Enter { socket, ask, .. } => P::enter(self, socket, ask, env, out),
+            Input::Client { sid, stanza } => self.handle_inbound(sid, stanza, env, out),
+            Input::SmEvent { sid, socket, word } => self.handle_sm_event(sid, socket, word, env, out),
+            Input::Reattach { sid, socket, wrote } => {
+                let connection = self.connection(sid).filter(|connection| connection.socket == socket);
+                if !connection.is_some_and(|connection| connection.queue.reattach(wrote, socket, out)) {
+                    out.socket(socket, sm_queue::interruption());
+                }
+            }
+            Input::Closed { socket, .. } => self.lose(|lost| lost == socket, env, out),
+            Input::NodeLost(node) => self.lose(|lost| lost.node == node, env, out),
+            Input::Stanza(stanza) => P::send(self, stanza, env, out),
+            Input::Order(order) => P::order(self, order, env, out),
+            Input::AddressesLost(_) => {}
+        }
+        while let Some(sid) = self.overflowing.pop() {
+            self.expire(sid, env, out);
+        }
+    }
+
+    fn apply(&mut self, change: Change<P>) {
+        match change {
+            Change::Added(sid, socket, state) => {
+                self.sid_last = sid;
+                self.connections.push(Connection { sid, socket, queue: SmQueue::default(), state });
+            }
+            Change::Removed(sid) => self.connections.retain(|connection| connection.sid != sid),
+            Change::Attached(old, sid, socket) => {
+                self.sid_last = self.sid_last.max(sid);
+                self.change(old, |connection| {
+                    if sid != old {
+                        (connection.queue.heard, connection.queue.pending) = (0, PendingInbound::default());
+                    }
+                    (connection.sid, connection.socket, connection.queue.detached) = (sid, socket, None);
+                });
+            }
+            Change::Detached(sid, detached) => {
+                self.change(sid, |connection| connection.queue.detached = Some(detached));
+            }
+            Change::Sent(sid, stanza, at) => {
+                self.change(sid, |connection| {
+                    connection.queue.push(Queued { stanza, at, share: 0, kept: 0 })
+                });
+            }
+            Change::Acked(sid, h) => self.change(sid, |connection| drop(connection.queue.trim(h))),
+            Change::InboundHandled(sid, number) => {
+                self.change(sid, |connection| connection.queue.count(number))
+            }
+            Change::State(sid, change) => self.change(sid, |connection| connection.state.apply(change)),
+            Change::Refused => {}
+        }
+    }
+
+    fn next_timer(&self) -> Option<Timestamp> {
+        match self.connections.is_empty() {
+            true => self.charged_until,
+            false => {
+                self.connections.iter().filter_map(|connection| Some(connection.queue.detached?.until)).min()
+            }
+        }
+    }
+
+    fn on_timer(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        let is_due =
+            |connection: &Connection<P>| connection.queue.detached.is_some_and(|it| it.until <= env.now);
+        for sid in self.sids(is_due) {
+            self.expire(sid, env, out);
+        }
+        self.charged_until.take_if(|until| *until <= env.now);
+    }
+
+    fn on_takeover(&mut self, _: usize, _: &Env<'_>, out: &mut Out<Self>) {
+        P::on_takeover(self, out);
+    }
+
+    fn is_idle(&self) -> bool {
+        self.connections.is_empty() && self.charged_until.is_none()
+    }
+}
+
+impl<P: Protocol> ExternalDomain<P> {
+    /// The connection of that number.
+    pub fn connection(&self, sid: u64) -> Option<&Connection<P>> {
+        self.connections.iter().find(|connection| connection.sid == sid)
+    }
+
+    /// The number of stanzas that the peer has not confirmed.
+    pub fn records(&self) -> usize {
+        self.connections.iter().map(|connection| connection.queue.queue.len()).sum()
+    }
+
+    fn sids(&self, is_wanted: impl Fn(&Connection<P>) -> bool) -> Vec<u64> {
+        self.connections.iter().filter(|it| is_wanted(it)).map(|connection| connection.sid).collect()
+    }
+
+    fn change(&mut self, sid: u64, change: impl FnOnce(&mut Connection<P>)) {
+        if let Some(connection) = self.connections.iter_mut().find(|connection| connection.sid == sid) {
+            change(connection);
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! A domain that another server serves (RFC 6120 §10.4).
+//!
+//! For each local domain that sends to it there is one connection, which the owner of this machine makes. Stanzas wait
+//! until it is ready. The other server sends on connections that it has made itself. Nothing is sent on those, unless
+//! both sides agreed to use one connection for both directions (XEP-0288).
+
+mod budget;
+
+use jid::BareJid;
+use serde::{Deserialize, Serialize};
+
+use crate::external::{Change, Connection, ExternalDomain, Output, Protocol, refuse};
+use crate::machine::{Connect, Effect, Env, Machine, SocketId, Timestamp, ToSocket};
+use crate::options::RemoteKind;
+use crate::session::budget::Budget;
+use crate::session::{Order, SessionRequest, Unreachable};
+use crate::stanza::{Condition, Stanza, StanzaError};
+use crate::stream::error::{StreamCondition, StreamError};
+
+/// In place of a socket: a connection is being made.
+const NO_SOCKET: SocketId = SocketId { node: 0, number: 0 };
+/// After a failure no other attempt is made for so long.
+const PAUSE_MILLIS: u64 = 10_000;
+/// A stanza older than this is refused when its connection is lost, because the stanza may be the cause.
+const TRIED_MILLIS_MAX: u64 = 60_000;
+
+/// The machine of a domain that another server serves.
+pub type RemoteDomain = ExternalDomain<Direction>;
+
+/// The side that sends stanzas on a connection between two servers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Direction {
+    /// Only the other server sends.
+    Inbound,
+    /// Only this local domain sends.
+    Outbound(Box<str>),
+    /// This local domain and the other server both send (XEP-0288).
+    Bidirectional(Box<str>),
+}
+
+/// The state of a [`RemoteDomain`] that is not replicated.
+#[derive(Clone, Default)]
+pub struct ServerLimits {
+    /// Failed connections: the time until which no new attempt is made, and the reason.
+    failures: Vec<(Timestamp, Unreachable)>,
+    /// The bytes and the stanzas that the domain may still send.
+    budget: Budget,
+}
+
+impl Direction {
+    /// The local domain that sends.
+    fn sender(&self) -> Option<&str> {
+        match self {
+            Self::Inbound => None,
+            Self::Outbound(local) | Self::Bidirectional(local) => Some(local),
+        }
+    }
+}
+
+impl Protocol for Direction {
+    type Change = Self;
+    type Transient = ServerLimits;
+
+    fn apply(&mut self, direction: Self) {
+        *self = direction;
+    }
+
+    fn enter(
+        domain: &mut RemoteDomain,
+        socket: SocketId,
+        request: SessionRequest,
+        env: &Env<'_>,
+        out: &mut Output<Self>,
+    ) {
+        let accepted = match request {
+            SessionRequest::Server(direction) if domain.is_allowed(env) => {
+                domain.accept(socket, direction, env, out)
+            }
+            _ => Err(Condition::NotAllowed.into()),
+        };
+        match accepted {
+            Ok(sid) => drop(domain.attach(sid, socket, env, out)),
+            Err(error) => out.socket(socket, ToSocket::Refused(error)),
+        }
+    }
+
+    /// The first stanza of a local domain opens a connection.
+    fn send(domain: &mut RemoteDomain, stanza: Stanza, env: &Env<'_>, out: &mut Output<Self>) {
+        if !domain.is_allowed(env) {
+            return out.refuse(&stanza, domain.denial(env));
+        }
+        let Some(local) = stanza.from.as_ref().map(|from| from.domain().as_str()) else { return };
+        if let Some(sid) = domain.connection_from(local).map(|connection| connection.sid) {
+            return domain.write(sid, stanza, env, out);
+        }
+        let failures = &mut domain.transient.failures;
+        failures.retain(|(until, _)| *until > env.now);
+        if let Some((_, failure)) = failures.iter().find(|(_, failure)| *failure.from == *local) {
+            return refuse(&stanza, failure.error.clone(), out);
+        }
+        let sid = domain.add(NO_SOCKET, Self::Outbound(local.into()), env, out);
+        domain.detach(sid, env, out);
+        domain.connect(local, false, out);
+        domain.write(sid, stanza, env, out);
+    }
+
+    /// Another server may read no stanzas on a connection that it has opened.
+    fn answer(domain: &mut RemoteDomain, _: u64, stanza: Stanza, env: &Env<'_>, out: &mut Output<Self>) {
+        Self::send(domain, stanza, env, out);
+    }
+
+    fn admit(
+        domain: &mut RemoteDomain,
+        sid: u64,
+        stanza: &mut Stanza,
+        env: &Env<'_>,
+        out: &mut Output<Self>,
+    ) -> bool {
+        if !domain.is_allowed(env) {
+            let why = "this server does not federate with yours";
+            domain.end(sid, StreamError::because(StreamCondition::PolicyViolation, why), env, out);
+            return false;
+        }
+        domain.charge(sid, stanza, env, out).map_err(|error| out.refuse(stanza, error)).is_ok()
+    }
+
+    /// Another connection is made if stanzas wait.
+    fn lost(domain: &mut RemoteDomain, sid: u64, env: &Env<'_>, out: &mut Output<Self>) {
+        if !domain.is_allowed(env) {
+            return domain.refuse_all(sid, &domain.denial(env), out);
+        }
+        let Some(connection) = domain.connection(sid) else { return };
+        match (connection.queue.queue.front(), connection.state.sender()) {
+            (Some(oldest), _) if env.now.0 > oldest.at.0 + TRIED_MILLIS_MAX => {
+                Self::give_up(domain, sid, env, out)
+            }
+            (Some(_), Some(local)) => {
+                domain.connect(local, true, out);
+                domain.detach(sid, env, out);
+            }
+            _ => domain.commit(Change::Removed(sid), out),
+        }
+    }
+
+    fn give_up(domain: &mut RemoteDomain, sid: u64, env: &Env<'_>, out: &mut Output<Self>) {
+        let from =
+            domain.connection(sid).and_then(|connection| connection.state.sender()).unwrap_or_default();
+        let failure = Unreachable { from: from.into(), error: Self::unavailable(&domain.address) };
+        domain.fail(sid, failure, env, out);
+    }
+
+    fn unavailable(domain: &BareJid) -> StanzaError {
+        Condition::RemoteServerTimeout
+            .text(format!("This was not delivered: the server of {domain} does not answer."))
+    }
+
+    fn order(domain: &mut RemoteDomain, order: Order, env: &Env<'_>, out: &mut Output<Self>) {
+        if let Order::Unreachable(failure) = order
+            && let Some(waiting) = domain.connection_from(&failure.from).filter(|it| !it.queue.is_attached())
+        {
+            domain.fail(waiting.sid, failure, env, out);
+        }
+    }
+
+    /// The new owner makes the connections that the previous one was making.
+    fn on_takeover(domain: &mut RemoteDomain, out: &mut Output<Self>) {
+        let waiting = domain.connections.iter().filter(|connection| !connection.queue.is_attached());
+        waiting.filter_map(|it| it.state.sender()).for_each(|local| domain.connect(local, false, out));
+    }
+}
+
+impl RemoteDomain {
+    /// Whether the present rules allow federation with the domain.
+    fn is_allowed(&self, env: &Env<'_>) -> bool {
+        env.options.remote(self.address.as_str()) == Some(RemoteKind::Server)
+    }
+
+    fn denial(&self, env: &Env<'_>) -> StanzaError {
+        env.options.federation.rules().refusal(self.address.as_str())
+    }
+
+    /// The connection on which this local domain sends.
+    fn connection_from(&self, local: &str) -> Option<&Connection<Direction>> {
+        self.connections.iter().find(|connection| connection.state.sender() == Some(local))
+    }
+
+    /// Finds or adds the connection for a socket. If both servers have opened a bidirectional connection, each sends on
+    /// one of them and reads both.
+    fn accept(
+        &mut self,
+        socket: SocketId,
+        mut direction: Direction,
+        env: &Env<'_>,
+        out: &mut Output<Direction>,
+    ) -> Result<u64, StanzaError> {
+        // The socket has asked before, and the answer was lost with a node.
+        if let Some(known) = self.connections.iter().find(|connection| connection.socket == socket) {
+            return Ok(known.sid);
+        }
+        match (direction.sender().and_then(|local| self.connection_from(local)), &direction) {
+            (None, _) => {}
+            (Some(waiting), _) if !waiting.queue.is_attached() => {
+                let sid = waiting.sid;
+                self.commit(Change::State(sid, direction), out);
+                return Ok(sid);
+            }
+            (Some(_), Direction::Bidirectional(_)) => direction = Direction::Inbound,
+            (Some(_), _) => {
+                return Err(Condition::Conflict.text("There is a connection between these domains already."));
+            }
+        }
+        if self.connections.len() >= env.options.federation.rules().of(self.address.as_str()).connections_max
+        {
+            return Err(
+                Condition::ResourceConstraint.text("There are too many connections between these servers.")
+            );
+        }
+        Ok(self.add(socket, direction, env, out))
+    }
+
+    /// Refuses the stanzas of a connection. For a while, later stanzas of its local domain are refused at once.
+    fn fail(&mut self, sid: u64, failure: Unreachable, env: &Env<'_>, out: &mut Output<Direction>) {
+        self.refuse_all(sid, &failure.error, out);
+        self.transient.failures.push((Timestamp(env.now.0 + PAUSE_MILLIS), failure));
+    }
+
+    fn connect(&self, local: &str, again: bool, out: &mut Output<Direction>) {
+        out.effects.push(Effect::Connect(Connect { from: local.into(), to: self.address.clone(), again }));
+    }
+}

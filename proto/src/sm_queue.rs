@@ -1,0 +1,381 @@
+//! The queue of a managed stream (XEP-0198): two counters and the unacknowledged stanzas. It outlives its connection.
+//! Clients, other servers and components all use it.
+
+use std::collections::VecDeque;
+
+use jid::FullJid;
+use serde::{Deserialize, Serialize};
+
+use crate::machine::{Env, Machine, Out, Resumption, SocketId, Timestamp, ToSocket};
+use crate::options::Limits;
+use crate::stanza::Stanza;
+use crate::stream::error::{StreamCondition, StreamError};
+
+/// Another client has the message: see [`Queued::share`].
+const READ: u64 = u64::MAX;
+
+/// The capacity that the queue keeps for a client with little traffic.
+const FEW: usize = 8;
+
+/// A connected peer can have this many times more unacknowledged stanzas than a disconnected one. It is asked for
+/// acknowledgements, but a room with many occupants sends many stanzas at once.
+const ATTACHED_TIMES: usize = 8;
+/// The same factor for bytes, if the peer acknowledges stanzas from time to time: the answer to one request can be
+/// large.
+const ATTACHED_BYTES_TIMES: usize = 2;
+/// From this number of queues on, an entity shares the limit for unacknowledged bytes among them. So its snapshot stays
+/// small enough to be sent to another node.
+const QUEUES_WITH_OWN_LIMIT: usize = 4;
+/// The maximum time between acknowledgements of a peer with many unacknowledged bytes, in milliseconds.
+const PROGRESS_MILLIS: u64 = 30_000;
+
+/// The state of a managed stream. "Client" stands for any peer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SmQueue {
+    /// The secret part of the id for resumption.
+    pub nonce: u64,
+    /// The time limit for resumption in seconds; 0: the stream cannot be resumed.
+    pub seconds_max: u32,
+    /// The number of handled stanzas of the client, modulo 2^32.
+    pub heard: u32,
+    /// The number of the last stanza for the client.
+    pub sent: u32,
+    /// The stanzas that the client has not acknowledged, newest last.
+    pub queue: VecDeque<Queued>,
+    /// Their size in memory.
+    pub bytes: usize,
+    /// Set while the client has no connection.
+    pub detached: Option<Detached>,
+    /// Received stanzas that do not count as handled yet. They are not replicated.
+    #[serde(skip)]
+    pub pending: PendingInbound,
+}
+
+/// Received stanzas of a managed stream. They count as handled when all their effects are safe.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PendingInbound {
+    /// The number of the last stanza, if there are any.
+    last: Option<u32>,
+    /// Later stanzas are missing, and the connection was asked to repeat them.
+    is_repeat_requested: bool,
+}
+
+impl PartialEq for PendingInbound {
+    /// All values are equal, because a replica has none.
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for PendingInbound {}
+
+/// A stanza that the client has not acknowledged.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Queued {
+    /// The stanza. The connection that writes it shares its memory.
+    pub stanza: Stanza,
+    /// When it was sent.
+    pub at: Timestamp,
+    /// A number that all copies of one message to several clients of the account share; 0: only one client got the
+    /// message.
+    pub share: u64,
+    /// The id of a stored message, which stays in the store until it is acknowledged; 0: the message was not stored.
+    pub kept: u64,
+}
+
+/// The result of an acknowledgement.
+#[derive(Debug, Default)]
+pub(crate) struct Acknowledged {
+    /// The share numbers of messages that other clients got too.
+    pub(crate) shares: Vec<u64>,
+    /// The highest id of a stored message.
+    pub(crate) kept: u64,
+}
+
+/// A queue without a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Detached {
+    /// The resource ends at this time.
+    pub until: Timestamp,
+    /// The number of the last stanza when the connection was lost.
+    pub sent: u32,
+}
+
+/// The client has acknowledged stanzas that were never sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TooHigh;
+
+impl Queued {
+    /// Whether another client of the account has the message for certain.
+    pub fn is_read(&self) -> bool {
+        self.share == READ
+    }
+}
+
+impl SmQueue {
+    /// Whether the resource waits for a new connection after it has lost its own.
+    pub fn is_resumable(&self) -> bool {
+        self.seconds_max > 0
+    }
+
+    /// Whether the resource has a connection.
+    pub fn is_attached(&self) -> bool {
+        self.detached.is_none()
+    }
+
+    /// The number of stanzas since the connection was lost; `None` while the resource has a connection.
+    pub(crate) fn missed(&self) -> Option<usize> {
+        Some(usize::try_from(self.sent.wrapping_sub(self.detached?.sent)).unwrap_or(usize::MAX))
+    }
+
+    /// The number of the last acknowledged stanza.
+    pub fn acked(&self) -> u32 {
+        self.sent.wrapping_sub(u32::try_from(self.queue.len()).unwrap_or(u32::MAX))
+    }
+
+    /// The number of queued stanzas that an acknowledgement of `h` covers. Numbers wrap at 2^32, so a number less than
+    /// half of that behind is old.
+    ///
+    /// # Errors The client was sent fewer stanzas.
+    pub fn handled(&self, h: u32) -> Result<usize, TooHigh> {
+        let more = h.wrapping_sub(self.acked());
+        match usize::try_from(more) {
+            Ok(more) if more <= self.queue.len() => Ok(more),
+            _ if more > u32::MAX / 2 => Ok(0),
+            _ => Err(TooHigh),
+        }
+    }
+
+    /// The stanzas of the client up to that number are handled.
+    pub(crate) fn count(&mut self, number: u32) {
+        self.heard = number;
+        self.pending.last.take_if(|last| *last == number);
+    }
+
+    /// Numbers a stanza and adds it to the queue.
+    pub(crate) fn push(&mut self, queued: Queued) {
+        self.sent = self.sent.wrapping_add(1);
+        self.bytes += queued.stanza.bytes();
+        self.queue.push_back(queued);
+    }
+
+    /// Removes acknowledged stanzas.
+    pub(crate) fn trim(&mut self, h: u32) -> Acknowledged {
+        let count = self.handled(h).unwrap_or_default();
+        let Acknowledged { mut shares, mut kept } = Acknowledged::default();
+        for queued in self.queue.drain(..count) {
+            // A node of an older version counted fewer bytes.
+            self.bytes = self.bytes.saturating_sub(queued.stanza.bytes());
+            kept = kept.max(queued.kept);
+            shares.extend(Some(queued.share).filter(|share| *share != 0 && *share != READ));
+        }
+        // A client that acknowledged many stanzas at once will soon have many again, so the queue keeps its capacity.
+        if self.queue.is_empty() && count < FEW {
+            self.queue.shrink_to(FEW);
+        }
+        Acknowledged { shares, kept }
+    }
+
+    /// Resumes with a client that has handled stanzas up to `h`. If the client has lost a later acknowledgement, the
+    /// count continues at `h`, so that both sides agree.
+    pub(crate) fn resume(&mut self, h: u32) -> Acknowledged {
+        let has = self.trim(h);
+        self.sent = h.wrapping_add(u32::try_from(self.queue.len()).unwrap_or(u32::MAX));
+        self.detached = None;
+        has
+    }
+
+    /// Another client has the messages with these share numbers, which are in rising order.
+    pub(crate) fn mark_read(&mut self, shares: &[u64]) {
+        for queued in &mut self.queue {
+            if shares.binary_search(&queued.share).is_ok() {
+                queued.share = READ;
+            }
+        }
+    }
+
+    /// Whether the client may still get the message with this share number.
+    pub(crate) fn holds(&self, share: u64) -> bool {
+        share != 0 && self.queue.iter().any(|queued| queued.share == share)
+    }
+}
+
+/// Stanzas from the peer.
+impl SmQueue {
+    /// The number of the last stanza that was received in order. It is [`Self::heard`] or higher.
+    pub(crate) fn received(&self) -> u32 {
+        self.pending.last.filter(|last| !is_ahead(self.heard, *last)).unwrap_or(self.heard)
+    }
+
+    /// Whether this is the next stanza. A repeated stanza is not handled again. After a gap no stanza is handled, and
+    /// the connection must repeat the missing ones.
+    pub(crate) fn accept<M: Machine>(&mut self, number: u32, socket: SocketId, out: &mut Out<M>) -> bool {
+        let next = self.received().wrapping_add(1);
+        if number == next {
+            // The stanza is noted before it is handled: if it causes a panic, it is not repeated.
+            self.pending = PendingInbound { last: Some(number), is_repeat_requested: false };
+        } else if is_ahead(number, next) && !self.pending.is_repeat_requested {
+            self.request_repeat(socket, out);
+        }
+        number == next
+    }
+
+    /// Answers a request for an acknowledgement. The connection has read `number` stanzas.
+    pub(crate) fn acknowledge<M: Machine>(&mut self, number: u32, socket: SocketId, out: &mut Out<M>) {
+        out.socket(socket, ToSocket::Ack(self.heard));
+        if is_ahead(number, self.received()) {
+            // The former request for a repetition may have been lost.
+            self.request_repeat(socket, out);
+        }
+    }
+
+    fn request_repeat<M: Machine>(&mut self, socket: SocketId, out: &mut Out<M>) {
+        out.socket(socket, ToSocket::Repeat(self.received().wrapping_add(1)));
+        self.pending.is_repeat_requested = true;
+    }
+
+    /// Whether the stanzas up to `number` raise the count when they are safe. Those of an abandoned connection do not.
+    pub(crate) fn can_count(&self, number: u32) -> bool {
+        is_ahead(number, self.heard) && !is_ahead(number, self.received())
+    }
+}
+
+/// Stanzas to the peer.
+impl SmQueue {
+    /// Sends the next stanza to the connection, if there is one. The caller then commits it to the queue.
+    pub(crate) fn send<M: Machine>(&self, stanza: &Stanza, socket: SocketId, out: &mut Out<M>) {
+        if self.is_attached() {
+            out.socket(socket, ToSocket::SmStanza(self.sent.wrapping_add(1), stanza.clone()));
+        }
+    }
+
+    /// Tells a new connection that it continues the stream, and sends it all queued stanzas in order.
+    pub(crate) fn replay<M: Machine>(
+        &self,
+        (sid, jid): (u64, FullJid),
+        socket: SocketId,
+        stanza: impl Fn(&Queued) -> Stanza,
+        out: &mut Out<M>,
+    ) {
+        let resumption = Resumption { sid, jid, heard: self.heard, sent: self.acked(), bytes: self.bytes };
+        out.socket(socket, ToSocket::Resumed(Box::new(resumption)));
+        self.resend(self.acked(), socket, stanza, out);
+    }
+
+    /// After a failover, sends the stanzas that the connection has not written. Returns whether it can continue.
+    pub(crate) fn reattach<M: Machine>(
+        &self,
+        wrote: Option<u32>,
+        socket: SocketId,
+        out: &mut Out<M>,
+    ) -> bool {
+        // Without a number, the answer to the request for management is still on its way.
+        let continues = self.is_attached() && wrote.is_none_or(|wrote| self.handled(wrote).is_ok());
+        if let Some(wrote) = wrote.filter(|_| continues) {
+            self.resend(wrote, socket, |queued| queued.stanza.clone(), out);
+        }
+        continues
+    }
+
+    /// Sends the queued stanzas with numbers after `wrote`.
+    fn resend<M: Machine>(
+        &self,
+        wrote: u32,
+        socket: SocketId,
+        stanza: impl Fn(&Queued) -> Stanza,
+        out: &mut Out<M>,
+    ) {
+        let mut number = self.acked();
+        for queued in &self.queue {
+            number = number.wrapping_add(1);
+            if is_ahead(number, wrote) {
+                out.socket(socket, ToSocket::SmStanza(number, stanza(queued)));
+            }
+        }
+    }
+
+    /// Whether the queue exceeds its limits without this number of stanzas and bytes. See [`bytes_max`].
+    pub(crate) fn overflows(&self, bytes_max: usize, (count, bytes): (usize, usize), env: &Env<'_>) -> bool {
+        let count_max = env.options.limits.resume_queue_max;
+        let is_long = match self.missed() {
+            Some(missed) => missed.saturating_sub(count) > count_max,
+            None => self.queue.len() > count_max.saturating_mul(ATTACHED_TIMES),
+        };
+        let oldest = self.queue.front().map_or(env.now, |queued| queued.at);
+        let is_moving = self.is_attached() && env.now.0.saturating_sub(oldest.0) < PROGRESS_MILLIS;
+        let bytes_max = match is_moving {
+            true => bytes_max.saturating_mul(ATTACHED_BYTES_TIMES),
+            false => bytes_max.saturating_add(bytes),
+        };
+        is_long || self.bytes > bytes_max
+    }
+}
+
+/// The bytes that each queue may hold without a connection, in an entity with this number of queues.
+pub(crate) fn bytes_max(queues: usize, limits: &Limits) -> usize {
+    match queues > QUEUES_WITH_OWN_LIMIT {
+        true => limits.resume_queue_bytes_max.saturating_mul(QUEUES_WITH_OWN_LIMIT) / queues,
+        false => limits.resume_queue_bytes_max,
+    }
+}
+
+/// Ends a connection that cannot continue after a failover.
+pub(crate) fn interruption() -> ToSocket {
+    let why = "the node that held this session is gone; please reconnect";
+    ToSocket::Interrupt(StreamError::because(StreamCondition::SystemShutdown, why))
+}
+
+/// Ends a connection whose queue exceeds its limits.
+pub(crate) fn overflow() -> ToSocket {
+    ToSocket::End(StreamError::because(StreamCondition::PolicyViolation, "too many unacknowledged stanzas"))
+}
+
+/// Whether a number is higher than another; numbers wrap at 2^32.
+pub fn is_ahead(number: u32, of: u32) -> bool {
+    number != of && number.wrapping_sub(of) <= u32::MAX / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stanza::MessageType;
+
+    fn managed(sent: u32, queued: usize) -> SmQueue {
+        let mut managed = SmQueue { sent, ..SmQueue::default() };
+        for _ in 0..queued {
+            let stanza = Stanza::message(MessageType::Chat);
+            managed.push(Queued { stanza, at: Timestamp(1), share: 0, kept: 0 });
+        }
+        managed
+    }
+
+    #[test]
+    fn an_acknowledgement_counts_from_what_is_known() {
+        let managed = managed(7, 3);
+        assert_eq!((managed.acked(), managed.sent), (7, 10));
+        assert_eq!([7, 8, 10].map(|h| managed.handled(h)), [Ok(0), Ok(1), Ok(3)]);
+        assert_eq!([0, 6].map(|h| managed.handled(h)), [Ok(0), Ok(0)], "old news");
+        assert_eq!([11, 1_000_000].map(|h| managed.handled(h)), [Err(TooHigh), Err(TooHigh)]);
+    }
+
+    #[test]
+    fn numbers_go_round() {
+        let mut managed = managed(u32::MAX - 1, 4);
+        assert_eq!((managed.acked(), managed.sent), (u32::MAX - 1, 2));
+        assert_eq!([u32::MAX, 0, 2].map(|h| managed.handled(h)), [Ok(1), Ok(2), Ok(4)]);
+        assert_eq!(managed.handled(3), Err(TooHigh));
+        managed.trim(1);
+        assert_eq!((managed.queue.len(), managed.acked()), (1, 1));
+        assert_eq!(managed.bytes, managed.queue[0].stanza.bytes());
+        managed.trim(2);
+        assert_eq!(managed.bytes, 0);
+    }
+
+    #[test]
+    fn a_client_that_forgot_what_it_had_and_the_server_count_alike_again() {
+        let mut managed = managed(0, 5);
+        managed.trim(3);
+        managed.resume(1);
+        assert_eq!((managed.acked(), managed.sent, managed.queue.len()), (1, 3, 2));
+    }
+}

@@ -1,0 +1,100 @@
+//! Remote domains and components in a [`World`].
+
+use std::collections::BTreeMap;
+
+use jid::BareJid;
+
+use super::{Client, Copies, World, counted, env, load};
+use crate::component::Component;
+use crate::external::{ExternalDomain, Protocol};
+use crate::machine::{Effect, Machine, Timestamp};
+use crate::remote_domain::{Direction, RemoteDomain};
+use crate::session::{Input, SessionRequest};
+
+type Machines<M> = BTreeMap<BareJid, Copies<M>>;
+
+/// The machines that are in memory.
+#[derive(Default)]
+pub(super) struct ExternalDomains {
+    servers: Machines<RemoteDomain>,
+    components: Machines<Component>,
+}
+
+impl ExternalDomains {
+    /// The next timer of each machine.
+    pub(super) fn timers(&self) -> impl Iterator<Item = (Option<Timestamp>, &BareJid)> {
+        let servers = self.servers.iter().map(|(address, it)| (it.machine().next_timer(), address));
+        servers.chain(self.components.iter().map(|(address, it)| (it.machine().next_timer(), address)))
+    }
+
+    pub(super) fn remove_idle(&mut self) {
+        self.servers.retain(|_, copies| !copies.machine().is_idle());
+        self.components.retain(|_, copies| !copies.machine().is_idle());
+    }
+}
+
+impl World {
+    /// A connection between this server and another one has authenticated.
+    pub fn connect_server(&mut self, domain: &str, direction: Direction) -> Client {
+        self.comes_in(
+            &BareJid::new(domain).expect("the test's domain is valid"),
+            SessionRequest::Server(direction),
+        )
+    }
+
+    /// A component has authenticated.
+    pub fn connect_component(&mut self, domain: &str) -> Client {
+        self.comes_in(&BareJid::new(domain).expect("the test's domain is valid"), SessionRequest::Component)
+    }
+
+    /// The machine of a remote domain, if it is in memory.
+    pub fn remote_domain(&self, domain: &str) -> Option<&RemoteDomain> {
+        self.external.servers.get(&BareJid::new(domain).ok()?).map(Copies::machine)
+    }
+
+    /// The machine of a component, if it is in memory.
+    pub fn component(&self, domain: &str) -> Option<&Component> {
+        self.external.components.get(&BareJid::new(domain).ok()?).map(Copies::machine)
+    }
+
+    /// Whether the address is a domain of another server or of a component.
+    pub(super) fn is_external(&self, address: &BareJid) -> bool {
+        address.node().is_none() && self.options.host(address.as_str()).is_none()
+    }
+
+    /// Passes an input to the machine of such a domain. `None` stands for its timer.
+    pub(super) fn external_step(&mut self, address: BareJid, input: Option<Input>) {
+        let mut all = std::mem::take(&mut self.external);
+        match self.options.component(address.as_str()) {
+            Some(_) => self.step_in(&mut all.components, address, input),
+            None => self.step_in(&mut all.servers, address, input),
+        }
+        self.external = all;
+    }
+
+    fn step_in<P: Protocol>(
+        &mut self,
+        machines: &mut Machines<ExternalDomain<P>>,
+        address: BareJid,
+        input: Option<Input>,
+    ) {
+        let mut env = env(&mut self.random, self.now, &self.options, &self.features);
+        env.queue = self.queue;
+        let copies = machines.entry(address.clone()).or_insert_with(|| load(&self.store, &address));
+        let out = copies.step(&env, |machine, env, out| {
+            let Some(input) = input else { return machine.on_timer(env, out) };
+            let counted = counted(&input);
+            machine.handle(input, env, out);
+            // Here everything is safe at once.
+            counted.into_iter().for_each(|(sid, number)| machine.count(sid, number, out));
+        });
+        for effect in out.effects {
+            match effect {
+                Effect::Route(stanza) => self.route(stanza),
+                Effect::Socket(socket, what) => self.tell(socket, what),
+                Effect::Connect(connect) => self.connects.push(connect),
+                _ => panic!("not for external domains"),
+            }
+        }
+    }
+}
