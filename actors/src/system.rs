@@ -166,6 +166,7 @@ impl System {
             copies_min: 1,
             log_jids: true,
         }));
+        context.dialer.get_or_init(|| Dialer::simulated(environment.clone()));
         let dispatcher = Arc::new(Dispatcher::default());
         dispatcher.open(&context);
         let cluster = Cluster::simulate(config, register(&storage), dispatcher, environment)?;

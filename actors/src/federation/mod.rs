@@ -8,19 +8,22 @@ mod srv;
 #[cfg(test)]
 mod tests;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_resolver::ResponseCache;
+use muster_cluster::simulation::Environment;
 use muster_proto::federation::parent_domain;
 use muster_proto::machine::Connect;
 use muster_proto::session::{Order, Unreachable};
 use muster_proto::stanza::{Condition, StanzaError};
+use muster_proto::stream::Profile;
 use muster_proto::stream::server::{Claim, Outgoing};
 use openssl::ssl::SslRef;
 use tokio::sync::oneshot;
 
-use crate::connection::listener::ClientListener;
+use crate::connection::listener::{ClientListener, ListenerTls};
 use crate::connection::{Connection, Wire};
 use crate::context::NodeContext;
 use crate::federation::dane::{Pins, Shown};
@@ -52,6 +55,8 @@ pub(crate) struct Dialer {
     /// Connections to check keys. Strangers cause them, so they have permits of their own.
     claim_permits: KeyedSemaphore<String>,
     dns_cache: ResponseCache,
+    /// The network of a simulation, which has neither DNS nor TLS.
+    simulated: Option<Arc<dyn Environment>>,
 }
 
 /// An attempt to reach another server. Its result is always reported, even if the connection is lost.
@@ -83,6 +88,17 @@ impl Dialer {
             permits: KeyedSemaphore::new(ATTEMPTS_MAX, ATTEMPTS_PER_PARENT_MAX),
             claim_permits: KeyedSemaphore::new(ATTEMPTS_MAX, ATTEMPTS_PER_PARENT_MAX),
             dns_cache: resolver::cache(),
+            simulated: None,
+        }
+    }
+
+    /// A dialer that reaches the configured routes through the network of a simulation.
+    pub(crate) fn simulated(environment: Arc<dyn Environment>) -> Self {
+        let plain =
+            Arc::new(ClientListener::new(ListenerTls::None, false, None).with_profile(Profile::Server));
+        Self {
+            simulated: Some(environment),
+            ..Self::new(Federation { starttls: plain.clone(), direct: plain })
         }
     }
 
@@ -179,6 +195,17 @@ impl NodeContext {
         let federation = &dialer.federation;
         let to = attempt.outgoing.to.as_str();
         let rules = self.options.federation.rules();
+        if let Some(environment) = &dialer.simulated {
+            let route = rules.peer(to).and_then(|peer| peer.route.as_ref());
+            let Some(address) = route.and_then(|route| route.address.parse().ok()) else { return };
+            match tokio::time::timeout(dial::TIME_MAX, environment.dial(address)).await {
+                Ok(Ok(pipe)) => {
+                    self.open_dialled(Wire::Simulated(pipe), address, &federation.starttls, attempt)
+                }
+                Ok(Err(_)) | Err(_) => attempt.failed("the server does not answer"),
+            }
+            return;
+        }
         let resolver = Resolver::new(&rules, dialer.dns_cache.clone());
         let connected = async {
             let mut targets = match targets {
@@ -190,10 +217,8 @@ impl NodeContext {
         match connected.await {
             Ok((dial::Dialled { tcp, peer, direct, pins }, targets)) => {
                 (attempt.pins, attempt.fallback) = (pins, Some(targets));
-                let listener = if direct { &federation.direct } else { &federation.starttls }.clone();
-                let Some((admission, _)) = self.rate_limits.admit(peer.ip(), false) else { return };
-                let (wire, attempt) = (Wire::Tcp(tcp), Some(Box::new(attempt)));
-                self.sockets.open(&self, Connection { wire, listener, admission, attempt });
+                let listener = if direct { &federation.direct } else { &federation.starttls };
+                self.open_dialled(Wire::Tcp(tcp), peer, listener, attempt);
             }
             Err(Failure::NotFound(why)) => {
                 let text = format!("This was not delivered: there is no server for {}.", attempt.outgoing.to);
@@ -202,6 +227,18 @@ impl NodeContext {
             }
             Err(Failure::Temporary(why)) => attempt.failed(&why),
         }
+    }
+
+    fn open_dialled(
+        self: &Arc<Self>,
+        wire: Wire,
+        peer: SocketAddr,
+        listener: &Arc<ClientListener>,
+        attempt: Attempt,
+    ) {
+        let Some((admission, _)) = self.rate_limits.admit(peer.ip(), false) else { return };
+        let (listener, attempt) = (listener.clone(), Some(Box::new(attempt)));
+        self.sockets.open(self, Connection { wire, listener, admission, attempt });
     }
 }
 

@@ -11,6 +11,7 @@ use muster_cluster::{GossipFacts, NodeId};
 use tokio::time::Instant;
 
 use crate::commits::Commits;
+use crate::external::SERVER_PORT;
 use crate::network::{Network, OUTSIDE, Place, Port};
 use crate::rng::Rng;
 
@@ -135,7 +136,10 @@ impl Environment for NodeEnvironment {
     fn dial(&self, to: SocketAddr) -> Later<io::Result<Box<dyn Pipe>>> {
         let (network, from) = (self.network.clone(), self.place);
         Box::pin(async move {
-            let end = network.dial(from, place(to), Port::Links).await?;
+            let end = match to.port() {
+                SERVER_PORT => network.dial(from, OUTSIDE, Port::Servers).await?,
+                _ => network.dial(from, place(to), Port::Links).await?,
+            };
             Ok(Box::new(end) as Box<dyn Pipe>)
         })
     }

@@ -7,6 +7,7 @@ mod commits;
 #[cfg(test)]
 mod conversations;
 mod environment;
+mod external;
 mod fault;
 mod history;
 mod invariant;

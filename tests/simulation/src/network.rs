@@ -24,6 +24,10 @@ pub enum Port {
     Links,
     /// For clients.
     Clients,
+    /// For components.
+    Components,
+    /// For servers of other domains.
+    Servers,
 }
 
 /// The network.

@@ -12,6 +12,7 @@ use muster_actors::{ClientListener, KindSpec, ListenerTls, Status, System, stora
 use muster_cluster::{Config, Limits, Roles, simulation};
 use muster_proto::options::Options;
 use muster_proto::runtime_settings::Live;
+use muster_proto::stream::Profile;
 use muster_proto::wire::{InForce, VERSION};
 use tokio::task::{AbortHandle, LocalSet};
 use tokio::time::Instant;
@@ -141,7 +142,6 @@ impl Nodes {
         let (storage, lane) = all.store.connect(place, &all.setting.storage, rng);
         let line_task = tokio::task::spawn_local(lane).abort_handle();
         all.network.listen(place, Port::Links);
-        all.network.listen(place, Port::Clients);
         let environment = Arc::new(NodeEnvironment {
             place,
             version,
@@ -167,7 +167,15 @@ impl Nodes {
             environment.clone(),
         );
         let system = system.expect("the configuration is plain");
-        tokio::task::spawn_local(accept(all.network.clone(), place, system.clone()));
+        let ports = [
+            (Port::Clients, Profile::Client),
+            (Port::Components, Profile::Component),
+            (Port::Servers, Profile::Server),
+        ];
+        for (port, profile) in ports {
+            all.network.listen(place, port);
+            tokio::task::spawn_local(accept(all.network.clone(), (place, port), profile, system.clone()));
+        }
         drop(outside);
         drop(guard);
         let run = Run { local: Rc::new(RefCell::new(local)), environment, system, line: line_task };
@@ -234,6 +242,13 @@ impl Nodes {
     /// Whether the process exists.
     pub fn exists(&self, place: Place) -> bool {
         self.0.borrow().nodes[place].run.is_some()
+    }
+
+    /// Chooses a node that is ready, like a load balancer.
+    pub fn choose(&self, rng: &mut Rng) -> Place {
+        let mut places: Vec<Place> = (0..self.count()).collect();
+        rng.shuffle(&mut places);
+        places.iter().copied().find(|place| self.is_ready(*place)).unwrap_or(places[0])
     }
 
     /// Whether the node is ready for clients.
@@ -328,10 +343,10 @@ fn end(run: Run) {
     drop(local);
 }
 
-async fn accept(network: Network, place: Place, system: System) {
-    let listener = Arc::new(ClientListener::new(ListenerTls::None, false, None));
+async fn accept(network: Network, (place, port): (Place, Port), profile: Profile, system: System) {
+    let listener = Arc::new(ClientListener::new(ListenerTls::None, false, None).with_profile(profile));
     loop {
-        let end = network.accept(place, Port::Clients).await;
+        let end = network.accept(place, port).await;
         system.connect(Box::new(end), &listener);
     }
 }

@@ -24,6 +24,7 @@ use crate::client::connection::{DOMAIN, PASSWORD};
 use crate::client::{Client, Role};
 use crate::commits::Commits;
 use crate::environment::{Clock, GossipBoard, NodeEnvironment};
+use crate::external::{self, COMPONENT, SERVER};
 use crate::fault::{self, Act, Scene};
 use crate::history::History;
 use crate::invariant::{Demand, Invariant};
@@ -81,6 +82,8 @@ pub struct Script {
     pub limits: Limits,
     /// Nodes have two versions, and each changes its version with a restart.
     pub two_versions: bool,
+    /// A component and the server of another domain exchange messages with the clients.
+    pub external: bool,
     /// Kinds of entities besides the built-in ones.
     pub more_kinds: Vec<KindSpec>,
 }
@@ -165,7 +168,9 @@ fn options() -> Options {
     let conference = format!("conference.{DOMAIN}");
     let admins = BareJid::new(&format!("u0@{DOMAIN}")).into_iter().collect();
     let domain = Domain { name: DOMAIN.into(), conference, admins, ..Domain::default() };
-    Options { domains: vec![domain], ..Options::default() }
+    let mut options = Options { domains: vec![domain], ..Options::default() };
+    external::configure(&mut options);
+    options
 }
 
 /// The clients: pairs of accounts, members of a few rooms, and some that log in at the end.
@@ -244,6 +249,13 @@ async fn direct(scene: Scene, script: Script, mut rng: Rng) -> Outcome {
         (role.asks_again, role.pace) = (!single, script.pace.unwrap_or(role.pace));
     }
     start(&scene, roles.len(), script.slow, &mut rng).await;
+    if script.external {
+        let awake = roles.iter_mut().filter(|role| !role.peers.is_empty());
+        awake.for_each(|role| role.peers.extend([COMPONENT, SERVER]));
+        external::start(&scene, &oracle, roles.len(), &mut rng);
+        // Stanzas for a component are refused until it has connected once.
+        sleep(Duration::from_secs(1)).await;
+    }
     let begin = |role: &Role, rng: &mut Rng| {
         let client = Client::new(role.clone(), rng.fork(), network.clone(), nodes.clone(), oracle.clone());
         tokio::task::spawn_local(client.run());

@@ -34,17 +34,31 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// A connection on which nothing was sent yet.
+    pub fn new(end: End) -> Self {
+        Self { end, parser: Parser::default() }
+    }
+
+    /// Connects to a port of a node.
+    pub async fn dial(network: &Network, to: Place, port: Port) -> Result<Self, Lost> {
+        let dialled = timeout(ANSWER_TIME_MAX, network.dial(OUTSIDE, to, port)).await;
+        dialled.map_err(|_| Lost::because("it does not answer"))?.map(Self::new).map_err(Lost::because)
+    }
+
+    /// Expects a new stream after a login.
+    pub fn restart(&mut self) {
+        self.parser = Parser::default();
+    }
+
     /// Connects to a node and logs in. Returns after the stream features that follow the log-in.
     pub async fn open(network: &Network, to: Place, user: &str) -> Result<Self, Lost> {
-        let dialled = timeout(ANSWER_TIME_MAX, network.dial(OUTSIDE, to, Port::Clients)).await;
-        let end = dialled.map_err(|_| Lost::because("it does not answer"))?.map_err(Lost::because)?;
-        let mut connection = Self { end, parser: Parser::default() };
+        let mut connection = Self::dial(network, to, Port::Clients).await?;
         connection.header().await?;
         let plain = STANDARD.encode(format!("\0{user}\0{PASSWORD}"));
         let auth = format!("<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{plain}</auth>");
         connection.send(&auth).await?;
         connection.expect("success").await?;
-        connection.parser = Parser::default();
+        connection.restart();
         connection.header().await?;
         Ok(connection)
     }

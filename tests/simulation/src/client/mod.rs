@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::external::domain_of;
 use crate::invariant::Invariant;
 use crate::network::{Network, Place};
 use crate::nodes::Nodes;
@@ -89,7 +90,7 @@ impl Client {
     /// Runs until the history ends.
     pub async fn run(mut self) {
         loop {
-            let node = self.choose();
+            let node = self.nodes.choose(&mut self.rng);
             let why = match self.connect(node).await {
                 Ok(connection) => self.talk(connection, node).await,
                 Err(why) => why,
@@ -97,13 +98,6 @@ impl Client {
             self.oracle.disconnected(self.role.number, node, &why.0);
             sleep(self.rng.millis(50, 400)).await;
         }
-    }
-
-    /// Chooses a node that is ready, like a load balancer.
-    fn choose(&mut self) -> Place {
-        let mut places: Vec<Place> = (0..self.nodes.count()).collect();
-        self.rng.shuffle(&mut places);
-        places.iter().copied().find(|place| self.nodes.is_ready(*place)).unwrap_or(places[0])
     }
 
     async fn connect(&mut self, node: Place) -> Result<Connection, Lost> {
@@ -217,7 +211,7 @@ impl Client {
         let id = message.id(session);
         self.oracle.sent(&message, session);
         let (to, kind) = match message.kind {
-            Kind::Chat => (format!("u{}@{DOMAIN}", message.to), "chat"),
+            Kind::Chat => (format!("u{}@{}", message.to, domain_of(message.to)), "chat"),
             Kind::Room => (format!("r{}@conference.{DOMAIN}", message.to), "groupchat"),
         };
         let xml = format!("<message to='{to}' type='{kind}' id='{id}'><body>{id}</body></message>");

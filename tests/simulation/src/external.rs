@@ -1,0 +1,303 @@
+//! A component (XEP-0114) and the server of another domain. Both exchange messages with the clients, and drop their
+//! connections now and then.
+//!
+//! Neither protocol has resumption, so unconfirmed stanzas are sent again on the next connection. For the oracle each
+//! connection is a session: within it nothing arrives twice or out of order.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::time::Duration;
+
+use data_encoding::HEXLOWER;
+use muster_proto::federation::{Federation, Peer, Route, Rules};
+use muster_proto::options::{Component, Options};
+use sha1::{Digest, Sha1};
+use tokio::task::spawn_local;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::client::connection::{Connection, DOMAIN, Lost};
+use crate::client::session::{Kind, Message};
+use crate::fault::Scene;
+use crate::invariant::Invariant;
+use crate::network::{OUTSIDE, Place, Port};
+use crate::oracle::{Oracle, Phase};
+use crate::parser::Element;
+use crate::rng::Rng;
+
+/// The number of the component's user.
+pub const COMPONENT: usize = 1_000;
+/// The number of the other server's user.
+pub const SERVER: usize = 1_001;
+/// The port at which nodes dial the other server.
+pub const SERVER_PORT: u16 = 5_269;
+
+const SECRET: &str = "balcony";
+const SM: &str = "xmlns='urn:xmpp:sm:3'";
+const SASL: &str = "xmlns='urn:ietf:params:xml:ns:xmpp-sasl'";
+/// The interval at which a peer asks for a confirmation.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+/// If the confirmation takes longer, the peer assumes that its connection is dead.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// The domain of the user with that number.
+pub fn domain_of(user: usize) -> &'static str {
+    match user {
+        COMPONENT => "gateway.verona.lit",
+        SERVER => "mantua.lit",
+        _ => DOMAIN,
+    }
+}
+
+/// Adds the component and the other server to the options of the nodes.
+pub fn configure(options: &mut Options) {
+    let name = domain_of(COMPONENT).into();
+    options.components.push(Component { name, secret: SECRET.into(), ..Component::default() });
+    let route = Route { address: format!("192.0.2.1:{SERVER_PORT}"), direct: false };
+    let peer = Peer { name: domain_of(SERVER).into(), route: Some(route), ..Peer::default() };
+    options.federation = Federation::new(Rules { peers: vec![peer], ..Rules::default() });
+}
+
+/// Starts both. They write to the first `clients` accounts.
+pub fn start(scene: &Scene, oracle: &Rc<Oracle>, clients: usize, rng: &mut Rng) {
+    let sessions = Rc::new(Cell::new(0));
+    scene.network.listen(OUTSIDE, Port::Servers);
+    spawn_local(accept(scene.clone(), oracle.clone(), sessions.clone(), rng.fork()));
+    for user in [COMPONENT, SERVER] {
+        let (scene, oracle, sessions, rng) = (scene.clone(), oracle.clone(), sessions.clone(), rng.fork());
+        let (numbers, unconfirmed) = Default::default();
+        let sender =
+            Sender { user, clients, scene, oracle, rng, sessions, numbers, unconfirmed, said_last: false };
+        spawn_local(sender.run());
+    }
+}
+
+/// The side of a peer that connects to the cluster.
+struct Sender {
+    user: usize,
+    clients: usize,
+    scene: Scene,
+    oracle: Rc<Oracle>,
+    rng: Rng,
+    /// The number of the last connection of any peer.
+    sessions: Rc<Cell<u32>>,
+    /// The number of the last message to each client.
+    numbers: BTreeMap<usize, u32>,
+    unconfirmed: VecDeque<Message>,
+    said_last: bool,
+}
+
+impl Sender {
+    async fn run(mut self) {
+        loop {
+            let node = self.scene.nodes.choose(&mut self.rng);
+            let Err(why) = self.talk(node).await;
+            self.oracle.disconnected(self.user, node, &why.0);
+            sleep(self.rng.millis(50, 400)).await;
+        }
+    }
+
+    async fn connect(&self, node: Place) -> Result<Connection, Lost> {
+        let (network, domain) = (&self.scene.network, domain_of(self.user));
+        if self.user == COMPONENT {
+            let mut connection = Connection::dial(network, node, Port::Components).await?;
+            connection.send(&header("jabber:component:accept", &format!("to='{domain}'"))).await?;
+            let id = connection.expect("stream:stream").await?.attr("id").unwrap_or_default().to_owned();
+            let hash = HEXLOWER.encode(&Sha1::digest(id + SECRET));
+            connection.send(&format!("<handshake>{hash}</handshake>")).await?;
+            connection.expect("handshake").await?;
+            return Ok(connection);
+        }
+        let mut connection = Connection::dial(network, node, Port::Servers).await?;
+        let addresses = format!("from='{domain}' to='{DOMAIN}'");
+        connection.send(&header("jabber:server", &format!("{addresses} version='1.0'"))).await?;
+        connection.expect("stream:stream").await?;
+        connection.expect("stream:features").await?;
+        connection.send(&format!("<db:result {addresses}>key</db:result>")).await?;
+        connection.expect("db:result").await?;
+        connection.send(&format!("<enable {SM}/>")).await?;
+        connection.expect("enabled").await?;
+        Ok(connection)
+    }
+
+    /// Uses one connection until it is lost.
+    async fn talk(&mut self, node: Place) -> Result<std::convert::Infallible, Lost> {
+        let mut connection = self.connect(node).await?;
+        let session = next(&self.sessions);
+        self.oracle.connected(self.user, node);
+        for message in self.unconfirmed.clone() {
+            self.write(&mut connection, &message, session).await?;
+        }
+        let leaves = leave_time(&mut self.rng);
+        let (mut speaks, mut asks, mut confirmed) = (Instant::now(), Instant::now(), 0);
+        // The number of unconfirmed messages when the open request for a confirmation was sent.
+        let mut asked = None;
+        loop {
+            tokio::select! {
+                biased;
+                received = connection.receive() => {
+                    let received = received?;
+                    let count = match (received.name.as_str(), received.attr("id")) {
+                        ("a", _) => received.attr("h").and_then(|h| h.parse().ok()).map(|h: usize| h.wrapping_sub(confirmed)),
+                        // The answer to a ping promises nothing during faults. Afterwards it shows that the connection has survived.
+                        ("iq", Some("ping")) => asked.map(|count| if self.oracle.phase() == Phase::Last { count } else { 0 }),
+                        _ => None,
+                    };
+                    match count {
+                        Some(count) => {
+                            confirmed += self.confirm(count, session);
+                            (asked, asks) = (None, Instant::now() + ASK_EVERY);
+                        }
+                        None => take(&mut connection, &received, (self.user, session), &self.oracle).await?,
+                    }
+                }
+                () = sleep_until(speaks) => {
+                    if self.oracle.phase() == Phase::Talk && leaves <= Instant::now() {
+                        return Err(Lost("goes elsewhere".into()));
+                    }
+                    speaks = Instant::now() + self.rng.millis(100, 500);
+                    self.speak(&mut connection, session).await?;
+                }
+                () = sleep_until(asks) => {
+                    if asked.replace(self.unconfirmed.len()).is_some() {
+                        return Err(Lost("no confirmation".into()));
+                    }
+                    asks = Instant::now() + ANSWER_TIME_MAX;
+                    connection.send(&self.request_for_confirmation()).await?;
+                }
+            }
+        }
+    }
+
+    fn request_for_confirmation(&self) -> String {
+        let from = domain_of(self.user);
+        match self.user {
+            SERVER => format!("<r {SM}/>"),
+            _ => format!(
+                "<iq type='get' id='ping' from='{from}' to='{DOMAIN}'><ping xmlns='urn:xmpp:ping'/></iq>"
+            ),
+        }
+    }
+
+    /// The cluster has confirmed so many more messages. Returns their number, unless it is impossible.
+    fn confirm(&mut self, count: usize, session: u32) -> usize {
+        if count > self.unconfirmed.len() {
+            self.oracle.fault(Invariant::ExactCount, &format!("u{} gets an impossible count", self.user));
+            return 0;
+        }
+        self.unconfirmed.drain(..count).for_each(|message| self.oracle.acknowledged(&message, session));
+        count
+    }
+
+    async fn speak(&mut self, connection: &mut Connection, session: u32) -> Result<(), Lost> {
+        let receivers = match self.oracle.phase() {
+            Phase::Talk => vec![self.rng.below(self.clients)],
+            Phase::Last if !std::mem::replace(&mut self.said_last, true) => (0..self.clients).collect(),
+            Phase::Rest | Phase::Last => vec![],
+        };
+        for to in receivers {
+            let number = self.numbers.entry(to).or_default();
+            *number += 1;
+            let message = Message { kind: Kind::Chat, from: self.user, to, number: *number };
+            if self.said_last {
+                self.oracle.must_arrive(&message);
+            }
+            self.unconfirmed.push_back(message.clone());
+            self.write(connection, &message, session).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&self, connection: &mut Connection, message: &Message, session: u32) -> Result<(), Lost> {
+        self.oracle.sent(message, session);
+        let (id, user, to) = (message.id(session), self.user, message.to);
+        let addresses = format!("from='u{user}@{}/x' to='u{to}@{DOMAIN}'", domain_of(user));
+        connection
+            .send(&format!("<message {addresses} type='chat' id='{id}'><body>{id}</body></message>"))
+            .await
+    }
+}
+
+/// Accepts the connections that nodes open to the other server.
+async fn accept(scene: Scene, oracle: Rc<Oracle>, sessions: Rc<Cell<u32>>, mut rng: Rng) {
+    loop {
+        let connection = Connection::new(scene.network.accept(OUTSIDE, Port::Servers).await);
+        spawn_local(serve(connection, oracle.clone(), next(&sessions), leave_time(&mut rng)));
+    }
+}
+
+/// Serves one such connection: SASL EXTERNAL and stream management, or the check of a dialback key.
+async fn serve(
+    mut connection: Connection,
+    oracle: Rc<Oracle>,
+    session: u32,
+    leaves: Instant,
+) -> Result<(), Lost> {
+    let (mut features, mut count) =
+        (format!("<mechanisms {SASL}><mechanism>EXTERNAL</mechanism></mechanisms>"), 0);
+    let addresses = format!("from='{}' to='{DOMAIN}'", domain_of(SERVER));
+    while count == 0 || oracle.phase() != Phase::Talk || Instant::now() < leaves {
+        let received = connection.receive().await?;
+        let answer = match received.name.as_str() {
+            "stream:stream" => {
+                let header = header("jabber:server", &format!("{addresses} id='s' version='1.0'"));
+                format!("{header}<stream:features>{features}</stream:features>")
+            }
+            "db:verify" => format!(
+                "<db:verify {addresses} id='{}' type='valid'/>",
+                received.attr("id").unwrap_or_default()
+            ),
+            "auth" => {
+                features = format!("<sm {SM}/>");
+                connection.restart();
+                format!("<success {SASL}/>")
+            }
+            "enable" => format!("<enabled {SM}/>"),
+            "r" => format!("<a {SM} h='{count}'/>"),
+            _ => {
+                count += u32::from(received.is_stanza());
+                take(&mut connection, &received, (SERVER, session), &oracle).await?;
+                continue;
+            }
+        };
+        connection.send(&answer).await?;
+    }
+    Ok(())
+}
+
+/// Handles a stanza to a peer.
+async fn take(
+    connection: &mut Connection,
+    received: &Element,
+    (user, session): (usize, u32),
+    oracle: &Oracle,
+) -> Result<(), Lost> {
+    let id = received.attr("id").unwrap_or_default();
+    match (received.attr("type"), Message::read(id)) {
+        (Some("error"), Some((message, _))) => oracle.refused(&message, &received.xml, true),
+        (_, Some((message, of))) => oracle.received(user, session, &message, of),
+        // The cluster learns by pings what a component has read.
+        (Some("get"), None) => {
+            connection
+                .send(&format!("<iq type='result' id='{id}' from='{}' to='{DOMAIN}'/>", domain_of(user)))
+                .await?;
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn header(namespace: &str, attributes: &str) -> String {
+    let prefixes = "xmlns:stream='http://etherx.jabber.org/streams' xmlns:db='jabber:server:dialback'";
+    format!("<stream:stream xmlns='{namespace}' {prefixes} {attributes}>")
+}
+
+fn next(sessions: &Cell<u32>) -> u32 {
+    sessions.set(sessions.get() + 1);
+    sessions.get()
+}
+
+/// The time at which a peer drops its connection without a fault. Some connections last for the whole history.
+fn leave_time(rng: &mut Rng) -> Instant {
+    Instant::now() + rng.millis(1_000, 20_000)
+}

@@ -1,0 +1,41 @@
+//! Histories with a component and the server of another domain. `SEEDS=n` sets the number of random ones, and `SEED=n`
+//! runs one and prints it.
+
+use std::time::Duration;
+
+use muster_simulation::{Act, Fault, Script, aloud, play_script};
+
+fn number(name: &str) -> Option<u64> {
+    std::env::var(name).ok()?.parse().ok()
+}
+
+/// Plays the histories, and fails with the violations of all of them.
+fn hold(histories: impl Iterator<Item = (u64, Script)>) {
+    let (mut failures, loud) = (vec![], number("SEED").is_some());
+    for (seed, script) in histories {
+        let outcome = play_script(seed, Script { external: true, ..script }, loud);
+        if let Some(violation) = outcome.violations.first() {
+            println!("{}", outcome.history);
+            failures.push(format!("seed {seed}: {violation:?}"));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// Each node is hit once, so the fault hits the owner and the sockets of both domains.
+#[test]
+fn no_acknowledged_message_is_lost_when_a_node_dies_or_leaves() {
+    let faults =
+        (0..3).flat_map(|node| [Fault::Kill(node, false), Fault::Kill(node, true), Fault::Drain(node)]);
+    hold((0..).zip(faults.map(|fault| {
+        let act = Act { at: Duration::from_secs(1), lasts: Duration::from_secs(6), fault };
+        Script { nodes: Some(3), acts: Some(vec![act]), ..Script::default() }
+    })));
+}
+
+#[test]
+fn invariants_hold_under_random_faults() {
+    let seeds =
+        number("SEED").inspect(|_| aloud()).map_or(0..number("SEEDS").unwrap_or(40), |seed| seed..seed + 1);
+    hold(seeds.map(|seed| (seed, Script { paired: seed % 4 == 3, ..Script::default() })));
+}
