@@ -35,3 +35,19 @@ fn an_owner_without_a_lease_is_found() {
 fn a_message_that_is_handled_twice_is_found() {
     is_caught(sabotage::DEDUP_OFF, &[Invariant::NotDoubled], 3_000, &Fault::Kill(0, false));
 }
+
+/// The violation must concern a message to the component (`1000`) or to the other server (`1001`).
+#[test]
+fn a_message_that_reaches_an_external_domain_twice_is_found() {
+    sabotage::ask(sabotage::DEDUP_OFF);
+    let is_caught = |seed: u64| {
+        let (at, lasts) = (Duration::from_secs(1), Duration::from_secs(3));
+        let acts = Some(vec![Act { at, lasts, fault: Fault::Kill(0, false) }]);
+        let script = Script { nodes: Some(3), acts, external: true, pace: Some(20), ..Script::default() };
+        let violations = play_script(seed, script, false).violations;
+        violations
+            .iter()
+            .any(|(invariant, what)| *invariant == Invariant::NotDoubled && what.starts_with("u100"))
+    };
+    assert!((0..SEEDS).any(is_caught));
+}

@@ -24,7 +24,15 @@ fn a_cluster_is_upgraded_and_downgraded_under_load() {
             lasts: Duration::from_secs(1),
             fault: Fault::Roll,
         };
-        holds(seed, Script { nodes: Some(3), acts: Some(vec![roll(1), roll(16)]), ..Script::default() });
+        holds(
+            seed,
+            Script {
+                nodes: Some(3),
+                acts: Some(vec![roll(1), roll(16)]),
+                external: seed % 4 == 1,
+                ..Script::default()
+            },
+        );
     }
 }
 
