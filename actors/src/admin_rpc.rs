@@ -1,7 +1,8 @@
 //! Administrative requests: this node asks a node, an account or a room, and waits for the response.
 //!
 //! Nodes get a [`Request`]. Accounts and rooms get a stanza from an address of the server itself, so it is routed like
-//! any other. The resource of that address contains the node and the id of the request.
+//! any other. The resource of that address contains the node and the id of the request. A message shows its sender to
+//! users, so it carries the id in its trace, and its refusal is reported to all nodes.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use muster_cluster::map::HashMap;
 use muster_cluster::{hash64, simulation};
 use muster_proto::runtime_settings::{Census, ToNodes};
 use muster_proto::session::Order;
-use muster_proto::stanza::Stanza;
+use muster_proto::stanza::{Stanza, Trace};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
@@ -103,7 +104,7 @@ struct PendingRequest {
 impl PendingRequest {
     fn new(context: &Arc<NodeContext>) -> Self {
         // The id is unpredictable, so that no client can forge the response.
-        let id = simulation::random();
+        let id = Trace::awaited(simulation::random()).0;
         let (sender, response) = oneshot::channel();
         context.requests.pending().insert(id, sender);
         Self { context: context.clone(), id, response }
@@ -122,6 +123,10 @@ impl Drop for PendingRequest {
 }
 
 impl Response {
+    fn of_stanza(stanza: &Stanza) -> Self {
+        Self::Text(String::from_utf8_lossy(&stanza.to_xml()).into())
+    }
+
     fn into_text(self) -> Result<Box<str>, AskError> {
         let Self::Text(text) = self else { return Err(AskError::Unreachable) };
         Ok(text)
@@ -146,10 +151,23 @@ impl NodeContext {
         let ours = stanza.to.as_ref().filter(|to| self.options.host(to.domain().as_str()).is_some());
         let Some((node, id)) = ours.and_then(asked_from) else { return Err(stanza) };
         if stanza.is_answer() {
-            let text = String::from_utf8_lossy(&stanza.to_xml()).into();
-            self.respond(node, id, Response::Text(text));
+            self.respond(node, id, Response::of_stanza(&stanza));
         }
         Ok(())
+    }
+
+    /// Whether the stanza refuses a message of [`System::send`]. An occupant's error goes to its room and does not count.
+    pub(crate) fn is_awaited_refusal(&self, stanza: &Stanza) -> bool {
+        stanza.trace.is_awaited()
+            && stanza.is_answer()
+            && stanza.to.as_ref().is_some_and(|to| self.options.domain(to.domain().as_str()).is_some())
+    }
+
+    /// Reports a refusal to the node that waits for it.
+    pub(crate) fn report_awaited_refusal(&self, error: &Stanza) {
+        for node in self.others().into_iter().chain([self.me()]) {
+            self.respond(node, error.trace.0, Response::of_stanza(error));
+        }
     }
 
     /// Sends a request to the node of that incarnation, which can be this one. The request leaves at once; the future waits
@@ -230,36 +248,35 @@ impl System {
         self.context().request(node, Request::Admin(text.into()), ANSWER_TIME_MAX).await?.into_text()
     }
 
-    /// Sends a request, or a message to a room, in the name of the server. Returns the answer. `None`: the message is
-    /// safe and was not refused.
+    /// Sends a request in the name of the server, and returns the answer.
     ///
-    /// # Errors There is no answer.
-    pub async fn ask(&self, stanza: Stanza, key: Option<&str>) -> Result<Option<Stanza>, AskError> {
+    /// # Errors
+    /// There is no answer.
+    pub async fn ask(&self, request: Stanza) -> Result<Stanza, AskError> {
         let context = self.context();
-        let mut pending = PendingRequest::new(context);
+        let pending = PendingRequest::new(context);
         let domain =
             context.options.domains.first().map(|domain| &*domain.name).ok_or(AskError::Unreachable)?;
         let from = format!("{domain}/{RESOURCE}{}-{}", context.me(), pending.id);
         let from = Jid::new(&from).map_err(|_| AskError::Unreachable)?;
-        let is_request = stanza.is_request();
-        if !is_request {
-            self.send(stanza.with_from(from), key).await?;
-            // An error has arrived before the message was safe.
-            return Ok(pending.response.try_recv().ok().and_then(|response| response.into_stanza().ok()));
-        }
-        let id = pending.id.to_string();
-        context.route(stanza.with_from(from).with_id(&id), DeliveryContext::default());
-        pending.wait(ANSWER_TIME_MAX).await?.into_stanza().map(Some)
+        context.route(request.with_from(from).with_id(&pending.id.to_string()), DeliveryContext::default());
+        pending.wait(ANSWER_TIME_MAX).await?.into_stanza()
     }
 
-    /// Sends a message and waits until it is safe: replicated, stored or answered. A message with the same key is not delivered twice
-    /// within ten minutes, whichever nodes send it.
+    /// Sends a message from a hosted domain or a local account, and waits until it is replicated, stored or refused.
+    /// Returns the error of a refusal. A message with the same key is accepted once within ten minutes, whichever nodes
+    /// send it. A refusal does not use up the key.
     ///
     /// # Errors
-    /// It is not known whether the message is safe.
-    pub async fn send(&self, message: Stanza, key: Option<&str>) -> Result<(), AskError> {
-        let key = key.map(|key| IdempotencyKey::new(hash64(key.as_bytes()), 0, 1));
-        until_safe(|completion| self.context().route(message, DeliveryContext::new(completion, key))).await
+    /// It is not known whether the message was accepted.
+    pub async fn send(&self, mut message: Stanza, key: Option<&str>) -> Result<Option<Stanza>, AskError> {
+        let context = self.context();
+        let mut pending = PendingRequest::new(context);
+        message.trace = Trace(pending.id);
+        let key = key.map(|key| IdempotencyKey::single(hash64(key.as_bytes())));
+        until_safe(|completion| context.route(message, DeliveryContext::new(completion, key))).await?;
+        // A node reports a refusal before it confirms the message, and links keep the order.
+        pending.response.try_recv().ok().map(Response::into_stanza).transpose()
     }
 
     /// Sends an order to the session of an account, and waits until its owner has carried it out.

@@ -26,6 +26,9 @@ pub const REFUSED: u64 = 0;
 impl NodeContext {
     /// Routes a stanza to the owner of the address in `to`. An unreachable address is answered with an error.
     pub fn route(self: &Arc<Self>, stanza: Stanza, delivery: DeliveryContext) {
+        if self.is_awaited_refusal(&stanza) {
+            self.report_awaited_refusal(&stanza);
+        }
         let stanza = match stanza.to.as_ref().is_some_and(|to| to.node().is_none()) {
             true => match self.take_answer(stanza) {
                 Ok(()) => return delivery.completion.settle(),

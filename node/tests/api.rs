@@ -203,11 +203,41 @@ fn every_answer_is_as_described() {
     assert_eq!(api.does("GET", "/rooms/{jid}", hall, Value::Null)["owners"], json!(["juliet@capulet.lit"]));
     let hello = json!({ "to": "hall@conference.capulet.lit", "body": "A feast at eight" });
     api.does("POST", "/messages", "/messages", hello.clone());
+    api.does("DELETE", "/rooms/{jid}/archive", &format!("{hall}/archive"), Value::Null);
+    api.does("DELETE", "/accounts/{jid}/archive", &format!("{juliet}/archive"), Value::Null);
+    let as_account = "/accounts/hall@conference.capulet.lit/archive";
+    assert_eq!(api.call("DELETE", as_account, &[("authorization", &api.token)], &Value::Null).0, 400);
     api.does("DELETE", "/rooms/{jid}", hall, Value::Null);
     assert_eq!(api.call("GET", hall, &[("authorization", &api.token)], &Value::Null).0, 404);
     assert_eq!(api.call("POST", "/messages", &[("authorization", &api.token)], &hello).0, 404);
     api.does("DELETE", "/accounts/{jid}", juliet, Value::Null);
     assert_eq!(api.call("GET", juliet, &[("authorization", &api.token)], &Value::Null).0, 404);
+    api.running.unwrap().stop().unwrap();
+}
+
+#[test]
+fn a_refused_message_is_an_error_each_time() {
+    let api = Api::with("[limits]\noffline_messages_max = 1\n[[domain]]\nname = \"capulet.lit\"\n");
+    for name in ["juliet", "nurse"] {
+        let new = json!({ "jid": format!("{name}@capulet.lit"), "password": "correct horse" });
+        api.does("POST", "/accounts", "/accounts", new);
+    }
+    let send = |key: &str, to: &str, from: Option<&str>| {
+        let headers = [("authorization", &*api.token), ("idempotency-key", key)];
+        api.call("POST", "/messages", &headers, &json!({ "to": to, "from": from, "body": "Hist!" }))
+    };
+    assert_eq!(send("first", "juliet@capulet.lit", None).0, 200);
+    for (to, from, status, text) in [
+        ("juliet@capulet.lit", None, 400, "too many offline messages"),
+        ("juliet@capulet.lit", Some("nurse@capulet.lit"), 400, "too many offline messages"),
+        ("nowhere@conference.capulet.lit", None, 404, ""),
+        ("romeo@montague.lit", None, 400, ""),
+    ] {
+        for _ in 0..2 {
+            let Answer(got, body, _) = send("second", to, from);
+            assert!(got == status && body["error"].as_str().unwrap().contains(text), "{to}: {got} {body}");
+        }
+    }
     api.running.unwrap().stop().unwrap();
 }
 

@@ -295,7 +295,7 @@ impl Socket {
     /// A stanza was read: names it in the logs.
     fn delta(&self, stanza: &mut Stanza) {
         let source = self.id.node.wrapping_add(self.id.number << 32);
-        stanza.trace = Trace(source.wrapping_mul(SPREAD).wrapping_add(self.said + 1));
+        stanza.trace = Trace::of_connection(source.wrapping_mul(SPREAD).wrapping_add(self.said + 1));
         let account = self.stream.account();
         tracing::trace!(
             trace = stanza.trace.0,

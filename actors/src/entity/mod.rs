@@ -297,15 +297,15 @@ impl<M: EntityKind> EntityActor<M> {
     /// Passes an input to the machine. With `counting`, safe inputs of clients are counted in the same step, before the
     /// event changes their sessions.
     fn feed(&mut self, input: Input, delivery: DeliveryContext, counting: bool, ctx: &mut Context<Self>) {
-        if self.context.panic_guard.is_over_budget(self.address.as_str()) {
-            return self.context.refuse(input, Condition::InternalServerError, delivery);
-        }
-        if (self.halted && self.held.len() >= HALTED_MAX) || self.replica.waits_in_vain() {
-            return self.context.refuse(input, Condition::ResourceConstraint, delivery);
-        }
-        let Some((input, delivery)) = self.check_quarantine(input, delivery) else { return };
-        let request = input::stanza(&input).filter(|stanza| stanza.is_request()).cloned();
+        let is_awaited = input::stanza(&input).is_some_and(|stanza| stanza.trace.is_awaited());
+        let retry_key = delivery.key.filter(|key| is_awaited && key.is_single());
+        let Some((input, delivery)) = self.admit(input, delivery) else {
+            return retry_key.into_iter().for_each(|key| self.journal.forget(key));
+        };
+        let request = input::stanza(&input).filter(|stanza| is_awaited || stanza.is_request()).cloned();
         let queue = self.queue_state(&input, delivery.said.is_some());
+        // The error for a failed step must be reported before the waiting request is confirmed.
+        let unconfirmed = is_awaited.then(|| delivery.completion.clone());
         let done = counting.then(|| self.unacked.tell_all());
         let stepped = self.step(ctx, delivery, |machine, env, out| {
             for done in done.into_iter().flatten() {
@@ -318,16 +318,31 @@ impl<M: EntityKind> EntityActor<M> {
             handle(machine, input, &Env { queue, ..*env }, out);
         });
         if let (false, Some(request)) = (stepped, request) {
+            retry_key.into_iter().for_each(|key| self.journal.forget(key));
             let error = request.error(Condition::InternalServerError);
             error.into_iter().for_each(|error| self.context.route(error, DeliveryContext::default()));
         }
+        unconfirmed.into_iter().for_each(|completion| completion.settle());
+    }
+
+    /// Returns the input, unless this entity must refuse it now.
+    fn admit(&self, input: Input, delivery: DeliveryContext) -> Option<(Input, DeliveryContext)> {
+        let condition = if self.context.panic_guard.is_over_budget(self.address.as_str()) {
+            Condition::InternalServerError
+        } else if (self.halted && self.held.len() >= HALTED_MAX) || self.replica.waits_in_vain() {
+            Condition::ResourceConstraint
+        } else {
+            return self.check_quarantine(input, delivery);
+        };
+        self.context.refuse(input, condition, delivery);
+        None
     }
 
     /// Runs one step of the machine, replicates its changes and performs its effects.
     fn step(
         &mut self,
         ctx: &mut Context<Self>,
-        delivery: DeliveryContext,
+        mut delivery: DeliveryContext,
         step: impl FnOnce(&mut M, &Env<'_>, &mut Out<M>),
     ) -> bool {
         let State::Ready(machine) = &mut self.state else { return false };
@@ -347,6 +362,14 @@ impl<M: EntityKind> EntityActor<M> {
         }
         if let Some(expired) = &out.expired {
             crate::metrics::archive_expired(&context, expired);
+        }
+        // A program that is told of a refusal may send its message again with the same key.
+        let is_refusal = |effect: &_| matches!(effect, Effect::Route(it) if context.is_awaited_refusal(it));
+        if delivery.said.is_none()
+            && let Some(key) =
+                delivery.key.take_if(|key| key.is_single() && out.effects.iter().any(is_refusal))
+        {
+            self.journal.forget(key);
         }
         let mut delta = JournalDelta::default();
         if out.changed && !context.is_alone() {

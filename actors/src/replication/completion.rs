@@ -29,6 +29,16 @@ impl IdempotencyKey {
         Self { source: mix(name, kind), number }
     }
 
+    /// The key of a message that is the only one of its source.
+    pub fn single(name: u64) -> Self {
+        Self::new(name, 0, 1)
+    }
+
+    /// Whether the key can come from [`IdempotencyKey::single`].
+    pub fn is_single(self) -> bool {
+        self.number == 1
+    }
+
     /// The key of an effect that this actor performs for the message.
     pub fn then(self, actor: u64, name: u64) -> Self {
         Self { source: mix(self.source ^ actor, name), number: self.number }

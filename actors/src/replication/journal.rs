@@ -225,6 +225,11 @@ impl DeliveryJournal {
         source.see(key.number) && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
+    /// Forgets an input that is the only one of its source, so that its repetition is handled again.
+    pub fn forget(&mut self, key: IdempotencyKey) {
+        self.sources.retain(|it| (it.name, it.highest, it.below) != (key.source, key.number, 0));
+    }
+
     /// The index of a source.
     fn place(&self, name: u64) -> Option<usize> {
         self.sources.binary_search_by_key(&name, |source| source.name).ok()

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use rand::Rng;
+
 use super::{Fault, Strike};
 use crate::history::{Poison, Target};
 use crate::invariants::POISON_CONTAINED;
@@ -25,7 +27,8 @@ fn strike(strike: &mut Strike<'_>) -> anyhow::Result<()> {
     for target in [Target::Sender, Target::Receiver, Target::Room, Target::Occupant] {
         strike.step(format!("a client sends poison for the owner of the {target:?}"));
         let logged = refusals_in_logs(strike);
-        strike.history().poison = Some(Poison { target, is_refused: false });
+        let id = strike.chance.random();
+        strike.history().poison = Some(Poison { target, id, is_refused: false });
         let violation = supervise(strike, logged)?;
         strike.history().poison = None;
         if let Some(violation) = violation {

@@ -37,6 +37,8 @@ pub struct Step {
 pub struct Poison {
     /// The entity whose owner dies.
     pub target: Target,
+    /// The id of the stanza. Each strike has a new one, because the servers refuse a known stanza without dying.
+    pub id: u32,
     /// Whether the client has received the final error.
     pub is_refused: bool,
 }

@@ -6,7 +6,7 @@ use memchr::memmem::find;
 
 use super::{Size, Traffic};
 use crate::client::{ClientId, attribute};
-use crate::history::{Kind, Target};
+use crate::history::{Kind, Poison, Target};
 use crate::load::body::Letter;
 use crate::play::Stage;
 
@@ -25,7 +25,7 @@ pub(super) fn make(sender: ClientId, size: &Size) -> Box<dyn Traffic> {
 }
 
 impl Poisoner {
-    fn send(&self, target: Target, stage: &mut Stage<'_>) {
+    fn send(&self, Poison { target, id, .. }: Poison, stage: &mut Stage<'_>) {
         let receiver = stage.full(self.sender + 1);
         let (to, kind, place) = match target {
             Target::Sender => (&receiver, "chat", "sender"),
@@ -38,9 +38,8 @@ impl Poisoner {
             let muc = "<x xmlns='http://jabber.org/protocol/muc'><history maxstanzas='0'/></x>";
             stage.say(self.sender, format!("<presence to='{to}/poisoner'>{muc}</presence>"));
         }
-        let poison = format!(
-            "<message to='{to}' type='{kind}' id='{target:?}'><body>abort-at-{place}</body></message>"
-        );
+        let poison =
+            format!("<message to='{to}' type='{kind}' id='{id}'><body>abort-at-{place}</body></message>");
         let mut honest = Letter::new(&receiver, "chat", MESSAGE_BYTES);
         stage.compose(Kind::Pair, self.sender, self.sender + 1, &mut honest);
         stage.say(self.sender, poison);
@@ -60,7 +59,7 @@ impl Traffic for Poisoner {
     fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut Stage<'_>) {
         stage.receive(id, stanza);
         if let Some(poison) = &mut stage.history().poison {
-            poison.is_refused |= attribute(stanza, "id") == Some(format!("{:?}", poison.target))
+            poison.is_refused |= attribute(stanza, "id") == Some(poison.id.to_string())
                 && find(stanza, b"<policy-violation").is_some();
         }
     }
@@ -71,7 +70,7 @@ impl Traffic for Poisoner {
         let Some(poison) = stage.history().poison.filter(|poison| !poison.is_refused) else { return };
         if stage.now >= self.next && stage.is_in(self.sender) && stage.under_way(self.sender) == 0 {
             self.next = stage.now + EVERY;
-            self.send(poison.target, stage);
+            self.send(poison, stage);
         }
     }
 }

@@ -1,10 +1,11 @@
-//! `muster archive`: works on the store itself, whether a node runs or not.
+//! `muster archive`: works on the store itself. Only `erase` asks a running node, for its audit log.
 
 use std::io::{BufWriter, Write};
 
 use clap::{Subcommand, ValueEnum};
-use muster_proto::{archive, datetime};
+use muster_proto::{archive, datetime, uri};
 
+use super::remote::Remote;
 use super::{ConfigFile, Failure, refused, user};
 use crate::admin::archives::{ArchiveError, ArchiveSize, Archives};
 
@@ -78,7 +79,15 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             Ok(out.flush()?)
         })?,
         Command::Erase { address, file } => {
-            with(&file, async |archives| archives.erase(&address).await)?;
+            let config = file.load()?;
+            let is_room = |name: &str| address.to_lowercase().ends_with(&format!("@{name}"));
+            let is_room = config.options.domains.iter().any(|domain| is_room(&domain.conference));
+            let path =
+                format!("/{}/{}/archive", if is_room { "rooms" } else { "accounts" }, uri::encode(&address));
+            match Remote::find(&config)? {
+                Some(node) => drop(node.delete(&path)?.done()?),
+                None => with(&file, async |archives| archives.erase(&address).await)?,
+            }
             say!("{address}: the archive is empty");
         }
     }

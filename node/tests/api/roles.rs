@@ -44,11 +44,12 @@ const TARGETS: [(&str, &str); 6] = [
 ];
 
 /// The requests that change an account: method, route, and body.
-const CHANGES: [&str; 10] = [
+const CHANGES: [&str; 11] = [
     r#"POST /accounts {"jid":"{jid}","password":""}"#,
     "POST /accounts/import {jid} \u{7}",
     r#"PATCH /accounts/{jid} {"password":"taken over"}"#,
     "DELETE /accounts/{jid}",
+    "DELETE /accounts/{jid}/archive",
     "DELETE /accounts/{jid}/sessions",
     "DELETE /accounts/{jid}/sessions/{resource}",
     "PUT /accounts/{jid}/roster/{contact} {}",
@@ -64,7 +65,7 @@ const SEND_TO: &str = r#"POST /messages {"to":"{jid}","body":"a"}"#;
 const SEND_AS: &str = r#"POST /messages {"to":"a@mantua.lit","from":"{jid}","body":"a"}"#;
 
 /// Further requests, each with its target and roles. All routes that no table names concern the cluster.
-const OTHERS: [(&str, &str, &str); 15] = [
+const OTHERS: [(&str, &str, &str); 16] = [
     ("GET /session", "", ALL_READERS),
     ("GET /accounts", "", ALL_READERS),
     ("GET /rooms", "", ALL_READERS),
@@ -76,6 +77,7 @@ const OTHERS: [(&str, &str, &str); 15] = [
     (r#"POST /rooms {"jid":"{jid}"}"#, HALL, "capulet appointed rooms"),
     ("GET /rooms/{jid}", HALL, READERS),
     (SEND_TO, HALL, "capulet appointed messages"),
+    ("DELETE /rooms/{jid}/archive", HALL, "capulet appointed rooms"),
     ("DELETE /rooms/{jid}", HALL, "capulet appointed rooms"),
     (SEND_TO, "root2@capulet.lit", "capulet appointed messages"),
     (SEND_AS, "user2@capulet.lit", "capulet appointed messages"),

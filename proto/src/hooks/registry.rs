@@ -121,6 +121,7 @@ type StreamFeature = Box<dyn Fn(&Domain, &Env<'_>) -> Option<Element> + Send + S
 type Interceptor = fn(&mut Cx<'_, '_>, &Stanza) -> Option<Answer>;
 type OnExternal = fn(&Env<'_>, &mut Stanza) -> Verdict;
 type Greetings = fn(&Env<'_>, &str) -> Vec<Stanza>;
+type IndexItem = fn(&Session, &Element, &Env<'_>) -> Option<Write>;
 type OnPublish = fn(&mut Cx<'_, '_>, &Stanza, &Element) -> Result<Answer, StanzaError>;
 
 /// The hooks of one personal eventing node (XEP-0163), at every account.
@@ -131,7 +132,7 @@ pub struct NodeHooks {
     /// Handles the user's own `<publish/>` element in place of the node.
     pub publish: Option<OnPublish>,
     /// Returns a write that is stored together with the newest item, if everybody may read the node.
-    pub index: Option<fn(&Session, &Element, &Env<'_>) -> Option<Write>>,
+    pub index: Option<IndexItem>,
     /// Runs after a change of the items is stored.
     pub changed: Option<fn(&mut Session, &Env<'_>, &mut Out<Session>)>,
 }

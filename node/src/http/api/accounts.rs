@@ -276,7 +276,7 @@ pub(super) async fn inspect<T: DeserializeOwned>(
     name: &'static str,
 ) -> Result<T, Refused> {
     let question = Stanza::iq(IqType::Get, "", Some(&el(name, ns::INSPECTION))).with_to(jid.clone());
-    let answer = accepted(system.ask(question, None).await?.ok_or_else(Refused::starting)?)?;
+    let answer = accepted(system.ask(question).await?)?;
     let text = answer.child(name, ns::INSPECTION).map(|payload| payload.text()).unwrap_or_default();
     serde_json::from_str(&text).map_err(|error| Refused::bad(error.to_string()))
 }

@@ -127,26 +127,22 @@ pub(super) async fn send(
         .iter()
         .fold(stanza, Stanza::with)
         .with(&el("body", ns::CLIENT).text_of(message.body.as_str()));
-    if is_room {
-        let name = message.from.as_ref().map(|name| el("nick", ns::NICK).text_of(name.as_str()));
-        let stanza = name.iter().fold(stanza, Stanza::with);
-        system.ask(stanza, key.as_deref()).await?.map(accepted).transpose()?;
-    } else {
-        if shared.domains.iter().any(|name| name == to.domain().as_str()) {
-            users.existing(to.to_bare().as_str()).await?;
-        }
-        let from = match &message.from {
-            Some(from) => {
-                caller.authorize(from)?;
-                users.existing(from).await?
-            }
-            None => {
-                let domain = caller.permitted(&shared.domains).into_iter().next().unwrap_or_default();
-                BareJid::new(&domain).map_err(|error| Refused::bad(error.to_string()))?
-            }
-        };
-        system.send(stanza.with_from(from), key.as_deref()).await?;
+    if shared.domains.iter().any(|name| name == to.domain().as_str()) {
+        users.existing(to.to_bare().as_str()).await?;
     }
+    let from = match message.from.as_ref().filter(|_| !is_room) {
+        Some(from) => {
+            caller.authorize(from)?;
+            users.existing(from).await?
+        }
+        None => {
+            let domain = caller.permitted(&shared.domains).into_iter().next().unwrap_or_default();
+            BareJid::new(&domain).map_err(|error| Refused::bad(error.to_string()))?
+        }
+    };
+    let nick = message.from.as_deref().filter(|_| is_room).map(|name| el("nick", ns::NICK).text_of(name));
+    let stanza = nick.iter().fold(stanza, Stanza::with).with_from(from);
+    system.send(stanza, key.as_deref()).await?.map(accepted).transpose()?;
     key.into_iter().for_each(|key| shared.sent.note(key));
     Ok(answer(false))
 }

@@ -5,6 +5,7 @@
 
 mod access;
 mod accounts;
+mod archives;
 mod caller;
 mod cluster;
 mod invitations;
@@ -152,6 +153,8 @@ static OPERATIONS: &[Operation] = operations! {
     patch "/accounts/{jid}" by_path(Scope::Accounts) => accounts::change;
     /// Deletes an account with all its data, and ends its sessions.
     delete "/accounts/{jid}" by_path(Scope::Accounts) => accounts::remove;
+    /// Removes all archived messages of an account.
+    delete "/accounts/{jid}/archive" by_path(Scope::Accounts) => archives::erase_of_account;
     /// Ends all sessions of an account.
     delete "/accounts/{jid}/sessions" by_path(Scope::Accounts) => accounts::end_sessions;
     /// Ends the session of one client.
@@ -176,7 +179,9 @@ static OPERATIONS: &[Operation] = operations! {
     get "/rooms/{jid}" by_path(Scope::Read) => rooms::show;
     /// Destroys a room (XEP-0045 §10.9).
     delete "/rooms/{jid}" by_path(Scope::Rooms) => rooms::remove;
-    /// Sends a message to an account or a room. Answers when the message is replicated, stored or delivered.
+    /// Removes all archived messages of a room.
+    delete "/rooms/{jid}/archive" by_path(Scope::Rooms) => archives::erase_of_room;
+    /// Sends a message to an account or a room. Answers when it is replicated, stored or delivered; a refusal is an error.
     post "/messages" by_handler(Scope::Messages) => messages::send;
 };
 

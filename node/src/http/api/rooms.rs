@@ -78,7 +78,7 @@ fn system(shared: &Shared) -> Result<System, Refused> {
     shared.system().ok_or_else(Refused::starting)
 }
 
-fn room(shared: &Shared, jid: &str) -> Result<BareJid, Refused> {
+pub(super) fn room(shared: &Shared, jid: &str) -> Result<BareJid, Refused> {
     let room = BareJid::new(jid).ok().filter(|room| room.node().is_some());
     room.filter(|room| shared.conferences.iter().any(|name| name == room.domain().as_str())).ok_or_else(
         || {
@@ -147,5 +147,5 @@ pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> Answer {
 
 async fn set(shared: &Shared, room: &BareJid, payload: &minidom::Element) -> Result<(), Refused> {
     let request = Stanza::iq(IqType::Set, "", Some(payload)).with_to(room.clone());
-    accepted(system(shared)?.ask(request, None).await?.ok_or_else(Refused::starting)?).map(drop)
+    accepted(system(shared)?.ask(request).await?).map(drop)
 }

@@ -55,7 +55,7 @@ async fn ask(
 ) -> Result<Stanza, Refused> {
     let query = el("query", ns::ROSTER).children_of(item);
     let question = Stanza::iq(kind, "", Some(&query)).with_to(account);
-    accepted(system.ask(question, None).await?.ok_or_else(Refused::starting)?)
+    accepted(system.ask(question).await?)
 }
 
 pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> Answer<Roster> {

@@ -5,6 +5,7 @@
 
 pub mod error;
 mod facts;
+mod trace;
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub use error::{Condition, ErrorType, StanzaError};
 pub use facts::{Facts, Payload};
+pub use trace::Trace;
 
 use crate::Build;
 use crate::{ns, tree, writer};
@@ -121,19 +123,6 @@ mod text {
         }
     }
 }
-
-/// A number that identifies a stanza in the logs. All traces compare as equal, because a trace is not part of the
-/// content.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct Trace(pub u64);
-
-impl PartialEq for Trace {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for Trace {}
 
 /// The three kinds of stanza, each with its `type` (RFC 6121 §4.7.1, §5.2.2; RFC 6120 §8.2.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
