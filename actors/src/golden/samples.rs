@@ -3,8 +3,9 @@
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::component::{self, Component, ComponentConnection, RequestChange};
 use muster_proto::external::{self, Protocol};
-use muster_proto::hooks::States;
+use muster_proto::hooks::{FeatureChange, States};
 use muster_proto::machine::{Machine, Resumption, SocketId, Timestamp, ToSocket};
+use muster_proto::pubsub::{Nodes, PubsubNode};
 use muster_proto::remote_domain::{Direction, RemoteDomain};
 use muster_proto::room::affiliations::{Affiliation, Entry, Role};
 use muster_proto::room::config::Config;
@@ -407,6 +408,11 @@ pub(super) fn all() -> Vec<Record> {
     all.extend(of_kind::<Room>(bare(ROOM).as_str(), room_changes()));
     all.extend(of_kind::<RemoteDomain>("verona.lit", remote_domain_changes()));
     all.extend(of_kind::<Component>("gateway.capulet.lit", component_changes()));
+    let created = FeatureChange::new::<Nodes>(&from_json(
+        json!({ "node": "news", "config": { "creator": bare(JULIET) } }),
+    ));
+    let node = PubsubNode::address_of("pubsub.capulet.lit", "news").unwrap();
+    all.extend(of_kind::<PubsubNode>(node.as_str(), vec![created]));
     all
 }
 

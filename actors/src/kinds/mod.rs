@@ -4,6 +4,7 @@
 //! work for every kind in the table.
 
 mod component;
+mod pubsub_node;
 mod remote_domain;
 mod room;
 mod session;
@@ -15,6 +16,7 @@ use muster_cluster::{Body, BodyError, Role};
 use muster_proto::component::Component;
 use muster_proto::machine::{Machine, Out};
 use muster_proto::options::Options;
+use muster_proto::pubsub::PubsubNode;
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::room::Room;
 use muster_proto::session::{Input, Session};
@@ -32,6 +34,8 @@ use crate::transport::message::NodeMessage;
 /// The kinds that every node has. The router asks them in this order.
 fn built_in() -> Vec<KindSpec> {
     vec![
+        // A session would take all stanzas to the address of a service.
+        KindSpec::of::<PubsubNode>(),
         KindSpec::of::<Session>(),
         KindSpec::of::<Room>(),
         KindSpec::of::<Component>(),

@@ -9,6 +9,7 @@ mod creation;
 pub mod files;
 mod lock;
 mod provider;
+mod pubsub_upgrade;
 pub mod records;
 pub mod references;
 pub mod registration;
@@ -70,7 +71,7 @@ pub trait Host {
 
 /// A message of an operation to the cluster.
 pub enum Message {
-    /// An order for an account or a service.
+    /// An order for an account or a node of a publish-subscribe service.
     Order(BareJid, Order),
     /// A stanza for a room.
     Stanza(Stanza),
@@ -190,6 +191,10 @@ impl Operation {
 /// # Errors
 /// The store failed. The work stays recorded.
 pub async fn resume(host: &impl Host, domain: &str) -> Result<(), StoreError> {
+    // After other errors, another node holds the lock and completes the upgrade.
+    if let Err(AccountError::Store(error)) = pubsub_upgrade::run(host).await {
+        return Err(error);
+    }
     access::resume(host, domain).await?;
     removal::resume(host, domain).await?;
     files::delete_due(host, domain).await

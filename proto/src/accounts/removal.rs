@@ -8,7 +8,8 @@ use jid::BareJid;
 use super::lock::Lock;
 use super::records;
 use super::{
-    AccountError, Change, Host, Message, Outcome, PAUSE, Pages, Revocation, fields, files, references, value,
+    AccountError, Change, Host, Message, Outcome, PAUSE, Pages, Revocation, fields, files, pubsub_upgrade,
+    references, value,
 };
 use crate::options::HostKind;
 use crate::runtime_settings::ToNodes;
@@ -19,7 +20,7 @@ use crate::store::{Key, Query, StoreError, Write, collection};
 
 /// How often a holder is notified before the removal is left to [`resume`].
 const ATTEMPTS_MAX: usize = 4;
-/// The reason of the references that the removal adds for contacts and services.
+/// The reason of the references that the removal adds for contacts.
 const POSSIBLE: &str = "possible";
 
 fn records(domain: &str) -> Key {
@@ -113,7 +114,10 @@ pub(super) async fn complete(host: &impl Host, address: &BareJid, lock: &Lock) -
     for domain in &host.options().domains {
         remove_administrator(host, address, &domain.name).await?;
     }
-    for index in [Key::new(collection::MEMBERSHIPS, address.as_str()), references::key(address)] {
+    // Nodes in the earlier layout are in no index.
+    is_complete &= pubsub_upgrade::run(host).await.is_ok();
+    for name in [collection::MEMBERSHIPS, collection::PUBSUB_MEMBERSHIPS, collection::REFERENCES] {
+        let index = Key::new(name, address.as_str());
         is_complete &= notify_all(host, address, index, lock).await?;
     }
     if !is_complete {
@@ -133,17 +137,11 @@ pub(super) async fn complete(host: &impl Host, address: &BareJid, lock: &Lock) -
 async fn preparation(host: &impl Host, address: &BareJid) -> Result<Vec<Write>, StoreError> {
     let mut writes = records::closing(address);
     writes.extend(Revocation::default().invitation_writes(host, address).await?);
-    // Services write no references, and contacts wrote none before version 5 of the records.
+    // Contacts wrote no references before version 5 of the records.
     let mut holders = vec![];
     for name in [collection::ROSTER, collection::REQUESTS, collection::PERSISTENT_ROOMS] {
         let stored = fields(host, Query::Map(Key::new(name, address.as_str()))).await?;
         holders.extend(stored.into_iter().map(|(holder, _)| holder));
-    }
-    for service in host.options().domains.iter().map(|domain| &domain.pubsub) {
-        let mut nodes = Pages::of(Key::new(collection::FEATURES, service.as_str()));
-        if host.has_cluster() || nodes.next(host).await?.is_some() {
-            holders.push(service.clone());
-        }
     }
     let holders = holders.iter().filter_map(|holder| BareJid::stored(holder).ok());
     writes.extend(holders.map(|holder| references::write(address, &holder, POSSIBLE, true)));
@@ -206,7 +204,7 @@ fn notice(host: &impl Host, address: &BareJid, holder: &str) -> Option<Message> 
     let holder = BareJid::stored(holder).ok()?;
     match (host.options().host(holder.domain().as_str())?, holder.node().is_some()) {
         _ if holder == *address => Some(Message::Order(holder, Order::Remove)),
-        (HostKind::Users, true) | (HostKind::PubSub, false) => {
+        (HostKind::Users | HostKind::PubSub, true) => {
             Some(Message::Order(holder, Order::Forget(address.clone())))
         }
         (HostKind::Rooms, true) => {

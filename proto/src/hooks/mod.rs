@@ -26,7 +26,7 @@ pub enum AddressKind {
     Host,
     /// The conference service of a domain of ours.
     Rooms,
-    /// The publish-subscribe service of a domain of ours; answered by a session at its address.
+    /// The publish-subscribe service of a domain of ours. A request that names a node goes to that node instead.
     PubSub,
     /// The file service of a domain of ours.
     Upload,
@@ -97,19 +97,19 @@ impl<E: Into<StanzaError>> From<Result<Self, E>> for Answer {
     }
 }
 
-/// The access of a feature to an account.
-pub struct Cx<'a, 'e> {
+/// The access of a feature to an account. The rules of publish-subscribe also use it for a node of a service.
+pub struct Cx<'a, 'e, M: Machine = Session> {
     /// Where the stanza was sent to.
     pub place: AddressKind,
     /// The account: the sender's for what a client sends and for requests to a domain of ours or one of its services; else the
     /// addressee.
-    pub session: &'a mut Session,
+    pub session: &'a mut M,
     /// The client of this account that sends or receives; `None` if the stanza comes from elsewhere.
     pub sid: Option<u64>,
     /// Time, chance, settings.
     pub env: &'a Env<'e>,
     /// Changes and effects.
-    pub out: &'a mut Out<Session>,
+    pub out: &'a mut Out<M>,
 }
 
 impl<'a, 'e> Cx<'a, 'e> {

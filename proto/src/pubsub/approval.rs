@@ -2,21 +2,21 @@
 
 use jid::Jid;
 
+use super::container::NodeContainer;
 use super::edit::save;
-use super::nodes::{Change, Nodes, Subscription};
-use super::rights::{is_service, must_own};
+use super::nodes::{Change, Subscription};
+use super::rights::must_own;
 use super::{notify, subscribe};
 use crate::form::{Field, FieldKind, Form, FormKind};
 use crate::hooks::{Cx, Verdict};
 use crate::machine::Out;
 use crate::ns;
-use crate::session::Session;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::xml::{Build, el};
 
 /// Asks the owner: the user of the account, or the creator of the node.
-pub(super) fn ask(session: &Session, name: &str, subscriber: &Jid, out: &mut Out<Session>) {
-    let node = session.features.get::<Nodes>().and_then(|nodes| nodes.get(name));
+pub(super) fn ask<C: NodeContainer>(session: &C, name: &str, subscriber: &Jid, out: &mut Out<C>) {
+    let node = session.nodes().and_then(|nodes| nodes.get(name));
     let creator = node.and_then(|node| node.config.creator.clone());
     let text = |var: &str, kind, value: &str| Field::new(kind, var).value(value);
     let form = Form::new(FormKind::Form, ns::PUBSUB_AUTHORIZATION)
@@ -25,8 +25,8 @@ pub(super) fn ask(session: &Session, name: &str, subscriber: &Jid, out: &mut Out
         .field(text("pubsub#node", FieldKind::TextSingle, name).label("Node"))
         .field(text("pubsub#subscriber_jid", FieldKind::JidSingle, subscriber.as_str()).label("Subscriber"))
         .field(Field::boolean("pubsub#allow", false).label("Allow this subscription"));
-    let to = creator.unwrap_or_else(|| session.address.clone());
-    let question = Stanza::message(MessageType::Normal).with_from(session.address.clone()).with_to(to);
+    let to = creator.unwrap_or_else(|| session.address().clone());
+    let question = Stanza::message(MessageType::Normal).with_from(session.address().clone()).with_to(to);
     out.route(question.with(&form.to_element()));
 }
 
@@ -35,17 +35,19 @@ pub fn at_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_own = || stanza.from.as_ref().is_some_and(|from| from.is_full() && cx.session.is_own(from));
     let is_answer = matches!(stanza.kind, Kind::Message(MessageType::Normal))
         && stanza.facts.contains(Facts::OTHER)
-        && !is_service(cx.session)
         && is_own();
     if is_answer && answered(cx, stanza) { Verdict::Drop } else { Verdict::Pass }
 }
 
+/// The form with an owner's answer, if the message has one.
+pub(super) fn form_in(message: &Stanza) -> Option<Form> {
+    let form = Form::parse(&message.child("x", ns::DATA)?).ok()?;
+    (form.form_type() == Some(ns::PUBSUB_AUTHORIZATION)).then_some(form)
+}
+
 /// Acts on an owner's answer; `false` if the message is none.
-pub fn answered(cx: &mut Cx<'_, '_>, message: &Stanza) -> bool {
-    let form = message.child("x", ns::DATA).and_then(|form| Form::parse(&form).ok());
-    let Some(form) = form.filter(|form| form.form_type() == Some(ns::PUBSUB_AUTHORIZATION)) else {
-        return false;
-    };
+pub(super) fn answered<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, message: &Stanza) -> bool {
+    let Some(form) = form_in(message) else { return false };
     let (Some(name), Ok(jids)) = (form.value("pubsub#node"), form.jids("pubsub#subscriber_jid")) else {
         return true;
     };
@@ -53,7 +55,7 @@ pub fn answered(cx: &mut Cx<'_, '_>, message: &Stanza) -> bool {
     else {
         return true;
     };
-    let node = cx.session.features.get::<Nodes>().and_then(|nodes| nodes.get(name));
+    let node = cx.session.nodes().and_then(|nodes| nodes.get(name));
     let is_pending = |node: &&super::nodes::Node| {
         node.subscribers.get(jid) == Some(&Subscription::Pending) && must_own(cx, node, from).is_ok()
     };
@@ -64,7 +66,11 @@ pub fn answered(cx: &mut Cx<'_, '_>, message: &Stanza) -> bool {
 }
 
 /// Changes subscriptions for an owner, and tells the subscribers (§8.8.4).
-fn decide(cx: &mut Cx<'_, '_>, name: &str, subscribers: Vec<(Jid, Option<Subscription>)>) {
+fn decide<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
+    name: &str,
+    subscribers: Vec<(Jid, Option<Subscription>)>,
+) {
     let change = Change { node: name.to_owned(), subscribers: subscribers.clone(), ..Change::default() };
     let name = name.to_owned();
     save(cx, change, vec![], move |session, saved, env, out| {
@@ -75,12 +81,12 @@ fn decide(cx: &mut Cx<'_, '_>, name: &str, subscribers: Vec<(Jid, Option<Subscri
 }
 
 /// Tells subscribers what has become of their subscriptions.
-pub(super) fn tell(
-    session: &Session,
+pub(super) fn tell<C: NodeContainer>(
+    session: &C,
     name: &str,
     subscribers: &[(Jid, Option<Subscription>)],
     env: &crate::machine::Env<'_>,
-    out: &mut Out<Session>,
+    out: &mut Out<C>,
 ) {
     for (jid, state) in subscribers {
         let subscription = subscribe::element(ns::PUBSUB_EVENT, name, jid, *state);

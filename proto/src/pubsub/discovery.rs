@@ -2,6 +2,7 @@
 
 use minidom::Element;
 
+use super::container::NodeContainer;
 use super::nodes::{Node, Nodes};
 use super::requests::{not_found, sender};
 use super::rights::may_read;
@@ -13,26 +14,30 @@ use crate::ns;
 use crate::stanza::{Stanza, StanzaError};
 
 /// The nodes that the sender may read: names and titles.
-pub fn visible<'a>(cx: &'a Cx<'_, '_>, iq: &Stanza) -> Vec<(&'a str, Option<&'a str>)> {
+pub fn visible<'a, C: NodeContainer>(cx: &'a Cx<'_, '_, C>, iq: &Stanza) -> Vec<(&'a str, Option<&'a str>)> {
     let Ok(from) = sender(iq) else { return vec![] };
-    let nodes = cx.session.features.get::<Nodes>().into_iter().flat_map(Nodes::iter);
+    let nodes = cx.session.nodes().into_iter().flat_map(Nodes::iter);
     let seen = nodes.filter(|(_, node)| may_read(cx.session, cx.env, node, from).is_ok());
     let title = |node: &'a Node| Some(node.config.title.as_str()).filter(|title| !title.is_empty());
     seen.map(|(name, node)| (name, title(node))).collect()
 }
 
-fn find<'a>(cx: &'a Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<&'a Node, StanzaError> {
-    let node = cx.session.features.get::<Nodes>().and_then(|nodes| nodes.get(name));
+fn find<'a, C: NodeContainer>(
+    cx: &'a Cx<'_, '_, C>,
+    iq: &Stanza,
+    name: &str,
+) -> Result<&'a Node, StanzaError> {
+    let node = cx.session.nodes().and_then(|nodes| nodes.get(name));
     let node = node.ok_or_else(|| not_found(name))?;
     may_read(cx.session, cx.env, node, sender(iq)?)?;
     Ok(node)
 }
 
 /// disco#info of one node, with its metadata.
-pub fn info(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<Element, StanzaError> {
+pub fn info<C: NodeContainer>(cx: &Cx<'_, '_, C>, iq: &Stanza, name: &str) -> Result<Element, StanzaError> {
     let node = find(cx, iq, name)?;
     let config = &node.config;
-    let owner = config.creator.as_ref().unwrap_or(&cx.session.address).as_str();
+    let owner = config.creator.as_ref().unwrap_or(cx.session.address()).as_str();
     let metadata = [
         ("title", config.title.as_str()),
         ("description", config.description.as_str()),
@@ -51,8 +56,12 @@ pub fn info(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<Element, StanzaE
 }
 
 /// disco#items of one node: the names of its items.
-pub fn items_of(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<Element, StanzaError> {
+pub fn items_of<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
+    iq: &Stanza,
+    name: &str,
+) -> Result<Element, StanzaError> {
     let node = find(cx, iq, name)?;
     let current = node.current(cx.env.now.0).iter();
-    Ok(items(Some(name), current.map(|item| (cx.session.address.as_str(), None, Some(item.id.as_str())))))
+    Ok(items(Some(name), current.map(|item| (cx.session.address().as_str(), None, Some(item.id.as_str())))))
 }

@@ -5,14 +5,12 @@ use jid::BareJid;
 use minidom::Element;
 
 use super::config::{Access, Config};
+use super::container::NodeContainer;
 use super::nodes::{Change, Item, LAST_BYTES_MAX, Node, Nodes, content};
 use super::notify::{self, News};
 use super::quota::{fits, fits_others};
-use super::removal;
-use super::rights::is_service;
-use crate::hooks::{Cx, FeatureChange, NodeHooks};
-use crate::machine::{Env, Machine, Out, store_error};
-use crate::session::{self, Session};
+use crate::hooks::{Cx, NodeHooks};
+use crate::machine::{Env, Out, store_error};
 use crate::stanza::StanzaError;
 use crate::store::Write;
 use crate::xml::writer;
@@ -35,13 +33,13 @@ pub struct Edit {
 }
 
 /// Publishes and retracts. Goes on when all is durable, or with an error when nothing has changed.
-pub fn edit(
-    cx: &mut Cx<'_, '_>,
+pub fn edit<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
     edit: Edit,
-    then: impl FnOnce(&mut Session, Result<(), StanzaError>, &Env<'_>, &mut Out<Session>) + Send + 'static,
+    then: impl FnOnce(&mut C, Result<(), StanzaError>, &Env<'_>, &mut Out<C>) + Send + 'static,
 ) {
     let (none, now) = (Nodes::default(), cx.env.now.0);
-    let nodes = cx.session.features.get::<Nodes>().unwrap_or(&none);
+    let nodes = cx.session.nodes().unwrap_or(&none);
     let known = nodes.get(&edit.node);
     let new = Node { config: edit.config.clone(), ..Node::default() };
     let node = known.unwrap_or(&new);
@@ -49,11 +47,11 @@ pub fn edit(
     let mut change = Change { node: edit.node.clone(), removed: edit.retracted, ..Change::default() };
     change.config = known.is_none().then(|| node.config.clone());
     let mut writes = vec![];
-    let hooks = if is_service(cx.session) { NodeHooks::default() } else { cx.env.features.node(&edit.node) };
-    if let (Some(index), Some((_, Some(newest))), Access::Open) =
-        (hooks.index, edit.published.last(), &node.config.access)
+    let hooks = if cx.session.is_service() { NodeHooks::default() } else { cx.env.features.node(&edit.node) };
+    if let (Some(account), Some(index), Some((_, Some(newest))), Access::Open) =
+        (cx.session.account(), hooks.index, edit.published.last(), &node.config.access)
     {
-        writes.extend(index(cx.session, newest, cx.env));
+        writes.extend(index(account, newest, cx.env));
     }
     if node.config.persist {
         let ids: Vec<_> = edit.published.iter().map(|(id, _)| id.as_str()).collect();
@@ -66,7 +64,7 @@ pub fn edit(
             payload.iter().for_each(|payload| writer::element(payload, "", &mut bytes));
             change.added.push(Item { id: id.clone(), bytes: bytes.len(), at, by: edit.by.clone() });
             change.last = String::from_utf8(bytes.clone()).ok();
-            let (key, field) = content(&cx.session.address, &edit.node, &id);
+            let (key, field) = content(cx.session.key_owner(), &edit.node, &id);
             writes.push(Write::SetField(key, field, bytes));
         }
         if change.added.is_empty() && node.items.last().is_some_and(|last| !change.removed.contains(&last.id))
@@ -76,7 +74,7 @@ pub fn edit(
         let is_kept = |last: &String| last.len() <= LAST_BYTES_MAX && node.keeps_last(&edit.node);
         change.last = change.last.filter(is_kept);
     }
-    let fitting = check_quota(cx, nodes, node, &change, edit.by.as_ref());
+    let fitting = check_quota(cx, node, &change, edit.by.as_ref());
     if let Err(error) = fitting.and_then(|()| edit.by.as_ref().map_or(Ok(()), |by| news.charge(cx, by))) {
         return then(cx.session, Err(error), cx.env, cx.out);
     }
@@ -85,17 +83,16 @@ pub fn edit(
         then(session, saved, env, out);
         if is_saved {
             news.send(session, env, out);
-            if let Some(changed) = hooks.changed {
-                changed(session, env, out);
+            if let (Some(changed), Some((account, out))) = (hooks.changed, session.account_mut(out)) {
+                changed(account, env, out);
             }
         }
     });
 }
 
 /// Checks that a new node and new items fit into the quota of their publisher.
-fn check_quota(
-    cx: &Cx<'_, '_>,
-    nodes: &Nodes,
+fn check_quota<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
     node: &Node,
     change: &Change,
     by: Option<&BareJid>,
@@ -116,7 +113,7 @@ fn check_quota(
         return fits_others(cx, node, other, memory, stored);
     }
     let memory = memory + change.node.len() + change.config.as_ref().map_or(0, Config::bytes);
-    fits(nodes, node.config.creator.as_ref(), change.config.is_some().into(), memory, stored)
+    fits(cx, node.config.creator.as_ref(), change.config.is_some().into(), memory, stored)
 }
 
 /// The events that readers get.
@@ -131,33 +128,30 @@ fn events(edit: &Edit, config: &Config) -> Vec<Element> {
 }
 
 /// Makes a change, and continues when it is durable. If the change cannot be stored, it is undone.
-pub(super) fn save(
-    cx: &mut Cx<'_, '_>,
+pub(super) fn save<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
     change: Change,
     mut writes: Vec<Write>,
-    then: impl FnOnce(&mut Session, Result<(), StanzaError>, &Env<'_>, &mut Out<Session>) + Send + 'static,
+    then: impl FnOnce(&mut C, Result<(), StanzaError>, &Env<'_>, &mut Out<C>) + Send + 'static,
 ) {
     // For example an event whose item is not kept.
     if change.is_empty() {
         return then(cx.session, Ok(()), cx.env, cx.out);
     }
     // The content is written first, because an index entry without content would be an unreadable item.
-    writes.extend(change.writes(&cx.session.address));
+    writes.extend(change.writes(cx.session.key_owner()));
     let none = Nodes::default();
-    let undo = cx.session.features.get::<Nodes>().unwrap_or(&none).undo(&change);
-    let named = removal::named_accounts(cx, &change.node);
-    cx.change::<Nodes>(&change);
-    writes.extend(removal::index(cx, &change.node, &named));
-    let version = |session: &Session, name: &str| {
-        session.features.get::<Nodes>().and_then(|nodes| nodes.get(name)).map(|node| node.version)
-    };
+    let undo = cx.session.nodes().unwrap_or(&none).undo(&change);
+    writes.extend(cx.session.change_node(&change, cx.env, cx.out));
+    let version =
+        |session: &C, name: &str| session.nodes().and_then(|nodes| nodes.get(name)).map(|node| node.version);
     let after = version(cx.session, &change.node);
     let name = change.node;
     cx.out.store(writes, move |session, reply, env, out| {
         let Err(error) = reply else { return then(session, Ok(()), env, out) };
         // A later change of the node has taken this one into account, so it stays.
         if version(session, &name) == after {
-            session.commit(session::Change::Feature(FeatureChange::new::<Nodes>(&undo)), out);
+            session.change_node(&undo, env, out);
         }
         then(session, Err(store_error(&error)), env, out);
     });

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jid::Jid;
 use minidom::Element;
 
-use super::nodes::{Item, Node, Nodes, content};
+use super::container::NodeContainer;
+use super::nodes::{Item, Node, content};
 use super::requests::{not_found, sender};
 use super::rights::may_read;
 use crate::form::wrong;
@@ -20,30 +22,36 @@ use crate::xml::{self, Build, el, writer};
 /// An answer has so many bytes of content at most, or one item. So a client can take it at once.
 const PAGE_BYTES_MAX: usize = 512 * 1024;
 
+/// The bytes of content that one answer to this address can have.
+pub(super) fn page_bytes_max(reader: &Jid, env: &Env<'_>) -> usize {
+    match env.options.remote(reader.domain().as_str()) {
+        // The answer must fit into one stanza of the other server, including the tags of the items.
+        Some(RemoteKind::Server) => PAGE_BYTES_MAX.min(env.options.limits.stanza_bytes_max / 2),
+        _ => PAGE_BYTES_MAX,
+    }
+}
+
 /// Answers a request for items.
-pub(super) fn read(
-    cx: &mut Cx<'_, '_>,
+pub(super) fn read<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
     iq: &Stanza,
     pubsub: &Element,
     request: &Element,
 ) -> Result<Answer, StanzaError> {
     let name = super::requests::named(request, "node")?;
     if let Some(read) = cx.env.features.node(&name).read
-        && cx.session.is_own(sender(iq)?)
-        && let Some(answer) = read(cx, iq)
+        && cx.session.is_user(sender(iq)?)
+        && let Some((session, out)) = cx.session.account_mut(cx.out)
+        && let Some(answer) = read(&mut Cx { sid: cx.sid, ..Cx::of_account(session, cx.env, out) }, iq)
     {
         return Ok(answer);
     }
-    let node = cx.session.features.get::<Nodes>().and_then(|nodes| nodes.get(&name));
+    let node = cx.session.nodes().and_then(|nodes| nodes.get(&name));
     let node = node.ok_or_else(|| not_found(&name))?;
     may_read(cx.session, cx.env, node, sender(iq)?)?;
     let wanted: BTreeSet<_> = request.children().filter_map(|item| item.attr("id")).collect();
     let current = node.current(cx.env.now.0);
-    let bytes_max = match cx.env.options.remote(sender(iq)?.domain().as_str()) {
-        // The answer must fit into one stanza of the other server, including the tags of the items.
-        Some(RemoteKind::Server) => PAGE_BYTES_MAX.min(cx.env.options.limits.stanza_bytes_max / 2),
-        _ => PAGE_BYTES_MAX,
-    };
+    let bytes_max = page_bytes_max(sender(iq)?, cx.env);
     let (items, set) = if wanted.is_empty() {
         let max = request.attr("max_items").map(|max| max.parse().map_err(|_| wrong("max_items", max)));
         page(current, max.transpose()?, pubsub.get_child("set", ns::RSM), bytes_max)?
@@ -147,17 +155,17 @@ impl Contents {
 }
 
 /// Reads the content of items, and continues with it.
-pub fn contents(
-    cx: &mut Cx<'_, '_>,
+pub fn contents<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
     node: &str,
     items: Vec<Item>,
-    then: impl FnOnce(&mut Session, Result<Contents, StanzaError>, &Env<'_>, &mut Out<Session>) + Send + 'static,
+    then: impl FnOnce(&mut C, Result<Contents, StanzaError>, &Env<'_>, &mut Out<C>) + Send + 'static,
 ) {
     if items.is_empty() {
         return then(cx.session, Ok(Contents::default()), cx.env, cx.out);
     }
-    let (key, _) = content(&cx.session.address, node, "");
-    let field = |item: &Item| content(&cx.session.address, node, &item.id).1;
+    let (key, _) = content(cx.session.key_owner(), node, "");
+    let field = |item: &Item| content(cx.session.key_owner(), node, &item.id).1;
     let items: Vec<_> = items.into_iter().map(|item| (field(&item), item)).collect();
     let fields = items.iter().map(|(field, _)| field.clone()).collect();
     cx.out.ask(Query::Fields(key, fields), move |session, reply, env, out| {
@@ -181,6 +189,6 @@ fn element(item: &Item, content: &[u8]) -> Element {
 
 /// All current items of a node of this account, for a conversion.
 pub fn all(session: &Session, env: &Env<'_>, node: &str) -> Option<Vec<Item>> {
-    let node: &Node = session.features.get::<Nodes>()?.get(node)?;
+    let node: &Node = session.nodes()?.get(node)?;
     Some(node.current(env.now.0).to_vec())
 }

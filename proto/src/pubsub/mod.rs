@@ -1,16 +1,19 @@
 //! Publish-subscribe (XEP-0060): a service at `pubsub.<domain>`, and one at each account for personal events
 //! (XEP-0163).
 //!
-//! Both use the same code. The session of an account owns the nodes of its user; a session at the address of the
-//! service owns all nodes there. They differ in permissions (`rights.rs`) and in receivers of notifications
+//! Both use the same rules, through [`NodeContainer`]. The session of an account holds the nodes of its user. Each node
+//! of a service is a [`PubsubNode`]. They differ in permissions (`rights.rs`) and in receivers of notifications
 //! (`notify.rs`): clients and contacts of a user get the events that their capabilities request, and
 //! all others must subscribe.
 
 pub mod approval;
 mod config;
+mod container;
 mod discovery;
 mod edit;
+pub(crate) mod index;
 mod items;
+mod machine;
 mod nodes;
 pub mod notify;
 mod options;
@@ -19,34 +22,23 @@ pub mod quota;
 mod removal;
 pub mod requests;
 mod rights;
+pub mod service;
 mod subscribe;
 
 use jid::Jid;
 
 use crate::hooks::{Answer, Cx};
-use crate::stanza::{Condition, Kind, PresenceType, Stanza};
+use crate::stanza::Stanza;
 
 pub use self::config::{Access, Config, SendLast};
+pub use self::container::NodeContainer;
 pub use self::discovery::{info, items_of, visible};
 pub use self::edit::{Edit, edit};
 pub use self::items::{all, contents};
+pub use self::machine::PubsubNode;
 pub use self::nodes::{ITEMS_MAX, Nodes, content};
 pub use self::notify::tell_own_clients;
 pub(crate) use self::removal::{forget, unindex};
-
-/// A message or a presence has arrived for a service: an owner's answer about a subscription, or the end of an account.
-pub fn heard(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
-    match (stanza.kind, &stanza.from) {
-        (Kind::Message(_), _) if approval::answered(cx, stanza) => {}
-        // Only servers send this: presence of clients does not reach a service.
-        (Kind::Presence(PresenceType::Unsubscribed), Some(from)) => forget(cx, &from.to_bare()),
-        (Kind::Message(_), _) => {
-            cx.out
-                .refuse(stanza, Condition::ServiceUnavailable.text("This address does not accept messages."));
-        }
-        _ => {}
-    }
-}
 
 /// Answers a request again, after a conversion has made the node.
 pub fn answer_again(cx: &mut Cx<'_, '_>, iq: &Stanza) {

@@ -63,7 +63,7 @@ pub enum Subscription {
     Subscribed,
 }
 
-/// All nodes of an account or a service.
+/// All nodes of an account, or one node of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Nodes {
@@ -87,6 +87,16 @@ pub struct Used {
     /// The part of `stored` that items of other users take.
     #[serde(default)]
     pub others_stored: usize,
+}
+
+impl Used {
+    pub(super) fn add(&mut self, more: &Self) {
+        self.nodes += more.nodes;
+        self.memory += more.memory;
+        self.stored += more.stored;
+        self.others_memory += more.others_memory;
+        self.others_stored += more.others_stored;
+    }
 }
 
 /// A node.
@@ -208,13 +218,6 @@ impl Nodes {
     /// Bytes of memory of all nodes.
     pub fn memory(&self) -> usize {
         self.used.values().map(|used| used.memory).sum()
-    }
-
-    /// Bytes of memory of all nodes: the part of their creators, and the part of other users.
-    pub(super) fn memory_parts(&self) -> (usize, usize) {
-        self.used.values().fold((0, 0), |(own, others), used| {
-            (own + used.memory.saturating_sub(used.others_memory), others + used.others_memory)
-        })
     }
 
     fn count(&mut self, name: &str, node: &Node, is_new: bool) {

@@ -7,9 +7,10 @@ use jid::{BareJid, Jid};
 use minidom::Element;
 
 use super::config::SendLast;
+use super::container::NodeContainer;
 use super::nodes::{Item, Node, Nodes, Subscription};
-use super::quota::is_stranger;
-use super::rights::{is_service, may_read};
+use super::quota::{EVENT_BYTES_FREE, is_stranger};
+use super::rights::may_read;
 use crate::hooks::{Cx, Event, Verdict};
 use crate::machine::{Effect, Env, Out};
 use crate::ns;
@@ -51,8 +52,8 @@ pub(super) fn deleted(node: &str, request: &Element) -> Element {
     el("event", ns::PUBSUB_EVENT).child(delete)
 }
 
-pub(super) fn message(session: &Session, event: &Element) -> Stanza {
-    Stanza::message(MessageType::Headline).with_from(session.address.clone()).with(event)
+pub(super) fn message<C: NodeContainer>(session: &C, event: &Element) -> Stanza {
+    Stanza::message(MessageType::Headline).with_from(session.address().clone()).with(event)
 }
 
 /// The same event for a subscriber. It is delivered whatever the capabilities of the client request.
@@ -77,25 +78,28 @@ pub(super) struct News {
 
 impl News {
     /// Events of a node, for all receivers that may read it now.
-    pub(super) fn of(cx: &Cx<'_, '_>, node: &Node, events: Vec<Element>) -> Self {
+    pub(super) fn of<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, events: Vec<Element>) -> Self {
         if events.is_empty() {
             return Self::default();
         }
         let (session, env) = (&*cx.session, cx.env);
         let sees = |reader: &Jid| {
             may_read(session, env, node, reader).is_ok()
-                && !env.features.hides_presence(session, &reader.to_bare())
+                && session
+                    .account()
+                    .is_none_or(|account| !env.features.hides_presence(account, &reader.to_bare()))
         };
         // The node may be closed to those who subscribed before.
         let subscribers = node.subscribers.iter().filter(|(jid, state)| {
             **state == Subscription::Subscribed && !node.silent.contains(*jid) && sees(jid)
         });
-        let contacts = session.roster.iter().filter(|(contact, item)| {
+        let roster = session.account().into_iter().flat_map(|account| account.roster.iter());
+        let contacts = roster.filter(|(contact, item)| {
             item.from && !node.subscribers.contains_key::<Jid>(contact) && sees(contact)
         });
         let (strangers, subscribers) = subscribers
             .map(|(jid, _)| jid.clone())
-            .partition(|jid| !is_service(session) && is_stranger(cx, node, jid));
+            .partition(|jid| !session.is_service() && is_stranger(cx, node, jid));
         Self {
             events: events.iter().map(|event| message(session, event)).collect(),
             contacts: contacts.map(|(contact, _)| contact.clone().into()).collect(),
@@ -110,12 +114,19 @@ impl News {
     ///
     /// # Errors
     /// `resource-constraint`: the user has sent too much to too many subscribers.
-    pub(super) fn charge(&mut self, cx: &mut Cx<'_, '_>, by: &Jid) -> Result<(), StanzaError> {
+    pub(super) fn charge<C: NodeContainer>(
+        &mut self,
+        cx: &mut Cx<'_, '_, C>,
+        by: &Jid,
+    ) -> Result<(), StanzaError> {
         let receivers = self.subscribers.len() + self.strangers.len() + self.contacts.len();
-        let bytes = self.bytes() * (receivers + cx.session.resources.len());
-        self.is_paid = !cx.session.is_own(by);
-        self.is_from_stranger = self.is_paid && cx.session.relation(Some(by)) == Relation::Stranger;
-        match !self.is_paid || cx.session.may_publish(&by.to_bare(), bytes, cx.env, cx.out) {
+        let account = cx.session.account();
+        let bytes = self.bytes() * (receivers + account.map_or(0, |account| account.resources.len()));
+        self.is_paid = !cx.session.is_user(by);
+        self.is_from_stranger =
+            self.is_paid && account.is_some_and(|account| account.relation(Some(by)) == Relation::Stranger);
+        let is_free = !self.is_paid || bytes < EVENT_BYTES_FREE;
+        match is_free || cx.session.charge_events(&by.to_bare(), bytes, cx.env, cx.out) {
             true => Ok(()),
             false => {
                 let text = "You have sent too much to the many subscribers here. Please wait a minute.";
@@ -129,7 +140,10 @@ impl News {
     }
 
     /// Notifies them.
-    pub(super) fn send(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+    pub(super) fn send<C: NodeContainer>(mut self, session: &mut C, env: &Env<'_>, out: &mut Out<C>) {
+        let Some((session, out)) = session.account_mut(out) else {
+            return self.events.iter().for_each(|event| self.fan_out(event, out));
+        };
         if self.is_paid {
             return session.without_charge(|session| self.deliver(session, env, out));
         }
@@ -142,7 +156,7 @@ impl News {
 
     fn deliver(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
         self.subscribers.append(&mut self.strangers);
-        for event in self.events {
+        for event in std::mem::take(&mut self.events) {
             // A stranger must not end a disconnected session.
             let is_full = self.is_from_stranger && session.has_full_queue(env);
             if is_full {
@@ -156,10 +170,14 @@ impl News {
             for (sid, jid) in own {
                 session.deliver(sid, event.clone().with_to(jid), env, out);
             }
-            let groups = [(event.clone(), &self.contacts), (for_subscriber(event), &self.subscribers)];
-            for (stanza, to) in groups.into_iter().filter(|(_, to)| !to.is_empty()) {
-                out.effects.push(Effect::Fanout { stanza, to: to.clone() });
-            }
+            self.fan_out(&event, out);
+        }
+    }
+
+    fn fan_out<C: NodeContainer>(&self, event: &Stanza, out: &mut Out<C>) {
+        let groups = [(event.clone(), &self.contacts), (for_subscriber(event.clone()), &self.subscribers)];
+        for (stanza, to) in groups.into_iter().filter(|(_, to)| !to.is_empty()) {
+            out.effects.push(Effect::Fanout { stanza, to: to.clone() });
         }
     }
 }
@@ -178,15 +196,21 @@ pub fn tell_own_clients(
 }
 
 /// The last item of a node as a notification, if it is in memory.
-fn last_item(session: &Session, env: &Env<'_>, name: &str, node: &Node) -> Option<Stanza> {
+fn last_item<C: NodeContainer>(session: &C, env: &Env<'_>, name: &str, node: &Node) -> Option<Stanza> {
     let Item { id, by, .. } = node.newest(env.now.0)?;
     let content = xml::parse(node.last.as_ref()?.as_bytes())?;
     Some(message(session, &item(name, Some(id), by.as_ref(), Some(content))))
 }
 
 /// Sends the last item to a new subscriber (§6.1.7).
-pub(super) fn send_last(session: &Session, name: &str, to: &Jid, env: &Env<'_>, out: &mut Out<Session>) {
-    let node = session.features.get::<Nodes>().and_then(|nodes| nodes.get(name));
+pub(super) fn send_last<C: NodeContainer>(
+    session: &C,
+    name: &str,
+    to: &Jid,
+    env: &Env<'_>,
+    out: &mut Out<C>,
+) {
+    let node = session.nodes().and_then(|nodes| nodes.get(name));
     let is_sent = |node: &&Node| node.config.send_last != SendLast::Never && !node.silent.contains(to);
     let Some(node) = node.filter(is_sent) else { return };
     if let Some(last) = last_item(session, env, name, node) {
@@ -196,7 +220,7 @@ pub(super) fn send_last(session: &Session, name: &str, to: &Jid, env: &Env<'_>, 
 
 /// The size of all last items that are in memory.
 fn last_bytes(session: &Session) -> usize {
-    let nodes = session.features.get::<Nodes>().into_iter().flat_map(Nodes::iter);
+    let nodes = session.nodes().into_iter().flat_map(Nodes::iter);
     nodes.filter_map(|(_, node)| node.last.as_ref()).map(String::len).sum()
 }
 
@@ -207,7 +231,7 @@ fn last_items(
     reader: &Jid,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Vec<Stanza> {
-    let Some(nodes) = session.features.get::<Nodes>() else { return vec![] };
+    let Some(nodes) = session.nodes() else { return vec![] };
     let sent = nodes.iter().filter(|(name, node)| {
         node.config.send_last == SendLast::OnPresence
             && is_wanted(name)
@@ -271,7 +295,6 @@ pub fn answer_interests(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 /// Drops an event that claims to come from the account itself but comes from a client.
 pub fn refuse_forged(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_forged = stanza.facts.contains(Facts::PUBSUB_EVENT)
-        && !is_service(cx.session)
         && stanza.from.as_ref().is_some_and(|from| from.resource().is_some() || cx.session.is_own(from));
     if is_forged { Verdict::Drop } else { Verdict::Pass }
 }

@@ -2,8 +2,9 @@
 
 use minidom::Element;
 
+use super::container::NodeContainer;
 use super::edit::save;
-use super::nodes::{Change, Node, Nodes};
+use super::nodes::{Change, Node};
 use super::requests::{named, not_found};
 use super::rights::error;
 use super::subscribe::subscriber;
@@ -33,13 +34,13 @@ pub(super) fn not_subscribed() -> StanzaError {
 }
 
 /// The node of a request, and the subscription that it names.
-fn subscription<'a>(
-    cx: &'a Cx<'_, '_>,
+fn subscription<'a, C: NodeContainer>(
+    cx: &'a Cx<'_, '_, C>,
     iq: &Stanza,
     request: &Element,
 ) -> Result<(String, jid::Jid, &'a Node), StanzaError> {
     let (name, jid) = (named(request, "node")?, subscriber(iq, request)?);
-    let node = cx.session.features.get::<Nodes>().and_then(|nodes| nodes.get(&name));
+    let node = cx.session.nodes().and_then(|nodes| nodes.get(&name));
     let node = node.ok_or_else(|| not_found(&name))?;
     match node.subscribers.contains_key(&jid) {
         true => Ok((name, jid, node)),
@@ -48,7 +49,11 @@ fn subscription<'a>(
 }
 
 /// §6.3.2.
-pub(super) fn read(cx: &Cx<'_, '_>, iq: &Stanza, request: &Element) -> Result<Answer, StanzaError> {
+pub(super) fn read<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
+    iq: &Stanza,
+    request: &Element,
+) -> Result<Answer, StanzaError> {
     let (name, jid, node) = subscription(cx, iq, request)?;
     let form = form(!node.silent.contains(&jid)).to_element();
     let options = el("options", ns::PUBSUB).with("node", name).with("jid", jid.as_str()).child(form);
@@ -62,7 +67,11 @@ pub(super) fn defaults(request: &Element) -> Answer {
 }
 
 /// §6.3.5.
-pub(super) fn write(cx: &mut Cx<'_, '_>, iq: &Stanza, request: &Element) -> Result<Answer, StanzaError> {
+pub(super) fn write<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
+    iq: &Stanza,
+    request: &Element,
+) -> Result<Answer, StanzaError> {
     let (node, jid, _) = subscription(cx, iq, request)?;
     let form = Form::inside(request)?.ok_or(Condition::BadRequest)?;
     let wanted = match form.kind {

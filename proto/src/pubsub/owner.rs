@@ -5,12 +5,13 @@ use jid::{BareJid, Jid};
 use minidom::Element;
 
 use super::config::Config;
+use super::container::NodeContainer;
 use super::edit::save;
-use super::nodes::{Affiliation, Change, Node, Nodes, Subscription};
+use super::nodes::{Affiliation, Change, Node, Subscription};
 use super::notify::{self, News};
 use super::quota::{fits, fits_others};
 use super::requests::{named, not_found, sender};
-use super::rights::{is_born_owner, is_service, must_own};
+use super::rights::{is_born_owner, must_own};
 use super::{approval, subscribe};
 use crate::form::{Form, FormKind, wrong};
 use crate::hooks::{Answer, Cx};
@@ -24,18 +25,22 @@ fn request(iq: &Stanza) -> Result<Element, StanzaError> {
 }
 
 /// The node of a request, which the sender owns.
-fn owned<'a>(cx: &'a Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<&'a Node, StanzaError> {
-    let node = cx.session.features.get::<Nodes>().and_then(|nodes| nodes.get(name));
+fn owned<'a, C: NodeContainer>(
+    cx: &'a Cx<'_, '_, C>,
+    iq: &Stanza,
+    name: &str,
+) -> Result<&'a Node, StanzaError> {
+    let node = cx.session.nodes().and_then(|nodes| nodes.get(name));
     let node = node.ok_or_else(|| not_found(name))?;
     must_own(cx, node, sender(iq)?)?;
     Ok(node)
 }
 
 /// Answers a request of type `get`.
-pub fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let request = request(iq)?;
     let answer = if request.name() == "default" {
-        let config = match is_service(cx.session) {
+        let config = match cx.session.is_service() {
             true => Config::of_service(sender(iq)?.to_bare()),
             false => Config::default(),
         };
@@ -59,10 +64,10 @@ pub fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     Ok(Answer::Result(Some(el("pubsub", ns::PUBSUB_OWNER).child(answer))))
 }
 
-fn affiliations(cx: &Cx<'_, '_>, node: &Node) -> Vec<Element> {
-    let owner = match is_service(cx.session) {
+fn affiliations<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node) -> Vec<Element> {
+    let owner = match cx.session.is_service() {
         true => node.config.creator.as_ref(),
-        false => Some(&cx.session.address),
+        false => Some(cx.session.address()),
     };
     let members = node.members.iter().map(|(jid, affiliation)| (jid, *affiliation));
     let all = owner.map(|owner| (owner, Affiliation::Owner)).into_iter().chain(members);
@@ -73,7 +78,7 @@ fn affiliations(cx: &Cx<'_, '_>, node: &Node) -> Vec<Element> {
 }
 
 /// Answers a request of type `set`.
-pub fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let request = request(iq)?;
     let name = named(&request, "node")?;
     let node = owned(cx, iq, &name)?;
@@ -103,8 +108,7 @@ pub fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     };
     let more = change.more_memory(&node.config);
     if more > 0 {
-        let nodes = cx.session.features.get::<Nodes>().ok_or(Condition::ItemNotFound)?;
-        fits(nodes, node.config.creator.as_ref(), 0, more, 0)?;
+        fits(cx, node.config.creator.as_ref(), 0, more, 0)?;
     }
     let event_of = |event| match event {
         "delete" => notify::deleted(&name, &request),
@@ -138,7 +142,12 @@ fn configure(node: &Node, name: &str, request: &Element) -> Result<Change, Stanz
 }
 
 /// §8.9.2.
-fn affiliate(cx: &Cx<'_, '_>, node: &Node, name: &str, request: &Element) -> Result<Change, StanzaError> {
+fn affiliate<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
+    node: &Node,
+    name: &str,
+    request: &Element,
+) -> Result<Change, StanzaError> {
     let mut change = Change { node: name.to_owned(), ..Change::default() };
     for item in request.children() {
         let jid = Jid::new(item.attr("jid").ok_or(Condition::BadRequest)?)?.into_bare();
@@ -157,15 +166,15 @@ fn affiliate(cx: &Cx<'_, '_>, node: &Node, name: &str, request: &Element) -> Res
 }
 
 /// §8.8.2. Only administrators subscribe people who have not asked for it. Otherwise one item could go to thousands of strangers.
-fn subscriptions(
-    cx: &Cx<'_, '_>,
+fn subscriptions<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
     iq: &Stanza,
     node: &Node,
     name: &str,
     request: &Element,
 ) -> Result<Change, StanzaError> {
     let owner = sender(iq)?.to_bare();
-    let is_admin = cx.env.options.administers(&owner, cx.session.address.domain().as_str());
+    let is_admin = cx.env.options.administers(&owner, cx.session.address().domain().as_str());
     let mut change = Change { node: name.to_owned(), ..Change::default() };
     for item in request.children() {
         let jid = Jid::new(item.attr("jid").ok_or(Condition::BadRequest)?)?;

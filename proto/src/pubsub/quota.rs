@@ -1,11 +1,16 @@
 //! Storage limits. The nodes of a user have one quota for the user, and another for subscriptions and items of others.
 
+use std::time::Duration;
+
 use jid::{BareJid, Jid};
 
-use super::nodes::{Affiliation, Node, Nodes};
+use super::container::NodeContainer;
+use super::nodes::{Affiliation, Node, Used};
 use super::rights::affiliation;
 use crate::hooks::Cx;
+use crate::options::Limits;
 use crate::stanza::{Condition, StanzaError};
+use crate::token_bucket::Rate;
 
 /// Nodes of one user: at the account, and as many at the service.
 pub const NODES_MAX: usize = 256;
@@ -13,28 +18,42 @@ pub const NODES_MAX: usize = 256;
 const MEMORY_MAX: usize = 512 * 1024;
 /// Bytes that the items of one user may need in the store.
 const STORED_MAX: usize = 16 * 1024 * 1024;
-/// Bytes that the creators of all nodes of a service may need in memory. Other users have half as much.
-const SERVICE_MEMORY_MAX: usize = 8 * 1024 * 1024;
-/// The last quarter of a service's memory is for creators who need fewer bytes than this.
-const SMALL_MEMORY_MAX: usize = 16 * 1024;
+/// Events below this size, for all receivers together, are not charged to the user who causes them.
+pub(super) const EVENT_BYTES_FREE: usize = 64 * 1024;
 
-/// Whether the sender is neither a contact of the account nor affiliated with the node.
-pub(super) fn is_stranger(cx: &Cx<'_, '_>, node: &Node, who: &Jid) -> bool {
-    cx.session.roster.item(&who.to_bare()).is_none()
-        && affiliation(cx.session, cx.env, node, who) <= Affiliation::None
+/// The bytes of events that one origin may cause at an account or at one node of a service.
+pub(crate) fn event_rate(limits: &Limits) -> Rate {
+    const SECONDS: u64 = 5;
+    Rate {
+        tokens: limits.room_sent_bytes_per_minute_max as u64 * SECONDS / 60 / 2,
+        period: Duration::from_secs(SECONDS),
+    }
 }
 
-/// Whether a user may add so much to the own nodes. `all` is the state before that.
-pub(super) fn fits(
-    all: &Nodes,
+/// The storage that all nodes of a creator take.
+fn used_by<C: NodeContainer>(cx: &Cx<'_, '_, C>, creator: Option<&BareJid>) -> Used {
+    let mut used = cx.session.nodes().map(|nodes| nodes.used_by(creator)).unwrap_or_default();
+    if let Some(elsewhere) = cx.session.usage_elsewhere() {
+        used.add(&elsewhere.used);
+    }
+    used
+}
+
+/// Whether the sender is neither a contact of the account nor affiliated with the node.
+pub(super) fn is_stranger<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, who: &Jid) -> bool {
+    cx.session.contact(who).is_none() && affiliation(cx.session, cx.env, node, who) <= Affiliation::None
+}
+
+/// Whether a user may add so much to the own nodes.
+pub(super) fn fits<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
     creator: Option<&BareJid>,
     more_nodes: usize,
     more_memory: usize,
     more_stored: usize,
 ) -> Result<(), StanzaError> {
-    let used = all.used_by(creator);
+    let used = used_by(cx, creator);
     let memory = used.memory.saturating_sub(used.others_memory) + more_memory;
-    let service_max = if memory < SMALL_MEMORY_MAX { SERVICE_MEMORY_MAX } else { SERVICE_MEMORY_MAX / 4 * 3 };
     let text = match () {
         () if used.nodes + more_nodes > NODES_MAX => format!("You may have {NODES_MAX} nodes here."),
         () if used.stored.saturating_sub(used.others_stored) + more_stored > STORED_MAX => {
@@ -43,9 +62,6 @@ pub(super) fn fits(
         () if memory > MEMORY_MAX => {
             "You have too many items and members here. Remove some first.".to_owned()
         }
-        () if creator.is_some() && all.memory_parts().0 + more_memory > service_max => {
-            "This service is full.".to_owned()
-        }
         () => return Ok(()),
     };
     Err(Condition::ResourceConstraint.text(text))
@@ -53,14 +69,14 @@ pub(super) fn fits(
 
 /// Whether `who` may add subscriptions or items of this size to a node. All strangers together have as much as the creator, and one
 /// origin a quarter of that. Contacts and affiliated users have half as much on top.
-pub(super) fn fits_others(
-    cx: &Cx<'_, '_>,
+pub(super) fn fits_others<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
     node: &Node,
     who: &Jid,
     more_memory: usize,
     more_stored: usize,
 ) -> Result<(), StanzaError> {
-    let Some(all) = cx.session.features.get::<Nodes>() else { return Ok(()) };
+    let Some(all) = cx.session.nodes() else { return Ok(()) };
     let (options, creator) = (cx.env.options, node.config.creator.as_ref());
     let exceeds = |(memory, stored): (usize, usize), quarters: usize| {
         memory + more_memory > MEMORY_MAX / 4 * quarters
@@ -68,20 +84,20 @@ pub(super) fn fits_others(
     };
     let of_origin = || {
         let origin = options.origin(who);
-        let nodes = all.iter().filter(|(_, other)| other.config.creator.as_ref() == creator);
-        let entries = nodes
+        let elsewhere = cx.session.usage_elsewhere().and_then(|usage| usage.origins.get(origin).copied());
+        let entries = all
+            .iter()
             .flat_map(|(_, node)| node.entries_of_others())
             .filter(|(jid, ..)| options.origin(jid) == origin);
-        entries.fold((0, 0), |sum, (_, memory, stored)| (sum.0 + memory, sum.1 + stored))
+        entries
+            .fold(elsewhere.unwrap_or_default(), |sum, (_, memory, stored)| (sum.0 + memory, sum.1 + stored))
     };
-    let (used, is_stranger) = (all.used_by(creator), is_stranger(cx, node, who));
+    let (used, is_stranger) = (used_by(cx, creator), is_stranger(cx, node, who));
     let used = (used.others_memory, used.others_stored);
-    let service_max = SERVICE_MEMORY_MAX / if is_stranger && options.is_foreign(who) { 4 } else { 2 };
     let text = match () {
         () if exceeds(used, if is_stranger { 4 } else { 6 }) => {
             "This node takes no more subscriptions and items of other users."
         }
-        () if all.memory_parts().1 + more_memory > service_max => "This service is full.",
         () if is_stranger && exceeds(used, 1) && exceeds(of_origin(), 1) => {
             "You, or the users of your server, have too many subscriptions and items here."
         }

@@ -6,11 +6,12 @@ use jid::Jid;
 use minidom::Element;
 
 use super::config::Config;
+use super::container::NodeContainer;
 use super::edit::{Edit, edit, save};
-use super::nodes::{Affiliation, Change, Nodes};
+use super::nodes::{Affiliation, Change};
 use super::quota::fits;
 use super::rights::{affiliation, error, may_create, may_publish};
-use super::{items, options, subscribe};
+use super::{items, options, service, subscribe};
 use crate::form::Form;
 use crate::hooks::{Answer, Cx};
 use crate::ns;
@@ -48,7 +49,7 @@ pub(super) fn sender(iq: &Stanza) -> Result<&Jid, StanzaError> {
 }
 
 /// Answers a request of type `get`.
-pub fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let pubsub = iq.child("pubsub", ns::PUBSUB).ok_or(Condition::BadRequest)?;
     let request = pubsub.children().next().ok_or(Condition::BadRequest)?;
     match request.name() {
@@ -62,7 +63,7 @@ pub fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
 }
 
 /// Answers a request of type `set`.
-pub fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let pubsub = iq.child("pubsub", ns::PUBSUB).ok_or(Condition::BadRequest)?;
     let request = pubsub.children().next().ok_or(Condition::BadRequest)?;
     match request.name() {
@@ -82,27 +83,35 @@ fn form_in(pubsub: &Element, name: &str) -> Result<Option<Form>, StanzaError> {
 }
 
 /// The configuration of a new node, which the sender may create.
-fn new_config(cx: &Cx<'_, '_>, iq: &Stanza, form: Option<&Form>) -> Result<Config, StanzaError> {
+fn new_config<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
+    iq: &Stanza,
+    form: Option<&Form>,
+) -> Result<Config, StanzaError> {
     let config = may_create(cx, iq)?.map_or_else(Config::default, Config::of_service);
     form.map_or(Ok(config.clone()), |form| config.with(form))
 }
 
 /// §8.1. The server chooses a name if the client does not.
-fn create(
-    cx: &mut Cx<'_, '_>,
+fn create<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
     iq: &Stanza,
     pubsub: &Element,
     request: &Element,
 ) -> Result<Answer, StanzaError> {
-    let is_instant = request.attr("node").is_none_or(str::is_empty);
-    let node = if is_instant { format!("{:016x}", cx.env.random) } else { named(request, "node")? };
+    let (random, is_unnamed) =
+        (format!("{:016x}", cx.env.random), request.attr("node").is_none_or(str::is_empty));
+    let node = if is_unnamed { random.clone() } else { named(request, "node")? };
+    let is_instant = is_unnamed || request.attr(service::INSTANT).is_some();
     let config = new_config(cx, iq, form_in(pubsub, "configure")?.as_ref())?;
-    let none = Nodes::default();
-    let nodes = cx.session.features.get::<Nodes>().unwrap_or(&none);
-    if nodes.get(&node).is_some() {
+    if cx.session.nodes().is_some_and(|nodes| nodes.get(&node).is_some()) {
+        if is_instant && cx.session.is_service() {
+            cx.out.route(service::create_instant(iq, pubsub, &random));
+            return Ok(Answer::Later);
+        }
         return Err(Condition::Conflict.text(format!("The node {node:?} exists already.")));
     }
-    fits(nodes, config.creator.as_ref(), 1, 256 + node.len() + config.bytes(), 0)?;
+    fits(cx, config.creator.as_ref(), 1, 256 + node.len() + config.bytes(), 0)?;
     let created = el("pubsub", ns::PUBSUB).child(el("create", ns::PUBSUB).with("node", node.clone()));
     let (change, iq) = (Change { node, config: Some(config), ..Change::default() }, iq.clone());
     save(cx, change, vec![], move |_, saved, _, out| match saved {
@@ -113,20 +122,21 @@ fn create(
 }
 
 /// §7.1. The node is created if there is none (§7.1.4).
-fn publish(
-    cx: &mut Cx<'_, '_>,
+fn publish<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
     iq: &Stanza,
     pubsub: &Element,
     request: &Element,
 ) -> Result<Answer, StanzaError> {
     let node = named(request, "node")?;
     if let Some(publish) = cx.env.features.node(&node).publish
-        && cx.session.is_own(sender(iq)?)
+        && cx.session.is_user(sender(iq)?)
+        && let Some((session, out)) = cx.session.account_mut(cx.out)
     {
-        return publish(cx, iq, request);
+        return publish(&mut Cx { sid: cx.sid, ..Cx::of_account(session, cx.env, out) }, iq, request);
     }
     let options = form_in(pubsub, "publish-options")?;
-    let config = match cx.session.features.get::<Nodes>().and_then(|nodes| nodes.get(&node)) {
+    let config = match cx.session.nodes().and_then(|nodes| nodes.get(&node)) {
         Some(known) => {
             may_publish(cx, known, sender(iq)?)?;
             options.map_or(Ok(()), |options| known.config.meets(&options))?;
@@ -164,7 +174,7 @@ fn publish(
     let ids = published.iter().map(|(id, _)| el("item", ns::PUBSUB).with("id", id.clone()));
     let answer = el("publish", ns::PUBSUB).with("node", node.clone()).children_of(ids);
     let answer = iq.result(Some(&el("pubsub", ns::PUBSUB).child(answer)));
-    let by = Some(sender(iq)?.to_bare()).filter(|by| *by != cx.session.address);
+    let by = Some(sender(iq)?.to_bare()).filter(|by| *by != *cx.session.address());
     let iq = iq.clone();
     let new = Edit { node, config, by, published, ..Edit::default() };
     edit(cx, new, move |_, saved, _, out| match saved {
@@ -185,14 +195,18 @@ fn payload(item: &Element, config: &Config) -> Result<Option<Element>, StanzaErr
 }
 
 /// §7.2. Publishers may remove their own items, and owners all items.
-fn retract(cx: &mut Cx<'_, '_>, iq: &Stanza, request: &Element) -> Result<Answer, StanzaError> {
+fn retract<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
+    iq: &Stanza,
+    request: &Element,
+) -> Result<Answer, StanzaError> {
     let name = named(request, "node")?;
     let (from, items) = (sender(iq)?, request.children().filter(|item| item.is("item", ns::PUBSUB)));
     let ids: Vec<_> = items.filter_map(|item| item.attr("id")).map(ToOwned::to_owned).collect();
     if ids.is_empty() {
         return Err(invalid("item-required", "The request names no item."));
     }
-    let node = cx.session.features.get::<Nodes>().and_then(|nodes| nodes.get(&name));
+    let node = cx.session.nodes().and_then(|nodes| nodes.get(&name));
     let node = node.ok_or_else(|| not_found(&name))?;
     let is_owner = affiliation(cx.session, cx.env, node, from) == Affiliation::Owner;
     if !is_owner {
@@ -207,7 +221,7 @@ fn retract(cx: &mut Cx<'_, '_>, iq: &Stanza, request: &Element) -> Result<Answer
         }
     }
     let notifies_retract = matches!(request.attr("notify"), Some("1" | "true"));
-    let by = Some(from.to_bare()).filter(|by| *by != cx.session.address);
+    let by = Some(from.to_bare()).filter(|by| *by != *cx.session.address());
     let removal = Edit { node: name, by, retracted: ids, notifies_retract, ..Edit::default() };
     let iq = iq.clone();
     edit(cx, removal, move |_, saved, _, out| match saved {

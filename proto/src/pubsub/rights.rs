@@ -3,17 +3,12 @@
 use jid::{BareJid, Jid};
 
 use super::config::{Access, Publishers};
+use super::container::NodeContainer;
 use super::nodes::{Affiliation, Node, Subscription};
-use crate::hooks::{AddressKind, Cx};
+use crate::hooks::Cx;
 use crate::machine::Env;
 use crate::ns;
-use crate::session::Session;
 use crate::stanza::{Condition, Stanza, StanzaError};
-
-/// Whether the nodes belong to the service of a domain, not to an account.
-pub(super) fn is_service(session: &Session) -> bool {
-    session.address.node().is_none()
-}
 
 /// `condition` with a condition of XEP-0060.
 pub(super) fn error(condition: Condition, detail: &str, text: impl Into<String>) -> StanzaError {
@@ -22,18 +17,28 @@ pub(super) fn error(condition: Condition, detail: &str, text: impl Into<String>)
 
 /// Whether an address always owns a node: users own the nodes of their accounts; creators and administrators own those
 /// of a service.
-pub(super) fn is_born_owner(session: &Session, env: &Env<'_>, node: &Node, who: &BareJid) -> bool {
-    match is_service(session) {
+pub(super) fn is_born_owner<C: NodeContainer>(
+    session: &C,
+    env: &Env<'_>,
+    node: &Node,
+    who: &BareJid,
+) -> bool {
+    match session.is_service() {
         true => {
             node.config.creator.as_ref() == Some(who)
-                || env.options.administers(who, session.address.domain().as_str())
+                || env.options.administers(who, session.address().domain().as_str())
         }
-        false => *who == session.address,
+        false => *who == *session.address(),
     }
 }
 
 /// The affiliation of an address with a node.
-pub(super) fn affiliation(session: &Session, env: &Env<'_>, node: &Node, who: &Jid) -> Affiliation {
+pub(super) fn affiliation<C: NodeContainer>(
+    session: &C,
+    env: &Env<'_>,
+    node: &Node,
+    who: &Jid,
+) -> Affiliation {
     let who = who.to_bare();
     match is_born_owner(session, env, node, &who) {
         true => Affiliation::Owner,
@@ -48,7 +53,12 @@ fn is_subscribed(node: &Node, who: &Jid) -> bool {
 }
 
 /// Whether an address may read and subscribe (§4.5).
-pub(super) fn may_read(session: &Session, env: &Env<'_>, node: &Node, who: &Jid) -> Result<(), StanzaError> {
+pub(super) fn may_read<C: NodeContainer>(
+    session: &C,
+    env: &Env<'_>,
+    node: &Node,
+    who: &Jid,
+) -> Result<(), StanzaError> {
     match affiliation(session, env, node, who) {
         Affiliation::Outcast | Affiliation::PublishOnly => {
             return Err(Condition::Forbidden.text("You may not read this."));
@@ -56,7 +66,7 @@ pub(super) fn may_read(session: &Session, env: &Env<'_>, node: &Node, who: &Jid)
         Affiliation::None => {}
         Affiliation::Member | Affiliation::Publisher | Affiliation::Owner => return Ok(()),
     }
-    let item = session.roster.item(&who.to_bare());
+    let item = session.contact(who);
     let is_in_group = |groups: &[String]| {
         item.is_some_and(|item| groups.is_empty() || groups.iter().any(|group| item.groups.contains(group)))
     };
@@ -84,7 +94,11 @@ pub(super) fn may_read(session: &Session, env: &Env<'_>, node: &Node, who: &Jid)
 }
 
 /// Whether an address may publish (§7.1.3.1).
-pub(super) fn may_publish(cx: &Cx<'_, '_>, node: &Node, who: &Jid) -> Result<(), StanzaError> {
+pub(super) fn may_publish<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
+    node: &Node,
+    who: &Jid,
+) -> Result<(), StanzaError> {
     let affiliation = affiliation(cx.session, cx.env, node, who);
     let may = match node.config.publishers {
         _ if affiliation >= Affiliation::PublishOnly => true,
@@ -96,7 +110,11 @@ pub(super) fn may_publish(cx: &Cx<'_, '_>, node: &Node, who: &Jid) -> Result<(),
 }
 
 /// Only owners configure, purge and delete.
-pub(super) fn must_own(cx: &Cx<'_, '_>, node: &Node, who: &Jid) -> Result<(), StanzaError> {
+pub(super) fn must_own<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
+    node: &Node,
+    who: &Jid,
+) -> Result<(), StanzaError> {
     match affiliation(cx.session, cx.env, node, who) {
         Affiliation::Owner => Ok(()),
         _ => Err(Condition::Forbidden.text("Only an owner can do this.")),
@@ -105,10 +123,13 @@ pub(super) fn must_own(cx: &Cx<'_, '_>, node: &Node, who: &Jid) -> Result<(), St
 
 /// Whether the sender may create nodes: users at their accounts, and everybody with an account here at a service. Yields the
 /// creator that a node of a service has.
-pub(super) fn may_create(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<Option<BareJid>, StanzaError> {
+pub(super) fn may_create<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
+    iq: &Stanza,
+) -> Result<Option<BareJid>, StanzaError> {
     let from = iq.from.as_ref().ok_or(Condition::BadRequest)?;
-    if cx.place == AddressKind::Account {
-        return match cx.session.is_own(from) && !cx.session.anonymous {
+    if let Some(account) = cx.session.account() {
+        return match account.is_own(from) && !account.anonymous {
             true => Ok(None),
             false => Err(Condition::Forbidden.text("Only the user of this account can do this.")),
         };

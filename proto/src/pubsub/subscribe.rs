@@ -5,11 +5,12 @@ use jid::Jid;
 use minidom::Element;
 
 use super::config::Access;
+use super::container::NodeContainer;
 use super::edit::save;
 use super::nodes::{Affiliation, Change, Node, Nodes, Subscription};
 use super::quota::fits_others;
 use super::requests::{named, not_found, sender};
-use super::rights::{affiliation, error, is_service, may_read};
+use super::rights::{affiliation, error, may_read};
 use super::{approval, notify, options};
 use crate::form::Form;
 use crate::hooks::{Answer, Cx};
@@ -51,8 +52,8 @@ pub(super) fn subscriber(iq: &Stanza, request: &Element) -> Result<Jid, StanzaEr
 }
 
 /// §6.1.
-pub(super) fn subscribe(
-    cx: &mut Cx<'_, '_>,
+pub(super) fn subscribe<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
     iq: &Stanza,
     options: Option<&Form>,
     request: &Element,
@@ -61,10 +62,10 @@ pub(super) fn subscribe(
     let (name, jid) = (named(request, "node")?, subscriber(iq, request)?);
     let answer = |state| el("pubsub", ns::PUBSUB).child(element(ns::PUBSUB, &name, &jid, Some(state)));
     // Users are notified of their own nodes without a subscription (XEP-0163 §4.3).
-    if !is_service(cx.session) && cx.session.is_own(&jid) {
+    if cx.session.is_user(&jid) {
         return Ok(Answer::Result(Some(answer(Subscription::Subscribed))));
     }
-    let nodes = cx.session.features.get::<Nodes>().ok_or_else(|| not_found(&name))?;
+    let nodes = cx.session.nodes().ok_or_else(|| not_found(&name))?;
     let node = nodes.get(&name).ok_or_else(|| not_found(&name))?;
     let state = match (node.subscribers.get(&jid), may_read(cx.session, cx.env, node, &jid)) {
         (Some(Subscription::Pending), _) => {
@@ -104,21 +105,21 @@ pub(super) fn subscribe(
     Ok(Answer::Later)
 }
 
-fn may_ask(cx: &Cx<'_, '_>, node: &Node, jid: &Jid) -> bool {
+fn may_ask<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, jid: &Jid) -> bool {
     affiliation(cx.session, cx.env, node, jid) == Affiliation::None
 }
 
 /// §6.2.
-pub(super) fn unsubscribe(
-    cx: &mut Cx<'_, '_>,
+pub(super) fn unsubscribe<C: NodeContainer>(
+    cx: &mut Cx<'_, '_, C>,
     iq: &Stanza,
     request: &Element,
 ) -> Result<Answer, StanzaError> {
     let (name, jid) = (named(request, "node")?, subscriber(iq, request)?);
-    if !is_service(cx.session) && cx.session.is_own(&jid) {
+    if cx.session.is_user(&jid) {
         return Ok(Answer::Result(None));
     }
-    let node = cx.session.features.get::<Nodes>().and_then(|nodes| nodes.get(&name));
+    let node = cx.session.nodes().and_then(|nodes| nodes.get(&name));
     if !node.ok_or_else(|| not_found(&name))?.subscribers.contains_key(&jid) {
         return Err(options::not_subscribed().of_type(ErrorType::Cancel));
     }
@@ -132,15 +133,18 @@ pub(super) fn unsubscribe(
 }
 
 /// The nodes that a request is about: one, or all.
-fn asked<'a>(cx: &'a Cx<'_, '_>, request: &'a Element) -> impl Iterator<Item = (&'a str, &'a Node)> {
+fn asked<'a, C: NodeContainer>(
+    cx: &'a Cx<'_, '_, C>,
+    request: &'a Element,
+) -> impl Iterator<Item = (&'a str, &'a Node)> {
     let wanted = request.attr("node").filter(|node| !node.is_empty());
-    let nodes = cx.session.features.get::<Nodes>().into_iter().flat_map(Nodes::iter);
+    let nodes = cx.session.nodes().into_iter().flat_map(Nodes::iter);
     nodes.filter(move |(name, _)| wanted.is_none_or(|wanted| wanted == *name))
 }
 
 /// §5.6.
-pub(super) fn own_subscriptions(
-    cx: &Cx<'_, '_>,
+pub(super) fn own_subscriptions<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
     iq: &Stanza,
     request: &Element,
 ) -> Result<Answer, StanzaError> {
@@ -154,8 +158,8 @@ pub(super) fn own_subscriptions(
 }
 
 /// §5.7.
-pub(super) fn own_affiliations(
-    cx: &Cx<'_, '_>,
+pub(super) fn own_affiliations<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
     iq: &Stanza,
     request: &Element,
 ) -> Result<Answer, StanzaError> {

@@ -103,7 +103,7 @@ struct Rare {
     retractions: TokenBucket,
     search: LongSearch,
     replayed: TokenBucket,
-    /// What other users may still cause: publishers at a publish-subscribe service, and contacts who get the last items of an account.
+    /// What other users may still cause: publishers at nodes of the account, and contacts who get its last items.
     users: BTreeMap<String, TokenBucket>,
     refusals: TokenBucket,
     /// The time after which the log names the account again.
@@ -434,6 +434,7 @@ impl Session {
                     (_, ns::DISCO_ITEMS | ns::CHANNEL_SEARCH) if place == AddressKind::Rooms => {
                         points::DIRECTORY
                     }
+                    (_, ns::DISCO_ITEMS) if place == AddressKind::PubSub => points::DIRECTORY,
                     (IqType::Get, ns::ROSTER) => 1 + contacts,
                     (IqType::Set, ns::MUC_OWNER) => points::ROOM,
                     (IqType::Set, ns::REGISTER) => points::PASSWORD,

@@ -8,6 +8,7 @@ use super::{Change, Session};
 use crate::hooks::{AddressKind, Cx, Event, Filter, Verdict};
 use crate::machine::{Env, Machine, Out};
 use crate::options::HostKind;
+use crate::pubsub::PubsubNode;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::write_queue;
 
@@ -68,8 +69,7 @@ impl Session {
                     self.bounce(sid, &stanza, error, env, out);
                 }
             }
-            // The service has an owner of its own.
-            (Kind::Iq(_) | Kind::Message(_), Way::Host(HostKind::PubSub)) => out.route(stanza),
+            (_, Way::Host(HostKind::PubSub)) if PubsubNode::name_in(&stanza).is_some() => out.route(stanza),
             (Kind::Iq(_), Way::Host(host)) => self.answer(host.into(), &stanza, env, out),
             (Kind::Message(kind), Way::Host(_)) => {
                 // RFC 6121 §8.4: no person reads messages to a server.

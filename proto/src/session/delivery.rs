@@ -130,7 +130,9 @@ impl Session {
         let mut cx = Cx { place, session: self, sid: None, env, out };
         match (env.features.filter(Filter::ToHost, &mut cx, &mut stanza), stanza.kind) {
             (Verdict::Refuse(error), _) => out.refuse(&stanza, error),
-            (Verdict::Pass, _) if place == AddressKind::PubSub => pubsub::heard(&mut cx, &stanza),
+            (Verdict::Pass, Kind::Presence(PresenceType::Unsubscribed)) if place == AddressKind::PubSub => {
+                pubsub::service::forget_sender(&stanza, out);
+            }
             (Verdict::Drop, _) | (_, Kind::Message(MessageType::Headline) | Kind::Presence(_)) => {}
             (Verdict::Pass, _) => out.refuse(&stanza, Condition::ServiceUnavailable),
         }

@@ -371,12 +371,9 @@ impl Machine for Session {
     }
 
     fn is_idle(&self) -> bool {
-        // A service with nodes stays: it would be loaded anew for each request.
-        let is_service = self.address.node().is_none() && self.features.get::<Nodes>().is_some();
         self.resources.is_empty()
             && self.ended.is_empty()
             && self.under_way.questions == 0
-            && !is_service
             && !self.is_charged()
             && self.under_way.unstored.due().is_none()
     }

@@ -9,6 +9,7 @@ mod external;
 mod fixtures;
 mod managed;
 mod nodes;
+mod pubsub;
 mod steps;
 mod store;
 
@@ -25,6 +26,7 @@ use crate::machine::{
     Connect, Derived, Effect, Env, Machine, Out, Persisted, Resumption, SocketId, Then, Timestamp, ToSocket,
 };
 use crate::options::Options;
+use crate::pubsub::PubsubNode;
 use crate::room::{self, Room};
 use crate::session::{self, LostAddresses, Order, Session};
 use crate::stanza::{Kind, PresenceType, Stanza, StanzaError};
@@ -56,6 +58,7 @@ pub struct World {
     sessions: BTreeMap<BareJid, Copies<Session>>,
     rooms: BTreeMap<BareJid, Copies<Room>>,
     external: external::ExternalDomains,
+    pubsub_nodes: BTreeMap<BareJid, Copies<PubsubNode>>,
     sockets: Vec<Socket>,
     events: VecDeque<Event>,
     /// Answers of a slow store.
@@ -84,6 +87,7 @@ struct Socket {
 enum Event {
     Session(BareJid, session::Input),
     Room(BareJid, room::Input),
+    PubsubNode(BareJid, pubsub::Step),
     SessionAlarm(BareJid),
     RoomAlarm(BareJid),
     SessionThen(BareJid, Then<Session>, Result<Reply, StoreError>),
@@ -130,6 +134,7 @@ impl World {
             sessions: BTreeMap::new(),
             rooms: BTreeMap::new(),
             external: Default::default(),
+            pubsub_nodes: BTreeMap::new(),
             sockets: vec![],
             events: VecDeque::new(),
             answers: None,
@@ -263,6 +268,7 @@ impl World {
     pub fn lose(&mut self, lost: LostAddresses) {
         self.sessions.retain(|address, _| !lost(address));
         self.rooms.retain(|address, _| !lost(address));
+        self.pubsub_nodes.retain(|address, _| !lost(address));
         for address in self.sessions.keys() {
             self.events
                 .push_back(Event::Session(address.clone(), session::Input::AddressesLost(lost.clone())));
@@ -324,6 +330,7 @@ impl World {
         self.sessions.retain(|_, copies| !copies.machine().is_idle());
         self.rooms.retain(|_, copies| !copies.machine().is_idle());
         self.external.remove_idle();
+        self.pubsub_nodes.retain(|_, copies| !copies.machine().is_idle());
     }
 
     fn answer(&mut self, event: Event) {
@@ -331,6 +338,9 @@ impl World {
     }
 
     fn order(&mut self, account: BareJid, order: Order) {
+        if let Some(node) = PubsubNode::entity_for(&account, None, &self.options) {
+            return self.pubsub_input(node, session::Input::Order(order));
+        }
         self.events.push_back(Event::Session(account, session::Input::Order(order)));
     }
 
@@ -344,6 +354,9 @@ impl World {
     fn route(&mut self, stanza: Stanza) {
         assert!(stanza.from.is_some(), "a routed stanza says who sent it: {stanza:?}");
         let Some(to) = stanza.to.clone() else { panic!("a routed stanza says where it goes: {stanza:?}") };
+        if let Some(node) = PubsubNode::entity_for(&to, Some(&stanza), &self.options) {
+            return self.pubsub_input(node, session::Input::Stanza(stanza));
+        }
         let domain = to.domain().as_str();
         if self.options.domain(domain).is_some()
             || (to.node().is_none() && self.options.host(domain).is_some())

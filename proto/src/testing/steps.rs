@@ -17,6 +17,7 @@ impl World {
                     counted.into_iter().for_each(|(sid, number)| machine.count(sid, number, out));
                 });
             }
+            Event::PubsubNode(address, step) => self.pubsub_step(&address, step),
             Event::SessionAlarm(address) => {
                 self.session_step(address, |machine, env, out| machine.on_timer(env, out));
             }

@@ -289,7 +289,13 @@ pub mod collection {
     pub const ARCHIVE: Collection = "archive";
     /// Document of an account or a room: the size of its archive, JSON.
     pub const ARCHIVE_SIZE: Collection = "archive-size";
-    /// Map of an account: published items (XEP-0163), field = node, line feed, item; value = the payload as XML.
+    /// Map of a publish-subscribe service: its nodes, field = address of the node's entity, value JSON (name, title, access).
+    pub const PUBSUB_NODES: Collection = "pubsub-nodes";
+    /// Map of a bare JID: the nodes of services that name it, field as above, value JSON. The nodes write it.
+    pub const PUBSUB_MEMBERSHIPS: Collection = "pubsub-memberships";
+    /// Map of an account: the storage that each of its nodes at services takes, field as above, value JSON. The nodes write it.
+    pub const PUBSUB_USAGE: Collection = "pubsub-usage";
+    /// Map of an account or a node of a service: published items (XEP-0163), field = node, line feed, item; value = the payload as XML.
     pub const PUBSUB: Collection = "pubsub";
     /// Map of an account or a room: what features remember of it, one field per feature, value JSON.
     pub const FEATURES: Collection = "features";
@@ -309,7 +315,7 @@ pub mod collection {
     /// Map of an account: one field per persistent room that counts for it (bare JID), value empty. Rooms write it.
     pub const PERSISTENT_ROOMS: Collection = "persistent-rooms";
     /// All that belongs to one account and goes with it.
-    pub const OF_ACCOUNT: [Collection; 13] = [
+    pub const OF_ACCOUNT: [Collection; 14] = [
         CREDENTIALS,
         ROSTER,
         REQUESTS,
@@ -323,6 +329,7 @@ pub mod collection {
         TOKENS,
         INVITATIONS,
         PERSISTENT_ROOMS,
+        PUBSUB_USAGE,
     ];
     /// Map of a conference domain: one field per persistent or public room (bare JID), value JSON (name, public).
     pub const ROOMS: Collection = "rooms";
@@ -355,7 +362,7 @@ pub mod collection {
     /// Map of an administrator: the invitations made for other owners, field = owner, slash, id; value = the invitation as JSON.
     pub const ISSUED_INVITATIONS: Collection = "issued-invitations";
     /// All there are.
-    pub const ALL: [Collection; 35] = [
+    pub const ALL: [Collection; 38] = [
         CREDENTIALS,
         ACCOUNTS,
         DISABLED,
@@ -391,5 +398,8 @@ pub mod collection {
         DISCARDED_FILES,
         CRASHES,
         ISSUED_INVITATIONS,
+        PUBSUB_NODES,
+        PUBSUB_MEMBERSHIPS,
+        PUBSUB_USAGE,
     ];
 }

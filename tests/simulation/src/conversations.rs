@@ -2,6 +2,7 @@
 
 mod added_kind;
 mod outages;
+mod pubsub;
 
 use std::time::Duration;
 

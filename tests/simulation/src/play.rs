@@ -166,8 +166,9 @@ pub(crate) fn simulate<F: Future + 'static>(
 
 fn options() -> Options {
     let conference = format!("conference.{DOMAIN}");
+    let pubsub = format!("pubsub.{DOMAIN}");
     let admins = BareJid::new(&format!("u0@{DOMAIN}")).into_iter().collect();
-    let domain = Domain { name: DOMAIN.into(), conference, admins, ..Domain::default() };
+    let domain = Domain { name: DOMAIN.into(), conference, pubsub, admins, ..Domain::default() };
     let mut options = Options { domains: vec![domain], ..Options::default() };
     external::configure(&mut options);
     options

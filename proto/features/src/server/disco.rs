@@ -24,7 +24,7 @@ impl Feature for Disco {
         for place in AddressKind::ALL {
             hooks.announce(place, &[ns::DISCO_INFO, ns::DISCO_ITEMS]);
         }
-        // A room answers for itself.
+        // A room answers for itself, and so does a node of a publish-subscribe service.
         for place in AddressKind::ALL.into_iter().filter(|place| *place != AddressKind::Room) {
             hooks.iq_get(place, ns::DISCO_INFO, "query", info);
             hooks.iq_get(place, ns::DISCO_ITEMS, "query", items_of);
@@ -38,10 +38,7 @@ fn info(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
     let info = match cx.place {
         AddressKind::Host => host_info(cx, iq, node),
         AddressKind::Account => account_info(cx, iq, node),
-        AddressKind::PubSub => match node {
-            None => Ok(service_info(cx)),
-            Some(node) => pubsub::info(cx, iq, node),
-        },
+        AddressKind::PubSub => Ok(service_info(cx)),
         AddressKind::Rooms | AddressKind::Room => rooms_info(cx, node),
         AddressKind::Upload => upload::info(cx, node),
     };
@@ -54,10 +51,7 @@ fn items_of(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
     match cx.place {
         AddressKind::Host => host_items(cx, iq, node).map(|query| Answer::Result(Some(query))).into(),
         AddressKind::Account => Answer::Result(Some(account_items(cx, iq, node))),
-        AddressKind::PubSub => match node {
-            None => Answer::Result(Some(nodes(cx, iq, vec![]))),
-            Some(node) => pubsub::items_of(cx, iq, node).map(|query| Answer::Result(Some(query))).into(),
-        },
+        AddressKind::PubSub => pubsub::service::answer(cx, iq).into(),
         AddressKind::Upload => Answer::Result(Some(items(node, []))),
         AddressKind::Rooms | AddressKind::Room if node.is_some() => {
             Answer::Error(Condition::ItemNotFound.into())

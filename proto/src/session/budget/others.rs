@@ -1,22 +1,21 @@
-//! Budgets of other users at an account or a service. The account does not pay for what they cause.
+//! Budgets of other users at an account. The account does not pay for what they cause.
 
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
 
-use super::{MINUTE, Session, WORK_PERIOD, points, sent, work};
+use super::{MINUTE, Session, points, sent, work};
 use crate::machine::{Env, Out};
 use crate::ns;
+use crate::pubsub::quota::event_rate;
 use crate::session::strangers::Relation;
 use crate::stanza::{Condition, IqType, Kind, MessageType, Stanza, StanzaError};
 use crate::token_bucket::{Rate, TokenBucket};
 
 /// Reads of the archive because contacts retract messages. The user does not pay for them.
 const RETRACTIONS: Rate = Rate { tokens: 120, period: MINUTE };
-/// Other users with their own budget at an account or a service.
+/// Other users with their own budget at an account.
 const USERS_MAX: usize = 10_000;
-/// Items below this size, for all subscribers together, are not counted.
-const PUBLISHED_FREE: usize = 64 * 1024;
 /// Bytes of last items that an account sends to one contact who comes online again and again. Fewer bytes at once are not counted.
 const ITEMS: Rate = Rate { tokens: 4 * 1024 * 1024, period: MINUTE };
 const ITEMS_FREE: usize = 8 * 1024;
@@ -121,12 +120,7 @@ impl Session {
         out: &mut Out<Self>,
     ) -> bool {
         let now = Duration::from_millis(env.now.0);
-        let tokens = env.options.limits.room_sent_bytes_per_minute_max as u64;
-        let tokens = tokens * WORK_PERIOD.as_secs() / MINUTE.as_secs() / 2;
-        let rate = Rate { tokens, period: WORK_PERIOD };
-        if bytes < PUBLISHED_FREE {
-            return true;
-        }
+        let rate = event_rate(&env.options.limits);
         if self
             .user_bucket(env.options.origin(by), now)
             .is_some_and(|bucket| bucket.take(bytes as u64, &rate, now))

@@ -2,7 +2,7 @@
 
 use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, Hooks, Moment, Spec, Verdict};
 use muster_proto::ns;
-use muster_proto::pubsub::{approval, notify, owner, requests};
+use muster_proto::pubsub::{approval, notify, owner, requests, service};
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza};
 
 /// XEP-0163.
@@ -55,10 +55,16 @@ impl Feature for PublishSubscribe {
             hooks.announce(place, &[ns::PUBSUB]);
             hooks.announce(place, &BOTH);
             hooks.announce(place, &BOTH_LISTS);
-            hooks.iq_get(place, ns::PUBSUB, "pubsub", |cx, iq| requests::read(cx, iq).into());
-            hooks.iq_set(place, ns::PUBSUB, "pubsub", |cx, iq| requests::write(cx, iq).into());
-            hooks.iq_get(place, ns::PUBSUB_OWNER, "pubsub", |cx, iq| owner::read(cx, iq).into());
-            hooks.iq_set(place, ns::PUBSUB_OWNER, "pubsub", |cx, iq| owner::write(cx, iq).into());
+        }
+        let place = AddressKind::Account;
+        hooks.iq_get(place, ns::PUBSUB, "pubsub", |cx, iq| requests::read(cx, iq).into());
+        hooks.iq_set(place, ns::PUBSUB, "pubsub", |cx, iq| requests::write(cx, iq).into());
+        hooks.iq_get(place, ns::PUBSUB_OWNER, "pubsub", |cx, iq| owner::read(cx, iq).into());
+        hooks.iq_set(place, ns::PUBSUB_OWNER, "pubsub", |cx, iq| owner::write(cx, iq).into());
+        // A node of a service answers the requests that name it.
+        for ns in [ns::PUBSUB, ns::PUBSUB_OWNER] {
+            hooks.iq_get(AddressKind::PubSub, ns, "pubsub", |cx, iq| service::answer(cx, iq).into());
+            hooks.iq_set(AddressKind::PubSub, ns, "pubsub", |cx, iq| service::answer(cx, iq).into());
         }
         hooks.filter(Filter::ToAccount, notify::refuse_forged);
         hooks.filter(Filter::ToAccount, approval::at_account);

@@ -1,5 +1,6 @@
 //! Nodes of accounts: publications, access, and what contacts hear.
 
+mod entities;
 mod rules;
 mod service;
 mod strangers;

@@ -36,7 +36,7 @@ fn users_make_nodes_and_subscribe_to_those_of_others() {
     let heard = events(&mut world, romeo);
     assert!(heard.len() == 1 && heard[0].contains("publisher='juliet@capulet.lit'"), "{heard:?}");
     // All state is in the store, so another owner continues with the same state.
-    world.lose(Arc::new(|address| *address.as_str() == *SERVICE));
+    world.lose(Arc::new(|address| address.domain().as_str() == SERVICE));
     assert!(asks(&mut world, romeo, "get", SERVICE, &items()).contains("<devices xmlns='urn:d'>1"));
     assert!(asks(&mut world, romeo, "set", SERVICE, &publish("b", "2")).contains("<forbidden"));
     let delete = format!("<delete node='{NODE}'/>");

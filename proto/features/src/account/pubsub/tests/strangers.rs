@@ -1,6 +1,7 @@
 //! Subscriptions and items of strangers do not use the quota or the budget of a node's owner.
 
 use muster_proto::ns;
+use muster_proto::pubsub::PubsubNode;
 
 use super::*;
 
@@ -21,11 +22,12 @@ fn long_jid(domain: &str) -> String {
 
 /// Stores as many subscriptions as each of these servers may have, and loads the nodes again.
 fn fill(world: &mut World, place: &str, servers: &[&str]) {
+    let place = PubsubNode::address_of(place, NODE).map_or(place.to_owned(), |node| node.to_string());
     for server in servers {
         for number in 0..64 {
             let field = format!("pubsub\n{NODE}\ns{}", long_jid(&format!("d{number}.{server}")));
             let write =
-                Write::SetField(Key::new(collection::FEATURES, place), field, b"\"subscribed\"".to_vec());
+                Write::SetField(Key::new(collection::FEATURES, &*place), field, b"\"subscribed\"".to_vec());
             world.store.write(&[write]).unwrap();
         }
     }

@@ -1,0 +1,22 @@
+//! The nodes of publish-subscribe services as a kind of entity.
+
+use jid::{BareJid, Jid};
+use muster_proto::options::Options;
+use muster_proto::pubsub::{NodeContainer, PubsubNode};
+use muster_proto::stanza::Stanza;
+
+use super::{EntityKind, KindId};
+
+impl EntityKind for PubsubNode {
+    const ID: KindId = KindId(5);
+    const NAME: &'static str = "pubsub_node";
+
+    fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid> {
+        Self::entity_for(to, stanza, options)
+    }
+
+    fn records(&self) -> usize {
+        let nodes = self.nodes().into_iter().flat_map(|nodes| nodes.iter());
+        nodes.map(|(_, node)| node.items.len() + node.members.len() + node.subscribers.len()).sum()
+    }
+}

@@ -1,0 +1,185 @@
+//! Each node of a service is an entity: lists from the store, quotas across nodes, and the earlier layout.
+
+use std::sync::Arc;
+
+use muster_proto::accounts::{Operation, resume};
+use muster_proto::ns;
+use muster_proto::pubsub::quota::NODES_MAX;
+
+use super::*;
+use crate::testing::accounts::finish;
+use crate::testing::new_world;
+
+const SERVICE: &str = "pubsub.capulet.lit";
+const JULIET: &str = "juliet@capulet.lit";
+const ROMEO: &str = "romeo@montague.lit";
+
+fn succeeds(world: &mut World, client: Client, request: &str) -> bool {
+    asks(world, client, "set", SERVICE, request).contains("type='result'")
+}
+
+fn create(name: &str, fields: &[(&str, &str)]) -> String {
+    format!("<create node='{name}'/><configure>{}</configure>", form(fields))
+}
+
+fn disco(world: &mut World, client: Client, set: &str) -> String {
+    world.hears(client);
+    let query = format!("<query xmlns='{}'>{set}</query>", ns::DISCO_ITEMS);
+    world.says(client, &format!("<iq id='d' type='get' to='{SERVICE}'>{query}</iq>"));
+    world.hears_xml(client).concat()
+}
+
+fn names(answer: &str) -> Vec<&str> {
+    answer.split(" node='").skip(1).filter_map(|rest| rest.split('\'').next()).collect()
+}
+
+fn is_stored(world: &World, text: &str) -> bool {
+    world.store.writes().iter().any(|write| match write {
+        Write::SetField(key, field, value) => format!("{key:?}{field}{}", String::from_utf8_lossy(value)).contains(text),
+        _ => false,
+    })
+}
+
+#[test]
+fn lists_follow_the_nodes_and_hide_closed_ones() {
+    let mut world = new_world();
+    let (juliet, romeo) = (world.enter(JULIET), world.enter(ROMEO));
+    assert!(succeeds(&mut world, juliet, &create("open", &[("title", "News")])));
+    assert!(succeeds(&mut world, juliet, &create("closed", &[("access_model", "whitelist")])));
+    assert!(succeeds(&mut world, romeo, &format!("<subscribe node='open' jid='{ROMEO}/a'/>")));
+    world.lose(Arc::new(|address| address.domain().as_str() == SERVICE));
+    assert_eq!(names(&disco(&mut world, juliet, "")), ["closed", "open"]);
+    let listed = disco(&mut world, romeo, "");
+    assert!(names(&listed) == ["open"] && listed.contains("name='News'"), "{listed}");
+    assert_eq!(names(&asks(&mut world, romeo, "get", SERVICE, "<subscriptions/>")), ["open"]);
+    assert_eq!(names(&asks(&mut world, romeo, "get", SERVICE, "<affiliations/>")), [""; 0]);
+    assert_eq!(asks(&mut world, juliet, "get", SERVICE, "<affiliations/>").matches("'owner'").count(), 2);
+    for (node, affiliation) in [("closed", "member"), ("open", "outcast")] {
+        let change = format!("<affiliation jid='{ROMEO}' affiliation='{affiliation}'/>");
+        owns(&mut world, juliet, "set", SERVICE, &format!("<affiliations node='{node}'>{change}</affiliations>"));
+    }
+    assert_eq!(names(&disco(&mut world, romeo, "")), ["closed"]);
+    assert_eq!(names(&asks(&mut world, romeo, "get", SERVICE, "<subscriptions/>")), [""; 0]);
+    assert_eq!(names(&asks(&mut world, romeo, "get", SERVICE, "<affiliations/>")), ["closed", "open"]);
+    assert!(owns(&mut world, juliet, "get", SERVICE, "<default/>").contains("pubsub#access_model"));
+    for node in ["closed", "open"] {
+        owns(&mut world, juliet, "set", SERVICE, &format!("<delete node='{node}'/>"));
+    }
+    assert!(!is_stored(&world, SERVICE), "deleted nodes leave no entry in an index");
+}
+
+#[test]
+fn instant_nodes_get_different_names_and_are_listed_in_pages() {
+    let mut world = new_world();
+    let juliet = world.enter(JULIET);
+    // All three requests have the same id.
+    let mut created: Vec<_> =
+        (0..3).map(|_| names(&asks(&mut world, juliet, "set", SERVICE, "<create/>"))[0].to_owned()).collect();
+    let set = |after: &str| format!("<set xmlns='{}'><max>2</max>{after}</set>", ns::RSM);
+    let first = disco(&mut world, juliet, &set(""));
+    let last = first.split("<last>").nth(1).unwrap().split('<').next().unwrap();
+    let second = disco(&mut world, juliet, &set(&format!("<after>{last}</after>")));
+    let mut listed = [names(&first), names(&second)].concat();
+    listed.sort_unstable();
+    created.sort_unstable();
+    assert!(names(&first).len() == 2 && listed == created, "{first} {second}");
+}
+
+#[test]
+fn accounts_at_their_quota_do_not_fill_the_service_for_others() {
+    let mut world = new_world();
+    world.options.limits.work_per_minute_max = 10_000_000;
+    let members = |number: usize| {
+        let one = |index| format!("<affiliation jid='{number}-{index}{}@a.lit' affiliation='member'/>", "u".repeat(1_000));
+        format!("<affiliations node='{number}'>{}</affiliations>", (0..120).map(one).collect::<String>())
+    };
+    // Together these accounts use more than the 8 MiB that a whole service had.
+    for account in 0..20 {
+        let client = world.enter(&format!("u{account}@capulet.lit"));
+        let is_filled = |number: &usize| {
+            succeeds(&mut world, client, &format!("<create node='{number}'/>"))
+                && owns(&mut world, client, "set", SERVICE, &members(*number)).contains("type='result'")
+        };
+        assert_eq!((account * 5..account * 5 + 5).filter(is_filled).count(), 4, "125 KB each, of 512 KiB");
+    }
+    let juliet = world.enter(JULIET);
+    let is_created = |number: &usize| succeeds(&mut world, juliet, &format!("<create node='j{number}'/>"));
+    assert_eq!((0..=NODES_MAX).filter(is_created).count(), NODES_MAX);
+    owns(&mut world, juliet, "set", SERVICE, "<delete node='j0'/>");
+    assert!(succeeds(&mut world, juliet, "<create node='again'/>"));
+}
+
+#[test]
+fn the_share_of_one_stranger_covers_all_nodes_of_a_creator() {
+    let mut world = new_world();
+    world.options.limits.work_per_minute_max = 10_000_000;
+    let [juliet, romeo, nurse] = [JULIET, ROMEO, "nurse@capulet.lit"].map(|jid| world.enter(jid));
+    let publish = |node: &str| {
+        let item = |index| format!("<item id='{index}{}'><a xmlns='urn:a'/></item>", "i".repeat(1_000));
+        format!("<publish node='{node}'>{}</publish>", (0..80).map(item).collect::<String>())
+    };
+    for node in ["a", "b"] {
+        assert!(succeeds(&mut world, juliet, &create(node, &[("publish_model", "open"), ("max_items", "max")])));
+    }
+    assert!(succeeds(&mut world, romeo, &publish("a")));
+    assert!(!succeeds(&mut world, romeo, &publish("b")));
+    assert!(succeeds(&mut world, nurse, &publish("b")));
+}
+
+#[test]
+fn a_request_waits_behind_one_that_waits_for_the_quota() {
+    let mut world = new_world();
+    let juliet = world.enter(JULIET);
+    world.store_waits();
+    for (kind, request) in [("set", publish("a", "1")), ("get", items())] {
+        let pubsub = format!("<pubsub xmlns='{}'>{request}</pubsub>", ns::PUBSUB);
+        world.says(juliet, &format!("<iq id='{kind}' type='{kind}' to='{SERVICE}'>{pubsub}</iq>"));
+    }
+    world.store_answers();
+    let heard = world.hears_xml(juliet);
+    assert!(heard.len() == 2 && heard[1].contains("<devices"), "{heard:?}");
+}
+
+/// Two nodes of Juliet as versions 4 to 6 stored them. Romeo has subscribed to `news` and has published its item.
+fn world_with_earlier_layout() -> World {
+    let mut world = new_world();
+    let config = |access: &str| format!(r#"{{"access":"{access}","items_max":10,"creator":"{JULIET}"}}"#);
+    let entries = [
+        (collection::FEATURES, "pubsub\nnews\nc".to_owned(), config("open")),
+        (collection::FEATURES, format!("pubsub\nnews\nm{ROMEO}"), r#""publisher""#.into()),
+        (collection::FEATURES, format!("pubsub\nnews\ns{ROMEO}"), r#""subscribed""#.into()),
+        (collection::FEATURES, "pubsub\nnews\nia".into(), format!(r#"{{"id":"a","bytes":26,"at":1,"by":"{ROMEO}"}}"#)),
+        (collection::PUBSUB, "news\na".into(), "<a xmlns='urn:a'>first</a>".into()),
+        (collection::FEATURES, "pubsub\ndiary\nc".into(), config("whitelist")),
+    ];
+    let writes = entries.map(|(name, field, value)| Write::SetField(Key::new(name, SERVICE), field, value.into()));
+    world.store.write(&writes).unwrap();
+    world
+}
+
+#[test]
+fn a_service_in_the_earlier_layout_is_upgraded() {
+    let mut world = world_with_earlier_layout();
+    let (juliet, romeo) = (world.enter(JULIET), world.enter(ROMEO));
+    assert!(asks(&mut world, romeo, "set", SERVICE, "<create node='diary'/>").contains("type='wait'"));
+    assert!(disco(&mut world, romeo, "").contains("type='wait'"));
+    finish(resume(&world.host(), "capulet.lit")).unwrap();
+    assert!(asks(&mut world, romeo, "get", SERVICE, "<items node='news'/>").contains(">first</a>"));
+    assert!(asks(&mut world, romeo, "set", SERVICE, "<create node='diary'/>").contains("<conflict"));
+    assert_eq!(names(&disco(&mut world, romeo, "")), ["news"]);
+    assert_eq!(names(&asks(&mut world, romeo, "get", SERVICE, "<subscriptions/>")), ["news"]);
+    assert_eq!(names(&asks(&mut world, juliet, "get", SERVICE, "<affiliations/>")), ["diary", "news"]);
+    assert!(succeeds(&mut world, juliet, &publish("b", "second").replace(NODE, "news")));
+    assert!(world.hears_xml(romeo).concat().contains("second"));
+}
+
+#[test]
+fn a_removal_reaches_nodes_in_the_earlier_layout() {
+    let mut world = world_with_earlier_layout();
+    for (account, left) in [(ROMEO, "romeo"), (JULIET, SERVICE)] {
+        world.account(account);
+        assert!(is_stored(&world, left));
+        world.operate(&account.parse().unwrap(), Operation::Remove).unwrap();
+        assert!(!is_stored(&world, left), "{account}");
+    }
+}

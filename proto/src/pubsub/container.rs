@@ -1,0 +1,97 @@
+//! The interface between the rules of publish-subscribe and the two machines that hold nodes.
+
+use jid::{BareJid, Jid};
+
+use super::index::Usage;
+use super::nodes::{Change, Nodes};
+use super::removal::{named_accounts, reference};
+use crate::hooks::FeatureChange;
+use crate::machine::{Env, Machine, Out};
+use crate::session::{self, Item, Session};
+use crate::store::Write;
+
+/// A machine that holds nodes: the [`Session`] of an account, or a [`PubsubNode`](super::PubsubNode).
+pub trait NodeContainer: Machine {
+    /// The address that clients use: the account or the service.
+    fn address(&self) -> &BareJid;
+
+    /// The owner of the keys under which the store has the nodes.
+    fn key_owner(&self) -> &BareJid {
+        self.address()
+    }
+
+    /// The nodes. `None`: there is no node.
+    fn nodes(&self) -> Option<&Nodes>;
+
+    /// Commits a change. Returns the writes that update the indexes outside the keys of this machine.
+    fn change_node(&mut self, change: &Change, env: &Env<'_>, out: &mut Out<Self>) -> Vec<Write>;
+
+    /// Charges a user for so many bytes of events. Returns `false` if the user exceeds the rate limit.
+    fn charge_events(&mut self, by: &BareJid, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool;
+
+    /// The storage that the creator's nodes in other machines take.
+    fn usage_elsewhere(&self) -> Option<&Usage> {
+        None
+    }
+
+    /// The account, if the nodes belong to one.
+    fn account(&self) -> Option<&Session> {
+        None
+    }
+
+    /// As [`NodeContainer::account`], with the output of the step.
+    fn account_mut<'a>(
+        &'a mut self,
+        _out: &'a mut Out<Self>,
+    ) -> Option<(&'a mut Session, &'a mut Out<Session>)> {
+        None
+    }
+
+    /// Whether the nodes belong to the service of a domain.
+    fn is_service(&self) -> bool {
+        self.account().is_none()
+    }
+
+    /// Whether the nodes belong to the account of this address.
+    fn is_user(&self, who: &Jid) -> bool {
+        self.account().is_some_and(|account| account.is_own(who))
+    }
+
+    /// The roster item of this address. A service has no roster.
+    fn contact(&self, who: &Jid) -> Option<&Item> {
+        self.account()?.roster.item(&who.to_bare())
+    }
+}
+
+impl NodeContainer for Session {
+    fn address(&self) -> &BareJid {
+        &self.address
+    }
+
+    fn nodes(&self) -> Option<&Nodes> {
+        self.features.get()
+    }
+
+    fn change_node(&mut self, change: &Change, env: &Env<'_>, out: &mut Out<Self>) -> Vec<Write> {
+        let before = named_accounts(self, &change.node, env.options);
+        self.commit(session::Change::Feature(FeatureChange::new::<Nodes>(change)), out);
+        let after = named_accounts(self, &change.node, env.options);
+        let changed = before.symmetric_difference(&after);
+        changed.map(|who| reference(self, &change.node, who, after.contains(who))).collect()
+    }
+
+    fn charge_events(&mut self, by: &BareJid, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool {
+        self.may_publish(by, bytes, env, out)
+    }
+
+    fn account(&self) -> Option<&Session> {
+        Some(self)
+    }
+
+    fn account_mut<'a>(
+        &'a mut self,
+        out: &'a mut Out<Self>,
+    ) -> Option<(&'a mut Session, &'a mut Out<Session>)> {
+        Some((self, out))
+    }
+}

@@ -1,0 +1,158 @@
+//! The indexes that the nodes of a service write to the store: the list of nodes, the memberships of each user, and the
+//! storage that each creator uses. In all three, the field of a node is the address of its entity.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use jid::{BareJid, Jid};
+use serde::{Deserialize, Serialize};
+
+use super::config::Access;
+use super::nodes::{Affiliation, Change, Node, Nodes, Subscription, Used};
+use crate::hooks::State;
+use crate::options::Options;
+use crate::store::{Collection, Key, Names, Query, Reply, Write, collection};
+
+/// The number of origins that the usage of one node names. The others only count in the totals.
+const ORIGINS_MAX: usize = 8;
+
+/// A node in [`collection::PUBSUB_NODES`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct Listing {
+    pub node: String,
+    pub title: String,
+    pub access: Access,
+}
+
+/// The relation of a user to a node, in [`collection::PUBSUB_MEMBERSHIPS`]. It is empty if the user has only published items.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Membership {
+    pub affiliation: Affiliation,
+    pub subscriptions: BTreeMap<Jid, Subscription>,
+}
+
+/// The storage that one node takes, in [`collection::PUBSUB_USAGE`], or the sum for several nodes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Usage {
+    pub(super) used: Used,
+    /// The subscriptions and items of other users, by origin: bytes in memory, and bytes in the store.
+    pub(super) origins: BTreeMap<String, (usize, usize)>,
+}
+
+impl Usage {
+    fn of(node: &Node, used: Used, options: &Options) -> Self {
+        let mut all = BTreeMap::<&str, (usize, usize)>::new();
+        for (jid, memory, stored) in node.entries_of_others() {
+            let sum = all.entry(options.origin(jid)).or_default();
+            *sum = (sum.0 + memory, sum.1 + stored);
+        }
+        let mut all = Vec::from_iter(all);
+        // The quota in the store is 32 times the quota in memory.
+        all.sort_by_key(|(_, (memory, stored))| Reverse((*memory).max(stored / 32)));
+        let largest = all.into_iter().take(ORIGINS_MAX).map(|(origin, sum)| (origin.to_owned(), sum));
+        Self { used, origins: largest.collect() }
+    }
+
+    /// Sums the usage of a creator at the service of the entity `node`, without that node.
+    pub(super) fn without(node: &BareJid, reply: Reply) -> Self {
+        let Reply::Map(fields) = reply else { return Self::default() };
+        let is_counted = |field: &str| {
+            field != node.as_str()
+                && field.split_once('@').is_some_and(|(_, service)| service == node.domain().as_str())
+        };
+        let mut total = Self::default();
+        for (_, json) in fields.iter().filter(|(field, _)| is_counted(field)) {
+            let one: Self = serde_json::from_slice(json).unwrap_or_default();
+            total.used.add(&one.used);
+            for (origin, (memory, stored)) in one.origins {
+                let sum = total.origins.entry(origin).or_default();
+                *sum = (sum.0 + memory, sum.1 + stored);
+            }
+        }
+        total
+    }
+}
+
+/// Index entries of one node: JSON by collection and owner.
+#[derive(Default)]
+pub(crate) struct Entries(BTreeMap<(Collection, String), Vec<u8>>);
+
+impl Entries {
+    /// The entries of the node in the entity at `address`. `is_wanted` selects the bare JIDs whose memberships are included.
+    pub(crate) fn of(
+        address: &BareJid,
+        nodes: Option<&Nodes>,
+        is_wanted: impl Fn(&str) -> bool,
+        options: &Options,
+    ) -> Self {
+        let mut entries = Self::default();
+        let Some((nodes, (name, node))) = nodes.and_then(|nodes| Some((nodes, nodes.iter().next()?))) else {
+            return entries;
+        };
+        let config = &node.config;
+        let listing = Listing { node: name.to_owned(), title: config.title.clone(), access: config.access };
+        entries.add(collection::PUBSUB_NODES, address.domain().as_str(), &listing);
+        if let Some(creator) = &config.creator {
+            let usage = Usage::of(node, nodes.used_by(Some(creator)), options);
+            entries.add(collection::PUBSUB_USAGE, creator.as_str(), &usage);
+        }
+        let mut members = BTreeMap::<&str, Membership>::new();
+        let creator = config.creator.iter().map(|creator| (creator, &Affiliation::Owner));
+        for (who, affiliation) in
+            node.members.iter().chain(creator).filter(|(who, _)| is_wanted(who.as_str()))
+        {
+            members.entry(who.as_str()).or_default().affiliation = *affiliation;
+        }
+        for (jid, state) in node.subscribers.iter().filter(|(jid, _)| is_wanted(bare(jid))) {
+            members.entry(bare(jid)).or_default().subscriptions.insert(jid.clone(), *state);
+        }
+        let publishers = node.items.iter().filter_map(|item| item.by.as_ref());
+        for who in publishers.filter(|who| who.node().is_some() && is_wanted(who.as_str())) {
+            members.entry(who.as_str()).or_default();
+        }
+        for (who, membership) in &members {
+            entries.add(collection::PUBSUB_MEMBERSHIPS, who, membership);
+        }
+        entries
+    }
+
+    fn add(&mut self, collection: Collection, owner: &str, value: &impl Serialize) {
+        let json = serde_json::to_vec(value).expect("an entry is plain data");
+        self.0.insert((collection, owner.to_owned()), json);
+    }
+
+    /// The writes that replace the entries `before` by these entries.
+    pub(crate) fn writes(self, address: &BareJid, mut before: Self) -> Vec<Write> {
+        let key = |(collection, owner): (Collection, String)| Key::new(collection, owner);
+        let changed =
+            self.0.into_iter().filter(|(place, json)| before.0.remove(place).as_ref() != Some(json));
+        let mut writes: Vec<_> =
+            changed.map(|(place, json)| Write::SetField(key(place), address.to_string(), json)).collect();
+        writes.extend(before.0.into_keys().map(|place| Write::RemoveField(key(place), address.to_string())));
+        writes
+    }
+}
+
+fn bare(jid: &Jid) -> &str {
+    jid.as_str().split('/').next().unwrap_or_default()
+}
+
+/// The bare JIDs whose memberships a change can affect. `node` is the state before the change.
+pub(super) fn affected_users(node: Option<&Node>, change: &Change) -> BTreeSet<String> {
+    let gone: BTreeSet<_> = change.removed.iter().chain(change.added.iter().map(|item| &item.id)).collect();
+    let items = node.into_iter().flat_map(|node| &node.items).filter(|item| gone.contains(&item.id));
+    let publishers = items.chain(&change.added).filter_map(|item| item.by.as_ref());
+    let configs = node.map(|node| &node.config).into_iter().chain(&change.config);
+    let creators = configs.filter_map(|config| config.creator.as_ref());
+    let users = publishers.chain(creators).chain(change.members.iter().map(|(who, _)| who));
+    let subscribers = change.subscribers.iter().map(|(jid, _)| bare(jid));
+    users.map(|who| who.as_str()).chain(subscribers).map(str::to_owned).collect()
+}
+
+/// Finds one entry of a node that is still stored under the address of the service, as before version 7 of the records.
+pub(crate) fn earlier_layout(service: &str) -> Query {
+    let first = Names { prefix: format!("{}\n", Nodes::NAME), limit: 1, ..Names::default() };
+    Query::Names(Key::new(collection::FEATURES, service), first)
+}

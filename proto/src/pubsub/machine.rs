@@ -1,0 +1,300 @@
+//! One node of a publish-subscribe service as a state machine. The nodes of a service spread over the cluster.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use data_encoding::HEXLOWER;
+use jid::{BareJid, Jid};
+use serde::{Deserialize, Serialize};
+
+use super::container::NodeContainer;
+use super::index::{self, Entries, Usage};
+use super::nodes::{Change, Nodes};
+use super::quota::event_rate;
+use super::{approval, removal, service};
+use crate::accounts::references;
+use crate::hooks::{AddressKind, Answer, Cx, FeatureChange, States};
+use crate::machine::{Env, Excess, Machine, Out, Timestamp, store_error};
+use crate::ns;
+use crate::options::{HostKind, Options};
+use crate::sasl::Hash;
+use crate::session::{Input, Order};
+use crate::stanza::{IqType, Kind, MessageType, Stanza};
+use crate::store::{Key, Query, Reply, Write, collection};
+use crate::token_bucket::TokenBucket;
+
+/// A node reads the usage of its creator again after this time, in milliseconds.
+const USAGE_AGE_MAX: u64 = 1_000;
+/// The number of origins that can use their rate limit for events at the same time.
+const ORIGINS_MAX: usize = 10_000;
+
+/// One node of a service. Serialised, it is its own snapshot.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PubsubNode {
+    /// See [`PubsubNode::address_of`].
+    entity: BareJid,
+    service: BareJid,
+    /// [`Nodes`] with at most one node.
+    state: States,
+    /// The service had nodes in the earlier layout when this machine was loaded.
+    awaits_upgrade: bool,
+    #[serde(skip)]
+    transient: Transient,
+}
+
+/// The state that is not replicated.
+#[derive(Clone, Debug, Default)]
+struct Transient {
+    /// The number of inputs that wait for the store.
+    waiting: usize,
+    /// A creator, the time of the query, and the storage that the other nodes of that creator take.
+    usage: Option<(BareJid, Timestamp, Usage)>,
+    /// The rate limits for events, by origin.
+    events: BTreeMap<String, TokenBucket>,
+    has_logged: bool,
+    has_changed: bool,
+    /// The upgrade has stored this node while the machine was loading.
+    is_outdated: bool,
+}
+
+impl PubsubNode {
+    /// The address of the entity for a node: a hash of its name, at the domain of the service. Clients never use it.
+    /// `None`: `service` is not a domain.
+    pub fn address_of(service: &str, name: &str) -> Option<BareJid> {
+        let hash = Hash::Sha256.digest(name.as_bytes());
+        BareJid::new(&format!("{}@{service}", HEXLOWER.encode(&hash[..16]))).ok()
+    }
+
+    /// The address of the entity that gets a stanza, or an order if there is no stanza. `None`: no node is the receiver.
+    pub fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid> {
+        if to.node().is_some() == stanza.is_some()
+            || options.host(to.domain().as_str()) != Some(HostKind::PubSub)
+        {
+            return None;
+        }
+        match stanza {
+            Some(stanza) => Self::address_of(to.domain().as_str(), &Self::name_in(stanza)?),
+            None => Some(to.to_bare()),
+        }
+    }
+
+    /// The name of the node that a stanza to a service is about. Parses the children.
+    pub(crate) fn name_in(stanza: &Stanza) -> Option<String> {
+        let name = match stanza.kind {
+            Kind::Message(MessageType::Error)
+            | Kind::Presence(_)
+            | Kind::Iq(IqType::Result | IqType::Error) => None,
+            Kind::Message(_) => approval::form_in(stanza)?.value("pubsub#node").map(str::to_owned),
+            Kind::Iq(_) => match &*stanza.payload.as_ref()?.ns {
+                ns::PUBSUB | ns::PUBSUB_OWNER => {
+                    stanza.children().first()?.children().next()?.attr("node").map(str::to_owned)
+                }
+                ns::DISCO_INFO | ns::DISCO_ITEMS => {
+                    stanza.children().first()?.attr("node").map(str::to_owned)
+                }
+                _ => None,
+            },
+        };
+        name.filter(|name| !name.is_empty())
+    }
+
+    /// The context for the rules of publish-subscribe.
+    pub(super) fn cx<'a, 'e>(&'a mut self, env: &'a Env<'e>, out: &'a mut Out<Self>) -> Cx<'a, 'e, Self> {
+        Cx { place: AddressKind::PubSub, session: self, sid: None, env, out }
+    }
+
+    /// The account whose quota a request can use: the creator of the node, or the sender if there is no node yet.
+    fn payer(&self, stanza: &Stanza) -> Option<BareJid> {
+        if stanza.kind != Kind::Iq(IqType::Set) {
+            return None;
+        }
+        match self.nodes().and_then(|nodes| nodes.iter().next()) {
+            Some((_, node)) => node.config.creator.clone(),
+            None => stanza.from.as_ref().map(Jid::to_bare),
+        }
+    }
+
+    /// The payer of a request, unless the machine has read the usage of that account lately.
+    fn unknown_payer(&self, stanza: &Stanza, now: Timestamp) -> Option<BareJid> {
+        let known = self.transient.usage.as_ref().filter(|(_, at, _)| now.0.abs_diff(at.0) < USAGE_AGE_MAX);
+        self.payer(stanza).filter(|payer| known.is_none_or(|(creator, ..)| creator != payer))
+    }
+
+    /// Serves a stanza when the usage of its payer is known.
+    fn receive(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        match self.unknown_payer(&stanza, env.now) {
+            Some(payer) => self.read_usage(payer, stanza, out),
+            None => self.in_order(env, out, move |node, env, out| node.serve(&stanza, env, out)),
+        }
+    }
+
+    fn read_usage(&mut self, payer: BareJid, stanza: Stanza, out: &mut Out<Self>) {
+        // The queries of `load` are not atomic, so the upgrade can have finished between them.
+        if self.nodes().is_none() && !self.transient.has_changed {
+            out.ask(self.count_entries(), |node, reply, _, _| {
+                node.transient.is_outdated |= matches!(reply, Ok(Reply::Count(1..)));
+            });
+        }
+        self.transient.waiting += 1;
+        out.ask(
+            Query::Map(Key::new(collection::PUBSUB_USAGE, payer.as_str())),
+            move |node, reply, env, out| {
+                node.transient.waiting -= 1;
+                match reply {
+                    Ok(reply) => {
+                        node.transient.usage = Some((payer, env.now, Usage::without(&node.entity, reply)))
+                    }
+                    Err(error) => return out.refuse(&stanza, store_error(&error)),
+                }
+                node.serve(&stanza, env, out);
+            },
+        );
+    }
+
+    /// Continues after all earlier inputs. The answers of the store keep the order of the queries.
+    fn in_order(
+        &mut self,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+        then: impl FnOnce(&mut Self, &Env<'_>, &mut Out<Self>) + Send + 'static,
+    ) {
+        if self.transient.waiting == 0 {
+            return then(self, env, out);
+        }
+        self.transient.waiting += 1;
+        let cheap = Query::Field(Key::new(collection::FEATURES, self.entity.as_str()), String::new());
+        out.ask(cheap, move |node, _, env, out| {
+            node.transient.waiting -= 1;
+            then(node, env, out);
+        });
+    }
+
+    fn count_entries(&self) -> Query {
+        Query::Count(Key::new(collection::FEATURES, self.entity.as_str()))
+    }
+
+    fn is_unavailable(&self) -> bool {
+        self.awaits_upgrade || self.transient.is_outdated
+    }
+
+    fn serve(&mut self, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        if self.is_unavailable() {
+            return out.refuse(stanza, service::upgrading());
+        }
+        // An earlier input has created or deleted the node, so another account pays.
+        let known = self.transient.usage.as_ref().map(|(creator, ..)| creator);
+        if let Some(payer) = self.payer(stanza).filter(|payer| known != Some(payer)) {
+            return self.read_usage(payer, stanza.clone(), out);
+        }
+        if !stanza.is_request() {
+            approval::answered(&mut self.cx(env, out), stanza);
+            return;
+        }
+        match service::apply_rules(&mut self.cx(env, out), stanza) {
+            Ok(Answer::Result(result)) => out.route(stanza.result(result.as_ref())),
+            Ok(Answer::Error(error)) | Err(error) => out.refuse(stanza, error),
+            Ok(Answer::Later) => {}
+        }
+    }
+
+    /// Removes an account from the node. Without a confirmation, the removal repeats the order.
+    fn forget(&mut self, account: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+        if !self.is_unavailable() {
+            removal::forget(&mut self.cx(env, out), account);
+            out.persist(vec![references::confirmation(account, &self.entity)]);
+        }
+    }
+}
+
+impl Machine for PubsubNode {
+    type Input = Input;
+    type Change = FeatureChange;
+
+    fn load(address: &BareJid) -> Vec<Query> {
+        let own = Query::Map(Key::new(collection::FEATURES, address.as_str()));
+        vec![index::earlier_layout(address.domain().as_str()), own]
+    }
+
+    fn new(address: BareJid, replies: Vec<Reply>) -> Self {
+        let mut maps =
+            replies.into_iter().map(|reply| if let Reply::Map(fields) = reply { fields } else { vec![] });
+        let awaits_upgrade = maps.next().is_some_and(|earlier| !earlier.is_empty());
+        let state = States::read(maps.next().unwrap_or_default());
+        Self {
+            service: address.to_domain(),
+            entity: address,
+            state,
+            awaits_upgrade,
+            transient: Transient::default(),
+        }
+    }
+
+    fn handle(&mut self, input: Input, env: &Env<'_>, out: &mut Out<Self>) {
+        match input {
+            Input::Stanza(stanza) => self.receive(stanza, env, out),
+            Input::Order(Order::Forget(account)) => {
+                self.in_order(env, out, move |node, env, out| node.forget(&account, env, out));
+            }
+            _ => {}
+        }
+    }
+
+    fn apply(&mut self, change: FeatureChange) {
+        self.state.apply(change);
+    }
+
+    fn next_timer(&self) -> Option<Timestamp> {
+        let full_at = self.transient.events.values().map(TokenBucket::full_at).max()?;
+        Some(Timestamp(u64::try_from(full_at.as_millis()).unwrap_or(u64::MAX).saturating_add(1)))
+    }
+
+    fn on_timer(&mut self, env: &Env<'_>, _: &mut Out<Self>) {
+        self.transient.events.retain(|_, bucket| !bucket.is_full(Duration::from_millis(env.now.0)));
+    }
+
+    fn is_idle(&self) -> bool {
+        self.transient.waiting == 0 && self.transient.events.is_empty()
+    }
+}
+
+impl NodeContainer for PubsubNode {
+    fn address(&self) -> &BareJid {
+        &self.service
+    }
+
+    fn key_owner(&self) -> &BareJid {
+        &self.entity
+    }
+
+    fn nodes(&self) -> Option<&Nodes> {
+        self.state.get()
+    }
+
+    fn change_node(&mut self, change: &Change, env: &Env<'_>, out: &mut Out<Self>) -> Vec<Write> {
+        let users = index::affected_users(self.nodes().and_then(|nodes| nodes.get(&change.node)), change);
+        let entries =
+            |node: &Self| Entries::of(&node.entity, node.nodes(), |who| users.contains(who), env.options);
+        let before = entries(self);
+        self.commit(FeatureChange::new::<Nodes>(change), out);
+        self.transient.has_changed = true;
+        entries(self).writes(&self.entity, before)
+    }
+
+    fn charge_events(&mut self, by: &BareJid, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool {
+        self.on_timer(env, out);
+        let (events, origin) = (&mut self.transient.events, env.options.origin(by));
+        let (rate, now) = (event_rate(&env.options.limits), Duration::from_millis(env.now.0));
+        let has_bucket = events.len() < ORIGINS_MAX || events.contains_key(origin);
+        if has_bucket && events.entry(origin.to_owned()).or_default().take(bytes as u64, &rate, now) {
+            return true;
+        }
+        let is_logged = !std::mem::replace(&mut self.transient.has_logged, true);
+        let limit = "room_sent_bytes_per_minute_max";
+        out.excess = Some(Excess { account: by.clone(), limit, is_refused: true, is_logged });
+        false
+    }
+
+    fn usage_elsewhere(&self) -> Option<&Usage> {
+        self.transient.usage.as_ref().map(|(.., usage)| usage)
+    }
+}

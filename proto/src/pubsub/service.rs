@@ -1,0 +1,230 @@
+//! Requests to a service that name no node: lists (XEP-0060 §5.2, §5.6, §5.7), instant nodes (§8.1.2) and defaults (§8.3).
+//!
+//! The session that gets such a request answers it from the indexes in the store. So no entity holds a whole service.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use data_encoding::HEXLOWER;
+use jid::BareJid;
+use minidom::Element;
+
+use super::config::Config;
+use super::index::{self, Listing, Membership};
+use super::items::page_bytes_max;
+use super::machine::PubsubNode;
+use super::nodes::{Affiliation, Change, Nodes};
+use super::requests::{self, sender};
+use super::{discovery, owner};
+use crate::disco;
+use crate::form::wrong;
+use crate::hooks::{Answer, Cx, FeatureChange, UNANSWERED};
+use crate::machine::{Effect, Env, Machine, Out, store_error};
+use crate::ns;
+use crate::sasl::Hash;
+use crate::session::{Order, Session};
+use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
+use crate::store::{Key, Names, Query, Reply, collection};
+use crate::xml::{Build, el};
+
+/// The number of nodes that one answer considers. The next page has the following nodes (XEP-0059).
+pub const PAGE_NODES_MAX: usize = 1_000;
+/// The attribute of a `<create/>` whose node name the server has chosen.
+pub(super) const INSTANT: &str = "instant";
+
+type Fields = Vec<(String, Vec<u8>)>;
+
+/// Answers a request to a service that names no node.
+///
+/// # Errors
+/// The request is malformed, or needs the name of a node.
+pub fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    let payload = iq.children().into_iter().next().ok_or(Condition::BadRequest)?;
+    let (service, user) = (iq.to.as_ref().ok_or(Condition::BadRequest)?.to_domain(), sender(iq)?.to_bare());
+    let request = payload.children().next().filter(|_| payload.is("pubsub", ns::PUBSUB)).map(Element::name);
+    let lists_all = match (iq.kind == Kind::Iq(IqType::Set), request) {
+        (true, Some("create")) => {
+            // A request that is repeated after a failover gets the same name, so it reaches the same entity.
+            let origin = format!("{} {}", sender(iq)?, iq.id.as_deref().unwrap_or_default());
+            let name = HEXLOWER.encode(&Hash::Sha256.digest(origin.as_bytes())[..8]);
+            cx.out.route(create_instant(iq, &payload, &name));
+            return Ok(Answer::Later);
+        }
+        (false, None) if payload.is("query", ns::DISCO_ITEMS) => true,
+        (false, Some("affiliations")) => cx.env.options.administers(&user, service.as_str()),
+        (false, Some("subscriptions")) => false,
+        _ => return apply_rules(&mut PubsubNode::new(service, vec![]).cx(cx.env, &mut Out::default()), iq),
+    };
+    let set = payload.get_child("set", ns::RSM);
+    let text = |name| set.and_then(|set| set.get_child(name, ns::RSM)).map(Element::text);
+    let max =
+        text("max").map(|max| max.trim().parse::<usize>().map_err(|_| wrong("max", &max))).transpose()?;
+    let limit = max.unwrap_or(PAGE_NODES_MAX).min(PAGE_NODES_MAX);
+    let names = Names { after: text("after").unwrap_or_default(), limit: limit + 1, ..Names::default() };
+    let list = List { iq: iq.clone(), service, user, limit, is_paged: set.is_some() };
+    let page = Query::Names(if lists_all { list.listings() } else { list.memberships() }, names);
+    list.read(page, cx.out);
+    Ok(Answer::Later)
+}
+
+/// Answers a request with the nodes that the machine holds.
+pub(super) fn apply_rules(cx: &mut Cx<'_, '_, PubsubNode>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    // An IQ has an `id` and one child (RFC 6120 §8.2.3).
+    let children = iq.children();
+    let (Some(_), Some(payload), [child]) = (&iq.id, &iq.payload, &children[..]) else {
+        return Err(Condition::BadRequest.into());
+    };
+    let (is_set, node) =
+        (iq.kind == Kind::Iq(IqType::Set), child.attr("node").filter(|node| !node.is_empty()));
+    let query = match (is_set, &*payload.ns, child.name(), node) {
+        (false, ns::PUBSUB, "pubsub", _) => return requests::read(cx, iq),
+        (true, ns::PUBSUB, "pubsub", _) => return requests::write(cx, iq),
+        (false, ns::PUBSUB_OWNER, "pubsub", _) => return owner::read(cx, iq),
+        (true, ns::PUBSUB_OWNER, "pubsub", _) => return owner::write(cx, iq),
+        (false, ns::DISCO_INFO, "query", Some(node)) => discovery::info(cx, iq, node)?,
+        (false, ns::DISCO_ITEMS, "query", Some(node)) => discovery::items_of(cx, iq, node)?,
+        (false, ns::DISCO_ITEMS, "query", None) => {
+            let (service, visible) =
+                (iq.to.as_ref().map_or("", |to| to.domain().as_str()), discovery::visible(cx, iq));
+            disco::items(None, visible.into_iter().map(|(name, title)| (service, Some(name), title)))
+        }
+        _ => return Err(UNANSWERED.into()),
+    };
+    Ok(Answer::Result(Some(query)))
+}
+
+/// The request `iq` for an instant node, with the name that the server has chosen. `pubsub` is its payload.
+pub(super) fn create_instant(iq: &Stanza, pubsub: &Element, name: &str) -> Stanza {
+    let create = el("create", ns::PUBSUB).with("node", name).with(INSTANT, "true");
+    let pubsub = el("pubsub", ns::PUBSUB).child(create).children_of(pubsub.children().skip(1).cloned());
+    let mut named = Stanza::iq(IqType::Set, iq.id.as_deref().unwrap_or_default(), Some(&pubsub));
+    (named.from, named.to, named.trace) = (iq.from.clone(), iq.to.clone(), iq.trace);
+    named
+}
+
+/// The error while the nodes of a service move from the earlier layout in the store to their own keys.
+pub(super) fn upgrading() -> StanzaError {
+    let text = "The server is upgrading the data of this service. Please try again in a minute.";
+    Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait)
+}
+
+/// Removes the sender of a presence of type `unsubscribed` from all nodes of the service. Its server has removed the account.
+pub(crate) fn forget_sender(presence: &Stanza, out: &mut Out<Session>) {
+    let (Some(from), Some(to)) = (&presence.from, &presence.to) else { return };
+    let (user, service) = (from.to_bare(), to.to_domain());
+    out.ask(Query::Map(Key::new(collection::PUBSUB_MEMBERSHIPS, user.as_str())), move |_, reply, _, out| {
+        let Ok(Reply::Map(nodes)) = reply else { return };
+        let nodes = nodes.iter().filter_map(|(node, _)| BareJid::stored(node).ok());
+        let here = nodes.filter(|node| node.domain() == service.domain());
+        out.effects.extend(here.map(|node| Effect::Order(node, Order::Forget(user.clone()))));
+    });
+}
+
+/// A request for one page of a list of nodes.
+struct List {
+    iq: Stanza,
+    service: BareJid,
+    user: BareJid,
+    /// The number of nodes on the page.
+    limit: usize,
+    /// The request has a `<set/>`.
+    is_paged: bool,
+}
+
+impl List {
+    fn listings(&self) -> Key {
+        Key::new(collection::PUBSUB_NODES, self.service.as_str())
+    }
+
+    fn memberships(&self) -> Key {
+        Key::new(collection::PUBSUB_MEMBERSHIPS, self.user.as_str())
+    }
+
+    fn ask(
+        self,
+        query: Query,
+        out: &mut Out<Session>,
+        then: impl FnOnce(Self, Fields, &Env<'_>, &mut Out<Session>) + Send + 'static,
+    ) {
+        out.ask(query, move |_, reply, env, out| match reply {
+            Ok(Reply::Map(fields)) => then(self, fields, env, out),
+            Ok(_) => then(self, vec![], env, out),
+            Err(error) => out.refuse(&self.iq, store_error(&error)),
+        });
+    }
+
+    /// Reads the names that `page` selects, and then their listings and the user's memberships.
+    fn read(self, page: Query, out: &mut Out<Session>) {
+        let earlier = index::earlier_layout(self.service.as_str());
+        self.ask(earlier, out, move |list, earlier, _, out| {
+            if !earlier.is_empty() {
+                return out.refuse(&list.iq, upgrading());
+            }
+            list.ask(page, out, |list, names, env, out| {
+                list.read_entries(names.into_iter().map(|(name, _)| name).collect(), env, out);
+            });
+        });
+    }
+
+    fn read_entries(self, names: BTreeSet<String>, env: &Env<'_>, out: &mut Out<Session>) {
+        if names.is_empty() {
+            return self.finish(&names, vec![], vec![], env, out);
+        }
+        let listings = Query::Fields(self.listings(), names.clone());
+        self.ask(listings, out, move |list, listings, _, out| {
+            let memberships = Query::Fields(list.memberships(), names.clone());
+            list.ask(memberships, out, move |list, memberships, env, out| {
+                list.finish(&names, listings, memberships, env, out);
+            });
+        });
+    }
+
+    /// Builds a read-only machine with the part of each node that concerns the user. The common rules answer from it.
+    fn finish(
+        self,
+        names: &BTreeSet<String>,
+        listings: Fields,
+        memberships: Fields,
+        env: &Env<'_>,
+        out: &mut Out<Session>,
+    ) {
+        let (listings, memberships) = (BTreeMap::from_iter(listings), BTreeMap::from_iter(memberships));
+        let mut view = PubsubNode::new(self.service.clone(), vec![]);
+        let (mut page, mut bytes, bytes_max) = (vec![], 0, page_bytes_max(&self.user, env));
+        for name in names.iter().take(self.limit) {
+            if bytes >= bytes_max {
+                break;
+            }
+            page.push(name.as_str());
+            let (Some(listing), membership) = (listings.get(name), memberships.get(name)) else { continue };
+            bytes += listing.len() + membership.map_or(0, Vec::len) + self.service.as_str().len();
+            if let Some(change) = self.partial_node(listing, membership) {
+                view.apply(FeatureChange::new::<Nodes>(&change));
+            }
+        }
+        match apply_rules(&mut view.cx(env, &mut Out::default()), &self.iq) {
+            Ok(Answer::Result(Some(result))) => {
+                let end = |tag, name: Option<&&str>| name.map(|name| el(tag, ns::RSM).text_of(*name));
+                let set = el("set", ns::RSM)
+                    .children_of(end("first", page.first()))
+                    .children_of(end("last", page.last()));
+                let is_paged = self.is_paged || page.len() < names.len();
+                out.route(self.iq.result(Some(&result.children_of(is_paged.then_some(set)))));
+            }
+            Err(error) => out.refuse(&self.iq, error),
+            Ok(_) => out.refuse(&self.iq, Condition::InternalServerError),
+        }
+    }
+
+    fn partial_node(&self, listing: &[u8], membership: Option<&Vec<u8>>) -> Option<Change> {
+        let Listing { node, title, access } = serde_json::from_slice(listing).ok()?;
+        let Membership { affiliation, subscriptions } =
+            membership.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default();
+        Some(Change {
+            node,
+            config: Some(Config { title, access, ..Config::default() }),
+            members: vec![(self.user.clone(), (affiliation != Affiliation::None).then_some(affiliation))],
+            subscribers: subscriptions.into_iter().map(|(jid, state)| (jid, Some(state))).collect(),
+            ..Change::default()
+        })
+    }
+}
