@@ -23,7 +23,7 @@ pub struct Request {
     to: Box<str>,
 }
 
-/// A change of [`Requests`].
+/// A change of the open requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RequestChange {
     /// The connection gets a request.
