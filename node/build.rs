@@ -1,5 +1,5 @@
-//! Puts the files of the chat into the program: those in the folder that `MUSTER_WEB` names (see `web/README.md`). Without it `/chat` says how
-//! to get them.
+//! Embeds the files of the web chat from the directory that `MUSTER_WEB` names (see `web/README.md`). Without that variable `/chat`
+//! explains how to get them.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};

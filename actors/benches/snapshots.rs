@@ -11,11 +11,11 @@ use muster_cluster::bench;
 use muster_proto::hooks::States;
 use muster_proto::machine::{Machine, SocketId, Timestamp};
 use muster_proto::room::affiliations::{Affiliation, Role};
-use muster_proto::room::occupants::{Occupant, Seat};
+use muster_proto::room::occupants::{Occupant, OccupantSession};
 use muster_proto::room::{self, Room};
 use muster_proto::session::resources::Resource;
 use muster_proto::session::{self, Session, roster};
-use muster_proto::sm_queue::{Queued, SmQueue};
+use muster_proto::sm_queue::{SmQueue, UnackedStanza};
 use muster_proto::stanza::Stanza;
 
 const RUNS: usize = 7;
@@ -58,7 +58,8 @@ fn account(contacts: usize, name_bytes: usize, clients: u64, messages: usize, by
         session.apply(session::Change::Bound(client, false));
         session.apply(session::Change::Managed(sid, SmQueue::default()));
         for _ in 0..messages {
-            let queued = Queued { stanza: stanza("message", bytes), at: Timestamp(1), share: 0, kept: 0 };
+            let queued =
+                UnackedStanza { stanza: stanza("message", bytes), at: Timestamp(1), share: 0, kept: 0 };
             session.apply(session::Change::Sent(sid, queued));
         }
     }
@@ -75,7 +76,7 @@ fn room(occupants: usize, bytes: usize) -> Room {
             user: user.to_bare(),
             affiliation: Affiliation::None,
             role: Role::Participant,
-            seats: vec![Seat { jid: user, presence: stanza("presence", bytes) }],
+            seats: vec![OccupantSession { jid: user, presence: stanza("presence", bytes) }],
         }));
     }
     room

@@ -10,7 +10,7 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
 use muster_cluster::{hash64, simulation};
-use muster_proto::runtime_settings::{Census, ToNodes};
+use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::session::Order;
 use muster_proto::stanza::{Stanza, Trace};
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,7 @@ pub enum Request {
     /// all earlier messages have arrived.
     Barrier,
     /// A message of an entity to all nodes. The node handles it, and then responds as to a barrier.
-    Notify(ToNodes),
+    Notify(NodeBroadcast),
     /// Asks for the online users of this domain.
     OnlineUsers(Box<str>),
     /// A request of the administration API: see [`System::admin_requests`].
@@ -48,7 +48,7 @@ pub enum Response {
     /// The barrier has passed.
     Done,
     /// The online users of the responding node.
-    OnlineUsers(Census),
+    OnlineUsers(OnlineUsers),
     /// The answer of the administration API, or a stanza as XML.
     Text(Box<str>),
 }
@@ -290,12 +290,12 @@ impl System {
 
     /// Checks an attempt to log in over HTTP against the limits for clients. Returns its delay; `None`: too many
     /// attempts have failed.
-    pub fn log_in_attempt(&self, address: std::net::IpAddr, account: &BareJid) -> Option<Duration> {
+    pub fn login_attempt(&self, address: std::net::IpAddr, account: &BareJid) -> Option<Duration> {
         self.context().rate_limits.attempt(address, Some(account)).ok()
     }
 
     /// The account has logged in from this address.
-    pub fn log_in_succeeded(&self, address: std::net::IpAddr, account: &BareJid) {
+    pub fn login_succeeded(&self, address: std::net::IpAddr, account: &BareJid) {
         self.context().rate_limits.succeeded(address, account);
     }
 }
@@ -323,12 +323,13 @@ mod tests {
             let features = muster_proto::hooks::Features::new(vec![]);
             let context = crate::testing::context(features, Default::default()).await;
             let request = |request| context.request(context.me(), request, ANSWER_TIME_MAX);
-            let change = ToNodes::Changed("capulet.lit".into(), "welcome".into(), Some("\"Hi\"".into()));
+            let change =
+                NodeBroadcast::Changed("capulet.lit".into(), "welcome".into(), Some("\"Hi\"".into()));
             let notified = request(Request::Notify(change));
             assert_eq!(context.options.live.of("capulet.lit").welcome.as_deref(), Some("Hi"));
             assert!(matches!(notified.await, Ok(Response::Done)));
             let users = request(Request::OnlineUsers("capulet.lit".into())).await;
-            assert!(matches!(users, Ok(Response::OnlineUsers(census)) if census == Census::default()));
+            assert!(matches!(users, Ok(Response::OnlineUsers(census)) if census == OnlineUsers::default()));
             // Nobody receives requests of the administration API here, and the node has no cluster.
             let unanswered = context.request(context.me(), Request::Admin("health".into()), Duration::ZERO);
             assert_eq!(unanswered.await.err(), Some(AskError::Late));

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use crate::accounts::AccountProviders;
 use crate::admin_rpc::Requests;
 use crate::connection::fence::Fence;
-use crate::connection::registry::Sockets;
+use crate::connection::registry::SocketRegistry;
 use crate::entity::Backpressure;
 use crate::entity::panic_guard::PanicGuard;
 use crate::executor::Executor;
@@ -49,7 +49,7 @@ pub struct NodeContext {
     /// The entities and the replicas of each kind.
     pub kinds: Kinds,
     /// The client connections of this node.
-    pub sockets: Sockets,
+    pub sockets: SocketRegistry,
     /// How other servers are reached, if they are.
     pub(crate) dialer: OnceLock<Dialer>,
     /// Slots that are moving to or from this node.
@@ -64,11 +64,11 @@ pub struct NodeContext {
     pub panic_guard: PanicGuard,
     /// Inputs that have ended processes.
     pub quarantine: Quarantine,
-    /// Limits for connections and log-in attempts.
+    /// Limits for connections and login attempts.
     pub rate_limits: RateLimits,
     /// Administrative requests.
     pub requests: Requests,
-    /// Limits for concurrent log-ins.
+    /// Limits for concurrent logins.
     pub login_admission: Arc<LoginAdmission>,
     /// Whether the node is about to drain: it is not ready, and still takes connections.
     pub leaving: AtomicBool,
@@ -95,7 +95,7 @@ pub struct NodeContext {
 }
 
 /// The parts of a [`NodeContext`].
-pub struct Parts {
+pub struct ContextParts {
     /// See [`NodeContext::options`].
     pub options: Options,
     /// See [`NodeContext::features`].
@@ -118,9 +118,9 @@ pub struct Parts {
 
 impl NodeContext {
     /// A node that has not joined a cluster yet.
-    pub fn new(parts: Parts) -> Self {
+    pub fn new(parts: ContextParts) -> Self {
         let idle_time_max = Duration::from_secs(parts.options.limits.idle_seconds_max);
-        let sockets = Sockets::new(&parts.executors, idle_time_max);
+        let sockets = SocketRegistry::new(&parts.executors, idle_time_max);
         let rate_limits = RateLimits::new(parts.options.limits.clone(), parts.executors.len());
         let login_admission = LoginAdmission::new(parts.options.limits.logins_at_once_max, WAITING_MAX);
         let panic_guard = PanicGuard::new((!parts.log_jids).then_some(parts.options.sasl_secret));

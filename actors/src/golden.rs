@@ -26,7 +26,7 @@ use serde::de::DeserializeOwned;
 use crate::admin_rpc::{Request, Response};
 use crate::replication::journal::Item;
 use crate::transport::deliveries::RoutedMessage;
-use crate::transport::message::{Attempt, Lacking, NodeMessage};
+use crate::transport::message::{Attempt, NodeMessage, ReplicaError};
 
 /// A message with its body.
 struct Record {
@@ -87,7 +87,7 @@ fn enums(text: &mut String) {
     list::<Response>(text);
     list::<Input>(text);
     list::<Attempt>(text);
-    list::<Lacking>(text);
+    list::<ReplicaError>(text);
     list::<RoutedMessage>(text);
     list::<Item>(text);
     list::<store::Write>(text);

@@ -16,6 +16,7 @@ mod metrics;
 mod nodes;
 mod overload;
 mod poison;
+mod queued_messages;
 mod redacted;
 mod registration;
 mod replication;
@@ -30,11 +31,10 @@ mod system;
 #[cfg(test)]
 mod testing;
 mod transport;
-mod waiting;
 
 pub use accounts::{AccountHost, AccountProviders, Accounts, CacheLimits, FileDeleter};
 pub use admin_rpc::{AdminRequest, AskError};
-pub use connection::Wire;
+pub use connection::AcceptedStream;
 pub use connection::listener::{ClientListener, ListenerTls};
 pub use context::now;
 pub use federation::Federation;
@@ -42,6 +42,6 @@ pub use kinds::{EntityInput, EntityKind, KindId, KindSpec};
 pub use muster_storage::{self as storage, redis_stream};
 pub use overload::rate_limits::{Admission, network};
 pub use overload::{KeyedSemaphore, Permit};
+pub use queued_messages::keep_longest;
 pub use status::{NodeStatus, RingSample, RingStatus, Status};
 pub use system::{Setup, StartError, System};
-pub use waiting::keep_longest;

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use metrics::{Counter, Unit, counter, describe_counter, describe_gauge, gauge};
 use muster_cluster::Load;
 use muster_proto::BareJid;
-use muster_proto::machine::{Excess, Expired};
+use muster_proto::machine::{BudgetExcess, ExpiredEntries};
 use muster_proto::session::Session;
 use muster_proto::stanza::Kind;
 
@@ -14,7 +14,7 @@ use crate::context::NodeContext;
 /// Registers the description of each metric.
 pub fn describe() {
     crate::storage::measured::describe();
-    crate::federation::measured::describe();
+    crate::federation::peer_metrics::describe();
     describe_gauge!("muster_connections", Unit::Count, "Client connections of this node.");
     describe_gauge!("muster_accounts", Unit::Count, "Accounts in use whose owner is this node.");
     describe_gauge!(
@@ -121,7 +121,7 @@ fn describe_limits() {
     );
 }
 
-/// Registers the metrics of log-ins.
+/// Registers the metrics of logins.
 fn describe_log_ins() {
     describe_counter!("muster_logins_total", Unit::Count, "Successful logins.");
     describe_counter!("muster_login_failures_total", Unit::Count, "Failed logins.");
@@ -174,9 +174,9 @@ pub fn stanza(kind: Kind) {
 }
 
 /// An account is over one of its budgets.
-pub fn over_budget(context: &NodeContext, excess: &Excess) {
+pub fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
     if excess.account.node().is_none() {
-        return crate::federation::measured::limited(excess);
+        return crate::federation::peer_metrics::limited(excess);
     }
     let what = if excess.is_refused { "refused" } else { "delayed" };
     counter!("muster_over_budget_total", "limit" => excess.limit, "what" => what).increment(1);
@@ -187,7 +187,7 @@ pub fn over_budget(context: &NodeContext, excess: &Excess) {
 }
 
 /// An archive has lost entries because of its limits.
-pub fn archive_expired(context: &NodeContext, expired: &Expired) {
+pub fn archive_expired(context: &NodeContext, expired: &ExpiredEntries) {
     let (messages, bytes) = (expired.size.entries, expired.size.bytes);
     counter!("muster_archive_removed_total").increment(messages);
     counter!("muster_archive_removed_bytes_total").increment(bytes);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use jid::BareJid;
-use muster_proto::runtime_settings::{Census, ToNodes};
+use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::session::{self, Session};
 use muster_proto::store::{Key, Query, Reply, collection};
 use tokio::sync::Notify;
@@ -26,15 +26,15 @@ const CONFIRM_TIME_MAX: Duration = Duration::from_secs(3);
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The continuation after the sessions of a node are counted.
-pub type Report = Box<dyn FnOnce(Census) + Send>;
+pub type Report = Box<dyn FnOnce(OnlineUsers) + Send>;
 
 /// Counts the sessions of this node, and reports after the last one.
-struct Counting {
-    census: Mutex<Census>,
+struct SessionCounter {
+    census: Mutex<OnlineUsers>,
     report: Mutex<Option<Report>>,
 }
 
-impl Drop for Counting {
+impl Drop for SessionCounter {
     fn drop(&mut self) {
         let census = std::mem::take(self.census.get_mut().unwrap_or_else(PoisonError::into_inner));
         let report = self.report.get_mut().unwrap_or_else(PoisonError::into_inner).take();
@@ -48,7 +48,7 @@ fn is_account_of(address: &BareJid, domain: &str) -> bool {
 
 impl NodeContext {
     /// Sends a message to this node and all others. The future gives the number of nodes that have not confirmed it in time.
-    pub fn tell_nodes(self: &Arc<Self>, what: ToNodes) -> impl Future<Output = usize> + use<> {
+    pub fn tell_nodes(self: &Arc<Self>, what: NodeBroadcast) -> impl Future<Output = usize> + use<> {
         let notify = |node| self.request(node, Request::Notify(what.clone()), CONFIRM_TIME_MAX);
         let responses = join_all(self.others().into_iter().map(notify).collect::<Vec<_>>());
         self.told(what);
@@ -62,14 +62,14 @@ impl NodeContext {
     }
 
     /// Handles a message of an entity to all nodes.
-    pub fn told(self: &Arc<Self>, what: ToNodes) {
+    pub fn told(self: &Arc<Self>, what: NodeBroadcast) {
         match what {
-            ToNodes::Announce(domain, message) => self.kinds.of::<Session>().call_each(|address| {
+            NodeBroadcast::Announce(domain, message) => self.kinds.of::<Session>().call_each(|address| {
                 let message = || message.clone().with_to(address.clone());
                 is_account_of(address, &domain)
                     .then(|| Call::Input(session::Input::Stanza(message()), DeliveryContext::default()))
             }),
-            ToNodes::Changed(domain, name, json) => {
+            NodeBroadcast::Changed(domain, name, json) => {
                 self.options.live.set(&domain, &name, json.as_deref());
                 // Changes by two administrators can arrive in any order. The store knows the last one.
                 self.settings_outdated.notify_one();
@@ -78,11 +78,11 @@ impl NodeContext {
     }
 
     /// The online users of a domain on all nodes that answer in time.
-    pub fn census(self: &Arc<Self>, domain: &str) -> impl Future<Output = Census> + use<> {
+    pub fn online_users(self: &Arc<Self>, domain: &str) -> impl Future<Output = OnlineUsers> + use<> {
         let ask = |node| self.request(node, Request::OnlineUsers(domain.into()), CENSUS_TIME_MAX);
         let requests: Vec<_> = [self.me()].into_iter().chain(self.others()).map(ask).collect();
         async {
-            let mut all = Census::default();
+            let mut all = OnlineUsers::default();
             for response in join_all(requests).await {
                 if let Ok(Response::OnlineUsers(census)) = response {
                     all.merge(census);
@@ -95,7 +95,7 @@ impl NodeContext {
     /// Counts the online users of a domain at this node.
     pub fn count_here(self: &Arc<Self>, domain: &str, report: Report) {
         let context = self.clone();
-        let counting = Counting { census: Mutex::default(), report: Mutex::new(Some(report)) };
+        let counting = SessionCounter { census: Mutex::default(), report: Mutex::new(Some(report)) };
         self.look_at(
             |address| is_account_of(address, domain),
             move |session: &Session| {

@@ -10,7 +10,7 @@ use muster_proto::invitations::{self, Invitation, Reservation, Token};
 use muster_proto::machine::store_error;
 use muster_proto::stanza::{Condition, PresenceType, Stanza, StanzaError};
 use muster_proto::store::{Query, Reply};
-use muster_proto::stream::Newcomer;
+use muster_proto::stream::Registrant;
 use muster_proto::{ns, xml::Build};
 
 use crate::context::{NodeContext, now};
@@ -30,7 +30,7 @@ impl NodeContext {
     /// # Errors The error for the newcomer.
     pub async fn register(
         self: &Arc<Self>,
-        newcomer: Newcomer,
+        newcomer: Registrant,
         from: Option<IpAddr>,
     ) -> Result<(), StanzaError> {
         // An administrator may invite a whole school, which has one address.
@@ -54,8 +54,8 @@ impl NodeContext {
         token.owner.node().is_none() || self.options.administers(&token.owner, token.owner.domain().as_str())
     }
 
-    async fn make(self: &Arc<Self>, newcomer: Newcomer) -> Result<(), StanzaError> {
-        let Newcomer { account, password, invitation } = newcomer;
+    async fn make(self: &Arc<Self>, newcomer: Registrant) -> Result<(), StanzaError> {
+        let Registrant { account, password, invitation } = newcomer;
         self.check_reservation(&account, invitation.as_ref()).await?;
         // The creation checks this again under a lock. This check saves the derivation.
         if self.providers.exists(&account).await.map_err(|error| store_error(&error))?.is_some() {

@@ -14,7 +14,7 @@ use muster_proto::stanza::{Condition, Stanza, StanzaError};
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::entity::registry::EntityRegistry;
-use crate::handover::Parked;
+use crate::handover::ParkResult;
 use crate::kinds::{EntityKind, KindId};
 use crate::replication::completion::DeliveryContext;
 use crate::transport::deliveries::RoutedMessage;
@@ -122,9 +122,9 @@ impl NodeContext {
         loop {
             let table = self.table();
             call = match self.handovers.park(kind, slot.0, address, call) {
-                Parked::Waits => return,
-                Parked::Full(call) => return self.refuse_call(call, Condition::ResourceConstraint),
-                Parked::Here(call) => call,
+                ParkResult::Waits => return,
+                ParkResult::Full(call) => return self.refuse_call(call, Condition::ResourceConstraint),
+                ParkResult::Here(call) => call,
             };
             let Some(owner) = table.owner(kind.role, slot) else {
                 return self.refuse_call(call, Condition::ResourceConstraint);
@@ -160,8 +160,8 @@ impl NodeContext {
         let Some(registry) = self.kinds.get(kind) else { return };
         let slot = Slot::of(address.as_str().as_bytes()).0;
         let call = match self.handovers.park(&registry.kind, slot, address, call) {
-            Parked::Waits => return,
-            Parked::Full(call) | Parked::Here(call) => call,
+            ParkResult::Waits => return,
+            ParkResult::Full(call) | ParkResult::Here(call) => call,
         };
         if registry.call(self, slot, address, call, true, || true).is_err() {
             self.count_dropped("delivery");

@@ -13,20 +13,22 @@ use std::time::Duration;
 use actix_rt::Arbiter;
 use jid::Jid;
 use muster_cluster::simulation::{Environment, Pipe};
-use muster_cluster::{Cluster, Fate, Load, MemberStatus, MoveError, Phase, Role, Slot, TlsMaterial};
+use muster_cluster::{
+    Cluster, Liveness, Load, MemberStatus, Phase, Role, Slot, TlsMaterial, TransitionError,
+};
 use muster_proto::hooks::{Feature, Features};
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::options::Options;
 use muster_proto::room::Room;
 use muster_proto::stanza::StanzaError;
-use muster_proto::stream::{Newcomer, StreamCondition, StreamError};
+use muster_proto::stream::{Registrant, StreamCondition, StreamError};
 use tokio::time::Instant;
 
 use crate::accounts::{AccountProviders, Accounts, CacheLimits};
 use crate::connection::fence::FENCED_TIME_MAX;
 use crate::connection::listener::ClientListener;
-use crate::connection::{Connection, Wire};
-use crate::context::{NodeContext, Parts};
+use crate::connection::{AcceptedStream, Connection};
+use crate::context::{ContextParts, NodeContext};
 use crate::executor::Executor;
 use crate::federation::{Dialer, Federation};
 use crate::kinds::KindSpec;
@@ -50,7 +52,7 @@ pub struct Setup {
     pub options: Options,
     /// Threads for actors, at least one.
     pub arbiters: usize,
-    /// The node's data folder. It must exist.
+    /// The node's data directory. It must exist.
     pub data: PathBuf,
     /// The store.
     pub storage: storage::Config,
@@ -112,7 +114,7 @@ impl System {
         muster_cluster::admission::admit(&setup.cluster, &*storage.register()).await?;
         let arbiters =
             (0..setup.arbiters.max(1)).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
-        let context = Arc::new(NodeContext::new(Parts {
+        let context = Arc::new(NodeContext::new(ContextParts {
             options: setup.options,
             features: Features::new(setup.features),
             more_kinds: setup.more_kinds,
@@ -155,7 +157,7 @@ impl System {
         environment: Arc<dyn Environment>,
     ) -> Result<Self, StartError> {
         let limits = CacheLimits { accounts_max: 1_000, time_max: Duration::MAX };
-        let context = Arc::new(NodeContext::new(Parts {
+        let context = Arc::new(NodeContext::new(ContextParts {
             options,
             features: Features::new(features),
             more_kinds,
@@ -180,7 +182,7 @@ impl System {
 
     fn begin(self) -> Self {
         actix_rt::spawn(self.clone().follow_tables());
-        actix_rt::spawn(self.clone().follow_fate());
+        actix_rt::spawn(self.clone().follow_liveness());
         actix_rt::spawn(self.clone().look_after());
         actix_rt::spawn(self.clone().join());
         actix_rt::spawn(follow_settings(
@@ -196,7 +198,7 @@ impl System {
         let Some((admission, _)) = self.context.rate_limits.admit(peer, false) else { return };
         if !self.context.draining.load(Ordering::Relaxed) {
             let listener = listener.clone();
-            let wire = Wire::Simulated(pipe);
+            let wire = AcceptedStream::Simulated(pipe);
             self.context.sockets.open(&self.context, Connection { wire, listener, admission, attempt: None });
         }
     }
@@ -211,7 +213,12 @@ impl System {
     }
 
     /// Accepts a connection. Drops it if the node is draining.
-    pub fn accept(&self, wire: impl Into<Wire>, admission: Admission, listener: &Arc<ClientListener>) {
+    pub fn accept(
+        &self,
+        wire: impl Into<AcceptedStream>,
+        admission: Admission,
+        listener: &Arc<ClientListener>,
+    ) {
         if self.context.draining.load(Ordering::Relaxed) || self.context.fence.is_closed() {
             return;
         }
@@ -256,7 +263,7 @@ impl System {
     /// Creates an account for an invited person, or at a domain with open registration. `from` is the address of the newcomer.
     ///
     /// # Errors The reason, for the new user.
-    pub async fn register(&self, newcomer: Newcomer, from: Option<IpAddr>) -> Result<(), StanzaError> {
+    pub async fn register(&self, newcomer: Registrant, from: Option<IpAddr>) -> Result<(), StanzaError> {
         self.context.register(newcomer, from).await
     }
 
@@ -307,7 +314,7 @@ impl System {
             seen.gossip.as_ref().is_some_and(|facts| facts.load.has_copies(status.epoch))
         };
         let others_have =
-            status.members.iter().filter(|seen| self.is_up_besides(&seen.member)).all(has_copies);
+            status.members.iter().filter(|seen| self.is_other_up_member(&seen.member)).all(has_copies);
         let is_behind = self.context.epoch() < status.epoch;
         let is_done = !is_behind && others_have && self.context.handovers.arriving_count() == 0;
         is_done || self.since.elapsed() > SETTLE_TIME_MAX
@@ -400,30 +407,30 @@ impl System {
 
     /// Rejoins after other nodes declared this one dead. Its former entities belong to other nodes, so it drops their
     /// state.
-    async fn follow_fate(self) {
-        let mut fate = self.cluster.fate();
+    async fn follow_liveness(self) {
+        let mut liveness = self.cluster.liveness();
         loop {
-            let now = *fate.borrow_and_update();
+            let now = *liveness.borrow_and_update();
             match now {
-                Fate::Member => {}
-                Fate::Stopped => return,
-                Fate::Replaced | Fate::Refused => {
+                Liveness::Member => {}
+                Liveness::Stopped => return,
+                Liveness::Replaced | Liveness::Refused => {
                     self.context.draining.store(true, Ordering::Relaxed);
                     return self.forget_all("this node was replaced; please connect again");
                 }
-                Fate::Ousted => {
+                Liveness::Ousted => {
                     tracing::error!(
                         "this node was declared down; it closes its client connections and joins again"
                     );
                     self.forget_all("this node was cut off; please connect again");
                     match self.cluster.rejoin().await {
                         Ok(incarnation) => self.context.set_me(incarnation.0),
-                        Err(MoveError::Stopped) => return,
+                        Err(TransitionError::Stopped) => return,
                         Err(error) => tracing::warn!(%error, "this node could not join again yet"),
                     }
                 }
             }
-            if fate.changed().await.is_err() {
+            if liveness.changed().await.is_err() {
                 return;
             }
         }
@@ -442,15 +449,15 @@ impl System {
     async fn look_after(self) {
         let mut tick = tokio::time::interval(TICK);
         let mut before = 0;
-        while *self.cluster.fate().borrow() != Fate::Stopped {
+        while *self.cluster.liveness().borrow() != Liveness::Stopped {
             tick.tick().await;
             self.context.handovers.give_up_waiting(&self.context);
-            self.context.dismiss_copies();
+            self.context.drop_unclaimed_replicas();
             self.context.report_queue_state();
             self.context.deliver_again();
-            self.context.look_at_fence();
+            self.context.update_fence();
             self.context.sockets.look();
-            self.context.copy_what_is_lacking();
+            self.context.send_missing_snapshots();
             // Missing replicas are reported for the new view after all entities have applied it.
             let load = Load { epoch: before, ..self.load() };
             before = self.context.epoch();

@@ -12,8 +12,8 @@ use muster_proto::sasl::Credentials;
 use muster_proto::store::{Key, Write, collection};
 
 use crate::connection::listener::{ClientListener, ListenerTls};
-use crate::connection::{Connection, Wire};
-use crate::context::{NodeContext, Parts};
+use crate::connection::{AcceptedStream, Connection};
+use crate::context::{ContextParts, NodeContext};
 use crate::executor::Executor;
 use crate::storage::{Batch, Memory, Storage};
 
@@ -49,7 +49,7 @@ pub async fn context(features: Features, limits: Limits) -> Arc<NodeContext> {
         pubsub: "pubsub.capulet.lit".into(),
         ..Domain::default()
     };
-    let context = Arc::new(NodeContext::new(Parts {
+    let context = Arc::new(NodeContext::new(ContextParts {
         options: Options { domains: vec![domain], limits, ..Options::default() },
         features,
         more_kinds: vec![],
@@ -77,6 +77,8 @@ pub fn connection_to(context: &Arc<NodeContext>, listener: ClientListener) -> (S
     let (tcp, address) = port.accept().unwrap();
     let (admission, _) = context.rate_limits.admit(address.ip(), false).unwrap();
     let listener = Arc::new(listener);
-    context.sockets.open(context, Connection { wire: Wire::Tcp(tcp), listener, admission, attempt: None });
+    context
+        .sockets
+        .open(context, Connection { wire: AcceptedStream::Tcp(tcp), listener, admission, attempt: None });
     (SocketId { node: 7, number: 1 }, client)
 }

@@ -7,9 +7,9 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
 
-use crate::site::Store;
-use crate::trial::{self, Place, Plan};
-use crate::{faults, invariants, proof, traffic, verdict};
+use crate::testbed::Store;
+use crate::trial::{self, Plan, TrialPaths};
+use crate::{faults, invariants, self_test, traffic, verdict};
 
 /// Injects faults into a cluster of real processes, and reports every broken promise.
 #[derive(Parser)]
@@ -65,11 +65,11 @@ struct Run {
     #[arg(long, default_value_t = 60)]
     outage_seconds: u32,
     #[command(flatten)]
-    place: Where,
+    place: PathArgs,
 }
 
 #[derive(Args)]
-struct Where {
+struct PathArgs {
     /// The server
     #[arg(long, default_value = "target/release/muster")]
     muster: PathBuf,
@@ -86,7 +86,7 @@ struct Replay {
     /// A report.json, or a seed
     what: String,
     #[command(flatten)]
-    place: Where,
+    place: PathArgs,
 }
 
 #[derive(Args)]
@@ -98,7 +98,7 @@ struct Prove {
     #[arg(long, default_value_t = 0.5)]
     minutes: f64,
     #[command(flatten)]
-    place: Where,
+    place: PathArgs,
 }
 
 /// Executes the command line. Exit status 0: all promises held. 1: a promise was broken. 2: the run was not possible.
@@ -107,7 +107,7 @@ pub fn harness() -> ExitCode {
         Command::Run(run) => run_plan(&run.plan(), run.place),
         Command::Replay(replay) => plan_of(&replay.what).and_then(|plan| run_plan(&plan, replay.place)),
         Command::Prove(Prove { seed, minutes, place }) => {
-            proof::prove(&place.muster, &place.out, seed, minutes)
+            self_test::prove(&place.muster, &place.out, seed, minutes)
         }
         Command::List => {
             // A reader that closes the pipe early has what it wanted.
@@ -125,7 +125,7 @@ pub fn harness() -> ExitCode {
     }
 }
 
-fn run_plan(plan: &Plan, place: Where) -> anyhow::Result<bool> {
+fn run_plan(plan: &Plan, place: PathArgs) -> anyhow::Result<bool> {
     eprintln!(
         "seed {}: {} nodes, {} minutes, {}",
         plan.seed,
@@ -133,7 +133,7 @@ fn run_plan(plan: &Plan, place: Where) -> anyhow::Result<bool> {
         plan.minutes,
         plan.faults.join(", ")
     );
-    let place = Place { muster: place.muster, other: place.other, out: place.out };
+    let place = TrialPaths { muster: place.muster, other: place.other, out: place.out };
     std::fs::create_dir_all(&place.out).with_context(|| place.out.display().to_string())?;
     let history = trial::run(plan, &place)?;
     Ok(verdict::pass(plan, &history, &place.out)?.is_empty())

@@ -1,11 +1,13 @@
 //! Benchmarks and fault injection. The crate has an engine for many cheap clients, the loads that they put on a server,
 //! the faults, and the promises that must hold during faults.
 
+pub mod baseline;
+pub mod chart;
 mod cli;
 pub mod client;
 pub mod compare;
+mod driver;
 mod faults;
-pub mod floor;
 mod history;
 mod interrupt;
 mod invariants;
@@ -13,10 +15,8 @@ pub mod load;
 pub mod measure;
 pub mod million;
 mod nodes;
-pub mod picture;
-mod play;
-mod proof;
-mod site;
+mod self_test;
+mod testbed;
 mod traffic;
 mod trial;
 mod verdict;

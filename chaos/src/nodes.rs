@@ -1,4 +1,4 @@
-//! A cluster of Muster on this machine, started with `muster up` in a folder of its own, and stopped when it is dropped.
+//! A cluster of Muster on this machine, started with `muster up` in a directory of its own, and stopped when it is dropped.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};

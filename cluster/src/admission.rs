@@ -4,7 +4,7 @@ pub(crate) mod probe;
 
 use std::time::Duration;
 
-use crate::gossip::{self, Seal};
+use crate::gossip::{self, DatagramCipher};
 use crate::tls::Tls;
 use crate::{
     Config, Conflict, Identity, Member, Network, NodeId, RecoverError, RegisterError, StartError, State,
@@ -109,7 +109,7 @@ fn is_locked(config: &Config, view: &View) -> bool {
 
 /// Older versions store no identity. Their running members answer gossip only if key and name are equal.
 async fn compare_by_gossip(network: &Network, view: &View) -> Result<(), StartError> {
-    let seal = Seal::new(&network.gossip_key, &network.cluster_id)?;
+    let seal = DatagramCipher::new(&network.gossip_key, &network.cluster_id)?;
     let mut members: Vec<_> =
         view.members.iter().filter(|m| m.acts() && m.gossip.is_some()).cloned().collect();
     for _ in 0..GOSSIP_ATTEMPTS {
@@ -136,7 +136,7 @@ pub async fn recover(
 ) -> Result<Vec<NodeId>, RecoverError> {
     let names = |members: &[Member]| members.iter().map(|member| member.node.clone()).collect::<Vec<_>>();
     let identity = Identity::of(config);
-    let probe::Found { view, alive } = probe::ask(register, Member::acts).await?;
+    let probe::ProbeResult { view, alive } = probe::ask(register, Member::acts).await?;
     if let Some(paused) = view.stand_alone().filter(|_| is_locked(config, &view)) {
         return Err(RecoverError::Alive(vec![paused.node.clone()]));
     }

@@ -12,8 +12,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::life::Command;
-use crate::link::{Delivery, Ends, Lanes, Outbox, Sink};
+use crate::driver::Command;
+use crate::link::{Delivery, Lanes, Outbox, Receivers, Sink};
 use crate::membership::DesiredState;
 use crate::shared::{Addresses, Shared};
 use crate::simulation::Environment;
@@ -21,8 +21,8 @@ use crate::tls::Tls;
 use crate::wire::codec::{self, CodecError};
 use crate::wire::{Body, BodyError, Unreadable};
 use crate::{
-    Config, Conflict, Fate, Incarnation, Load, MoveError, NodeId, SendError, StartError, State, Status,
-    Table, TlsMaterial, View, ViewRegister, metrics as names, thread,
+    Config, Conflict, Incarnation, Liveness, Load, NodeId, SendError, StartError, State, Status, Table,
+    TlsMaterial, TransitionError, View, ViewRegister, metrics as names, thread,
 };
 
 /// A message between nodes.
@@ -81,7 +81,7 @@ pub struct Peer {
     pub incarnation: Incarnation,
 }
 
-/// A node's place in its cluster. Cloning is cheap; the cluster runs on its own thread until [`Cluster::leave`],
+/// The handle of a node to its cluster. Cloning is cheap. The cluster runs on its own thread until [`Cluster::leave`],
 /// [`Cluster::stop`], or the last handle is dropped.
 pub struct Cluster<M> {
     shared: Arc<Shared>,
@@ -109,9 +109,9 @@ impl<M> fmt::Debug for Cluster<M> {
 }
 
 /// Decodes messages and passes them to the application's inbox.
-struct Decoded<M>(Arc<dyn Inbox<M>>);
+struct DecodingSink<M>(Arc<dyn Inbox<M>>);
 
-impl<M: Message> Decoded<M> {
+impl<M: Message> DecodingSink<M> {
     fn message(&self, version: u8, payload: &[u8]) -> Result<M, CodecError> {
         M::with_version(version, || {
             let (mut message, length) = codec::take_prefix(payload)?;
@@ -121,7 +121,7 @@ impl<M: Message> Decoded<M> {
     }
 }
 
-impl<M: Message> Sink for Decoded<M> {
+impl<M: Message> Sink for DecodingSink<M> {
     fn take<'a>(&self, from: &Peer, version: u8, payload: &'a [u8]) -> Result<(), Unreadable<'a>> {
         match self.message(version, payload) {
             Ok(message) => {
@@ -165,7 +165,7 @@ impl<M: Message> Cluster<M> {
         let config = config.with_messages::<M>();
         let shared = Arc::new(Shared::new(&config)?);
         let (commands, receiver) = mpsc::unbounded_channel();
-        let ends = Ends { sink: Arc::new(Decoded(inbox)), lanes: Arc::new(Lanes::new(threads)) };
+        let ends = Receivers { sink: Arc::new(DecodingSink(inbox)), lanes: Arc::new(Lanes::new(threads)) };
         let addresses = thread::start(config, shared.clone(), register, ends, receiver).await?;
         Ok(Cluster { shared, commands, addresses, message: std::marker::PhantomData })
     }
@@ -183,7 +183,7 @@ impl<M: Message> Cluster<M> {
         let config = config.with_messages::<M>();
         let shared = Arc::new(Shared::new(&config)?);
         let (commands, receiver) = mpsc::unbounded_channel();
-        let ends = Ends { sink: Arc::new(Decoded(inbox)), lanes: Arc::new(Lanes::new(Vec::new())) };
+        let ends = Receivers { sink: Arc::new(DecodingSink(inbox)), lanes: Arc::new(Lanes::new(Vec::new())) };
         thread::simulate(config, shared.clone(), register, ends, receiver, environment);
         Ok(Cluster { shared, commands, addresses: None, message: std::marker::PhantomData })
     }
@@ -219,11 +219,11 @@ impl<M: Message> Cluster<M> {
     }
 
     /// Notifies when this incarnation was removed from the cluster, or stopped.
-    pub fn fate(&self) -> watch::Receiver<Fate> {
-        self.shared.fate.subscribe()
+    pub fn liveness(&self) -> watch::Receiver<Liveness> {
+        self.shared.liveness.subscribe()
     }
 
-    /// The reason for [`Fate::Refused`].
+    /// The reason for [`Liveness::Refused`].
     pub fn conflict(&self) -> Option<Conflict> {
         self.shared.conflict.get().cloned()
     }
@@ -343,7 +343,7 @@ impl<M: Message> Cluster<M> {
     }
 
     /// Whether any outbox would be half full with so many more bytes. Senders of many messages should wait then.
-    pub fn is_strained(&self, more: usize) -> bool {
+    pub fn is_congested(&self, more: usize) -> bool {
         self.shared.remotes.load().values().any(|remote| remote.outbox.is_half_full(more))
     }
 
@@ -351,7 +351,7 @@ impl<M: Message> Cluster<M> {
     ///
     /// # Errors
     /// The node was removed from the cluster or stopped meanwhile.
-    pub async fn join(&self) -> Result<(), MoveError> {
+    pub async fn join(&self) -> Result<(), TransitionError> {
         self.ask(Command::DesiredState(DesiredState::Up))?;
         self.wait(|view, me| view.member_of(me).is_some_and(|m| m.state == State::Up)).await
     }
@@ -361,7 +361,7 @@ impl<M: Message> Cluster<M> {
     ///
     /// # Errors
     /// The node was removed or stopped, or no view came in time.
-    pub async fn drain(&self) -> Result<(), MoveError> {
+    pub async fn drain(&self) -> Result<(), TransitionError> {
         self.ask(Command::DesiredState(DesiredState::Draining))?;
         self.wait_in_time(|view, me| view.member_of(me).is_some_and(|m| m.state == State::Draining)).await
     }
@@ -372,44 +372,44 @@ impl<M: Message> Cluster<M> {
     ///
     /// # Errors
     /// The view could not be changed in time. The thread ends all the same.
-    pub async fn leave(&self) -> Result<(), MoveError> {
-        let mut fate = self.fate();
+    pub async fn leave(&self) -> Result<(), TransitionError> {
+        let mut liveness = self.liveness();
         self.ask(Command::DesiredState(DesiredState::Gone))?;
         let mut views = self.watch();
         let until = Instant::now() + Self::LEAVING_TIME_MAX;
         loop {
             views.mark_unchanged();
             let patience = Self::AGREEMENT_TIME_MAX.min(until.saturating_duration_since(Instant::now()));
-            let has_left = timeout(patience, fate.wait_for(|f| *f == Fate::Stopped)).await.is_ok();
+            let has_left = timeout(patience, liveness.wait_for(|f| *f == Liveness::Stopped)).await.is_ok();
             if has_left {
                 return Ok(());
             }
             if !views.has_changed().unwrap_or(false) || Instant::now() >= until {
                 self.stop();
-                return Err(MoveError::Timeout);
+                return Err(TransitionError::Timeout);
             }
         }
     }
 
-    /// After [`Fate::Ousted`]: enters the view again as a new incarnation, and returns it. If the old incarnation had
+    /// After [`Liveness::Ousted`]: enters the view again as a new incarnation, and returns it. If the old incarnation had
     /// joined, the new one goes up by itself.
     ///
     /// # Errors
     /// The cluster was stopped.
-    pub async fn rejoin(&self) -> Result<Incarnation, MoveError> {
+    pub async fn rejoin(&self) -> Result<Incarnation, TransitionError> {
         let (reply, answer) = oneshot::channel();
         self.ask(Command::Rejoin(reply))?;
-        answer.await.map_err(|_| MoveError::Stopped)
+        answer.await.map_err(|_| TransitionError::Stopped)
     }
 
     /// Removes a member from the view for good. The member must be down, or unreachable without ever having been up.
     ///
     /// # Errors
     /// The node is no such member, or no view came in time.
-    pub async fn forget(&self, node: &NodeId) -> Result<(), MoveError> {
+    pub async fn forget(&self, node: &NodeId) -> Result<(), TransitionError> {
         match self.status().members.iter().find(|seen| seen.member.node == *node) {
-            None => return Err(MoveError::NoMember(node.clone())),
-            Some(seen) if !seen.is_removable() => return Err(MoveError::NotDown(node.clone())),
+            None => return Err(TransitionError::NoMember(node.clone())),
+            Some(seen) if !seen.is_removable() => return Err(TransitionError::NotDown(node.clone())),
             Some(_) => {}
         }
         let until = Instant::now() + Self::AGREEMENT_TIME_MAX;
@@ -419,7 +419,7 @@ impl<M: Message> Cluster<M> {
                 return done;
             }
         }
-        Err(MoveError::Timeout)
+        Err(TransitionError::Timeout)
     }
 
     /// Ends the thread and closes all sockets at once without telling other nodes. To them, this process died.
@@ -460,24 +460,24 @@ impl<M: Message> Cluster<M> {
         Ok(())
     }
 
-    fn ask(&self, command: Command) -> Result<(), MoveError> {
-        self.commands.send(command).map_err(|_| MoveError::Stopped)
+    fn ask(&self, command: Command) -> Result<(), TransitionError> {
+        self.commands.send(command).map_err(|_| TransitionError::Stopped)
     }
 
-    async fn wait_in_time(&self, is_so: impl Fn(&View, Incarnation) -> bool) -> Result<(), MoveError> {
-        timeout(Self::AGREEMENT_TIME_MAX, self.wait(is_so)).await.unwrap_or(Err(MoveError::Timeout))
+    async fn wait_in_time(&self, is_so: impl Fn(&View, Incarnation) -> bool) -> Result<(), TransitionError> {
+        timeout(Self::AGREEMENT_TIME_MAX, self.wait(is_so)).await.unwrap_or(Err(TransitionError::Timeout))
     }
 
-    async fn wait(&self, is_so: impl Fn(&View, Incarnation) -> bool) -> Result<(), MoveError> {
-        let (mut watch, mut fate) = (self.watch(), self.fate());
+    async fn wait(&self, is_so: impl Fn(&View, Incarnation) -> bool) -> Result<(), TransitionError> {
+        let (mut watch, mut liveness) = (self.watch(), self.liveness());
         tokio::select! {
             biased;
             seen = watch.wait_for(|table| is_so(table.view(), self.incarnation())) => {
-                seen.map(|_| ()).map_err(|_| MoveError::Stopped)
+                seen.map(|_| ()).map_err(|_| TransitionError::Stopped)
             }
-            seen = fate.wait_for(|f| *f != Fate::Member) => Err(match seen.as_deref() {
-                Ok(Fate::Ousted) => MoveError::Ousted,
-                _ => MoveError::Stopped,
+            seen = liveness.wait_for(|f| *f != Liveness::Member) => Err(match seen.as_deref() {
+                Ok(Liveness::Ousted) => TransitionError::Ousted,
+                _ => TransitionError::Stopped,
             }),
         }
     }

@@ -130,13 +130,13 @@ pub struct Limits {
     /// maximum: 64 MiB.
     pub message_bytes_max: usize,
     /// Bytes that wait for one peer, including those that were sent and are not confirmed. From one half on, rooms wait
-    /// ([`crate::Cluster::is_strained`]). From three quarters on, new work is refused ([`crate::Cluster::offer`]).
+    /// ([`crate::Cluster::is_congested`]). From three quarters on, new work is refused ([`crate::Cluster::offer`]).
     /// Default 128 MiB.
     pub outbox_bytes_max: usize,
     /// The same limit as a number of messages. Default 262,144.
     pub outbox_messages_max: usize,
     /// Connections to the link listener that have not authenticated yet. Default 64.
-    pub greetings_max: usize,
+    pub handshakes_max: usize,
     /// Time limit for the authentication of such a connection. Default 5 s.
     pub greeting_time_max: Duration,
     /// Silence after which a peer counts as dead. Default 2.5 s.
@@ -149,7 +149,7 @@ impl Default for Limits {
             message_bytes_max: 64 << 20,
             outbox_bytes_max: 128 << 20,
             outbox_messages_max: 262_144,
-            greetings_max: 64,
+            handshakes_max: 64,
             greeting_time_max: Duration::from_secs(5),
             silence_max: Duration::from_millis(2500),
         }

@@ -123,7 +123,7 @@ impl<M: std::fmt::Debug> std::error::Error for SendError<M> {}
 
 /// Why the state of this node did not change as requested.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum MoveError {
+pub enum TransitionError {
     /// Other nodes declared this incarnation down, or a newer one took its place.
     #[error("this incarnation was removed from the cluster")]
     Ousted,

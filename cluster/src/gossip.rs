@@ -1,7 +1,7 @@
 //! Gossip tells which other nodes exist, their load, and whether they seem alive. It proposes changes and decides
 //! nothing. Only this file and its transport use chitchat.
 
-mod sealed;
+mod encryption;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use chitchat::{
 };
 use tokio::net::UdpSocket;
 
-pub(crate) use sealed::{Seal, is_answered};
+pub(crate) use encryption::{DatagramCipher, is_answered};
 
+use crate::log_throttle::LogThrottle;
 use crate::map::{HashMap, HashSet};
-use crate::quiet::Quiet;
 use crate::{GossipFacts, Incarnation, Load, Member, NodeId};
 
 /// How often a node gossips, each time with three others.
@@ -40,7 +40,7 @@ pub(crate) struct Gossip {
 }
 
 /// The parameters of gossip.
-pub(crate) struct Setting<'a> {
+pub(crate) struct GossipConfig<'a> {
     /// This node.
     pub(crate) me: &'a Member,
     /// Its software's version.
@@ -52,20 +52,20 @@ pub(crate) struct Setting<'a> {
     /// The socket, which was bound at the start of the process.
     pub(crate) socket: Arc<UdpSocket>,
     /// Encrypts and decrypts datagrams.
-    pub(crate) seal: Seal,
+    pub(crate) seal: DatagramCipher,
     /// Limits log lines about dropped datagrams.
-    pub(crate) quiet: Arc<Quiet>,
+    pub(crate) quiet: Arc<LogThrottle>,
 }
 
 /// The last report of each node, from its highest incarnation.
-pub(crate) type Facts = HashMap<NodeId, GossipFacts>;
+pub(crate) type NodeReports = HashMap<NodeId, GossipFacts>;
 
 impl Gossip {
     /// Begins to gossip with nodes that greet this one, or that it greets.
     ///
     /// # Errors
     /// The transport failed to open.
-    pub(crate) async fn start(setting: Setting<'_>) -> std::io::Result<Gossip> {
+    pub(crate) async fn start(setting: GossipConfig<'_>) -> std::io::Result<Gossip> {
         let me = setting.me;
         let config = ChitchatConfig {
             chitchat_id: ChitchatId::new(me.node.as_str(), me.incarnation.0, setting.advertise),
@@ -91,7 +91,7 @@ impl Gossip {
             (VERSION.to_owned(), setting.version.to_owned()),
         ];
         keys.extend(me.link.map(|link| (LINK.to_owned(), link.to_string())));
-        let transport = sealed::Sealed::new(setting.socket, setting.seal, setting.quiet);
+        let transport = encryption::EncryptedSocket::new(setting.socket, setting.seal, setting.quiet);
         let handle = spawn_chitchat(config, keys, &transport).await.map_err(std::io::Error::other)?;
         Ok(Gossip { handle })
     }
@@ -117,10 +117,10 @@ impl Gossip {
     }
 
     /// The reports of all nodes, including this one.
-    pub(crate) async fn facts(&self) -> Facts {
+    pub(crate) async fn facts(&self) -> NodeReports {
         self.handle
             .with_chitchat(|chitchat| {
-                let mut facts = Facts::default();
+                let mut facts = NodeReports::default();
                 let alive: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
                 for (id, state) in chitchat.node_states() {
                     let Ok(node) = NodeId::new(&id.node_id) else { continue };

@@ -7,17 +7,17 @@ use std::sync::OnceLock;
 use crate::simulation;
 
 /// As the standard library's.
-pub type HashMap<K, V> = std::collections::HashMap<K, V, Keyed>;
+pub type HashMap<K, V> = std::collections::HashMap<K, V, KeyedHasher>;
 /// As the standard library's.
-pub type HashSet<K> = std::collections::HashSet<K, Keyed>;
+pub type HashSet<K> = std::collections::HashSet<K, KeyedHasher>;
 
 static KEY: OnceLock<u64> = OnceLock::new();
 
 /// Hashes with the key of the process, or with a fixed key in a simulation.
 #[derive(Clone, Copy, Debug)]
-pub struct Keyed(u64);
+pub struct KeyedHasher(u64);
 
-impl Default for Keyed {
+impl Default for KeyedHasher {
     fn default() -> Self {
         // The standard library draws its keys at random.
         let key = || *KEY.get_or_init(|| RandomState::new().hash_one(0_u8));
@@ -25,7 +25,7 @@ impl Default for Keyed {
     }
 }
 
-impl BuildHasher for Keyed {
+impl BuildHasher for KeyedHasher {
     type Hasher = DefaultHasher;
 
     fn build_hasher(&self) -> DefaultHasher {

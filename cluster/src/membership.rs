@@ -70,7 +70,7 @@ pub(crate) enum Input {
         /// When the last ping was sent that the peer answered while it knew no newer view. Zero: none.
         answered: Duration,
         /// The peer's entry in gossip.
-        rumour: Option<Rumour>,
+        gossiped: Option<GossipEntry>,
     },
     /// A peer reported that it knows the view of that epoch.
     Knows(Incarnation, u64),
@@ -92,7 +92,7 @@ pub(crate) enum Input {
 
 /// A peer's entry in gossip. It is evidence, not proof.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Rumour {
+pub(crate) struct GossipEntry {
     /// Whether gossip considers the peer alive.
     pub(crate) alive: bool,
     /// The number of links that the peer reports as missing.
@@ -264,8 +264,8 @@ impl Membership {
                     self.lease.gone(peer, now);
                 }
             }
-            Input::Signs { peer, heard, answered, rumour } => {
-                self.suspicion.signs(peer, heard, rumour, now, out);
+            Input::Signs { peer, heard, answered, gossiped } => {
+                self.suspicion.signs(peer, heard, gossiped, now, out);
                 // This node has voted against the peer, which may be out of the view. Its answers do not count.
                 if answered > Duration::ZERO && !self.given_up.contains(&peer) {
                     self.lease.answered(peer, answered);

@@ -12,7 +12,7 @@ const FIRST: i32 = -10;
 const NICE_0: u8 = 48;
 
 /// Gives this thread a high priority. Without the permission for that (CAP_SYS_NICE) nothing changes.
-pub fn go_first() {
+pub fn raise_priority() {
     if let Err(error) = setpriority_process(None, FIRST) {
         tracing::debug!(%error, "this thread has no priority");
     }
@@ -20,7 +20,7 @@ pub fn go_first() {
 
 /// Lets other threads finish their time slice before this one runs (SCHED_BATCH). The thread is woken less often and
 /// has more to do each time. Its share of processor time stays the same.
-pub fn give_way() {
+pub fn lower_priority() {
     let nice = getpriority_process(None);
     let policy = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Batch);
     let done = ThreadPriorityValue::try_from(NICE_0).map(|priority| {
@@ -44,7 +44,7 @@ mod tests {
         // The test changes a thread of its own. A higher nice value needs no permission.
         let found = std::thread::spawn(|| {
             setpriority_process(None, 3).unwrap();
-            give_way();
+            lower_priority();
             (thread_schedule_policy(), getpriority_process(None))
         });
         let (policy, nice) = found.join().unwrap();

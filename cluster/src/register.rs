@@ -40,11 +40,11 @@ pub struct RegisterError(pub String);
 /// A register in memory, for one node without a store, and for tests.
 #[derive(Debug, Default)]
 pub struct MemoryRegister {
-    held: Mutex<Held>,
+    held: Mutex<RegisterState>,
 }
 
 #[derive(Debug, Default)]
-struct Held {
+struct RegisterState {
     epoch: u64,
     view: Option<Vec<u8>>,
     away: bool,
@@ -54,7 +54,7 @@ struct Held {
 
 impl MemoryRegister {
     /// Simulates a store that cannot be reached.
-    pub fn set_away(&self, away: bool) {
+    pub fn set_unavailable(&self, away: bool) {
         self.lock().away = away;
     }
 
@@ -65,11 +65,11 @@ impl MemoryRegister {
         held.view = view;
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Held> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, RegisterState> {
         self.held.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    fn reached(&self) -> Result<std::sync::MutexGuard<'_, Held>, RegisterError> {
+    fn reached(&self) -> Result<std::sync::MutexGuard<'_, RegisterState>, RegisterError> {
         let held = self.lock();
         if held.away { Err(RegisterError("unavailable".into())) } else { Ok(held) }
     }

@@ -5,9 +5,9 @@
 //! others. With ten nodes the largest share stays below 1.08 times the mean (the worst of a hundred sets of names); on
 //! a ring with 256 points per node the shares deviate by 6 %, and the largest by twice that.
 
-mod step;
+mod update;
 
-use step::Step;
+use update::ViewDiff;
 
 use crate::map::HashMap;
 use crate::slot::hash64;
@@ -36,7 +36,7 @@ pub struct Share {
 /// Owners and backups by slot. Members are indexes into the view.
 #[derive(Debug)]
 struct Owners {
-    draws: Vec<Draw>,
+    draws: Vec<MemberSeed>,
     pairs: Box<[(u16, u16)]>,
 }
 
@@ -71,7 +71,9 @@ impl Table {
 
     /// All members with the role, including those that are down, in the order in which they would own the slot.
     pub fn preference(&self, role: Role, slot: Slot) -> Vec<&Member> {
-        Walk::new(&self.owners(role).draws, slot).map(|i| &self.view.members[usize::from(i)]).collect()
+        PreferenceIter::new(&self.owners(role).draws, slot)
+            .map(|i| &self.view.members[usize::from(i)])
+            .collect()
     }
 
     /// The epoch of the view.
@@ -115,7 +117,7 @@ impl Table {
 impl Owners {
     /// `alike` is the result for another role. It is reused if the same members have both roles.
     fn build(view: &View, role: Role, before: Option<&Table>, alike: Option<&Owners>) -> Owners {
-        let draws = Draw::all(view, role);
+        let draws = MemberSeed::all(view, role);
         let pairs = match alike.filter(|other| other.draws == draws) {
             Some(other) => other.pairs.clone(),
             None => Owners::pairs(view, role, before, &draws),
@@ -123,35 +125,38 @@ impl Owners {
         Owners { draws, pairs }
     }
 
-    fn pairs(view: &View, role: Role, before: Option<&Table>, draws: &[Draw]) -> Box<[(u16, u16)]> {
-        if !Draw::are_even(draws) {
+    fn pairs(view: &View, role: Role, before: Option<&Table>, draws: &[MemberSeed]) -> Box<[(u16, u16)]> {
+        if !MemberSeed::are_even(draws) {
             return Slot::all().map(|slot| Owners::pick(view, draws, slot)).collect();
         }
-        match before.and_then(|before| Step::between(before, role, view, draws)) {
+        match before.and_then(|before| ViewDiff::between(before, role, view, draws)) {
             Some(step) => Slot::all().map(|slot| step.pick(slot)).collect(),
             None => Slot::all().map(|slot| Owners::pick_even(view, draws, slot)).collect(),
         }
     }
 
-    fn pick(view: &View, draws: &[Draw], slot: Slot) -> (u16, u16) {
+    fn pick(view: &View, draws: &[MemberSeed], slot: Slot) -> (u16, u16) {
         let state = |i: u16| view.members[usize::from(i)].state;
-        let mut up = Walk::new(draws, slot).filter(|i| state(*i) == State::Up);
+        let mut up = PreferenceIter::new(draws, slot).filter(|i| state(*i) == State::Up);
         match up.next() {
             Some(owner) => (owner, up.next().unwrap_or(NOBODY)),
-            None => (Walk::new(draws, slot).find(|i| state(*i) == State::Draining).unwrap_or(NOBODY), NOBODY),
+            None => (
+                PreferenceIter::new(draws, slot).find(|i| state(*i) == State::Draining).unwrap_or(NOBODY),
+                NOBODY,
+            ),
         }
     }
 
     /// A faster version for members with the same weight and zone. With fifty members the general version takes a tenth
     /// of a second for each new view.
-    fn pick_even(view: &View, draws: &[Draw], slot: Slot) -> (u16, u16) {
+    fn pick_even(view: &View, draws: &[MemberSeed], slot: Slot) -> (u16, u16) {
         let up = draws.iter().filter(|d| d.is_up(view));
         Owners::highest(up, slot).unwrap_or_else(|| Owners::pick(view, draws, slot))
     }
 
     /// The two draws with the highest hashes. None if there are no draws, or if their hashes are too close to decide
     /// without the general version.
-    fn highest<'a>(draws: impl Iterator<Item = &'a Draw>, slot: Slot) -> Option<(u16, u16)> {
+    fn highest<'a>(draws: impl Iterator<Item = &'a MemberSeed>, slot: Slot) -> Option<(u16, u16)> {
         let (mut first, mut second) = (None, None);
         for draw in draws {
             let hash = draw.hash(slot);
@@ -171,24 +176,24 @@ impl Owners {
     }
 }
 
-/// A member's parameters for drawing numbers.
+/// The parameters from which a member's rendezvous scores are computed.
 #[derive(Debug, PartialEq)]
-struct Draw {
+struct MemberSeed {
     member: u16,
     zone: u16,
     seed: u64,
     weight: f64,
 }
 
-impl Draw {
-    fn all(view: &View, role: Role) -> Vec<Draw> {
+impl MemberSeed {
+    fn all(view: &View, role: Role) -> Vec<MemberSeed> {
         let mut zones: HashMap<&str, u16> = HashMap::default();
         let members = view.members.iter().enumerate().take(usize::from(NOBODY));
         let with_role = members.filter(|(_, m)| m.roles.contains(role.flag()) && m.weight > 0);
         with_role
             .map(|(i, m)| {
                 let count = zones.len() as u16;
-                Draw {
+                MemberSeed {
                     member: i as u16,
                     zone: *zones.entry(&m.zone).or_insert(count),
                     seed: hash64(m.node.as_str().as_bytes()),
@@ -204,7 +209,7 @@ impl Draw {
 
     /// Whether all members have the same weight and zone. Then the highest hash is the lowest number, and zones do not
     /// matter.
-    fn are_even(draws: &[Draw]) -> bool {
+    fn are_even(draws: &[MemberSeed]) -> bool {
         draws.windows(2).all(|pair| pair[0].zone == pair[1].zone && pair[0].weight == pair[1].weight)
     }
 
@@ -240,18 +245,21 @@ fn minus_ln(n: u64) -> f64 {
 
 /// Iterates over a slot's preference list: always the lowest remaining number, from another zone than the previous
 /// member if possible.
-struct Walk {
+struct PreferenceIter {
     left: Vec<(f64, u16, u16)>,
     zone: Option<u16>,
 }
 
-impl Walk {
-    fn new(draws: &[Draw], slot: Slot) -> Walk {
-        Walk { left: draws.iter().map(|d| (d.number(slot), d.member, d.zone)).collect(), zone: None }
+impl PreferenceIter {
+    fn new(draws: &[MemberSeed], slot: Slot) -> PreferenceIter {
+        PreferenceIter {
+            left: draws.iter().map(|d| (d.number(slot), d.member, d.zone)).collect(),
+            zone: None,
+        }
     }
 }
 
-impl Iterator for Walk {
+impl Iterator for PreferenceIter {
     type Item = u16;
 
     fn next(&mut self) -> Option<u16> {

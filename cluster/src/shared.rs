@@ -8,12 +8,12 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
-use crate::gossip::Facts;
+use crate::gossip::NodeReports;
 use crate::link::Remotes;
 use crate::tls::Tls;
 use crate::{
-    Config, Conflict, Fate, Incarnation, LinkStatus, Load, MemberStatus, NodeId, StartError, State, Status,
-    Table, clock,
+    Config, Conflict, Incarnation, LinkStatus, Liveness, Load, MemberStatus, NodeId, StartError, State,
+    Status, Table, clock,
 };
 
 /// The cluster's thread writes this state; all threads read it.
@@ -27,12 +27,12 @@ pub(crate) struct Shared {
     pub(crate) message_bytes_max: usize,
     pub(crate) table: ArcSwap<Table>,
     pub(crate) watch: watch::Sender<Arc<Table>>,
-    pub(crate) fate: watch::Sender<Fate>,
-    /// The reason for [`Fate::Refused`].
+    pub(crate) liveness: watch::Sender<Liveness>,
+    /// The reason for [`Liveness::Refused`].
     pub(crate) conflict: OnceLock<Conflict>,
     pub(crate) remotes: Arc<Remotes>,
     pub(crate) tls: Arc<ArcSwap<Option<Tls>>>,
-    pub(crate) facts: ArcSwap<Facts>,
+    pub(crate) facts: ArcSwap<NodeReports>,
     pub(crate) load: Mutex<Load>,
     pub(crate) ready: AtomicBool,
     pub(crate) register: AtomicBool,
@@ -59,7 +59,7 @@ impl Shared {
             message_bytes_max: config.limits.message_bytes_max,
             table: ArcSwap::new(nothing.clone()),
             watch: watch::Sender::new(nothing),
-            fate: watch::Sender::new(Fate::Member),
+            liveness: watch::Sender::new(Liveness::Member),
             conflict: OnceLock::new(),
             remotes: Arc::default(),
             tls: Arc::new(ArcSwap::from_pointee(tls)),

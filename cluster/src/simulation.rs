@@ -17,11 +17,11 @@ use crate::{GossipFacts, NodeId};
 /// One end of a connection that carries bytes in order.
 pub trait Pipe: AsyncRead + AsyncWrite + Send + Unpin + 'static {
     /// Whether this side knows that the other end was closed. Earlier bytes may still be unread.
-    fn is_closed_there(&self) -> bool;
+    fn is_closed_by_peer(&self) -> bool;
 }
 
 /// An answer that arrives later.
-pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Everything outside of a simulated node, except for its register.
 pub trait Environment: Send + Sync + 'static {
@@ -39,10 +39,10 @@ pub trait Environment: Send + Sync + 'static {
 
     /// Opens a connection to that address. The connection is refused if no node listens there, and never completes if
     /// packets are lost.
-    fn dial(&self, to: SocketAddr) -> Later<io::Result<Box<dyn Pipe>>>;
+    fn dial(&self, to: SocketAddr) -> BoxedFuture<io::Result<Box<dyn Pipe>>>;
 
     /// Waits for a connection that another node opens.
-    fn accept(&self) -> Later<Box<dyn Pipe>>;
+    fn accept(&self) -> BoxedFuture<Box<dyn Pipe>>;
 
     /// Reports that a machine of this node has committed a change, by the view of that epoch.
     fn commits(&self, kind: &'static str, address: &str, epoch: u64);
@@ -98,6 +98,6 @@ pub fn random() -> u64 {
 }
 
 /// An unpredictable number from 0 to 1. A simulation can repeat it.
-pub fn chance() -> f64 {
+pub fn random_fraction() -> f64 {
     f64::from((random() >> 32) as u32) / f64::from(u32::MAX)
 }

@@ -47,9 +47,9 @@ pub enum Phase {
     Draining,
 }
 
-/// The relation of this node to the cluster.
+/// Whether this incarnation is a member, was removed, or has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum Liveness {
     /// It is a member, or is about to join.
     Member,
     /// Others declared this incarnation down, or a newer one took its place: it must stop acting as an owner.

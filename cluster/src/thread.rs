@@ -1,4 +1,4 @@
-//! The cluster's thread: binds, then lives one incarnation after the other until it is stopped.
+//! The cluster's thread. It binds the sockets, then runs one incarnation after the other until it is stopped.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,14 +8,14 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 
-use crate::gossip::Seal;
-use crate::life::{Bound, Command, End, Life, NodeResources};
-use crate::link::Ends;
+use crate::driver::{BoundSockets, Command, ExitReason, MembershipDriver, NodeResources};
+use crate::gossip::DatagramCipher;
+use crate::link::Receivers;
+use crate::log_throttle::LogThrottle;
 use crate::membership::DesiredState;
-use crate::quiet::Quiet;
 use crate::shared::{Addresses, Shared};
 use crate::simulation::Environment;
-use crate::{Config, Endpoint, Fate, Incarnation, Network, StartError, ViewRegister, priority};
+use crate::{Config, Endpoint, Incarnation, Liveness, Network, StartError, ViewRegister, priority};
 
 /// Starts the thread and waits until it has bound its addresses.
 ///
@@ -25,18 +25,18 @@ pub(crate) async fn start(
     config: Config,
     shared: Arc<Shared>,
     register: Arc<dyn ViewRegister>,
-    ends: Ends,
+    ends: Receivers,
     mut commands: mpsc::UnboundedReceiver<Command>,
 ) -> Result<Option<Addresses>, StartError> {
     let (started, answer) = oneshot::channel();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let body = move || {
         // The thread has little work, but a node with late pings is considered dead.
-        priority::go_first();
+        priority::raise_priority();
         // Its tasks share its one thread, so they need not be fit for others.
         LocalSet::new().block_on(&runtime, async move {
             // Told also if this thread panics.
-            let end = Obituary(shared.clone());
+            let end = StopGuard(shared.clone());
             let bound = match bind(&config).await {
                 Ok(bound) => bound,
                 Err(error) => return drop(started.send(Err(error))),
@@ -44,7 +44,7 @@ pub(crate) async fn start(
             let addresses =
                 bound.as_ref().map(|b| Addresses { gossip: b.gossip_address, link: b.link_address });
             let _ = started.send(Ok(addresses));
-            let quiet = Arc::new(Quiet::default());
+            let quiet = Arc::new(LogThrottle::default());
             let resources = NodeResources { config, shared, register, ends, bound, environment: None, quiet };
             live(&resources, &mut commands).await;
             drop(resources);
@@ -62,11 +62,11 @@ pub(crate) fn simulate(
     config: Config,
     shared: Arc<Shared>,
     register: Arc<dyn ViewRegister>,
-    ends: Ends,
+    ends: Receivers,
     mut commands: mpsc::UnboundedReceiver<Command>,
     environment: Arc<dyn Environment>,
 ) {
-    let quiet = Arc::new(Quiet::default());
+    let quiet = Arc::new(LogThrottle::default());
     let resources = NodeResources {
         config,
         shared: shared.clone(),
@@ -77,28 +77,29 @@ pub(crate) fn simulate(
         quiet,
     };
     tokio::task::spawn_local(async move {
-        let _end = Obituary(shared);
+        let _end = StopGuard(shared);
         live(&resources, &mut commands).await;
     });
 }
 
-struct Obituary(Arc<Shared>);
+/// Reports the end of the cluster's thread when dropped, also after a panic.
+struct StopGuard(Arc<Shared>);
 
-impl Drop for Obituary {
+impl Drop for StopGuard {
     fn drop(&mut self) {
         self.0.ready.store(false, Ordering::Relaxed);
         self.0.remotes.store(Arc::default());
-        self.0.fate.send_replace(Fate::Stopped);
+        self.0.liveness.send_replace(Liveness::Stopped);
     }
 }
 
 async fn live(resources: &NodeResources, commands: &mut mpsc::UnboundedReceiver<Command>) {
     let mut wish = DesiredState::Joining;
     loop {
-        let life = Life::begin(resources, resources.shared.incarnation(), wish);
-        match life.run(commands).await {
-            End::Stop => return,
-            End::Rejoin(reply, same) => {
+        let driver = MembershipDriver::begin(resources, resources.shared.incarnation(), wish);
+        match driver.run(commands).await {
+            ExitReason::Stop => return,
+            ExitReason::Rejoin(reply, same) => {
                 wish = same;
                 // The clock may have gone back since an earlier run of this node.
                 let own = resources.shared.incarnation();
@@ -106,7 +107,7 @@ async fn live(resources: &NodeResources, commands: &mut mpsc::UnboundedReceiver<
                 let known = table.member(&resources.config.node).map_or(own, |member| member.incarnation);
                 let next = Incarnation::after(own.max(known));
                 resources.shared.incarnation.store(next.0, Ordering::Release);
-                resources.shared.fate.send_replace(Fate::Member);
+                resources.shared.liveness.send_replace(Liveness::Member);
                 // The caller may have gone.
                 let _ = reply.send(next);
             }
@@ -114,13 +115,13 @@ async fn live(resources: &NodeResources, commands: &mut mpsc::UnboundedReceiver<
     }
 }
 
-async fn bind(config: &Config) -> Result<Option<Bound>, StartError> {
+async fn bind(config: &Config) -> Result<Option<BoundSockets>, StartError> {
     let Some(network) = &config.network else { return Ok(None) };
-    let seal = Seal::new(&network.gossip_key, &network.cluster_id)?;
+    let seal = DatagramCipher::new(&network.gossip_key, &network.cluster_id)?;
     let Network { link, gossip, .. } = network;
     let links = TcpListener::bind(link.bind).await.map_err(|error| refused("links", link.bind, error))?;
     let socket = UdpSocket::bind(gossip.bind).await.map_err(|error| refused("gossip", gossip.bind, error))?;
-    Ok(Some(Bound {
+    Ok(Some(BoundSockets {
         link_address: advertised("links", link, links.local_addr()?)?,
         gossip_address: advertised("gossip", gossip, socket.local_addr()?)?,
         links: Arc::new(links),

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use bitflags::bitflags;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::{Identity, Incarnation, NodeId, Step};
+use crate::{Identity, Incarnation, NodeId, ViewChange};
 
 bitflags! {
     /// The roles of a node.
@@ -158,7 +158,7 @@ pub struct View {
     pub members: Vec<Member>,
     /// The changes of the last views, newest first. A node that missed some views can reconstruct them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub trail: Vec<Step>,
+    pub trail: Vec<ViewChange>,
     /// The user of the store. None: an older version wrote a view since the last node entered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,

@@ -11,7 +11,7 @@ const TRAIL_MAX: usize = 16;
 
 /// The change that one view made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
+pub struct ViewChange {
     /// Members that were changed or removed, in their previous state.
     pub was: Vec<Member>,
     /// Members that were added.
@@ -26,7 +26,7 @@ impl View {
         let is_new = |m: &&Member| self.member(&m.node).is_none();
         let came = members.iter().filter(is_new).map(|m| m.node.clone()).collect();
         let before = self.trail.iter().take(TRAIL_MAX - 1).cloned();
-        let trail = std::iter::once(Step { was, came }).chain(before).collect();
+        let trail = std::iter::once(ViewChange { was, came }).chain(before).collect();
         View { epoch: self.epoch + 1, members, trail, identity: self.identity.clone() }
     }
 

@@ -1,4 +1,4 @@
-//! Certificates at work: taken up without a restart, kept when the new ones are wrong, and used by clients to log in.
+//! Tests of certificates: reloading without a restart, keeping the old ones if the new ones are invalid, and client login.
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 

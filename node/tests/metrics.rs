@@ -1,5 +1,5 @@
 //! docs/metrics.md lists every metric that a node tells its recorder about, with its kind, unit and help. After a change:
-//! `MUSTER_BLESS=1 cargo test -p muster --test metrics` writes the list anew.
+//! `MUSTER_BLESS=1 cargo test -p muster --test metrics` writes the list again.
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 

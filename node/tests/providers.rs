@@ -15,7 +15,7 @@ use muster::{Config, Node, Running};
 use muster_actors::Accounts;
 use muster_proto::accounts::Selection;
 use muster_proto::sasl::Credentials;
-use muster_proto::store::{Names, StoreError};
+use muster_proto::store::{FieldRange, StoreError};
 
 const DOMAIN: &str = "company.example";
 const USERS: [&str; 2] = ["juliet@company.example", "romeo@company.example"];
@@ -47,7 +47,12 @@ impl Accounts for Directory {
         self.answer(password == PASSWORD)
     }
 
-    async fn list(&self, _: &str, selection: Selection, names: Names) -> Result<Vec<String>, StoreError> {
+    async fn list(
+        &self,
+        _: &str,
+        selection: Selection,
+        names: FieldRange,
+    ) -> Result<Vec<String>, StoreError> {
         let selected = USERS.into_iter().filter(|user| selection == Selection::All && names.has(user));
         self.answer(selected.take(names.limit).map(str::to_owned).collect())
     }

@@ -10,7 +10,7 @@ use muster_proto::Jid;
 use muster_proto::machine::SocketId;
 use muster_proto::options::Limits;
 use muster_proto::session::Resource;
-use muster_proto::session::delivery::fate;
+use muster_proto::session::delivery::decide_delivery;
 use muster_proto::stanza::{Kind, MessageType, Stanza};
 use muster_proto::xml::reader::{Event, Reader};
 
@@ -81,10 +81,10 @@ fn decide(c: &mut Criterion) {
     let resources: Vec<Resource> = (0..3).map(resource).collect();
     let kind = Kind::Message(MessageType::Chat);
     c.bench_function("decide: a message to one of three resources", |b| {
-        b.iter(|| fate(kind, true, black_box(Some("2")), &resources));
+        b.iter(|| decide_delivery(kind, true, black_box(Some("2")), &resources));
     });
     c.bench_function("decide: a message to an account with three", |b| {
-        b.iter(|| fate(kind, true, black_box(None), &resources));
+        b.iter(|| decide_delivery(kind, true, black_box(None), &resources));
     });
 }
 

@@ -8,7 +8,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::hooks::{Cx, Event, Feature, Hooks, Moment, RoomFilter, Spec, Verdict};
+use crate::hooks::{Cx, Event, Feature, HookPoint, Hooks, RoomFilter, Spec, Verdict};
 use crate::machine::{Machine, Out, Timestamp};
 use crate::options::is_at_or_below;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
@@ -146,13 +146,13 @@ impl Feature for Events {
 
     fn register(&self, hooks: &mut Hooks) {
         let moments = [
-            Moment::Delivered,
-            Moment::Kept,
-            Moment::Bound,
-            Moment::Gone,
-            Moment::Available,
-            Moment::Unavailable,
-            Moment::Subscription,
+            HookPoint::Delivered,
+            HookPoint::Kept,
+            HookPoint::Bound,
+            HookPoint::Gone,
+            HookPoint::Available,
+            HookPoint::Unavailable,
+            HookPoint::Subscription,
         ];
         for moment in moments {
             let receivers = self.0.clone();
@@ -189,14 +189,14 @@ pub fn parse_field(field: &str) -> Option<(&str, Timestamp)> {
 mod tests {
     use super::*;
     use crate::hooks::Features;
-    use crate::store::{Names, Query, Reply};
+    use crate::store::{FieldRange, Query, Reply};
     use crate::testing::World;
 
     fn queued(world: &World, receiver: &str) -> Vec<Value> {
         let mut found = vec![];
         for number in 0..QUEUES {
             let key = queue(receiver, number);
-            let names = Names { limit: 100, ..Names::default() };
+            let names = FieldRange { limit: 100, ..FieldRange::default() };
             let Ok(Reply::Map(fields)) = world.store.ask(&Query::Names(key.clone(), names)) else {
                 panic!("a map")
             };

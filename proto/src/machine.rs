@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::accounts::{AccountQuery, Operation, Outcome};
 use crate::hooks::Features;
 use crate::options::Options;
-use crate::runtime_settings::{Census, ToNodes};
+use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
 use crate::sasl::Credentials;
 use crate::session::Order;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
@@ -55,7 +55,7 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     /// Whether the answer to [`AccountQuery::Exists`] precedes the answers to [`Machine::load`].
     const IS_ACCOUNT: bool = false;
 
-    /// The questions to the store before the first input.
+    /// The queries to the store before the first input.
     fn load(address: &BareJid) -> Vec<Query>;
 
     /// Builds the machine from the answers to [`Machine::load`], in the same order.
@@ -131,14 +131,14 @@ pub struct Out<M: Machine> {
     /// The effects, to be performed after the changes are committed.
     pub effects: Vec<Effect<M>>,
     /// An account or a room is over its budget.
-    pub excess: Option<Excess>,
+    pub excess: Option<BudgetExcess>,
     /// An archive has lost entries because of its limits.
-    pub expired: Option<Expired>,
+    pub expired: Option<ExpiredEntries>,
 }
 
 /// Entries were removed from an archive because of its limits, for metrics and the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Expired {
+pub struct ExpiredEntries {
     /// The archive.
     pub archive: Key,
     /// The size of the removed entries.
@@ -149,7 +149,7 @@ pub struct Expired {
 
 /// A budget was exceeded, for metrics and the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Excess {
+pub struct BudgetExcess {
     /// The account whose budget was exceeded.
     pub account: BareJid,
     /// The key of the budget below `limits`.
@@ -161,17 +161,17 @@ pub struct Excess {
 }
 
 /// Continues with an answer of the store.
-pub type Then<M> = Box<dyn FnOnce(&mut M, Result<Reply, StoreError>, &Env<'_>, &mut Out<M>) + Send>;
+pub type OnReply<M> = Box<dyn FnOnce(&mut M, Result<Reply, StoreError>, &Env<'_>, &mut Out<M>) + Send>;
 /// Continues after the store has written.
-pub type Persisted<M> = Box<dyn FnOnce(&mut M, (), &Env<'_>, &mut Out<M>) + Send>;
+pub type OnPersisted<M> = Box<dyn FnOnce(&mut M, (), &Env<'_>, &mut Out<M>) + Send>;
 /// Continues with the keys of a password.
-pub type Derived<M> = Box<dyn FnOnce(&mut M, Credentials, &Env<'_>, &mut Out<M>) + Send>;
+pub type OnDerived<M> = Box<dyn FnOnce(&mut M, Credentials, &Env<'_>, &mut Out<M>) + Send>;
 /// Continues with the numbers of connected users from all nodes.
-pub type Counted<M> = Box<dyn FnOnce(&mut M, Census, &Env<'_>, &mut Out<M>) + Send>;
+pub type OnCounted<M> = Box<dyn FnOnce(&mut M, OnlineUsers, &Env<'_>, &mut Out<M>) + Send>;
 /// Continues after a message to all nodes, with the number of nodes that have not confirmed it in time.
-pub type Told<M> = Box<dyn FnOnce(&mut M, usize, &Env<'_>, &mut Out<M>) + Send>;
+pub type OnBroadcast<M> = Box<dyn FnOnce(&mut M, usize, &Env<'_>, &mut Out<M>) + Send>;
 /// Continues with the result of an operation on an account.
-pub type Operated<M> = Box<dyn FnOnce(&mut M, Outcome, &Env<'_>, &mut Out<M>) + Send>;
+pub type OnOperated<M> = Box<dyn FnOnce(&mut M, Outcome, &Env<'_>, &mut Out<M>) + Send>;
 
 /// An effect: work for the caller.
 pub enum Effect<M: Machine> {
@@ -187,21 +187,21 @@ pub enum Effect<M: Machine> {
     /// Send a message to a connection.
     Socket(SocketId, ToSocket),
     /// Ask the store or the provider of accounts. Answers arrive in order.
-    Ask(Read, Then<M>),
+    Ask(Read, OnReply<M>),
     /// Write to the store for a request. Continues with [`Reply::Done`], or with an error for the requester.
-    Store(Vec<Write>, Then<M>),
+    Store(Vec<Write>, OnReply<M>),
     /// Write to the store for an accepted input. The write is repeated until it succeeds.
-    Persist(Vec<Write>, Option<Persisted<M>>),
+    Persist(Vec<Write>, Option<OnPersisted<M>>),
     /// Derive keys from a password, on a thread for slow work.
-    Derive(Box<str>, Derived<M>),
+    Derive(Box<str>, OnDerived<M>),
     /// Send an order to the session of another account.
     Order(BareJid, Order),
     /// Run an operation on an account.
-    Operate(BareJid, Box<Operation>, Operated<M>),
+    Operate(BareJid, Box<Operation>, OnOperated<M>),
     /// Tell every node. Continues after the nodes have handled the message.
-    Tell(ToNodes, Told<M>),
+    Tell(NodeBroadcast, OnBroadcast<M>),
     /// Count the accounts of a domain that are online, on all nodes.
-    Census(Box<str>, Counted<M>),
+    Census(Box<str>, OnCounted<M>),
     /// Connect to another server. Either the connection enters the machine of its domain, or that machine gets
     /// [`Order::Unreachable`].
     Connect(Connect),
@@ -229,7 +229,7 @@ pub enum ToSocket {
         sid: u64,
         /// The full JID.
         jid: jid::FullJid,
-        /// The result of the requests that the client sent with its log-in: `<bound/>` as text (XEP-0386).
+        /// The result of the requests that the client sent with its login: `<bound/>` as text (XEP-0386).
         inline: Option<Box<str>>,
     },
     /// The resource could not be bound.
@@ -349,7 +349,7 @@ impl<M: Machine> Out<M> {
     where
         F: FnOnce(&mut M, &Env<'_>, &mut Self) + Send + 'static,
     {
-        let then: Persisted<M> = Box::new(move |machine, (), env, out| then(machine, env, out));
+        let then: OnPersisted<M> = Box::new(move |machine, (), env, out| then(machine, env, out));
         self.effects.push(Effect::Persist(writes, Some(then)));
     }
 
@@ -362,8 +362,8 @@ impl<M: Machine> Out<M> {
         self.effects.push(Effect::Store(writes, Box::new(then)));
     }
 
-    /// Tells every node, and continues with `then`: see [`Told`].
-    pub fn tell_nodes<F>(&mut self, what: ToNodes, then: F)
+    /// Tells every node, and continues with `then`: see [`OnBroadcast`].
+    pub fn tell_nodes<F>(&mut self, what: NodeBroadcast, then: F)
     where
         F: FnOnce(&mut M, usize, &Env<'_>, &mut Self) + Send + 'static,
     {

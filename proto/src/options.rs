@@ -1,4 +1,4 @@
-//! Settings that decide what XMPP says: domains and limits. Every limit is finite.
+//! The settings that the state machines need: domains and limits. Every limit is finite.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::calls::CallServers;
 use crate::federation::{Federation, parent_domain};
 use crate::machine::Timestamp;
 use crate::room::config::Defaults;
-use crate::runtime_settings::Live;
+use crate::runtime_settings::LiveSettings;
 use crate::stanza::{Condition, StanzaError};
 use crate::upload::Upload;
 
@@ -31,7 +31,7 @@ pub struct Options {
     pub sasl_secret: [u8; 32],
     /// Rounds of PBKDF2 for new passwords, and pretended for unknown users. At least [`crate::sasl::ITERATIONS_MIN`].
     pub sasl_iterations: u32,
-    /// A token for log-in without a password is good for so many days (XEP-0484); 0: there are none.
+    /// A token for login without a password is good for so many days (XEP-0484); 0: there are none.
     pub token_days_max: u64,
     /// Which messages accounts archive unless their users say otherwise (XEP-0441).
     pub archive: Preference,
@@ -56,7 +56,7 @@ pub struct Options {
     /// The rules for communication with other servers.
     pub federation: Federation,
     /// Settings that administrators change while the server runs.
-    pub live: Live,
+    pub live: LiveSettings,
 }
 
 impl Default for Options {
@@ -79,7 +79,7 @@ impl Default for Options {
             started: Timestamp(0),
             components: Vec::new(),
             federation: Federation::default(),
-            live: Live::default(),
+            live: LiveSettings::default(),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Settings that administrators change while the server runs (XEP-0133): notices, lists of addresses, and
 //! administrators.
 //!
-//! They are stored for each domain, and each node keeps a copy in [`Live`].
+//! They are stored for each domain, and each node keeps a copy in [`LiveSettings`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +24,7 @@ pub const NOTICE_BYTES_MAX: usize = 8 * 1024;
 pub struct Settings {
     /// The message of the day, which each user gets once.
     pub motd: Option<Notice>,
-    /// The message for a new user at the first log-in.
+    /// The message for a new user at the first login.
     pub welcome: Option<String>,
     /// Addresses and domains that local users cannot communicate with.
     pub blocked: BTreeSet<String>,
@@ -45,7 +45,7 @@ pub struct Notice {
 
 /// A message of an entity to all nodes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum ToNodes {
+pub enum NodeBroadcast {
     /// A message for each connected user of the domain.
     Announce(Box<str>, Stanza),
     /// A field of [`Settings`] has changed: the domain, its name, and its JSON; `None`: it is removed.
@@ -54,7 +54,7 @@ pub enum ToNodes {
 
 /// The online users of a domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Census {
+pub struct OnlineUsers {
     /// Accounts with a client that is in use.
     pub active: u64,
     /// Accounts whose clients are all idle.
@@ -63,7 +63,7 @@ pub struct Census {
     pub accounts: Vec<(String, bool)>,
 }
 
-impl Census {
+impl OnlineUsers {
     /// Counts an account.
     pub fn add(&mut self, account: &str, is_active: bool) {
         *(if is_active { &mut self.active } else { &mut self.idle }) += 1;
@@ -93,7 +93,7 @@ impl Settings {
 
 /// The settings of all domains as this node knows them. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Live(Arc<Shared>);
+pub struct LiveSettings(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -101,18 +101,18 @@ struct Shared {
     has_lists: AtomicBool,
     /// Whether any domain has [`Settings::admins`]. Rooms ask this for each stanza.
     has_admins: AtomicBool,
-    domains: RwLock<HashMap<Box<str>, Known>>,
+    domains: RwLock<HashMap<Box<str>, DomainEntry>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct DomainEntry {
     fields: BTreeMap<String, serde_json::Value>,
     settings: Arc<Settings>,
-    /// See [`Live::revision`].
+    /// See [`LiveSettings::revision`].
     revision: u64,
 }
 
-impl Live {
+impl LiveSettings {
     /// The settings of a domain.
     pub fn of(&self, domain: &str) -> Arc<Settings> {
         let domains = self.0.domains.read().unwrap_or_else(PoisonError::into_inner);
@@ -129,7 +129,7 @@ impl Live {
         self.0.has_admins.load(Ordering::Relaxed) && self.of(domain).admins.contains(account)
     }
 
-    /// The number of calls of [`Live::set`] for a domain.
+    /// The number of calls of [`LiveSettings::set`] for a domain.
     pub fn revision(&self, domain: &str) -> u64 {
         let domains = self.0.domains.read().unwrap_or_else(PoisonError::into_inner);
         domains.get(domain).map_or(0, |known| known.revision)
@@ -157,14 +157,14 @@ impl Live {
         });
     }
 
-    fn update(&self, domain: &str, change: impl FnOnce(&mut Known)) {
+    fn update(&self, domain: &str, change: impl FnOnce(&mut DomainEntry)) {
         let mut domains = self.0.domains.write().unwrap_or_else(PoisonError::into_inner);
         let known = domains.entry(domain.into()).or_default();
         change(known);
         let fields = known.fields.clone().into_iter().collect();
         known.settings = serde_json::from_value(serde_json::Value::Object(fields)).unwrap_or_default();
         let has_list =
-            |known: &Known| !known.settings.blocked.is_empty() || !known.settings.allowed.is_empty();
+            |known: &DomainEntry| !known.settings.blocked.is_empty() || !known.settings.allowed.is_empty();
         self.0.has_lists.store(domains.values().any(has_list), Ordering::Relaxed);
         let has_admins = domains.values().any(|known| !known.settings.admins.is_empty());
         self.0.has_admins.store(has_admins, Ordering::Relaxed);
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_slow_read_of_the_store_does_not_undo_a_change() {
-        let live = Live::default();
+        let live = LiveSettings::default();
         let revision = live.revision("capulet.lit");
         live.set("capulet.lit", "blocked", Some(r#"["d.e"]"#));
         live.replace("capulet.lit", revision, vec![]);
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn lists_hold_for_addresses_accounts_and_domains() {
-        let live = Live::default();
+        let live = LiveSettings::default();
         assert!(!live.has_lists() && !live.of("capulet.lit").forbids(&Jid::new("a@b.c").unwrap()));
         live.set("capulet.lit", "blocked", Some(r#"["tybalt@b.c","d.e"]"#));
         live.set("capulet.lit", "motd", Some(r#"{"text":"Hello","since":5}"#));

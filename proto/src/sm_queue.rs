@@ -11,7 +11,7 @@ use crate::options::Limits;
 use crate::stanza::Stanza;
 use crate::stream::error::{StreamCondition, StreamError};
 
-/// Another client has the message: see [`Queued::share`].
+/// Another client has the message: see [`UnackedStanza::share`].
 const READ: u64 = u64::MAX;
 
 /// The capacity that the queue keeps for a client with little traffic.
@@ -41,7 +41,7 @@ pub struct SmQueue {
     /// The number of the last stanza for the client.
     pub sent: u32,
     /// The stanzas that the client has not acknowledged, newest last.
-    pub queue: VecDeque<Queued>,
+    pub queue: VecDeque<UnackedStanza>,
     /// Their size in memory.
     pub bytes: usize,
     /// Set while the client has no connection.
@@ -71,7 +71,7 @@ impl Eq for PendingInbound {}
 
 /// A stanza that the client has not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Queued {
+pub struct UnackedStanza {
     /// The stanza. The connection that writes it shares its memory.
     pub stanza: Stanza,
     /// When it was sent.
@@ -85,7 +85,7 @@ pub struct Queued {
 
 /// The result of an acknowledgement.
 #[derive(Debug, Default)]
-pub(crate) struct Acknowledged {
+pub(crate) struct AckResult {
     /// The share numbers of messages that other clients got too.
     pub(crate) shares: Vec<u64>,
     /// The highest id of a stored message.
@@ -103,9 +103,9 @@ pub struct Detached {
 
 /// The client has acknowledged stanzas that were never sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TooHigh;
+pub struct AckTooHigh;
 
-impl Queued {
+impl UnackedStanza {
     /// Whether another client of the account has the message for certain.
     pub fn is_read(&self) -> bool {
         self.share == READ
@@ -137,12 +137,12 @@ impl SmQueue {
     /// half of that behind is old.
     ///
     /// # Errors The client was sent fewer stanzas.
-    pub fn handled(&self, h: u32) -> Result<usize, TooHigh> {
+    pub fn handled(&self, h: u32) -> Result<usize, AckTooHigh> {
         let more = h.wrapping_sub(self.acked());
         match usize::try_from(more) {
             Ok(more) if more <= self.queue.len() => Ok(more),
             _ if more > u32::MAX / 2 => Ok(0),
-            _ => Err(TooHigh),
+            _ => Err(AckTooHigh),
         }
     }
 
@@ -153,16 +153,16 @@ impl SmQueue {
     }
 
     /// Numbers a stanza and adds it to the queue.
-    pub(crate) fn push(&mut self, queued: Queued) {
+    pub(crate) fn push(&mut self, queued: UnackedStanza) {
         self.sent = self.sent.wrapping_add(1);
         self.bytes += queued.stanza.bytes();
         self.queue.push_back(queued);
     }
 
     /// Removes acknowledged stanzas.
-    pub(crate) fn trim(&mut self, h: u32) -> Acknowledged {
+    pub(crate) fn trim(&mut self, h: u32) -> AckResult {
         let count = self.handled(h).unwrap_or_default();
-        let Acknowledged { mut shares, mut kept } = Acknowledged::default();
+        let AckResult { mut shares, mut kept } = AckResult::default();
         for queued in self.queue.drain(..count) {
             // A node of an older version counted fewer bytes.
             self.bytes = self.bytes.saturating_sub(queued.stanza.bytes());
@@ -173,12 +173,12 @@ impl SmQueue {
         if self.queue.is_empty() && count < FEW {
             self.queue.shrink_to(FEW);
         }
-        Acknowledged { shares, kept }
+        AckResult { shares, kept }
     }
 
     /// Resumes with a client that has handled stanzas up to `h`. If the client has lost a later acknowledgement, the
     /// count continues at `h`, so that both sides agree.
-    pub(crate) fn resume(&mut self, h: u32) -> Acknowledged {
+    pub(crate) fn resume(&mut self, h: u32) -> AckResult {
         let has = self.trim(h);
         self.sent = h.wrapping_add(u32::try_from(self.queue.len()).unwrap_or(u32::MAX));
         self.detached = None;
@@ -254,7 +254,7 @@ impl SmQueue {
         &self,
         (sid, jid): (u64, FullJid),
         socket: SocketId,
-        stanza: impl Fn(&Queued) -> Stanza,
+        stanza: impl Fn(&UnackedStanza) -> Stanza,
         out: &mut Out<M>,
     ) {
         let resumption = Resumption { sid, jid, heard: self.heard, sent: self.acked(), bytes: self.bytes };
@@ -282,7 +282,7 @@ impl SmQueue {
         &self,
         wrote: u32,
         socket: SocketId,
-        stanza: impl Fn(&Queued) -> Stanza,
+        stanza: impl Fn(&UnackedStanza) -> Stanza,
         out: &mut Out<M>,
     ) {
         let mut number = self.acked();
@@ -344,7 +344,7 @@ mod tests {
         let mut managed = SmQueue { sent, ..SmQueue::default() };
         for _ in 0..queued {
             let stanza = Stanza::message(MessageType::Chat);
-            managed.push(Queued { stanza, at: Timestamp(1), share: 0, kept: 0 });
+            managed.push(UnackedStanza { stanza, at: Timestamp(1), share: 0, kept: 0 });
         }
         managed
     }
@@ -355,7 +355,7 @@ mod tests {
         assert_eq!((managed.acked(), managed.sent), (7, 10));
         assert_eq!([7, 8, 10].map(|h| managed.handled(h)), [Ok(0), Ok(1), Ok(3)]);
         assert_eq!([0, 6].map(|h| managed.handled(h)), [Ok(0), Ok(0)], "old news");
-        assert_eq!([11, 1_000_000].map(|h| managed.handled(h)), [Err(TooHigh), Err(TooHigh)]);
+        assert_eq!([11, 1_000_000].map(|h| managed.handled(h)), [Err(AckTooHigh), Err(AckTooHigh)]);
     }
 
     #[test]
@@ -363,7 +363,7 @@ mod tests {
         let mut managed = managed(u32::MAX - 1, 4);
         assert_eq!((managed.acked(), managed.sent), (u32::MAX - 1, 2));
         assert_eq!([u32::MAX, 0, 2].map(|h| managed.handled(h)), [Ok(1), Ok(2), Ok(4)]);
-        assert_eq!(managed.handled(3), Err(TooHigh));
+        assert_eq!(managed.handled(3), Err(AckTooHigh));
         managed.trim(1);
         assert_eq!((managed.queue.len(), managed.acked()), (1, 1));
         assert_eq!(managed.bytes, managed.queue[0].stanza.bytes());

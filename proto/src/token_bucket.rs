@@ -1,4 +1,4 @@
-//! Token buckets: how much may be used at once, and how fast it comes back.
+//! Token buckets: a burst size and a refill rate.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Files that people send (XEP-0363): every node takes and gives them, whichever node has promised the place.
+//! Uploaded files (XEP-0363): every node accepts and serves a file, whichever node issued the slot.
 
 use std::sync::Arc;
 

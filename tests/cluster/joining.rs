@@ -5,7 +5,7 @@ use std::sync::Arc;
 use muster_tests::Stage;
 use muster_tests::stage::Nodes;
 
-use super::{Couple, talk_until};
+use super::{UserPair, talk_until};
 
 #[test]
 fn what_is_said_while_a_node_joins_arrives() {
@@ -13,9 +13,9 @@ fn what_is_said_while_a_node_joins_arrives() {
     nodes.run(0);
     nodes.wait_for(1);
     let mut stage = Stage::at(&nodes, vec![0]);
-    let mut couples = Couple::some(&mut stage, 6);
+    let mut couples = UserPair::some(&mut stage, 6);
     let addresses: Vec<String> =
-        couples.iter().flat_map(Couple::addresses).map(|address| stage.real(&address)).collect();
+        couples.iter().flat_map(UserPair::addresses).map(|address| stage.real(&address)).collect();
 
     for number in [1, 2] {
         stage.scene(&format!("Node {number} joins"));

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use muster_tests::Stage;
 use muster_tests::stage::Nodes;
 
-use super::{Couple, talk_until};
+use super::{UserPair, talk_until};
 
 #[test]
 fn sessions_and_rooms_of_others_go_on_when_a_node_leaves() {
     let nodes = Arc::new(Nodes::start(3, ""));
     let mut stage = Stage::at(&nodes, vec![0, 1]);
-    let mut couples = Couple::some(&mut stage, 6);
+    let mut couples = UserPair::some(&mut stage, 6);
     let addresses: Vec<String> =
-        couples.iter().flat_map(Couple::addresses).map(|address| stage.real(&address)).collect();
+        couples.iter().flat_map(UserPair::addresses).map(|address| stage.real(&address)).collect();
     assert!(addresses.iter().any(|address| nodes.owner_of(address) == "node-2"), "it owns some of them");
 
     let mut guests = Stage::at(&nodes, vec![2]);

@@ -1,23 +1,23 @@
 //! Effects on users when nodes join, leave and die. Each scene here has nodes of its own.
 
-mod dying;
+mod failover;
 mod files;
 mod joining;
 mod leaving;
-mod slow;
+mod slow_reader;
 
-use muster_tests::acts::gather;
+use muster_tests::setup::gather;
 use muster_tests::{Player, Stage};
 
 /// Two users and the room they are in, with the messages so far.
-struct Couple {
+struct UserPair {
     romeo: Player,
     juliet: Player,
     room: String,
     said: usize,
 }
 
-impl Couple {
+impl UserPair {
     /// Several couples, so that every node owns some of them.
     fn some(stage: &mut Stage, count: usize) -> Vec<Self> {
         (0..count)
@@ -71,13 +71,13 @@ impl Couple {
 }
 
 /// All couples talk, a few words at a time, until this is so, and then a little more.
-fn talk_until(couples: &mut [Couple], mut is_so: impl FnMut() -> bool) {
+fn talk_until(couples: &mut [UserPair], mut is_so: impl FnMut() -> bool) {
     const ROUNDS_MAX: usize = 5_000;
     let mut rounds_left = 5;
     for _ in 0..ROUNDS_MAX {
         let since: Vec<usize> = couples.iter().map(|couple| couple.said).collect();
         for _ in 0..3 {
-            couples.iter_mut().for_each(Couple::talk);
+            couples.iter_mut().for_each(UserPair::talk);
         }
         for (couple, since) in couples.iter().zip(since) {
             couple.listen(since);

@@ -4,25 +4,25 @@
 //! Each test runs for a moment; `FUZZ_SECONDS=600 cargo test -p muster-tests --test scenes fuzz` runs longer. A failure
 //! names its seed, and `FUZZ_SEED` plays it again.
 
-mod chance;
-mod words;
+mod generator;
+mod rng;
 
 use std::time::{Duration, Instant};
 
-use chance::Chance;
 use muster_proto::Jid;
 use muster_proto::form::Form;
-use muster_tests::client::{Client, Heard};
+use muster_tests::client::{Client, StreamEvent};
 use muster_tests::{Player, Stage};
+use rng::Rng;
 
 /// Tries seeds until the time is over.
-fn try_for_a_moment(play: impl Fn(&mut Chance) + std::panic::RefUnwindSafe) {
+fn try_for_a_moment(play: impl Fn(&mut Rng) + std::panic::RefUnwindSafe) {
     let number = |name: &str| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let seconds = number("FUZZ_SECONDS").unwrap_or(1);
     let deadline = Instant::now() + Duration::from_secs(seconds);
     let mut seed = number("FUZZ_SEED").unwrap_or(1);
     loop {
-        if std::panic::catch_unwind(|| play(&mut Chance::new(seed))).is_err() {
+        if std::panic::catch_unwind(|| play(&mut Rng::new(seed))).is_err() {
             panic!("play it again with FUZZ_SEED={seed}");
         }
         seed += 1;
@@ -47,7 +47,7 @@ fn whatever_people_say_those_who_say_nothing_wrong_are_served() {
         let mut players: Vec<Player> = names.iter().map(|name| enter(&mut stage, name)).collect();
         for _ in 0..150 {
             let who = chance.below(players.len());
-            let mut said = words::stanza(chance);
+            let mut said = generator::stanza(chance);
             if chance.one_in(4) {
                 said = chance.spoil(said);
             }
@@ -73,7 +73,7 @@ fn whatever_strangers_say_those_who_are_in_are_served() {
         for _ in 0..40 {
             let stranger = stage.visit();
             for _ in 0..chance.below(6) + 1 {
-                let said = words::knock(chance);
+                let said = generator::knock(chance);
                 let said = if chance.one_in(3) { chance.spoil(said) } else { said };
                 for piece in said.chunks(chance.below(said.len().max(1)) + 1) {
                     stranger.client(|client| client.send(piece));
@@ -90,7 +90,7 @@ fn whatever_strangers_say_those_who_are_in_are_served() {
 fn a_prepared_address_stays_as_it_is() {
     try_for_a_moment(|chance| {
         for _ in 0..500 {
-            let text = words::address(chance);
+            let text = generator::address(chance);
             let text = String::from_utf8_lossy(&chance.spoil(text.into_bytes())).into_owned();
             let Ok(jid) = Jid::new(&text) else { continue };
             assert_eq!(Jid::new(jid.as_str()).as_ref(), Ok(&jid), "{text:?}");
@@ -104,7 +104,7 @@ fn a_prepared_address_stays_as_it_is() {
 fn a_form_that_was_read_is_written_and_read_alike() {
     try_for_a_moment(|chance| {
         for _ in 0..200 {
-            let written = words::form(chance).into_bytes();
+            let written = generator::form(chance).into_bytes();
             let text = chance.spoil(written);
             let Ok(element) = String::from_utf8_lossy(&text).parse::<minidom::Element>() else { continue };
             let Ok(form) = Form::parse(&element) else { continue };
@@ -119,8 +119,8 @@ fn hears_the_end(client: &mut Client) -> bool {
     loop {
         match client.next(Duration::ZERO) {
             None => return false,
-            Some(Heard::End | Heard::Closed) => return true,
-            Some(Heard::Header(_) | Heard::Element(_)) => {}
+            Some(StreamEvent::End | StreamEvent::Closed) => return true,
+            Some(StreamEvent::Header(_) | StreamEvent::Element(_)) => {}
         }
     }
 }

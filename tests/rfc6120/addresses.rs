@@ -1,7 +1,7 @@
 //! Addresses in all scripts, and one form for each (RFC 7622).
 
-use muster_tests::acts::{enter_room, gather, listen_for};
 use muster_tests::on_every_stage;
+use muster_tests::setup::{enter_room, gather, listen_for};
 
 const HALL: &str = "hall@conference.capulet.lit";
 const MUC: &str = "<x xmlns='http://jabber.org/protocol/muc'/>";

@@ -1,9 +1,9 @@
-//! Streams, log-in, resources and stanzas (RFC 6120).
+//! Streams, login, resources and stanzas (RFC 6120).
 
 mod addresses;
 mod binding;
+mod keepalive;
 mod sasl;
-mod silence;
 mod stanzas;
 mod streams;
 mod tls;

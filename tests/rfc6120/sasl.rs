@@ -1,4 +1,4 @@
-//! Log-in (RFC 6120 §6, RFC 5802, RFC 7677).
+//! Login (RFC 6120 §6, RFC 5802, RFC 7677).
 
 use muster_tests::client::login::Outcome;
 use muster_tests::stage::PASSWORD;

@@ -1,4 +1,4 @@
-//! How messages find their way (RFC 6121 §8.5).
+//! The delivery rules for messages (RFC 6121 §8.5).
 
 use muster_tests::on_every_stage;
 

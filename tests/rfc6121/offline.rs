@@ -1,4 +1,4 @@
-//! Messages for people who are not there (RFC 6121 §8.5.2.2, XEP-0160).
+//! Messages for offline users (RFC 6121 §8.5.2.2, XEP-0160).
 
 use muster_tests::on_every_stage;
 

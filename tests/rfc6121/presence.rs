@@ -1,7 +1,7 @@
 //! Presence and its receivers (RFC 6121 §4).
 
-use muster_tests::acts::befriend;
 use muster_tests::on_every_stage;
+use muster_tests::setup::befriend;
 
 on_every_stage! {
     fn friends_see_each_other_come_change_and_go(stage: &mut Stage) {
@@ -93,7 +93,7 @@ on_every_stage! {
         tybalt.says("<presence to='juliet@capulet.lit' type='probe'/>");
         tybalt.reaches("juliet@capulet.lit");
         tybalt.says("<iq id='p1' type='get'><ping xmlns='urn:xmpp:ping'/></iq>");
-        let heard = muster_tests::acts::listen_for(&tybalt, |heard| {
+        let heard = muster_tests::setup::listen_for(&tybalt, |heard| {
             assert!(heard.name() == "iq" || heard.attr("type").is_some(), "he must not see her: {heard:?}");
             heard.name() == "iq"
         });

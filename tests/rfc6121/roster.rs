@@ -1,7 +1,7 @@
 //! The contact list (RFC 6121 §2).
 
-use muster_tests::acts::ask_for_roster;
 use muster_tests::on_every_stage;
+use muster_tests::setup::ask_for_roster;
 
 const NURSE: &str = "<iq type='set' id='r1'><query xmlns='jabber:iq:roster'><item jid='nurse@capulet.lit' name='Nurse'><group>Servants</group></item></query></iq>";
 const NURSE_PUSHED: &str = "<iq type='set' id='{any}' _='{any}'><query xmlns='jabber:iq:roster' _='{any}'><item jid='nurse@capulet.lit' name='Nurse' subscription='none'><group>Servants</group></item></query></iq>";

@@ -1,7 +1,7 @@
 //! Presence subscriptions (RFC 6121 §3 and appendix A).
 
-use muster_tests::acts::{ask_for_roster, befriend};
 use muster_tests::on_every_stage;
+use muster_tests::setup::{ask_for_roster, befriend};
 
 /// A roster push with one item of these attributes.
 fn push(attributes: &str) -> String {
@@ -116,7 +116,7 @@ on_every_stage! {
         romeo.says("<presence to='nobody@capulet.lit' type='subscribe'/>");
         romeo.reaches("nobody@capulet.lit");
         romeo.says("<iq type='get' id='r0'><query xmlns='jabber:iq:roster'/></iq>");
-        let answer = muster_tests::acts::listen_for(&romeo, |heard| heard.name() == "iq");
+        let answer = muster_tests::setup::listen_for(&romeo, |heard| heard.name() == "iq");
         assert!(!String::from(&answer).contains("subscription='to'"), "{answer:?}");
     }
 

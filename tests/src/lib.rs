@@ -4,12 +4,12 @@
 //! A scene uses the server as clients do: through connections. Sent and received XML is compared as trees by the rules
 //! of [`pattern`].
 
-pub mod acts;
 pub mod client;
 pub mod pattern;
 pub mod player;
-mod script;
+pub mod setup;
 pub mod stage;
+mod transcript;
 
 pub use player::Player;
 pub use stage::Stage;

@@ -6,9 +6,9 @@ use std::rc::Rc;
 
 use muster_proto::{Element, Jid, ns};
 
-use crate::client::{Client, Heard, PATIENCE};
+use crate::client::{Client, PATIENCE, StreamEvent};
 use crate::pattern;
-use crate::stage::Play;
+use crate::stage::SceneState;
 
 const FENCE: &str = "fence-";
 
@@ -17,17 +17,17 @@ const FENCE: &str = "fence-";
 pub struct Player(Rc<Inner>);
 
 struct Inner {
-    play: Rc<Play>,
+    play: Rc<SceneState>,
     name: RefCell<String>,
     jid: RefCell<Option<Jid>>,
     client: RefCell<Client>,
     /// Stanzas that arrived while the player waited for others.
-    heard: RefCell<VecDeque<Heard>>,
+    heard: RefCell<VecDeque<StreamEvent>>,
     fences: RefCell<HashSet<String>>,
 }
 
 impl Player {
-    pub(crate) fn new(play: Rc<Play>, name: String, client: Client) -> Self {
+    pub(crate) fn new(play: Rc<SceneState>, name: String, client: Client) -> Self {
         Self(Rc::new(Inner {
             play,
             name: RefCell::new(name),
@@ -84,7 +84,7 @@ impl Player {
     pub fn hears(&self, text: &str) -> Element {
         let filled = self.0.play.fill(text);
         let heard = match self.next() {
-            Some(Heard::Element(element) | Heard::Header(element)) => element,
+            Some(StreamEvent::Element(element) | StreamEvent::Header(element)) => element,
             other => self.fails(&filled, &describe(other.as_ref())),
         };
         let wrong = pattern::mismatch(&pattern::parse(&filled), &heard, self.jid().as_ref());
@@ -102,7 +102,7 @@ impl Player {
         while !left.is_empty() {
             let wanted = left.iter().map(|at| filled[*at].as_str()).collect::<Vec<_>>().join("\nand ");
             let heard = match self.next() {
-                Some(Heard::Element(element)) => element,
+                Some(StreamEvent::Element(element)) => element,
                 other => self.fails(&wanted, &describe(other.as_ref())),
             };
             let fits = |at: &usize| {
@@ -119,7 +119,7 @@ impl Player {
     /// The next element, whatever it is.
     pub fn hears_something(&self) -> Element {
         match self.next() {
-            Some(Heard::Element(element) | Heard::Header(element)) => element,
+            Some(StreamEvent::Element(element) | StreamEvent::Header(element)) => element,
             other => self.fails("something", &describe(other.as_ref())),
         }
     }
@@ -205,7 +205,7 @@ impl Player {
             }
             match self.listen() {
                 None => {}
-                Some(Some(heard @ (Heard::Element(_) | Heard::Header(_)))) => {
+                Some(Some(heard @ (StreamEvent::Element(_) | StreamEvent::Header(_)))) => {
                     self.0.heard.borrow_mut().push_back(heard);
                 }
                 Some(other) => self.fails("a fence", &describe(other.as_ref())),
@@ -221,14 +221,14 @@ impl Player {
 
     pub(crate) fn forgets_presence_of(&self, jid: &Jid) {
         self.settles();
-        let is_theirs = |heard: &Heard| matches!(heard, Heard::Element(it) if it.is("presence", ns::CLIENT) && it.attr("from") == Some(jid.as_str()));
+        let is_theirs = |heard: &StreamEvent| matches!(heard, StreamEvent::Element(it) if it.is("presence", ns::CLIENT) && it.attr("from") == Some(jid.as_str()));
         self.0.heard.borrow_mut().retain(|heard| !is_theirs(heard));
     }
 
     /// The server ends the stream with this error (RFC 6120 §4.9).
     pub fn hears_the_end(&self, condition: &str) {
         let error = match self.next() {
-            Some(Heard::Element(element)) if element.is("error", ns::STREAM) => element,
+            Some(StreamEvent::Element(element)) if element.is("error", ns::STREAM) => element,
             other => self.fails(&format!("the stream error {condition}"), &describe(other.as_ref())),
         };
         if !error.has_child(condition, ns::STREAMS) {
@@ -239,7 +239,7 @@ impl Player {
 
     /// The server closes the stream and the connection.
     pub fn hears_it_close(&self) {
-        for wanted in [Heard::End, Heard::Closed] {
+        for wanted in [StreamEvent::End, StreamEvent::Closed] {
             let heard = self.next();
             if heard.as_ref() != Some(&wanted) {
                 self.fails(&format!("{wanted:?}"), &describe(heard.as_ref()));
@@ -253,8 +253,8 @@ impl Player {
         self.says("</stream:stream>");
         loop {
             match self.next() {
-                Some(Heard::End) => break,
-                Some(Heard::Element(_)) => {}
+                Some(StreamEvent::End) => break,
+                Some(StreamEvent::Element(_)) => {}
                 other => self.fails("the end of the stream", &describe(other.as_ref())),
             }
         }
@@ -269,7 +269,7 @@ impl Player {
     }
 
     /// The next thing, fences aside.
-    fn next(&self) -> Option<Heard> {
+    fn next(&self) -> Option<StreamEvent> {
         if let Some(heard) = self.0.heard.borrow_mut().pop_front() {
             return Some(heard);
         }
@@ -281,10 +281,10 @@ impl Player {
     }
 
     /// Reads one element from the connection: `None` for a fence, `Some(None)` if nothing arrived.
-    fn listen(&self) -> Option<Option<Heard>> {
+    fn listen(&self) -> Option<Option<StreamEvent>> {
         let heard = self.0.client.borrow_mut().next(PATIENCE);
         match &heard {
-            Some(Heard::Element(element)) => {
+            Some(StreamEvent::Element(element)) => {
                 if let Some(id) = element.attr("id").filter(|id| id.starts_with(FENCE)) {
                     self.0.fences.borrow_mut().insert(id.to_owned());
                     return None;
@@ -307,11 +307,11 @@ impl Player {
     }
 }
 
-fn describe(heard: Option<&Heard>) -> String {
+fn describe(heard: Option<&StreamEvent>) -> String {
     match heard {
         None => "nothing".to_owned(),
-        Some(Heard::Header(element) | Heard::Element(element)) => String::from(element),
-        Some(Heard::End) => "(the stream ends)".to_owned(),
-        Some(Heard::Closed) => "(the connection is gone)".to_owned(),
+        Some(StreamEvent::Header(element) | StreamEvent::Element(element)) => String::from(element),
+        Some(StreamEvent::End) => "(the stream ends)".to_owned(),
+        Some(StreamEvent::Closed) => "(the connection is gone)".to_owned(),
     }
 }

@@ -1,4 +1,4 @@
-//! The house rules that a program can check. If it is not checked here or by a lint, it is not a rule.
+//! The rules of the project that a program can check. A rule is checked either here or by a lint.
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
@@ -351,20 +351,34 @@ fn no_core_file_names_a_feature() {
     assert_none(sources().into_iter().filter_map(names_one).collect());
 }
 
+/// Type names that do not say what the type holds: pronouns and prepositions, then names that were replaced.
+const RETIRED_NAMES: &str = "What Which Who Whose Where Of By \
+    Came Census Chance Circumstances Door Familiar Fate Faults Gift Greetings Guesser Lane Life Moment Numbers \
+    Obituary Owed Past Place Reign Remedy Said Seat Shelf Shelves Stay Tail Ticket TokenWish UnderWay Untold \
+    Wardrobe Way Wish Wishes";
+
+/// The name of the type that a line declares, if the name is retired or has a suffix without meaning.
+fn unclear_name(line: &str) -> Option<&str> {
+    const SUFFIXES: [&str; 5] = ["Manager", "Helper", "Util", "Utils", "Common"];
+    let mut words = line.split_whitespace().skip_while(|word| word.starts_with("pub") || word.ends_with(')'));
+    words.next().filter(|word| ["struct", "enum", "trait", "type"].contains(word))?;
+    let name = words.next()?.split(['<', '(', ';', ':']).next()?;
+    let is_retired = RETIRED_NAMES.split(' ').any(|retired| retired == name);
+    (is_retired || SUFFIXES.iter().any(|suffix| name.ends_with(suffix))).then_some(name)
+}
+
 #[test]
-fn names_are_nouns_of_the_field() {
-    const EMPTY: [&str; 5] = ["Manager", "Helper", "Util", "Utils", "Common"];
+fn type_names_say_what_the_type_holds() {
+    assert_eq!(unclear_name("    pub(in crate::room) enum What<T> {"), Some("What"));
+    assert_eq!(unclear_name("type Place = usize;"), Some("Place"));
+    assert_eq!(unclear_name("pub trait RoomManager: Send {"), Some("RoomManager"));
+    assert_eq!(unclear_name("pub struct Whois;").or(unclear_name("    Said(Stanza),")), None);
     let mut faults = Vec::new();
-    for (name, text) in sources() {
-        for (number, line) in text.lines().enumerate() {
-            let mut words = line.trim_start().trim_start_matches("pub ").split([' ', '<', '(', ';', '{']);
-            if !matches!(words.next(), Some("struct" | "enum" | "trait" | "mod")) {
-                continue;
-            }
-            let noun = words.next().unwrap_or_default();
-            if EMPTY.iter().any(|empty| noun.ends_with(empty)) {
-                faults.push(format!("{name}:{}: {noun} says nothing; name what it is", number + 1));
-            }
+    for (path, text) in sources() {
+        for (index, line) in text.lines().enumerate() {
+            let advice =
+                |name| format!("{path}:{}: rename {name} to a noun that says what it holds", index + 1);
+            faults.extend(unclear_name(line).map(advice));
         }
     }
     assert_none(faults);

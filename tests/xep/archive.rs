@@ -1,7 +1,7 @@
 //! Message archives of accounts and rooms (XEP-0313), with stanza ids (XEP-0359) and preferences (XEP-0441).
 
 use muster_proto::Element;
-use muster_tests::acts::{chat, configure, form, gather};
+use muster_tests::setup::{chat, configure, form, gather};
 use muster_tests::{Player, on_every_stage};
 
 const MAM: &str = "urn:xmpp:mam:2";

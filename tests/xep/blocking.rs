@@ -1,6 +1,6 @@
 //! The block list (XEP-0191).
 
-use muster_tests::acts::{befriend, chat};
+use muster_tests::setup::{befriend, chat};
 use muster_tests::{Player, on_every_stage};
 
 const DONE: &str = "<iq id='b' type='result'/>";

@@ -1,4 +1,4 @@
-//! Copies of what other resources hear and say (XEP-0280).
+//! Copies of the messages that other resources send and receive (XEP-0280).
 
 use muster_tests::{Player, on_every_stage};
 

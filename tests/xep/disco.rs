@@ -1,7 +1,7 @@
 //! Service discovery (XEP-0030).
 
 use muster_proto::Element;
-use muster_tests::acts::befriend;
+use muster_tests::setup::befriend;
 use muster_tests::{Player, on_every_stage};
 
 /// The features that disco#info names.

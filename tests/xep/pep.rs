@@ -1,6 +1,6 @@
 //! Personal events (XEP-0163), and private data in nodes (XEP-0223).
 
-use muster_tests::acts::{befriend, listen_for};
+use muster_tests::setup::{befriend, listen_for};
 use muster_tests::{Player, on_every_stage};
 
 use super::pubsub::{Node, item};

@@ -1,6 +1,6 @@
 //! The publish-subscribe service of a domain (XEP-0060).
 
-use muster_tests::acts::form;
+use muster_tests::setup::form;
 use muster_tests::{Player, on_every_stage};
 
 pub const PUBSUB: &str = "http://jabber.org/protocol/pubsub";

@@ -1,6 +1,6 @@
 //! Push notifications (XEP-0357). A client plays the app server, so the scenes see and answer each notification.
 
-use muster_tests::acts::{befriend, chat, form};
+use muster_tests::setup::{befriend, chat, form};
 use muster_tests::{Player, Stage, on_every_stage};
 
 use super::pubsub::PUBSUB;
@@ -86,7 +86,7 @@ on_every_stage! {
 
         let phone = stage.bind("juliet@capulet.lit/phone");
         phone.says("<presence/>");
-        let message = muster_tests::acts::listen_for(&phone, |heard| heard.name() == "message");
+        let message = muster_tests::setup::listen_for(&phone, |heard| heard.name() == "message");
         assert_eq!(message.get_child("body", "jabber:client").unwrap().text(), "Hist!");
         app.hears_nothing_more();
     }

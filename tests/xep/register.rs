@@ -1,7 +1,7 @@
-//! Accounts that their owners make, change and remove (XEP-0077).
+//! Users create, change and remove their own accounts (XEP-0077).
 
-use muster_tests::acts::befriend;
 use muster_tests::client::login::Outcome;
+use muster_tests::setup::befriend;
 use muster_tests::stage::PASSWORD;
 use muster_tests::{Stage, on_every_stage};
 
@@ -54,7 +54,7 @@ on_every_stage! {
         juliet.hears_it_close();
 
         stage.scene("Her friend sees her go");
-        muster_tests::acts::listen_for(&romeo, |heard| {
+        muster_tests::setup::listen_for(&romeo, |heard| {
             heard.name() == "presence" && matches!(heard.attr("type"), Some("unavailable" | "unsubscribed" | "unsubscribe"))
         });
         assert_eq!(log_in(stage, "juliet", "capulet.lit", PASSWORD), Outcome::Failure("not-authorized".into()));

@@ -4,8 +4,8 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_proto::Element;
-use muster_tests::acts::chat;
 use muster_tests::client::scram::Scram;
+use muster_tests::setup::chat;
 use muster_tests::stage::PASSWORD;
 use muster_tests::{Player, Stage, on_every_stage};
 use openssl::{hash::MessageDigest, pkey::PKey, sign::Signer};

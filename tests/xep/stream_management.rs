@@ -1,5 +1,5 @@
-//! Acknowledgements, and streams that go on over another connection (XEP-0198). In the cluster each connection is made to
-//! the next node, so a session is resumed at another one than it was lost at.
+//! Acknowledgements and resumption (XEP-0198). In the cluster each connection goes to the next node, so a session resumes at another
+//! node.
 
 use muster_tests::stage::PASSWORD;
 use muster_tests::{Player, Stage, on_every_stage};

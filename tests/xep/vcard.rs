@@ -1,4 +1,4 @@
-//! Cards of people (XEP-0054).
+//! The vCards of users (XEP-0054).
 
 use muster_tests::on_every_stage;
 

@@ -11,7 +11,7 @@ use muster_proto::machine::Timestamp;
 use muster_proto::options::Options;
 use muster_proto::sasl::Credentials;
 use muster_proto::store::{Query, Reply, StoreError, Write};
-use muster_proto::upload::Place;
+use muster_proto::upload::FileLocation;
 
 use super::AccountProviders;
 use crate::admin_rpc::until_safe;
@@ -21,17 +21,18 @@ use crate::storage::Storage;
 use crate::system::System;
 
 /// Deletes an uploaded file, and can block. A file that does not exist is no error.
-pub type FileDeleter = Arc<dyn Fn(&Place) -> std::io::Result<()> + Send + Sync>;
+pub type FileDeleter = Arc<dyn Fn(&FileLocation) -> std::io::Result<()> + Send + Sync>;
 
 /// The host of operations on accounts.
 pub struct AccountHost {
     /// The accounts and the store.
     pub providers: Arc<AccountProviders>,
     files: Option<FileDeleter>,
-    process: Process,
+    process: HostProcess,
 }
 
-enum Process {
+/// The process that runs an operation.
+enum HostProcess {
     Node(Arc<NodeContext>),
     CommandLine(Box<Options>),
 }
@@ -42,7 +43,7 @@ impl AccountHost {
         Self {
             providers: AccountProviders::of_store(storage),
             files,
-            process: Process::CommandLine(Box::new(options)),
+            process: HostProcess::CommandLine(Box::new(options)),
         }
     }
 }
@@ -51,7 +52,7 @@ impl NodeContext {
     /// The host of operations on this node.
     pub fn accounts(self: &Arc<Self>) -> AccountHost {
         let files = self.file_deleter.get().cloned();
-        AccountHost { providers: self.providers.clone(), files, process: Process::Node(self.clone()) }
+        AccountHost { providers: self.providers.clone(), files, process: HostProcess::Node(self.clone()) }
     }
 
     /// Runs an operation that the account `who` has requested, and writes the audit log.
@@ -105,8 +106,8 @@ impl System {
 impl Host for AccountHost {
     fn options(&self) -> &Options {
         match &self.process {
-            Process::Node(context) => &context.options,
-            Process::CommandLine(options) => options,
+            HostProcess::Node(context) => &context.options,
+            HostProcess::CommandLine(options) => options,
         }
     }
 
@@ -138,7 +139,7 @@ impl Host for AccountHost {
         self.providers.change(address, change, related).await
     }
 
-    async fn delete_file(&self, place: Place) -> bool {
+    async fn delete_file(&self, place: FileLocation) -> bool {
         let Some(delete) = self.files.clone() else { return false };
         let deleted = tokio::task::spawn_blocking(move || delete(&place)).await;
         let Err(error) = deleted.unwrap_or_else(|panic| Err(panic.into())) else { return true };
@@ -147,11 +148,11 @@ impl Host for AccountHost {
     }
 
     fn has_cluster(&self) -> bool {
-        matches!(self.process, Process::Node(_))
+        matches!(self.process, HostProcess::Node(_))
     }
 
     async fn deliver(&self, messages: Vec<Message>) -> bool {
-        let Process::Node(context) = &self.process else { return false };
+        let HostProcess::Node(context) = &self.process else { return false };
         let mut routed = vec![];
         for message in messages {
             match message {

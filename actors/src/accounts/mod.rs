@@ -12,7 +12,7 @@ use jid::BareJid;
 use muster_proto::accounts::{AccountError, Outcome, Selection};
 use muster_proto::sasl::upgrade::NewKeys;
 use muster_proto::sasl::{Credentials, Hash};
-use muster_proto::store::{Names, StoreError, Write};
+use muster_proto::store::{FieldRange, StoreError, Write};
 
 pub use cache::CacheLimits;
 pub use host::{AccountHost, FileDeleter};
@@ -49,12 +49,16 @@ pub trait Accounts: Send + Sync + 'static {
     async fn verify_password(&self, address: &BareJid, password: &str) -> Result<bool, StoreError>;
 
     /// Addresses of accounts, in the order of their bytes.
-    async fn list(&self, domain: &str, selection: Selection, names: Names)
-    -> Result<Vec<String>, StoreError>;
+    async fn list(
+        &self,
+        domain: &str,
+        selection: Selection,
+        names: FieldRange,
+    ) -> Result<Vec<String>, StoreError>;
 
     /// The number of accounts.
     async fn count(&self, domain: &str, selection: Selection) -> Result<u64, StoreError> {
-        let all = Names { limit: usize::MAX, ..Names::default() };
+        let all = FieldRange { limit: usize::MAX, ..FieldRange::default() };
         Ok(self.list(domain, selection, all).await?.len() as u64)
     }
 

@@ -9,7 +9,7 @@ use jid::BareJid;
 use muster_proto::accounts::{AccountError, AccountQuery, Capabilities, Change, Outcome, Selection};
 use muster_proto::machine::Read;
 use muster_proto::sasl::Credentials;
-use muster_proto::store::{Names, Reply, StoreError, Write, collection};
+use muster_proto::store::{FieldRange, Reply, StoreError, Write, collection};
 
 use super::Accounts;
 use super::cache::{CacheLimits, CredentialCache};
@@ -101,7 +101,9 @@ impl AccountProviders {
 
     /// The addresses of all accounts of a domain, sorted.
     pub async fn all(&self, domain: &str) -> Result<Vec<String>, StoreError> {
-        self.of(domain).list(domain, Selection::All, Names { limit: usize::MAX, ..Names::default() }).await
+        self.of(domain)
+            .list(domain, Selection::All, FieldRange { limit: usize::MAX, ..FieldRange::default() })
+            .await
     }
 
     /// Sends a query to the store or to a provider. The request starts at once, as with [`Storage::query`].

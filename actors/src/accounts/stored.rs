@@ -8,7 +8,7 @@ use jid::BareJid;
 use muster_proto::accounts::{AccountQuery, Change, Outcome, Selection, records, stored};
 use muster_proto::sasl::upgrade::NewKeys;
 use muster_proto::sasl::{self, Credentials, Hash};
-use muster_proto::store::{Names, Reply, StoreError, Write};
+use muster_proto::store::{FieldRange, Reply, StoreError, Write};
 
 use super::Accounts;
 use crate::key_derivation;
@@ -50,7 +50,7 @@ impl Accounts for StoredAccounts {
         &self,
         domain: &str,
         selection: Selection,
-        names: Names,
+        names: FieldRange,
     ) -> Result<Vec<String>, StoreError> {
         let query = stored::query(AccountQuery::List(domain.to_owned(), selection, names));
         let Reply::Map(fields) = self.0.query(query).await? else { return Ok(vec![]) };

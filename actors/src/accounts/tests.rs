@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_proto::accounts::{Change, stored};
-use muster_proto::sasl::{self, Circumstances, Exchange, Mechanism, Step};
+use muster_proto::sasl::{self, Exchange, Mechanism, SaslContext, Step};
 use muster_proto::store::{Key, Query, Reply, collection};
 
 use super::stored::StoredAccounts;
@@ -41,7 +41,7 @@ impl Accounts for VerifyOnly {
         &self,
         domain: &str,
         selection: Selection,
-        names: Names,
+        names: FieldRange,
     ) -> Result<Vec<String>, StoreError> {
         self.0.list(domain, selection, names).await
     }
@@ -63,7 +63,7 @@ async fn providers(is_verify_only: bool, accounts_max: usize, time_max: Duration
 
 /// The keys that a login with PLAIN adds to Juliet's account.
 fn missing_keys() -> NewKeys {
-    let at = Circumstances {
+    let at = SaslContext {
         domain: DOMAIN.into(),
         tls: None,
         binding_offered: false,
@@ -99,7 +99,7 @@ async fn reads_hold(providers: &AccountProviders) {
         assert_eq!(logged_in.is_some(), disabled == Some(false));
     }
     let names =
-        |prefix: &str, after: &str, limit| Names { prefix: prefix.into(), after: after.into(), limit };
+        |prefix: &str, after: &str, limit| FieldRange { prefix: prefix.into(), after: after.into(), limit };
     for (selection, names, expected) in [
         (Selection::All, names("", "", 9), vec!["juliet", "tybalt"]),
         (Selection::All, names("", "", 1), vec!["juliet"]),

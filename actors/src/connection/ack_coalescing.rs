@@ -17,7 +17,7 @@ thread_local! {
 }
 
 struct AckCoalescer {
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<DelayedAck>,
     /// The number of the first waiting connection. Numbers start at 1.
     first: u64,
     /// A connection was read in this pass.
@@ -26,22 +26,22 @@ struct AckCoalescer {
     is_watched: bool,
 }
 
-struct Waiting {
+struct DelayedAck {
     since: Instant,
     /// `None` after the acknowledgement has left with other data.
     waker: Option<Waker>,
 }
 
-/// The number of a waiting connection; 0 if it does not wait, and [`Position::WANTED`] before it has a number.
+/// The number of a waiting connection; 0 if it does not wait, and [`QueuePosition::WANTED`] before it has a number.
 #[derive(Default)]
-pub struct Position(u64);
+pub struct QueuePosition(u64);
 
 /// A connection was read.
 pub fn read() {
     COALESCER.with_borrow_mut(|coalescer| coalescer.is_busy = true);
 }
 
-impl Position {
+impl QueuePosition {
     /// The position of a connection whose acknowledgement should wait.
     pub const WANTED: Self = Self(u64::MAX);
 
@@ -69,25 +69,25 @@ impl AckCoalescer {
 
     /// Continues to wait. Returns the new number, or 0 if the delay is over.
     fn wait(&mut self, number: u64, waker: &Waker) -> u64 {
-        if number != Position::WANTED.0 {
+        if number != QueuePosition::WANTED.0 {
             let waiting = self.take(number).map(|waiting| waiting.waker = Some(waker.clone()));
             return waiting.map_or(0, |()| number);
         }
         if !std::mem::replace(&mut self.is_watched, true) {
-            actix_rt::spawn(watch(Watch));
+            actix_rt::spawn(watch(FlushTaskGuard));
         }
-        self.waiting.push_back(Waiting { since: Instant::now(), waker: Some(waker.clone()) });
+        self.waiting.push_back(DelayedAck { since: Instant::now(), waker: Some(waker.clone()) });
         self.first + self.waiting.len() as u64 - 1
     }
 
-    fn take(&mut self, number: u64) -> Option<&mut Waiting> {
+    fn take(&mut self, number: u64) -> Option<&mut DelayedAck> {
         self.waiting.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
     /// The connections whose delay is over; all of them if no connection was read since the last pass.
     fn turn(&mut self, now: Instant) -> Vec<Waker> {
         let is_busy = std::mem::take(&mut self.is_busy);
-        let waits = |waiting: &Waiting| is_busy && now.saturating_duration_since(waiting.since) < WAIT_MAX;
+        let waits = |waiting: &DelayedAck| is_busy && now.saturating_duration_since(waiting.since) < WAIT_MAX;
         let count = self.waiting.iter().take_while(|waiting| !waits(waiting)).count();
         self.first += count as u64;
         self.waiting.drain(..count).filter_map(|waiting| waiting.waker).collect()
@@ -95,9 +95,9 @@ impl AckCoalescer {
 }
 
 /// Exists while the task runs.
-struct Watch;
+struct FlushTaskGuard;
 
-impl Drop for Watch {
+impl Drop for FlushTaskGuard {
     /// The task has ended, so no connection can wait for it.
     fn drop(&mut self) {
         let all = COALESCER.with_borrow_mut(|coalescer| {
@@ -109,7 +109,7 @@ impl Drop for Watch {
 }
 
 /// Counts passes until no connection waits.
-async fn watch(_watch: Watch) {
+async fn watch(_watch: FlushTaskGuard) {
     COALESCER.with_borrow_mut(|coalescer| coalescer.is_busy = false);
     loop {
         // All other ready tasks run first.
@@ -135,20 +135,20 @@ mod tests {
 
     /// Counts how often it was woken.
     #[derive(Default)]
-    struct Count(AtomicUsize);
+    struct WakeCounter(AtomicUsize);
 
-    impl Wake for Count {
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Some who wait, and how often each was woken.
-    fn waiting(coalescer: &mut AckCoalescer, count: usize) -> Vec<(u64, Arc<Count>)> {
+    fn waiting(coalescer: &mut AckCoalescer, count: usize) -> Vec<(u64, Arc<WakeCounter>)> {
         coalescer.is_watched = true;
         let wait = |_| {
-            let count = Arc::<Count>::default();
-            (coalescer.wait(Position::WANTED.0, &Waker::from(count.clone())), count)
+            let count = Arc::<WakeCounter>::default();
+            (coalescer.wait(QueuePosition::WANTED.0, &Waker::from(count.clone())), count)
         };
         (0..count).map(wait).collect()
     }
@@ -158,7 +158,7 @@ mod tests {
         coalescer.turn(coalescer.waiting[0].since + after).into_iter().for_each(Waker::wake);
     }
 
-    fn woken(all: &[(u64, Arc<Count>)]) -> Vec<usize> {
+    fn woken(all: &[(u64, Arc<WakeCounter>)]) -> Vec<usize> {
         all.iter().map(|(_, count)| count.0.load(Ordering::Relaxed)).collect()
     }
 
@@ -188,14 +188,14 @@ mod tests {
 
     #[actix_rt::test]
     async fn on_a_thread_with_nothing_else_to_do_it_leaves_with_the_next_turn() {
-        let mut place = Position::WANTED;
+        let mut place = QueuePosition::WANTED;
         let waited = std::future::poll_fn(|cx| match place.has_waited(cx.waker()) {
             true => std::task::Poll::Ready(()),
             false => std::task::Poll::Pending,
         });
         waited.await;
         assert!(COALESCER.with_borrow(|coalescer| coalescer.waiting.is_empty()));
-        let mut place = Position::WANTED;
+        let mut place = QueuePosition::WANTED;
         assert!(!place.has_waited(Waker::noop()), "and so does the next one");
         place.leave();
         assert!(place.has_waited(Waker::noop()));

@@ -13,7 +13,7 @@ use muster_proto::machine::ToSocket;
 use muster_proto::session::SmEvent;
 use muster_proto::stream::{Input, Timeout};
 
-use super::unacked_events::Said;
+use super::unacked_events::SessionEvent;
 use super::{Socket, State};
 
 /// The number of bytes that are written ahead of the client. Further data waits as stanzas.
@@ -130,9 +130,9 @@ impl Socket {
     /// itself.
     pub(super) fn report_written(&mut self, id: u64, ctx: &mut Context<Self>) {
         match self.stream.is_managed() {
-            true if self.stream.has_unasked() => self.feed(Input::Timeout(Timeout::Ack), ctx),
+            true if self.stream.needs_ack_request() => self.feed(Input::Timeout(Timeout::Ack), ctx),
             true => {}
-            false => self.say(Said::SmEvent(SmEvent::Written(id))),
+            false => self.say(SessionEvent::SmEvent(SmEvent::Written(id))),
         }
     }
 

@@ -11,13 +11,13 @@ use muster_proto::sasl::{Failure, Refusal};
 use muster_proto::session::{SessionRequest, SmEvent};
 use muster_proto::stanza::{Condition, Stanza, Trace};
 use muster_proto::store::StoreError;
-use muster_proto::stream::{Effect, Ending, Input, Newcomer, StreamCondition, StreamError};
+use muster_proto::stream::{CloseReason, Effect, Input, Registrant, StreamCondition, StreamError};
 
-use super::unacked_events::Said;
+use super::unacked_events::SessionEvent;
 use super::{Socket, State, ending_name};
-use crate::federation::dane::Shown;
+use crate::federation::dane::PeerCertificates;
 use crate::key_derivation;
-use crate::overload::login_admission::{Entry, Want};
+use crate::overload::login_admission::{AdmissionResult, LoginPriority};
 use crate::overload::rate_limits::TooManyFailures;
 
 /// Keeps the numbers of what different connections say far from each other: 2^64 by the golden ratio.
@@ -66,7 +66,7 @@ impl Socket {
             Effect::Verify(claim) => {
                 // The connection is being read now. Afterwards it tells which certificate it got.
                 let verdict = fut::ready(()).then(|(), socket: &mut Self, _| {
-                    let shown = socket.io.ssl().and_then(Shown::by);
+                    let shown = socket.io.ssl().and_then(PeerCertificates::by);
                     socket.context.verify(claim, shown).into_actor(socket)
                 });
                 ctx.spawn(verdict.map(|verdict, socket, ctx| {
@@ -82,13 +82,13 @@ impl Socket {
             Effect::Enter(ask) => self.attach(ask, ctx),
             Effect::Stanza(mut stanza) => {
                 self.delta(&mut stanza);
-                self.say(Said::Client(stanza));
+                self.say(SessionEvent::Client(stanza));
             }
             Effect::SmEvent(mut word) => {
                 if let SmEvent::Stanza(_, stanza) = &mut word {
                     self.delta(stanza);
                 }
-                self.say(Said::SmEvent(word));
+                self.say(SessionEvent::SmEvent(word));
             }
             Effect::TooLarge { kind, bytes, reason } => self.over_limit(kind.name(), bytes, &reason),
             Effect::Close(ending) => self.closed(&ending, ctx),
@@ -107,18 +107,20 @@ impl Socket {
     }
 
     /// The stream is over: says why in the log, and ends the connection.
-    fn closed(&mut self, ending: &Ending, ctx: &mut Context<Self>) {
+    fn closed(&mut self, ending: &CloseReason, ctx: &mut Context<Self>) {
         let (jid, stream, why) = (self.jid_shown(), self.stream.id(), ending_name(ending));
         self.attempt.iter_mut().for_each(|attempt| attempt.failed(&why));
-        if let Ending::Failed(StreamError {
-            condition: StreamCondition::RemoteConnectionFailed, text, ..
+        if let CloseReason::Failed(StreamError {
+            condition: StreamCondition::RemoteConnectionFailed,
+            text,
+            ..
         }) = ending
         {
             self.attempt.iter_mut().for_each(|attempt| attempt.explain(text.as_deref().unwrap_or_default()));
         }
         match ending {
             // Its user will ask why.
-            Ending::Failed(StreamError { condition: StreamCondition::PolicyViolation, .. })
+            CloseReason::Failed(StreamError { condition: StreamCondition::PolicyViolation, .. })
                 if jid.is_some() =>
             {
                 tracing::info!(peer = %self.peer(), jid, why, %stream, "a peer violated the protocol; its stream was closed");
@@ -181,7 +183,7 @@ impl Socket {
     }
 
     fn fetch_keys(&mut self, account: BareJid, ctx: &mut Context<Self>) {
-        let entered = self.enter(Want::LogIn, ctx, |socket, ctx| {
+        let entered = self.enter(LoginPriority::LogIn, ctx, |socket, ctx| {
             let providers = socket.context.providers.clone();
             let revision = providers.cache.revision();
             let answer = async move { providers.scram_keys(&account).await };
@@ -207,8 +209,10 @@ impl Socket {
             return self.end(StreamCondition::NotAuthorized.into(), ctx);
         }
         let want = match ask {
-            SessionRequest::Bind { .. } | SessionRequest::Server(_) | SessionRequest::Component => Want::Bind,
-            SessionRequest::Resume { .. } => Want::Resume,
+            SessionRequest::Bind { .. } | SessionRequest::Server(_) | SessionRequest::Component => {
+                LoginPriority::Bind
+            }
+            SessionRequest::Resume { .. } => LoginPriority::Resume,
         };
         let entered = self.enter(want, ctx, move |socket, ctx| socket.ask_if_still_valid(ask, ctx));
         if !entered {
@@ -220,16 +224,16 @@ impl Socket {
     /// Goes on when there is a place at the gate; whether it may even wait for one.
     fn enter(
         &mut self,
-        want: Want,
+        want: LoginPriority,
         ctx: &mut Context<Self>,
         then: impl FnOnce(&mut Self, &mut Context<Self>) + 'static,
     ) -> bool {
         match self.context.login_admission.enter(want) {
-            Entry::Now(pass) => {
+            AdmissionResult::Now(pass) => {
                 self.set_pass(Some(pass));
                 then(self, ctx);
             }
-            Entry::Later(turn) => {
+            AdmissionResult::Later(turn) => {
                 ctx.spawn(turn.into_actor(self).map(|pass, socket, ctx| {
                     // While it waited the stream may have ended, and the client may have left.
                     let goes_on = !matches!(socket.state, State::Ending | State::Gone);
@@ -242,7 +246,7 @@ impl Socket {
                     }
                 }));
             }
-            Entry::Full => {
+            AdmissionResult::Full => {
                 metrics::counter!("muster_logins_refused_total").increment(1);
                 return false;
             }
@@ -250,7 +254,7 @@ impl Socket {
         true
     }
 
-    /// A client wants to register an account, or shows an invitation. Every attempt counts as a failed log-in, so no
+    /// A client wants to register an account, or shows an invitation. Every attempt counts as a failed login, so no
     /// client can register many accounts or try many tokens.
     fn is_refused_newcomer(&mut self, ctx: &mut Context<Self>) -> bool {
         let attempt = || self.context.rate_limits.attempt(self.peer(), None);
@@ -262,7 +266,7 @@ impl Socket {
         is_refused
     }
 
-    fn register(&mut self, newcomer: Newcomer, ctx: &mut Context<Self>) {
+    fn register(&mut self, newcomer: Registrant, ctx: &mut Context<Self>) {
         if self.is_refused_newcomer(ctx) {
             return;
         }

@@ -34,7 +34,7 @@ impl Fence {
 
 impl NodeContext {
     /// Updates the fence. Called periodically.
-    pub fn look_at_fence(&self) {
+    pub fn update_fence(&self) {
         let mut since = self.fence.since.lock().unwrap_or_else(PoisonError::into_inner);
         // A node that is not a member yet has no clients.
         if !self.is_fenced() || self.epoch() == 0 {

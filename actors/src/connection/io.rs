@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 
-use super::ack_coalescing::Position;
+use super::ack_coalescing::QueuePosition;
 
 /// The number of bytes in one read. Each actor thread has one buffer, which all its connections use in turn.
 pub(super) const READ_BYTES: usize = 16 * 1024;
@@ -25,7 +25,7 @@ thread_local! {
 }
 
 /// An accepted connection that is not registered with a runtime yet.
-pub enum Wire {
+pub enum AcceptedStream {
     /// TCP.
     Tcp(std::net::TcpStream),
     /// TLS over TCP after its handshake. It may be registered with the runtime of another thread.
@@ -36,7 +36,7 @@ pub enum Wire {
     Bosh(Box<dyn Pipe>),
 }
 
-impl From<std::net::TcpStream> for Wire {
+impl From<std::net::TcpStream> for AcceptedStream {
     fn from(tcp: std::net::TcpStream) -> Self {
         Self::Tcp(tcp)
     }
@@ -45,7 +45,7 @@ impl From<std::net::TcpStream> for Wire {
 /// A connection.
 pub enum Io {
     /// An accepted connection.
-    New(Wire),
+    New(AcceptedStream),
     /// TCP.
     Clear(TcpStream),
     /// TLS over TCP, during or after its handshake.
@@ -65,19 +65,19 @@ impl Io {
             return Err(io::ErrorKind::NotConnected.into());
         };
         *self = match wire {
-            Wire::Tcp(tcp) => {
+            AcceptedStream::Tcp(tcp) => {
                 tcp.set_nonblocking(true)?;
                 let tcp = TcpStream::from_std(tcp)?;
                 tcp.set_nodelay(true)?;
                 Self::Clear(tcp)
             }
-            Wire::Tls(mut stream) => {
+            AcceptedStream::Tls(mut stream) => {
                 // The runtime of this thread must wake the actor.
                 let tcp = stream.get_ref().as_fd().try_clone_to_owned()?;
                 *stream.get_mut() = TcpStream::from_std(tcp.into())?;
                 Self::Tls(stream)
             }
-            Wire::Simulated(pipe) | Wire::Bosh(pipe) => Self::Pipe(pipe),
+            AcceptedStream::Simulated(pipe) | AcceptedStream::Bosh(pipe) => Self::Pipe(pipe),
         };
         Ok(())
     }
@@ -124,9 +124,9 @@ impl Io {
     }
 
     /// Whether the client has closed its side. Earlier data may still be unread.
-    pub fn is_closed_there(&self) -> bool {
+    pub fn is_closed_by_peer(&self) -> bool {
         match self {
-            Self::Pipe(pipe) => pipe.is_closed_there(),
+            Self::Pipe(pipe) => pipe.is_closed_by_peer(),
             _ => self.tcp().is_some_and(is_read_closed),
         }
     }
@@ -209,13 +209,13 @@ fn is_read_closed(tcp: &TcpStream) -> bool {
 /// Output that waits for the client. The buffer comes from the actor thread, so a client that has read everything holds
 /// none.
 #[derive(Default)]
-pub struct Unsent {
+pub struct WriteBuffer {
     bytes: Vec<u8>,
     sent: usize,
-    place: Position,
+    place: QueuePosition,
 }
 
-impl Unsent {
+impl WriteBuffer {
     /// The buffer for output.
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         self.place.leave();
@@ -225,7 +225,7 @@ impl Unsent {
     /// The buffer for output that can wait briefly for other data.
     pub fn answer(&mut self) -> &mut Vec<u8> {
         if self.len() == 0 {
-            self.place = Position::WANTED;
+            self.place = QueuePosition::WANTED;
         }
         self.room()
     }

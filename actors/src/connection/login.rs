@@ -11,15 +11,15 @@ use muster_proto::store::{Query, Reply, StoreError};
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
 
 use super::{Socket, State};
-use crate::overload::login_admission::Pass;
+use crate::overload::login_admission::LoginPermit;
 
-/// A log-in that is under way.
+/// A login in progress.
 #[derive(Default)]
-pub(super) struct LogIn {
-    /// Ends the connection if the log-in takes too long.
+pub(super) struct LoginState {
+    /// Ends the connection if the login takes too long.
     pub(super) timer: SpawnHandle,
-    /// Its place among the concurrent log-ins.
-    pass: Option<Pass>,
+    /// Its place among the concurrent logins.
+    pass: Option<LoginPermit>,
     /// The revision of all credentials before the first look-up.
     revision: Option<u64>,
     /// The fingerprint of the password of the last account that was found.
@@ -31,8 +31,8 @@ pub(super) struct LogIn {
 }
 
 impl Socket {
-    /// Holds or releases a place among the concurrent log-ins.
-    pub(super) fn set_pass(&mut self, pass: Option<Pass>) {
+    /// Holds or releases a place among the concurrent logins.
+    pub(super) fn set_pass(&mut self, pass: Option<LoginPermit>) {
         if let Some(log_in) = &mut self.log_in {
             log_in.pass = pass;
         }

@@ -5,16 +5,16 @@ mod backlog;
 mod effects;
 pub mod fence;
 mod io;
+mod key_upgrades;
 pub mod listener;
 mod login;
 mod reading;
 pub mod registry;
 mod session_messages;
 mod timeouts;
-mod tls_facts;
+mod tls_info;
 mod tokens;
 mod unacked_events;
-mod upgrades;
 
 use std::net::IpAddr;
 use std::num::NonZeroU64;
@@ -27,23 +27,23 @@ use actix::{Actor, ActorContext, ActorFuture, AsyncContext, Context, Handler};
 use muster_cluster::Slot;
 use muster_proto::machine::SocketId;
 use muster_proto::session::Input as SessionInput;
-use muster_proto::stream::{Channel, Ending, Framing, Input, Profile, Stream, StreamError, Timeout};
+use muster_proto::stream::{Channel, CloseReason, Framing, Input, Profile, Stream, StreamError, Timeout};
 
 use crate::connection::backlog::Backlog;
 use crate::connection::listener::{ClientListener, ListenerTls};
 use crate::connection::registry::SocketCall;
 use crate::context::NodeContext;
-use crate::entity::mailbox::{Envelope, Later};
+use crate::entity::mailbox::{DeferredCall, Envelope};
 use crate::federation::Attempt;
-use crate::federation::measured::Measured;
+use crate::federation::peer_metrics::ConnectionMetrics;
 use crate::key_derivation;
 use crate::overload::handshakes;
 use crate::overload::rate_limits::Admission;
 use crate::overload::read_gate::{ReadGate, ReadRate, WaitReason};
 use crate::replication::completion::DeliveryContext;
-pub use io::Wire;
-use io::{Io, Unsent};
-use login::LogIn;
+pub use io::AcceptedStream;
+use io::{Io, WriteBuffer};
+use login::LoginState;
 use unacked_events::UnackedEvents;
 
 /// Reads in a row before others get their turn.
@@ -64,7 +64,7 @@ const GREETING_DELAY: Duration = Duration::from_millis(5);
 /// A connection that was accepted.
 pub struct Connection {
     /// Its bytes.
-    pub wire: Wire,
+    pub wire: AcceptedStream,
     /// Where it came in.
     pub listener: Arc<ClientListener>,
     /// The address of the peer, with the permit of this connection.
@@ -81,7 +81,7 @@ pub struct Socket {
     io: Io,
     state: State,
     stream: Stream,
-    unsent: Unsent,
+    unsent: WriteBuffer,
     /// Of its session, once it has one.
     sid: Option<NonZeroU64>,
     /// A session has been asked for, and not taken back.
@@ -97,13 +97,13 @@ pub struct Socket {
     gate: ReadGate,
     read_rate: ReadRate,
     /// Set until the connection has a session.
-    log_in: Option<Box<LogIn>>,
+    log_in: Option<Box<LoginState>>,
     waker: Option<Waker>,
     admission: Admission,
     /// The attempt to reach another server that this connection belongs to. `None` if the other side opened the connection.
     attempt: Option<Box<Attempt>>,
     /// Set while the connection serves the domain of another server.
-    measured: Option<Box<Measured>>,
+    measured: Option<Box<ConnectionMetrics>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,7 +129,7 @@ impl Socket {
             ListenerTls::Direct | ListenerTls::None | ListenerTls::WebSocket => Channel::Plain,
         };
         let framing = match (&connection.wire, connection.listener.tls) {
-            (Wire::Bosh(_), _) => Framing::Elements,
+            (AcceptedStream::Bosh(_), _) => Framing::Elements,
             (_, ListenerTls::WebSocket) => Framing::WebSocket,
             _ => Framing::Document,
         };
@@ -140,7 +140,7 @@ impl Socket {
             listener: connection.listener,
             io: Io::New(connection.wire),
             state: State::Open,
-            unsent: Unsent::default(),
+            unsent: WriteBuffer::default(),
             sid: None,
             attached: false,
             backlog: None,
@@ -191,7 +191,7 @@ impl Socket {
 
     /// Tells the stream that TLS stands, if it does.
     fn encrypted(&mut self, ctx: &mut Context<Self>) {
-        let Some(mut facts) = self.io.ssl().map(tls_facts::of) else { return };
+        let Some(mut facts) = self.io.ssl().map(tls_info::of) else { return };
         if let Some(attempt) = self.attempt.as_ref().filter(|_| self.is_pinned() == Some(true)) {
             facts.server_names.push(jid::dns_name(attempt.outgoing.to.as_str()).into_owned());
         }
@@ -276,7 +276,7 @@ impl Socket {
 
     /// Whether the client is there still. Nothing is read while its stream waits for an answer, so it is not noticed that it left.
     fn is_there(&mut self, ctx: &mut Context<Self>) -> bool {
-        let is_there = !self.io.is_closed_there();
+        let is_there = !self.io.is_closed_by_peer();
         if !is_there {
             self.feed(Input::PeerClosed, ctx);
             self.wake();
@@ -285,7 +285,7 @@ impl Socket {
     }
 
     fn broken(&mut self, ctx: &mut Context<Self>) {
-        self.unsent = Unsent::default();
+        self.unsent = WriteBuffer::default();
         self.feed(Input::PeerClosed, ctx);
         self.gone(ctx);
     }
@@ -344,10 +344,10 @@ impl Actor for Socket {
         if self.open(ctx).is_err() {
             return self.gone(ctx);
         }
-        self.expect_log_in(ctx);
+        self.start_login_timeout(ctx);
         self.expect_server(ctx);
         self.call(ctx);
-        ctx.spawn(Drive);
+        ctx.spawn(SocketFuture);
     }
 }
 
@@ -380,19 +380,19 @@ impl Handler<Envelope<SocketCall>> for Socket {
     }
 }
 
-impl Handler<Later<Self>> for Socket {
+impl Handler<DeferredCall<Self>> for Socket {
     type Result = ();
 
-    fn handle(&mut self, later: Later<Self>, ctx: &mut Context<Self>) {
+    fn handle(&mut self, later: DeferredCall<Self>, ctx: &mut Context<Self>) {
         later.run(self, ctx);
     }
 }
 
 /// Polled when the network, a message or a timer wakes the actor. Messages are handled first, so all their output
 /// leaves in one write.
-struct Drive;
+struct SocketFuture;
 
-impl ActorFuture<Socket> for Drive {
+impl ActorFuture<Socket> for SocketFuture {
     type Output = ();
 
     fn poll(
@@ -418,11 +418,11 @@ fn new_stream(listener: &ClientListener, attempt: Option<&Attempt>, channel: Cha
 }
 
 /// Why a stream ended, for the log.
-fn ending_name(ending: &Ending) -> String {
+fn ending_name(ending: &CloseReason) -> String {
     match ending {
-        Ending::Closed => "closed".into(),
-        Ending::Lost => "lost".into(),
-        Ending::Failed(error) => error.to_string(),
+        CloseReason::Closed => "closed".into(),
+        CloseReason::Lost => "lost".into(),
+        CloseReason::Failed(error) => error.to_string(),
     }
 }
 

@@ -18,7 +18,7 @@ impl Socket {
         if !self.stream.has_unparsed() {
             return self.may_take_input(cx, ctx) && self.read(cx, ctx);
         }
-        let mut has_parsed = self.io.is_closed_there() && self.parse_last_messages(ctx);
+        let mut has_parsed = self.io.is_closed_by_peer() && self.parse_last_messages(ctx);
         while self.stream.has_unparsed() && self.may_take_input(cx, ctx) {
             (self.heard, has_parsed) = (true, true);
             self.gate.note_burst();

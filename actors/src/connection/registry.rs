@@ -30,15 +30,15 @@ pub enum SocketCall {
 }
 
 /// The connections of this node.
-pub struct Sockets {
-    shelves: Vec<Shelf>,
+pub struct SocketRegistry {
+    shards: Vec<SocketShard>,
     last: AtomicU64,
     count: AtomicUsize,
-    looks: Mutex<Looks>,
+    looks: Mutex<CheckSchedule>,
 }
 
 /// The schedule of checks. Each tick checks some connections, so none needs its own timer.
-struct Looks {
+struct CheckSchedule {
     every: Duration,
     next: Instant,
     turn: u64,
@@ -49,26 +49,28 @@ const LATE_MAX: Duration = Duration::from_secs(2);
 /// The number of ticks in which all connections are checked once.
 const TURNS: u64 = 64;
 
-struct Shelf {
+/// The connections of one actor thread.
+struct SocketShard {
     executor: Executor,
     sockets: Mutex<HashMap<u64, Mailbox<Socket>>>,
 }
 
-impl Shelf {
+impl SocketShard {
     fn sockets(&self) -> MutexGuard<'_, HashMap<u64, Mailbox<Socket>>> {
         self.sockets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Sockets {
+impl SocketRegistry {
     /// A registry without connections.
     pub fn new(executors: &[Executor], idle_time_max: Duration) -> Self {
-        let shelf = |executor: &Executor| Shelf { executor: executor.clone(), sockets: Mutex::default() };
+        let shard =
+            |executor: &Executor| SocketShard { executor: executor.clone(), sockets: Mutex::default() };
         Self {
-            shelves: executors.iter().map(shelf).collect(),
+            shards: executors.iter().map(shard).collect(),
             last: AtomicU64::new(0),
             count: AtomicUsize::new(0),
-            looks: Mutex::new(Looks {
+            looks: Mutex::new(CheckSchedule {
                 every: (idle_time_max / u32::try_from(TURNS).unwrap_or(u32::MAX))
                     .max(Duration::from_millis(1)),
                 next: Instant::now(),
@@ -88,8 +90,8 @@ impl Sockets {
         while looks.next <= now {
             looks.next += every;
             looks.turn = (looks.turn + 1) % TURNS;
-            for shelf in &self.shelves {
-                for (_, mailbox) in shelf.sockets().iter().filter(|(number, _)| *number % TURNS == looks.turn)
+            for shard in &self.shards {
+                for (_, mailbox) in shard.sockets().iter().filter(|(number, _)| *number % TURNS == looks.turn)
                 {
                     drop(mailbox.send(SocketCall::Look, usize::MAX));
                 }
@@ -100,25 +102,25 @@ impl Sockets {
     /// Starts the actor of a new connection.
     pub fn open(&self, context: &Arc<NodeContext>, connection: Connection) {
         let number = self.last.fetch_add(1, Ordering::Relaxed) + 1;
-        let shelf = self.shelf(number);
-        let mut sockets = shelf.sockets();
+        let shard = self.shard(number);
+        let mut sockets = shard.sockets();
         let id = SocketId { node: context.me(), number };
         let context = context.clone();
-        let mailbox = Mailbox::start(&shelf.executor, move |_| Socket::new(context, id, connection));
+        let mailbox = Mailbox::start(&shard.executor, move |_| Socket::new(context, id, connection));
         sockets.insert(number, mailbox);
         self.count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// A connection has ended.
     pub fn closed(&self, number: u64) {
-        if self.shelf(number).sockets().remove(&number).is_some() {
+        if self.shard(number).sockets().remove(&number).is_some() {
             self.count.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
     /// Sends a message to a connection.
     pub fn tell(&self, context: &Arc<NodeContext>, socket: SocketId, message: ToSocket) {
-        let told = match self.shelf(socket.number).sockets().get(&socket.number) {
+        let told = match self.shard(socket.number).sockets().get(&socket.number) {
             Some(mailbox) => mailbox.send(SocketCall::Owner(message), MAILBOX_MAX),
             None => Err(SocketCall::Owner(message)),
         };
@@ -129,8 +131,8 @@ impl Sockets {
 
     /// Sends a message to all connections.
     pub fn tell_all(&self, mut call: impl FnMut() -> SocketCall) {
-        for shelf in &self.shelves {
-            for mailbox in shelf.sockets().values() {
+        for shard in &self.shards {
+            for mailbox in shard.sockets().values() {
                 drop(mailbox.send(call(), usize::MAX));
             }
         }
@@ -139,8 +141,8 @@ impl Sockets {
     /// Closes up to `most` connections, so that they can be closed at a limited rate.
     pub fn end_some(&self, most: usize, why: &StreamError) {
         let mut left = most;
-        for shelf in &self.shelves {
-            for mailbox in shelf.sockets().values().take(left) {
+        for shard in &self.shards {
+            for mailbox in shard.sockets().values().take(left) {
                 drop(mailbox.send(SocketCall::End(why.clone()), usize::MAX));
                 left -= 1;
             }
@@ -152,7 +154,7 @@ impl Sockets {
         self.count.load(Ordering::Relaxed)
     }
 
-    fn shelf(&self, number: u64) -> &Shelf {
-        &self.shelves[usize::try_from(number).unwrap_or_default() % self.shelves.len()]
+    fn shard(&self, number: u64) -> &SocketShard {
+        &self.shards[usize::try_from(number).unwrap_or_default() % self.shards.len()]
     }
 }

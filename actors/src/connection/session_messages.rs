@@ -8,12 +8,12 @@ use jid::FullJid;
 use muster_proto::machine::{Resumption, ToSocket};
 use muster_proto::session::SmEvent;
 use muster_proto::stanza::Stanza;
-use muster_proto::stream::{Input, Profile, StreamError, Timeout, Wrote};
+use muster_proto::stream::{Input, Profile, StreamError, Timeout, WriteOutcome};
 
-use super::unacked_events::Said;
+use super::unacked_events::SessionEvent;
 use super::{ASK_AFTER, ASK_COMPONENT_AFTER, Socket};
 use crate::entity::mailbox::later;
-use crate::federation::measured::Measured;
+use crate::federation::peer_metrics::ConnectionMetrics;
 use crate::overload::read_gate::WaitReason;
 
 impl Socket {
@@ -39,22 +39,22 @@ impl Socket {
     /// Writes a numbered stanza, and asks for acknowledgements now and then.
     fn write_counted(&mut self, number: u32, stanza: &Stanza, ctx: &mut Context<Self>) {
         match self.stream.write_counted(number, stanza, self.unsent.buffer()) {
-            Wrote::Now => {
+            WriteOutcome::Now => {
                 self.unhandled.asked_again = false;
                 self.measured.iter().for_each(|measured| measured.sent());
             }
-            Wrote::Refused(error) => {
+            WriteOutcome::Refused(error) => {
                 self.unhandled.asked_again = false;
                 metrics::counter!("muster_stanzas_over_limit_total", "direction" => "out").increment(1);
                 tracing::debug!(peer = %self.peer(), trace = stanza.trace.0, "a stanza over a limit of the peer was not sent");
-                error.into_iter().for_each(|error| self.say(Said::Client(error)));
+                error.into_iter().for_each(|error| self.say(SessionEvent::Client(error)));
             }
-            Wrote::Before => return,
+            WriteOutcome::Before => return,
             // The missing stanzas arrive first, and then this message again.
-            Wrote::NotYet if self.unhandled.asked_again => return,
-            Wrote::NotYet => return self.reattach(),
+            WriteOutcome::NotYet if self.unhandled.asked_again => return,
+            WriteOutcome::NotYet => return self.reattach(),
         }
-        if self.stream.has_unasked() && !std::mem::replace(&mut self.asking, true) {
+        if self.stream.needs_ack_request() && !std::mem::replace(&mut self.asking, true) {
             let is_component = self.listener.profile == Profile::Component;
             let after = if is_component { ASK_COMPONENT_AFTER } else { ASK_AFTER };
             later(ctx, after, |socket, ctx| {
@@ -155,7 +155,7 @@ impl Socket {
             self.open_session(how.sid, &how.jid, "resumed", ctx);
         } else {
             if self.listener.profile == Profile::Server {
-                self.measured = Some(Box::new(Measured::new(how.jid.domain().as_str())));
+                self.measured = Some(Box::new(ConnectionMetrics::new(how.jid.domain().as_str())));
             }
             // Many users share this connection.
             self.open_session(how.sid, &how.jid, "serves a remote domain", ctx);
@@ -167,7 +167,7 @@ impl Socket {
     /// All that was written has left. Where the other side acknowledges nothing, the session need not keep it any longer.
     pub(super) fn has_left(&mut self) {
         if let Some(number) = self.stream.has_left() {
-            self.say(Said::SmEvent(SmEvent::Acked(number)));
+            self.say(SessionEvent::SmEvent(SmEvent::Acked(number)));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A client is given up when it says nothing, not when this server is behind.
+//! Tests of timeouts: a silent client is disconnected, but not while it waits for this server.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use super::io::Io;
 use crate::connection::registry::SocketCall;
 use crate::context::NodeContext;
 use crate::entity::EntityActor;
-use crate::overload::login_admission::{Entry, Want};
+use crate::overload::login_admission::{AdmissionResult, LoginPriority};
 use crate::overload::pacer;
 use crate::storage::Batch;
 use crate::testing;
@@ -228,9 +228,9 @@ fn clients_are_not_silent_while_their_data_is_unread() {
 fn log_ins_that_wait_for_the_server_have_more_time() {
     actix::System::new().block_on(async {
         let context = context(Limits { login_seconds_max: 1, ..Limits::default() }).await;
-        let inside = || match context.login_admission.enter(Want::LogIn) {
-            Entry::Now(pass) => Some(pass),
-            Entry::Later(_) | Entry::Full => None,
+        let inside = || match context.login_admission.enter(LoginPriority::LogIn) {
+            AdmissionResult::Now(pass) => Some(pass),
+            AdmissionResult::Later(_) | AdmissionResult::Full => None,
         };
         let all: Vec<_> = std::iter::from_fn(inside).collect();
         let mut newcomer = newcomer(&context).await;

@@ -1,4 +1,4 @@
-//! Time limits of clients: for silence, and for the log-in. Time in which the client waits for this server does not
+//! Time limits of clients: for silence, and for the login. Time in which the client waits for this server does not
 //! count.
 
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::{Socket, State};
 const WINDOW: u64 = 64;
 /// The same for their bytes. All small stanzas that the session has not reported yet are less than half of this.
 const WINDOW_BYTES: u32 = 512 * 1024;
-/// A client that still waits for this server when its log-in time ends gets this multiple of the time. If the server
+/// A client that still waits for this server when its login time ends gets this multiple of the time. If the server
 /// closed the connection, the client would return to the end of the queue.
 const WAITING_TIMES: u32 = 4;
 /// The time in which another server must complete TLS, if its domain has a further target.
@@ -22,10 +22,13 @@ const TARGET_LOGIN_TIME_MAX: Duration = Duration::from_secs(12);
 
 impl Socket {
     /// Ends the connection if its client does not come to a session in time.
-    pub(super) fn expect_log_in(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn start_login_timeout(&mut self, ctx: &mut Context<Self>) {
         let most = self.context.options.limits.login_time();
         self.log_in.get_or_insert_default().timer = ctx.run_later(most, move |socket, ctx| {
-            match socket.stream.account().is_some() || socket.stream.is_at_work() || socket.has_unread() {
+            match socket.stream.account().is_some()
+                || socket.stream.is_waiting_for_server()
+                || socket.has_unread()
+            {
                 false => socket.log_in_is_late(ctx),
                 true => {
                     let more = most * (WAITING_TIMES - 1);

@@ -25,12 +25,12 @@ const KEPT_FEW: usize = 4;
 
 /// An event for the session.
 #[derive(Clone)]
-pub(super) enum Said {
+pub(super) enum SessionEvent {
     Client(Stanza),
     SmEvent(SmEvent),
 }
 
-impl Said {
+impl SessionEvent {
     fn stanza(&self) -> Option<&Stanza> {
         match self {
             Self::Client(stanza) | Self::SmEvent(SmEvent::Stanza(_, stanza)) => Some(stanza),
@@ -49,20 +49,20 @@ impl Said {
 
 /// An unconfirmed event.
 #[derive(Clone)]
-struct Unacked {
+struct UnackedEvent {
     /// Its number at this connection.
     number: u64,
     /// The sizes of all stanzas up to this one. It goes round.
     bytes: u32,
     /// The number of owners that died before they confirmed it.
     deaths: u8,
-    said: Said,
+    said: SessionEvent,
 }
 
 /// The unconfirmed events.
 #[derive(Default)]
 pub(super) struct UnackedEvents {
-    words: VecDeque<Unacked>,
+    words: VecDeque<UnackedEvent>,
     /// The events up to this number wait for the store at the session. They do not count for the window.
     pub(super) received: u64,
     /// The request for a session, until it is answered.
@@ -82,16 +82,16 @@ impl UnackedEvents {
 
     /// The sizes of all stanzas in the window, except for the first.
     pub(super) fn bytes(&self) -> u32 {
-        let total = |unacked: Option<&Unacked>| unacked.map_or(0, |unacked| unacked.bytes);
+        let total = |unacked: Option<&UnackedEvent>| unacked.map_or(0, |unacked| unacked.bytes);
         let first = self.words.partition_point(|unacked| unacked.number <= self.received);
         total(self.words.back()).wrapping_sub(total(self.words.get(first).or(self.words.back())))
     }
 
-    fn push(&mut self, number: u64, said: Said) {
+    fn push(&mut self, number: u64, said: SessionEvent) {
         let size = said.stanza().map_or(0, Stanza::content_bytes);
         let before = self.words.back().map_or(0, |unacked| unacked.bytes);
         let bytes = before.wrapping_add(u32::try_from(size).unwrap_or(u32::MAX));
-        self.words.push_back(Unacked { number, bytes, deaths: 0, said });
+        self.words.push_back(UnackedEvent { number, bytes, deaths: 0, said });
     }
 
     /// The session has answered the request.
@@ -135,7 +135,7 @@ impl Socket {
     }
 
     /// Sends an event to the session, which confirms it.
-    pub(super) fn say(&mut self, said: Said) {
+    pub(super) fn say(&mut self, said: SessionEvent) {
         let (Some(sid), Some(account)) = (self.sid, self.stream.account()) else { return };
         self.said += 1;
         match said.stanza() {
@@ -148,10 +148,10 @@ impl Socket {
         self.tell(account, sid.get(), self.said, said);
     }
 
-    fn tell(&self, account: &BareJid, sid: u64, number: u64, said: Said) {
+    fn tell(&self, account: &BareJid, sid: u64, number: u64, said: SessionEvent) {
         let input = match said {
-            Said::Client(stanza) => Input::Client { sid, stanza },
-            Said::SmEvent(word) => Input::SmEvent { sid, socket: self.id, word },
+            SessionEvent::Client(stanza) => Input::Client { sid, stanza },
+            SessionEvent::SmEvent(word) => Input::SmEvent { sid, socket: self.id, word },
         };
         self.call_entity(account, input, DeliveryContext::said(self.id, number));
     }
@@ -161,7 +161,7 @@ impl Socket {
     pub(super) fn repeat(&mut self, next: u32, ctx: &mut Context<Self>) {
         let first = self.unhandled.words.iter().find_map(|unacked| unacked.said.number());
         match first.is_some_and(|first| !is_ahead(first, next)) {
-            true => self.say_again(ctx),
+            true => self.resend(ctx),
             false => self.lacks(ctx),
         }
     }
@@ -172,13 +172,13 @@ impl Socket {
     }
 
     /// Repeats all unconfirmed events.
-    pub(super) fn say_again(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn resend(&mut self, ctx: &mut Context<Self>) {
         let (Some(sid), Some(account)) = (self.sid, self.stream.account().cloned()) else { return };
         let missing = self.said - self.handled;
         if u64::try_from(self.unhandled.words.len()).ok() != Some(missing) {
             return self.lacks(ctx);
         }
-        for Unacked { number, said, .. } in self.unhandled.words.clone() {
+        for UnackedEvent { number, said, .. } in self.unhandled.words.clone() {
             self.tell(&account, sid.get(), number, said);
         }
     }
@@ -194,12 +194,16 @@ impl Socket {
     /// Counts the death of an owner for each unconfirmed event, and refuses the stanzas that reach their repetition limit.
     fn count_death(&mut self) {
         let Some(account) = self.stream.account() else { return };
-        for Unacked { deaths, said, .. } in &mut self.unhandled.words {
+        for UnackedEvent { deaths, said, .. } in &mut self.unhandled.words {
             *deaths = deaths.saturating_add(1);
             if let Some(stanza) = said.stanza().filter(|_| *deaths >= INPUT_DEATHS_MAX) {
                 let (from, reason) = ((account, self.id), Reason::Repetitions);
-                *said =
-                    Said::SmEvent(self.context.refuse_poison_of_socket(from, said.number(), stanza, reason));
+                *said = SessionEvent::SmEvent(self.context.refuse_poison_of_socket(
+                    from,
+                    said.number(),
+                    stanza,
+                    reason,
+                ));
             }
         }
     }
@@ -209,7 +213,7 @@ impl Socket {
         if self.sid.is_some() {
             self.count_death();
             self.reattach();
-            return self.say_again(ctx);
+            return self.resend(ctx);
         }
         self.ask_for(None);
     }

@@ -30,7 +30,7 @@ const POSTPONED_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The postponed inputs of a room.
 #[derive(Default)]
-pub(super) struct Postponed {
+pub(super) struct PostponedInputs {
     calls: FairQueue<(Instant, Envelope<Call>)>,
     /// The stanzas that the room has sent since it last asked the pacer.
     copies: usize,
@@ -43,21 +43,21 @@ pub(super) struct Postponed {
 pub struct Backpressure(Arc<AtomicUsize>);
 
 /// Reserves bytes until it is dropped.
-pub struct Share {
+pub struct ByteReservation {
     of: Arc<AtomicUsize>,
     bytes: usize,
 }
 
 impl Backpressure {
     /// Reserves the bytes of these effects.
-    pub fn share<M: Machine>(&self, effects: &[Effect<M>]) -> Share {
+    pub fn share<M: Machine>(&self, effects: &[Effect<M>]) -> ByteReservation {
         let bytes = effects.iter().map(bytes).sum();
         self.0.fetch_add(bytes, Ordering::Relaxed);
-        Share { of: self.0.clone(), bytes }
+        ByteReservation { of: self.0.clone(), bytes }
     }
 }
 
-impl Drop for Share {
+impl Drop for ByteReservation {
     fn drop(&mut self) {
         self.of.fetch_sub(self.bytes, Ordering::Relaxed);
     }
@@ -89,10 +89,10 @@ impl NodeContext {
     }
 
     /// Whether the load of the links forbids new inputs.
-    pub(super) fn is_strained(&self) -> bool {
+    pub(super) fn is_congested(&self) -> bool {
         let Some(cluster) = self.cluster() else { return false };
         let held = self.backpressure.0.load(Ordering::Relaxed);
-        !self.is_alone() && (cluster.is_strained(held) || self.deliveries.are_half_owed())
+        !self.is_alone() && (cluster.is_congested(held) || self.deliveries.is_any_half_full())
     }
 }
 
@@ -137,7 +137,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    fn postponed(&mut self) -> &mut Postponed {
+    fn postponed(&mut self) -> &mut PostponedInputs {
         self.postponed.get_or_insert_default()
     }
 
@@ -146,7 +146,7 @@ impl<M: EntityKind> EntityActor<M> {
         if matches!(self.state, State::Gone) {
             return false;
         }
-        if !self.postponed().is_waiting && self.context.is_strained() {
+        if !self.postponed().is_waiting && self.context.is_congested() {
             metrics::counter!("muster_rooms_delayed_total").increment(1);
             self.wait_for(tokio::time::sleep(LOOK_AGAIN), ctx);
         }

@@ -10,7 +10,7 @@ use muster_proto::stanza::Condition;
 use crate::replication::completion::DeliveryContext;
 use crate::replication::journal::DeliveryJournal;
 use crate::transport::body::AnyMachine;
-use crate::transport::message::Lacking;
+use crate::transport::message::ReplicaError;
 
 /// A machine that was received from another node, or restored from a replica.
 pub struct EntitySnapshot {
@@ -22,8 +22,8 @@ pub struct EntitySnapshot {
     pub formers: Vec<u64>,
 }
 
-/// Looks at a machine.
-pub type Look = Arc<dyn Fn(&dyn Any) + Send + Sync>;
+/// A function that reads the state of a machine.
+pub type Inspector = Arc<dyn Fn(&dyn Any) + Send + Sync>;
 
 /// A call to an entity.
 pub enum Call {
@@ -40,13 +40,13 @@ pub enum Call {
     /// That node holds a replica with every change up to this one.
     Backed(u64, Lsn),
     /// That node has no replica, or could not apply the change of that number.
-    Lacking(u64, Lsn, Lacking),
+    Lacking(u64, Lsn, ReplicaError),
     /// The slot may have another backup.
     Copy,
     /// The snapshot of that number was encoded, or could not be.
     Encoded(u64, Result<Encoded, Condition>),
     /// Look at the machine.
-    Look(Look),
+    Look(Inspector),
     /// The slot was lost, or the node was removed from the cluster: end at once and drop all state.
     Forget,
 }

@@ -16,8 +16,8 @@ use super::input::{self, ClientInput};
 use super::{Call, EntityActor, EntityKind, State};
 use crate::context::now;
 use crate::entity::mailbox::later;
-use crate::entity::unacked_inputs::{Done, Next, is_due};
-use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey, Open};
+use crate::entity::unacked_inputs::{NextAction, SafePrefix, is_due};
+use crate::replication::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
 
 /// How long a request for an acknowledgement waits for earlier inputs to become safe. Then the client gets the number
 /// that is safe so far, and later the rest.
@@ -89,7 +89,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
             return;
         }
-        let (completion, open) = Open::new();
+        let (completion, open) = CompletionState::new();
         let bytes = input::stanza(&input).map_or(0, Stanza::content_bytes);
         self.unacked.open(sid, said, number, bytes, open);
         let mut delivery = DeliveryContext { said: Some(said), ..DeliveryContext::new(completion, None) };
@@ -131,7 +131,8 @@ impl<M: EntityKind> EntityActor<M> {
     /// Whether an input can wait for a room or for an archive. Then its sender must wait, too.
     fn can_wait(&self, input: &Input) -> bool {
         let is_archived = self.context.options.archive != Preference::Never || self.writes.is_some();
-        input::is_groupchat(input) || is_archived && input::stanza(input).is_some_and(archive::is_worth_it)
+        input::is_groupchat(input)
+            || is_archived && input::stanza(input).is_some_and(archive::is_conversation_message)
     }
 
     /// During an outage of the store no input becomes safe. The socket may read more inputs all the same.
@@ -158,7 +159,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Handles a repeated input. The first one may not be safe yet, so this one is confirmed when all work that is
-    /// under way now is safe.
+    /// in progress now is safe.
     fn came_before(&mut self, delivery: DeliveryContext, ctx: &mut Context<Self>) {
         match self.asked {
             0 => drop(self.step(ctx, delivery, |_, _, out| out.persist_then(vec![], |_, _, _| {}))),
@@ -178,17 +179,17 @@ impl<M: EntityKind> EntityActor<M> {
             let wait = until.saturating_duration_since(Instant::now());
             later(ctx, wait, |owner, ctx| {
                 owner.hurrying = false;
-                owner.hurry(ctx);
+                owner.release_overdue(ctx);
                 owner.settle(ctx);
             });
         }
     }
 
     /// Handles requests whose waiting time has ended, although earlier inputs are not safe yet.
-    fn hurry(&mut self, ctx: &mut Context<Self>) {
+    fn release_overdue(&mut self, ctx: &mut Context<Self>) {
         let now = Instant::now();
         while let Some((_, sid, index)) = self.asking.pop_front_if(|(until, ..)| *until <= now) {
-            if let Some(input) = self.unacked.hurry(sid, index, input::again) {
+            if let Some(input) = self.unacked.release_overdue(sid, index, input::again) {
                 self.feed(input, DeliveryContext::default(), false, ctx);
             }
         }
@@ -208,10 +209,10 @@ impl<M: EntityKind> EntityActor<M> {
     fn pump(&mut self, sid: u64, ctx: &mut Context<Self>) {
         while let Some(next) = self.unacked.next(sid, input::again) {
             match next {
-                Next::Tell(done) => self.tell_safe(done, true, ctx),
-                Next::Await(open) => self.await_safe(sid, &open),
-                Next::Handle(index, input, done) => {
-                    let (completion, open) = Open::new();
+                NextAction::Tell(done) => self.tell_safe(done, true, ctx),
+                NextAction::Await(open) => self.await_safe(sid, &open),
+                NextAction::Handle(index, input, done) => {
+                    let (completion, open) = CompletionState::new();
                     self.unacked.begin(sid, index, open);
                     self.step(ctx, DeliveryContext::new(completion, None), |machine, env, out| {
                         done.into_iter().for_each(|done| tell(machine, done, false, out));
@@ -224,12 +225,12 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Registers for a notification when any pending input is safe.
     pub(super) fn await_all(&self) {
-        for (sid, open) in self.unacked.under_way() {
+        for (sid, open) in self.unacked.in_flight() {
             self.await_safe(sid, &open);
         }
     }
 
-    fn await_safe(&self, sid: u64, open: &Open) {
+    fn await_safe(&self, sid: u64, open: &CompletionState) {
         let mailbox = self.mailbox.clone();
         open.watch(move || drop(mailbox.send(Call::Safe(sid), usize::MAX)));
     }
@@ -257,7 +258,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Reports all safe inputs of all clients, before another event changes their sessions.
-    pub(super) fn tell_all_safe(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn report_all_safe(&mut self, ctx: &mut Context<Self>) {
         if !self.unacked.is_empty() {
             self.tell_all(false, ctx);
         }
@@ -269,7 +270,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    fn tell_safe(&mut self, done: Done, socket_too: bool, ctx: &mut Context<Self>) {
+    fn tell_safe(&mut self, done: SafePrefix, socket_too: bool, ctx: &mut Context<Self>) {
         if done.number.is_some() || socket_too {
             self.step(ctx, DeliveryContext::default(), |machine, _, out| {
                 tell(machine, done, socket_too, out)
@@ -279,7 +280,7 @@ impl<M: EntityKind> EntityActor<M> {
 }
 
 /// Reports safe inputs to the machine and, if requested, to the socket.
-pub(super) fn tell<M: EntityKind>(machine: &mut M, done: Done, socket_too: bool, out: &mut Out<M>) {
+pub(super) fn tell<M: EntityKind>(machine: &mut M, done: SafePrefix, socket_too: bool, out: &mut Out<M>) {
     if let Some(number) = done.number {
         machine.count(done.sid, number, out);
     }

@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_cluster::{hash64, simulation};
-use muster_proto::machine::{Effect, Env, Out, Then};
+use muster_proto::machine::{Effect, Env, OnReply, Out};
 use muster_proto::stanza::{Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
 
-use super::answers::{Answers, Question};
+use super::queries::{PendingQuery, QueriesFuture};
 use super::writes::AfterWrite;
-use super::{Call, EntityActor, EntityKind, Held, RELEASE_AGAIN, State, backpressure};
+use super::{Call, EntityActor, EntityKind, RELEASE_AGAIN, State, UncommittedEffects, backpressure};
 use crate::key_derivation;
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::replication::journal::{Item, PendingEffects};
@@ -22,9 +22,9 @@ const POST: u64 = u64::MAX;
 /// Numbers the effects of a step for their idempotency keys. The number depends on the receiver, so it is the same if
 /// the step is repeated.
 #[derive(Default)]
-struct Names(Vec<u64>);
+struct EffectNumbering(Vec<u64>);
 
-impl Names {
+impl EffectNumbering {
     fn next(&mut self, delivery: &DeliveryContext, receiver: Option<&str>) -> u64 {
         let (Some(receiver), true) = (receiver, delivery.key.is_some()) else { return 0 };
         let name = hash64(receiver.as_bytes());
@@ -53,7 +53,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Whether the effects can be performed now. They may have to wait for their changes to be committed, for a lease,
     /// or for a full link to a socket.
-    pub(super) fn may_release(&mut self, held: &Held<M>, ctx: &mut Context<Self>) -> bool {
+    pub(super) fn may_release(&mut self, held: &UncommittedEffects<M>, ctx: &mut Context<Self>) -> bool {
         if !self.context.ignores_fence() && !self.replica.is_committed(held.lsn) {
             return false;
         }
@@ -66,8 +66,8 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Performs the effects of one step.
-    pub(super) fn perform_all(&mut self, held: Held<M>, ctx: &mut Context<Self>) {
-        let Held { effects, delivery, pending, commits, .. } = held;
+    pub(super) fn perform_all(&mut self, held: UncommittedEffects<M>, ctx: &mut Context<Self>) {
+        let UncommittedEffects { effects, delivery, pending, commits, .. } = held;
         if commits {
             simulation::commits(M::NAME, self.address.as_str(), || self.context.epoch());
         }
@@ -84,7 +84,7 @@ impl<M: EntityKind> EntityActor<M> {
         });
         // The journal keeps all effects of the step until its writes are done.
         let mut held_bytes = pending.map_or(0, |_| effects.iter().map(backpressure::bytes).sum());
-        let mut names = Names::default();
+        let mut names = EffectNumbering::default();
         let mut effects = effects.into_iter();
         while let Some(effect) = effects.next() {
             // A message to a socket needs no confirmation.
@@ -150,7 +150,7 @@ impl<M: EntityKind> EntityActor<M> {
                 self.continue_after(outcome, then, delivery, ctx)
             }
             Effect::Census(domain, then) => {
-                self.continue_after(self.context.census(&domain), then, delivery, ctx)
+                self.continue_after(self.context.online_users(&domain), then, delivery, ctx)
             }
             Effect::Ask(query, then) => {
                 let answer = self.context.providers.read(query);
@@ -210,7 +210,7 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn expect<F>(
         &mut self,
         answer: F,
-        then: Then<M>,
+        then: OnReply<M>,
         done: Completion,
         delivery: DeliveryContext,
         ctx: &mut Context<Self>,
@@ -218,7 +218,7 @@ impl<M: EntityKind> EntityActor<M> {
         F: Future<Output = Result<Reply, StoreError>> + 'static,
     {
         self.asked += 1;
-        let question = Question::new(answer, move |reply, owner: &mut Self, ctx| {
+        let question = PendingQuery::new(answer, move |reply, owner: &mut Self, ctx| {
             owner.asked -= 1;
             if reply == Err(StoreError::Stale) {
                 tracing::warn!(slot = owner.slot, jid = %owner.context.redacted(&owner.address), "another node owns this slot now");
@@ -229,7 +229,7 @@ impl<M: EntityKind> EntityActor<M> {
             owner.settle(ctx);
         });
         if self.questions.add(question) {
-            ctx.spawn(Answers);
+            ctx.spawn(QueriesFuture);
         }
     }
 
@@ -259,7 +259,7 @@ impl<M: EntityKind> EntityActor<M> {
         let all_pending: Vec<PendingEffects> = self.journal.all_pending().cloned().collect();
         for PendingEffects { number, items, .. } in all_pending {
             let delivery = self.pending_delivery(number, Completion::default());
-            let mut names = Names::default();
+            let mut names = EffectNumbering::default();
             for item in items {
                 let on = delivery.then(self.name, names.next(&delivery, item.receiver()));
                 match item {

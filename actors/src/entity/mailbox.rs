@@ -28,12 +28,13 @@ pub struct Recipient<B: Send> {
 pub struct Envelope<B> {
     /// The content.
     pub body: B,
-    _ticket: Ticket,
+    _ticket: Permit,
 }
 
-struct Ticket(Arc<AtomicUsize>);
+/// Counts one message in a mailbox until it is dropped.
+struct Permit(Arc<AtomicUsize>);
 
-impl Ticket {
+impl Permit {
     /// Takes a place, unless `bound` messages are waiting.
     fn take(waiting: &Arc<AtomicUsize>, bound: usize) -> Option<Self> {
         let ticket = Self(waiting.clone());
@@ -41,25 +42,25 @@ impl Ticket {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
-type Deed<A> = dyn FnOnce(&mut A, &mut <A as Actor>::Context) + Send;
+type ActorFn<A> = dyn FnOnce(&mut A, &mut <A as Actor>::Context) + Send;
 
 /// A function that an actor runs later.
-pub struct Later<A: Actor>(Box<Deed<A>>);
+pub struct DeferredCall<A: Actor>(Box<ActorFn<A>>);
 
-impl<A: Actor> Later<A> {
+impl<A: Actor> DeferredCall<A> {
     /// Runs the function.
     pub fn run(self, actor: &mut A, ctx: &mut A::Context) {
         (self.0)(actor, ctx);
     }
 }
 
-impl<A: Actor> Message for Later<A> {
+impl<A: Actor> Message for DeferredCall<A> {
     type Result = ();
 }
 
@@ -67,14 +68,14 @@ impl<A: Actor> Message for Later<A> {
 /// function is not polled, so it suits busy actors.
 pub fn later<A>(ctx: &Context<A>, wait: Duration, then: impl FnOnce(&mut A, &mut Context<A>) + Send + 'static)
 where
-    A: Actor<Context = Context<A>> + Handler<Later<A>>,
+    A: Actor<Context = Context<A>> + Handler<DeferredCall<A>>,
 {
     let actor = ctx.address().downgrade();
     actix_rt::spawn(async move {
         tokio::time::sleep(wait).await;
         if let Some(actor) = actor.upgrade() {
             #[allow(clippy::disallowed_methods)] // whoever waits sees to it that there is one of a kind
-            actor.do_send(Later(Box::new(then)));
+            actor.do_send(DeferredCall(Box::new(then)));
         }
     });
 }
@@ -110,7 +111,7 @@ impl<A: Actor> Mailbox<A> {
         A: Handler<Envelope<B>, Context = actix::Context<A>>,
         B: Send + 'static,
     {
-        let Some(_ticket) = Ticket::take(&self.waiting, bound).filter(|_| self.addr.connected()) else {
+        let Some(_ticket) = Permit::take(&self.waiting, bound).filter(|_| self.addr.connected()) else {
             return Err(body);
         };
         #[allow(clippy::disallowed_methods)] // bounded above
@@ -133,7 +134,7 @@ impl<B: Send> Recipient<B> {
     /// # Errors
     /// Gives the content back.
     pub fn send(&self, body: B, bound: usize) -> Result<(), B> {
-        let Some(_ticket) = Ticket::take(&self.waiting, bound).filter(|_| self.connected()) else {
+        let Some(_ticket) = Permit::take(&self.waiting, bound).filter(|_| self.connected()) else {
             return Err(body);
         };
         #[allow(clippy::disallowed_methods)] // bounded above

@@ -3,18 +3,18 @@
 //! The actor loads its machine from the store, passes inputs to it, replicates its changes and performs its effects. All
 //! decisions are in the machine.
 
-mod answers;
 mod backpressure;
 mod call;
 mod client_inputs;
 mod effects;
 mod fair_queue;
+mod handover;
 mod idle;
 pub mod input;
-mod leave;
 pub mod mailbox;
 pub mod panic_guard;
 mod poison;
+mod queries;
 pub mod registry;
 mod replica;
 mod session_count;
@@ -38,8 +38,8 @@ use muster_proto::stanza::Condition;
 use muster_proto::store::{Reply, StoreError};
 
 use crate::context::NodeContext;
-use crate::entity::answers::Questions;
-use crate::entity::mailbox::{Envelope, Later, Mailbox, Recipient};
+use crate::entity::mailbox::{DeferredCall, Envelope, Mailbox, Recipient};
+use crate::entity::queries::PendingQueries;
 use crate::entity::unacked_inputs::UnackedInputs;
 use crate::executor::Executor;
 use crate::kinds::{EntityInput, EntityKind};
@@ -47,7 +47,7 @@ use crate::replication::completion::DeliveryContext;
 use crate::replication::journal::{DeliveryJournal, JournalDelta, SILENT_SECONDS};
 use crate::replication::sender::ReplicaSender;
 pub use backpressure::Backpressure;
-use backpressure::{Postponed, Share};
+use backpressure::{ByteReservation, PostponedInputs};
 pub use call::{Call, EntitySnapshot};
 
 /// Interval between attempts to send a machine over a full link.
@@ -86,11 +86,11 @@ pub struct EntityActor<M: EntityKind> {
     /// Inputs of resuming clients that wait for the store.
     resuming: Vec<(Input, DeliveryContext)>,
     /// Effects whose changes are not committed yet.
-    held: VecDeque<Held<M>>,
-    /// The number of open questions to the store.
+    held: VecDeque<UncommittedEffects<M>>,
+    /// The number of open queries to the store.
     asked: usize,
     /// Those whose answers are handled in order. Receivers take a message for a repeated one if more than 64 later ones overtake it.
-    questions: Questions<M>,
+    questions: PendingQueries<M>,
     /// The writes of accepted inputs that the store has not confirmed.
     writes: Option<Box<writes::AcceptedWrites<M>>>,
     repeated: Option<Box<client_inputs::RepeatedInputs>>,
@@ -99,7 +99,7 @@ pub struct EntityActor<M: EntityKind> {
     /// Repeated inputs that wait for open questions.
     known: Vec<DeliveryContext>,
     /// Inputs of a room that wait for the pacer or for a link.
-    postponed: Option<Box<Postponed>>,
+    postponed: Option<Box<PostponedInputs>>,
     /// The new owner of the slot, and when the move began.
     leaving: Option<(u64, Instant)>,
     lingering: bool,
@@ -114,7 +114,7 @@ pub struct EntityActor<M: EntityKind> {
 }
 
 /// Effects that wait for their changes to be committed.
-struct Held<M: EntityKind> {
+struct UncommittedEffects<M: EntityKind> {
     lsn: Lsn,
     effects: Vec<Effect<M>>,
     /// The context of the input that caused them.
@@ -123,7 +123,7 @@ struct Held<M: EntityKind> {
     pending: Option<u32>,
     /// Whether the step changed the machine.
     commits: bool,
-    _share: Option<Share>,
+    _share: Option<ByteReservation>,
 }
 
 enum State<M: EntityKind> {
@@ -180,7 +180,7 @@ impl<M: EntityKind> EntityActor<M> {
             resuming: Vec::new(),
             held: VecDeque::new(),
             asked: 0,
-            questions: Questions::default(),
+            questions: PendingQueries::default(),
             writes: None,
             repeated: None,
             writes_again: 0,
@@ -329,7 +329,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn admit(&self, input: Input, delivery: DeliveryContext) -> Option<(Input, DeliveryContext)> {
         let condition = if self.context.panic_guard.is_over_budget(self.address.as_str()) {
             Condition::InternalServerError
-        } else if (self.halted && self.held.len() >= HALTED_MAX) || self.replica.waits_in_vain() {
+        } else if (self.halted && self.held.len() >= HALTED_MAX) || self.replica.is_replica_overdue() {
             Condition::ResourceConstraint
         } else {
             return self.check_quarantine(input, delivery);
@@ -353,7 +353,7 @@ impl<M: EntityKind> EntityActor<M> {
         let stepped =
             context.panic_guard.guard(self.address.as_str(), || step(machine, &env, &mut out)).is_ok();
         if !stepped {
-            self.replica.distrust(&context);
+            self.replica.require_snapshot(&context);
             delivery.completion.settle();
             return false;
         }
@@ -391,7 +391,7 @@ impl<M: EntityKind> EntityActor<M> {
             self.pay_for(&out.effects, ctx);
         }
         let _share = (M::MULTIPLIES && !context.is_alone()).then(|| context.backpressure.share(&out.effects));
-        let held = Held { lsn, effects: out.effects, delivery, pending, commits, _share };
+        let held = UncommittedEffects { lsn, effects: out.effects, delivery, pending, commits, _share };
         if self.held.is_empty() && self.may_release(&held, ctx) {
             self.perform_all(held, ctx);
         } else {
@@ -415,7 +415,7 @@ impl<M: EntityKind> EntityActor<M> {
         if let Some((to, since)) = self.leaving {
             let is_safe = self.writes.is_none() && self.journal.is_clear() && self.unacked.is_clear();
             if is_safe || since.elapsed() >= LEAVE_WAIT_MAX {
-                self.tell_all_safe(ctx);
+                self.report_all_safe(ctx);
                 if self.awaits_writes() {
                     self.release_later(ctx);
                 } else if self.held.is_empty() {
@@ -474,10 +474,10 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
     }
 }
 
-impl<M: EntityKind> Handler<Later<Self>> for EntityActor<M> {
+impl<M: EntityKind> Handler<DeferredCall<Self>> for EntityActor<M> {
     type Result = ();
 
-    fn handle(&mut self, later: Later<Self>, ctx: &mut Context<Self>) {
+    fn handle(&mut self, later: DeferredCall<Self>, ctx: &mut Context<Self>) {
         later.run(self, ctx);
     }
 }

@@ -8,7 +8,7 @@ use jid::BareJid;
 use muster_cluster::map::HashMap;
 
 use crate::context::NodeContext;
-use crate::entity::call::Look;
+use crate::entity::call::Inspector;
 use crate::entity::mailbox::Recipient;
 use crate::entity::{Call, EntitySnapshot, OwnerMailbox, input};
 use crate::executor::Executor;
@@ -216,7 +216,7 @@ impl NodeContext {
         is_selected: impl Fn(&BareJid) -> bool,
         look: impl Fn(&M) + Send + Sync + 'static,
     ) {
-        let look: Look = Arc::new(move |machine| machine.downcast_ref().into_iter().for_each(&look));
+        let look: Inspector = Arc::new(move |machine| machine.downcast_ref().into_iter().for_each(&look));
         self.kinds.of::<M>().call_each(|address| is_selected(address).then(|| Call::Look(look.clone())));
     }
 }

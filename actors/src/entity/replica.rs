@@ -41,12 +41,12 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let copied = (&self.address, machine.as_ref(), &self.journal);
         if self.leaving.is_some() {
-            return self.replica.mourn(&self.context, self.slot, copied);
+            return self.replica.handle_deaths(&self.context, self.slot, copied);
         }
         let may_wait = nobody_waits && self.replica.is_behind(&self.context, M::ROLE, self.slot);
         if may_wait && !self.context.repair.has_room() {
             self.replica.lack(&self.context, M::ROLE, self.slot);
-            return self.context.copy_later(M::ID, self.address.clone());
+            return self.context.queue_snapshot(M::ID, self.address.clone());
         }
         self.replica.refresh(&self.context, self.slot, copied);
     }

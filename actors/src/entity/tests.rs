@@ -1,4 +1,4 @@
-//! A machine that panics loses one step and nothing else; what comes again is handled once, and not safe before it is.
+//! Tests of entities: a panic loses only one step, and a repeated input is handled once and acknowledged only when safe.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -20,10 +20,10 @@ use crate::testing;
 
 const ROOM: &str = "hall@conference.capulet.lit";
 
-/// Falls over a message with the id `fall`, and over a look at a room while it is told to.
-struct Clumsy(Arc<AtomicBool>);
+/// Panics on a message with the id `fall`, and on the inspection of a room if the test asks for it.
+struct PanickingFeature(Arc<AtomicBool>);
 
-impl Feature for Clumsy {
+impl Feature for PanickingFeature {
     fn spec(&self) -> Spec {
         Spec { name: "clumsy", version: "", title: "" }
     }
@@ -45,7 +45,7 @@ impl Feature for Clumsy {
 }
 
 async fn clumsy_world(clumsy: Arc<AtomicBool>) -> Arc<NodeContext> {
-    testing::context(Features::new(vec![Box::new(Clumsy(clumsy))]), Limits::default()).await
+    testing::context(Features::new(vec![Box::new(PanickingFeature(clumsy))]), Limits::default()).await
 }
 
 fn says(context: &Arc<NodeContext>, xml: &str) {
@@ -78,9 +78,9 @@ fn a_session_that_panics_goes_on_with_the_next_stanza() {
 }
 
 /// Notes the answers that arrive at accounts.
-struct Answered(Arc<Mutex<Vec<String>>>);
+struct AnswerRecorder(Arc<Mutex<Vec<String>>>);
 
-impl Feature for Answered {
+impl Feature for AnswerRecorder {
     fn spec(&self) -> Spec {
         Spec { name: "answered", version: "", title: "" }
     }
@@ -101,7 +101,7 @@ fn requests_that_wait_for_the_store_are_answered_in_their_order() {
     actix::System::new().block_on(async {
         let heard = Arc::new(Mutex::new(vec![]));
         let mut features = muster_features::all();
-        features.push(Box::new(Answered(heard.clone())));
+        features.push(Box::new(AnswerRecorder(heard.clone())));
         let context = testing::context(Features::new(features), Limits::default()).await;
         let ids: Vec<String> = (0..200).map(|number| number.to_string()).collect();
         for id in &ids {

@@ -39,7 +39,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn on_timer(&mut self, ctx: &mut Context<Self>) {
         let State::Ready(machine) = &self.state else { return };
         // A full link would drop the presences that a room sends in steps. The timer is set again.
-        if M::MULTIPLIES && self.context.is_strained() {
+        if M::MULTIPLIES && self.context.is_congested() {
             return;
         }
         let Some(due) = machine.next_timer().filter(|due| *due <= now()) else { return };
@@ -48,7 +48,7 @@ impl<M: EntityKind> EntityActor<M> {
             self.context.quarantine.is_active().then(|| Fingerprint::of_event(&self.address, &due));
         if !self.context.quarantine.contains(fingerprint) {
             let delivery = DeliveryContext { fingerprint, ..DeliveryContext::default() };
-            self.tell_all_safe(ctx);
+            self.report_all_safe(ctx);
             self.step(ctx, delivery, |machine, env, out| machine.on_timer(env, out));
         }
     }

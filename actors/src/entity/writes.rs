@@ -9,7 +9,7 @@ use std::task::{self, Poll, ready};
 use std::time::Duration;
 
 use actix::{ActorFuture, AsyncContext, Context};
-use muster_proto::machine::{Effect, Persisted, Then};
+use muster_proto::machine::{Effect, OnPersisted, OnReply};
 use muster_proto::store::{Reply, StoreError, Write};
 use muster_proto::write_queue::QueueState;
 use tokio::time::{Sleep, sleep};
@@ -43,7 +43,7 @@ struct AcceptedWrite<M: EntityKind> {
 /// The work that follows a write.
 pub(super) enum AfterWrite<M: EntityKind> {
     /// Continue the input that caused the write.
-    Input(DeliveryContext, Option<Persisted<M>>),
+    Input(DeliveryContext, Option<OnPersisted<M>>),
     /// Tell the machine that a write of the previous owner is complete.
     Takeover,
 }
@@ -63,7 +63,7 @@ impl<M: EntityKind> EntityActor<M> {
             false => self.write(writes.clone(), Retry::UntilWritten { held_bytes }),
         };
         let accepted = self.writes.get_or_insert_with(|| {
-            ctx.spawn(Confirmations);
+            ctx.spawn(WritesFuture);
             Box::new(AcceptedWrites { queue: VecDeque::new(), failures: 0, is_rejected: false, pause: None })
         });
         accepted.queue.push_back(AcceptedWrite { writes, answer, done, next });
@@ -128,7 +128,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn written(&mut self, AcceptedWrite { done, next, .. }: AcceptedWrite<M>, ctx: &mut Context<Self>) {
-        let (delivery, then): (_, Then<M>) = match next {
+        let (delivery, then): (_, OnReply<M>) = match next {
             AfterWrite::Input(delivery, None) => {
                 delivery.completion.settle();
                 return done.settle();
@@ -160,9 +160,9 @@ impl<M: EntityKind> EntityActor<M> {
 }
 
 /// Handles the answers to the accepted writes of an entity. It ends when all are written.
-struct Confirmations;
+struct WritesFuture;
 
-impl<M: EntityKind> ActorFuture<EntityActor<M>> for Confirmations {
+impl<M: EntityKind> ActorFuture<EntityActor<M>> for WritesFuture {
     type Output = ();
 
     fn poll(

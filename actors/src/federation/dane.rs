@@ -20,8 +20,8 @@ use super::srv;
 #[derive(Debug, Default)]
 pub struct Pins(Vec<TLSA>);
 
-/// The certificates that the other side of a connection has shown.
-pub struct Shown {
+/// The certificates that the peer of a connection has presented.
+pub struct PeerCertificates {
     own: X509,
     others: Stack<X509>,
 }
@@ -45,7 +45,7 @@ impl Pins {
     /// No record that was found names the certificate, and a lookup has failed.
     pub(super) async fn cover_domain(
         resolver: &Resolver,
-        shown: &Shown,
+        shown: &PeerCertificates,
         domain: &str,
     ) -> Result<bool, LookupFailed> {
         let targets = srv::find(resolver, domain).await?;
@@ -71,7 +71,7 @@ impl Pins {
     }
 
     /// Whether DNS names the certificate of the other side, or the authority that issued it for this domain.
-    pub(crate) fn cover(&self, shown: &Shown, domain: &str) -> bool {
+    pub(crate) fn cover(&self, shown: &PeerCertificates, domain: &str) -> bool {
         let covers = |pin: &TLSA| match pin.cert_usage {
             CertUsage::DaneEe => is_pinned(pin, &shown.own),
             CertUsage::DaneTa => {
@@ -87,7 +87,7 @@ impl Pins {
     }
 }
 
-impl Shown {
+impl PeerCertificates {
     /// Reads the certificates that the other side sent in the handshake.
     pub fn by(ssl: &SslRef) -> Option<Self> {
         let mut others = Stack::new().ok()?;
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     /// What a server of b.example shows: its certificate, and that of a private authority.
-    fn shown() -> Shown {
+    fn shown() -> PeerCertificates {
         let mut authority = CertificateParams::new(vec![]).unwrap();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         authority.distinguished_name.push(DnType::CommonName, "authority");
@@ -143,7 +143,7 @@ mod tests {
         let own = own.signed_by(&KeyPair::generate().unwrap(), &authority).unwrap();
         let mut others = Stack::new().unwrap();
         others.push(X509::from_der(authority.der()).unwrap()).unwrap();
-        Shown { own: X509::from_der(own.der()).unwrap(), others }
+        PeerCertificates { own: X509::from_der(own.der()).unwrap(), others }
     }
 
     fn pins(usage: CertUsage, certificate: &X509Ref) -> Pins {

@@ -29,8 +29,8 @@ const NEXT_AFTER: Duration = Duration::from_millis(250);
 /// How long the other side may leave bytes unacknowledged, or be silent, until the kernel gives the connection up.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
-/// A connection.
-pub(super) struct Dialled {
+/// An established connection to another server.
+pub(super) struct DialedConnection {
     pub(super) tcp: std::net::TcpStream,
     pub(super) peer: SocketAddr,
     /// Whether it begins with TLS.
@@ -85,7 +85,11 @@ impl Targets {
     }
 
     /// Connects to the next target that accepts a TCP connection.
-    pub(super) async fn connect(&mut self, resolver: &Resolver, rules: &Rules) -> Result<Dialled, Failure> {
+    pub(super) async fn connect(
+        &mut self,
+        resolver: &Resolver,
+        rules: &Rules,
+    ) -> Result<DialedConnection, Failure> {
         let mut not_found = "no server is found for this domain".to_owned();
         while let Some(target) = self.remaining.pop_front() {
             let describe = |why: &str| format!("{}:{}: {why}", target.host, target.port);
@@ -108,7 +112,7 @@ impl Targets {
         target: &Target,
         resolver: &Resolver,
         rules: &Rules,
-    ) -> Result<Dialled, Failure> {
+    ) -> Result<DialedConnection, Failure> {
         let temporary = |error: std::io::Error| Failure::Temporary(error.to_string());
         let (addresses, pins) = match self.is_configured {
             true => (
@@ -125,7 +129,7 @@ impl Targets {
             Err(late) => return Err(temporary(late.into())),
         };
         watch(&tcp);
-        Ok(Dialled { tcp: tcp.into_std().map_err(temporary)?, peer, direct: target.direct, pins })
+        Ok(DialedConnection { tcp: tcp.into_std().map_err(temporary)?, peer, direct: target.direct, pins })
     }
 }
 

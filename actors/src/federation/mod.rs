@@ -2,7 +2,7 @@
 
 pub(crate) mod dane;
 mod dial;
-pub(crate) mod measured;
+pub(crate) mod peer_metrics;
 mod resolver;
 mod srv;
 #[cfg(test)]
@@ -19,14 +19,14 @@ use muster_proto::machine::Connect;
 use muster_proto::session::{Order, Unreachable};
 use muster_proto::stanza::{Condition, StanzaError};
 use muster_proto::stream::Profile;
-use muster_proto::stream::server::{Claim, Outgoing};
+use muster_proto::stream::server::{DialbackClaim, Outgoing};
 use openssl::ssl::SslRef;
 use tokio::sync::oneshot;
 
 use crate::connection::listener::{ClientListener, ListenerTls};
-use crate::connection::{Connection, Wire};
+use crate::connection::{AcceptedStream, Connection};
 use crate::context::NodeContext;
-use crate::federation::dane::{Pins, Shown};
+use crate::federation::dane::{PeerCertificates, Pins};
 use crate::federation::dial::{Failure, Targets};
 use crate::federation::resolver::{LookupFailed, Resolver};
 use crate::overload::{KeyedSemaphore, Permit};
@@ -64,7 +64,7 @@ pub struct Attempt {
     context: Arc<NodeContext>,
     /// The purpose of the stream.
     pub outgoing: Outgoing,
-    waiting: Waiting,
+    waiting: ResultReceiver,
     error: StanzaError,
     /// The targets to try if the present connection fails. `None` while there is no connection.
     fallback: Option<Targets>,
@@ -73,7 +73,7 @@ pub struct Attempt {
     pins: Pins,
 }
 
-enum Waiting {
+enum ResultReceiver {
     /// The entity of the remote domain.
     Domain,
     /// A connection whose other side has shown a key.
@@ -114,7 +114,7 @@ impl NodeContext {
     pub fn connect_to_server(self: &Arc<Self>, connect: Connect) {
         let outgoing = Outgoing { from: connect.from, to: connect.to, claim: None };
         let pause = if connect.again { AGAIN_AFTER } else { Duration::ZERO };
-        self.dial(outgoing, Waiting::Domain, pause);
+        self.dial(outgoing, ResultReceiver::Domain, pause);
     }
 
     /// Whether a connection comes from the domain that it claims: DNS names the certificate that it has shown, or the server of the
@@ -124,8 +124,8 @@ impl NodeContext {
     /// `remote-server-timeout`: that server cannot be asked. `policy-violation`: it may not be asked.
     pub fn verify(
         self: &Arc<Self>,
-        claim: Claim,
-        shown: Option<Shown>,
+        claim: DialbackClaim,
+        shown: Option<PeerCertificates>,
     ) -> impl Future<Output = Result<bool, Condition>> + use<> {
         let context = self.clone();
         async move {
@@ -142,13 +142,13 @@ impl NodeContext {
             }
             let (tell, told) = oneshot::channel();
             let outgoing = Outgoing { from: claim.to.clone(), to: claim.from.clone(), claim: Some(claim) };
-            context.dial(outgoing, Waiting::Claim(tell), Duration::ZERO);
+            context.dial(outgoing, ResultReceiver::Claim(tell), Duration::ZERO);
             told.await.map_err(|_| Condition::RemoteServerTimeout)
         }
     }
 
     /// Whether DNS names the certificate of a server that says it is this domain.
-    async fn is_pinned(&self, domain: &str, shown: &Shown) -> Result<bool, LookupFailed> {
+    async fn is_pinned(&self, domain: &str, shown: &PeerCertificates) -> Result<bool, LookupFailed> {
         let rules = self.options.federation.rules();
         let has_route = rules.peer(domain).is_some_and(|peer| peer.route.is_some());
         let Some(dialer) = self.dialer.get().filter(|_| !has_route) else { return Ok(false) };
@@ -158,7 +158,7 @@ impl NodeContext {
         found.unwrap_or(Err(LookupFailed))
     }
 
-    fn dial(self: &Arc<Self>, outgoing: Outgoing, waiting: Waiting, pause: Duration) {
+    fn dial(self: &Arc<Self>, outgoing: Outgoing, waiting: ResultReceiver, pause: Duration) {
         let text = format!("This was not delivered: the server of {} cannot be reached.", outgoing.to);
         let error = Condition::RemoteServerTimeout.text(text);
         let context = self.clone();
@@ -172,7 +172,7 @@ impl NodeContext {
             pins: Pins::default(),
         };
         let Some(dialer) = self.dialer.get() else { return };
-        let is_claim = matches!(attempt.waiting, Waiting::Claim(_));
+        let is_claim = matches!(attempt.waiting, ResultReceiver::Claim(_));
         let Some(permit) = dialer.permit(attempt.outgoing.to.as_str(), is_claim) else {
             return attempt.failed("too many connections are being opened");
         };
@@ -200,7 +200,7 @@ impl NodeContext {
             let Some(address) = route.and_then(|route| route.address.parse().ok()) else { return };
             match tokio::time::timeout(dial::TIME_MAX, environment.dial(address)).await {
                 Ok(Ok(pipe)) => {
-                    self.open_dialled(Wire::Simulated(pipe), address, &federation.starttls, attempt)
+                    self.open_dialled(AcceptedStream::Simulated(pipe), address, &federation.starttls, attempt)
                 }
                 Ok(Err(_)) | Err(_) => attempt.failed("the server does not answer"),
             }
@@ -215,10 +215,10 @@ impl NodeContext {
             Ok((targets.connect(&resolver, &rules).await?, targets))
         };
         match connected.await {
-            Ok((dial::Dialled { tcp, peer, direct, pins }, targets)) => {
+            Ok((dial::DialedConnection { tcp, peer, direct, pins }, targets)) => {
                 (attempt.pins, attempt.fallback) = (pins, Some(targets));
                 let listener = if direct { &federation.direct } else { &federation.starttls };
-                self.open_dialled(Wire::Tcp(tcp), peer, listener, attempt);
+                self.open_dialled(AcceptedStream::Tcp(tcp), peer, listener, attempt);
             }
             Err(Failure::NotFound(why)) => {
                 let text = format!("This was not delivered: there is no server for {}.", attempt.outgoing.to);
@@ -231,7 +231,7 @@ impl NodeContext {
 
     fn open_dialled(
         self: &Arc<Self>,
-        wire: Wire,
+        wire: AcceptedStream,
         peer: SocketAddr,
         listener: &Arc<ClientListener>,
         attempt: Attempt,
@@ -245,12 +245,12 @@ impl NodeContext {
 impl Attempt {
     /// The entity of the domain has taken the connection.
     pub fn succeeded(&mut self) {
-        self.waiting = Waiting::Nobody;
+        self.waiting = ResultReceiver::Nobody;
     }
 
     /// The other server has judged the key.
     pub fn judged(&mut self, is_valid: bool) {
-        if let Waiting::Claim(tell) = std::mem::replace(&mut self.waiting, Waiting::Nobody) {
+        if let ResultReceiver::Claim(tell) = std::mem::replace(&mut self.waiting, ResultReceiver::Nobody) {
             // The connection that asked may be gone.
             let _ = tell.send(is_valid);
         }
@@ -260,13 +260,14 @@ impl Attempt {
 
     /// Whether another target is tried if the present connection ends without a result.
     pub(crate) fn has_fallback(&self) -> bool {
-        !matches!(self.waiting, Waiting::Nobody) && self.fallback.as_ref().is_some_and(Targets::has_next)
+        !matches!(self.waiting, ResultReceiver::Nobody)
+            && self.fallback.as_ref().is_some_and(Targets::has_next)
     }
 
     /// Whether DNS names the certificate of the other server; `None` if it names none.
     pub(crate) fn is_pinned(&self, ssl: &SslRef) -> Option<bool> {
         let name = jid::dns_name(self.outgoing.to.as_str());
-        let covers = || Shown::by(ssl).is_some_and(|shown| self.pins.cover(&shown, &name));
+        let covers = || PeerCertificates::by(ssl).is_some_and(|shown| self.pins.cover(&shown, &name));
         (!self.pins.is_empty()).then(covers)
     }
 
@@ -278,9 +279,9 @@ impl Attempt {
 
     /// Says in the log why nothing comes of it.
     pub fn failed(&mut self, why: &str) {
-        if !matches!(self.waiting, Waiting::Nobody) {
+        if !matches!(self.waiting, ResultReceiver::Nobody) {
             let (from, to) = (&self.outgoing.from, self.outgoing.to.as_str());
-            measured::failed(to);
+            peer_metrics::failed(to);
             tracing::info!(%from, to, why, "another server could not be reached");
         }
     }
@@ -292,7 +293,7 @@ impl Drop for Attempt {
             let next = Self {
                 context: self.context.clone(),
                 outgoing: self.outgoing.clone(),
-                waiting: std::mem::replace(&mut self.waiting, Waiting::Nobody),
+                waiting: std::mem::replace(&mut self.waiting, ResultReceiver::Nobody),
                 error: self.error.clone(),
                 fallback: None,
                 permit: self.permit.take(),
@@ -300,7 +301,7 @@ impl Drop for Attempt {
             };
             self.context.dial_after(Duration::ZERO, next, self.fallback.take());
         }
-        if let Waiting::Domain = self.waiting {
+        if let ResultReceiver::Domain = self.waiting {
             let why = Unreachable { from: self.outgoing.from.clone(), error: self.error.clone() };
             let order = Order::Unreachable(why);
             self.context.order(&self.outgoing.to, order, DeliveryContext::default());

@@ -1,7 +1,7 @@
 //! The effect of the adapters of [`muster_proto::wire`] on the encoded bytes.
 
 use muster_cluster::bench::{payload, take};
-use muster_proto::wire::{InForce, Since, VERSION, VariantSince, known};
+use muster_proto::wire::{Since, VERSION, VariantSince, VersionGuard, known};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -35,18 +35,18 @@ fn a_new_field_is_left_out_for_an_older_node() {
     let new = || New { name: "x".into(), more: vec![1, 2], count: 3 };
     let old = Old { name: "x".into(), count: 3 };
     {
-        let _older = InForce::new(VERSION - 1);
+        let _older = VersionGuard::new(VERSION - 1);
         assert_eq!(payload(&new()), payload(&old));
         assert_eq!(take(&payload(&old).unwrap()), Some(New { more: vec![], ..new() }));
     }
-    let _newer = InForce::new(VERSION);
+    let _newer = VersionGuard::new(VERSION);
     assert_eq!(take(&payload(&new()).unwrap()), Some(new()));
     assert!(take::<Old>(&payload(&new()).unwrap()).is_none());
 }
 
 #[test]
 fn a_field_that_has_a_name_is_always_there() {
-    let _older = InForce::new(VERSION - 1);
+    let _older = VersionGuard::new(VERSION - 1);
     let new = New { name: "x".into(), more: vec![1], count: 3 };
     assert_eq!(serde_json::from_str::<New>(&serde_json::to_string(&new).unwrap()).unwrap(), new);
     assert_eq!(
@@ -59,11 +59,11 @@ fn a_field_that_has_a_name_is_always_there() {
 fn a_new_variant_cannot_be_written_for_an_older_node_and_a_list_leaves_it_out() {
     let journal = || Journal { changes: vec![Change::One(1), Change::Two(2), Change::One(3)] };
     {
-        let _older = InForce::new(VERSION - 1);
+        let _older = VersionGuard::new(VERSION - 1);
         assert!(payload(&Change::Two(2)).is_none() && payload(&Change::One(2)).is_some());
         let changes = vec![Change::One(1), Change::One(3)];
         assert_eq!(take(&payload(&journal()).unwrap()), Some(Journal { changes }));
     }
-    let _newer = InForce::new(VERSION);
+    let _newer = VersionGuard::new(VERSION);
     assert_eq!(take(&payload(&journal()).unwrap()), Some(journal()));
 }

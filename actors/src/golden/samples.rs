@@ -9,14 +9,14 @@ use muster_proto::pubsub::{Nodes, PubsubNode};
 use muster_proto::remote_domain::{Direction, RemoteDomain};
 use muster_proto::room::affiliations::{Affiliation, Entry, Role};
 use muster_proto::room::config::Config;
-use muster_proto::room::history::Past;
-use muster_proto::room::occupants::{Occupant, Seat};
+use muster_proto::room::history::HistoryEntry;
+use muster_proto::room::occupants::{Occupant, OccupantSession};
 use muster_proto::room::{self, Room, Subject};
-use muster_proto::runtime_settings::{Census, ToNodes};
-use muster_proto::session::managed::Ended;
+use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
+use muster_proto::session::managed::ExpiredResource;
 use muster_proto::session::resources::Resource;
 use muster_proto::session::{self, Input, Order, Session, SessionRequest, SmEvent, roster};
-use muster_proto::sm_queue::{Detached, Queued, SmQueue};
+use muster_proto::sm_queue::{Detached, SmQueue, UnackedStanza};
 use muster_proto::stanza::{Condition, Stanza};
 use muster_proto::store::{Key, Write, collection};
 use muster_proto::stream::{StreamCondition, StreamError};
@@ -32,7 +32,7 @@ use crate::replication::completion::IdempotencyKey;
 use crate::replication::journal::{DeliveryJournal, Item, JournalDelta, PendingEffects};
 use crate::transport::body::DecodedBody;
 use crate::transport::deliveries::RoutedMessage;
-use crate::transport::message::{Attempt, Lacking, NodeMessage};
+use crate::transport::message::{Attempt, NodeMessage, ReplicaError};
 
 const ROMEO: &str = "romeo@montague.lit/orchard";
 const JULIET: &str = "juliet@capulet.lit/balcony";
@@ -145,7 +145,7 @@ fn journal() -> DeliveryJournal {
 }
 
 fn managed() -> SmQueue {
-    let queued = Queued { stanza: message(), at: AT, share: 3, kept: 0 };
+    let queued = UnackedStanza { stanza: message(), at: AT, share: 3, kept: 0 };
     SmQueue {
         nonce: 11,
         seconds_max: 600,
@@ -179,7 +179,7 @@ pub(super) fn session_changes() -> Vec<session::Change> {
         ask: false,
         approved: true,
     };
-    let ended = Ended { sid: 1, nonce: 2, heard: 3, until: AT };
+    let ended = ExpiredResource { sid: 1, nonce: 2, heard: 3, until: AT };
     vec![
         Change::Forgotten,
         Change::Exists,
@@ -188,7 +188,7 @@ pub(super) fn session_changes() -> Vec<session::Change> {
         Change::Bound(resource(2, JULIET), false),
         Change::Managed(2, managed()),
         Change::InboundHandled(2, 14),
-        Change::Sent(2, Queued { stanza: message(), at: AT, share: 4, kept: 0 }),
+        Change::Sent(2, UnackedStanza { stanza: message(), at: AT, share: 4, kept: 0 }),
         Change::Acked(2, 13),
         Change::Read(3),
         Change::Attached(2, SOCKET, 13),
@@ -223,7 +223,7 @@ pub(super) fn session() -> Session {
 pub(super) fn room_changes() -> Vec<room::Change> {
     use room::Change;
     let config = Config { name: "A Dark Cave".into(), password: Some("x".into()), ..Config::default() };
-    let seat = |jid| Seat { jid: full(jid), presence: presence() };
+    let seat = |jid| OccupantSession { jid: full(jid), presence: presence() };
     let occupant = Occupant {
         jid: full(ROOM),
         user: bare(JULIET),
@@ -248,14 +248,14 @@ pub(super) fn room_changes() -> Vec<room::Change> {
         Change::Affiliation(bare(ROMEO), Some(entry)),
         Change::Configured(config),
         Change::Subject(Subject { message: Some(message()), at: Some(AT) }),
-        Change::Said(Past { id: 1_700_000_000_000_000, at: AT, stanza: message() }),
+        Change::Said(HistoryEntry { id: 1_700_000_000_000_000, at: AT, stanza: message() }),
         Change::Trimmed,
         from_json(json!({ "Feature": unknown() })),
         Change::OpensAt(Some(AT)),
         from_json(json!({ "Invited": invitation("tybalt@capulet.lit") })),
         from_json(json!({ "Invited": invitation("nurse@capulet.lit") })),
         from_json(json!({ "InvitationClosed": invitation("nurse@capulet.lit") })),
-        Change::Replaced(Past { id: 1_700_000_000_000_000, at: AT, stanza: message() }),
+        Change::Replaced(HistoryEntry { id: 1_700_000_000_000_000, at: AT, stanza: message() }),
         Change::Refused(()),
     ]
 }
@@ -419,15 +419,15 @@ pub(super) fn all() -> Vec<Record> {
 pub(super) fn requests() -> Vec<Request> {
     vec![
         Request::Barrier,
-        Request::Notify(ToNodes::Announce("capulet.lit".into(), message())),
-        Request::Notify(ToNodes::Changed("capulet.lit".into(), "admins".into(), Some("[]".into()))),
+        Request::Notify(NodeBroadcast::Announce("capulet.lit".into(), message())),
+        Request::Notify(NodeBroadcast::Changed("capulet.lit".into(), "admins".into(), Some("[]".into()))),
         Request::OnlineUsers("capulet.lit".into()),
         Request::Admin("traffic".into()),
     ]
 }
 
 pub(super) fn responses() -> Vec<Response> {
-    let census = Census { active: 1, idle: 2, accounts: vec![("juliet@capulet.lit".into(), true)] };
+    let census = OnlineUsers { active: 1, idle: 2, accounts: vec![("juliet@capulet.lit".into(), true)] };
     vec![Response::Done, Response::OnlineUsers(census), Response::Text("[]".into())]
 }
 
@@ -451,7 +451,7 @@ fn without_body() -> Vec<NodeMessage> {
         routed,
     }));
     all.extend(to_socket().into_iter().map(|message| NodeMessage::Socket { socket: SOCKET, message }));
-    for why in [Lacking::Changes, Lacking::Outdated, Lacking::Unreadable] {
+    for why in [ReplicaError::Changes, ReplicaError::Outdated, ReplicaError::Unreadable] {
         all.push(NodeMessage::Lacking { kind, address: address(), lsn, why });
     }
     all.extend([

@@ -6,35 +6,35 @@ use std::time::Duration;
 use muster_cluster::map::HashSet;
 use tokio::time::Instant;
 
-use super::acting::{ACTING_TIME_MAX, Heard};
-use super::difference::Source;
-use super::{Handovers, SlotKey, Waiting, lock};
+use super::table_diff::SlotSource;
+use super::view_acks::{ACTING_TIME_MAX, MessageSource};
+use super::{Handovers, ParkedCall, SlotKey, lock};
 
 /// How long a slot may move while nothing arrives from its previous owner. Then its entities are loaded from the store.
 const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(10);
 /// The same limit if the previous owner does not yet act by the view of the move, and is not removed either.
 const OWNER_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// Waiting calls. Each names the sender whose death discards it.
-type Queue = VecDeque<(Option<u64>, Waiting)>;
+/// Parked calls. Each names the sender whose death discards it.
+type ParkedCalls = VecDeque<(Option<u64>, ParkedCall)>;
 
 pub(super) struct Arrival {
     /// The backup of the sender, which has replicas if the sender dies.
     pub(super) then: Option<u64>,
     pub(super) since: Instant,
     /// Set if the sender died during the move.
-    pub(super) orphaned: Option<Orphaned>,
+    pub(super) orphaned: Option<OrphanedSlot>,
     /// Everything has arrived. The slot waits only for earlier messages of other nodes.
     pub(super) is_here: bool,
     /// Messages that were sent by views in which the slot was here before.
-    first: Queue,
+    first: ParkedCalls,
     /// The stays of the slot at this node. A slot may leave and return before it has arrived completely; earlier
     /// messages go first. There is always at least one.
-    stays: VecDeque<Stay>,
+    stays: VecDeque<OwnershipPeriod>,
 }
 
 /// A period in which this node owns the slot.
-struct Stay {
+struct OwnershipPeriod {
     /// The node that hands the slot over.
     from: u64,
     /// Whether that is the previous owner, which forwards messages.
@@ -42,21 +42,21 @@ struct Stay {
     /// The epoch of the view that began the stay.
     epoch: u64,
     /// Messages that the previous owner forwarded.
-    forwarded: Queue,
+    forwarded: ParkedCalls,
     /// Messages that other nodes sent to this one.
-    waiting: Queue,
+    waiting: ParkedCalls,
 }
 
 /// The previous owner died during the move. Its senders repeat their messages here. All of them have arrived when the
 /// senders act by the view that removed the dead node.
-pub(super) struct Orphaned {
+pub(super) struct OrphanedSlot {
     /// The epoch of that view.
     pub(super) epoch: u64,
     pub(super) since: Instant,
 }
 
 /// The part of a slot that a node has handed over.
-pub(super) enum Given {
+pub(super) enum ReceivedPart {
     /// The part that the slot waits for now.
     Now,
     /// A part of an earlier stay.
@@ -65,22 +65,22 @@ pub(super) enum Given {
     ByAnother,
 }
 
-impl Orphaned {
+impl OrphanedSlot {
     /// Whether earlier messages may still arrive if all other nodes act by that view. The wait is limited.
-    pub(super) fn may_more_come(&self, all_act: u64) -> bool {
-        self.since.elapsed() <= ACTING_TIME_MAX && all_act < self.epoch
+    pub(super) fn may_receive_more(&self, lowest_applied_epoch: u64) -> bool {
+        self.since.elapsed() <= ACTING_TIME_MAX && lowest_applied_epoch < self.epoch
     }
 }
 
 impl Arrival {
     /// The slot comes from that source, by the view of that epoch.
-    pub(super) fn new(source: Source, epoch: u64) -> Self {
-        let stays = VecDeque::from([Stay::new(source, epoch)]);
+    pub(super) fn new(source: SlotSource, epoch: u64) -> Self {
+        let stays = VecDeque::from([OwnershipPeriod::new(source, epoch)]);
         let since = Instant::now();
         Self { then: source.then, since, orphaned: None, is_here: false, first: VecDeque::new(), stays }
     }
 
-    fn last(&self) -> &Stay {
+    fn last(&self) -> &OwnershipPeriod {
         &self.stays[self.stays.len() - 1]
     }
 
@@ -91,7 +91,7 @@ impl Arrival {
 
     /// The sender is dead. `keeper` has the replicas.
     pub(super) fn turn_to(&mut self, keeper: u64) {
-        let Source { from, then, is_owner } = Source::keeper(keeper);
+        let SlotSource { from, then, is_owner } = SlotSource::replica_holder(keeper);
         (self.then, self.since, self.is_here) = (then, Instant::now(), false);
         if let Some(stay) = self.stays.back_mut() {
             (stay.from, stay.is_from_owner) = (from, is_owner);
@@ -100,46 +100,46 @@ impl Arrival {
 
     /// The slot left before it had arrived completely, and returns. Returns whether everything but repeated messages
     /// had arrived.
-    pub(super) fn come_again(&mut self, source: Source, epoch: u64) -> bool {
+    pub(super) fn arrive_again(&mut self, source: SlotSource, epoch: u64) -> bool {
         let is_over = self.is_here && self.stays.len() == 1;
         if is_over {
-            self.first.extend(self.stays.drain(..).flat_map(Stay::take));
+            self.first.extend(self.stays.drain(..).flat_map(OwnershipPeriod::take));
         }
-        self.stays.push_back(Stay::new(source, epoch));
+        self.stays.push_back(OwnershipPeriod::new(source, epoch));
         (self.then, self.since) = (source.then, Instant::now());
         (self.orphaned, self.is_here) = (None, false);
         is_over
     }
 
     /// The node has handed over its part of the slot.
-    pub(super) fn is_given_by(&mut self, giver: u64) -> Given {
-        match self.ends_stay(giver) {
-            true => Given::Before,
-            false if self.stays.len() == 1 && self.from() == giver => Given::Now,
-            false => Given::ByAnother,
+    pub(super) fn is_handed_over_by(&mut self, giver: u64) -> ReceivedPart {
+        match self.ends_earlier_period(giver) {
+            true => ReceivedPart::Before,
+            false if self.stays.len() == 1 && self.from() == giver => ReceivedPart::Now,
+            false => ReceivedPart::ByAnother,
         }
     }
 
     /// Whether the report of that node ends an earlier stay.
-    pub(super) fn ends_stay(&mut self, giver: u64) -> bool {
+    pub(super) fn ends_earlier_period(&mut self, giver: u64) -> bool {
         let ended = match self.stays.len() {
             0..2 => None,
             _ => self.stays.pop_front_if(|stay| stay.from == giver),
         };
         let is_over = ended.is_some();
-        self.first.extend(ended.into_iter().flat_map(Stay::take));
+        self.first.extend(ended.into_iter().flat_map(OwnershipPeriod::take));
         is_over
     }
 
     /// Queues a call in its order. With `has_heir`, the successor of its sender repeats it if the sender dies.
-    pub(super) fn park(&mut self, heard: Option<Heard>, has_heir: bool, waiting: Waiting) {
+    pub(super) fn park(&mut self, heard: Option<MessageSource>, has_heir: bool, waiting: ParkedCall) {
         let by = heard.filter(|_| has_heir).map(|heard| heard.node);
         self.queue(heard).push_back((by, waiting));
     }
 
-    fn queue(&mut self, heard: Option<Heard>) -> &mut Queue {
+    fn queue(&mut self, heard: Option<MessageSource>) -> &mut ParkedCalls {
         let last = self.stays.len() - 1;
-        let Some(Heard { node, epoch, again, is_sent_on }) = heard else {
+        let Some(MessageSource { node, epoch, again, is_sent_on }) = heard else {
             return &mut self.stays[last].waiting;
         };
         match (again, is_sent_on) {
@@ -160,7 +160,7 @@ impl Arrival {
     }
 
     /// Discards waiting messages of these nodes.
-    pub(super) fn drop_what_was_said_by(&mut self, nodes: &HashSet<u64>) {
+    pub(super) fn discard_messages_from(&mut self, nodes: &HashSet<u64>) {
         let stays = self.stays.iter_mut().flat_map(|stay| [&mut stay.forwarded, &mut stay.waiting]);
         for queue in stays.chain([&mut self.first]) {
             queue.retain(|(by, _)| !by.is_some_and(|by| nodes.contains(&by)));
@@ -178,15 +178,15 @@ impl Arrival {
     }
 
     /// Returns all waiting calls in the order in which they were sent.
-    pub(super) fn take(&mut self) -> Vec<Waiting> {
+    pub(super) fn take(&mut self) -> Vec<ParkedCall> {
         let stays = self.stays.iter_mut();
         let in_stays = stays.flat_map(|stay| stay.forwarded.drain(..).chain(stay.waiting.drain(..)));
         self.first.drain(..).chain(in_stays).map(|(_, waiting)| waiting).collect()
     }
 }
 
-impl Stay {
-    fn new(Source { from, is_owner, .. }: Source, epoch: u64) -> Self {
+impl OwnershipPeriod {
+    fn new(SlotSource { from, is_owner, .. }: SlotSource, epoch: u64) -> Self {
         let (forwarded, waiting) = (VecDeque::new(), VecDeque::new());
         Self { from, is_from_owner: is_owner, epoch, forwarded, waiting }
     }
@@ -196,7 +196,7 @@ impl Stay {
         self.is_from_owner && self.from == node
     }
 
-    fn take(self) -> impl Iterator<Item = (Option<u64>, Waiting)> {
+    fn take(self) -> impl Iterator<Item = (Option<u64>, ParkedCall)> {
         self.forwarded.into_iter().chain(self.waiting)
     }
 }
@@ -216,7 +216,7 @@ impl Handovers {
             came.clear();
         }
         let is_late = |arrival: &Arrival| {
-            let Stay { from, epoch, .. } = arrival.last();
+            let OwnershipPeriod { from, epoch, .. } = arrival.last();
             let time_max = if self.acting.acts(*from, *epoch) {
                 ARRIVAL_TIME_MAX
             } else {
@@ -244,11 +244,11 @@ mod tests {
     type Log = Arc<Mutex<Vec<&'static str>>>;
 
     fn park(arrival: &mut Arrival, by: Option<(u64, u64)>, what: &'static str) {
-        let heard = by.map(|(node, epoch)| Heard { node, epoch, ..Heard::default() });
+        let heard = by.map(|(node, epoch)| MessageSource { node, epoch, ..MessageSource::default() });
         arrival.park(heard, true, noted(what));
     }
 
-    fn noted(what: &'static str) -> Waiting {
+    fn noted(what: &'static str) -> ParkedCall {
         Box::new(move |_| LOG.with(|log| lock(log).push(what)))
     }
 
@@ -264,20 +264,20 @@ mod tests {
 
     #[actix_rt::test]
     async fn what_the_former_owner_sends_on_was_said_first() {
-        let mut arrival = Arrival::new(Source::owner(1, Some(2)), 7);
+        let mut arrival = Arrival::new(SlotSource::owner(1, Some(2)), 7);
         park(&mut arrival, Some((3, 7)), "by another");
         park(&mut arrival, None, "by this node");
         park(&mut arrival, Some((1, 7)), "sent on");
-        let again = Heard { node: 3, epoch: 8, again: true, is_sent_on: false };
+        let again = MessageSource { node: 3, epoch: 8, again: true, is_sent_on: false };
         arrival.park(Some(again), true, noted("said to the dead"));
-        arrival.park(Some(Heard { is_sent_on: true, ..again }), true, noted("sent on to the dead"));
+        arrival.park(Some(MessageSource { is_sent_on: true, ..again }), true, noted("sent on to the dead"));
         let order = ["sent on to the dead", "sent on", "said to the dead", "by another", "by this node"];
         assert_eq!(said(arrival).await, order);
     }
 
     #[actix_rt::test]
     async fn who_only_has_copies_sends_nothing_on() {
-        let mut arrival = Arrival::new(Source::owner(1, Some(2)), 7);
+        let mut arrival = Arrival::new(SlotSource::owner(1, Some(2)), 7);
         park(&mut arrival, Some((2, 7)), "earlier");
         arrival.turn_to(2);
         park(&mut arrival, Some((2, 8)), "later");
@@ -286,16 +286,16 @@ mod tests {
 
     #[actix_rt::test]
     async fn what_waited_before_a_slot_had_to_go_on_goes_first() {
-        let mut arrival = Arrival::new(Source::owner(1, None), 7);
+        let mut arrival = Arrival::new(SlotSource::owner(1, None), 7);
         park(&mut arrival, Some((3, 7)), "to the first stay");
-        assert!(!arrival.come_again(Source::owner(2, None), 9));
+        assert!(!arrival.arrive_again(SlotSource::owner(2, None), 9));
         park(&mut arrival, Some((2, 9)), "over the one in between");
         park(&mut arrival, Some((3, 8)), "to the first stay, late");
         park(&mut arrival, Some((3, 6)), "when it was here before both");
         park(&mut arrival, Some((1, 9)), "sent on from before both");
-        assert!(matches!(arrival.is_given_by(2), Given::ByAnother), "the first is not over");
-        assert!(matches!(arrival.is_given_by(1), Given::Before));
-        assert!(matches!(arrival.is_given_by(2), Given::Now));
+        assert!(matches!(arrival.is_handed_over_by(2), ReceivedPart::ByAnother), "the first is not over");
+        assert!(matches!(arrival.is_handed_over_by(1), ReceivedPart::Before));
+        assert!(matches!(arrival.is_handed_over_by(2), ReceivedPart::Now));
         let order = [
             "when it was here before both",
             "sent on from before both",
@@ -308,12 +308,12 @@ mod tests {
 
     #[actix_rt::test]
     async fn what_the_dead_said_and_others_say_anew_is_dropped() {
-        let mut arrival = Arrival::new(Source::owner(1, None), 7);
+        let mut arrival = Arrival::new(SlotSource::owner(1, None), 7);
         park(&mut arrival, Some((3, 7)), "by the dead");
-        let dead = Heard { node: 3, epoch: 7, ..Heard::default() };
+        let dead = MessageSource { node: 3, epoch: 7, ..MessageSource::default() };
         arrival.park(Some(dead), false, noted("and nobody else has it"));
         park(&mut arrival, Some((4, 7)), "by the living");
-        arrival.drop_what_was_said_by(&HashSet::from_iter([3]));
+        arrival.discard_messages_from(&HashSet::from_iter([3]));
         assert_eq!(said(arrival).await, ["and nobody else has it", "by the living"]);
     }
 
@@ -321,7 +321,7 @@ mod tests {
     fn a_slot_is_late_when_nothing_comes_from_its_giver_any_more() {
         let (handovers, begin) = (Handovers::default(), Instant::now());
         for (giver, slot) in [(1, 11), (2, 12)] {
-            let arrival = Arrival { since: begin, ..Arrival::new(Source::owner(giver, None), 7) };
+            let arrival = Arrival { since: begin, ..Arrival::new(SlotSource::owner(giver, None), 7) };
             lock(&handovers.arriving).insert((Role::Sessions, slot), arrival);
         }
         let (last, second) = (begin + OWNER_TIME_MAX, Duration::from_secs(1));

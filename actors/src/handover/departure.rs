@@ -56,7 +56,7 @@ impl Departures {
     }
 
     /// A slot arrived here that another node owns already. It moves on, together with what is already moving there.
-    pub(super) fn begin_or_go_on(&self, place: SlotKey, to: u64) {
+    pub(super) fn begin_or_extend(&self, place: SlotKey, to: u64) {
         if let Some(departure) = lock(&self.0).get_mut(&place).and_then(VecDeque::back_mut) {
             departure.is_being_told = true;
             return;
@@ -73,7 +73,7 @@ impl Departures {
     }
 
     /// All entities of these slots were told to leave. `is_awaited` lists slots that have not arrived here yet.
-    pub(super) fn all_are_told(
+    pub(super) fn all_are_notified(
         &self,
         places: impl Iterator<Item = SlotKey>,
         is_awaited: impl Fn(&SlotKey) -> bool,
@@ -211,7 +211,7 @@ mod tests {
         let (leaving, romeo) = (departures(&[2]), address("romeo@capulet.lit"));
         assert_eq!(leaving.tell(PLACE, &romeo), Some(2));
         assert_eq!(leaving.tell(PLACE, &romeo), Some(2));
-        leaving.all_are_told([PLACE].into_iter(), |_| true, &context);
+        leaving.all_are_notified([PLACE].into_iter(), |_| true, &context);
         leaving.left(PLACE, &romeo, &context);
         leaving.left(PLACE, &romeo, &context);
         assert_eq!(leaving.count(), 1, "it has not come here yet");
@@ -225,9 +225,9 @@ mod tests {
         let context = testing::context(Features::new(vec![]), Limits::default()).await;
         let (leaving, romeo) = (departures(&[2]), address("romeo@capulet.lit"));
         leaving.tell(PLACE, &romeo);
-        leaving.all_are_told([PLACE].into_iter(), |_| false, &context);
+        leaving.all_are_notified([PLACE].into_iter(), |_| false, &context);
         leaving.begin(PLACE, 3);
-        leaving.all_are_told([PLACE].into_iter(), |_| false, &context);
+        leaving.all_are_notified([PLACE].into_iter(), |_| false, &context);
         assert_eq!(leaving.count(), 1, "the second waits for the first");
         leaving.left(PLACE, &romeo, &context);
         assert_eq!(leaving.count(), 0);
@@ -239,7 +239,7 @@ mod tests {
         let (dead, leaving, romeo) =
             (HashSet::from_iter([2]), departures(&[2]), address("romeo@capulet.lit"));
         leaving.tell(PLACE, &romeo);
-        leaving.all_are_told([PLACE].into_iter(), |_| false, &context);
+        leaving.all_are_notified([PLACE].into_iter(), |_| false, &context);
         assert!(leaving.turn_from(&dead, |_| Some(4), &context));
         assert_eq!(
             (leaving.tell(PLACE, &romeo), leaving.turn_from(&dead, |_| None, &context)),

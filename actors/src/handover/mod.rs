@@ -4,16 +4,16 @@
 //! owner and forwards messages. When all nodes act by the new table, it reports the slot as moved. The new owner parks
 //! messages until then, and handles the forwarded ones first, because they were sent earlier.
 
-mod acting;
 mod arrival;
-mod awaited;
 mod departure;
-mod difference;
+mod recovery;
+mod table_diff;
+mod view_acks;
 
-pub use acting::MessageOrigin;
-use arrival::{Arrival, Given};
+use arrival::{Arrival, ReceivedPart};
 use departure::{Departures, EntityId};
-use difference::{Difference, Source};
+use table_diff::{SlotSource, TableDiff};
+pub use view_acks::MessageOrigin;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -42,7 +42,7 @@ const SLOTS: u16 = 16_384;
 
 /// A slot of a role.
 type SlotKey = (Role, u16);
-type Waiting = Box<dyn FnOnce(&Arc<NodeContext>) + Send>;
+type ParkedCall = Box<dyn FnOnce(&Arc<NodeContext>) + Send>;
 
 /// The slots that move to or from this node.
 #[derive(Default)]
@@ -56,15 +56,15 @@ pub struct Handovers {
     /// The nodes that have replicas that this node needs, and since when it needs them.
     filling: Mutex<HashMap<SlotKey, (u64, Instant)>>,
     /// Messages by a newer view than the current one, in order.
-    ahead: Mutex<Ahead>,
+    ahead: Mutex<EarlyMessages>,
     /// The views that other nodes act by.
-    acting: acting::Acting,
+    acting: view_acks::ViewAcks,
     /// The last view that this node has applied completely.
     adopted: AtomicU64,
 }
 
 #[derive(Default)]
-struct Ahead {
+struct EarlyMessages {
     waiting: VecDeque<(u64, NodeMessage)>,
     /// Parked messages are being handled. New ones queue behind them.
     is_catching_up: bool,
@@ -72,7 +72,7 @@ struct Ahead {
 
 /// A report of handed-over slots.
 #[derive(Clone, Copy)]
-pub struct Gift {
+pub struct HandoverReport {
     /// The sender.
     pub from: u64,
     /// Whether this node requested the slots. Then the sender may have had nothing, and may no longer be the expected
@@ -81,7 +81,7 @@ pub struct Gift {
 }
 
 /// The result of parking a call.
-pub enum Parked {
+pub enum ParkResult {
     /// The slot is here; handle the call.
     Here(Call),
     /// The call waits for the slot.
@@ -101,21 +101,21 @@ impl Handovers {
     }
 
     /// Parks a call if its slot is moving to this node.
-    pub fn park(&self, kind: &KindSpec, slot: u16, address: &BareJid, call: Call) -> Parked {
+    pub fn park(&self, kind: &KindSpec, slot: u16, address: &BareJid, call: Call) -> ParkResult {
         if self.arriving_count.load(Ordering::Acquire) == 0 {
-            return Parked::Here(call);
+            return ParkResult::Here(call);
         }
         match lock(&self.arriving).get_mut(&(kind.role, slot)) {
-            None => Parked::Here(call),
-            Some(arrival) if arrival.count() >= PARKED_MAX => Parked::Full(call),
+            None => ParkResult::Here(call),
+            Some(arrival) if arrival.count() >= PARKED_MAX => ParkResult::Full(call),
             Some(arrival) => {
                 let (kind, address) = (kind.id, address.clone());
                 // The sender of a call with an idempotency key repeats it.
                 let has_heir = matches!(&call, Call::Input(_, delivery) if delivery.key.is_some());
                 let go_on =
                     move |context: &Arc<NodeContext>| context.call_after_waiting(kind, &address, call);
-                arrival.park(acting::heard_now(), has_heir, Box::new(go_on));
-                Parked::Waits
+                arrival.park(view_acks::current_source(), has_heir, Box::new(go_on));
+                ParkResult::Waits
             }
         }
     }
@@ -133,7 +133,7 @@ impl Handovers {
     /// The destination of messages for a leaving slot. They take the same way as its entities, even if the slot moves
     /// on.
     pub fn goes_to(&self, place: SlotKey) -> Option<u64> {
-        acting::heard_now()?;
+        view_acks::current_source()?;
         // The order matters: slots go from the first list to the second.
         self.leaving.goes_to(place).or_else(|| self.acting.goes_to(place))
     }
@@ -149,19 +149,19 @@ impl Handovers {
     }
 
     /// A previous owner reports that these slots have moved here.
-    pub fn moved(&self, context: &Arc<NodeContext>, role: Role, gift: Gift, slots: &[u16]) {
-        let Gift { from, asked } = gift;
+    pub fn moved(&self, context: &Arc<NodeContext>, role: Role, report: HandoverReport, slots: &[u16]) {
+        let HandoverReport { from, asked } = report;
         for slot in slots {
             let place = (role, *slot);
-            let comes = lock(&self.arriving).get_mut(&place).map(|arrival| arrival.is_given_by(from));
+            let comes = lock(&self.arriving).get_mut(&place).map(|arrival| arrival.is_handed_over_by(from));
             match comes {
-                Some(Given::Before) => {
+                Some(ReceivedPart::Before) => {
                     self.leaving.arrived(place, context);
                 }
-                Some(Given::Now) => self.arrived(context, place),
+                Some(ReceivedPart::Now) => self.arrived(context, place),
                 // The slot is expected from another node by now.
-                Some(Given::ByAnother) if asked => {}
-                Some(Given::ByAnother) => self.arrived(context, place),
+                Some(ReceivedPart::ByAnother) if asked => {}
+                Some(ReceivedPart::ByAnother) => self.arrived(context, place),
                 None if context.owns(role, Slot(*slot)) => {}
                 None => context.send_on(place),
             }
@@ -174,7 +174,10 @@ impl Handovers {
             let waiting = {
                 let mut arriving = lock(&self.arriving);
                 let Some(arrival) = arriving.get_mut(&place) else { return };
-                if arrival.orphaned.as_ref().is_some_and(|orphaned| orphaned.may_more_come(context.all_act()))
+                if arrival
+                    .orphaned
+                    .as_ref()
+                    .is_some_and(|orphaned| orphaned.may_receive_more(context.lowest_applied_epoch()))
                 {
                     arrival.is_here = true;
                     return;
@@ -198,7 +201,7 @@ impl Handovers {
         self.arriving_count.store(0, Ordering::Release);
         lock(&self.came).clear();
         self.leaving.forget();
-        *lock(&self.ahead) = Ahead::default();
+        *lock(&self.ahead) = EarlyMessages::default();
         lock(&self.filling).clear();
         self.acting.forget();
     }
@@ -238,9 +241,9 @@ impl Handovers {
             );
         }
         late.into_iter().for_each(|place| self.arrived(context, place));
-        context.let_those_here_begin();
-        context.await_what_is_late();
-        context.let_departed_go();
+        context.start_arrived_slots();
+        context.request_late_slots();
+        context.report_departed_slots();
     }
 }
 
@@ -263,7 +266,7 @@ impl NodeContext {
     /// Acts by the next table: releases slots, expects slots, and reports losses.
     fn adopt_next(self: &Arc<Self>, new: Arc<Table>) {
         let old = self.table();
-        let difference = Difference::between(&old, &new, self.me());
+        let difference = TableDiff::between(&old, &new, self.me());
         self.quarantine.note_table(&old, &new);
         self.expect_slots(&difference, new.epoch());
         let promoted = self.succeed(&difference);
@@ -271,17 +274,17 @@ impl NodeContext {
         self.resume_pending(&promoted);
         self.let_go(&difference.leaving);
         self.let_stragglers_go(&difference.dead);
-        self.mourn(&difference);
+        self.handle_deaths(&difference);
         self.see_to_copies(&old, &new);
         self.handovers.adopted.store(new.epoch(), Ordering::Release);
         self.await_orphans();
         self.catch_up();
-        self.say_acting(new.epoch());
-        self.let_departed_go();
+        self.send_view_ack(new.epoch());
+        self.report_departed_slots();
     }
 
     /// Turns replicas of dead owners into entities if this node now owns their slots.
-    fn succeed(self: &Arc<Self>, difference: &Difference) -> Vec<EntityId> {
+    fn succeed(self: &Arc<Self>, difference: &TableDiff) -> Vec<EntityId> {
         let promoted = self.promote(|role, of, slot| difference.inherits(role, of, slot));
         if !promoted.is_empty() {
             tracing::warn!(
@@ -299,27 +302,27 @@ impl NodeContext {
             let of = |member: Option<&muster_cluster::Member>| member.map(|member| member.incarnation.0);
             (of(table.owner(role, Slot(slot))), of(table.backup(role, Slot(slot))))
         };
-        self.copy_anew(|role, slot| {
+        self.replicate_to_new_backups(|role, slot| {
             let (owner, backup) = pair(new, role, slot);
             // A machine that is about to leave may wait for a dead node.
             owner != Some(me) || (owner, backup) != pair(old, role, slot)
         });
-        self.mark_copies();
+        self.mark_stale_replicas();
     }
 
     /// Expects slots that move to this node.
-    fn expect_slots(self: &Arc<Self>, difference: &Difference, epoch: u64) {
+    fn expect_slots(self: &Arc<Self>, difference: &TableDiff, epoch: u64) {
         let mut arriving = lock(&self.handovers.arriving);
         for (place, source) in &difference.arriving {
             if let Some(arrival) = arriving.get_mut(place) {
-                if arrival.come_again(*source, epoch) {
+                if arrival.arrive_again(*source, epoch) {
                     self.handovers.leaving.arrived(*place, self);
                 }
             } else {
                 arriving.insert(*place, Arrival::new(*source, epoch));
             }
         }
-        self.expect_copies(difference, &mut arriving, epoch);
+        self.expect_replicas(difference, &mut arriving, epoch);
         self.handovers.arriving_count.store(arriving.len(), Ordering::Release);
     }
 
@@ -331,7 +334,7 @@ impl NodeContext {
         self.tell_to_leave(leaving);
         let arriving = lock(&self.handovers.arriving);
         let is_awaited = |place: &SlotKey| arriving.contains_key(place);
-        self.handovers.leaving.all_are_told(leaving.keys().copied(), is_awaited, self);
+        self.handovers.leaving.all_are_notified(leaving.keys().copied(), is_awaited, self);
     }
 
     /// Entities whose new owner died go to the next one, or stay. Their slot does not count as moved before that;
@@ -368,7 +371,7 @@ impl NodeContext {
         }
     }
 
-    fn mourn(self: &Arc<Self>, difference: &Difference) {
+    fn handle_deaths(self: &Arc<Self>, difference: &TableDiff) {
         self.take_in_orphans(&difference.dead);
         for node in &difference.dead {
             tracing::info!(incarnation = node, "a node is gone; the sessions of its connections were told");
@@ -404,9 +407,9 @@ impl NodeContext {
         let is_orphan = |role, of, slot| orphans.contains(&(role, slot)) && self.is_dead(of);
         let promoted = self.promote(is_orphan);
         self.resume_pending(&promoted);
-        self.drop_what_is_said_anew(dead);
+        self.discard_messages_of_dead_nodes(dead);
         self.note_orphans(&orphans);
-        self.turn_to_backups(&mut orphans);
+        self.expect_from_backups(&mut orphans);
         orphans.into_iter().for_each(|place| self.handovers.arrived(self, place));
     }
 

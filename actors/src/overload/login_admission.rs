@@ -1,8 +1,8 @@
-//! Limits the number of log-ins that a node handles at a time. Resumptions go first, then requests for a session, then
-//! log-ins of clients that have not authenticated yet; each group in the order of arrival. So a large number of log-ins
+//! Limits the number of logins that a node handles at a time. Resumptions go first, then requests for a session, then
+//! logins of clients that have not authenticated yet; each group in the order of arrival. So a large number of logins
 //! proceeds at the speed of the store and the owners, and does not delay clients that are logged in.
 //!
-//! A log-in occupies a place only while the server works on it, not while it waits for the client.
+//! A login occupies a place only while the server works on it, not while it waits for the client.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,14 +12,14 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// The maximum time for which a log-in occupies a place, because a dead owner does not answer.
+/// The maximum time for which a login occupies a place, because a dead owner does not answer.
 const HOLD_MAX: Duration = Duration::from_secs(2);
 /// The maximum number of logins that wait. Further clients are told to try again later.
 pub const WAITING_MAX: usize = 10_000;
 
-/// The request of a client, the most urgent first.
+/// The kind of a client's request, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Want {
+pub enum LoginPriority {
     /// A resumption (XEP-0198).
     Resume,
     /// A new session.
@@ -28,7 +28,7 @@ pub enum Want {
     LogIn,
 }
 
-/// The places for log-ins and the queue.
+/// The permits for logins, and the queue of waiting clients.
 pub struct LoginAdmission {
     at_once_max: usize,
     waiting_max: usize,
@@ -40,18 +40,18 @@ pub struct LoginAdmission {
 struct State {
     last: u64,
     inside: HashMap<u64, Instant>,
-    waiting: [VecDeque<oneshot::Sender<Pass>>; 3],
+    waiting: [VecDeque<oneshot::Sender<LoginPermit>>; 3],
 }
 
-/// A place. It is released when dropped.
-pub struct Pass(Arc<LoginAdmission>, u64);
+/// The permit for one login. Dropping it releases it.
+pub struct LoginPermit(Arc<LoginAdmission>, u64);
 
-/// The answer to a request for a place.
-pub enum Entry {
-    /// The log-in can proceed.
-    Now(Pass),
-    /// The log-in has to wait.
-    Later(oneshot::Receiver<Pass>),
+/// The answer to a request for a permit.
+pub enum AdmissionResult {
+    /// The login can proceed.
+    Now(LoginPermit),
+    /// The login has to wait.
+    Later(oneshot::Receiver<LoginPermit>),
     /// The queue is full.
     Full,
 }
@@ -64,18 +64,18 @@ impl LoginAdmission {
     }
 
     /// Requests a place.
-    pub fn enter(self: &Arc<Self>, want: Want) -> Entry {
+    pub fn enter(self: &Arc<Self>, want: LoginPriority) -> AdmissionResult {
         let mut state = self.state();
         if state.inside.len() < self.at_once_max {
-            return Entry::Now(Pass(self.clone(), state.let_in()));
+            return AdmissionResult::Now(LoginPermit(self.clone(), state.let_in()));
         }
         if self.waiting() >= self.waiting_max {
-            return Entry::Full;
+            return AdmissionResult::Full;
         }
         let (sender, receiver) = oneshot::channel();
         state.waiting[want as usize].push_back(sender);
         self.count(&state);
-        Entry::Later(receiver)
+        AdmissionResult::Later(receiver)
     }
 
     /// The length of the queue.
@@ -113,8 +113,8 @@ impl LoginAdmission {
             next.map(|sender| (sender, state.let_in()))
         };
         if let Some((sender, id)) = next {
-            // If that log-in has ended meanwhile, its place is released again.
-            drop(sender.send(Pass(self.clone(), id)));
+            // If that login has ended meanwhile, its place is released again.
+            drop(sender.send(LoginPermit(self.clone(), id)));
         }
     }
 }
@@ -127,7 +127,7 @@ impl State {
     }
 }
 
-impl Drop for Pass {
+impl Drop for LoginPermit {
     fn drop(&mut self) {
         self.0.leave(self.1);
     }
@@ -137,29 +137,35 @@ impl Drop for Pass {
 mod tests {
     use super::*;
 
-    fn wait(login_admission: &Arc<LoginAdmission>, want: Want) -> oneshot::Receiver<Pass> {
+    fn wait(login_admission: &Arc<LoginAdmission>, want: LoginPriority) -> oneshot::Receiver<LoginPermit> {
         match login_admission.enter(want) {
-            Entry::Later(receiver) => receiver,
-            Entry::Now(_) | Entry::Full => panic!("it should wait"),
+            AdmissionResult::Later(receiver) => receiver,
+            AdmissionResult::Now(_) | AdmissionResult::Full => panic!("it should wait"),
         }
     }
 
-    fn now(login_admission: &Arc<LoginAdmission>, want: Want) -> Pass {
+    fn now(login_admission: &Arc<LoginAdmission>, want: LoginPriority) -> LoginPermit {
         match login_admission.enter(want) {
-            Entry::Now(pass) => pass,
-            Entry::Later(_) | Entry::Full => panic!("there should be a place"),
+            AdmissionResult::Now(pass) => pass,
+            AdmissionResult::Later(_) | AdmissionResult::Full => panic!("there should be a place"),
         }
     }
 
     #[test]
     fn resumptions_go_before_new_sessions() {
         let login_admission = LoginAdmission::new(1, 10);
-        let inside = now(&login_admission, Want::LogIn);
-        let mut waiting: Vec<_> =
-            [Want::LogIn, Want::Bind, Want::LogIn, Want::Resume, Want::Bind, Want::Resume]
-                .into_iter()
-                .map(|want| wait(&login_admission, want))
-                .collect();
+        let inside = now(&login_admission, LoginPriority::LogIn);
+        let mut waiting: Vec<_> = [
+            LoginPriority::LogIn,
+            LoginPriority::Bind,
+            LoginPriority::LogIn,
+            LoginPriority::Resume,
+            LoginPriority::Bind,
+            LoginPriority::Resume,
+        ]
+        .into_iter()
+        .map(|want| wait(&login_admission, want))
+        .collect();
         assert_eq!(login_admission.waiting(), 6);
         drop(inside);
         for next in [3, 5, 1, 4, 0, 2] {
@@ -167,19 +173,22 @@ mod tests {
             assert_eq!(waiting.iter_mut().filter_map(|other| other.try_recv().ok()).count(), 0);
             drop(pass);
         }
-        drop(now(&login_admission, Want::LogIn));
+        drop(now(&login_admission, LoginPriority::LogIn));
     }
 
     #[test]
     fn ended_log_ins_release_their_place_in_the_queue() {
         let login_admission = LoginAdmission::new(2, 10);
-        let (one, other) = (now(&login_admission, Want::LogIn), now(&login_admission, Want::LogIn));
-        let (left, mut stays) = (wait(&login_admission, Want::Bind), wait(&login_admission, Want::LogIn));
+        let (one, other) =
+            (now(&login_admission, LoginPriority::LogIn), now(&login_admission, LoginPriority::LogIn));
+        let (left, mut stays) =
+            (wait(&login_admission, LoginPriority::Bind), wait(&login_admission, LoginPriority::LogIn));
         drop(left);
         drop(one);
         assert!(stays.try_recv().is_ok());
         drop(other);
-        let both = [now(&login_admission, Want::Resume), now(&login_admission, Want::Resume)];
+        let both =
+            [now(&login_admission, LoginPriority::Resume), now(&login_admission, LoginPriority::Resume)];
         assert_eq!(login_admission.waiting(), 0);
         drop(both);
     }
@@ -187,8 +196,9 @@ mod tests {
     #[test]
     fn places_expire_and_are_released_once() {
         let login_admission = LoginAdmission::new(1, 10);
-        let slow = now(&login_admission, Want::Bind);
-        let (mut next, mut after) = (wait(&login_admission, Want::Bind), wait(&login_admission, Want::Bind));
+        let slow = now(&login_admission, LoginPriority::Bind);
+        let (mut next, mut after) =
+            (wait(&login_admission, LoginPriority::Bind), wait(&login_admission, LoginPriority::Bind));
         login_admission.look(Instant::now());
         assert!(next.try_recv().is_err());
         login_admission.look(Instant::now() + HOLD_MAX);
@@ -202,11 +212,12 @@ mod tests {
     #[test]
     fn the_queue_is_limited() {
         let login_admission = LoginAdmission::new(1, 2);
-        let inside = now(&login_admission, Want::LogIn);
-        let waiting = [wait(&login_admission, Want::LogIn), wait(&login_admission, Want::LogIn)];
-        assert!(matches!(login_admission.enter(Want::Resume), Entry::Full));
+        let inside = now(&login_admission, LoginPriority::LogIn);
+        let waiting =
+            [wait(&login_admission, LoginPriority::LogIn), wait(&login_admission, LoginPriority::LogIn)];
+        assert!(matches!(login_admission.enter(LoginPriority::Resume), AdmissionResult::Full));
         drop(waiting);
         drop(inside);
-        drop(now(&login_admission, Want::Resume));
+        drop(now(&login_admission, LoginPriority::Resume));
     }
 }

@@ -27,7 +27,7 @@ use crate::executor::Executor;
 
 /// How the credit of a class of work follows the delay.
 #[derive(Clone, Copy)]
-struct Class {
+struct WorkClass {
     credit_min: usize,
     /// For each actor thread.
     credit_max: usize,
@@ -38,11 +38,15 @@ struct Class {
 }
 
 /// One unit is one batch of a client's stanzas.
-const BULK: Class =
-    Class { credit_min: 1, credit_max: 256, delay_target: Duration::from_millis(25), growth_percent: 25 };
+const BULK: WorkClass =
+    WorkClass { credit_min: 1, credit_max: 256, delay_target: Duration::from_millis(25), growth_percent: 25 };
 /// One unit is one read. Unread data stays in the kernel, where it delays nobody else.
-const READS: Class =
-    Class { credit_min: 8, credit_max: 1024, delay_target: Duration::from_millis(50), growth_percent: 100 };
+const READS: WorkClass = WorkClass {
+    credit_min: 8,
+    credit_max: 1024,
+    delay_target: Duration::from_millis(50),
+    growth_percent: 100,
+};
 
 /// The credit of a node that had no bulk work lately.
 const CREDIT_INITIAL: usize = 8;
@@ -62,7 +66,7 @@ thread_local! {
 
 /// The credit of one class of work, and the producers that wait for it.
 struct Round {
-    class: Class,
+    class: WorkClass,
     credit: usize,
     spent: usize,
     /// Waiting producers with their costs.
@@ -72,7 +76,7 @@ struct Round {
 }
 
 impl Round {
-    const fn new(class: Class, credit: usize) -> Self {
+    const fn new(class: WorkClass, credit: usize) -> Self {
         Self { class, credit, spent: 0, waiting: VecDeque::new(), is_running: false }
     }
 
@@ -89,7 +93,7 @@ impl Round {
 
     /// Begins the next round after a barrier with this delay, and admits waiting producers.
     fn next(&mut self, delay: Duration) {
-        let Class { credit_min, credit_max, delay_target, growth_percent } = self.class;
+        let WorkClass { credit_min, credit_max, delay_target, growth_percent } = self.class;
         let credit = match delay <= delay_target {
             true => self.credit + (self.credit * growth_percent).div_ceil(100),
             false => (self.credit as f64 * delay_target.div_duration_f64(delay)) as usize,
@@ -120,7 +124,7 @@ struct BulkRound {
 impl Pacer {
     /// The pacer of a node with this number of actor threads.
     pub fn new(threads: usize) -> Self {
-        let round = Round::new(Class { credit_max: BULK.credit_max * threads, ..BULK }, CREDIT_INITIAL);
+        let round = Round::new(WorkClass { credit_max: BULK.credit_max * threads, ..BULK }, CREDIT_INITIAL);
         Self(Mutex::new(BulkRound { round, began: Instant::now() }))
     }
 }
@@ -261,9 +265,9 @@ mod tests {
     }
 
     /// Sockets that always have data.
-    struct Readers(Round, Vec<Option<oneshot::Receiver<()>>>);
+    struct BusyReaders(Round, Vec<Option<oneshot::Receiver<()>>>);
 
-    impl Readers {
+    impl BusyReaders {
         fn new(count: usize) -> Self {
             Self(Round::new(READS, READS.credit_max), (0..count).map(|_| None).collect())
         }
@@ -294,8 +298,8 @@ mod tests {
 
     #[test]
     fn the_number_of_reads_follows_the_delay() {
-        assert_eq!(Readers::new(1000).counts(&[1; 20]), [1000; 20]);
-        let mut readers = Readers::new(5000);
+        assert_eq!(BusyReaders::new(1000).counts(&[1; 20]), [1000; 20]);
+        let mut readers = BusyReaders::new(5000);
         assert_eq!(readers.counts(&[100; 5]), [1024, 512, 256, 128, 64]);
         assert_eq!(readers.counts(&[5000; 3]), [32, 8, 8]);
         assert_eq!(readers.counts(&[10; 9]), [8, 16, 32, 64, 128, 256, 512, 1024, 1024]);
@@ -304,12 +308,12 @@ mod tests {
     #[test]
     fn waiting_sockets_are_read_first_and_in_order() {
         let expected = [0..1024, 1024..1034, 1034..1054].map(Vec::from_iter);
-        assert_eq!(Readers::new(2000).read(&[5000, 50, 50]), expected);
+        assert_eq!(BusyReaders::new(2000).read(&[5000, 50, 50]), expected);
     }
 
     #[test]
     fn closed_sockets_do_not_take_reads_from_others() {
-        let mut readers = Readers::new(1100);
+        let mut readers = BusyReaders::new(1100);
         readers.read(&[5000]);
         readers.1.truncate(1024);
         assert_eq!(readers.counts(&[10; 12]).last(), Some(&1024));

@@ -37,7 +37,7 @@ pub struct RateLimits {
     limits: Limits,
     /// Connections without a session, by network.
     connections: KeyedSemaphore<IpAddr>,
-    connects: Mutex<HashMap<IpAddr, Connects>>,
+    connects: Mutex<HashMap<IpAddr, AddressConnections>>,
     /// New connections of all addresses together.
     accepts: Mutex<TokenBucket>,
     accept_rate: Rate,
@@ -46,7 +46,7 @@ pub struct RateLimits {
 
 /// The new connections of an address.
 #[derive(Default)]
-struct Connects {
+struct AddressConnections {
     accepted: TokenBucket,
     logged: TokenBucket,
 }
@@ -54,13 +54,13 @@ struct Connects {
 #[derive(Default)]
 struct Attempts {
     /// The remaining attempts of each address and account.
-    left: HashMap<Guesser, TokenBucket>,
-    familiar: Familiar,
+    left: HashMap<AttemptKey, TokenBucket>,
+    known: KnownAddresses,
 }
 
-/// Attempts that are counted together.
+/// The key by which failed logins are counted.
 #[derive(Clone, PartialEq, Eq, Hash)]
-enum Guesser {
+enum AttemptKey {
     /// All attempts from an address.
     Address(IpAddr),
     /// Attempts to an account from an address.
@@ -73,7 +73,7 @@ enum Guesser {
 
 /// Accounts with the addresses from which they have logged in. When the new set is full, it replaces the old one.
 #[derive(Default)]
-struct Familiar {
+struct KnownAddresses {
     new: HashSet<(IpAddr, BareJid)>,
     old: HashSet<(IpAddr, BareJid)>,
 }
@@ -97,7 +97,7 @@ impl Admission {
     }
 }
 
-impl Familiar {
+impl KnownAddresses {
     fn add(&mut self, pair: (IpAddr, BareJid)) {
         if self.new.len() >= REMEMBERED_MAX / 2 {
             self.old = std::mem::take(&mut self.new);
@@ -169,12 +169,12 @@ impl RateLimits {
         Some((Admission { address, permit: Some(Box::new(permit)) }, wait))
     }
 
-    fn rate(&self, guesser: &Guesser) -> Rate {
-        let tokens = match guesser {
-            Guesser::Address(_) => self.limits.failures_per_address_max,
-            Guesser::Pair(..) => self.limits.failures_per_account_max,
-            Guesser::Strangers(_) => self.limits.failures_from_new_addresses_max,
-            Guesser::Newcomers(_) => {
+    fn rate(&self, attempt_key: &AttemptKey) -> Rate {
+        let tokens = match attempt_key {
+            AttemptKey::Address(_) => self.limits.failures_per_address_max,
+            AttemptKey::Pair(..) => self.limits.failures_per_account_max,
+            AttemptKey::Strangers(_) => self.limits.failures_from_new_addresses_max,
+            AttemptKey::Newcomers(_) => {
                 let tokens = self.limits.registrations_per_address_max.into();
                 return Rate { tokens, period: REGISTRATION_WINDOW };
             }
@@ -197,20 +197,21 @@ impl RateLimits {
     ) -> Result<Duration, TooManyFailures> {
         let mut attempts = lock(&self.attempts);
         attempts.make_room(now);
-        let guessers = attempts.guessers(address, account);
+        let attempt_keys = attempts.attempt_keys(address, account);
         let mut longest = Duration::ZERO;
-        for guesser in &guessers {
-            let left = attempts.left.get(guesser).copied().unwrap_or_default();
-            let wait = left.wait(1, &self.rate(guesser), now);
-            let wait_max = if matches!(guesser, Guesser::Address(_)) { WAIT_MAX } else { Duration::ZERO };
+        for attempt_key in &attempt_keys {
+            let left = attempts.left.get(attempt_key).copied().unwrap_or_default();
+            let wait = left.wait(1, &self.rate(attempt_key), now);
+            let wait_max =
+                if matches!(attempt_key, AttemptKey::Address(_)) { WAIT_MAX } else { Duration::ZERO };
             if wait > wait_max {
                 return Err(TooManyFailures);
             }
             longest = longest.max(wait);
         }
-        for guesser in guessers {
-            let rate = self.rate(&guesser);
-            attempts.left.entry(guesser).or_default().charge(1, &rate, now);
+        for attempt_key in attempt_keys {
+            let rate = self.rate(&attempt_key);
+            attempts.left.entry(attempt_key).or_default().charge(1, &rate, now);
         }
         Ok(longest)
     }
@@ -218,9 +219,9 @@ impl RateLimits {
     /// The attempt was successful or not a guess: subtracts it again.
     pub fn refund(&self, address: IpAddr, account: Option<&BareJid>) {
         let mut attempts = lock(&self.attempts);
-        for guesser in attempts.guessers(address, account) {
-            let rate = self.rate(&guesser);
-            if let Some(left) = attempts.left.get_mut(&guesser) {
+        for attempt_key in attempts.attempt_keys(address, account) {
+            let rate = self.rate(&attempt_key);
+            if let Some(left) = attempts.left.get_mut(&attempt_key) {
                 left.refund(1, &rate);
             }
         }
@@ -232,7 +233,7 @@ impl RateLimits {
     }
 
     fn register_at(&self, address: IpAddr, now: Duration) -> bool {
-        let newcomers = Guesser::Newcomers(network(address));
+        let newcomers = AttemptKey::Newcomers(network(address));
         let mut attempts = lock(&self.attempts);
         attempts.make_room(now);
         let rate = self.rate(&newcomers);
@@ -241,7 +242,7 @@ impl RateLimits {
 
     /// The account was not made after all.
     pub fn refund_registration(&self, address: IpAddr) {
-        let newcomers = Guesser::Newcomers(network(address));
+        let newcomers = AttemptKey::Newcomers(network(address));
         let rate = self.rate(&newcomers);
         if let Some(left) = lock(&self.attempts).left.get_mut(&newcomers) {
             left.refund(1, &rate);
@@ -251,19 +252,19 @@ impl RateLimits {
     /// An account has logged in from this address, which becomes familiar.
     pub fn succeeded(&self, address: IpAddr, account: &BareJid) {
         self.refund(address, Some(account));
-        lock(&self.attempts).familiar.add((network(address), account.clone()));
+        lock(&self.attempts).known.add((network(address), account.clone()));
     }
 }
 
 impl Attempts {
     /// All counters that an attempt belongs to.
-    fn guessers(&self, address: IpAddr, account: Option<&BareJid>) -> Vec<Guesser> {
+    fn attempt_keys(&self, address: IpAddr, account: Option<&BareJid>) -> Vec<AttemptKey> {
         let address = network(address);
-        let Some(account) = account else { return vec![Guesser::Address(address)] };
-        let pair = Guesser::Pair(address, account.clone());
-        match self.familiar.has(&(address, account.clone())) {
+        let Some(account) = account else { return vec![AttemptKey::Address(address)] };
+        let pair = AttemptKey::Pair(address, account.clone());
+        match self.known.has(&(address, account.clone())) {
             true => vec![pair],
-            false => vec![pair, Guesser::Strangers(account.clone()), Guesser::Address(address)],
+            false => vec![pair, AttemptKey::Strangers(account.clone()), AttemptKey::Address(address)],
         }
     }
 

@@ -1,4 +1,4 @@
-//! Two files in the data folder that tell a process how its predecessors died.
+//! Two files in the data directory that tell a process how its predecessors died.
 //!
 //! `in-progress` exists while a process runs, and has one fingerprint for each thread. `crashes.json` lists the recent deaths.
 //! Neither is flushed to the disk: the page cache survives the process, and no input ends the machine.
@@ -36,7 +36,7 @@ pub(super) struct Crash {
 pub(super) struct CrashLog {
     path: PathBuf,
     in_progress: File,
-    /// The deaths of earlier processes with this data folder, oldest first.
+    /// The deaths of earlier processes with this data directory, oldest first.
     pub(super) crashes: Vec<Crash>,
 }
 

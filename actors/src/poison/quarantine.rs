@@ -33,11 +33,11 @@ pub struct Quarantine {
     is_active: AtomicBool,
     log: OnceLock<CrashLog>,
     refused: ArcSwap<HashSet<Fingerprint>>,
-    deaths: Mutex<Deaths>,
+    deaths: Mutex<CrashHistory>,
 }
 
 #[derive(Default)]
-struct Deaths {
+struct CrashHistory {
     last: Option<Timestamp>,
     recording_until: Timestamp,
     /// Crashes of all nodes during which inputs were being handled, by id.
@@ -58,7 +58,7 @@ fn is_recent(at: Timestamp, now: Timestamp) -> bool {
 }
 
 impl Quarantine {
-    /// Opens the crash log in the node's data folder. Without one, the node still refuses what other nodes have found.
+    /// Opens the crash log in the node's data directory. Without one, the node still refuses what other nodes have found.
     pub fn open(&self, folder: &Path) {
         match CrashLog::open(folder, now()) {
             Ok(log) => {
@@ -156,7 +156,7 @@ impl Quarantine {
         all.filter(move |crash| !crash.inputs.is_empty() && is_recent(crash.at, now))
     }
 
-    fn deaths(&self) -> MutexGuard<'_, Deaths> {
+    fn deaths(&self) -> MutexGuard<'_, CrashHistory> {
         self.deaths.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -61,7 +61,7 @@ pub struct DeliveryContext {
     pub key: Option<IdempotencyKey>,
     /// The socket from which the input came, and its number there.
     pub said: Option<(SocketId, u64)>,
-    /// The number of questions to the store that were answered on the way.
+    /// The number of queries to the store that were answered on the way.
     pub turn: u32,
     /// Another node forwarded the input.
     pub is_sent_on: bool,
@@ -108,10 +108,10 @@ impl DeliveryContext {
 /// Open until it is settled. If it is dropped without that, nobody is informed, and the sender repeats its message to
 /// the next owner.
 #[derive(Debug, Default)]
-pub struct Completion(Option<Arc<Open>>);
+pub struct Completion(Option<Arc<CompletionState>>);
 
 /// The state that all clones of a completion share.
-pub struct Open {
+pub struct CompletionState {
     /// The number of open completions, and the flags [`LOST`] and [`WATCHED`].
     state: AtomicUsize,
     /// The function that runs when all are settled.
@@ -123,13 +123,13 @@ const LOST: usize = 1 << (usize::BITS - 1);
 /// A function is registered.
 const WATCHED: usize = LOST >> 1;
 
-impl std::fmt::Debug for Open {
+impl std::fmt::Debug for CompletionState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Open").field("state", &self.state).finish_non_exhaustive()
     }
 }
 
-impl Open {
+impl CompletionState {
     /// A completion and its shared state.
     pub fn new() -> (Completion, Arc<Self>) {
         let open = Arc::new(Self { state: AtomicUsize::new(1), then: Mutex::default() });
@@ -169,7 +169,7 @@ impl Open {
 impl Completion {
     /// A completion that runs a function when it and all its clones are settled.
     pub fn new(then: impl FnOnce() + Send + 'static) -> Self {
-        let (completion, open) = Open::new();
+        let (completion, open) = CompletionState::new();
         open.watch(then);
         completion
     }
@@ -234,7 +234,7 @@ mod tests {
                 told.fetch_add(1, Ordering::Relaxed);
             }
         };
-        let ((one, first), (other, second)) = (Open::new(), Open::new());
+        let ((one, first), (other, second)) = (CompletionState::new(), CompletionState::new());
         first.watch(tell(&told));
         assert!(first.is_watched() && !first.is_safe());
         one.settle();
@@ -242,7 +242,7 @@ mod tests {
         assert!(first.is_safe() && second.is_safe() && !second.is_watched());
         second.watch(tell(&told));
         assert_eq!(told.load(Ordering::Relaxed), 2);
-        let (dropped, open) = Open::new();
+        let (dropped, open) = CompletionState::new();
         drop(dropped);
         open.watch(tell(&told));
         assert!(!open.is_safe() && told.load(Ordering::Relaxed) == 2);

@@ -14,7 +14,7 @@ use crate::entity::Call;
 use crate::kinds::KindId;
 
 /// Snapshots that are sent at once.
-const UNDER_WAY_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 
 /// The entities of this node that have no replica.
 pub struct ReplicaRepair {
@@ -22,7 +22,7 @@ pub struct ReplicaRepair {
     pub copies_min: u8,
     /// The number of entities without a replica, by slot.
     lacking: Mutex<HashMap<(Role, u16), usize>>,
-    under_way: AtomicUsize,
+    in_flight: AtomicUsize,
     waiting: Mutex<VecDeque<(KindId, BareJid)>>,
 }
 
@@ -36,7 +36,7 @@ impl ReplicaRepair {
         Self {
             copies_min,
             lacking: Mutex::default(),
-            under_way: AtomicUsize::new(0),
+            in_flight: AtomicUsize::new(0),
             waiting: Mutex::default(),
         }
     }
@@ -48,37 +48,37 @@ impl ReplicaRepair {
 
     /// Whether another snapshot may be sent now.
     pub fn has_room(&self) -> bool {
-        self.under_way.load(Ordering::Acquire) < UNDER_WAY_MAX
+        self.in_flight.load(Ordering::Acquire) < IN_FLIGHT_MAX
     }
 }
 
 /// Counts an entity without a replica until it is dropped.
-pub struct Lack {
+pub struct MissingReplica {
     context: Arc<NodeContext>,
     place: (Role, u16),
-    under_way: bool,
+    in_flight: bool,
 }
 
-impl Lack {
+impl MissingReplica {
     /// An entity of this slot has no replica.
     pub fn new(context: &Arc<NodeContext>, role: Role, slot: u16) -> Self {
         *lock(&context.repair.lacking).entry((role, slot)).or_default() += 1;
-        Self { context: context.clone(), place: (role, slot), under_way: false }
+        Self { context: context.clone(), place: (role, slot), in_flight: false }
     }
 
     /// Sets whether the snapshot was sent.
-    pub fn set_under_way(&mut self, under_way: bool) {
-        let count = &self.context.repair.under_way;
-        match (self.under_way, under_way) {
+    pub fn set_in_flight(&mut self, in_flight: bool) {
+        let count = &self.context.repair.in_flight;
+        match (self.in_flight, in_flight) {
             (false, true) => drop(count.fetch_add(1, Ordering::AcqRel)),
             (true, false) => drop(count.fetch_sub(1, Ordering::AcqRel)),
             (true, true) | (false, false) => {}
         }
-        self.under_way = under_way;
+        self.in_flight = in_flight;
     }
 }
 
-impl Drop for Lack {
+impl Drop for MissingReplica {
     fn drop(&mut self) {
         {
             let mut lacking = lock(&self.context.repair.lacking);
@@ -89,37 +89,37 @@ impl Drop for Lack {
                 }
             }
         }
-        if self.under_way {
-            self.set_under_way(false);
-            self.context.copy_next();
+        if self.in_flight {
+            self.set_in_flight(false);
+            self.context.send_queued_snapshots();
         }
     }
 }
 
 impl NodeContext {
     /// Sends a snapshot of this entity when there is room.
-    pub fn copy_later(&self, kind: KindId, address: BareJid) {
+    pub fn queue_snapshot(&self, kind: KindId, address: BareJid) {
         lock(&self.repair.waiting).push_back((kind, address));
     }
 
     /// Sends missing snapshots. Called repeatedly.
-    pub fn copy_what_is_lacking(self: &Arc<Self>) {
+    pub fn send_missing_snapshots(self: &Arc<Self>) {
         if self.repair.has_room() {
-            self.copy_next();
+            self.send_queued_snapshots();
         }
-        let stuck = self.repair.under_way.load(Ordering::Acquire) == 0;
+        let stuck = self.repair.in_flight.load(Ordering::Acquire) == 0;
         if !stuck || !lock(&self.repair.waiting).is_empty() {
             return;
         }
         let slots: HashSet<(Role, u16)> = lock(&self.repair.lacking).keys().copied().collect();
         if !slots.is_empty() {
-            self.copy_anew(|role, slot| slots.contains(&(role, slot)));
+            self.replicate_to_new_backups(|role, slot| slots.contains(&(role, slot)));
         }
     }
 
     /// Lets waiting entities send their snapshots, up to the limit.
-    pub fn copy_next(&self) {
-        let room = UNDER_WAY_MAX.saturating_sub(self.repair.under_way.load(Ordering::Acquire));
+    pub fn send_queued_snapshots(&self) {
+        let room = IN_FLIGHT_MAX.saturating_sub(self.repair.in_flight.load(Ordering::Acquire));
         let next: Vec<_> = {
             let mut waiting = lock(&self.repair.waiting);
             let count = room.min(waiting.len());

@@ -16,7 +16,7 @@ use crate::entity::{Call, EntitySnapshot};
 use crate::handover::SLOT_MOVE_MAX;
 use crate::kinds::{EntityKind, KindId};
 use crate::replication::journal::{JournalDelta, JournalTime};
-use crate::transport::message::{Lacking, NodeMessage};
+use crate::transport::message::{NodeMessage, ReplicaError};
 
 /// The replicas of one kind.
 #[derive(Default)]
@@ -184,7 +184,7 @@ impl NodeContext {
 
     /// Sends the replicas of dead owners in these slots to the new owner. Returns the slots for which not all could be
     /// sent.
-    pub fn give_orphans(&self, heir: u64, role: Role, slots: &HashSet<u16>) -> HashSet<u16> {
+    pub fn send_orphans(&self, heir: u64, role: Role, slots: &HashSet<u16>) -> HashSet<u16> {
         let mut failed = HashSet::default();
         for registry in self.kinds.iter().filter(|registry| registry.kind.role == role) {
             let orphans = registry.replicas.take(|of, slot| slots.contains(&slot) && self.is_dead(of));
@@ -199,7 +199,7 @@ impl NodeContext {
     }
 
     /// Marks replicas as stale if another node is the backup or the owner now.
-    pub fn mark_copies(&self) {
+    pub fn mark_stale_replicas(&self) {
         let (table, me) = (self.table(), self.me());
         for registry in self.kinds.iter() {
             registry.replicas.mark(|of, slot| {
@@ -212,19 +212,19 @@ impl NodeContext {
     }
 
     /// Drops replicas that no node has requested.
-    pub fn dismiss_copies(&self) {
+    pub fn drop_unclaimed_replicas(&self) {
         self.kinds.iter().for_each(|registry| registry.replicas.dismiss(SLOT_MOVE_MAX));
     }
 
     /// Tells an owner that its replica here lacks the change of that number.
-    pub fn say_lacking(&self, of: u64, kind: KindId, address: BareJid, lsn: u64, why: Lacking) {
+    pub fn send_replica_error(&self, of: u64, kind: KindId, address: BareJid, lsn: u64, why: ReplicaError) {
         if self.send(of, NodeMessage::Lacking { kind, address, lsn, why }).is_err() {
             self.count_dropped("lacking");
         }
     }
 
     /// Tells these nodes that their replicas are no longer needed.
-    pub fn say_forget(&self, keepers: Vec<u64>, kind: KindId, address: &BareJid) {
+    pub fn send_forget(&self, keepers: Vec<u64>, kind: KindId, address: &BareJid) {
         for keeper in keepers {
             if self.send(keeper, NodeMessage::Forget { kind, address: address.clone() }).is_err() {
                 self.count_dropped("forget");
@@ -233,14 +233,14 @@ impl NodeContext {
     }
 
     /// The owner no longer needs its replica here, and no other node needs the older ones.
-    pub fn forget_copy(&self, of: u64, kind: KindId, address: &BareJid) {
+    pub fn drop_replica(&self, of: u64, kind: KindId, address: &BareJid) {
         if let Some(registry) = self.kinds.get(kind) {
-            self.say_forget(registry.replicas.forget(of, address), kind, address);
+            self.send_forget(registry.replicas.forget(of, address), kind, address);
         }
     }
 
     /// Sends snapshots of all entities whose slot has another backup now.
-    pub fn copy_anew(&self, moved: impl Fn(Role, u16) -> bool) {
+    pub fn replicate_to_new_backups(&self, moved: impl Fn(Role, u16) -> bool) {
         for registry in self.kinds.iter() {
             registry.call_each(|address| moved(registry.kind.role, slot_of(address)).then_some(Call::Copy));
         }

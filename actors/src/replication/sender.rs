@@ -20,10 +20,10 @@ use crate::context::NodeContext;
 use crate::kinds::EntityKind;
 use crate::replication::encoding::{self, Encoding};
 use crate::replication::journal::JournalDelta;
-use crate::replication::repair::Lack;
+use crate::replication::repair::MissingReplica;
 use crate::sabotage;
 use crate::transport::body::{DecodedBody, MachineRef};
-use crate::transport::message::{Lacking, NodeMessage};
+use crate::transport::message::{NodeMessage, ReplicaError};
 
 /// How long inputs are accepted while two copies are required and there is no backup.
 const ALONE_TIME_MAX: Duration = Duration::from_secs(5);
@@ -44,15 +44,15 @@ pub struct ReplicaSender {
     /// The number of the last change in the last snapshot.
     whole: Lsn,
     /// The replica was lost and not replaced yet.
-    lack: Option<Lack>,
+    lack: Option<MissingReplica>,
     /// The snapshot for `at` is being encoded.
     encoding: Option<Box<Encoding>>,
-    trouble: Option<Box<Trouble>>,
+    trouble: Option<Box<ReplicaFailure>>,
 }
 
-/// What prevents a replica. Few entities have this.
+/// The state of an entity whose replica cannot be made. Few entities have this.
 #[derive(Default)]
-struct Trouble {
+struct ReplicaFailure {
     /// Since when a required replica has been missing.
     alone_since: Option<Instant>,
     /// The last snapshot could not be sent, and none is made before this time.
@@ -75,7 +75,7 @@ impl ReplicaSender {
     }
 
     /// The node that should hold the replica.
-    fn keeper(&self, context: &NodeContext, role: Role, slot: u16) -> Option<u64> {
+    fn replica_holder(&self, context: &NodeContext, role: Role, slot: u16) -> Option<u64> {
         // A table look-up costs more than this check while there is no other node.
         if self.is_unwatched(context) {
             return None;
@@ -107,7 +107,7 @@ impl ReplicaSender {
         let committed = self.log.committed();
         // Changes that are not recorded count as one.
         let lsn = self.log.append(u64::try_from(changes.len()).unwrap_or(u64::MAX).max(1));
-        match (self.keeper(context, M::ROLE, slot), self.at) {
+        match (self.replica_holder(context, M::ROLE, slot), self.at) {
             (None, _) => self.alone(context, committed),
             (Some(backup), Some(at)) if backup == at => {
                 self.tell(context, slot, backup, copied, (lsn, changes, delta), committed);
@@ -130,7 +130,9 @@ impl ReplicaSender {
         copied: MachineRef<'_, M>,
         delta: JournalDelta,
     ) {
-        let Some(at) = self.at.filter(|at| self.keeper(context, M::ROLE, slot) == Some(*at)) else { return };
+        let Some(at) = self.at.filter(|at| self.replica_holder(context, M::ROLE, slot) == Some(*at)) else {
+            return;
+        };
         let lsn = self.log.appended();
         self.tell(context, slot, at, copied, (lsn, vec![], delta), self.log.committed());
     }
@@ -172,7 +174,7 @@ impl ReplicaSender {
         slot: u16,
         copied: MachineRef<'_, M>,
     ) {
-        match self.keeper(context, M::ROLE, slot) {
+        match self.replica_holder(context, M::ROLE, slot) {
             Some(backup) if self.at == Some(backup) => {}
             Some(backup) => {
                 self.lack(context, M::ROLE, slot);
@@ -184,13 +186,13 @@ impl ReplicaSender {
 
     /// Whether the slot's backup was not sent a snapshot yet.
     pub fn is_behind(&self, context: &NodeContext, role: Role, slot: u16) -> bool {
-        let keeper = self.keeper(context, role, slot);
+        let keeper = self.replica_holder(context, role, slot);
         keeper.is_some() && keeper != self.at
     }
 
     /// Marks the entity as lacking a replica, until it has one or needs none.
     pub fn lack(&mut self, context: &Arc<NodeContext>, role: Role, slot: u16) {
-        self.lack.get_or_insert_with(|| Lack::new(context, role, slot));
+        self.lack.get_or_insert_with(|| MissingReplica::new(context, role, slot));
     }
 
     fn copy<M: EntityKind>(
@@ -238,7 +240,7 @@ impl ReplicaSender {
         self.formers.retain(|former| *former != backup);
         (self.at, self.whole, self.trouble) = (Some(backup), lsn, None);
         self.encoding = begun;
-        self.lack.iter_mut().for_each(|lack| lack.set_under_way(true));
+        self.lack.iter_mut().for_each(|lack| lack.set_in_flight(true));
     }
 
     /// A large snapshot was encoded. It goes to the backup before all later changes.
@@ -255,7 +257,7 @@ impl ReplicaSender {
         // Other nodes assume that everything of former epochs has arrived.
         if encoding.epoch != context.epoch() {
             let committed = self.log.committed();
-            return match self.keeper(context, M::ROLE, slot) {
+            return match self.replica_holder(context, M::ROLE, slot) {
                 Some(backup) => self.copy(context, slot, backup, copied, committed),
                 None => self.alone(context, committed),
             };
@@ -299,12 +301,12 @@ impl ReplicaSender {
 
     /// The last step panicked and may have changed the machine without sending the changes. The replica needs a new
     /// snapshot.
-    pub fn distrust(&mut self, context: &NodeContext) {
+    pub fn require_snapshot(&mut self, context: &NodeContext) {
         self.alone(context, self.log.committed());
     }
 
     /// Whether changes have waited too long for a replica that cannot be made.
-    pub fn waits_in_vain(&self) -> bool {
+    pub fn is_replica_overdue(&self) -> bool {
         let alone_since = self.trouble.as_ref().and_then(|trouble| trouble.alone_since);
         alone_since.is_some_and(|since| since.elapsed() > ALONE_TIME_MAX)
     }
@@ -334,23 +336,23 @@ impl ReplicaSender {
         slot: u16,
         copied: MachineRef<'_, M>,
         by: u64,
-        (lsn, why): (Lsn, Lacking),
+        (lsn, why): (Lsn, ReplicaError),
     ) {
         if self.at != Some(by) {
             return;
         }
         match why {
             // The snapshot that was sent since contains that change.
-            Lacking::Changes if lsn <= self.whole && !self.is_whole => {}
-            Lacking::Changes | Lacking::Outdated => self.replace(context, slot, copied),
+            ReplicaError::Changes if lsn <= self.whole && !self.is_whole => {}
+            ReplicaError::Changes | ReplicaError::Outdated => self.replace(context, slot, copied),
             // The node could not decode another snapshot either. The repair tries again from time to time.
-            Lacking::Unreadable => self.fail(context, M::ROLE, slot, self.log.committed()),
+            ReplicaError::Unreadable => self.fail(context, M::ROLE, slot, self.log.committed()),
         }
     }
 
     /// The replica is lost. Another node gets a snapshot, if there is one.
     fn replace<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: u16, copied: MachineRef<'_, M>) {
-        match self.keeper(context, M::ROLE, slot).filter(|_| context.owns(M::ROLE, Slot(slot))) {
+        match self.replica_holder(context, M::ROLE, slot).filter(|_| context.owns(M::ROLE, Slot(slot))) {
             Some(backup) => {
                 self.lack(context, M::ROLE, slot);
                 self.copy(context, slot, backup, copied, self.log.committed());
@@ -360,7 +362,12 @@ impl ReplicaSender {
     }
 
     /// The node that holds the replica may be dead. Then no confirmation is expected from it.
-    pub fn mourn<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: u16, copied: MachineRef<'_, M>) {
+    pub fn handle_deaths<M: EntityKind>(
+        &mut self,
+        context: &Arc<NodeContext>,
+        slot: u16,
+        copied: MachineRef<'_, M>,
+    ) {
         if self.at.is_some_and(|at| context.is_dead(at)) {
             self.replace(context, slot, copied);
         }
@@ -372,7 +379,7 @@ impl ReplicaSender {
     }
 
     /// The nodes that have, or may have, a replica.
-    pub fn keepers(&self) -> Vec<u64> {
+    pub fn replica_holders(&self) -> Vec<u64> {
         self.formers.iter().copied().chain(self.at).collect()
     }
 
@@ -384,7 +391,7 @@ impl ReplicaSender {
     }
 
     fn let_go<M: EntityKind>(&mut self, context: &Arc<NodeContext>, address: &BareJid) {
-        context.say_forget(std::mem::take(&mut self.formers), M::ID, address);
+        context.send_forget(std::mem::take(&mut self.formers), M::ID, address);
     }
 
     /// Another node, or none, will hold the replica. The present one keeps it until it is told to drop it.

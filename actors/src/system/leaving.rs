@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use muster_cluster::{Conflict, Fate, Incarnation, Member, Slot, State};
+use muster_cluster::{Conflict, Incarnation, Liveness, Member, Slot, State};
 use muster_proto::stream::{StreamCondition, StreamError};
 use tokio::time::Instant;
 
@@ -67,7 +67,7 @@ impl System {
     ///
     /// # Errors
     /// The node was removed from the cluster or stopped meanwhile.
-    pub async fn come_back(&self) -> Result<(), muster_cluster::MoveError> {
+    pub async fn cancel_drain(&self) -> Result<(), muster_cluster::TransitionError> {
         self.cluster.join().await?;
         self.context.leaving.store(false, Ordering::Relaxed);
         self.context.draining.store(false, Ordering::Release);
@@ -78,7 +78,8 @@ impl System {
     /// The number of replicas on this node that others may need until they have their own.
     fn only_copies(&self) -> usize {
         let context = &self.context;
-        if context.table().view().members.iter().filter(|member| self.is_up_besides(member)).count() < 2 {
+        if context.table().view().members.iter().filter(|member| self.is_other_up_member(member)).count() < 2
+        {
             return 0;
         }
         let is_alive = |of| !context.is_dead(of);
@@ -86,7 +87,7 @@ impl System {
     }
 
     /// Whether the member is another node and up.
-    pub(super) fn is_up_besides(&self, member: &Member) -> bool {
+    pub(super) fn is_other_up_member(&self, member: &Member) -> bool {
         member.state == State::Up && member.incarnation.0 != self.context.me()
     }
 
@@ -108,8 +109,12 @@ impl System {
     /// # Errors
     /// Other nodes have taken the store instead of the name. This process must end, too.
     pub async fn replaced(&self) -> Result<Incarnation, Conflict> {
-        let mut fate = self.cluster.fate();
-        if fate.wait_for(|fate| matches!(fate, Fate::Replaced | Fate::Refused)).await.is_err() {
+        let mut liveness = self.cluster.liveness();
+        if liveness
+            .wait_for(|liveness| matches!(liveness, Liveness::Replaced | Liveness::Refused))
+            .await
+            .is_err()
+        {
             std::future::pending::<()>().await;
         }
         let until = Instant::now() + CLOSE_TIME_MAX;

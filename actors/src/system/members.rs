@@ -1,6 +1,6 @@
 //! Members that are gone: the report for operators, and the removal from the view.
 
-use muster_cluster::{MoveError, NodeId};
+use muster_cluster::{NodeId, TransitionError};
 
 use super::System;
 
@@ -9,7 +9,7 @@ impl System {
     ///
     /// # Errors
     /// The node is no member or is not down, or the view could not be changed in time.
-    pub async fn remove_node(&self, node: &NodeId) -> Result<(), MoveError> {
+    pub async fn remove_node(&self, node: &NodeId) -> Result<(), TransitionError> {
         self.cluster.forget(node).await
     }
 

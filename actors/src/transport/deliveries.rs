@@ -23,7 +23,7 @@ use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey
 use crate::transport::message::{Attempt, NodeMessage};
 
 /// Unconfirmed messages to one node. Beyond this limit its link counts as full.
-const OWED_MAX: usize = 262_144;
+const UNCONFIRMED_MAX: usize = 262_144;
 /// An unconfirmed message is repeated after this time. The receiver knows it already, or it was lost.
 const AGAIN_AFTER: Duration = Duration::from_secs(30);
 
@@ -38,7 +38,7 @@ pub enum RoutedMessage {
 
 /// Unconfirmed messages to other nodes, and confirmations that are due to them.
 pub struct Deliveries {
-    owed: Mutex<HashMap<u64, Owed>>,
+    unconfirmed: Mutex<HashMap<u64, UnconfirmedMessages>>,
     /// Numbers of messages that are safe here, by the node that waits for the confirmation.
     confirmed: Mutex<HashMap<u64, Vec<u64>>>,
     /// Sends confirmations after its other work, so that a busy node sends many at once.
@@ -49,7 +49,7 @@ pub struct Deliveries {
 
 /// Unconfirmed messages to one node.
 #[derive(Default)]
-struct Owed {
+struct UnconfirmedMessages {
     /// The number of the first message.
     first: u64,
     parcels: VecDeque<Option<InFlight>>,
@@ -63,7 +63,7 @@ struct InFlight {
 }
 
 /// Why a message was not sent.
-enum Undelivered {
+enum DeliveryError {
     /// Another node is the owner now.
     Moved(RoutedMessage, DeliveryContext),
     /// The link is full, or the owner's version does not know the message.
@@ -74,7 +74,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Owed {
+impl UnconfirmedMessages {
     fn push(&mut self, in_flight: InFlight) -> u64 {
         self.parcels.push_back(Some(in_flight));
         self.count += 1;
@@ -103,24 +103,29 @@ impl Owed {
 impl Deliveries {
     /// An empty state.
     pub fn new(teller: Executor) -> Self {
-        Self { owed: Mutex::default(), confirmed: Mutex::default(), teller, last_outage: Mutex::default() }
+        Self {
+            unconfirmed: Mutex::default(),
+            confirmed: Mutex::default(),
+            teller,
+            last_outage: Mutex::default(),
+        }
     }
 
     /// Whether any node has half of its limit of unconfirmed messages.
-    pub fn are_half_owed(&self) -> bool {
-        lock(&self.owed).values().any(|owed| owed.count >= OWED_MAX / 2)
+    pub fn is_any_half_full(&self) -> bool {
+        lock(&self.unconfirmed).values().any(|unconfirmed| unconfirmed.count >= UNCONFIRMED_MAX / 2)
     }
 
     /// The number of unconfirmed messages.
     pub fn count(&self) -> usize {
-        lock(&self.owed).values().map(|owed| owed.count).sum()
+        lock(&self.unconfirmed).values().map(|unconfirmed| unconfirmed.count).sum()
     }
 
     /// Drops all messages, after the node was removed from the cluster.
     pub fn forget_all(&self) {
-        let (owed, confirmed) =
-            (std::mem::take(&mut *lock(&self.owed)), std::mem::take(&mut *lock(&self.confirmed)));
-        drop((owed, confirmed));
+        let (unconfirmed, confirmed) =
+            (std::mem::take(&mut *lock(&self.unconfirmed)), std::mem::take(&mut *lock(&self.confirmed)));
+        drop((unconfirmed, confirmed));
     }
 }
 
@@ -135,19 +140,19 @@ impl NodeContext {
         table: &Arc<Table>,
         routed: RoutedMessage,
         delivery: DeliveryContext,
-    ) -> Result<(), Undelivered> {
+    ) -> Result<(), DeliveryError> {
         let (epoch, key) = (table.epoch(), delivery.key);
         let number = {
-            let mut owed = lock(&self.deliveries.owed);
+            let mut unconfirmed = lock(&self.deliveries.unconfirmed);
             // This check happens under the lock, because a new table collects the messages of dead nodes.
             if !self.acts_by(table) {
-                return Err(Undelivered::Moved(routed, delivery));
+                return Err(DeliveryError::Moved(routed, delivery));
             }
-            let owed = owed.entry(to).or_default();
-            if owed.count >= OWED_MAX {
-                return Err(Undelivered::Refused(routed, delivery, Condition::ResourceConstraint));
+            let unconfirmed = unconfirmed.entry(to).or_default();
+            if unconfirmed.count >= UNCONFIRMED_MAX {
+                return Err(DeliveryError::Refused(routed, delivery, Condition::ResourceConstraint));
             }
-            owed.push(InFlight { routed: routed.clone(), delivery, since: Instant::now() })
+            unconfirmed.push(InFlight { routed: routed.clone(), delivery, since: Instant::now() })
         };
         let message = NodeMessage::Delivery { epoch, number, key, attempt: Attempt::First, routed };
         match self.send(to, message) {
@@ -155,7 +160,9 @@ impl NodeContext {
             // from the cluster, and drops them when it joins again.
             Ok(()) | Err((_, Condition::RecipientUnavailable)) => Ok(()),
             Err((_, condition)) => match self.take_back(to, number) {
-                Some(in_flight) => Err(Undelivered::Refused(in_flight.routed, in_flight.delivery, condition)),
+                Some(in_flight) => {
+                    Err(DeliveryError::Refused(in_flight.routed, in_flight.delivery, condition))
+                }
                 None => Ok(()),
             },
         }
@@ -171,15 +178,15 @@ impl NodeContext {
     ) {
         match self.deliver(to, table, routed, delivery) {
             Ok(()) => {}
-            Err(Undelivered::Moved(routed, delivery)) => self.hand_in(routed, delivery),
-            Err(Undelivered::Refused(routed, delivery, condition)) => {
+            Err(DeliveryError::Moved(routed, delivery)) => self.hand_in(routed, delivery),
+            Err(DeliveryError::Refused(routed, delivery, condition)) => {
                 self.refuse_goods(routed, delivery, condition)
             }
         }
     }
 
     fn take_back(&self, from: u64, number: u64) -> Option<InFlight> {
-        lock(&self.deliveries.owed).get_mut(&from).and_then(|owed| owed.take(number))
+        lock(&self.deliveries.unconfirmed).get_mut(&from).and_then(|unconfirmed| unconfirmed.take(number))
     }
 
     /// Answers a message that cannot be delivered with an error.
@@ -261,9 +268,9 @@ impl NodeContext {
     /// That node confirms these messages.
     pub fn confirmed(&self, by: u64, numbers: &[u64]) {
         let parcels: Vec<InFlight> = {
-            let mut owed = lock(&self.deliveries.owed);
-            let Some(owed) = owed.get_mut(&by) else { return };
-            numbers.iter().filter_map(|number| owed.take(*number)).collect()
+            let mut unconfirmed = lock(&self.deliveries.unconfirmed);
+            let Some(unconfirmed) = unconfirmed.get_mut(&by) else { return };
+            numbers.iter().filter_map(|number| unconfirmed.take(*number)).collect()
         };
         parcels.into_iter().for_each(|in_flight| in_flight.delivery.completion.settle());
     }
@@ -274,15 +281,15 @@ impl NodeContext {
         let is_new_here = self.table().view().member_of(Incarnation(self.me())).is_none();
         let (mut refused, mut void, mut exhausted) = (Vec::new(), Vec::new(), Vec::new());
         {
-            let mut owed = lock(&self.deliveries.owed);
+            let mut unconfirmed = lock(&self.deliveries.unconfirmed);
             if is_new_here {
                 // Messages of a previous incarnation of this node are void: other nodes own its sessions now.
-                void.extend(owed.values_mut().map(Owed::clear));
+                void.extend(unconfirmed.values_mut().map(UnconfirmedMessages::clear));
             }
             let mut orphans: Vec<InFlight> = dead
                 .iter()
-                .filter_map(|node| owed.remove(node))
-                .flat_map(|owed| owed.parcels.into_iter().flatten())
+                .filter_map(|node| unconfirmed.remove(node))
+                .flat_map(|unconfirmed| unconfirmed.parcels.into_iter().flatten())
                 .flat_map(InFlight::for_each_receiver)
                 .collect();
             exhausted.extend(orphans.extract_if(.., InFlight::count_death));
@@ -300,7 +307,7 @@ impl NodeContext {
                     continue;
                 };
                 let (key, is_sent_on, kept) = (delivery.key, delivery.is_sent_on, routed.clone());
-                let number = owed.entry(owner).or_default().push(InFlight {
+                let number = unconfirmed.entry(owner).or_default().push(InFlight {
                     routed: kept,
                     delivery,
                     since: Instant::now(),
@@ -342,18 +349,18 @@ impl NodeContext {
             return;
         }
         let late: Vec<InFlight> = {
-            let mut owed = lock(&self.deliveries.owed);
+            let mut unconfirmed = lock(&self.deliveries.unconfirmed);
             let mut late = Vec::new();
-            for owed in owed.values_mut() {
+            for unconfirmed in unconfirmed.values_mut() {
                 let is_late = |in_flight: &Option<InFlight>| {
                     in_flight.as_ref().is_some_and(|in_flight| in_flight.since.elapsed() > AGAIN_AFTER)
                 };
-                let indexes = 0..owed.parcels.len();
+                let indexes = 0..unconfirmed.parcels.len();
                 let numbers: Vec<u64> = indexes
-                    .filter(|index| is_late(&owed.parcels[*index]))
-                    .map(|index| owed.first + index as u64)
+                    .filter(|index| is_late(&unconfirmed.parcels[*index]))
+                    .map(|index| unconfirmed.first + index as u64)
                     .collect();
-                late.extend(numbers.into_iter().filter_map(|number| owed.take(number)));
+                late.extend(numbers.into_iter().filter_map(|number| unconfirmed.take(number)));
             }
             late
         };

@@ -8,11 +8,11 @@ use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable};
 use crate::context::NodeContext;
 use crate::entity::registry::EntityRegistry;
 use crate::entity::{Call, EntitySnapshot};
-use crate::handover::{Gift, MessageOrigin};
+use crate::handover::{HandoverReport, MessageOrigin};
 use crate::kinds::{EntityKind, KindId};
 use crate::replication::completion::DeliveryContext;
 use crate::transport::body::ChangesBody;
-use crate::transport::message::{Attempt, Lacking, NodeMessage};
+use crate::transport::message::{Attempt, NodeMessage, ReplicaError};
 
 /// The inbox of the node. The cluster starts before the [`NodeContext`] exists, so that is set later.
 #[derive(Default)]
@@ -90,7 +90,7 @@ impl NodeContext {
             | NodeMessage::Orphan { body, .. } => body.handle(self, from),
             NodeMessage::Awaited { role, slots, .. } => self.awaited(from, role, slots),
             NodeMessage::SlotsMoved { role, slots, asked, .. } => {
-                self.handovers.moved(self, role, Gift { from, asked }, &slots);
+                self.handovers.moved(self, role, HandoverReport { from, asked }, &slots);
             }
             NodeMessage::Backed { kind, address, lsn } => {
                 self.call_if_there(kind, &address, Call::Backed(from, Lsn(lsn)));
@@ -103,10 +103,10 @@ impl NodeContext {
             NodeMessage::Response { id, response } => self.handle_response(id, response),
             #[cfg(feature = "next-version")]
             NodeMessage::Steps(_) => {}
-            NodeMessage::Acting { epoch } => self.heard_acting(from, epoch),
+            NodeMessage::Acting { epoch } => self.handle_view_ack(from, epoch),
             NodeMessage::WriteQueue(state) => drop(self.store_outage.report(from, state)),
             NodeMessage::KeysChanged { account } => self.providers.cache.forget(&account),
-            NodeMessage::Forget { kind, address } => self.forget_copy(from, kind, &address),
+            NodeMessage::Forget { kind, address } => self.drop_replica(from, kind, &address),
         }
     }
 
@@ -157,10 +157,10 @@ impl NodeContext {
         let kind = registry.kind.id;
         match registry.replicas.keep(of, (epoch, lsn), address.clone(), known) {
             Some(formers) => {
-                self.say_forget(formers, kind, &address);
+                self.send_forget(formers, kind, &address);
                 self.say_backed(of, kind, address, lsn);
             }
-            None => self.say_lacking(of, kind, address, lsn, Lacking::Outdated),
+            None => self.send_replica_error(of, kind, address, lsn, ReplicaError::Outdated),
         }
     }
 
@@ -179,7 +179,7 @@ impl NodeContext {
         match replicas.apply::<M>(&self.panic_guard, of, &address, lsn, changes, (delta, time)) {
             true => self.say_backed(of, M::ID, address, lsn),
             // Without an answer the owner would wait without end.
-            false => self.say_lacking(of, M::ID, address, lsn, Lacking::Changes),
+            false => self.send_replica_error(of, M::ID, address, lsn, ReplicaError::Changes),
         }
     }
 

@@ -123,7 +123,7 @@ pub enum NodeMessage {
         /// The number of the change that the sender could not apply.
         lsn: u64,
         /// The reason.
-        why: Lacking,
+        why: ReplicaError,
     },
     /// The sender acts by the view of that epoch. Everything that it sent by an older one came before.
     Acting {
@@ -191,7 +191,7 @@ pub enum Attempt {
 
 /// Why a node cannot keep a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Lacking {
+pub enum ReplicaError {
     /// Changes are missing, or one of them cannot be decoded. A snapshot helps.
     Changes,
     /// It keeps the replica of a later owner.
@@ -204,7 +204,7 @@ impl Message for NodeMessage {
     const VERSION: u8 = wire::VERSION;
 
     fn with_version<R>(version: u8, work: impl FnOnce() -> R) -> R {
-        let _in_force = wire::InForce::new(version);
+        let _in_force = wire::VersionGuard::new(version);
         work()
     }
 }

@@ -10,14 +10,14 @@ use muster_proto::stream::{StreamCondition, StreamError};
 
 use crate::context::NodeContext;
 use crate::kinds::KindId;
-use crate::transport::message::{Lacking, NodeMessage};
+use crate::transport::message::{NodeMessage, ReplicaError};
 
 impl NodeContext {
     /// Informs the sender of a message that cannot be decoded.
     pub fn refuse_unreadable(self: &Arc<Self>, from: u64, message: &Unreadable<'_>) {
         match message.kind {
-            "Changes" => self.refuse_copy(from, message, Lacking::Changes),
-            "Snapshot" => self.refuse_copy(from, message, Lacking::Unreadable),
+            "Changes" => self.refuse_copy(from, message, ReplicaError::Changes),
+            "Snapshot" => self.refuse_copy(from, message, ReplicaError::Unreadable),
             "Delivery" => {
                 let Some((_epoch, number)) = message.head::<(u64, u64)>() else { return };
                 if self.send(from, NodeMessage::Unreadable { number }).is_err() {
@@ -40,13 +40,13 @@ impl NodeContext {
         }
     }
 
-    fn refuse_copy(&self, from: u64, message: &Unreadable<'_>, why: Lacking) {
+    fn refuse_copy(&self, from: u64, message: &Unreadable<'_>, why: ReplicaError) {
         let Some((_epoch, lsn, kind, address)) = message.head::<(u64, u64, KindId, BareJid)>() else {
             return;
         };
         // A removed owner must not get an answer, because it could commit again.
         if !self.is_dead(from) {
-            self.say_lacking(from, kind, address, lsn, why);
+            self.send_replica_error(from, kind, address, lsn, why);
         }
     }
 

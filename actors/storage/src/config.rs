@@ -1,4 +1,4 @@
-//! The `[storage]` section: the store, and how nodes reach it. `muster.toml` in the root folder explains each key.
+//! The `[storage]` section: the store, and how nodes reach it. `muster.toml` in the root directory explains each key.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub struct Config {
     pub queue_bytes_max: usize,
     /// Seconds for which a write may wait for an unreachable store. Then its sender is told to wait. Default 30.
     pub queue_seconds_max: u64,
-    /// SQLite: the database file. Its folder must exist, be writable and be on a local disk (WAL needs shared memory).
+    /// SQLite: the database file. Its directory must exist, be writable and be on a local disk (WAL needs shared memory).
     pub path: PathBuf,
     /// SQLite: the failures that an acknowledged write survives. Default `full`.
     pub synchronous: Synchronous,
@@ -30,7 +30,7 @@ pub struct Config {
     pub sentinel_master: String,
     /// Redis: the database number; 0 with `topology = "cluster"`. Default 0.
     pub database: u32,
-    /// Redis: the user of the log-in (ACL). Default none.
+    /// Redis: the user of the login (ACL). Default none.
     pub username: Option<String>,
     /// Redis and PostgreSQL: a file that holds the password. Default none.
     pub password_file: Option<PathBuf>,
@@ -51,7 +51,7 @@ pub struct Config {
     /// Redis: seconds for which acknowledged writes are kept. They are repeated after a lost connection, because
     /// another server may have taken over without them. Default 10.
     pub recent_writes_seconds_max: u64,
-    /// Redis: the limit of these writes in bytes, for each lane (a Redis Cluster has 16). Default 16 MiB.
+    /// Redis: the limit of these writes in bytes, for each worker (a Redis Cluster has 16). Default 16 MiB.
     pub recent_writes_bytes_max: usize,
     /// A store for message archives only, with the same keys. Default: archives lie in this store.
     pub archive: Option<Box<Config>>,

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 /// The reason why a store cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The folder of the database file is not there.
+    /// The directory of the database file is not there.
     #[error("storage.path: the directory {0} does not exist; create it, or name another file")]
     NoFolder(PathBuf),
-    /// The database file, or its folder, may not be written.
+    /// The database file, or its directory, may not be written.
     #[error(
         "storage.path: {path} cannot be opened for writing ({reason}); give this user the right to write the file \
          and its directory"

@@ -33,7 +33,7 @@ use muster_store::{Query, QueueState, Reply, Write};
 pub use compression::CompressedArchives;
 pub use config::{Config, Kind, Synchronous, Topology};
 pub use error::StartError;
-pub use measured::Measured;
+pub use measured::MeteredStorage;
 pub use memory::Memory;
 pub use pending::Pending;
 pub use remote::RemoteStore;
@@ -44,7 +44,7 @@ pub use sqlite::Sqlite;
 /// A store. No call blocks, and every answer comes within a limited time, except with [`Retry::UntilWritten`].
 #[async_trait]
 pub trait Storage: Send + Sync + 'static {
-    /// Asks a question. Requests of one slot are served and answered in the order of the calls.
+    /// Runs a query. Requests of one slot are served and answered in the order of the calls.
     fn query(&self, query: Query) -> Pending<Reply>;
 
     /// Writes a batch atomically. The answer means that it is durable.
@@ -76,12 +76,12 @@ pub trait Backend: Storage {
     /// Writes a batch as [`Storage::write`] does, but only once. If the store has seen this number, or a higher one, of
     /// this writer in the slot, it changes nothing and answers that the batch is written. It remembers numbers for an
     /// hour.
-    fn write_once(&self, mark: Mark, batch: Arc<Batch>) -> Pending<()>;
+    fn write_once(&self, mark: BatchId, batch: Arc<Batch>) -> Pending<()>;
 }
 
 /// Identifies a batch that may be repeated. The numbers of a writer rise within each slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mark {
+pub struct BatchId {
     /// The writer: a random number of the process.
     pub writer: u64,
     /// The number of the batch. Below 2^53.
@@ -155,7 +155,7 @@ async fn open_one(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
         Kind::Postgres => Arc::new(postgres::open(config).await?),
     };
     let retrying = RetryingStorage::new(store, config.queue_bytes_max, config.queue_time())?;
-    Ok(Arc::new(Measured::new(Arc::new(retrying))))
+    Ok(Arc::new(MeteredStorage::new(Arc::new(retrying))))
 }
 
 /// Opens the store that `config` describes, and waits as long as it cannot be reached.

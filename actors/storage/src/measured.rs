@@ -29,7 +29,7 @@ pub fn describe() {
 }
 
 /// A store that is measured.
-pub struct Measured {
+pub struct MeteredStorage {
     store: Arc<dyn Storage>,
     meters: &'static Meters,
 }
@@ -45,7 +45,7 @@ struct Meters {
     reachable: Gauge,
 }
 
-impl Measured {
+impl MeteredStorage {
     /// Measures this store. The metrics recorder must be installed already.
     pub fn new(store: Arc<dyn Storage>) -> Self {
         let measured = Self { store, meters: Meters::shared() };
@@ -96,7 +96,7 @@ fn written(since: Instant, answer: &Result<(), StoreError>) {
 }
 
 #[async_trait]
-impl Storage for Measured {
+impl Storage for MeteredStorage {
     fn query(&self, query: Query) -> Pending<Reply> {
         let since = Instant::now();
         let pending = self.store.query(query).watched(since, asked);
@@ -141,6 +141,6 @@ mod tests {
 
     #[test]
     fn a_measured_store_is_a_store() {
-        contract::run(contract::holds(Arc::new(Measured::new(Arc::new(Memory::default())))));
+        contract::run(contract::holds(Arc::new(MeteredStorage::new(Arc::new(Memory::default())))));
     }
 }

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use muster_cluster::{MemoryRegister, ViewRegister};
 use muster_store::{Collection, Key, Page, Query, Reply, Size, StoreError, Write};
 
-use super::{Backend, Batch, Mark, Pending, Storage, compression, slots};
+use super::{Backend, Batch, BatchId, Pending, Storage, compression, slots};
 
 /// A store in memory.
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ impl Storage for Memory {
 }
 
 impl Backend for Memory {
-    fn write_once(&self, mark: Mark, batch: Arc<Batch>) -> Pending<()> {
+    fn write_once(&self, mark: BatchId, batch: Arc<Batch>) -> Pending<()> {
         let mut state = self.state();
         Pending::ready(state.open().and_then(|()| state.write(Some(mark), Arc::unwrap_or_clone(batch))))
     }
@@ -135,7 +135,7 @@ impl State {
         entries
     }
 
-    fn write(&mut self, mark: Option<Mark>, batch: Batch) -> Result<(), StoreError> {
+    fn write(&mut self, mark: Option<BatchId>, batch: Batch) -> Result<(), StoreError> {
         let touched = slots::of_batch(&batch);
         if let (Some(mark), Some(first)) = (mark, touched.first())
             && self.marks.get(&(*first, mark.writer)).is_some_and(|number| *number >= mark.number)

@@ -9,15 +9,15 @@ use std::time::Instant;
 use muster_store::StoreError;
 
 /// Called once with the time of the request and its answer.
-pub(super) type Watch<T> = fn(Instant, &Result<T, StoreError>);
+pub(super) type Observer<T> = fn(Instant, &Result<T, StoreError>);
 /// Receives the answer.
-type Taker<T> = Box<dyn FnOnce(Result<T, StoreError>) + Send>;
+type AnswerCallback<T> = Box<dyn FnOnce(Result<T, StoreError>) + Send>;
 
 /// An answer that arrives later. Dropping it does not cancel the request.
 #[must_use = "an answer means nothing until it is awaited"]
 pub struct Pending<T> {
     state: State<T>,
-    watch: Option<(Instant, Watch<T>)>,
+    watch: Option<(Instant, Observer<T>)>,
 }
 
 enum State<T> {
@@ -26,23 +26,23 @@ enum State<T> {
 }
 
 /// The sending side of an answer. If it is dropped, the answer is that the store was closed.
-pub(super) struct Answer<T>(Option<Arc<AnswerCell<T>>>);
+pub(super) struct AnswerSender<T>(Option<Arc<AnswerCell<T>>>);
 
-struct AnswerCell<T>(Mutex<Stage<T>>);
+struct AnswerCell<T>(Mutex<CellState<T>>);
 
-enum Stage<T> {
+enum CellState<T> {
     Open(Option<Waker>),
-    Taken(Taker<T>),
+    Taken(AnswerCallback<T>),
     Done(Option<Result<T, StoreError>>),
 }
 
 impl<T> AnswerCell<T> {
-    fn stage(&self) -> MutexGuard<'_, Stage<T>> {
+    fn stage(&self) -> MutexGuard<'_, CellState<T>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<T> Answer<T> {
+impl<T> AnswerSender<T> {
     /// Sends the answer.
     pub(super) fn send(mut self, answer: Result<T, StoreError>) {
         self.give(answer);
@@ -51,22 +51,22 @@ impl<T> Answer<T> {
     fn give(&mut self, answer: Result<T, StoreError>) {
         let Some(place) = self.0.take() else { return };
         let mut stage = place.stage();
-        match std::mem::replace(&mut *stage, Stage::Done(None)) {
-            Stage::Taken(taker) => {
+        match std::mem::replace(&mut *stage, CellState::Done(None)) {
+            CellState::Taken(taker) => {
                 drop(stage);
                 taker(answer);
             }
-            Stage::Open(waker) => {
-                *stage = Stage::Done(Some(answer));
+            CellState::Open(waker) => {
+                *stage = CellState::Done(Some(answer));
                 drop(stage);
                 waker.into_iter().for_each(Waker::wake);
             }
-            Stage::Done(_) => {}
+            CellState::Done(_) => {}
         }
     }
 }
 
-impl<T> Drop for Answer<T> {
+impl<T> Drop for AnswerSender<T> {
     fn drop(&mut self) {
         self.give(Err(StoreError::Away("it was closed".to_owned())));
     }
@@ -79,9 +79,9 @@ impl<T> Pending<T> {
     }
 
     /// Both sides of an answer.
-    pub(super) fn channel() -> (Answer<T>, Self) {
-        let place = Arc::new(AnswerCell(Mutex::new(Stage::Open(None))));
-        (Answer(Some(place.clone())), Self { state: State::Waiting(place), watch: None })
+    pub(super) fn channel() -> (AnswerSender<T>, Self) {
+        let place = Arc::new(AnswerCell(Mutex::new(CellState::Open(None))));
+        (AnswerSender(Some(place.clone())), Self { state: State::Waiting(place), watch: None })
     }
 
     /// An answer that a function sends.
@@ -94,7 +94,7 @@ impl<T> Pending<T> {
     }
 
     /// Calls `watch` when the answer is taken.
-    pub(super) fn watched(mut self, since: Instant, watch: Watch<T>) -> Self {
+    pub(super) fn watched(mut self, since: Instant, watch: Observer<T>) -> Self {
         self.watch = Some((since, watch));
         self
     }
@@ -116,9 +116,9 @@ impl<T> Pending<T> {
             State::Waiting(place) => {
                 let mut stage = place.stage();
                 match &mut *stage {
-                    Stage::Done(answer) => answer.take(),
-                    Stage::Open(_) | Stage::Taken(_) => {
-                        *stage = Stage::Taken(Box::new(taker));
+                    CellState::Done(answer) => answer.take(),
+                    CellState::Open(_) | CellState::Taken(_) => {
+                        *stage = CellState::Taken(Box::new(taker));
                         return;
                     }
                 }
@@ -137,9 +137,9 @@ impl<T: Unpin> Future for Pending<T> {
         let answer = match &mut self.state {
             State::Ready(answer) => answer.take(),
             State::Waiting(place) => match &mut *place.stage() {
-                Stage::Done(answer) => answer.take(),
+                CellState::Done(answer) => answer.take(),
                 stage => {
-                    *stage = Stage::Open(Some(cx.waker().clone()));
+                    *stage = CellState::Open(Some(cx.waker().clone()));
                     return Poll::Pending;
                 }
             },

@@ -13,7 +13,7 @@ pub(super) fn slot(key: &Key) -> u16 {
     Slot::of(key.owner.as_bytes()).0
 }
 
-/// The slot of a question.
+/// The slot of a query.
 pub(super) fn of_query(query: &Query) -> u16 {
     slot(query.key())
 }

@@ -6,13 +6,14 @@ use std::path::PathBuf;
 use anyhow::{Context, bail};
 use clap::{Args, Parser, Subcommand};
 use muster_chaos::client::{
-    Accounts, Distance, Engine, Load, Manners, Mechanism, Purpose, Security, Spread, Targets, scram_keys,
+    Accounts, ClientSettings, Engine, Load, Mechanism, PairPlacement, Purpose, Security, SourceAddresses,
+    Targets, scram_keys,
 };
 use muster_chaos::load::{
-    Chat, Failover, Groups, Idle, Offline, Pace, Register, Report, Rooms, Scene, Storm,
+    Chat, Failover, Groups, Idle, LoadParameters, LoginStorm, Offline, Pace, Register, Report, Rooms,
 };
 use muster_chaos::measure::{Cores, Processes};
-use muster_chaos::{compare, floor, million};
+use muster_chaos::{baseline, compare, million};
 
 /// A larger number of clients on one machine is refused.
 const CLIENTS_MAX: usize = 1_100_000;
@@ -31,28 +32,28 @@ struct Cli {
 #[derive(Subcommand)]
 enum Command {
     /// Log in, over and over
-    Login(Crowd),
+    Login(ClientArgs),
     /// Hold sessions that do nothing
-    Idle(Crowd),
+    Idle(ClientArgs),
     /// Have pairs write to each other
     Chat {
         #[command(flatten)]
-        crowd: Crowd,
+        crowd: ClientArgs,
         #[command(flatten)]
-        messages: Messages,
+        messages: MessageArgs,
         /// Messages in a second of all clients together, instead of a closed loop
         #[arg(long)]
         rate: Option<f64>,
-        /// The target is a floor: no log-in
+        /// The target is a floor: no login
         #[arg(long)]
         bare: bool,
     },
     /// Have occupants of rooms speak in turn
     Room {
         #[command(flatten)]
-        crowd: Crowd,
+        crowd: ClientArgs,
         #[command(flatten)]
-        messages: Messages,
+        messages: MessageArgs,
         /// Rooms
         #[arg(long, default_value_t = 10)]
         rooms: usize,
@@ -66,7 +67,7 @@ enum Command {
     /// Have members of groups, who are all contacts of each other, change their presence
     Presence {
         #[command(flatten)]
-        crowd: Crowd,
+        crowd: ClientArgs,
         /// Groups
         #[arg(long, default_value_t = 2)]
         groups: usize,
@@ -77,7 +78,7 @@ enum Command {
     /// Write to those who are away, and let them come
     Offline {
         #[command(flatten)]
-        crowd: Crowd,
+        crowd: ClientArgs,
         /// Messages to each; servers keep 100 at least
         #[arg(long, default_value_t = 50)]
         each: u64,
@@ -88,7 +89,7 @@ enum Command {
     /// Hold sessions that write to each other, kill a node, and see how they come back
     Failover {
         #[command(flatten)]
-        crowd: Crowd,
+        crowd: ClientArgs,
         /// Messages in a second of all clients together
         #[arg(long, default_value_t = 1000.0)]
         rate: f64,
@@ -100,14 +101,14 @@ enum Command {
         victim: Option<u32>,
     },
     /// Make accounts over the wire (XEP-0077)
-    Register(Crowd),
+    Register(ClientArgs),
     /// Write a file of accounts for `muster user import`
     Accounts {
         /// How many
         #[arg(long)]
         clients: usize,
         #[command(flatten)]
-        who: Who,
+        who: AccountArgs,
         /// Write the password itself, not keys that were derived once: importing them takes long
         #[arg(long)]
         passwords: bool,
@@ -126,13 +127,13 @@ enum Command {
     Million(million::Options),
     /// One of the processes that hold sessions for `million`
     #[command(hide = true)]
-    Part(million::Part),
+    Part(million::Generator),
     /// Start Muster, the floor and, if asked for, other servers, and measure them side by side
     Compare(compare::Options),
 }
 
 #[derive(Args)]
-struct Who {
+struct AccountArgs {
     /// The domain of the accounts
     #[arg(long, default_value = "localhost")]
     domain: String,
@@ -145,8 +146,8 @@ struct Who {
 }
 
 #[derive(Args)]
-struct Messages {
-    /// Messages under way for each client, or in each room
+struct MessageArgs {
+    /// Messages in progress for each client, or in each room
     #[arg(long, default_value_t = 1)]
     window: u32,
     /// Bytes of a message
@@ -155,7 +156,7 @@ struct Messages {
 }
 
 #[derive(Args)]
-struct Crowd {
+struct ClientArgs {
     /// Addresses of the server, taken in turn
     #[arg(long, value_delimiter = ',', required = true)]
     target: Vec<SocketAddr>,
@@ -163,7 +164,7 @@ struct Crowd {
     #[arg(long, default_value_t = 100)]
     clients: usize,
     #[command(flatten)]
-    who: Who,
+    who: AccountArgs,
     /// How the connections are protected
     #[arg(long, value_enum, default_value_t = Security::Plain)]
     security: Security,
@@ -176,7 +177,7 @@ struct Crowd {
     /// After how many stanzas an acknowledgement is asked for
     #[arg(long, default_value_t = 5)]
     ask_every: u32,
-    /// Log-ins at the same time
+    /// Logins at the same time
     #[arg(long, default_value_t = 50)]
     concurrency: usize,
     /// Processes of the server whose time and memory are measured, with their children
@@ -205,8 +206,8 @@ struct Crowd {
 pub(super) fn run() -> anyhow::Result<()> {
     match Cli::parse().command {
         Command::Login(crowd) => {
-            let mut storm = Storm::new(crowd.scene()?, crowd.clients);
-            crowd.measure(crowd.clients, Purpose::Session, &mut storm, Storm::report)
+            let mut storm = LoginStorm::new(crowd.scene()?, crowd.clients);
+            crowd.measure(crowd.clients, Purpose::Session, &mut storm, LoginStorm::report)
         }
         Command::Idle(crowd) => {
             let mut idle = Idle::new(crowd.scene()?, crowd.clients);
@@ -224,7 +225,7 @@ pub(super) fn run() -> anyhow::Result<()> {
         }
         Command::Room { crowd, messages, rooms, occupants, conference } => {
             let conference = conference.unwrap_or_else(|| format!("conference.{}", crowd.who.domain));
-            let Messages { window, bytes } = messages;
+            let MessageArgs { window, bytes } = messages;
             let mut load = Rooms::new(crowd.scene()?, &conference, rooms, occupants, window, bytes);
             crowd.measure(rooms * occupants, Purpose::Session, &mut load, Rooms::report)
         }
@@ -239,7 +240,7 @@ pub(super) fn run() -> anyhow::Result<()> {
         Command::Failover { crowd, rate, bytes, victim } => {
             let failover = Failover { clients: crowd.clients, rate, bytes, victim };
             let mut scene = crowd.scene()?;
-            (scene.manners.managed, scene.manners.resumes) = (true, true);
+            (scene.settings.managed, scene.settings.resumes) = (true, true);
             crowd.bind()?;
             crowd.tell(&failover.run(&scene, &crowd.targets())?)
         }
@@ -251,7 +252,7 @@ pub(super) fn run() -> anyhow::Result<()> {
         Command::Floor { address, core } => {
             core.map_or(Ok(()), |core| Cores::one(core).bind())?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            tokio::task::LocalSet::new().block_on(&runtime, floor::serve(address))
+            tokio::task::LocalSet::new().block_on(&runtime, baseline::serve(address))
         }
         Command::Million(options) => million::run(&options),
         Command::Part(part) => part.run(),
@@ -259,7 +260,7 @@ pub(super) fn run() -> anyhow::Result<()> {
     }
 }
 
-impl Who {
+impl AccountArgs {
     fn accounts(&self) -> Accounts {
         Accounts {
             domain: self.domain.clone(),
@@ -271,17 +272,17 @@ impl Who {
     }
 }
 
-impl Crowd {
+impl ClientArgs {
     fn targets(&self) -> Targets {
         Targets {
             addresses: self.target.clone(),
-            spread: if self.spread { Spread::Many } else { Spread::One },
-            distance: if self.together { Distance::Together } else { Distance::Apart },
+            spread: if self.spread { SourceAddresses::Many } else { SourceAddresses::One },
+            distance: if self.together { PairPlacement::Together } else { PairPlacement::Apart },
         }
     }
 
-    fn manners(&self, purpose: Purpose) -> Manners {
-        Manners {
+    fn settings(&self, purpose: Purpose) -> ClientSettings {
+        ClientSettings {
             accounts: self.who.accounts(),
             security: self.security,
             mechanism: self.mechanism,
@@ -293,12 +294,12 @@ impl Crowd {
         }
     }
 
-    fn scene(&self) -> anyhow::Result<Scene> {
+    fn scene(&self) -> anyhow::Result<LoadParameters> {
         if self.clients > CLIENTS_MAX || self.warm_up + self.seconds > SECONDS_MAX {
             bail!("at most {CLIENTS_MAX} clients and {SECONDS_MAX} seconds");
         }
-        Ok(Scene {
-            manners: self.manners(Purpose::Session),
+        Ok(LoadParameters {
+            settings: self.settings(Purpose::Session),
             server: Processes::new(self.pids.clone()),
             warm_up_seconds: self.warm_up,
             seconds: self.seconds,
@@ -314,7 +315,7 @@ impl Crowd {
         report: fn(&L) -> Report,
     ) -> anyhow::Result<()> {
         self.bind()?;
-        let mut engine = Engine::new(&self.targets(), self.manners(purpose), clients)?;
+        let mut engine = Engine::new(&self.targets(), self.settings(purpose), clients)?;
         engine.run(load)?;
         engine.close();
         self.tell(&report(load))

@@ -18,12 +18,12 @@ pub struct Accounts {
     /// The number of the first account. Client 0 uses this account.
     pub first: usize,
     /// The accounts at another domain.
-    pub far: Far,
+    pub far: RemoteAccounts,
 }
 
 /// Accounts at another domain.
 #[derive(Clone, Debug, Default)]
-pub struct Far {
+pub struct RemoteAccounts {
     /// The domain.
     pub domain: String,
     /// Their numbers. Empty: there are none.
@@ -32,7 +32,7 @@ pub struct Far {
     pub odd: bool,
 }
 
-/// One of them.
+/// One test account.
 #[derive(Clone, Debug)]
 pub struct Account {
     /// Its number.
@@ -57,7 +57,7 @@ impl Accounts {
     /// The domain of an account.
     #[must_use]
     pub fn domain_of(&self, number: usize) -> &str {
-        let Far { domain, numbers, odd } = &self.far;
+        let RemoteAccounts { domain, numbers, odd } = &self.far;
         let is_far = numbers.contains(&number) && (!odd || number % 2 == 1);
         if is_far { domain } else { &self.domain }
     }

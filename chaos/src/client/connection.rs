@@ -1,14 +1,14 @@
-//! One client: its connection, its unwritten bytes, and the state of its log-in.
+//! One client: its connection, its unwritten bytes, and the state of its login.
 
 use memchr::memmem::find;
 
-use super::login::{Login, Next, attribute};
-use super::wire::Wire;
-use super::{Entrance, Framer, Manners};
+use super::login::{Login, NextStep, attribute};
+use super::transport::Transport;
+use super::{ClientSettings, Framer, LoginResult};
 
 /// The state of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum ConnectionState {
     Off,
     Connecting,
     LoggingIn,
@@ -16,13 +16,13 @@ pub(super) enum Stage {
 }
 
 pub(super) struct Connection {
-    pub(super) wire: Wire,
+    pub(super) wire: Transport,
     pub(super) framer: Framer,
     pub(super) out: Vec<u8>,
-    pub(super) stage: Stage,
+    pub(super) stage: ConnectionState,
     pub(super) login: Option<Box<Login>>,
     /// The next step after all received bytes were handled.
-    pub(super) next: Next,
+    pub(super) next: NextStep,
     /// Stanzas taken, which is what an acknowledgement says (XEP-0198 §4).
     pub(super) taken: u32,
     /// Stanzas sent since an acknowledgement was asked for.
@@ -31,23 +31,23 @@ pub(super) struct Connection {
     /// The load must be told that the client was lost.
     pub(super) failed: bool,
     /// How the client logged in.
-    pub(super) entrance: Entrance,
+    pub(super) login_result: LoginResult,
 }
 
 impl Connection {
     pub(super) fn off() -> Self {
         Self {
-            wire: Wire::Gone,
+            wire: Transport::Gone,
             framer: Framer::default(),
             out: Vec::new(),
-            stage: Stage::Off,
+            stage: ConnectionState::Off,
             login: None,
-            next: Next::Wait,
+            next: NextStep::Wait,
             taken: 0,
             unasked: 0,
             dirty: false,
             failed: false,
-            entrance: Entrance::default(),
+            login_result: LoginResult::default(),
         }
     }
 
@@ -57,11 +57,11 @@ impl Connection {
     }
 
     /// Queues a stanza.
-    pub(super) fn send(&mut self, stanza: &[u8], manners: &Manners) {
+    pub(super) fn send(&mut self, stanza: &[u8], settings: &ClientSettings) {
         self.out.extend_from_slice(stanza);
-        if manners.managed {
+        if settings.managed {
             self.unasked += 1;
-            if self.unasked >= manners.ask_every {
+            if self.unasked >= settings.ask_every {
                 self.unasked = 0;
                 self.out.extend_from_slice(b"<r xmlns='urn:xmpp:sm:3'/>");
             }
@@ -86,8 +86,8 @@ impl Connection {
 
     /// Answers a ping (XEP-0199), by which servers look for clients that are silent; where streams are managed
     /// they ask for acknowledgements. Returns whether it was one.
-    pub(super) fn answers(&mut self, stanza: &[u8], manners: &Manners) -> bool {
-        if manners.managed || stanza.get(1) != Some(&b'i') || find(stanza, b"urn:xmpp:ping").is_none() {
+    pub(super) fn answers(&mut self, stanza: &[u8], settings: &ClientSettings) -> bool {
+        if settings.managed || stanza.get(1) != Some(&b'i') || find(stanza, b"urn:xmpp:ping").is_none() {
             return false;
         }
         let Some(id) =
@@ -96,13 +96,13 @@ impl Connection {
             return false;
         };
         let to = attribute(stanza, "from").map_or_else(String::new, |from| format!(" to='{from}'"));
-        self.send(format!("<iq type='result' id='{id}'{to}/>").as_bytes(), manners);
+        self.send(format!("<iq type='result' id='{id}'{to}/>").as_bytes(), settings);
         true
     }
 
     /// Writes as many bytes as the socket takes. `thrifty` releases the buffer afterwards.
     pub(super) fn flush(&mut self, thrifty: bool) -> std::io::Result<()> {
-        if self.out.is_empty() || self.stage == Stage::Connecting {
+        if self.out.is_empty() || self.stage == ConnectionState::Connecting {
             return Ok(());
         }
         let written = self.wire.write(&self.out)?;
@@ -120,7 +120,7 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::login::tests::manners;
+    use crate::client::login::tests::settings;
 
     #[test]
     fn an_acknowledgement_counts_stanzas_and_nothing_else() {
@@ -134,14 +134,14 @@ mod tests {
 
     #[test]
     fn a_ping_is_answered_and_nothing_else_is() {
-        let manners = Manners { managed: false, ..manners() };
+        let settings = ClientSettings { managed: false, ..settings() };
         let mut connection = Connection::off();
         assert!(
-            !connection.answers(b"<iq type='get' id='1'><query xmlns='jabber:iq:version'/></iq>", &manners)
+            !connection.answers(b"<iq type='get' id='1'><query xmlns='jabber:iq:version'/></iq>", &settings)
         );
         assert!(
             connection
-                .answers(b"<iq type=\"get\" from='d' id='2'><ping xmlns='urn:xmpp:ping'/></iq>", &manners)
+                .answers(b"<iq type=\"get\" from='d' id='2'><ping xmlns='urn:xmpp:ping'/></iq>", &settings)
         );
         assert_eq!(connection.out, b"<iq type='result' id='2' to='d'/>");
     }

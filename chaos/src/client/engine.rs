@@ -9,12 +9,12 @@ use anyhow::bail;
 use mio::{Events, Interest, Poll, Registry, Token};
 use openssl::ssl::SslConnector;
 
-use super::connection::{Connection, Stage};
-use super::login::{Login, Next};
-use super::sasl::Salted;
-use super::tickets::Tickets;
-use super::wire::{self, Got, Wire};
-use super::{ClientId, Entrance, Frame, Framer, Manners, Purpose, Security, Targets, Ticket};
+use super::connection::{Connection, ConnectionState};
+use super::login::{Login, NextStep};
+use super::sasl::SaltedPasswords;
+use super::tls_resumption::ResumptionConfig;
+use super::transport::{self, ReadResult, Transport};
+use super::{ClientId, ClientSettings, Frame, Framer, LoginResult, Purpose, ResumeState, Security, Targets};
 use crate::interrupt;
 
 const READ_BYTES: usize = 256 * 1024;
@@ -29,7 +29,7 @@ pub trait Load {
     /// A stanza came.
     fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients);
     /// Another element came on a managed stream (XEP-0198): an acknowledgement.
-    fn word(&mut self, _: ClientId, _: &[u8], _: &mut Clients) {}
+    fn handle_sm_element(&mut self, _: ClientId, _: &[u8], _: &mut Clients) {}
     /// A client is no longer connected.
     fn lost(&mut self, id: ClientId, why: &str, clients: &mut Clients);
     /// Called between two polls. Returns how long the next poll may wait, or `None` to end.
@@ -40,14 +40,14 @@ pub trait Load {
 pub struct Clients {
     connections: Vec<Connection>,
     dirty: Vec<ClientId>,
-    manners: Rc<Manners>,
+    settings: Rc<ClientSettings>,
     targets: Targets,
     registry: Registry,
     tls: SslConnector,
-    tickets: Tickets,
+    tickets: ResumptionConfig,
     /// The number of TLS handshakes, and of those that resumed a session.
     handshakes: (u64, u64),
-    salted: Salted,
+    salted: SaltedPasswords,
     start: Instant,
     failed: Vec<(ClientId, String)>,
 }
@@ -64,19 +64,19 @@ impl Engine {
     ///
     /// # Errors
     /// A target is not on this machine, or the system has no poll.
-    pub fn new(targets: &Targets, manners: Manners, count: usize) -> anyhow::Result<Self> {
+    pub fn new(targets: &Targets, settings: ClientSettings, count: usize) -> anyhow::Result<Self> {
         targets.check()?;
         let poll = Poll::new()?;
         let clients = Clients {
             connections: (0..count).map(|_| Connection::off()).collect(),
             dirty: Vec::new(),
-            manners: Rc::new(manners),
+            settings: Rc::new(settings),
             targets: targets.clone(),
             registry: poll.registry().try_clone()?,
-            tls: wire::connector()?,
-            tickets: Tickets::new()?,
+            tls: transport::connector()?,
+            tickets: ResumptionConfig::new()?,
             handshakes: (0, 0),
-            salted: Salted::default(),
+            salted: SaltedPasswords::default(),
             start: Instant::now(),
             failed: Vec::new(),
         };
@@ -136,11 +136,11 @@ impl Engine {
             if clients.connections[id].wire.is_shaking_hands() && !clients.secure(id) {
                 return;
             }
-            let clear = matches!(clients.connections[id].wire, Wire::Clear(_));
+            let clear = matches!(clients.connections[id].wire, Transport::Clear(_));
             let length = match clients.connections[id].wire.read(buffer) {
-                Ok(Got::Bytes(length)) => length,
-                Ok(Got::Nothing) => return,
-                Ok(Got::End) => return clients.fail(id, "the connection was closed"),
+                Ok(ReadResult::Bytes(length)) => length,
+                Ok(ReadResult::Nothing) => return,
+                Ok(ReadResult::End) => return clients.fail(id, "the connection was closed"),
                 Err(error) => return clients.fail(id, &error.to_string()),
             };
             let mut framer = std::mem::take(&mut clients.connections[id].framer);
@@ -182,8 +182,8 @@ impl Clients {
 
     /// The settings that all clients share.
     #[must_use]
-    pub fn manners(&self) -> &Manners {
-        &self.manners
+    pub fn settings(&self) -> &ClientSettings {
+        &self.settings
     }
 
     /// How many of the server's stanzas a client has taken in its session (XEP-0198 §4).
@@ -194,13 +194,13 @@ impl Clients {
 
     /// How a client came in.
     #[must_use]
-    pub fn entrance(&self, id: ClientId) -> &Entrance {
-        &self.connections[id].entrance
+    pub fn login_result(&self, id: ClientId) -> &LoginResult {
+        &self.connections[id].login_result
     }
 
     /// How a client logs in if the load has no other way for it.
-    pub fn take_entrance(&mut self, id: ClientId) -> Entrance {
-        std::mem::take(&mut self.connections[id].entrance)
+    pub fn take_login_result(&mut self, id: ClientId) -> LoginResult {
+        std::mem::take(&mut self.connections[id].login_result)
     }
 
     /// Drops a connection without closing the stream, like a client that lost its network.
@@ -211,7 +211,7 @@ impl Clients {
     /// Queues bytes that are no stanza.
     pub fn say(&mut self, id: ClientId, bytes: &[u8]) {
         let connection = &mut self.connections[id];
-        if connection.stage == Stage::Ready {
+        if connection.stage == ConnectionState::Ready {
             connection.out.extend_from_slice(bytes);
             self.touch(id);
         }
@@ -229,11 +229,11 @@ impl Clients {
     }
 
     /// Connects a client to a target, and logs it in or resumes a session.
-    pub fn open_at(&mut self, id: ClientId, target: usize, ticket: Option<Ticket>) {
+    pub fn open_at(&mut self, id: ClientId, target: usize, ticket: Option<ResumeState>) {
         let target = self.targets.addresses[target];
-        let account = self.manners.accounts.account(id);
+        let account = self.settings.accounts.account(id);
         let from = self.targets.source(account.number);
-        let connected = wire::connect(target, from).and_then(|mut stream| {
+        let connected = transport::connect(target, from).and_then(|mut stream| {
             stream.set_nodelay(true)?;
             self.registry.register(&mut stream, Token(id), Interest::READABLE | Interest::WRITABLE)?;
             Ok(stream)
@@ -241,9 +241,9 @@ impl Clients {
         match connected {
             Ok(stream) => {
                 let mut connection = Connection::off();
-                connection.wire = Wire::Clear(stream);
-                connection.stage = Stage::Connecting;
-                let secure = self.manners.security.is_direct();
+                connection.wire = Transport::Clear(stream);
+                connection.stage = ConnectionState::Connecting;
+                let secure = self.settings.security.is_direct();
                 connection.taken = ticket.as_ref().map_or(0, |ticket| ticket.h);
                 connection.login = Some(Box::new(Login::new(account, secure, ticket)));
                 self.connections[id] = connection;
@@ -255,8 +255,8 @@ impl Clients {
     /// Ends a client and its session. The closing tag is written if the socket takes it at once.
     pub fn close(&mut self, id: ClientId) {
         let connection = &mut self.connections[id];
-        if connection.stage == Stage::Ready && self.manners.purpose != Purpose::Bare {
-            if self.manners.managed {
+        if connection.stage == ConnectionState::Ready && self.settings.purpose != Purpose::Bare {
+            if self.settings.managed {
                 connection.counts(b"<r/>");
             }
             connection.out.extend_from_slice(b"</stream:stream>");
@@ -269,8 +269,8 @@ impl Clients {
     /// Sends a stanza with the next flush.
     pub fn send(&mut self, id: ClientId, stanza: &[u8]) {
         let connection = &mut self.connections[id];
-        if connection.stage == Stage::Ready {
-            connection.send(stanza, &self.manners);
+        if connection.stage == ConnectionState::Ready {
+            connection.send(stanza, &self.settings);
             self.touch(id);
         }
     }
@@ -304,19 +304,19 @@ impl Clients {
 
     fn writable(&mut self, id: ClientId) {
         let connection = &mut self.connections[id];
-        if connection.stage == Stage::Connecting {
+        if connection.stage == ConnectionState::Connecting {
             let Some(socket) = connection.wire.source() else { return };
             match socket.take_error() {
                 Ok(None) if socket.peer_addr().is_ok() => {}
                 Ok(None) => return,
                 Ok(Some(error)) | Err(error) => return self.fail(id, &error.to_string()),
             }
-            connection.stage = Stage::LoggingIn;
-            match (self.manners.purpose, self.manners.security) {
+            connection.stage = ConnectionState::LoggingIn;
+            match (self.settings.purpose, self.settings.security) {
                 (Purpose::Bare, _) => {
                     connection.login = None;
-                    connection.stage = Stage::Ready;
-                    connection.next = Next::Done;
+                    connection.stage = ConnectionState::Ready;
+                    connection.next = NextStep::Done;
                     let hello = format!("<stream><pair n='{}'/>", id / 2);
                     connection.out.extend_from_slice(hello.as_bytes());
                 }
@@ -330,7 +330,7 @@ impl Clients {
     fn begin(&mut self, id: ClientId) {
         let connection = &mut self.connections[id];
         let Some(login) = &mut connection.login else { return };
-        if let Err(error) = login.open(&self.manners, &mut connection.out) {
+        if let Err(error) = login.open(&self.settings, &mut connection.out) {
             self.fail(id, &error.to_string());
         }
         self.touch(id);
@@ -339,8 +339,8 @@ impl Clients {
     /// Continues the handshake of TLS or of a WebSocket. Returns whether it is complete.
     fn secure(&mut self, id: ClientId) -> bool {
         let connection = &mut self.connections[id];
-        let domain = &self.manners.accounts.domain;
-        let secured = match self.manners.security {
+        let domain = &self.settings.accounts.domain;
+        let secured = match self.settings.security {
             Security::Tickets => connection.wire.resume(&self.tickets, domain),
             Security::WebSocket => connection.wire.upgrade(domain),
             _ => connection.wire.secure(&self.tls, domain),
@@ -366,14 +366,14 @@ impl Clients {
     fn take(&mut self, id: ClientId, frame: Frame<'_>, load: &mut impl Load) {
         let connection = &mut self.connections[id];
         if let Some(login) = &mut connection.login {
-            match login.take(frame, &self.manners, &mut self.salted, &mut connection.out) {
-                Ok(Next::Done) => {
-                    connection.entrance = login.entrance().clone();
-                    if connection.entrance.resumed.is_none() {
+            match login.take(frame, &self.settings, &mut self.salted, &mut connection.out) {
+                Ok(NextStep::Done) => {
+                    connection.login_result = login.login_result().clone();
+                    if connection.login_result.resumed.is_none() {
                         connection.taken = 0;
                     }
                     connection.login = None;
-                    connection.stage = Stage::Ready;
+                    connection.stage = ConnectionState::Ready;
                     load.ready(id, self);
                 }
                 Ok(next) => connection.next = next,
@@ -382,14 +382,14 @@ impl Clients {
             return self.touch(id);
         }
         match frame {
-            Frame::Header(_) if self.manners.purpose == Purpose::Bare => load.ready(id, self),
+            Frame::Header(_) if self.settings.purpose == Purpose::Bare => load.ready(id, self),
             Frame::Header(_) => {}
             Frame::Stanza(stanza) if stanza.starts_with(b"<stream:error") => {
                 self.fail(id, &String::from_utf8_lossy(stanza));
             }
             Frame::Stanza(stanza) => {
                 if connection.counts(stanza) {
-                    if !connection.answers(stanza, &self.manners) {
+                    if !connection.answers(stanza, &self.settings) {
                         return load.stanza(id, stanza, self);
                     }
                     return self.touch(id);
@@ -397,22 +397,22 @@ impl Clients {
                 if !connection.out.is_empty() {
                     self.touch(id);
                 }
-                load.word(id, stanza, self);
+                load.handle_sm_element(id, stanza, self);
             }
             Frame::End => self.fail(id, "the stream was closed"),
         }
     }
 
-    /// Performs the next step of a log-in after all received bytes were handled.
+    /// Performs the next step of a login after all received bytes were handled.
     fn go_on(&mut self, id: ClientId) {
         let connection = &mut self.connections[id];
-        match std::mem::replace(&mut connection.next, Next::Wait) {
-            Next::Wait | Next::Done => {}
-            Next::Secure => {
+        match std::mem::replace(&mut connection.next, NextStep::Wait) {
+            NextStep::Wait | NextStep::Done => {}
+            NextStep::Secure => {
                 connection.framer = Framer::default();
                 self.secure(id);
             }
-            Next::Restart => self.begin(id),
+            NextStep::Restart => self.begin(id),
         }
     }
 }

@@ -3,7 +3,7 @@
 use anyhow::{Context, bail};
 use memchr::memmem::find;
 
-use super::sasl::{Salted, Scram, plain};
+use super::sasl::{SaltedPasswords, Scram, plain};
 use super::{Account, Accounts, Frame, Security};
 
 /// The SASL mechanism.
@@ -42,7 +42,7 @@ pub enum Purpose {
 
 /// Settings that all clients of a run share.
 #[derive(Clone, Debug)]
-pub struct Manners {
+pub struct ClientSettings {
     /// The accounts of the clients.
     pub accounts: Accounts,
     /// How they are protected.
@@ -64,7 +64,7 @@ pub struct Manners {
 
 /// The next step.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(super) enum NextStep {
     Wait,
     Secure,
     Restart,
@@ -73,16 +73,16 @@ pub(super) enum Next {
 
 /// The session that a connection resumes (XEP-0198 §5).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ticket {
+pub struct ResumeState {
     /// The resumption id that the server gave.
     pub previd: String,
     /// How many of the server's stanzas its client has.
     pub h: u32,
 }
 
-/// The result of a managed log-in.
+/// The result of a managed login.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Entrance {
+pub struct LoginResult {
     /// The server resumed the session and has handled this number of its stanzas.
     pub resumed: Option<u32>,
     /// The server did not resume the session, for this reason.
@@ -102,7 +102,7 @@ enum Step {
     Enabled,
 }
 
-/// A log-in in progress.
+/// A login in progress.
 pub(super) struct Login {
     account: Account,
     step: Step,
@@ -110,12 +110,12 @@ pub(super) struct Login {
     known: bool,
     /// The expected step, if its request was sent already.
     ahead: Option<Step>,
-    ticket: Option<Ticket>,
-    entrance: Entrance,
+    ticket: Option<ResumeState>,
+    login_result: LoginResult,
 }
 
 impl Login {
-    pub(super) fn new(account: Account, secure: bool, ticket: Option<Ticket>) -> Self {
+    pub(super) fn new(account: Account, secure: bool, ticket: Option<ResumeState>) -> Self {
         Self {
             account,
             step: Step::Features,
@@ -123,22 +123,22 @@ impl Login {
             known: false,
             ahead: None,
             ticket,
-            entrance: Entrance::default(),
+            login_result: LoginResult::default(),
         }
     }
 
     /// How it came in, once it has.
-    pub(super) fn entrance(&self) -> &Entrance {
-        &self.entrance
+    pub(super) fn login_result(&self) -> &LoginResult {
+        &self.login_result
     }
 
     /// Opens the stream.
-    pub(super) fn open(&mut self, manners: &Manners, out: &mut Vec<u8>) -> anyhow::Result<()> {
-        header(manners, &self.account, out);
+    pub(super) fn open(&mut self, settings: &ClientSettings, out: &mut Vec<u8>) -> anyhow::Result<()> {
+        header(settings, &self.account, out);
         self.step = Step::Features;
-        let is_clear = manners.security == Security::Starttls && !self.secure;
-        if manners.eager && !self.known && !is_clear {
-            self.authenticate(manners, out)?;
+        let is_clear = settings.security == Security::Starttls && !self.secure;
+        if settings.eager && !self.known && !is_clear {
+            self.authenticate(settings, out)?;
         }
         Ok(())
     }
@@ -152,12 +152,12 @@ impl Login {
     pub(super) fn take(
         &mut self,
         frame: Frame<'_>,
-        manners: &Manners,
-        salted: &mut Salted,
+        settings: &ClientSettings,
+        salted: &mut SaltedPasswords,
         out: &mut Vec<u8>,
-    ) -> anyhow::Result<Next> {
+    ) -> anyhow::Result<NextStep> {
         let stanza = match frame {
-            Frame::Header(_) => return Ok(Next::Wait),
+            Frame::Header(_) => return Ok(NextStep::Wait),
             Frame::Stanza(stanza) => stanza,
             Frame::End => bail!("the stream was closed"),
         };
@@ -166,13 +166,15 @@ impl Login {
         }
         match std::mem::replace(&mut self.step, Step::Features) {
             Step::Features if starts(stanza, "<stream:features") => {
-                return self.features(stanza, manners, out);
+                return self.features(stanza, settings, out);
             }
-            Step::Proceed if starts(stanza, "<proceed") => return Ok(Next::Secure),
-            Step::Registered if has(stanza, "result") || has(stanza, "conflict") => return Ok(Next::Done),
+            Step::Proceed if starts(stanza, "<proceed") => return Ok(NextStep::Secure),
+            Step::Registered if has(stanza, "result") || has(stanza, "conflict") => {
+                return Ok(NextStep::Done);
+            }
             Step::Challenge(mut scram) if starts(stanza, "<challenge") => {
-                let answer = scram.answer(text(stanza), &manners.accounts.password, salted)?;
-                self.respond(&answer, manners, out);
+                let answer = scram.answer(text(stanza), &settings.accounts.password, salted)?;
+                self.respond(&answer, settings, out);
                 self.step = Step::Success(Some(scram));
             }
             Step::Success(scram) if starts(stanza, "<success") => {
@@ -181,57 +183,62 @@ impl Login {
                 }
                 self.known = true;
                 if self.ahead.is_none() {
-                    return Ok(Next::Restart);
+                    return Ok(NextStep::Restart);
                 }
             }
             Step::Bound if starts(stanza, "<iq") && has(stanza, "result") => {
-                if !manners.managed {
-                    return Ok(Next::Done);
+                if !settings.managed {
+                    return Ok(NextStep::Done);
                 }
-                if !manners.eager {
-                    enable(manners, out);
+                if !settings.eager {
+                    enable(settings, out);
                 }
                 self.step = Step::Enabled;
             }
             Step::Enabled if starts(stanza, "<enabled") => {
-                self.entrance.id = attribute(stanza, "id");
-                return Ok(Next::Done);
+                self.login_result.id = attribute(stanza, "id");
+                return Ok(NextStep::Done);
             }
             Step::Resumed if starts(stanza, "<resumed") => {
                 let h = attribute(stanza, "h").and_then(|h| h.parse().ok());
-                self.entrance.resumed = Some(h.context("resumed without a count")?);
-                return Ok(Next::Done);
+                self.login_result.resumed = Some(h.context("resumed without a count")?);
+                return Ok(NextStep::Done);
             }
             Step::Resumed if starts(stanza, "<failed") => {
-                self.entrance.refused = Some(String::from_utf8_lossy(stanza).into_owned());
-                self.step = bind(manners, out);
+                self.login_result.refused = Some(String::from_utf8_lossy(stanza).into_owned());
+                self.step = bind(settings, out);
             }
             // A client that sends requests early assumes that their features are offered. Some servers send more than
             // was requested.
-            step @ Step::Challenge(_) if manners.eager && starts(stanza, "<stream:features") => {
+            step @ Step::Challenge(_) if settings.eager && starts(stanza, "<stream:features") => {
                 self.step = step
             }
             step @ (Step::Bound | Step::Enabled) if is_more(stanza) => self.step = step,
             _ => bail!("unexpected: {}", String::from_utf8_lossy(stanza)),
         }
-        Ok(Next::Wait)
+        Ok(NextStep::Wait)
     }
 
-    fn features(&mut self, offered: &[u8], manners: &Manners, out: &mut Vec<u8>) -> anyhow::Result<Next> {
+    fn features(
+        &mut self,
+        offered: &[u8],
+        settings: &ClientSettings,
+        out: &mut Vec<u8>,
+    ) -> anyhow::Result<NextStep> {
         let name = &self.account.name;
-        if manners.security == Security::Starttls && !self.secure {
+        if settings.security == Security::Starttls && !self.secure {
             say(out, "<starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>");
             self.step = Step::Proceed;
         } else if self.known {
-            if manners.managed && !has(offered, "urn:xmpp:sm:3") {
+            if settings.managed && !has(offered, "urn:xmpp:sm:3") {
                 bail!("stream management is not offered");
             }
             self.step = match self.ahead.take() {
                 Some(step) => step,
-                None => self.enter(manners, out),
+                None => self.enter(settings, out),
             };
-        } else if manners.purpose == Purpose::Register {
-            let password = &manners.accounts.password;
+        } else if settings.purpose == Purpose::Register {
+            let password = &settings.accounts.password;
             say(
                 out,
                 &format!(
@@ -241,19 +248,19 @@ impl Login {
             );
             self.step = Step::Registered;
         } else {
-            let mechanism = manners.mechanism;
+            let mechanism = settings.mechanism;
             if !has(offered, &format!("<mechanism>{}</mechanism>", mechanism.name())) {
                 bail!("{} is not offered: {}", mechanism.name(), String::from_utf8_lossy(offered));
             }
-            self.authenticate(manners, out)?;
+            self.authenticate(settings, out)?;
         }
-        Ok(Next::Wait)
+        Ok(NextStep::Wait)
     }
 
-    fn authenticate(&mut self, manners: &Manners, out: &mut Vec<u8>) -> anyhow::Result<()> {
-        let (name, mechanism) = (&self.account.name, manners.mechanism);
+    fn authenticate(&mut self, settings: &ClientSettings, out: &mut Vec<u8>) -> anyhow::Result<()> {
+        let (name, mechanism) = (&self.account.name, settings.mechanism);
         let (first, step) = match mechanism {
-            Mechanism::Plain => (plain(name, &manners.accounts.password), Step::Success(None)),
+            Mechanism::Plain => (plain(name, &settings.accounts.password), Step::Success(None)),
             Mechanism::ScramSha1 | Mechanism::ScramSha256 => {
                 let scram = Box::new(Scram::new(mechanism, name)?);
                 (scram.first(), Step::Challenge(scram))
@@ -265,24 +272,24 @@ impl Login {
         Ok(())
     }
 
-    fn respond(&mut self, answer: &str, manners: &Manners, out: &mut Vec<u8>) {
+    fn respond(&mut self, answer: &str, settings: &ClientSettings, out: &mut Vec<u8>) {
         say(out, &format!("<response xmlns='urn:ietf:params:xml:ns:xmpp-sasl'>{answer}</response>"));
-        if manners.eager {
-            header(manners, &self.account, out);
-            self.ahead = Some(self.enter(manners, out));
+        if settings.eager {
+            header(settings, &self.account, out);
+            self.ahead = Some(self.enter(settings, out));
         }
     }
 
     /// Goes on with a session, or begins one.
-    fn enter(&mut self, manners: &Manners, out: &mut Vec<u8>) -> Step {
-        let Some(Ticket { previd, h }) = self.ticket.take() else { return bind(manners, out) };
+    fn enter(&mut self, settings: &ClientSettings, out: &mut Vec<u8>) -> Step {
+        let Some(ResumeState { previd, h }) = self.ticket.take() else { return bind(settings, out) };
         say(out, &format!("<resume xmlns='urn:xmpp:sm:3' previd='{previd}' h='{h}'/>"));
         Step::Resumed
     }
 }
 
-fn header(manners: &Manners, account: &Account, out: &mut Vec<u8>) {
-    let domain = manners.accounts.domain_of(account.number - manners.accounts.first);
+fn header(settings: &ClientSettings, account: &Account, out: &mut Vec<u8>) {
+    let domain = settings.accounts.domain_of(account.number - settings.accounts.first);
     say(
         out,
         &format!(
@@ -292,8 +299,8 @@ fn header(manners: &Manners, account: &Account, out: &mut Vec<u8>) {
     );
 }
 
-fn bind(manners: &Manners, out: &mut Vec<u8>) -> Step {
-    let resource = &manners.accounts.resource;
+fn bind(settings: &ClientSettings, out: &mut Vec<u8>) -> Step {
+    let resource = &settings.accounts.resource;
     say(
         out,
         &format!(
@@ -301,14 +308,14 @@ fn bind(manners: &Manners, out: &mut Vec<u8>) -> Step {
              <resource>{resource}</resource></bind></iq>"
         ),
     );
-    if manners.eager && manners.managed {
-        enable(manners, out);
+    if settings.eager && settings.managed {
+        enable(settings, out);
     }
     Step::Bound
 }
 
-fn enable(manners: &Manners, out: &mut Vec<u8>) {
-    let resume = if manners.resumes { " resume='true'" } else { "" };
+fn enable(settings: &ClientSettings, out: &mut Vec<u8>) {
+    let resume = if settings.resumes { " resume='true'" } else { "" };
     say(out, &format!("<enable xmlns='urn:xmpp:sm:3'{resume}/>"));
 }
 
@@ -347,8 +354,8 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub(in crate::client) fn manners() -> Manners {
-        Manners {
+    pub(in crate::client) fn settings() -> ClientSettings {
+        ClientSettings {
             accounts: Accounts {
                 domain: "d".into(),
                 password: "p".into(),
@@ -367,79 +374,84 @@ pub(super) mod tests {
 
     #[test]
     fn a_log_in_goes_through_tls_sasl_bind_and_stream_management() {
-        let (manners, mut salted) = (manners(), Salted::default());
-        let mut login = Login::new(manners.accounts.account(7), false, None);
+        let (settings, mut salted) = (settings(), SaltedPasswords::default());
+        let mut login = Login::new(settings.accounts.account(7), false, None);
         let mut take = |login: &mut Login, stanza: &str, says: &str| {
             let mut out = Vec::new();
-            let next = login.take(Frame::Stanza(stanza.as_bytes()), &manners, &mut salted, &mut out).unwrap();
+            let next =
+                login.take(Frame::Stanza(stanza.as_bytes()), &settings, &mut salted, &mut out).unwrap();
             assert!(String::from_utf8(out).unwrap().contains(says), "{says}");
             next
         };
         let offer =
             "<stream:features><mechanisms><mechanism>PLAIN</mechanism></mechanisms></stream:features>";
-        assert_eq!(take(&mut login, offer, "<starttls"), Next::Wait);
-        assert_eq!(take(&mut login, "<proceed/>", ""), Next::Secure);
+        assert_eq!(take(&mut login, offer, "<starttls"), NextStep::Wait);
+        assert_eq!(take(&mut login, "<proceed/>", ""), NextStep::Secure);
         login.secured();
-        assert_eq!(take(&mut login, offer, "mechanism='PLAIN'"), Next::Wait);
-        assert_eq!(take(&mut login, "<success/>", ""), Next::Restart);
+        assert_eq!(take(&mut login, offer, "mechanism='PLAIN'"), NextStep::Wait);
+        assert_eq!(take(&mut login, "<success/>", ""), NextStep::Restart);
         assert_eq!(
             take(
                 &mut login,
                 "<stream:features><bind/><sm xmlns='urn:xmpp:sm:3'/></stream:features>",
                 "<resource>r<"
             ),
-            Next::Wait
+            NextStep::Wait
         );
-        assert_eq!(take(&mut login, "<iq type='result' id='bind'/>", "<enable"), Next::Wait);
-        assert_eq!(take(&mut login, "<enabled/>", ""), Next::Done);
+        assert_eq!(take(&mut login, "<iq type='result' id='bind'/>", "<enable"), NextStep::Wait);
+        assert_eq!(take(&mut login, "<enabled/>", ""), NextStep::Done);
     }
 
     #[test]
     fn a_session_is_resumed_or_else_another_one_is_bound() {
-        let (manners, mut salted) = (manners(), Salted::default());
+        let (settings, mut salted) = (settings(), SaltedPasswords::default());
         let mut begin = || {
-            let ticket = Ticket { previd: "abc".into(), h: 3 };
-            let mut login = Login::new(manners.accounts.account(7), true, Some(ticket));
+            let ticket = ResumeState { previd: "abc".into(), h: 3 };
+            let mut login = Login::new(settings.accounts.account(7), true, Some(ticket));
             login.known = true;
             let mut out = Vec::new();
             let offer = b"<stream:features><sm xmlns='urn:xmpp:sm:3'/></stream:features>";
-            login.take(Frame::Stanza(offer), &manners, &mut salted, &mut out).unwrap();
+            login.take(Frame::Stanza(offer), &settings, &mut salted, &mut out).unwrap();
             assert!(out.ends_with(b"previd='abc' h='3'/>"));
             login
         };
         let (mut first, mut second) = (begin(), begin());
         let mut take = |login: &mut Login, stanza: &str| {
-            login.take(Frame::Stanza(stanza.as_bytes()), &manners, &mut salted, &mut Vec::new()).unwrap()
+            login.take(Frame::Stanza(stanza.as_bytes()), &settings, &mut salted, &mut Vec::new()).unwrap()
         };
-        assert_eq!(take(&mut first, "<resumed xmlns='urn:xmpp:sm:3' previd='abc' h='12'/>"), Next::Done);
-        assert_eq!(first.entrance().resumed, Some(12));
-        assert_eq!(take(&mut second, "<failed xmlns='urn:xmpp:sm:3'><item-not-found/></failed>"), Next::Wait);
-        assert_eq!(take(&mut second, "<iq type='result' id='bind'/>"), Next::Wait);
+        assert_eq!(take(&mut first, "<resumed xmlns='urn:xmpp:sm:3' previd='abc' h='12'/>"), NextStep::Done);
+        assert_eq!(first.login_result().resumed, Some(12));
+        assert_eq!(
+            take(&mut second, "<failed xmlns='urn:xmpp:sm:3'><item-not-found/></failed>"),
+            NextStep::Wait
+        );
+        assert_eq!(take(&mut second, "<iq type='result' id='bind'/>"), NextStep::Wait);
         assert_eq!(
             take(&mut second, "<enabled xmlns='urn:xmpp:sm:3' resume=\"true\" id=\"xy\" max='9'/>"),
-            Next::Done
+            NextStep::Done
         );
-        assert_eq!(second.entrance().id.as_deref(), Some("xy"));
-        assert!(second.entrance().refused.is_some() && second.entrance().resumed.is_none());
+        assert_eq!(second.login_result().id.as_deref(), Some("xy"));
+        assert!(second.login_result().refused.is_some() && second.login_result().resumed.is_none());
     }
 
     #[test]
     fn eager_clients_pipeline_their_requests() {
-        let (mut manners, mut salted) = (manners(), Salted::default());
-        manners.security = Security::Plain;
-        manners.mechanism = Mechanism::ScramSha1;
-        manners.eager = true;
-        let mut login = Login::new(manners.accounts.account(7), false, None);
+        let (mut settings, mut salted) = (settings(), SaltedPasswords::default());
+        settings.security = Security::Plain;
+        settings.mechanism = Mechanism::ScramSha1;
+        settings.eager = true;
+        let mut login = Login::new(settings.accounts.account(7), false, None);
         let mut out = Vec::new();
-        login.open(&manners, &mut out).unwrap();
+        login.open(&settings, &mut out).unwrap();
         let said = String::from_utf8(out).unwrap();
         let first = said.split_once("mechanism='SCRAM-SHA-1'>").unwrap().1.split_once('<').unwrap().0;
         let nonce = String::from_utf8(STANDARD.decode(first).unwrap()).unwrap();
         let nonce = nonce.split_once("r=").unwrap().1;
         let mut take = |login: &mut Login, stanza: &str| {
             let mut out = Vec::new();
-            let next = login.take(Frame::Stanza(stanza.as_bytes()), &manners, &mut salted, &mut out).unwrap();
-            assert_eq!(next == Next::Done, stanza.starts_with("<enabled"), "{stanza}");
+            let next =
+                login.take(Frame::Stanza(stanza.as_bytes()), &settings, &mut salted, &mut out).unwrap();
+            assert_eq!(next == NextStep::Done, stanza.starts_with("<enabled"), "{stanza}");
             String::from_utf8(out).unwrap()
         };
         let offer =
@@ -463,12 +475,12 @@ pub(super) mod tests {
 
     #[test]
     fn features_that_are_not_offered_are_not_used() {
-        let mut manners = manners();
-        manners.security = Security::Plain;
-        manners.mechanism = Mechanism::ScramSha256;
-        let mut login = Login::new(manners.accounts.account(7), false, None);
+        let mut settings = settings();
+        settings.security = Security::Plain;
+        settings.mechanism = Mechanism::ScramSha256;
+        let mut login = Login::new(settings.accounts.account(7), false, None);
         let offer = Frame::Stanza(b"<stream:features><mechanism>PLAIN</mechanism></stream:features>");
-        let taken = login.take(offer, &manners, &mut Salted::default(), &mut Vec::new());
+        let taken = login.take(offer, &settings, &mut SaltedPasswords::default(), &mut Vec::new());
         assert!(taken.unwrap_err().to_string().contains("SCRAM-SHA-256 is not offered"));
     }
 }

@@ -7,19 +7,19 @@ mod engine;
 mod login;
 mod sasl;
 mod targets;
-mod tickets;
+mod tls_resumption;
+mod transport;
 mod websocket;
-mod wire;
 
-pub use account::{Account, Accounts, Far};
+pub use account::{Account, Accounts, RemoteAccounts};
 pub use engine::{Clients, Engine, Load};
 pub(crate) use login::attribute;
-pub use login::{Entrance, Manners, Mechanism, Purpose, Ticket};
+pub use login::{ClientSettings, LoginResult, Mechanism, Purpose, ResumeState};
 use muster_xml::framer::{Frame, Framer};
 pub use sasl::scram_keys;
 pub(crate) use sasl::{hmac_sha256, plain};
-pub use targets::{Distance, Spread, Targets};
-pub use wire::Security;
+pub use targets::{PairPlacement, SourceAddresses, Targets};
+pub use transport::Security;
 
 /// The number of a client: its place in the engine.
 pub type ClientId = usize;

@@ -1,5 +1,5 @@
 //! The client's side of PLAIN (RFC 4616) and SCRAM (RFC 5802). Salted passwords are cached, so the generator does not
-//! pay for PBKDF2 at each log-in.
+//! pay for PBKDF2 at each login.
 
 use std::collections::HashMap;
 
@@ -15,7 +15,7 @@ use super::Mechanism;
 
 /// Salted passwords by hash, password, salt and rounds. Accounts that were made with one salt share one.
 #[derive(Default)]
-pub(super) struct Salted(HashMap<(&'static str, String), Keys>);
+pub(super) struct SaltedPasswords(HashMap<(&'static str, String), Keys>);
 
 #[derive(Clone)]
 struct Keys {
@@ -61,7 +61,7 @@ impl Scram {
         &mut self,
         challenge: &str,
         password: &str,
-        salted: &mut Salted,
+        salted: &mut SaltedPasswords,
     ) -> anyhow::Result<String> {
         let challenge = String::from_utf8(STANDARD.decode(challenge)?)?;
         let field = |name: &str| {
@@ -108,7 +108,7 @@ impl Keys {
     }
 }
 
-impl Salted {
+impl SaltedPasswords {
     fn keys(&mut self, scram: &Scram, password: &str, salt: &str, rounds: u32) -> anyhow::Result<Keys> {
         let (digest, known_by) =
             (scram.digest, (scram.mechanism.name(), format!("{salt} {rounds} {password}")));
@@ -164,7 +164,7 @@ mod tests {
         };
         let challenge =
             STANDARD.encode("r=fyko+d2lbbFgONRv9qkxdawL3rfcNHYJY1ZVvWVs7j,s=QSXCR+Q6sek8bf92,i=4096");
-        let mut salted = Salted::default();
+        let mut salted = SaltedPasswords::default();
         for _ in 0..2 {
             let answer = scram.answer(&challenge, "pencil", &mut salted).unwrap();
             assert_eq!(

@@ -11,7 +11,7 @@ const ADDRESSES: usize = 250;
 
 /// Whether clients come from many addresses in 127.0.0.0/8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Spread {
+pub enum SourceAddresses {
     /// All from 127.0.0.1.
     One,
     /// Another address for each 10,000 accounts.
@@ -20,7 +20,7 @@ pub enum Spread {
 
 /// Whether the two clients of a pair connect to the same node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Distance {
+pub enum PairPlacement {
     /// Client i connects to target i mod n, so the clients 2k and 2k+1 of a pair use different nodes.
     Apart,
     /// Client i has the target i/2 mod n.
@@ -33,16 +33,16 @@ pub struct Targets {
     /// One address for each node.
     pub addresses: Vec<SocketAddr>,
     /// Where clients come from.
-    pub spread: Spread,
+    pub spread: SourceAddresses,
     /// Which client goes where.
-    pub distance: Distance,
+    pub distance: PairPlacement,
 }
 
 impl Targets {
     /// Clients from one address that take these in turn.
     #[must_use]
     pub fn of(addresses: &[SocketAddr]) -> Self {
-        Self { addresses: addresses.to_vec(), spread: Spread::One, distance: Distance::Apart }
+        Self { addresses: addresses.to_vec(), spread: SourceAddresses::One, distance: PairPlacement::Apart }
     }
 
     /// Refuses targets on other machines.
@@ -60,8 +60,8 @@ impl Targets {
     pub(super) fn index(&self, id: usize, hop: usize) -> usize {
         let count = self.addresses.len();
         let place = match self.distance {
-            Distance::Apart => id,
-            Distance::Together => id / 2,
+            PairPlacement::Apart => id,
+            PairPlacement::Together => id / 2,
         };
         let further = if hop == 0 || count == 1 { 0 } else { 1 + (place / count + hop - 1) % (count - 1) };
         (place + further) % count
@@ -70,8 +70,8 @@ impl Targets {
     /// The source address of an account. None: the system chooses.
     pub(super) fn source(&self, account: usize) -> Option<SocketAddr> {
         match self.spread {
-            Spread::One => None,
-            Spread::Many => {
+            SourceAddresses::One => None,
+            SourceAddresses::Many => {
                 let index = u8::try_from(account / PER_ADDRESS_MAX % ADDRESSES).unwrap_or_default();
                 Some(SocketAddr::from((Ipv4Addr::new(127, 1, 0, index + 1), 0)))
             }
@@ -92,7 +92,7 @@ mod tests {
             (0..9).filter(|k| targets.index(2 * k, 0) != targets.index(2 * k + 1, 0)).count()
         };
         assert_eq!(apart(&targets), 9);
-        targets.distance = Distance::Together;
+        targets.distance = PairPlacement::Together;
         assert_eq!(apart(&targets), 0);
         assert_ne!(targets.index(4, 0), targets.index(4, 1));
     }

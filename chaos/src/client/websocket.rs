@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use memchr::memmem::find;
 use mio::net::TcpStream;
 
-use super::wire::Got;
+use super::transport::ReadResult;
 use super::{Frame, Framer};
 
 const FRAMING: &str = "urn:ietf:params:xml:ns:xmpp-framing";
@@ -79,7 +79,7 @@ impl WebSocket {
         }
     }
 
-    pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<Got> {
+    pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<ReadResult> {
         let is_closed = self.fill()?;
         while let Some((head, payload)) = frame(&self.incoming) {
             let payload = self.incoming[payload.clone()].to_vec();
@@ -97,9 +97,9 @@ impl WebSocket {
         buffer[..length].copy_from_slice(&self.stream[..length]);
         self.stream.drain(..length);
         Ok(match length {
-            0 if is_closed => Got::End,
-            0 => Got::Nothing,
-            _ => Got::Bytes(length),
+            0 if is_closed => ReadResult::End,
+            0 => ReadResult::Nothing,
+            _ => ReadResult::Bytes(length),
         })
     }
 

@@ -1,6 +1,6 @@
 //! The cases of the comparison: each load with its size, its servers, and its important figures.
 
-use crate::client::{Distance, Security};
+use crate::client::{PairPlacement, Security};
 use crate::load::Report;
 
 use super::server::Kind;
@@ -8,19 +8,19 @@ use super::server::Kind;
 /// A row of the comparison.
 pub(super) struct Case {
     pub(super) name: &'static str,
-    pub(super) work: Work,
+    pub(super) work: Workload,
     pub(super) security: Security,
     pub(super) managed: bool,
-    pub(super) distance: Distance,
+    pub(super) distance: PairPlacement,
     pub(super) metrics: &'static [Metric],
-    field: Field,
+    field: ServerSet,
     /// More runs than this tell nothing new.
     pub(super) runs_max: usize,
 }
 
-/// Which servers a case is for.
+/// The servers that run a case.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Field {
+enum ServerSet {
     /// All, and the floor where it can.
     All,
     /// Muster with one, two, three and five nodes.
@@ -36,7 +36,7 @@ enum Field {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Work {
+pub(super) enum Workload {
     Chat {
         clients: usize,
     },
@@ -144,14 +144,14 @@ const CATCH_UP: &[Metric] = &[metric("CPU ms for 2,000 messages", |report| repor
 /// All cases, in the order in which they run.
 pub(super) fn all() -> Vec<Case> {
     use Security::{Direct, Plain, Tickets, WebSocket};
-    use Work::{
+    use Workload::{
         Archived, CatchUp, Chat, Conversation, Failover, Idle, Login, Offline, Presence, Rate, Relay, Room,
     };
     vec![
         // This case comes first, so that clusters of all sizes have the same history.
-        Case::of("scale-same-node", Chat { clients: 200 }, Plain, MESSAGE).field(Field::Nodes).together(),
-        Case::of("scale-other-node", Chat { clients: 200 }, Plain, MESSAGE).field(Field::Nodes),
-        Case::of("scale-managed", Chat { clients: 200 }, Plain, MESSAGE).field(Field::Nodes).managed(),
+        Case::of("scale-same-node", Chat { clients: 200 }, Plain, MESSAGE).field(ServerSet::Nodes).together(),
+        Case::of("scale-other-node", Chat { clients: 200 }, Plain, MESSAGE).field(ServerSet::Nodes),
+        Case::of("scale-managed", Chat { clients: 200 }, Plain, MESSAGE).field(ServerSet::Nodes).managed(),
         Case::of("chat-plain-100", Chat { clients: 100 }, Plain, MESSAGE),
         Case::of("chat-plain-1000", Chat { clients: 1000 }, Plain, MESSAGE),
         Case::of("chat-tls-100", Chat { clients: 100 }, Direct, MESSAGE),
@@ -159,7 +159,7 @@ pub(super) fn all() -> Vec<Case> {
         Case::of("chat-managed-plain-100", Chat { clients: 100 }, Plain, MESSAGE).managed(),
         Case::of("chat-managed-tls-1000", Chat { clients: 1000 }, Direct, MESSAGE).managed(),
         Case::of("component-plain-100", Relay { clients: 100 }, Plain, MESSAGE),
-        Case::of("domains-plain-100", Chat { clients: 100 }, Plain, MESSAGE).field(Field::Domains),
+        Case::of("domains-plain-100", Chat { clients: 100 }, Plain, MESSAGE).field(ServerSet::Domains),
         Case::of("rate-plain-1000", Rate { clients: 100, rate: 1000.0 }, Plain, LATENCY),
         Case::of("room-plain-10x50", Room { rooms: 10, occupants: 50 }, Plain, DELIVERY),
         Case::of("room-plain-1x500", Room { rooms: 1, occupants: 500 }, Plain, DELIVERY).at_most(3),
@@ -170,22 +170,22 @@ pub(super) fn all() -> Vec<Case> {
         Case::of("login-tls-tickets", Login { clients: 500 }, Tickets, TICKETS),
         Case::of("offline-plain-100x50", Offline { pairs: 100, each: 50 }, Plain, OFFLINE).at_most(3),
         Case::of("failover-1000", Failover { clients: 1000, rate: 1000.0 }, Plain, FAILOVER)
-            .field(Field::Three)
+            .field(ServerSet::Three)
             .managed()
             .at_most(3),
-        Case::of("archive-chat-450", Archived { clients: 100 }, Plain, ARCHIVED).field(Field::Archives),
-        Case::of("archive-conversation", Conversation { clients: 2 }, Plain, PAGE).field(Field::Archives),
-        Case::of("archive-catch-up", CatchUp { clients: 2 }, Plain, CATCH_UP).field(Field::Archives),
+        Case::of("archive-chat-450", Archived { clients: 100 }, Plain, ARCHIVED).field(ServerSet::Archives),
+        Case::of("archive-conversation", Conversation { clients: 2 }, Plain, PAGE).field(ServerSet::Archives),
+        Case::of("archive-catch-up", CatchUp { clients: 2 }, Plain, CATCH_UP).field(ServerSet::Archives),
         Case::of("idle-plain", Idle, Plain, IDLE).at_most(2),
         Case::of("idle-tls", Idle, Direct, IDLE).at_most(2),
-        Case::of("idle-websocket", Idle, WebSocket, IDLE).field(Field::Muster).at_most(2),
-        Case::of("idle-managed", Idle, Plain, IDLE).field(Field::Muster).managed().at_most(2),
+        Case::of("idle-websocket", Idle, WebSocket, IDLE).field(ServerSet::Muster).at_most(2),
+        Case::of("idle-managed", Idle, Plain, IDLE).field(ServerSet::Muster).managed().at_most(2),
     ]
 }
 
 impl Case {
-    fn of(name: &'static str, work: Work, security: Security, metrics: &'static [Metric]) -> Self {
-        let (managed, distance, field) = (false, Distance::Apart, Field::All);
+    fn of(name: &'static str, work: Workload, security: Security, metrics: &'static [Metric]) -> Self {
+        let (managed, distance, field) = (false, PairPlacement::Apart, ServerSet::All);
         Self { name, work, security, managed, distance, metrics, field, runs_max: usize::MAX }
     }
 
@@ -194,10 +194,10 @@ impl Case {
     }
 
     fn together(self) -> Self {
-        Self { distance: Distance::Together, ..self }
+        Self { distance: PairPlacement::Together, ..self }
     }
 
-    fn field(self, field: Field) -> Self {
+    fn field(self, field: ServerSet) -> Self {
         Self { field, ..self }
     }
 
@@ -207,46 +207,50 @@ impl Case {
 
     /// Whether a process must be fresh: where memory is measured, and where a node is to be killed.
     pub(super) fn needs_fresh(&self) -> bool {
-        matches!(self.work, Work::Idle | Work::Failover { .. })
+        matches!(self.work, Workload::Idle | Workload::Failover { .. })
     }
 
     /// Whether the server is not whole afterwards.
     pub(super) fn breaks(&self) -> bool {
-        matches!(self.work, Work::Failover { .. })
+        matches!(self.work, Workload::Failover { .. })
     }
 
     /// How many accounts it uses.
     pub(super) fn accounts(&self, idle: usize) -> usize {
         match self.work {
-            Work::Chat { clients }
-            | Work::Relay { clients }
-            | Work::Rate { clients, .. }
-            | Work::Archived { clients }
-            | Work::Login { clients }
-            | Work::Failover { clients, .. } => clients,
-            Work::Room { rooms, occupants } => rooms * occupants,
-            Work::Presence { groups, members } => groups * members,
-            Work::Offline { pairs, .. } => 2 * pairs,
+            Workload::Chat { clients }
+            | Workload::Relay { clients }
+            | Workload::Rate { clients, .. }
+            | Workload::Archived { clients }
+            | Workload::Login { clients }
+            | Workload::Failover { clients, .. } => clients,
+            Workload::Room { rooms, occupants } => rooms * occupants,
+            Workload::Presence { groups, members } => groups * members,
+            Workload::Offline { pairs, .. } => 2 * pairs,
             // They have accounts of their own.
-            Work::Conversation { .. } | Work::CatchUp { .. } => 0,
-            Work::Idle => idle,
+            Workload::Conversation { .. } | Workload::CatchUp { .. } => 0,
+            Workload::Idle => idle,
         }
     }
 
     /// Whether it is measured on a server. The floor knows nothing but clear pairs.
     pub(super) fn is_for(&self, kind: Kind) -> bool {
-        let simple = matches!(self.work, Work::Chat { .. } | Work::Rate { .. });
+        let simple = matches!(self.work, Workload::Chat { .. } | Workload::Rate { .. });
         let clear = simple && self.security == Security::Plain && !self.managed;
         match (self.field, kind) {
-            (Field::All, Kind::Floor) => clear,
-            (Field::All, Kind::Muster | Kind::Muster3 | Kind::Ejabberd | Kind::Prosody) => true,
-            (Field::All, Kind::Muster2 | Kind::Muster5 | Kind::MusterDomains) => false,
-            (Field::Nodes, _) => matches!(kind, Kind::Muster | Kind::Muster2 | Kind::Muster3 | Kind::Muster5),
-            (Field::Muster, _) => matches!(kind, Kind::Muster | Kind::Muster3),
-            (Field::All, Kind::MusterMam | Kind::EjabberdMam | Kind::ProsodyMam) => false,
-            (Field::Three, _) => kind == Kind::Muster3,
-            (Field::Archives, _) => matches!(kind, Kind::MusterMam | Kind::EjabberdMam | Kind::ProsodyMam),
-            (Field::Domains, _) => kind == Kind::MusterDomains,
+            (ServerSet::All, Kind::Floor) => clear,
+            (ServerSet::All, Kind::Muster | Kind::Muster3 | Kind::Ejabberd | Kind::Prosody) => true,
+            (ServerSet::All, Kind::Muster2 | Kind::Muster5 | Kind::MusterDomains) => false,
+            (ServerSet::Nodes, _) => {
+                matches!(kind, Kind::Muster | Kind::Muster2 | Kind::Muster3 | Kind::Muster5)
+            }
+            (ServerSet::Muster, _) => matches!(kind, Kind::Muster | Kind::Muster3),
+            (ServerSet::All, Kind::MusterMam | Kind::EjabberdMam | Kind::ProsodyMam) => false,
+            (ServerSet::Three, _) => kind == Kind::Muster3,
+            (ServerSet::Archives, _) => {
+                matches!(kind, Kind::MusterMam | Kind::EjabberdMam | Kind::ProsodyMam)
+            }
+            (ServerSet::Domains, _) => kind == Kind::MusterDomains,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The certificate that other servers show: of the kind that `muster up` makes, ECDSA on P-256.
+//! The certificate for the other servers. It is ECDSA on P-256, like those of `muster up`.
 
 use openssl::asn1::Asn1Time;
 use openssl::bn::{BigNum, MsbOption};

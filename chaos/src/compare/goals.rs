@@ -6,15 +6,15 @@ use super::Results;
 use super::case::Case;
 use super::table::figures;
 
-/// A figure of a case on a server: its name, the number of its metric, the server.
-type Place = (&'static str, usize, &'static str);
+/// Identifies a result: the name of the case, the number of the metric, and the server.
+type MetricRef = (&'static str, usize, &'static str);
 
 /// A goal.
 struct Goal {
     what: &'static str,
-    figure: Place,
+    figure: MetricRef,
     /// The divisor, if the goal is a ratio.
-    by: Option<Place>,
+    by: Option<MetricRef>,
     at_most: f64,
 }
 
@@ -28,11 +28,11 @@ const fn peer(case: &'static str, (peer, what): Peer, times: f64) -> Goal {
     Goal { what, figure: (case, 0, "muster"), by: Some((case, 0, peer)), at_most: 1.0 / times }
 }
 
-const fn ratio(what: &'static str, figure: Place, by: Place, at_most: f64) -> Goal {
+const fn ratio(what: &'static str, figure: MetricRef, by: MetricRef, at_most: f64) -> Goal {
     Goal { what, figure, by: Some(by), at_most }
 }
 
-const fn itself(what: &'static str, figure: Place, at_most: f64) -> Goal {
+const fn itself(what: &'static str, figure: MetricRef, at_most: f64) -> Goal {
     Goal { what, figure, by: None, at_most }
 }
 
@@ -134,7 +134,7 @@ const GOALS: &[Goal] = &[
 
 /// The aims of which this run has both figures, as a table.
 pub(super) fn write(cases: &[Case], results: &Results) -> String {
-    let find = |(name, metric, server): Place| {
+    let find = |(name, metric, server): MetricRef| {
         let case = cases.iter().find(|case| case.name == name)?;
         let figures = figures(results, case, case.metrics.get(metric)?);
         figures.into_iter().find(|figures| figures.server == server).map(|figures| figures.median)

@@ -1,4 +1,4 @@
-//! The machine that a run was made on.
+//! Describes the machine on which a comparison ran.
 
 use std::fs;
 

@@ -1,14 +1,14 @@
-//! Servers side by side in one run: each case on each server in turn, A B C A B C, the server on one core, the generator on
-//! another.
+//! Compares servers in one run. Each case runs on each server in turn (A B C A B C). The server and the load generator use separate
+//! cores.
 
 mod case;
 mod certificate;
+mod charts;
 mod goals;
 mod machine;
-mod pictures;
 mod server;
 mod table;
-mod work;
+mod workload;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,15 +18,15 @@ use anyhow::{Context, bail};
 use clap::Args;
 use serde::Serialize;
 
-use crate::client::{Accounts, Far};
+use crate::client::{Accounts, RemoteAccounts};
 use crate::interrupt;
 use crate::load::Report;
 use crate::measure::Cores;
 use case::Case;
 use machine::Machine;
 pub use server::Kind;
-use server::history::{History, READERS};
-use server::{Server, Site};
+use server::archives::{READERS, SeededArchives};
+use server::{Server, ServerEnvironment};
 
 /// The domain of every server that is started here.
 const DOMAIN: &str = "localhost";
@@ -62,10 +62,10 @@ pub struct Options {
     /// The program of Muster
     #[arg(long, default_value = "target/release/muster")]
     muster: PathBuf,
-    /// The folder of everything that is started; made anew
+    /// The directory of everything that is started; made again
     #[arg(long, default_value = "var/bench")]
     dir: PathBuf,
-    /// The folder for bench.json and the pictures
+    /// The directory for bench.json and the pictures
     #[arg(long, default_value = "var/bench-results")]
     out: PathBuf,
 }
@@ -79,7 +79,7 @@ struct Row {
     report: Report,
 }
 
-/// All that was found out.
+/// The results of all runs.
 #[derive(Serialize)]
 struct Results {
     machine: Machine,
@@ -107,22 +107,28 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     }
     std::fs::create_dir_all(&dir)?;
     std::fs::create_dir_all(&options.out)?;
-    // Says that the folder may be removed by the next run.
+    // Says that the directory may be removed by the next run.
     std::fs::write(dir.join("muster-bench"), "")?;
     let accounts = Accounts {
         domain: DOMAIN.into(),
         password: "bench-password".into(),
         resource: "bench".into(),
         first: 0,
-        far: Far::default(),
+        far: RemoteAccounts::default(),
     };
     let muster = std::path::absolute(&options.muster)?;
     let readers = Accounts { first: accounts_count, ..accounts.clone() };
-    let history = History::new(readers, options.archive);
-    let site = Site { folder: dir, muster, accounts, accounts_count: accounts_count + READERS, history };
+    let history = SeededArchives::new(readers, options.archive);
+    let testbed = ServerEnvironment {
+        folder: dir,
+        muster,
+        accounts,
+        accounts_count: accounts_count + READERS,
+        history,
+    };
 
     interrupt::catch()?;
-    let mut stage = Stage { site, servers: Vec::new(), anywhere: Cores::now()? };
+    let mut stage = RunningServers { testbed, servers: Vec::new(), anywhere: Cores::now()? };
     let ran = stage.run(options, &cases);
     stage.servers.drain(..).for_each(Server::stop);
     let results = ran?;
@@ -134,7 +140,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
 impl Results {
     fn save(&self, options: &Options, cases: &[Case]) -> anyhow::Result<()> {
         std::fs::write(options.out.join("bench.json"), serde_json::to_string_pretty(self)?)?;
-        for (name, picture) in pictures::all(cases, self) {
+        for (name, picture) in charts::all(cases, self) {
             std::fs::write(options.out.join(format!("{name}.svg")), picture)?;
         }
         let text = table::write(cases, self) + &goals::write(cases, self);
@@ -173,13 +179,13 @@ impl Progress {
 }
 
 /// The servers that run now.
-struct Stage {
-    site: Site,
+struct RunningServers {
+    testbed: ServerEnvironment,
     servers: Vec<Server>,
     anywhere: Cores,
 }
 
-impl Stage {
+impl RunningServers {
     fn run(&mut self, options: &Options, cases: &[Case]) -> anyhow::Result<Results> {
         let mut results = Results {
             machine: Machine::this(),
@@ -231,7 +237,7 @@ impl Stage {
         let server = server.context("every server has been started")?;
         versions.insert(kind.name(), server.version.clone());
         self.pin(GENERATOR_CORE)?;
-        let report = case.run(server, &self.site, options.idle, options.seconds);
+        let report = case.run(server, &self.testbed, options.idle, options.seconds);
         self.anywhere.bind()?;
         if case.breaks() {
             self.stop(kind);
@@ -243,7 +249,7 @@ impl Stage {
         eprintln!("starting {}", kind.name());
         // Child processes inherit the core.
         self.pin(SERVER_CORE)?;
-        let started = Server::start(kind, &self.site);
+        let started = Server::start(kind, &self.testbed);
         self.anywhere.bind()?;
         self.servers.push(started?);
         Ok(())

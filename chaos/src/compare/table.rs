@@ -1,4 +1,4 @@
-//! The figures as text: medians, ranges, and how many times Muster's, pair by pair.
+//! The results as text: medians, ranges, and the ratio of each server to Muster.
 
 use std::fmt::Write as _;
 
@@ -109,7 +109,7 @@ pub(super) fn line(case: &Case, report: &Report) -> String {
 
 fn is_clean(report: &Report) -> bool {
     let faults = report.faults.unwrap_or_default();
-    report.failed == 0 && report.units > 0 && faults == crate::measure::Faults::default()
+    report.failed == 0 && report.units > 0 && faults == crate::measure::SequenceErrors::default()
 }
 
 /// The middle of some values, which are in order afterwards.

@@ -1,23 +1,23 @@
 //! A node's process is killed (SIGKILL) and started again a while later.
 
-use super::{Fault, Strike};
+use super::{Fault, Injection};
 
 pub(super) const CRASH: Fault = Fault {
     name: "crash",
     what: "a node is killed (SIGKILL), and started again some seconds later",
     nodes_min: 2,
     stores: &[],
-    strike,
+    injection,
 };
 
-fn strike(strike: &mut Strike<'_>) -> anyhow::Result<()> {
-    let node = strike.victim();
-    strike.hits(node);
-    strike.step(format!("{} is killed", strike.name(node)));
-    strike.site.kill_node(node)?;
-    strike.last()?;
-    strike.step(format!("{} is started again", strike.name(node)));
-    strike.site.start_node(node)?;
-    strike.healed();
+fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    let node = injection.victim();
+    injection.hits(node);
+    injection.step(format!("{} is killed", injection.name(node)));
+    injection.testbed.kill_node(node)?;
+    injection.last()?;
+    injection.step(format!("{} is started again", injection.name(node)));
+    injection.testbed.start_node(node)?;
+    injection.healed();
     Ok(())
 }

@@ -1,26 +1,26 @@
 //! The link between two nodes is cut. Both still reach all other nodes.
 
-use super::{Fault, Strike};
-use crate::site::wires::Flow;
+use super::{Fault, Injection};
+use crate::testbed::network::LinkState;
 
 pub(super) const CUT: Fault = Fault {
     name: "cut",
     what: "the wires between two nodes are black holes for some seconds; all others are open",
     nodes_min: 3,
     stores: &[],
-    strike,
+    injection,
 };
 
-fn strike(strike: &mut Strike<'_>) -> anyhow::Result<()> {
-    let one = strike.victim();
-    let other = strike.another(one);
-    strike.hits(one);
-    strike.hits(other);
-    strike.step(format!("{} and {} do not reach each other", strike.name(one), strike.name(other)));
-    strike.site.between(one, other, Flow::Held);
-    strike.last()?;
-    strike.step("they do again");
-    strike.site.wires.heal();
-    strike.healed();
+fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    let one = injection.victim();
+    let other = injection.another(one);
+    injection.hits(one);
+    injection.hits(other);
+    injection.step(format!("{} and {} do not reach each other", injection.name(one), injection.name(other)));
+    injection.testbed.between(one, other, LinkState::Held);
+    injection.last()?;
+    injection.step("they do again");
+    injection.testbed.network.heal();
+    injection.healed();
     Ok(())
 }

@@ -1,15 +1,15 @@
 //! A full disk: a limit on the size of files that the nodes may write (setrlimit(2), RLIMIT_FSIZE). Logs are limited as
 //! well, as on a shared disk.
 
-use super::{Fault, Strike};
-use crate::site::Store;
+use super::{Fault, Injection};
+use crate::testbed::Store;
 
 pub(super) const DISK_FULL: Fault = Fault {
     name: "disk-full",
     what: "no node can make a file longer than 4 KiB for some seconds: writes to the SQLite file fail",
     nodes_min: 1,
     stores: &[Store::Sqlite],
-    strike: |strike| during(strike, |strike| strike.last()),
+    injection: |injection| during(injection, |injection| injection.last()),
 };
 
 /// Less than a page and a frame of the write-ahead log, so the store can write nothing.
@@ -17,18 +17,18 @@ const FILE_BYTES_MAX: u64 = 4096;
 
 /// Runs `meanwhile` while the disk is full.
 pub(super) fn during(
-    strike: &mut Strike<'_>,
-    meanwhile: impl FnOnce(&mut Strike<'_>) -> anyhow::Result<()>,
+    injection: &mut Injection<'_>,
+    meanwhile: impl FnOnce(&mut Injection<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    strike.step("the disk is full");
-    for node in strike.site.running() {
-        strike.site.nodes[node].limit_files(Some(FILE_BYTES_MAX))?;
+    injection.step("the disk is full");
+    for node in injection.testbed.running() {
+        injection.testbed.nodes[node].limit_files(Some(FILE_BYTES_MAX))?;
     }
-    meanwhile(strike)?;
-    strike.step("there is room again");
-    for node in strike.site.running() {
-        strike.site.nodes[node].limit_files(None)?;
+    meanwhile(injection)?;
+    injection.step("there is room again");
+    for node in injection.testbed.running() {
+        injection.testbed.nodes[node].limit_files(None)?;
     }
-    strike.healed();
+    injection.healed();
     Ok(())
 }

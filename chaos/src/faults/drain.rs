@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Fault, Strike};
+use super::{Fault, Injection};
 
 const END_TIME_MAX: Duration = Duration::from_secs(40);
 
@@ -11,23 +11,23 @@ pub(super) const DRAIN: Fault = Fault {
     what: "a node is emptied (`muster node drain`), then stopped and started again",
     nodes_min: 2,
     stores: &[],
-    strike,
+    injection,
 };
 
-fn strike(strike: &mut Strike<'_>) -> anyhow::Result<()> {
-    let node = strike.victim();
-    strike.hits(node);
-    strike.step(format!("{} is drained", strike.name(node)));
-    if let Err(error) = strike.site.nodes[node].drain() {
-        strike.complain("ends-when-asked", format!("{error:#}"));
+fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    let node = injection.victim();
+    injection.hits(node);
+    injection.step(format!("{} is drained", injection.name(node)));
+    if let Err(error) = injection.testbed.nodes[node].drain() {
+        injection.complain("ends-when-asked", format!("{error:#}"));
     }
-    strike.step(format!("{} is empty", strike.name(node)));
-    strike.wait(2.0)?;
-    if let Err(error) = strike.site.stop_node(node, END_TIME_MAX) {
-        strike.complain("ends-when-asked", format!("{error:#}"));
+    injection.step(format!("{} is empty", injection.name(node)));
+    injection.wait(2.0)?;
+    if let Err(error) = injection.testbed.stop_node(node, END_TIME_MAX) {
+        injection.complain("ends-when-asked", format!("{error:#}"));
     }
-    strike.step(format!("{} is started again", strike.name(node)));
-    strike.site.start_node(node)?;
-    strike.healed();
+    injection.step(format!("{} is started again", injection.name(node)));
+    injection.testbed.start_node(node)?;
+    injection.healed();
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Fault, Strike};
+use super::{Fault, Injection};
 
 const END_TIME_MAX: Duration = Duration::from_secs(40);
 
@@ -11,22 +11,22 @@ pub(super) const JOIN: Fault = Fault {
     what: "a node is added to the cluster, takes its share, and leaves in order some seconds later",
     nodes_min: 1,
     stores: &[],
-    strike,
+    injection,
 };
 
-fn strike(strike: &mut Strike<'_>) -> anyhow::Result<()> {
-    let spare = strike.site.order.nodes;
-    strike.hits(spare);
-    strike.step(format!("{} joins", strike.name(spare)));
-    strike.site.start_node(spare)?;
-    strike.wait_until_whole()?;
-    strike.step(format!("{} has its share", strike.name(spare)));
-    strike.last()?;
-    strike.step(format!("{} is asked to end", strike.name(spare)));
-    strike.site.nodes[spare].wanted = false;
-    if let Err(error) = strike.site.stop_node(spare, END_TIME_MAX) {
-        strike.complain("ends-when-asked", format!("{error:#}"));
+fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    let spare = injection.testbed.order.nodes;
+    injection.hits(spare);
+    injection.step(format!("{} joins", injection.name(spare)));
+    injection.testbed.start_node(spare)?;
+    injection.wait_until_whole()?;
+    injection.step(format!("{} has its share", injection.name(spare)));
+    injection.last()?;
+    injection.step(format!("{} is asked to end", injection.name(spare)));
+    injection.testbed.nodes[spare].wanted = false;
+    if let Err(error) = injection.testbed.stop_node(spare, END_TIME_MAX) {
+        injection.complain("ends-when-asked", format!("{error:#}"));
     }
-    strike.healed();
+    injection.healed();
     Ok(())
 }

@@ -1,14 +1,15 @@
 //! The faults, one in each file. A fault begins, lasts for a while, and is removed. None needs the rights of root.
 
-mod apart;
-mod calm;
+mod cluster_partition;
 mod crash;
 mod crash_all;
 mod cut;
 mod disk_full;
 mod drain;
+mod injection;
 mod isolate;
 mod join;
+mod no_fault;
 mod one_way;
 mod outage;
 mod pause;
@@ -21,14 +22,13 @@ mod store_killed;
 mod store_locked;
 mod store_paused;
 mod store_promoted;
-mod strike;
 mod takeover;
 mod upgrade;
 
+pub use injection::Injection;
 pub(crate) use poison::POISON;
-pub use strike::Strike;
 
-use crate::site::{Order, Store};
+use crate::testbed::{Store, TestbedConfig};
 
 /// A fault.
 pub struct Fault {
@@ -41,16 +41,16 @@ pub struct Fault {
     /// The stores with which the fault works. Empty: all.
     pub stores: &'static [Store],
     /// Injects the fault, waits, and removes it.
-    pub strike: fn(&mut Strike<'_>) -> anyhow::Result<()>,
+    pub injection: fn(&mut Injection<'_>) -> anyhow::Result<()>,
 }
 
 impl Fault {
     /// Whether the fault is possible in such a cluster.
     #[must_use]
-    pub fn fits(&self, order: &Order) -> bool {
+    pub fn fits(&self, order: &TestbedConfig) -> bool {
         let has_builds = self.name != upgrade::UPGRADE.name || order.other.is_some();
         let has_store = self.stores.is_empty() || self.stores.contains(&order.store);
-        let has_peer = self.name != apart::APART.name || order.peer.is_some();
+        let has_peer = self.name != cluster_partition::APART.name || order.peer.is_some();
         has_builds && has_store && has_peer && order.nodes >= self.nodes_min
     }
 }
@@ -66,7 +66,7 @@ const MIXED: &[Fault] = &[
     rolling::ROLLING,
     upgrade::UPGRADE,
     drain::DRAIN,
-    apart::APART,
+    cluster_partition::APART,
     join::JOIN,
     store_killed::STORE_KILLED,
     store_promoted::STORE_PROMOTED,
@@ -79,7 +79,7 @@ const MIXED: &[Fault] = &[
 
 /// The faults that run only if they are named.
 const BY_NAME: &[Fault] = &[
-    calm::CALM,
+    no_fault::CALM,
     outage::STORE_OUTAGE,
     outage::DISK_OUTAGE,
     outage::OUTAGE_CRASH,
@@ -94,7 +94,7 @@ pub fn all() -> impl Iterator<Item = &'static Fault> {
 }
 
 /// The faults that `mix` selects for such a cluster.
-pub fn mixed(order: &Order) -> impl Iterator<Item = &'static Fault> {
+pub fn mixed(order: &TestbedConfig) -> impl Iterator<Item = &'static Fault> {
     MIXED.iter().filter(|fault| fault.fits(order))
 }
 

@@ -1,7 +1,7 @@
 //! Outages of the store that outlast the timeouts of the server, alone and with the death of nodes.
 
-use super::{Fault, Strike, crash, crash_all, disk_full, store_killed, store_locked};
-use crate::site::Store;
+use super::{Fault, Injection, crash, crash_all, disk_full, store_killed, store_locked};
+use crate::testbed::Store;
 
 const STORES: &[Store] = &[Store::Sqlite, Store::Redis, Store::Postgres];
 
@@ -10,7 +10,7 @@ pub(super) const STORE_OUTAGE: Fault = Fault {
     what: "the store is killed, or its SQLite file is locked, for --outage-seconds",
     nodes_min: 1,
     stores: STORES,
-    strike: |strike| without_store(strike, |strike| strike.wait(strike.outage_seconds)),
+    injection: |injection| without_store(injection, |injection| injection.wait(injection.outage_seconds)),
 };
 
 pub(super) const DISK_OUTAGE: Fault = Fault {
@@ -18,7 +18,7 @@ pub(super) const DISK_OUTAGE: Fault = Fault {
     what: "the disk is full for --outage-seconds",
     nodes_min: 1,
     stores: &[Store::Sqlite],
-    strike: |strike| disk_full::during(strike, |strike| strike.wait(strike.outage_seconds)),
+    injection: |injection| disk_full::during(injection, |injection| injection.wait(injection.outage_seconds)),
 };
 
 pub(super) const OUTAGE_CRASH: Fault = Fault {
@@ -26,7 +26,7 @@ pub(super) const OUTAGE_CRASH: Fault = Fault {
     what: "as store-outage; a node is killed and started again in the middle",
     nodes_min: 2,
     stores: STORES,
-    strike: |strike| in_the_middle(strike, &crash::CRASH),
+    injection: |injection| in_the_middle(injection, &crash::CRASH),
 };
 
 pub(super) const OUTAGE_CRASH_ALL: Fault = Fault {
@@ -34,24 +34,24 @@ pub(super) const OUTAGE_CRASH_ALL: Fault = Fault {
     what: "as store-outage; all nodes are killed and started again in the middle",
     nodes_min: 1,
     stores: STORES,
-    strike: |strike| in_the_middle(strike, &crash_all::CRASH_ALL),
+    injection: |injection| in_the_middle(injection, &crash_all::CRASH_ALL),
 };
 
-fn in_the_middle(strike: &mut Strike<'_>, fault: &Fault) -> anyhow::Result<()> {
-    strike.mark_multiple();
-    without_store(strike, |strike| {
-        strike.wait(strike.outage_seconds / 2.0)?;
-        (fault.strike)(strike)?;
-        strike.wait(strike.outage_seconds / 2.0)
+fn in_the_middle(injection: &mut Injection<'_>, fault: &Fault) -> anyhow::Result<()> {
+    injection.mark_multiple();
+    without_store(injection, |injection| {
+        injection.wait(injection.outage_seconds / 2.0)?;
+        (fault.injection)(injection)?;
+        injection.wait(injection.outage_seconds / 2.0)
     })
 }
 
 fn without_store(
-    strike: &mut Strike<'_>,
-    meanwhile: impl FnOnce(&mut Strike<'_>) -> anyhow::Result<()>,
+    injection: &mut Injection<'_>,
+    meanwhile: impl FnOnce(&mut Injection<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    match strike.site.order.store {
-        Store::Sqlite => store_locked::during(strike, meanwhile),
-        _ => store_killed::during(strike, meanwhile),
+    match injection.testbed.order.store {
+        Store::Sqlite => store_locked::during(injection, meanwhile),
+        _ => store_killed::during(injection, meanwhile),
     }
 }

@@ -1,23 +1,23 @@
 //! The process of a node is suspended (SIGSTOP) and continues a while later (SIGCONT).
 
-use super::{Fault, Strike};
+use super::{Fault, Injection};
 
 pub(super) const PAUSE: Fault = Fault {
     name: "pause",
     what: "a node stands still (SIGSTOP), and goes on some seconds later",
     nodes_min: 2,
     stores: &[],
-    strike,
+    injection,
 };
 
-fn strike(strike: &mut Strike<'_>) -> anyhow::Result<()> {
-    let node = strike.victim();
-    strike.hits(node);
-    strike.step(format!("{} stands still", strike.name(node)));
-    strike.site.nodes[node].pause()?;
-    strike.last()?;
-    strike.step(format!("{} goes on", strike.name(node)));
-    strike.site.nodes[node].resume()?;
-    strike.healed();
+fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    let node = injection.victim();
+    injection.hits(node);
+    injection.step(format!("{} stands still", injection.name(node)));
+    injection.testbed.nodes[node].pause()?;
+    injection.last()?;
+    injection.step(format!("{} goes on", injection.name(node)));
+    injection.testbed.nodes[node].resume()?;
+    injection.healed();
     Ok(())
 }

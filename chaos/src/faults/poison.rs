@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rand::Rng;
 
-use super::{Fault, Strike};
+use super::{Fault, Injection};
 use crate::history::{Poison, Target};
 use crate::invariants::POISON_CONTAINED;
 
@@ -14,7 +14,7 @@ pub(crate) const POISON: Fault = Fault {
     what: "a client repeats stanzas that end the process, and dead nodes are restarted; needs the build feature `sabotage`",
     nodes_min: 1,
     stores: &[],
-    strike,
+    injection,
 };
 
 /// `RestartSec` of `systemd/muster.service`.
@@ -22,73 +22,76 @@ const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// The time limit for containing one stanza.
 const CONTAIN_TIME_MAX: Duration = Duration::from_secs(120);
 
-fn strike(strike: &mut Strike<'_>) -> anyhow::Result<()> {
-    strike.mark_multiple();
+fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    injection.mark_multiple();
     for target in [Target::Sender, Target::Receiver, Target::Room, Target::Occupant] {
-        strike.step(format!("a client sends poison for the owner of the {target:?}"));
-        let logged = refusals_in_logs(strike);
-        let id = strike.chance.random();
-        strike.history().poison = Some(Poison { target, id, is_refused: false });
-        let violation = supervise(strike, logged)?;
-        strike.history().poison = None;
+        injection.step(format!("a client sends poison for the owner of the {target:?}"));
+        let logged = refusals_in_logs(injection);
+        let id = injection.chance.random();
+        injection.history().poison = Some(Poison { target, id, is_refused: false });
+        let violation = supervise(injection, logged)?;
+        injection.history().poison = None;
         if let Some(violation) = violation {
-            strike.complain(POISON_CONTAINED, format!("{target:?}: {violation}"));
-            strike.site.heal()?;
+            injection.complain(POISON_CONTAINED, format!("{target:?}: {violation}"));
+            injection.testbed.heal()?;
             break;
         }
-        strike.wait(1.0)?;
+        injection.wait(1.0)?;
     }
-    strike.healed();
+    injection.healed();
     Ok(())
 }
 
 /// Restarts dead nodes until the stanza is refused and the cluster has recovered. Returns the violation, if there is one.
-fn supervise(strike: &mut Strike<'_>, logged: usize) -> anyhow::Result<Option<String>> {
+fn supervise(injection: &mut Injection<'_>, logged: usize) -> anyhow::Result<Option<String>> {
     // The first death is not recorded. A node that learns nothing from the others in time dies twice more.
-    let deaths_max = 1 + 2 * strike.site.order.nodes;
+    let deaths_max = 1 + 2 * injection.testbed.order.nodes;
     let (began, mut deaths, mut restarts) = (Instant::now(), 0, BTreeMap::new());
     while deaths <= deaths_max && began.elapsed() < CONTAIN_TIME_MAX {
-        for node in strike.site.running() {
-            if strike.site.nodes[node].ended().is_some() {
-                strike.poisoned(node);
-                strike.site.kill_node(node)?;
+        for node in injection.testbed.running() {
+            if injection.testbed.nodes[node].ended().is_some() {
+                injection.poisoned(node);
+                injection.testbed.kill_node(node)?;
                 restarts.insert(node, Instant::now() + RESTART_AFTER);
                 deaths += 1;
             }
         }
         for (node, _) in restarts.extract_if(.., |_, due| *due <= Instant::now()) {
-            strike.site.start_node(node)?;
+            injection.testbed.start_node(node)?;
         }
         if deaths > 0
             && restarts.is_empty()
-            && is_refused(strike, logged)
-            && strike.site.not_whole().is_none()
+            && is_refused(injection, logged)
+            && injection.testbed.not_whole().is_none()
         {
-            strike.step(format!("the stanza is refused after {deaths} deaths"));
+            injection.step(format!("the stanza is refused after {deaths} deaths"));
             return Ok(None);
         }
-        strike.wait(0.05)?;
+        injection.wait(0.05)?;
     }
     Ok(Some(match deaths {
         0 => "no node died: the server needs the build feature `sabotage`".to_owned(),
-        _ => format!("the cluster has not recovered after {deaths} deaths: {:?}", strike.site.not_whole()),
+        _ => format!(
+            "the cluster has not recovered after {deaths} deaths: {:?}",
+            injection.testbed.not_whole()
+        ),
     }))
 }
 
 /// Whether the refusal was answered, logged and counted. The error for an occupant's copy goes to the room.
-fn is_refused(strike: &Strike<'_>, logged: usize) -> bool {
+fn is_refused(injection: &Injection<'_>, logged: usize) -> bool {
     let is_answered =
-        strike.history().poison.is_some_and(|it| it.is_refused || it.target == Target::Occupant);
-    let mut counts = strike
-        .site
+        injection.history().poison.is_some_and(|it| it.is_refused || it.target == Target::Occupant);
+    let mut counts = injection
+        .testbed
         .nodes
         .iter()
-        .filter_map(|node| node.eye.metrics().ok()?.sum("muster_poison_refused_total"));
-    is_answered && refusals_in_logs(strike) > logged && counts.any(|count| count > 0.0)
+        .filter_map(|node| node.observer.metrics().ok()?.sum("muster_poison_refused_total"));
+    is_answered && refusals_in_logs(injection) > logged && counts.any(|count| count > 0.0)
 }
 
-fn refusals_in_logs(strike: &Strike<'_>) -> usize {
-    let logs = strike.site.nodes.iter().filter_map(|node| std::fs::read_to_string(node.log()).ok());
+fn refusals_in_logs(injection: &Injection<'_>) -> usize {
+    let logs = injection.testbed.nodes.iter().filter_map(|node| std::fs::read_to_string(node.log()).ok());
     let is_refusal = |line: &&str| line.contains("poison message was refused") && line.contains("quarantine");
     logs.map(|log| log.lines().filter(is_refusal).count()).sum()
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Fault, Strike};
+use super::{Fault, Injection};
 
 /// A node hands over within `node.drain_seconds_max`, and leaves within some seconds more.
 const END_TIME_MAX: Duration = Duration::from_secs(40);
@@ -12,20 +12,20 @@ pub(super) const ROLLING: Fault = Fault {
     what: "every node in turn is asked to end (SIGTERM) and started again, as an upgrade does",
     nodes_min: 2,
     stores: &[],
-    strike,
+    injection,
 };
 
-fn strike(strike: &mut Strike<'_>) -> anyhow::Result<()> {
-    for node in strike.site.running() {
-        strike.hits(node);
-        strike.step(format!("{} is asked to end", strike.name(node)));
-        if let Err(error) = strike.site.stop_node(node, END_TIME_MAX) {
-            strike.complain("ends-when-asked", format!("{error:#}"));
+fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    for node in injection.testbed.running() {
+        injection.hits(node);
+        injection.step(format!("{} is asked to end", injection.name(node)));
+        if let Err(error) = injection.testbed.stop_node(node, END_TIME_MAX) {
+            injection.complain("ends-when-asked", format!("{error:#}"));
         }
-        strike.step(format!("{} is started again", strike.name(node)));
-        strike.site.start_node(node)?;
-        strike.wait_until_whole()?;
+        injection.step(format!("{} is started again", injection.name(node)));
+        injection.testbed.start_node(node)?;
+        injection.wait_until_whole()?;
     }
-    strike.healed();
+    injection.healed();
     Ok(())
 }

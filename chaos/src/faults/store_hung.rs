@@ -2,26 +2,26 @@
 //! a master for a while.
 
 use super::takeover::{Takeover, watched};
-use super::{Fault, Strike};
-use crate::site::Store;
+use super::{Fault, Injection};
+use crate::testbed::Store;
 
 pub(super) const STORE_HUNG: Fault = Fault {
     name: "store-hung",
     what: "Redis' master stands still (SIGSTOP), a replica takes over, and the former master goes on as if it were the master",
     nodes_min: 1,
     stores: &[Store::Sentinel],
-    strike,
+    injection,
 };
 
-fn strike(strike: &mut Strike<'_>) -> anyhow::Result<()> {
-    let takeover = Takeover::of(strike)?;
+fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    let takeover = Takeover::of(injection)?;
     let Takeover { master, old, new, .. } = &takeover;
-    watched(strike)?.pause(*master)?;
-    strike.step(format!("{old} stands still"));
-    takeover.wait(strike)?;
-    strike.step(format!("{new} is the master"));
-    takeover.wake(strike)?;
-    let believes = watched(strike)?.server(*master).fact("replication", "role:").unwrap_or_default();
-    strike.step(format!("{old} goes on as {believes}"));
-    takeover.end(strike)
+    watched(injection)?.pause(*master)?;
+    injection.step(format!("{old} stands still"));
+    takeover.wait(injection)?;
+    injection.step(format!("{new} is the master"));
+    takeover.wake(injection)?;
+    let believes = watched(injection)?.server(*master).fact("replication", "role:").unwrap_or_default();
+    injection.step(format!("{old} goes on as {believes}"));
+    takeover.end(injection)
 }

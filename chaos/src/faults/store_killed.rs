@@ -1,30 +1,30 @@
 //! The server of the store is killed and started again with its data.
 
-use super::{Fault, Strike};
-use crate::site::Store;
+use super::{Fault, Injection};
+use crate::testbed::Store;
 
 pub(super) const STORE_KILLED: Fault = Fault {
     name: "store-killed",
     what: "the server of the store is killed (SIGKILL), and started again some seconds later",
     nodes_min: 1,
     stores: &[Store::Redis, Store::Postgres],
-    strike: |strike| during(strike, |strike| strike.last()),
+    injection: |injection| during(injection, |injection| injection.last()),
 };
 
 /// Runs `meanwhile` while the store is dead.
 pub(super) fn during(
-    strike: &mut Strike<'_>,
-    meanwhile: impl FnOnce(&mut Strike<'_>) -> anyhow::Result<()>,
+    injection: &mut Injection<'_>,
+    meanwhile: impl FnOnce(&mut Injection<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    strike.step("the store is killed");
-    if let Some(server) = &mut strike.site.server {
+    injection.step("the store is killed");
+    if let Some(server) = &mut injection.testbed.server {
         server.kill()?;
     }
-    meanwhile(strike)?;
-    strike.step("the store is started again");
-    if let Some(server) = &mut strike.site.server {
+    meanwhile(injection)?;
+    injection.step("the store is started again");
+    if let Some(server) = &mut injection.testbed.server {
         server.heal()?;
     }
-    strike.healed();
+    injection.healed();
     Ok(())
 }

@@ -1,26 +1,26 @@
 //! The server of the store is suspended: it accepts connections and does not answer.
 
-use super::{Fault, Strike};
-use crate::site::Store;
+use super::{Fault, Injection};
+use crate::testbed::Store;
 
 pub(super) const STORE_PAUSED: Fault = Fault {
     name: "store-paused",
     what: "the server of the store is suspended (SIGSTOP), and continues some seconds later",
     nodes_min: 1,
     stores: &[Store::Redis, Store::Postgres],
-    strike,
+    injection,
 };
 
-fn strike(strike: &mut Strike<'_>) -> anyhow::Result<()> {
-    strike.step("the store is suspended");
-    if let Some(server) = &mut strike.site.server {
+fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    injection.step("the store is suspended");
+    if let Some(server) = &mut injection.testbed.server {
         server.pause()?;
     }
-    strike.last()?;
-    strike.step("the store continues");
-    if let Some(server) = &mut strike.site.server {
+    injection.last()?;
+    injection.step("the store continues");
+    if let Some(server) = &mut injection.testbed.server {
         server.heal()?;
     }
-    strike.healed();
+    injection.healed();
     Ok(())
 }

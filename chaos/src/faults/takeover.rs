@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use rand::Rng;
 
-use super::Strike;
-use crate::site::Sentinels;
+use super::Injection;
+use crate::testbed::Sentinels;
 
 /// How long the new master has no replica.
 const ALONE: std::ops::Range<f64> = 1.0..5.0;
@@ -23,47 +23,53 @@ pub(super) struct Takeover {
 
 impl Takeover {
     /// The present master and its replica.
-    pub(super) fn of(strike: &mut Strike<'_>) -> anyhow::Result<Self> {
-        let sentinels = watched(strike)?;
+    pub(super) fn of(injection: &mut Injection<'_>) -> anyhow::Result<Self> {
+        let sentinels = watched(injection)?;
         let master = sentinels.master().context("the sentinels do not agree on a master")?;
         let name = |number: usize| sentinels.server(number).name.clone();
         Ok(Self { master, replica: 1 - master, old: name(master), new: name(1 - master) })
     }
 
     /// Waits until the replica has taken over.
-    pub(super) fn wait(&self, strike: &mut Strike<'_>) -> anyhow::Result<()> {
+    pub(super) fn wait(&self, injection: &mut Injection<'_>) -> anyhow::Result<()> {
         let replica = self.replica;
-        wait_until(strike, "the replica does not take over", |sentinels| sentinels.master() == Some(replica))
+        wait_until(injection, "the replica does not take over", |sentinels| {
+            sentinels.master() == Some(replica)
+        })
     }
 
     /// Leaves the new master without a replica for a while, then continues the former one.
-    pub(super) fn wake(&self, strike: &mut Strike<'_>) -> anyhow::Result<()> {
-        let seconds = strike.chance.random_range(ALONE);
-        strike.wait(seconds)?;
-        watched(strike)?.wake(self.master)
+    pub(super) fn wake(&self, injection: &mut Injection<'_>) -> anyhow::Result<()> {
+        let seconds = injection.chance.random_range(ALONE);
+        injection.wait(seconds)?;
+        watched(injection)?.wake(self.master)
     }
 
     /// Waits until the former master follows the new one.
-    pub(super) fn end(&self, strike: &mut Strike<'_>) -> anyhow::Result<()> {
-        wait_until(strike, "the former master does not follow the new one", Sentinels::is_whole)?;
-        strike.step(format!("{} follows {}", self.old, self.new));
-        strike.healed();
+    pub(super) fn end(&self, injection: &mut Injection<'_>) -> anyhow::Result<()> {
+        wait_until(injection, "the former master does not follow the new one", Sentinels::is_whole)?;
+        injection.step(format!("{} follows {}", self.old, self.new));
+        injection.healed();
         Ok(())
     }
 }
 
 /// The servers and their sentinels.
-pub(super) fn watched<'s>(strike: &'s mut Strike<'_>) -> anyhow::Result<&'s mut Sentinels> {
-    strike.site.sentinels.as_mut().context("this cluster's store has no sentinels")
+pub(super) fn watched<'s>(injection: &'s mut Injection<'_>) -> anyhow::Result<&'s mut Sentinels> {
+    injection.testbed.sentinels.as_mut().context("this cluster's store has no sentinels")
 }
 
-fn wait_until(strike: &mut Strike<'_>, why: &str, is: impl Fn(&Sentinels) -> bool) -> anyhow::Result<()> {
+fn wait_until(
+    injection: &mut Injection<'_>,
+    why: &str,
+    is: impl Fn(&Sentinels) -> bool,
+) -> anyhow::Result<()> {
     let deadline = Instant::now() + SENTINELS_TIME_MAX;
-    while !is(watched(strike)?) {
+    while !is(watched(injection)?) {
         if Instant::now() > deadline {
             bail!("{why} within {} s", SENTINELS_TIME_MAX.as_secs());
         }
-        strike.wait(0.1)?;
+        injection.wait(0.1)?;
     }
     Ok(())
 }

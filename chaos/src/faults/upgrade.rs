@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use super::{Fault, Strike};
+use super::{Fault, Injection};
 
 const END_TIME_MAX: Duration = Duration::from_secs(40);
 /// One node in so many is killed instead of stopped, so that replicas of one version become entities of the other.
@@ -15,31 +15,31 @@ pub(super) const UPGRADE: Fault = Fault {
     what: "every node in turn is replaced by the build of --other, and back; some crash instead of being stopped",
     nodes_min: 2,
     stores: &[],
-    strike,
+    injection,
 };
 
-fn strike(strike: &mut Strike<'_>) -> anyhow::Result<()> {
+fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     for what in ["upgraded", "downgraded"] {
-        for node in strike.site.running() {
-            strike.hits(node);
-            replace(strike, node, what)?;
-            strike.wait_until_whole()?;
+        for node in injection.testbed.running() {
+            injection.hits(node);
+            replace(injection, node, what)?;
+            injection.wait_until_whole()?;
         }
     }
-    strike.healed();
+    injection.healed();
     Ok(())
 }
 
-fn replace(strike: &mut Strike<'_>, node: usize, what: &str) -> anyhow::Result<()> {
-    if strike.chance.random_ratio(1, CRASHES_ONE_IN) {
-        strike.step(format!("{} crashes and is {what}", strike.name(node)));
-        strike.site.kill_node(node)?;
+fn replace(injection: &mut Injection<'_>, node: usize, what: &str) -> anyhow::Result<()> {
+    if injection.chance.random_ratio(1, CRASHES_ONE_IN) {
+        injection.step(format!("{} crashes and is {what}", injection.name(node)));
+        injection.testbed.kill_node(node)?;
     } else {
-        strike.step(format!("{} is asked to end and {what}", strike.name(node)));
-        if let Err(error) = strike.site.stop_node(node, END_TIME_MAX) {
-            strike.complain("ends-when-asked", format!("{error:#}"));
+        injection.step(format!("{} is asked to end and {what}", injection.name(node)));
+        if let Err(error) = injection.testbed.stop_node(node, END_TIME_MAX) {
+            injection.complain("ends-when-asked", format!("{error:#}"));
         }
     }
-    strike.site.nodes[node].change_build();
-    strike.site.start_node(node)
+    injection.testbed.nodes[node].change_build();
+    injection.testbed.start_node(node)
 }

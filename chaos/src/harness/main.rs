@@ -1,4 +1,4 @@
-//! `muster-chaos`: breaks a cluster on purpose, and tells what did not hold.
+//! `muster-chaos`: injects faults into a cluster, and reports each violated invariant.
 
 fn main() -> std::process::ExitCode {
     muster_chaos::harness()

@@ -1,4 +1,4 @@
-//! Faults as they were made.
+//! The record of the injected faults.
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{History, LifeId};
+use super::{History, SessionId};
 use crate::client::ClientId;
 
 /// The place of a message in the history.
@@ -35,7 +35,7 @@ pub struct Message {
     /// When its author composed it, with or without a connection.
     pub composed_at: Duration,
     /// The session that first wrote it, and when.
-    pub written: Option<(LifeId, Duration)>,
+    pub written: Option<(SessionId, Duration)>,
     /// When the server acknowledged it (XEP-0198 §4). Without an acknowledgement the server may have it or not.
     pub acked_at: Option<Duration>,
     /// When it first arrived anywhere.
@@ -50,7 +50,7 @@ pub struct Receipt {
     /// Of which message.
     pub message: MessageId,
     /// At which session.
-    pub life: LifeId,
+    pub life: SessionId,
     /// When.
     pub at: Duration,
 }

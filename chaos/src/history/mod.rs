@@ -1,22 +1,22 @@
 //! The record of a run, from the view of clients and of observers of each node. Invariants read it.
 
 mod fault;
-mod lives;
 mod messages;
 mod samples;
+mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 pub use fault::{Incident, Poison, Step, Target};
-pub use lives::{Absence, Life, LifeId, Refusal};
 pub use messages::{Archive, Kind, Message, MessageId, Receipt};
 pub use samples::{NodeSample, Sample};
 use serde::Serialize;
+pub use sessions::{Disconnection, FailedResumption, SessionId, SessionRecord};
 
 use crate::client::ClientId;
-use crate::site::Written;
+use crate::testbed::Commit;
 
 /// Everything that is known of a run.
 #[derive(Debug, Default, Serialize)]
@@ -38,33 +38,33 @@ pub struct History {
     /// When poison ended nodes.
     pub poison_deaths: Vec<Duration>,
     /// Sessions, in the order in which they began.
-    pub lives: Vec<Life>,
+    pub lives: Vec<SessionRecord>,
     /// Times in which a session had no connection.
-    pub absences: Vec<Absence>,
+    pub absences: Vec<Disconnection>,
     /// Sessions that the server refused to resume.
-    pub refusals: Vec<Refusal>,
+    pub refusals: Vec<FailedResumption>,
     /// Faults, in order.
     pub incidents: Vec<Incident>,
     /// Observations of the nodes, in order.
     pub samples: Vec<Sample>,
     /// Commits of owners, in order.
-    pub writes: Vec<Written>,
+    pub writes: Vec<Commit>,
     /// Roster changes.
     pub changes: Vec<Change>,
     /// Published items.
     pub publications: Vec<Change>,
-    /// Log-ins of the churn.
-    pub log_ins: Vec<LogIn>,
+    /// Logins of the churn.
+    pub log_ins: Vec<LoginAttempt>,
     /// Clients that do harm on purpose.
     pub hostile: Vec<ClientId>,
     /// Broken promises that were noticed during the run.
-    pub complaints: Vec<Complaint>,
+    pub complaints: Vec<Violation>,
     /// When each connection between two clusters was opened.
     pub streams: Vec<Duration>,
     /// The nodes of the second cluster, if there is one.
     pub far: Option<Box<History>>,
     /// The state after all faults were removed.
-    pub rest: Rest,
+    pub rest: FinalState,
 }
 
 /// A change of stored data: an item of a roster was given a name (RFC 6121 §2.3), or an item was published (XEP-0060
@@ -81,9 +81,9 @@ pub struct Change {
     pub done_at: Option<Duration>,
 }
 
-/// A try to log in.
+/// A login attempt.
 #[derive(Clone, Debug, Serialize)]
-pub struct LogIn {
+pub struct LoginAttempt {
     /// When.
     pub at: Duration,
     /// Where.
@@ -92,9 +92,9 @@ pub struct LogIn {
     pub took: Option<Duration>,
 }
 
-/// A broken promise that was noticed during the run.
+/// A violation of an invariant that was noticed during the run.
 #[derive(Clone, Debug, Serialize)]
-pub struct Complaint {
+pub struct Violation {
     /// When.
     pub at: Duration,
     /// The invariant that it is about.
@@ -105,11 +105,11 @@ pub struct Complaint {
 
 /// The state after all faults were removed.
 #[derive(Debug, Default, Serialize)]
-pub struct Rest {
+pub struct FinalState {
     /// When all faults were healed.
     pub healed_at: Duration,
     /// For each room: its address, its expected occupants, and its actual occupants.
-    pub rooms: Vec<RoomAtRest>,
+    pub rooms: Vec<FinalRoomState>,
     /// By node: whether a new client could log in and send itself a message.
     pub newcomers: Vec<(usize, Result<(), String>)>,
     /// Acknowledged messages to absent users.
@@ -126,8 +126,8 @@ pub struct Rest {
     pub items_read: Vec<ClientId>,
     /// For each phone: how many push notifications it got. None: the service did not answer.
     pub pushes: Vec<(ClientId, Option<u64>)>,
-    /// Log-ins with tokens, if there were any.
-    pub tokens: Option<TokenLogIns>,
+    /// Logins with tokens, if there were any.
+    pub tokens: Option<TokenLogins>,
     /// Archives after a restart of all nodes: the messages in order.
     pub archives: Vec<(Archive, Vec<MessageId>)>,
     /// Received archive ids that a query did not accept as `after`.
@@ -135,21 +135,21 @@ pub struct Rest {
     /// Whether all nodes were restarted.
     pub restarted: bool,
     /// For each session that lives: how many stanzas it sent, and how many the server says that it handled.
-    pub counts: Vec<(LifeId, u32, u32)>,
+    pub counts: Vec<(SessionId, u32, u32)>,
 }
 
-/// How many log-ins with tokens were answered.
+/// How many logins with tokens were answered.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
-pub struct TokenLogIns {
+pub struct TokenLogins {
     /// With a valid token: it was accepted.
     pub accepted: u32,
     /// With a token that was ended: it was refused.
     pub refused: u32,
 }
 
-/// A room.
+/// The state of a room after all faults were removed.
 #[derive(Debug, Serialize)]
-pub struct RoomAtRest {
+pub struct FinalRoomState {
     /// Its address.
     pub address: String,
     /// Nicknames of users that entered and whose sessions are alive.
@@ -158,20 +158,20 @@ pub struct RoomAtRest {
     pub are: Option<Vec<String>>,
 }
 
-/// A record that several threads write.
+/// A [`History`] that several threads write.
 #[derive(Clone)]
-pub struct Chronicle {
+pub struct SharedHistory {
     begin: Instant,
     history: Arc<Mutex<History>>,
 }
 
-impl Default for Chronicle {
+impl Default for SharedHistory {
     fn default() -> Self {
         Self { begin: Instant::now(), history: Arc::default() }
     }
 }
 
-impl Chronicle {
+impl SharedHistory {
     /// Time since the beginning.
     #[must_use]
     pub fn now(&self) -> Duration {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::site::Member;
+use crate::testbed::Member;
 
 /// The state of all nodes at one time.
 #[derive(Clone, Debug, Serialize)]

@@ -1,6 +1,6 @@
 //! Acknowledged messages arrive.
 
-use super::{Invariant, Terms};
+use super::{Invariant, RunConditions};
 use crate::history::{History, Kind};
 
 pub(super) const KEPT: Invariant = Invariant {
@@ -10,7 +10,7 @@ pub(super) const KEPT: Invariant = Invariant {
     check,
 };
 
-fn check(history: &History, _: &Terms) -> Vec<String> {
+fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let lost = history.messages.iter().enumerate().filter(|(number, message)| {
         message.kind != Kind::Room
             && message.acked_at.is_some()

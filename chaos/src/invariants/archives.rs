@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::{Invariant, Terms};
+use super::{Invariant, RunConditions};
 use crate::history::{Archive, History, MessageId};
 
 pub(super) const COMPLETE: Invariant = Invariant {
@@ -19,7 +19,7 @@ pub(super) const IDS_WORK: Invariant = Invariant {
     check: ids_work,
 };
 
-fn ids_work(history: &History, _: &Terms) -> Vec<String> {
+fn ids_work(history: &History, _: &RunConditions) -> Vec<String> {
     if history.archive_ids.is_empty() && !history.rest.archives.is_empty() {
         return vec!["no message had an archive id".to_owned()];
     }
@@ -27,7 +27,7 @@ fn ids_work(history: &History, _: &Terms) -> Vec<String> {
     refused.map(|(archive, id)| format!("the archive of {archive:?} does not accept the id {id}")).collect()
 }
 
-fn check(history: &History, _: &Terms) -> Vec<String> {
+fn check(history: &History, _: &RunConditions) -> Vec<String> {
     if !history.rest.restarted {
         return Vec::new();
     }

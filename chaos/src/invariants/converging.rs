@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Invariant, Terms};
+use super::{Invariant, RunConditions};
 use crate::history::{History, Sample};
 
 pub(super) const SOON: Invariant = Invariant {
@@ -24,7 +24,7 @@ const CONVERGED_WITHIN: Duration = Duration::from_secs(2);
 const LOOKS: Duration = Duration::from_millis(600);
 const COPIED_WITHIN: Duration = Duration::from_secs(30);
 
-fn soon(history: &History, terms: &Terms) -> Vec<String> {
+fn soon(history: &History, terms: &RunConditions) -> Vec<String> {
     let Some(healed) = history.incidents.last().and_then(|incident| incident.healed) else {
         return Vec::new();
     };
@@ -57,7 +57,7 @@ fn agrees(sample: &Sample) -> bool {
         && seen.all(|other| (other.epoch, &other.members) == (first.epoch, &first.members))
 }
 
-fn copied(history: &History, _: &Terms) -> Vec<String> {
+fn copied(history: &History, _: &RunConditions) -> Vec<String> {
     let Some(healed) = history.incidents.last().and_then(|incident| incident.healed) else {
         return Vec::new();
     };
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
     use crate::history::{Incident, NodeSample};
     use crate::invariants::testing::terms;
-    use crate::site::Member;
+    use crate::testbed::Member;
 
     fn at(seconds: u64, epochs: [u64; 2]) -> Sample {
         let member = |node: &str| Member { node: node.into(), incarnation: 1, state: "up".into() };

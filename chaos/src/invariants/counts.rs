@@ -1,6 +1,6 @@
 //! Acknowledgements are exact.
 
-use super::{Invariant, Terms, complaints};
+use super::{Invariant, RunConditions, complaints};
 use crate::history::History;
 
 pub(super) const EXACT: Invariant = Invariant {
@@ -10,7 +10,7 @@ pub(super) const EXACT: Invariant = Invariant {
     check,
 };
 
-fn check(history: &History, _: &Terms) -> Vec<String> {
+fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut found = complaints(history, EXACT.name);
     for (life, sent, h) in &history.rest.counts {
         if sent != h {

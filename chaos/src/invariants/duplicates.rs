@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::{Invariant, Terms};
+use super::{Invariant, RunConditions};
 use crate::history::{History, Kind};
 
 pub(super) const NONE_RESUMED: Invariant = Invariant {
@@ -12,7 +12,7 @@ pub(super) const NONE_RESUMED: Invariant = Invariant {
     check,
 };
 
-fn check(history: &History, _: &Terms) -> Vec<String> {
+fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut seen = HashMap::new();
     let mut found = Vec::new();
     // A server sends again what the server of another domain has not acknowledged before its connection was lost.

@@ -1,8 +1,8 @@
-//! Two clusters that federate bear the faults of each other.
+//! Each of two federated clusters tolerates the faults of the other.
 
 use std::time::Duration;
 
-use super::{Invariant, Terms};
+use super::{Invariant, RunConditions};
 use crate::history::{History, Kind};
 
 pub(super) const FEW_STREAMS: Invariant = Invariant {
@@ -23,7 +23,7 @@ const WINDOW: Duration = Duration::from_secs(10);
 const STREAMS_MAX: usize = 30;
 const LATENCY_MAX: Duration = Duration::from_secs(1);
 
-fn few_streams(history: &History, _: &Terms) -> Vec<String> {
+fn few_streams(history: &History, _: &RunConditions) -> Vec<String> {
     let storms = history.streams.windows(STREAMS_MAX + 1).find(|some| some[STREAMS_MAX] - some[0] < WINDOW);
     let say = |some: &[Duration]| {
         format!("more than {STREAMS_MAX} connections were opened from {:.2} s on", some[0].as_secs_f64())
@@ -31,7 +31,7 @@ fn few_streams(history: &History, _: &Terms) -> Vec<String> {
     storms.map(say).into_iter().collect()
 }
 
-fn others_unharmed(history: &History, terms: &Terms) -> Vec<String> {
+fn others_unharmed(history: &History, terms: &RunConditions) -> Vec<String> {
     let apart = history.incidents.iter().filter(|incident| incident.fault == "apart");
     let apart: Vec<_> = apart.filter_map(|incident| Some(incident.from..incident.healed?)).collect();
     let messages = history.messages.iter().filter(|message| {

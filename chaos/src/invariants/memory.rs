@@ -1,6 +1,6 @@
 //! Memory is bounded.
 
-use super::{Invariant, Terms};
+use super::{Invariant, RunConditions};
 use crate::history::History;
 
 pub(super) const BOUNDED: Invariant = Invariant {
@@ -12,7 +12,7 @@ pub(super) const BOUNDED: Invariant = Invariant {
 
 const RSS_KIB_MAX: u64 = 512 * 1024;
 
-fn check(history: &History, _: &Terms) -> Vec<String> {
+fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut most: Vec<u64> = Vec::new();
     for sample in &history.samples {
         most.resize(most.len().max(sample.nodes.len()), 0);

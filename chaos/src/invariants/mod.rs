@@ -1,5 +1,6 @@
-//! The promises that hold under all faults, one in each file, with their sources.
+//! The invariants that hold under all faults, one in each file, with their sources.
 
+mod abuse_isolation;
 mod acknowledged;
 mod archives;
 mod converging;
@@ -9,7 +10,6 @@ mod federation;
 mod memory;
 mod occupants;
 mod order;
-mod ordinary;
 mod pushes;
 mod refusals;
 mod room_messages;
@@ -30,7 +30,7 @@ use crate::history::History;
 
 /// Facts about a run that matter to some invariants.
 #[derive(Clone, Copy, Debug)]
-pub struct Terms {
+pub struct RunConditions {
     /// No two faults overlapped. The promises hold for single faults.
     pub single: bool,
     /// 99 of 100 messages of ordinary users take no longer while nothing but hostile clients troubles the cluster.
@@ -38,7 +38,7 @@ pub struct Terms {
     pub latency_max: Duration,
 }
 
-/// A promise.
+/// A condition that must hold in every run.
 pub struct Invariant {
     /// Its name.
     pub name: &'static str,
@@ -47,7 +47,7 @@ pub struct Invariant {
     /// The document that makes the promise.
     pub source: &'static str,
     /// Returns the violations.
-    pub check: fn(&History, &Terms) -> Vec<String>,
+    pub check: fn(&History, &RunConditions) -> Vec<String>,
 }
 
 /// All of them.
@@ -77,15 +77,15 @@ pub const ALL: &[Invariant] = &[
     tokens::HOLD,
     memory::BOUNDED,
     service::SERVED,
-    ordinary::UNHARMED,
+    abuse_isolation::UNHARMED,
     federation::FEW_STREAMS,
     federation::OTHERS_UNHARMED,
 ];
 
 /// Violations that were noticed during the run.
 fn complaints(history: &History, about: &str) -> Vec<String> {
-    let ours = history.complaints.iter().filter(|complaint| complaint.about == about);
-    ours.map(|complaint| format!("{:.2} s: {}", complaint.at.as_secs_f64(), complaint.what)).collect()
+    let ours = history.complaints.iter().filter(|violation| violation.about == about);
+    ours.map(|violation| format!("{:.2} s: {}", violation.at.as_secs_f64(), violation.what)).collect()
 }
 
 #[cfg(test)]
@@ -94,11 +94,11 @@ mod testing {
 
     use std::time::Duration;
 
-    use super::Terms;
-    use crate::history::{Kind, Life, Message, Receipt};
+    use super::RunConditions;
+    use crate::history::{Kind, Message, Receipt, SessionRecord};
 
-    pub(super) fn terms() -> Terms {
-        Terms { single: true, latency_max: Duration::from_millis(250) }
+    pub(super) fn terms() -> RunConditions {
+        RunConditions { single: true, latency_max: Duration::from_millis(250) }
     }
 
     pub(super) fn message(kind: Kind) -> Message {
@@ -114,8 +114,8 @@ mod testing {
         }
     }
 
-    pub(super) fn life(client: usize) -> Life {
-        Life { client, from: Duration::ZERO, to: None, room: None }
+    pub(super) fn life(client: usize) -> SessionRecord {
+        SessionRecord { client, from: Duration::ZERO, to: None, room: None }
     }
 
     pub(super) fn receipt(message: usize, life: usize) -> Receipt {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Invariant, Terms, complaints};
+use super::{Invariant, RunConditions, complaints};
 use crate::history::History;
 
 pub(super) const KEPT: Invariant = Invariant {
@@ -12,7 +12,7 @@ pub(super) const KEPT: Invariant = Invariant {
     check,
 };
 
-fn check(history: &History, terms: &Terms) -> Vec<String> {
+fn check(history: &History, terms: &RunConditions) -> Vec<String> {
     let mut found = if terms.single { complaints(history, KEPT.name) } else { Vec::new() };
     for room in &history.rest.rooms {
         let Some(are) = &room.are else {
@@ -35,14 +35,14 @@ fn check(history: &History, terms: &Terms) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::RoomAtRest;
+    use crate::history::FinalRoomState;
     use crate::invariants::testing::terms;
 
     #[test]
     fn ghosts_and_missing_ones_are_noticed() {
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let mut history = History::default();
-        history.rest.rooms.push(RoomAtRest {
+        history.rest.rooms.push(FinalRoomState {
             address: "room".into(),
             should: names(&["a", "b"]),
             are: Some(names(&["b", "c"])),

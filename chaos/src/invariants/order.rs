@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::{Invariant, Terms};
+use super::{Invariant, RunConditions};
 use crate::history::{History, Kind};
 
 pub(super) const PER_PAIR: Invariant = Invariant {
@@ -12,7 +12,7 @@ pub(super) const PER_PAIR: Invariant = Invariant {
     check,
 };
 
-fn check(history: &History, _: &Terms) -> Vec<String> {
+fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let (mut last, mut seen, mut found) = (HashMap::new(), HashSet::new(), Vec::new());
     for receipt in &history.receipts {
         let message = &history.messages[receipt.message];

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Invariant, Terms};
+use super::{Invariant, RunConditions};
 use crate::history::{History, Message};
 
 pub(super) const ONE: Invariant = Invariant {
@@ -22,7 +22,7 @@ fn is_countable(history: &History, message: &Message) -> bool {
     })
 }
 
-fn check(history: &History, _: &Terms) -> Vec<String> {
+fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut found = vec![];
     for (phone, count) in &history.rest.pushes {
         let to_phone = || history.messages.iter().filter(|message| message.to == *phone);

@@ -1,6 +1,6 @@
-//! An error means that a message was not delivered, and only poison is treated as poison.
+//! A message that got an error was not delivered, and only poison messages are refused as such.
 
-use super::{Invariant, Terms, complaints};
+use super::{Invariant, RunConditions, complaints};
 use crate::history::{History, Kind};
 
 /// The name of the promise about poison messages.
@@ -20,7 +20,7 @@ pub(super) const CONTAINED: Invariant = Invariant {
     check: contained,
 };
 
-fn reach_nobody(history: &History, _: &Terms) -> Vec<String> {
+fn reach_nobody(history: &History, _: &RunConditions) -> Vec<String> {
     let wrong = history.messages.iter().enumerate().filter(|(number, message)| {
         // A server cannot know what another server has read from a connection that was lost.
         let is_known = message.kind != Kind::Far && !history.in_doubt.contains(number);
@@ -36,7 +36,7 @@ fn reach_nobody(history: &History, _: &Terms) -> Vec<String> {
         .collect()
 }
 
-fn contained(history: &History, _: &Terms) -> Vec<String> {
+fn contained(history: &History, _: &RunConditions) -> Vec<String> {
     let mut found = complaints(history, POISON_CONTAINED);
     if history.poison_deaths.is_empty() {
         found.extend(history.in_doubt.iter().map(|number| format!("message {number} was taken for poison")));

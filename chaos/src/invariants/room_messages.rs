@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use super::{Invariant, Terms};
+use super::{Invariant, RunConditions};
 use crate::history::{History, Kind};
 
 pub(super) const REACH_ALL: Invariant = Invariant {
@@ -16,7 +16,7 @@ pub(super) const REACH_ALL: Invariant = Invariant {
 /// An occupant that entered less than this before a message may have missed it.
 const ENTERED_BEFORE: Duration = Duration::from_millis(500);
 
-fn check(history: &History, terms: &Terms) -> Vec<String> {
+fn check(history: &History, terms: &RunConditions) -> Vec<String> {
     if !terms.single {
         return Vec::new();
     }
@@ -63,7 +63,8 @@ mod tests {
         let mut said = message(Kind::Room);
         (said.to, said.composed_at, said.acked_at) =
             (4, Duration::from_secs(9), Some(Duration::from_secs(9)));
-        let there = |since| crate::history::Life { room: Some((4, Duration::from_secs(since))), ..life(0) };
+        let there =
+            |since| crate::history::SessionRecord { room: Some((4, Duration::from_secs(since))), ..life(0) };
         let history = History {
             messages: vec![said],
             lives: vec![there(1), there(1), there(10)],

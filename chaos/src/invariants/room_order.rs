@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use super::{Invariant, Terms};
-use crate::history::{History, Kind, LifeId, MessageId};
+use super::{Invariant, RunConditions};
+use crate::history::{History, Kind, MessageId, SessionId};
 
 pub(super) const PER_ROOM: Invariant = Invariant {
     name: "order-per-room",
@@ -12,9 +12,9 @@ pub(super) const PER_ROOM: Invariant = Invariant {
     check,
 };
 
-fn check(history: &History, _: &Terms) -> Vec<String> {
+fn check(history: &History, _: &RunConditions) -> Vec<String> {
     // By room: the messages that each session saw, in order and without repetitions.
-    let mut rooms: HashMap<usize, HashMap<LifeId, Vec<MessageId>>> = HashMap::new();
+    let mut rooms: HashMap<usize, HashMap<SessionId, Vec<MessageId>>> = HashMap::new();
     for receipt in &history.receipts {
         let message = &history.messages[receipt.message];
         if message.kind == Kind::Room {

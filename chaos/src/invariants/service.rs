@@ -1,6 +1,6 @@
-//! After all faults were removed, everything works.
+//! After all faults were removed, the cluster serves all clients again.
 
-use super::{Invariant, Terms, complaints};
+use super::{Invariant, RunConditions, complaints};
 use crate::history::{History, Kind};
 
 pub(super) const SERVED: Invariant = Invariant {
@@ -10,7 +10,7 @@ pub(super) const SERVED: Invariant = Invariant {
     check,
 };
 
-fn check(history: &History, _: &Terms) -> Vec<String> {
+fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut found = complaints(history, SERVED.name);
     found.extend(complaints(history, "becomes-whole"));
     let late = history.messages.iter().enumerate().filter(|(_, message)| {

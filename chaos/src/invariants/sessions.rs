@@ -1,6 +1,6 @@
 //! No session is lost.
 
-use super::{Invariant, Terms};
+use super::{Invariant, RunConditions};
 use crate::history::History;
 
 pub(super) const NONE_LOST: Invariant = Invariant {
@@ -10,11 +10,11 @@ pub(super) const NONE_LOST: Invariant = Invariant {
     check,
 };
 
-fn check(history: &History, terms: &Terms) -> Vec<String> {
+fn check(history: &History, terms: &RunConditions) -> Vec<String> {
     if !terms.single {
         return Vec::new();
     }
-    let say = |refusal: &crate::history::Refusal| {
+    let say = |refusal: &crate::history::FailedResumption| {
         let lost = refusal.lost.as_ref().map(|(at, why)| format!(" at {:.2} s ({why})", at.as_secs_f64()));
         format!(
             "client {}, lost at node {}{}, was refused by node {} at {:.2} s: {}",

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::{Invariant, Terms, complaints};
+use super::{Invariant, RunConditions, complaints};
 use crate::client::ClientId;
 use crate::history::{Change, History};
 
@@ -34,12 +34,12 @@ pub(super) const ENDS: Invariant = Invariant {
     check: |history, _| complaints(history, ENDS.name),
 };
 
-fn rosters(history: &History, _: &Terms) -> Vec<String> {
+fn rosters(history: &History, _: &RunConditions) -> Vec<String> {
     let rest = &history.rest;
     if rest.restarted { last_wins(&history.changes, &rest.rosters, &rest.rosters_read) } else { vec![] }
 }
 
-fn items(history: &History, _: &Terms) -> Vec<String> {
+fn items(history: &History, _: &RunConditions) -> Vec<String> {
     let rest = &history.rest;
     if rest.restarted { last_wins(&history.publications, &rest.items, &rest.items_read) } else { vec![] }
 }
@@ -72,7 +72,7 @@ fn last_wins(changes: &[Change], now: &[(ClientId, usize, u64)], read: &[ClientI
     found
 }
 
-fn offline(history: &History, _: &Terms) -> Vec<String> {
+fn offline(history: &History, _: &RunConditions) -> Vec<String> {
     let (left, read) = (history.rest.left_for_absent, history.rest.read_by_absent);
     if !history.rest.restarted || read >= left {
         return Vec::new();

@@ -1,6 +1,6 @@
 //! Tokens are valid at all nodes until they are ended.
 
-use super::{Invariant, Terms, complaints};
+use super::{Invariant, RunConditions, complaints};
 use crate::history::History;
 
 /// The name of the promise.
@@ -13,7 +13,7 @@ pub(super) const HOLD: Invariant = Invariant {
     check,
 };
 
-fn check(history: &History, _: &Terms) -> Vec<String> {
+fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut found = complaints(history, TOKENS);
     if let Some(log_ins) = history.rest.tokens
         && (log_ins.accepted == 0 || log_ins.refused == 0)

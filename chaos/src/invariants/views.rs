@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::{Invariant, Terms};
+use super::{Invariant, RunConditions};
 use crate::history::History;
 
 pub(super) const ONE_PER_EPOCH: Invariant = Invariant {
@@ -19,7 +19,7 @@ pub(super) const RISING: Invariant = Invariant {
     check: rising,
 };
 
-fn one_per_epoch(history: &History, _: &Terms) -> Vec<String> {
+fn one_per_epoch(history: &History, _: &RunConditions) -> Vec<String> {
     let mut views = HashMap::new();
     let mut found = Vec::new();
     for sample in &history.samples {
@@ -39,7 +39,7 @@ fn one_per_epoch(history: &History, _: &Terms) -> Vec<String> {
     found
 }
 
-fn rising(history: &History, _: &Terms) -> Vec<String> {
+fn rising(history: &History, _: &RunConditions) -> Vec<String> {
     let mut highest: HashMap<u32, u64> = HashMap::new();
     let mut found = Vec::new();
     for sample in &history.samples {
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
     use crate::history::{NodeSample, Sample};
     use crate::invariants::testing::terms;
-    use crate::site::Member;
+    use crate::testbed::Member;
     use std::time::Duration;
 
     fn seen(epoch: u64, state: &str) -> Option<NodeSample> {

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::{Invariant, Terms};
+use super::{Invariant, RunConditions};
 use crate::history::History;
 
 pub(super) const ONE: Invariant = Invariant {
@@ -12,7 +12,7 @@ pub(super) const ONE: Invariant = Invariant {
     check,
 };
 
-fn check(history: &History, _: &Terms) -> Vec<String> {
+fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut last: HashMap<&str, (u64, usize, &str)> = HashMap::new();
     // Nodes that handed a slot over within an epoch must not write to it afterwards.
     let mut former = HashSet::new();
@@ -40,10 +40,10 @@ fn check(history: &History, _: &Terms) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::invariants::testing::terms;
-    use crate::site::Written;
+    use crate::testbed::Commit;
 
     fn found(writes: &[(usize, u64)]) -> usize {
-        let write = |(second, (node, epoch)): (usize, &(usize, u64))| Written {
+        let write = |(second, (node, epoch)): (usize, &(usize, u64))| Commit {
             at: format!("{second:03}"),
             node: *node,
             slot: "rooms 7".into(),

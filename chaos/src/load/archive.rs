@@ -1,10 +1,10 @@
-//! Reads archives (XEP-0313): one conversation, or everything since a client was here last.
+//! Reads archives (XEP-0313): one conversation, or all messages since the client's last session.
 
 use std::time::Duration;
 
-use super::gather::Gather;
+use super::ramp_up::RampUp;
 use super::window::Window;
-use super::{Report, Scene};
+use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
 use crate::measure::Latency;
 
@@ -12,7 +12,7 @@ const LOOK: Duration = Duration::from_millis(10);
 
 /// The query that a client repeats.
 #[derive(Clone, Debug)]
-pub enum Reading {
+pub enum ArchiveQuery {
     /// The newest messages with a contact, another contact each time.
     Conversation {
         /// The addresses of the contacts.
@@ -31,11 +31,11 @@ pub enum Reading {
     },
 }
 
-/// Clients that read their archives. Each has one request under way.
+/// Clients that read their archives. Each has one request in progress.
 pub struct Archive {
-    scene: Scene,
-    reading: Reading,
-    gather: Gather,
+    scene: LoadParameters,
+    reading: ArchiveQuery,
+    gather: RampUp,
     window: Option<Window>,
     readers: Vec<Reader>,
     latency: Latency,
@@ -55,9 +55,9 @@ struct Reader {
 impl Archive {
     /// Has `count` clients read.
     #[must_use]
-    pub fn new(scene: Scene, count: usize, reading: Reading) -> Self {
+    pub fn new(scene: LoadParameters, count: usize, reading: ArchiveQuery) -> Self {
         Self {
-            gather: Gather::new(count, scene.concurrency),
+            gather: RampUp::new(count, scene.concurrency),
             scene,
             reading,
             window: None,
@@ -86,11 +86,11 @@ impl Archive {
         let reader = &mut self.readers[id];
         *reader = Reader { began: clients.now(), number: reader.number + 1, came: 0 };
         match &self.reading {
-            Reading::Conversation { contacts, messages } => {
+            ArchiveQuery::Conversation { contacts, messages } => {
                 let contact = &contacts[(id + reader.number) % contacts.len()];
                 ask(id, ("with", contact), &format!("<max>{messages}</max><before/>"), clients);
             }
-            Reading::Since { start, page, .. } => {
+            ArchiveQuery::Since { start, page, .. } => {
                 ask(id, ("start", start), &format!("<max>{page}</max>"), clients);
             }
         }
@@ -100,7 +100,7 @@ impl Archive {
         let last = answer.split_once("<last>").and_then(|(_, rest)| rest.split_once("</last>"));
         let is_complete = ["complete='true'", "complete=\"true\""].iter().any(|text| answer.contains(text));
         let expected = match (&self.reading, last) {
-            (Reading::Since { start, page, .. }, Some((last, _))) if !is_complete => {
+            (ArchiveQuery::Since { start, page, .. }, Some((last, _))) if !is_complete => {
                 return ask(
                     id,
                     ("start", start),
@@ -108,7 +108,9 @@ impl Archive {
                     clients,
                 );
             }
-            (Reading::Conversation { messages, .. } | Reading::Since { messages, .. }, _) => *messages,
+            (ArchiveQuery::Conversation { messages, .. } | ArchiveQuery::Since { messages, .. }, _) => {
+                *messages
+            }
         };
         let reader = &self.readers[id];
         if reader.came != expected {

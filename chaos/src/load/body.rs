@@ -8,9 +8,9 @@ use memchr::memmem::Finder;
 
 /// Identifies the messages of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Run(u64);
+pub(crate) struct RunId(u64);
 
-impl Run {
+impl RunId {
     /// A new id. It is unique because runs do not begin in the same microsecond.
     pub(crate) fn new() -> Self {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -34,22 +34,22 @@ const PADDING: &str = "The committee met on Thursday and agreed that nobody woul
     write a short report. If you still have those old drawings from the harbour office, please bring them along. Otherwise we must measure the \
     whole building again, which took us four days last summer. ";
 
-/// A message with room for a stamp, made once for each sender.
-pub(crate) struct Letter {
-    run: Run,
+/// A message with space for a time stamp. Each sender builds one.
+pub(crate) struct MessageTemplate {
+    run: RunId,
     head: Vec<u8>,
     tail: Vec<u8>,
     buffer: Vec<u8>,
 }
 
-impl Letter {
+impl MessageTemplate {
     /// A message of about `bytes` bytes in whole, on a server that sees only one run.
     pub(crate) fn new(to: &str, kind: &str, bytes: usize) -> Self {
-        Self::of(Run::default(), to, kind, bytes)
+        Self::of(RunId::default(), to, kind, bytes)
     }
 
     /// A message of a run.
-    pub(crate) fn of(run: Run, to: &str, kind: &str, bytes: usize) -> Self {
+    pub(crate) fn of(run: RunId, to: &str, kind: &str, bytes: usize) -> Self {
         let head = format!("<message to='{to}' type='{kind}' id='").into_bytes();
         let fixed =
             head.len() + "m1234567'><body>1234567890123456 123456789012 1234567 </body></message>".len();
@@ -69,32 +69,32 @@ impl Letter {
     }
 }
 
-/// Finds the stamps of one run in what arrives.
-pub(crate) struct Reader {
-    run: Run,
+/// Finds the time stamps of one run in received bytes.
+pub(crate) struct StampReader {
+    run: RunId,
     tag: Finder<'static>,
     length: usize,
 }
 
-impl Default for Reader {
+impl Default for StampReader {
     fn default() -> Self {
-        Self::new(Run::default())
+        Self::new(RunId::default())
     }
 }
 
-impl Reader {
+impl StampReader {
     /// Finds them in bodies.
-    pub(crate) fn new(run: Run) -> Self {
+    pub(crate) fn new(run: RunId) -> Self {
         Self::of(run, "<body>")
     }
 
     /// Finds them behind this tag.
-    pub(crate) fn of(run: Run, tag: &'static str) -> Self {
+    pub(crate) fn of(run: RunId, tag: &'static str) -> Self {
         Self { run, tag: Finder::new(tag), length: tag.len() }
     }
 
     /// The run whose stamps it finds.
-    pub(crate) fn run(&self) -> Run {
+    pub(crate) fn run(&self) -> RunId {
         self.run
     }
 
@@ -128,18 +128,18 @@ mod tests {
 
     #[test]
     fn a_stamp_is_read_as_it_was_written() {
-        let run = Run(1_234_567_890_123_456);
-        let mut letter = Letter::of(run, "a@b/c", "chat", 250);
-        let stanza = letter.write(Duration::from_nanos(123_456_789_012), 1_234_567);
+        let run = RunId(1_234_567_890_123_456);
+        let mut template = MessageTemplate::of(run, "a@b/c", "chat", 250);
+        let stanza = template.write(Duration::from_nanos(123_456_789_012), 1_234_567);
         assert_eq!(stanza.len(), 250);
-        let found = Reader::new(run).read(stanza);
+        let found = StampReader::new(run).read(stanza);
         assert_eq!(found, Some((Duration::from_nanos(123_456_789_012), 1_234_567)));
-        assert_eq!(Reader::new(run).read(b"<message><body>hello 1 2</body></message>"), None);
+        assert_eq!(StampReader::new(run).read(b"<message><body>hello 1 2</body></message>"), None);
     }
 
     #[test]
     fn data_of_an_earlier_run_is_ignored() {
-        let mut letter = Letter::of(Run(7), "a@b/c", "chat", 250);
-        assert_eq!(Reader::new(Run(8)).read(letter.write(Duration::ZERO, 1)), None);
+        let mut template = MessageTemplate::of(RunId(7), "a@b/c", "chat", 250);
+        assert_eq!(StampReader::new(RunId(8)).read(template.write(Duration::ZERO, 1)), None);
     }
 }

@@ -1,13 +1,13 @@
-//! Pairs that write to each other, both ways at once: as fast as answers come (closed), or at a rate (open).
+//! Pairs of clients that exchange messages, either as fast as answers arrive (closed loop) or at a fixed rate (open loop).
 
 use std::time::Duration;
 
-use super::body::{Letter, Reader, Run};
-use super::gather::Gather;
+use super::body::{MessageTemplate, RunId, StampReader};
+use super::ramp_up::RampUp;
 use super::window::Window;
-use super::{Report, Scene};
+use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
-use crate::measure::{Faults, Latency, Order};
+use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
 const LOOK: Duration = Duration::from_millis(10);
 /// A poll cannot wait for less: from here on the next message is waited for awake.
@@ -18,7 +18,7 @@ const QUIET_MAX: Duration = Duration::from_secs(3);
 /// How fast messages are sent.
 #[derive(Clone, Copy, Debug)]
 pub enum Pace {
-    /// Each client has this many of its messages under way.
+    /// Each client has this many of its messages in progress.
     Closed(u32),
     /// This many messages in a second, of all clients together, whether or not the server keeps up. Their latency counts
     /// from when they should have been sent.
@@ -27,13 +27,13 @@ pub enum Pace {
 
 /// Clients 2k and 2k+1 write to each other.
 pub struct Chat {
-    scene: Scene,
+    scene: LoadParameters,
     pace: Pace,
-    gather: Gather,
-    letters: Vec<Letter>,
+    gather: RampUp,
+    templates: Vec<MessageTemplate>,
     sent: Vec<u64>,
-    orders: Vec<Order>,
-    reader: Reader,
+    orders: Vec<SequenceChecker>,
+    reader: StampReader,
     window: Option<Window>,
     /// When an open loop sends its next message.
     next_at: Duration,
@@ -49,17 +49,17 @@ pub struct Chat {
 impl Chat {
     /// Has `count` clients, an even number, write messages of about `bytes` bytes.
     #[must_use]
-    pub fn new(scene: Scene, count: usize, pace: Pace, bytes: usize) -> Self {
-        let (count, run) = (count - count % 2, Run::new());
-        let to = |id: usize| scene.manners.accounts.full(id ^ 1);
+    pub fn new(scene: LoadParameters, count: usize, pace: Pace, bytes: usize) -> Self {
+        let (count, run) = (count - count % 2, RunId::new());
+        let to = |id: usize| scene.settings.accounts.full(id ^ 1);
         Self {
-            letters: (0..count).map(|id| Letter::of(run, &to(id), "chat", bytes)).collect(),
-            gather: Gather::new(count, scene.concurrency),
+            templates: (0..count).map(|id| MessageTemplate::of(run, &to(id), "chat", bytes)).collect(),
+            gather: RampUp::new(count, scene.concurrency),
             scene,
             pace,
             sent: vec![0; count],
-            orders: (0..count).map(|_| Order::default()).collect(),
-            reader: Reader::new(run),
+            orders: (0..count).map(|_| SequenceChecker::default()).collect(),
+            reader: StampReader::new(run),
             window: None,
             next_at: Duration::ZERO,
             next_from: 0,
@@ -73,10 +73,10 @@ impl Chat {
 
     /// Has them write to each other through a component with this domain.
     pub(crate) fn through(mut self, domain: &str, bytes: usize) -> Self {
-        let accounts = &self.scene.manners.accounts;
+        let accounts = &self.scene.settings.accounts;
         let to = |id: usize| format!("{}@{domain}", accounts.account(id ^ 1).name);
-        let letter = |id| Letter::of(self.reader.run(), &to(id), "chat", bytes);
-        self.letters = (0..self.sent.len()).map(letter).collect();
+        let template = |id| MessageTemplate::of(self.reader.run(), &to(id), "chat", bytes);
+        self.templates = (0..self.sent.len()).map(template).collect();
         self
     }
 
@@ -91,7 +91,7 @@ impl Chat {
         if let Some(window) = &self.window {
             window.fill(&mut report, self.delivered);
         }
-        let mut faults = Faults::default();
+        let mut faults = SequenceErrors::default();
         self.orders.iter().enumerate().for_each(|(id, order)| faults += order.faults(self.sent[id ^ 1]));
         report.faults = Some(faults);
         report.latency_ms = Some(self.latency.percentiles());
@@ -109,7 +109,7 @@ impl Chat {
     fn say(&mut self, id: ClientId, at: Duration, clients: &mut Clients) {
         let number = self.sent[id];
         self.sent[id] += 1;
-        clients.send(id, self.letters[id].write(at, number));
+        clients.send(id, self.templates[id].write(at, number));
     }
 
     fn begin(&mut self, now: Duration, clients: &mut Clients) {
@@ -139,7 +139,7 @@ impl Chat {
 
 impl Load for Chat {
     fn ready(&mut self, id: ClientId, clients: &mut Clients) {
-        if clients.manners().purpose == crate::client::Purpose::Session {
+        if clients.settings().purpose == crate::client::Purpose::Session {
             clients.send(id, b"<presence/>");
         }
         self.gather.ready(clients.now());

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::hold::{Hold, Phase, Status};
-use super::{Report, Scene};
+use super::hold::{HeldSessions, Phase, Status};
+use super::{LoadParameters, Report};
 use crate::client::Engine;
 use crate::client::Targets;
 
-/// How long the log-ins may take without any progress.
+/// How long the logins may take without any progress.
 const STALL_MAX: Duration = Duration::from_secs(60);
 /// A message that has not arrived this long after the last one counts as lost.
 const QUIET_MAX: Duration = Duration::from_secs(10);
@@ -29,9 +29,9 @@ pub struct Failover {
     pub victim: Option<u32>,
 }
 
-/// Where a run is.
+/// The phase of a run.
 #[derive(Default)]
-struct Course {
+struct FailoverPhase {
     progress: (usize, Duration),
     talk_at: Option<Duration>,
     killed: bool,
@@ -43,16 +43,16 @@ impl Failover {
     /// messages.
     ///
     /// # Errors The engine cannot be created.
-    pub fn run(&self, scene: &Scene, targets: &Targets) -> anyhow::Result<Report> {
-        let course = Rc::new(RefCell::new(Course::default()));
+    pub fn run(&self, scene: &LoadParameters, targets: &Targets) -> anyhow::Result<Report> {
+        let course = Rc::new(RefCell::new(FailoverPhase::default()));
         let (warm_up, seconds) =
             (Duration::from_secs_f64(scene.warm_up_seconds), Duration::from_secs_f64(scene.seconds));
         let victim = self.victim.and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
         let steer = move |now: Duration, status: &Status| {
             course.borrow_mut().next(now, status, warm_up, seconds, victim)
         };
-        let mut engine = Engine::new(targets, scene.manners.clone(), self.clients)?;
-        let mut hold = Hold::new(scene, self.clients, self.rate, self.bytes, Box::new(steer));
+        let mut engine = Engine::new(targets, scene.settings.clone(), self.clients)?;
+        let mut hold = HeldSessions::new(scene, self.clients, self.rate, self.bytes, Box::new(steer));
         engine.run(&mut hold)?;
         engine.close();
         let (status, faults) = (hold.status(), hold.faults());
@@ -76,7 +76,7 @@ impl Failover {
     }
 }
 
-impl Course {
+impl FailoverPhase {
     fn next(
         &mut self,
         now: Duration,

@@ -1,4 +1,4 @@
-//! Sessions that are held, talk in pairs at a rate, and come back to another node when their connection breaks.
+//! Long-lived sessions that exchange messages in pairs at a fixed rate, and resume at another node when their connection breaks.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Scene;
-use super::body::{Letter, Reader, Run};
-use super::kept::Kept;
+use super::LoadParameters;
+use super::body::{MessageTemplate, RunId, StampReader};
+use super::resumption::ResumableSession;
 use crate::client::{ClientId, Clients, Load};
-use crate::measure::{Faults, Latency, Order};
+use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
 const PRESENCE: &[u8] = b"<presence/>";
 const LOOK: Duration = Duration::from_millis(10);
@@ -30,7 +30,7 @@ pub enum Phase {
     End,
 }
 
-/// How things stand.
+/// The current counts of the sessions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Status {
     /// Clients there are.
@@ -43,7 +43,7 @@ pub struct Status {
     pub broken: u64,
     /// Sessions that were resumed.
     pub resumed: u64,
-    /// Sessions that could not be resumed: their clients had to begin anew.
+    /// Sessions that could not be resumed: their clients had to begin again.
     pub ended: u64,
     /// Clients that gave up.
     pub gone: u64,
@@ -57,8 +57,8 @@ pub struct Status {
     pub delivered: u64,
 }
 
-/// Says what the sessions are to do, by the clock and by how things stand.
-pub type Steer = Box<dyn FnMut(Duration, &Status) -> Phase>;
+/// Chooses the phase of the sessions from the time and their [`Status`].
+pub type PhaseController = Box<dyn FnMut(Duration, &Status) -> Phase>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum MemberState {
@@ -74,23 +74,23 @@ struct Member {
     attempts: u8,
     since: Duration,
     sent: u64,
-    order: Order,
-    kept: Kept,
+    order: SequenceChecker,
+    kept: ResumableSession,
 }
 
 /// N sessions, in pairs.
-pub struct Hold {
+pub struct HeldSessions {
     concurrency: usize,
     opening: usize,
     /// Clients that may connect now, and clients that wait for their time.
     ready: VecDeque<ClientId>,
     later: BinaryHeap<Reverse<(Duration, ClientId)>>,
     members: Vec<Member>,
-    run: Run,
+    run: RunId,
     bytes: usize,
     addresses: Box<dyn Fn(usize) -> String>,
-    reader: Reader,
-    steer: Steer,
+    reader: StampReader,
+    steer: PhaseController,
     status: Status,
     rate: f64,
     next_at: Option<Duration>,
@@ -99,22 +99,28 @@ pub struct Hold {
     away: Latency,
 }
 
-impl Hold {
+impl HeldSessions {
     /// Holds `count` sessions, an even number; while they talk, they send `rate` messages of about `bytes` bytes in a second, all
     /// together.
     #[must_use]
-    pub fn new(scene: &Scene, count: usize, rate: f64, bytes: usize, steer: Steer) -> Self {
-        let (count, run) = (count - count % 2, Run::new());
+    pub fn new(
+        scene: &LoadParameters,
+        count: usize,
+        rate: f64,
+        bytes: usize,
+        steer: PhaseController,
+    ) -> Self {
+        let (count, run) = (count - count % 2, RunId::new());
         let member = |_| Member {
             place: MemberState::New,
             opening: false,
             attempts: 0,
             since: Duration::ZERO,
             sent: 0,
-            order: Order::default(),
-            kept: Kept::default(),
+            order: SequenceChecker::default(),
+            kept: ResumableSession::default(),
         };
-        let accounts = scene.manners.accounts.clone();
+        let accounts = scene.settings.accounts.clone();
         Self {
             concurrency: scene.concurrency.max(1),
             opening: 0,
@@ -124,7 +130,7 @@ impl Hold {
             run,
             bytes,
             addresses: Box::new(move |id| accounts.full(id)),
-            reader: Reader::new(run),
+            reader: StampReader::new(run),
             steer,
             status: Status { clients: count, ..Status::default() },
             rate,
@@ -143,8 +149,8 @@ impl Hold {
 
     /// Lost, doubled and reordered messages so far.
     #[must_use]
-    pub fn faults(&self) -> Faults {
-        let mut faults = Faults::default();
+    pub fn faults(&self) -> SequenceErrors {
+        let mut faults = SequenceErrors::default();
         for (id, member) in self.members.iter().enumerate() {
             faults += member.order.faults(self.members[id ^ 1].sent);
         }
@@ -197,8 +203,8 @@ impl Hold {
     fn say(&mut self, id: ClientId, at: Duration, clients: &mut Clients) {
         let to = (self.addresses)(id ^ 1);
         let member = &mut self.members[id];
-        let mut letter = Letter::of(self.run, &to, "chat", self.bytes);
-        let stanza = letter.write(at, member.sent);
+        let mut template = MessageTemplate::of(self.run, &to, "chat", self.bytes);
+        let stanza = template.write(at, member.sent);
         clients.send(id, stanza);
         member.kept.sent(stanza);
         member.sent += 1;
@@ -221,18 +227,18 @@ impl Hold {
     }
 }
 
-impl Load for Hold {
+impl Load for HeldSessions {
     fn ready(&mut self, id: ClientId, clients: &mut Clients) {
-        let (before, entrance) = (self.up(id), clients.take_entrance(id));
+        let (before, login_result) = (self.up(id), clients.take_login_result(id));
         let member = &mut self.members[id];
-        if let Some(h) = entrance.resumed {
+        if let Some(h) = login_result.resumed {
             member.kept.acked(h);
             member.kept.again().for_each(|stanza| clients.say(id, stanza));
             self.status.resumed += 1;
             self.away.add(clients.now().saturating_sub(member.since));
             return;
         }
-        member.kept = Kept::new(entrance.id);
+        member.kept = ResumableSession::new(login_result.id);
         clients.send(id, PRESENCE);
         member.kept.sent(PRESENCE);
         match before {
@@ -241,8 +247,8 @@ impl Load for Hold {
         }
     }
 
-    fn word(&mut self, id: ClientId, word: &[u8], _: &mut Clients) {
-        self.members[id].kept.word(word);
+    fn handle_sm_element(&mut self, id: ClientId, word: &[u8], _: &mut Clients) {
+        self.members[id].kept.handle_sm_element(word);
     }
 
     fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::gather::Gather;
+use super::ramp_up::RampUp;
 use super::window::Window;
-use super::{Report, Scene};
+use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
 use crate::measure::Memory;
 
@@ -17,22 +17,22 @@ const NOTHING: u64 = 64;
 
 /// N sessions, available, silent.
 pub struct Idle {
-    scene: Scene,
-    gather: Gather,
-    before: Settling,
+    scene: LoadParameters,
+    gather: RampUp,
+    before: MemorySettling,
     window: Option<Window>,
-    after: Settling,
+    after: MemorySettling,
 }
 
-/// Memory of a server until it gives nothing back any more: what starting, or a storm of log-ins, took for the moment.
+/// Samples the memory of a server until it stops falling after a start or a burst of logins.
 #[derive(Default)]
-struct Settling {
+struct MemorySettling {
     begun: Option<Duration>,
     least: Memory,
     since: Duration,
 }
 
-impl Settling {
+impl MemorySettling {
     /// Looks once more; whether that was enough.
     fn look(&mut self, now: Duration, memory: Memory) -> bool {
         let begun = *self.begun.get_or_insert(now);
@@ -46,9 +46,15 @@ impl Settling {
 impl Idle {
     /// Holds `count` sessions.
     #[must_use]
-    pub fn new(scene: Scene, count: usize) -> Self {
-        let gather = Gather::new(count, scene.concurrency);
-        Self { scene, gather, before: Settling::default(), window: None, after: Settling::default() }
+    pub fn new(scene: LoadParameters, count: usize) -> Self {
+        let gather = RampUp::new(count, scene.concurrency);
+        Self {
+            scene,
+            gather,
+            before: MemorySettling::default(),
+            window: None,
+            after: MemorySettling::default(),
+        }
     }
 
     /// The result of the run.
@@ -112,7 +118,7 @@ mod tests {
 
     #[test]
     fn memory_is_what_is_left_when_nothing_is_given_back_any_more() {
-        let mut settling = Settling::default();
+        let mut settling = MemorySettling::default();
         let mut look = |ms: u64, rss_kib| {
             let memory = Memory { rss_kib, pss_kib: 0 };
             (settling.look(Duration::from_millis(ms), memory), settling.least.rss_kib)
@@ -125,7 +131,7 @@ mod tests {
             "the first look was long ago, the last gift was not"
         );
         assert_eq!(look(5_500, 19_990), (true, 20_000), "that little is nothing");
-        let mut settling = Settling::default();
+        let mut settling = MemorySettling::default();
         let gives = |n: u64| Memory { rss_kib: 100_000 - 1_000 * n, pss_kib: 0 };
         let ends = (0..).find(|n| settling.look(Duration::from_secs(*n), gives(*n)));
         assert_eq!(ends, Some(15), "who gives back for ever is not waited for");

@@ -1,24 +1,24 @@
-//! A storm of log-ins: as many at a time as is said, each closed as soon as it is bound.
+//! A login storm: a fixed number of concurrent logins. Each connection closes as soon as its resource is bound.
 
 use std::time::Duration;
 
 use super::window::Window;
-use super::{Report, Scene};
+use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
 use crate::measure::Latency;
 
 const LOOK: Duration = Duration::from_millis(20);
 const FAILED_MAX: u64 = 1_000;
 
-/// The same accounts, over and over.
-pub struct Storm {
-    scene: Scene,
+/// Logs in the same accounts repeatedly.
+pub struct LoginStorm {
+    scene: LoadParameters,
     window: Option<Window>,
     began: Vec<Duration>,
     close: Vec<ClientId>,
     /// Disconnected clients, in the order in which they may log in again.
     waiting: std::collections::VecDeque<ClientId>,
-    under_way: usize,
+    in_flight: usize,
     latency: Latency,
     done: u64,
     resumed_tls: f64,
@@ -26,17 +26,17 @@ pub struct Storm {
     why: Option<String>,
 }
 
-impl Storm {
+impl LoginStorm {
     /// Logs in with `count` accounts.
     #[must_use]
-    pub fn new(scene: Scene, count: usize) -> Self {
+    pub fn new(scene: LoadParameters, count: usize) -> Self {
         Self {
             scene,
             window: None,
             began: vec![Duration::ZERO; count],
             close: Vec::new(),
             waiting: (0..count).collect(),
-            under_way: 0,
+            in_flight: 0,
             latency: Latency::default(),
             done: 0,
             resumed_tls: 0.0,
@@ -60,7 +60,7 @@ impl Storm {
     }
 }
 
-impl Load for Storm {
+impl Load for LoginStorm {
     fn ready(&mut self, id: ClientId, clients: &mut Clients) {
         if self.window.as_ref().is_some_and(Window::is_open) {
             self.latency.add(clients.now().saturating_sub(self.began[id]));
@@ -74,7 +74,7 @@ impl Load for Storm {
     fn lost(&mut self, id: ClientId, why: &str, _: &mut Clients) {
         self.failed += 1;
         self.why.get_or_insert_with(|| why.to_owned());
-        self.under_way = self.under_way.saturating_sub(1);
+        self.in_flight = self.in_flight.saturating_sub(1);
         self.waiting.push_back(id);
     }
 
@@ -82,7 +82,7 @@ impl Load for Storm {
         let now = clients.now();
         for id in self.close.drain(..) {
             clients.close(id);
-            self.under_way = self.under_way.saturating_sub(1);
+            self.in_flight = self.in_flight.saturating_sub(1);
             self.waiting.push_back(id);
         }
         let window = self.window.get_or_insert_with(|| Window::after(now, &self.scene));
@@ -92,11 +92,11 @@ impl Load for Storm {
             window.close(now);
             return None;
         }
-        while self.under_way < self.scene.concurrency
+        while self.in_flight < self.scene.concurrency
             && let Some(id) = self.waiting.pop_front()
         {
             self.began[id] = now;
-            self.under_way += 1;
+            self.in_flight += 1;
             clients.open(id);
         }
         Some(LOOK)

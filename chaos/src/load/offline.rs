@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::body::{Letter, Reader, Run};
-use super::gather::Gather;
-use super::{Report, Scene};
+use super::body::{MessageTemplate, RunId, StampReader};
+use super::ramp_up::RampUp;
+use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
-use crate::measure::{Faults, Latency, Order};
+use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
 const LOOK: Duration = Duration::from_millis(10);
 /// A server that uses less than this in a look of `REST` has nothing left to do.
@@ -19,7 +19,7 @@ const QUIET_MAX: Duration = Duration::from_secs(10);
 const AHEAD: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Act {
+enum OfflinePhase {
     Gather,
     Store,
     Rest,
@@ -29,19 +29,19 @@ enum Act {
 
 /// One sender for each receiver. Client 2k writes to account 2k+1.
 pub struct Offline {
-    scene: Scene,
+    scene: LoadParameters,
     each: u64,
-    run: Run,
-    reader: Reader,
-    act: Act,
+    run: RunId,
+    reader: StampReader,
+    act: OfflinePhase,
     since: Duration,
     /// Logs in a few clients at a time: first the senders, then the receivers.
-    gather: Gather,
+    gather: RampUp,
     waiting: VecDeque<ClientId>,
-    letters: Vec<Letter>,
+    templates: Vec<MessageTemplate>,
     sent: Vec<u64>,
     answered: Vec<u32>,
-    orders: Vec<Order>,
+    orders: Vec<SequenceChecker>,
     busy: Duration,
     looked: (Duration, Duration),
     stored: (Duration, Duration),
@@ -54,21 +54,21 @@ pub struct Offline {
 impl Offline {
     /// Has `pairs` senders write `each` messages of about `bytes` bytes to receivers who come later.
     #[must_use]
-    pub fn new(scene: Scene, pairs: usize, each: u64, bytes: usize) -> Self {
-        let run = Run::new();
-        let to = |pair: usize| scene.manners.accounts.bare(2 * pair + 1);
+    pub fn new(scene: LoadParameters, pairs: usize, each: u64, bytes: usize) -> Self {
+        let run = RunId::new();
+        let to = |pair: usize| scene.settings.accounts.bare(2 * pair + 1);
         Self {
             each,
             run,
-            reader: Reader::new(run),
-            act: Act::Gather,
+            reader: StampReader::new(run),
+            act: OfflinePhase::Gather,
             since: Duration::ZERO,
-            gather: Gather::of((0..pairs).map(|pair| 2 * pair), scene.concurrency),
+            gather: RampUp::of((0..pairs).map(|pair| 2 * pair), scene.concurrency),
             waiting: (0..pairs).map(|pair| 2 * pair + 1).collect(),
-            letters: (0..pairs).map(|pair| Letter::of(run, &to(pair), "chat", bytes)).collect(),
+            templates: (0..pairs).map(|pair| MessageTemplate::of(run, &to(pair), "chat", bytes)).collect(),
             sent: vec![0; pairs],
             answered: vec![0; pairs],
-            orders: (0..pairs).map(|_| Order::default()).collect(),
+            orders: (0..pairs).map(|_| SequenceChecker::default()).collect(),
             busy: Duration::ZERO,
             looked: (Duration::ZERO, Duration::ZERO),
             stored: (Duration::ZERO, Duration::ZERO),
@@ -86,7 +86,7 @@ impl Offline {
         let total: u64 = self.sent.iter().sum();
         let each = |used: Duration| used.as_secs_f64() * 1e6 / total.max(1) as f64;
         let rate = |took: Duration| total as f64 / took.as_secs_f64().max(1e-9);
-        let mut faults = Faults::default();
+        let mut faults = SequenceErrors::default();
         self.orders.iter().zip(&self.sent).for_each(|(order, sent)| faults += order.faults(*sent));
         Report {
             load: "offline".into(),
@@ -106,14 +106,14 @@ impl Offline {
         }
     }
 
-    fn turn(&mut self, act: Act, now: Duration) {
+    fn turn(&mut self, act: OfflinePhase, now: Duration) {
         self.act = act;
         self.since = now;
         self.busy = self.scene.server.cpu();
         self.looked = (now, self.busy);
     }
 
-    /// Sends what may be under way, with a question behind every tenth of a sender's share.
+    /// Sends what may be in progress, with a question behind every tenth of a sender's share.
     fn say(&mut self, pair: usize, clients: &mut Clients) {
         let now = clients.now();
         let share = self.each.div_ceil(u64::from(AHEAD)).max(1);
@@ -122,7 +122,7 @@ impl Offline {
             if number >= self.each {
                 return;
             }
-            clients.send(2 * pair, self.letters[pair].write(now, number));
+            clients.send(2 * pair, self.templates[pair].write(now, number));
             self.sent[pair] += 1;
         }
         let ping = format!("<iq type='get' id='p-{}'><ping xmlns='urn:xmpp:ping'/></iq>", self.run.name());
@@ -141,23 +141,23 @@ impl Offline {
 
     fn go_on(&mut self, now: Duration, clients: &mut Clients) -> Option<Duration> {
         match self.act {
-            Act::Gather | Act::Come => {
+            OfflinePhase::Gather | OfflinePhase::Come => {
                 self.gather.tick(clients);
                 if self.gather.is_hopeless(now) {
                     return None;
                 }
                 if self.gather.is_done() && self.rests(now) {
-                    if self.act == Act::Gather {
-                        self.turn(Act::Store, now);
+                    if self.act == OfflinePhase::Gather {
+                        self.turn(OfflinePhase::Store, now);
                         (0..self.sent.len()).for_each(|pair| self.say(pair, clients));
                     } else {
-                        self.turn(Act::Fetch, now);
+                        self.turn(OfflinePhase::Fetch, now);
                         self.came_at = now;
                         (0..self.sent.len()).for_each(|pair| clients.send(2 * pair + 1, b"<presence/>"));
                     }
                 }
             }
-            Act::Store => {
+            OfflinePhase::Store => {
                 let all = self.sent.iter().all(|sent| *sent >= self.each);
                 let answered =
                     self.answered.iter().zip(&self.sent).all(|(n, sent)| {
@@ -165,22 +165,22 @@ impl Offline {
                     });
                 if all && answered {
                     self.stored.0 = now.saturating_sub(self.since);
-                    self.act = Act::Rest;
+                    self.act = OfflinePhase::Rest;
                 } else if now > self.since + REST_MAX * 6 {
                     return None;
                 }
             }
-            Act::Rest => {
+            OfflinePhase::Rest => {
                 if self.rests(now) {
                     self.stored.1 = self.looked.1.saturating_sub(self.busy);
                     let receivers = std::mem::take(&mut self.waiting);
                     let (failed, why) = (self.gather.failed, self.gather.why.take());
-                    self.gather = Gather::of(receivers, self.scene.concurrency);
+                    self.gather = RampUp::of(receivers, self.scene.concurrency);
                     (self.gather.failed, self.gather.why) = (failed, why);
-                    self.turn(Act::Come, now);
+                    self.turn(OfflinePhase::Come, now);
                 }
             }
-            Act::Fetch => {
+            OfflinePhase::Fetch => {
                 let all = self.came >= self.sent.iter().sum();
                 let quiet = now > self.came_at + QUIET_MAX;
                 if all || quiet {

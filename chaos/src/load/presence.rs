@@ -1,15 +1,15 @@
-//! Groups in which everybody has everybody in the roster (RFC 6121 §4.4): what a presence costs that goes to all contacts.
+//! Measures the cost of presence broadcasts (RFC 6121 §4.4) in groups whose members are all contacts of each other.
 
 use std::time::Duration;
 
 use memchr::memmem::{find, find_iter};
 
-use super::body::{Reader, Run};
-use super::gather::Gather;
+use super::body::{RunId, StampReader};
+use super::ramp_up::RampUp;
 use super::window::Window;
-use super::{Report, Scene};
+use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
-use crate::measure::{Faults, Latency, Order};
+use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
 const LOOK: Duration = Duration::from_millis(10);
 const QUIET_MAX: Duration = Duration::from_secs(3);
@@ -24,15 +24,15 @@ struct Group {
 
 /// Groups of members who all see each other.
 pub struct Groups {
-    scene: Scene,
+    scene: LoadParameters,
     members: usize,
-    gather: Gather,
+    gather: RampUp,
     groups: Vec<Group>,
     /// How many contacts each has still to win; none is known before its roster is.
     wanted: Vec<Option<usize>>,
-    orders: Vec<Order>,
-    run: Run,
-    reader: Reader,
+    orders: Vec<SequenceChecker>,
+    run: RunId,
+    reader: StampReader,
     asked: bool,
     befriend_by: Option<Duration>,
     window: Option<Window>,
@@ -46,17 +46,17 @@ pub struct Groups {
 impl Groups {
     /// Has `groups` groups of `members` each, in each of which one after the other changes its presence.
     #[must_use]
-    pub fn new(scene: Scene, groups: usize, members: usize) -> Self {
-        let (count, run) = (groups * members, Run::new());
+    pub fn new(scene: LoadParameters, groups: usize, members: usize) -> Self {
+        let (count, run) = (groups * members, RunId::new());
         Self {
-            gather: Gather::new(count, scene.concurrency),
+            gather: RampUp::new(count, scene.concurrency),
             scene,
             members,
             groups: (0..groups).map(|_| Group::default()).collect(),
             wanted: vec![None; count],
-            orders: (0..count).map(|_| Order::default()).collect(),
+            orders: (0..count).map(|_| SequenceChecker::default()).collect(),
             run,
-            reader: Reader::of(run, "<status>"),
+            reader: StampReader::of(run, "<status>"),
             asked: false,
             befriend_by: None,
             window: None,
@@ -76,7 +76,7 @@ impl Groups {
             window.fill(&mut report, self.delivered);
         }
         report.sent_per_second = Some(self.sent as f64 / report.seconds.max(1e-9));
-        let mut faults = Faults::default();
+        let mut faults = SequenceErrors::default();
         for (id, order) in self.orders.iter().enumerate() {
             faults += order.faults(self.groups[id / self.members].sent);
         }
@@ -102,7 +102,7 @@ impl Groups {
         }
         self.wanted[id] = Some(self.members - 1);
         for other in self.others(id) {
-            let to = clients.manners().accounts.bare(other);
+            let to = clients.settings().accounts.bare(other);
             clients.send(id, format!("<presence type='subscribe' to='{to}'/>").as_bytes());
         }
     }
@@ -113,7 +113,7 @@ impl Groups {
                 *wanted = wanted.saturating_sub(1);
             }
         } else if has(stanza, "subscribe") {
-            let from = self.others(id).map(|other| clients.manners().accounts.bare(other));
+            let from = self.others(id).map(|other| clients.settings().accounts.bare(other));
             let from = from.into_iter().find(|from| find(stanza, from.as_bytes()).is_some());
             if let Some(from) = from {
                 clients.send(id, format!("<presence type='subscribed' to='{from}'/>").as_bytes());

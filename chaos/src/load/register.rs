@@ -1,22 +1,22 @@
-//! Accounts made by their owners (XEP-0077), for servers that have no import.
+//! Creates accounts by in-band registration (XEP-0077), for servers that have no import.
 
 use std::time::Duration;
 
-use super::gather::Gather;
-use super::{Report, Scene};
+use super::ramp_up::RampUp;
+use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
 
 /// Makes accounts, one connection each.
 pub struct Register {
-    gather: Gather,
+    gather: RampUp,
     close: Vec<ClientId>,
 }
 
 impl Register {
     /// Makes the accounts 0 to `count`.
     #[must_use]
-    pub fn new(scene: &Scene, count: usize) -> Self {
-        Self { gather: Gather::new(count, scene.concurrency), close: Vec::new() }
+    pub fn new(scene: &LoadParameters, count: usize) -> Self {
+        Self { gather: RampUp::new(count, scene.concurrency), close: Vec::new() }
     }
 
     /// How it went.

@@ -2,13 +2,13 @@
 
 use serde::Serialize;
 
-use crate::client::Manners;
-use crate::measure::{Faults, Memory, Percentiles, Processes};
+use crate::client::ClientSettings;
+use crate::measure::{Memory, Percentiles, Processes, SequenceErrors};
 
 /// Parameters of all loads.
-pub struct Scene {
+pub struct LoadParameters {
     /// The behaviour that all clients share.
-    pub manners: Manners,
+    pub settings: ClientSettings,
     /// The processes of the server; none if only clients are measured.
     pub server: Processes,
     /// Seconds before the measurement.
@@ -28,7 +28,7 @@ pub struct Report {
     pub clients: usize,
     /// Seconds that were measured.
     pub seconds: f64,
-    /// Units of work in these seconds: messages or stanzas delivered, log-ins, sessions.
+    /// Units of work in these seconds: messages or stanzas delivered, logins, sessions.
     pub units: u64,
     /// Units in a second.
     pub per_second: f64,
@@ -67,7 +67,7 @@ pub struct Report {
     pub ended: Option<u64>,
     /// Lost, doubled and reordered messages.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub faults: Option<Faults>,
+    pub faults: Option<SequenceErrors>,
     /// Memory before the first session.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub before: Option<Memory>,

@@ -1,15 +1,15 @@
-//! Rooms in which one occupant after the other speaks (XEP-0045): what one stanza costs that goes to many.
+//! Measures the cost of fan-out in rooms whose occupants send messages in turn (XEP-0045).
 
 use std::time::Duration;
 
 use memchr::memmem::find;
 
-use super::body::{Letter, Reader, Run};
-use super::gather::Gather;
+use super::body::{MessageTemplate, RunId, StampReader};
+use super::ramp_up::RampUp;
 use super::window::Window;
-use super::{Report, Scene};
+use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
-use crate::measure::{Faults, Latency, Order};
+use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
 const LOOK: Duration = Duration::from_millis(10);
 const QUIET_MAX: Duration = Duration::from_secs(3);
@@ -25,22 +25,22 @@ enum Entry {
 
 struct Room {
     address: String,
-    letter: Letter,
+    template: MessageTemplate,
     sent: u64,
     came: u64,
 }
 
 /// R rooms of K occupants.
 pub struct Rooms {
-    scene: Scene,
+    scene: LoadParameters,
     occupants: usize,
     window_size: u64,
-    gather: Gather,
+    gather: RampUp,
     rooms: Vec<Room>,
     places: Vec<Entry>,
     inside: usize,
-    orders: Vec<Order>,
-    reader: Reader,
+    orders: Vec<SequenceChecker>,
+    reader: StampReader,
     enter_by: Option<Duration>,
     window: Option<Window>,
     sent: u64,
@@ -51,10 +51,10 @@ pub struct Rooms {
 }
 
 impl Rooms {
-    /// Fills `rooms` rooms of `conference` with `occupants` each; in each room `window` messages are under way.
+    /// Fills `rooms` rooms of `conference` with `occupants` each; in each room `window` messages are in progress.
     #[must_use]
     pub fn new(
-        scene: Scene,
+        scene: LoadParameters,
         conference: &str,
         rooms: usize,
         occupants: usize,
@@ -62,22 +62,27 @@ impl Rooms {
         bytes: usize,
     ) -> Self {
         // Rooms of an earlier run may still be there.
-        let run = Run::new();
+        let run = RunId::new();
         let room = |number| {
             let address = format!("bench-{}-{number}@{conference}", run.name());
-            Room { letter: Letter::of(run, &address, "groupchat", bytes), address, sent: 0, came: 0 }
+            Room {
+                template: MessageTemplate::of(run, &address, "groupchat", bytes),
+                address,
+                sent: 0,
+                came: 0,
+            }
         };
         let count = rooms * occupants;
         Self {
-            gather: Gather::new(count, scene.concurrency),
+            gather: RampUp::new(count, scene.concurrency),
             scene,
             occupants,
             window_size: u64::from(window.max(1)),
             rooms: (0..rooms).map(room).collect(),
             places: vec![Entry::Outside; count],
             inside: 0,
-            orders: (0..count).map(|_| Order::default()).collect(),
-            reader: Reader::new(run),
+            orders: (0..count).map(|_| SequenceChecker::default()).collect(),
+            reader: StampReader::new(run),
             enter_by: None,
             window: None,
             sent: 0,
@@ -96,7 +101,7 @@ impl Rooms {
             window.fill(&mut report, self.delivered);
         }
         report.sent_per_second = Some(self.sent as f64 / report.seconds.max(1e-9));
-        let mut faults = Faults::default();
+        let mut faults = SequenceErrors::default();
         for (id, order) in self.orders.iter().enumerate() {
             faults += order.faults(self.rooms[id / self.occupants].sent);
         }
@@ -133,7 +138,7 @@ impl Rooms {
     fn say(&mut self, number: usize, clients: &mut Clients) {
         let room = &mut self.rooms[number];
         let from = number * self.occupants + usize::try_from(room.sent).unwrap_or(0) % self.occupants;
-        let stanza = room.letter.write(clients.now(), room.sent);
+        let stanza = room.template.write(clients.now(), room.sent);
         room.sent += 1;
         clients.send(from, stanza);
         if self.window.as_ref().is_some_and(Window::is_open) {

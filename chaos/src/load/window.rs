@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Report, Scene};
+use super::{LoadParameters, Report};
 use crate::measure::{Processes, own_cpu};
 
 /// A window of time, and what the server and the generator used in it.
@@ -16,7 +16,7 @@ pub(super) struct Window {
 
 impl Window {
     /// Opens after the warm-up, counted from `now`.
-    pub(super) fn after(now: Duration, scene: &Scene) -> Self {
+    pub(super) fn after(now: Duration, scene: &LoadParameters) -> Self {
         let open_at = now + Duration::from_secs_f64(scene.warm_up_seconds);
         let close_at = open_at + Duration::from_secs_f64(scene.seconds);
         Self { server: scene.server.clone(), open_at, close_at, opened: None, used: None }

@@ -5,5 +5,5 @@ mod order;
 mod process;
 
 pub use latency::{Latency, Percentiles};
-pub use order::{Faults, Order};
+pub use order::{SequenceChecker, SequenceErrors};
 pub use process::{Cores, Memory, Processes, own_cpu};

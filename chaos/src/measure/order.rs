@@ -1,10 +1,10 @@
-//! Whether the messages of one sender came, once each and in order.
+//! Checks that the messages of one sender arrive once each and in order.
 
 use serde::{Deserialize, Serialize};
 
 /// Errors in a sequence of messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Faults {
+pub struct SequenceErrors {
     /// Sent, and never seen.
     pub lost: u64,
     /// Seen again.
@@ -15,14 +15,14 @@ pub struct Faults {
 
 /// The numbers that one receiver has seen from one sender, which counts from 0.
 #[derive(Debug, Default)]
-pub struct Order {
+pub struct SequenceChecker {
     next: u64,
     missing: Vec<u64>,
     doubled: u64,
     reordered: u64,
 }
 
-impl Order {
+impl SequenceChecker {
     /// Sees a number. Returns whether it is new.
     pub fn see(&mut self, number: u64) -> bool {
         if number >= self.next {
@@ -45,8 +45,8 @@ impl Order {
 
     /// Errors among the first `sent` messages.
     #[must_use]
-    pub fn faults(&self, sent: u64) -> Faults {
-        Faults {
+    pub fn faults(&self, sent: u64) -> SequenceErrors {
+        SequenceErrors {
             lost: self.missing.len() as u64 + sent.saturating_sub(self.next),
             doubled: self.doubled,
             reordered: self.reordered,
@@ -54,7 +54,7 @@ impl Order {
     }
 }
 
-impl std::ops::AddAssign for Faults {
+impl std::ops::AddAssign for SequenceErrors {
     fn add_assign(&mut self, other: Self) {
         self.lost += other.lost;
         self.doubled += other.doubled;
@@ -68,10 +68,10 @@ mod tests {
 
     #[test]
     fn lost_duplicated_and_late_messages_are_counted() {
-        let mut order = Order::default();
+        let mut order = SequenceChecker::default();
         for number in [0, 1, 3, 2, 2, 6] {
             order.see(number);
         }
-        assert_eq!(order.faults(8), Faults { lost: 3, doubled: 1, reordered: 1 });
+        assert_eq!(order.faults(8), SequenceErrors { lost: 3, doubled: 1, reordered: 1 });
     }
 }

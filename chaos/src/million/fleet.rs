@@ -1,4 +1,4 @@
-//! The processes that hold the sessions, as one.
+//! Controls all load generator processes together.
 
 use std::io::{BufRead, BufReader, Write as _};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
-use super::part::{Last, Part, Told};
+use super::generator::{FinalFigures, Generator, GeneratorReport};
 use crate::load::{Phase, Status};
-use crate::measure::{Faults, Latency};
+use crate::measure::{Latency, SequenceErrors};
 
 const END_TIME_MAX: Duration = Duration::from_secs(120);
 
-/// All parts; ended when it is dropped.
+/// All load generator processes. Dropping it ends them.
 pub(super) struct Fleet {
     parts: Vec<Running>,
 }
@@ -22,14 +22,14 @@ pub(super) struct Fleet {
 struct Running {
     child: Child,
     say: Option<ChildStdin>,
-    told: Arc<Mutex<Told>>,
+    told: Arc<Mutex<GeneratorReport>>,
     reader: Option<JoinHandle<()>>,
 }
 
-/// The results of all parts.
+/// The results of all load generators.
 #[derive(Default)]
-pub(super) struct Found {
-    pub(super) faults: Faults,
+pub(super) struct FleetResults {
+    pub(super) faults: SequenceErrors,
     pub(super) latency: Latency,
     pub(super) away: Latency,
     /// Parts that did not say.
@@ -38,7 +38,7 @@ pub(super) struct Found {
 
 impl Fleet {
     /// Starts a process for each part.
-    pub(super) fn start(parts: &[Part]) -> anyhow::Result<Self> {
+    pub(super) fn start(parts: &[Generator]) -> anyhow::Result<Self> {
         let program = std::env::current_exe()?;
         let mut fleet = Self { parts: Vec::new() };
         for part in parts {
@@ -49,7 +49,7 @@ impl Fleet {
                 .stdout(Stdio::piped())
                 .spawn()
                 .context("a generator cannot be started")?;
-            let told = Arc::new(Mutex::new(Told::default()));
+            let told = Arc::new(Mutex::new(GeneratorReport::default()));
             let reader = child.stdout.take().map(|out| {
                 let told = told.clone();
                 std::thread::spawn(move || {
@@ -107,9 +107,9 @@ impl Fleet {
     }
 
     /// Ends all parts and collects their results.
-    pub(super) fn end(mut self) -> anyhow::Result<Found> {
+    pub(super) fn end(mut self) -> anyhow::Result<FleetResults> {
         self.say(Phase::End)?;
-        let mut found = Found::default();
+        let mut found = FleetResults::default();
         let deadline = Instant::now() + END_TIME_MAX;
         for part in &mut self.parts {
             while part.child.try_wait()?.is_none() && Instant::now() < deadline {
@@ -122,7 +122,7 @@ impl Fleet {
                 let _ = reader.join();
             }
             match part.told.lock().ok().and_then(|mut told| told.last.take()) {
-                Some(Last { faults, latency, away }) => {
+                Some(FinalFigures { faults, latency, away }) => {
                     found.faults += faults;
                     found.latency.add_recorded(&latency);
                     found.away.add_recorded(&away);

@@ -28,7 +28,7 @@ const PROBED_PART: usize = 8;
 
 /// How the sessions are divided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Division {
+pub(super) struct SessionDistribution {
     pub(super) nodes: usize,
     pub(super) parts: usize,
 }
@@ -67,11 +67,11 @@ impl Machine {
     }
 
     /// How so many sessions are divided, such that they still have a place when one node is gone.
-    pub(super) fn divide(&self, sessions: usize) -> Division {
+    pub(super) fn divide(&self, sessions: usize) -> SessionDistribution {
         let room = |files: usize, most: usize| self.files_of_process.saturating_sub(files).clamp(1, most);
         let node = room(NODE_FILES, NODE_SESSIONS_MAX);
         let part = room(PART_FILES, PART_CLIENTS_MAX);
-        Division {
+        SessionDistribution {
             nodes: (sessions.div_ceil(node) + 1).max(NODES_MIN),
             parts: sessions.div_ceil(part).max(1),
         }
@@ -79,7 +79,7 @@ impl Machine {
 
     /// The limits that are too low, each with advice.
     pub(super) fn faults(&self, sessions: usize) -> Vec<String> {
-        let Division { nodes, parts } = self.divide(sessions);
+        let SessionDistribution { nodes, parts } = self.divide(sessions);
         let mut faults = Vec::new();
         let mut need = |has: usize, wants: usize, what: &str, raise: &str| {
             if has < wants {
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_million_sessions_have_a_place_even_when_a_node_is_gone() {
-        let Division { nodes, parts } = MACHINE.divide(1_020_000);
+        let SessionDistribution { nodes, parts } = MACHINE.divide(1_020_000);
         assert!((nodes - 1) * (20_000 - NODE_FILES) >= 1_020_000, "{nodes}");
         assert!(parts * (20_000 - PART_FILES) >= 1_020_000, "{parts}");
         assert_eq!(MACHINE.faults(1_020_000), Vec::<String>::new());

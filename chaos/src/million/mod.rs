@@ -1,10 +1,10 @@
 //! One domain with a million sessions. The limits of the machine determine the number of nodes and generators. Messages
 //! flow, a node is killed, and its clients return.
 
-mod account;
 mod fleet;
+mod generator;
 mod limits;
-mod part;
+mod report;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -18,10 +18,10 @@ use crate::interrupt;
 use crate::load::{Phase, Status};
 use crate::measure::Processes;
 use crate::nodes::Nodes;
-use account::{Account, Held, Outcome};
 use fleet::Fleet;
-use limits::{Division, Machine};
-pub use part::Part;
+pub use generator::Generator;
+use limits::{Machine, SessionDistribution};
+use report::{Outcome, PeriodReport, ProcessMemory};
 
 const DOMAIN: &str = "localhost";
 const LOOK: Duration = Duration::from_secs(1);
@@ -35,10 +35,10 @@ const QUIET_MAX: Duration = Duration::from_secs(30);
 /// A node rests when it uses no more than this part of a core, and nodes do when all together do so for so many looks.
 const REST_CPU: f64 = 0.02;
 const REST_LOOKS: u32 = 3;
-/// Log-ins at the same time, of all generators together: so many that a node that wakes has some to do.
+/// Logins at the same time, of all generators together: so many that a node that wakes has some to do.
 const CONCURRENCY: usize = 2_160;
 
-/// How many, and for how long.
+/// The number of sessions and the duration of a run.
 #[derive(Args)]
 pub struct Options {
     /// Sessions
@@ -62,10 +62,10 @@ pub struct Options {
     /// The program of Muster
     #[arg(long, default_value = "target/release/muster")]
     muster: PathBuf,
-    /// The folder of everything that is started; made anew
+    /// The directory of everything that is started; made again
     #[arg(long, default_value = "var/million")]
     dir: PathBuf,
-    /// The folder for million.json and million.md
+    /// The directory for million.json and million.md
     #[arg(long, default_value = "var/bench-results")]
     out: PathBuf,
 }
@@ -94,7 +94,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     let dir = prepare(&options.dir)?;
     std::fs::create_dir_all(&options.out)?;
     interrupt::catch()?;
-    let outcome = Play { options, sessions, division, dir }.run()?;
+    let outcome = MillionRun { options, sessions, division, dir }.run()?;
     let text = outcome.text();
     std::fs::write(options.out.join("million.json"), serde_json::to_string_pretty(&outcome)?)?;
     std::fs::write(options.out.join("million.md"), &text)?;
@@ -113,7 +113,7 @@ fn accounts(first: usize) -> Accounts {
     }
 }
 
-/// An empty folder; only one that an earlier run has made is removed.
+/// An empty directory; only one that an earlier run has made is removed.
 fn prepare(dir: &Path) -> anyhow::Result<PathBuf> {
     let dir = std::path::absolute(dir)?;
     let mark = dir.join("muster-bench");
@@ -125,19 +125,19 @@ fn prepare(dir: &Path) -> anyhow::Result<PathBuf> {
     Ok(dir)
 }
 
-struct Play<'a> {
+struct MillionRun<'a> {
     options: &'a Options,
     sessions: usize,
-    division: Division,
+    division: SessionDistribution,
     dir: PathBuf,
 }
 
-impl Play<'_> {
+impl MillionRun<'_> {
     fn run(&self) -> anyhow::Result<Outcome> {
         let nodes = self.start()?;
         let servers = Processes::new(nodes.pids.clone());
         let mut outcome = Outcome::new(self.sessions, self.division, self.options.rate);
-        outcome.empty = Held::now(&servers, &Processes::default());
+        outcome.empty = ProcessMemory::now(&servers, &Processes::default());
 
         let (began, busy) = (Instant::now(), servers.cpu());
         let mut fleet = Fleet::start(&self.parts(&nodes))?;
@@ -148,7 +148,7 @@ impl Play<'_> {
         })?;
         outcome.log_in_seconds = began.elapsed().as_secs_f64();
         outcome.log_in_cpu_seconds = (servers.cpu().saturating_sub(busy)).as_secs_f64();
-        outcome.held = Held::now(&servers, &generators);
+        outcome.held = ProcessMemory::now(&servers, &generators);
         outcome.came = fleet.status()?.came;
 
         fleet.say(Phase::Talk)?;
@@ -185,7 +185,7 @@ impl Play<'_> {
         Ok(nodes)
     }
 
-    fn parts(&self, nodes: &Nodes) -> Vec<Part> {
+    fn parts(&self, nodes: &Nodes) -> Vec<Generator> {
         let parts = self.division.parts;
         let pairs = self.sessions / 2;
         let first = |part: usize| 2 * (pairs * part / parts);
@@ -193,7 +193,7 @@ impl Play<'_> {
             let clients = first(part + 1) - first(part);
             let rate = self.options.rate * clients as f64 / self.sessions.max(1) as f64;
             let targets = nodes.plain.clone();
-            Part::new(targets, first(part), clients, rate, CONCURRENCY.div_ceil(parts))
+            Generator::new(targets, first(part), clients, rate, CONCURRENCY.div_ceil(parts))
         };
         (0..parts).map(part).collect()
     }
@@ -235,11 +235,11 @@ impl Play<'_> {
         servers: &Processes,
         generators: &Processes,
         seconds: f64,
-    ) -> anyhow::Result<Account> {
+    ) -> anyhow::Result<PeriodReport> {
         let (began, before) = (Instant::now(), fleet.status()?);
         let (busy, own) = (servers.cpu(), generators.cpu());
         let status = self.wait(fleet, "talk", |_| began.elapsed().as_secs_f64() >= seconds)?;
-        Ok(Account::between(
+        Ok(PeriodReport::between(
             began.elapsed(),
             status.delivered - before.delivered,
             servers.cpu().saturating_sub(busy),

@@ -1,13 +1,12 @@
-//! Clients that ask as much of the server as they can. They are noted in the history, so that invariants can tell them from ordinary
-//! users.
+//! Abusive clients that send requests as fast as they can. The history lists them, so invariants can tell them from ordinary users.
 
 use super::{Size, Traffic};
 use crate::client::ClientId;
+use crate::driver::TrafficContext;
 use crate::history::History;
-use crate::play::Stage;
 
 const MUC: &str = "<x xmlns='http://jabber.org/protocol/muc'/>";
-/// Stanzas that one client may have under way.
+/// Stanzas that one client may have in progress.
 const UNDER_WAY_MAX: usize = 100;
 /// Bytes of a message to an offline account.
 const MESSAGE_BYTES: usize = 100_000;
@@ -16,7 +15,7 @@ const CROWD: usize = 20;
 
 /// The request that a hostile client repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Habit {
+enum AbuseKind {
     /// Searches its archive.
     Search,
     /// Asks for the list of rooms.
@@ -39,22 +38,22 @@ enum Habit {
     Sit,
 }
 
-const HOSTILE: [Habit; 9] = [
-    Habit::Search,
-    Habit::List,
-    Habit::Visit,
-    Habit::Fill,
-    Habit::Flicker,
-    Habit::Build,
-    Habit::Rename,
-    Habit::Retract,
-    Habit::Flood,
+const HOSTILE: [AbuseKind; 9] = [
+    AbuseKind::Search,
+    AbuseKind::List,
+    AbuseKind::Visit,
+    AbuseKind::Fill,
+    AbuseKind::Flicker,
+    AbuseKind::Build,
+    AbuseKind::Rename,
+    AbuseKind::Retract,
+    AbuseKind::Flood,
 ];
 
-/// Hostile clients, and those who sit in the room.
+/// The abusive clients, and the occupants of the room that they attack.
 pub(super) struct Abuse {
     first: ClientId,
-    habits: Vec<Habit>,
+    habits: Vec<AbuseKind>,
     conference: String,
     said: u64,
     opened: bool,
@@ -62,7 +61,7 @@ pub(super) struct Abuse {
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
     let hostile = HOSTILE.iter().cycle().take(HOSTILE.len() * size.of(1)).copied();
-    let habits = std::iter::repeat_n(Habit::Sit, size.of(CROWD)).chain(hostile).collect();
+    let habits = std::iter::repeat_n(AbuseKind::Sit, size.of(CROWD)).chain(hostile).collect();
     Box::new(Abuse { first, habits, conference: size.conference.clone(), said: 0, opened: false })
 }
 
@@ -72,35 +71,35 @@ impl Abuse {
     }
 
     /// The next thing that a client says.
-    fn next(&mut self, id: ClientId, stage: &Stage<'_>) -> String {
+    fn next(&mut self, id: ClientId, stage: &TrafficContext<'_>) -> String {
         self.said += 1;
         let (number, conference) = (self.said, &self.conference);
         match self.habits[id - self.first] {
-            Habit::Search => {
+            AbuseKind::Search => {
                 format!("<iq type='set' id='x{number}'><query xmlns='urn:xmpp:mam:2'/></iq>")
             }
-            Habit::List => format!(
+            AbuseKind::List => format!(
                 "<iq type='get' id='x{number}' to='{conference}'><query xmlns='http://jabber.org/protocol/disco#items'/></iq>"
             ),
-            Habit::Visit if number % 2 == 0 => {
+            AbuseKind::Visit if number % 2 == 0 => {
                 format!("<presence to='crowd@{conference}/v{id}' type='unavailable'/>")
             }
-            Habit::Visit | Habit::Sit => self.enter(id),
-            Habit::Flood => {
+            AbuseKind::Visit | AbuseKind::Sit => self.enter(id),
+            AbuseKind::Flood => {
                 format!("<message type='groupchat' to='crowd@{conference}'><body>x</body></message>")
             }
-            Habit::Fill => {
+            AbuseKind::Fill => {
                 let (to, text) = (stage.bare(self.first + self.habits.len()), "x".repeat(MESSAGE_BYTES));
                 format!("<message type='chat' to='{to}'><body>{text}</body></message>")
             }
-            Habit::Retract => {
+            AbuseKind::Retract => {
                 let (to, retract) =
                     (stage.bare(self.first), "<retract xmlns='urn:xmpp:message-retract:1' id='none'/>");
                 format!("<message type='chat' to='{to}' id='x{number}'>{retract}</message>")
             }
-            Habit::Flicker => format!("<presence><status>{number}</status></presence>"),
-            Habit::Build => format!("<presence to='room-{number}@{conference}/v{id}'>{MUC}</presence>"),
-            Habit::Rename => format!(
+            AbuseKind::Flicker => format!("<presence><status>{number}</status></presence>"),
+            AbuseKind::Build => format!("<presence to='room-{number}@{conference}/v{id}'>{MUC}</presence>"),
+            AbuseKind::Rename => format!(
                 "<iq type='set' id='x{number}'><query xmlns='jabber:iq:roster'><item jid='other@{conference}' name='{number}'/></query></iq>"
             ),
         }
@@ -113,29 +112,29 @@ impl Traffic for Abuse {
         self.habits.len() + 1
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut Stage<'_>) {
-        if matches!(self.habits[id - self.first], Habit::Sit | Habit::Flood) {
+    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
+        if matches!(self.habits[id - self.first], AbuseKind::Sit | AbuseKind::Flood) {
             stage.say(id, self.enter(id));
         }
     }
 
     /// Ignores the answers of the server.
-    fn heard(&mut self, _: ClientId, _: &[u8], _: &mut Stage<'_>) {}
+    fn heard(&mut self, _: ClientId, _: &[u8], _: &mut TrafficContext<'_>) {}
 
-    fn tick(&mut self, stage: &mut Stage<'_>) {
+    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
         if !self.opened {
             self.opened = true;
             (0..self.habits.len()).for_each(|index| stage.open(self.first + index));
         }
         for index in 0..self.habits.len() {
             let id = self.first + index;
-            let is_quiet = self.habits[index] == Habit::Sit || !stage.composing || !stage.is_in(id);
+            let is_quiet = self.habits[index] == AbuseKind::Sit || !stage.composing || !stage.is_in(id);
             let burst = match self.habits[index] {
                 _ if is_quiet => 0,
-                Habit::Flood => UNDER_WAY_MAX,
+                AbuseKind::Flood => UNDER_WAY_MAX,
                 _ => 1,
             };
-            for _ in 0..burst.min(UNDER_WAY_MAX.saturating_sub(stage.under_way(id))) {
+            for _ in 0..burst.min(UNDER_WAY_MAX.saturating_sub(stage.in_flight(id))) {
                 let stanza = self.next(id, stage);
                 stage.say(id, stanza);
             }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::{Size, Traffic};
 use crate::client::{ClientId, attribute};
+use crate::driver::TrafficContext;
 use crate::history::{Change, History};
-use crate::play::Stage;
 
 /// Entries that a client changes in turn.
 const ENTRIES: usize = 4;
@@ -16,7 +16,7 @@ const EVERY: Duration = Duration::from_millis(500);
 const NODE: &str = "urn:muster:chaos:numbers";
 
 /// The kind of data that clients change.
-struct What {
+struct DataKind {
     clients: usize,
     /// The beginning of the ids of requests.
     name: &'static str,
@@ -25,14 +25,14 @@ struct What {
     request: fn(&str, &Change) -> (String, Option<String>),
 }
 
-const ROSTERS: What =
-    What { clients: 3, name: "roster", log: |history| &mut history.changes, request: roster_item };
-const ITEMS: What =
-    What { clients: 4, name: "item", log: |history| &mut history.publications, request: published_item };
+const ROSTERS: DataKind =
+    DataKind { clients: 3, name: "roster", log: |history| &mut history.changes, request: roster_item };
+const ITEMS: DataKind =
+    DataKind { clients: 4, name: "item", log: |history| &mut history.publications, request: published_item };
 
 /// Stored data under change.
 struct Changes {
-    what: &'static What,
+    what: &'static DataKind,
     first: ClientId,
     domain: String,
     /// For each client: the change that waits for its answer, and when the next one is due.
@@ -49,7 +49,7 @@ pub(super) fn items(first: ClientId, size: &Size) -> Box<dyn Traffic> {
     make(&ITEMS, first, size)
 }
 
-fn make(what: &'static What, first: ClientId, size: &Size) -> Box<dyn Traffic> {
+fn make(what: &'static DataKind, first: ClientId, size: &Size) -> Box<dyn Traffic> {
     let count = size.of(what.clients);
     Box::new(Changes {
         what,
@@ -97,13 +97,13 @@ impl Traffic for Changes {
         self.open.len()
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut Stage<'_>) {
+    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
         // A request of an ended session gets no answer.
         self.open[id - self.first] = None;
         stage.say(id, "<presence/>");
     }
 
-    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut Stage<'_>) {
+    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut TrafficContext<'_>) {
         let number =
             attribute(stanza, "id").and_then(|id| id.strip_prefix(self.what.name)?.parse::<usize>().ok());
         let index = id - self.first;
@@ -119,7 +119,7 @@ impl Traffic for Changes {
         }
     }
 
-    fn tick(&mut self, stage: &mut Stage<'_>) {
+    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
         if !self.opened {
             self.opened = true;
             (0..self.open.len()).for_each(|index| stage.open(self.first + index));

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::{Size, Traffic};
 use crate::client::ClientId;
-use crate::history::LogIn;
-use crate::play::Stage;
+use crate::driver::TrafficContext;
+use crate::history::LoginAttempt;
 
 const CLIENTS: usize = 3;
 const STAY: Duration = Duration::from_millis(600);
 const REST: Duration = Duration::from_millis(900);
-/// A log-in that takes longer has failed.
+/// A login that takes longer has failed.
 const LOG_IN_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy)]
@@ -20,7 +20,7 @@ enum State {
     In { until: Duration },
 }
 
-/// Comings and goings.
+/// Clients that log in and out repeatedly.
 pub(super) struct Churn {
     first: ClientId,
     states: Vec<State>,
@@ -36,17 +36,17 @@ impl Traffic for Churn {
         self.states.len()
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut Stage<'_>) {
+    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
         let state = &mut self.states[id - self.first];
         if let State::Entering { since } = *state {
             *state = State::In { until: stage.now + STAY };
-            let log_in = LogIn { at: since, node: stage.node(id), took: Some(stage.now - since) };
+            let log_in = LoginAttempt { at: since, node: stage.node(id), took: Some(stage.now - since) };
             stage.history().log_ins.push(log_in);
         }
         stage.say(id, "<presence/>");
     }
 
-    fn tick(&mut self, stage: &mut Stage<'_>) {
+    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
         for index in 0..self.states.len() {
             let id = self.first + index;
             match self.states[index] {
@@ -55,7 +55,7 @@ impl Traffic for Churn {
                     stage.open(id);
                 }
                 State::Entering { since } if stage.now > since + LOG_IN_MAX => {
-                    let log_in = LogIn { at: since, node: stage.node(id), took: None };
+                    let log_in = LoginAttempt { at: since, node: stage.node(id), took: None };
                     stage.history().log_ins.push(log_in);
                     self.leave(index, stage);
                 }
@@ -68,7 +68,7 @@ impl Traffic for Churn {
 }
 
 impl Churn {
-    fn leave(&mut self, index: usize, stage: &mut Stage<'_>) {
+    fn leave(&mut self, index: usize, stage: &mut TrafficContext<'_>) {
         stage.close(self.first + index);
         self.states[index] = State::Out { until: stage.now + REST };
     }

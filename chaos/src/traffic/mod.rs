@@ -11,8 +11,8 @@ mod rooms;
 mod tokens;
 
 use crate::client::ClientId;
+use crate::driver::TrafficContext;
 use crate::history::History;
-use crate::play::Stage;
 
 /// A kind of traffic: it owns some clients, and acts for them.
 pub(crate) trait Traffic {
@@ -25,21 +25,21 @@ pub(crate) trait Traffic {
     }
 
     /// A client has a new session.
-    fn bound(&mut self, id: ClientId, stage: &mut Stage<'_>);
+    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>);
 
     /// A stanza came.
-    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut Stage<'_>) {
+    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut TrafficContext<'_>) {
         stage.receive(id, stanza);
     }
 
     /// Time has passed.
-    fn tick(&mut self, stage: &mut Stage<'_>);
+    fn tick(&mut self, stage: &mut TrafficContext<'_>);
 
     /// All is healed, and nothing new is composed from now on.
-    fn rest(&mut self, _: &mut Stage<'_>) {}
+    fn rest(&mut self, _: &mut TrafficContext<'_>) {}
 
     /// All that was said has arrived: now is the time to ask how things are.
-    fn ask(&mut self, _: &mut Stage<'_>) {}
+    fn ask(&mut self, _: &mut TrafficContext<'_>) {}
 
     /// Whether all requests are answered.
     fn is_answered(&self) -> bool {
@@ -62,7 +62,7 @@ pub struct Kind {
     pub(crate) by_name: bool,
 }
 
-/// How much of it there is.
+/// The amount of traffic.
 #[derive(Clone, Debug)]
 pub struct Size {
     /// The service of rooms.

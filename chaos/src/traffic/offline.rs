@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::{Size, Traffic};
 use crate::client::ClientId;
+use crate::driver::TrafficContext;
 use crate::history::Kind;
-use crate::load::body::Letter;
-use crate::play::Stage;
+use crate::load::body::MessageTemplate;
 
 const PAIRS: usize = 2;
 const EVERY: Duration = Duration::from_millis(700);
@@ -24,7 +24,7 @@ enum Reader {
 /// Clients of even number write, those of odd number are mostly away.
 pub(super) struct Offline {
     first: ClientId,
-    letters: Vec<Letter>,
+    templates: Vec<MessageTemplate>,
     next: Vec<Duration>,
     readers: Vec<Reader>,
     /// All is healed: readers come and stay.
@@ -35,7 +35,7 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
     let count = size.of(PAIRS);
     Box::new(Offline {
         first,
-        letters: Vec::new(),
+        templates: Vec::new(),
         next: vec![Duration::ZERO; count],
         readers: vec![Reader::Away { until: AWAY }; count],
         resting: false,
@@ -43,15 +43,15 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
 }
 
 impl Offline {
-    fn write(&mut self, pair: usize, stage: &mut Stage<'_>) {
+    fn write(&mut self, pair: usize, stage: &mut TrafficContext<'_>) {
         let writer = self.first + 2 * pair;
         if stage.composing && stage.now >= self.next[pair] {
             self.next[pair] = stage.now.max(self.next[pair] + EVERY);
-            stage.compose(Kind::Offline, writer, writer + 1, &mut self.letters[pair]);
+            stage.compose(Kind::Offline, writer, writer + 1, &mut self.templates[pair]);
         }
     }
 
-    fn come_and_go(&mut self, pair: usize, stage: &mut Stage<'_>) {
+    fn come_and_go(&mut self, pair: usize, stage: &mut TrafficContext<'_>) {
         let id = self.first + 2 * pair + 1;
         match self.readers[pair] {
             Reader::Away { until } if self.resting || stage.now >= until => {
@@ -72,7 +72,7 @@ impl Traffic for Offline {
         2 * self.next.len()
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut Stage<'_>) {
+    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
         let index = id - self.first;
         if index % 2 == 1 {
             self.readers[index / 2] = Reader::Here { until: stage.now + HERE };
@@ -80,12 +80,12 @@ impl Traffic for Offline {
         stage.say(id, "<presence/>");
     }
 
-    fn tick(&mut self, stage: &mut Stage<'_>) {
-        if self.letters.is_empty() {
+    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
+        if self.templates.is_empty() {
             for pair in 0..self.next.len() {
                 stage.open(self.first + 2 * pair);
                 let to = stage.bare(self.first + 2 * pair + 1);
-                self.letters.push(Letter::new(&to, "chat", MESSAGE_BYTES));
+                self.templates.push(MessageTemplate::new(&to, "chat", MESSAGE_BYTES));
             }
         }
         for pair in 0..self.next.len() {
@@ -94,7 +94,7 @@ impl Traffic for Offline {
         }
     }
 
-    fn rest(&mut self, _: &mut Stage<'_>) {
+    fn rest(&mut self, _: &mut TrafficContext<'_>) {
         self.resting = true;
     }
 }

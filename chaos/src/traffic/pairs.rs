@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::{Size, Traffic};
 use crate::client::ClientId;
+use crate::driver::TrafficContext;
 use crate::history::Kind;
-use crate::load::body::Letter;
-use crate::play::Stage;
+use crate::load::body::MessageTemplate;
 
 const PAIRS: usize = 8;
 /// Each client writes so often.
@@ -18,7 +18,7 @@ pub struct Pairs {
     kind: Kind,
     first: ClientId,
     count: usize,
-    letters: Vec<Letter>,
+    templates: Vec<MessageTemplate>,
     next: Vec<Duration>,
     opened: bool,
 }
@@ -33,8 +33,8 @@ pub(super) fn make_far(first: ClientId, size: &Size) -> Box<dyn Traffic> {
 }
 
 fn of_kind(kind: Kind, first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let (letters, next) = (Vec::new(), Vec::new());
-    Box::new(Pairs { kind, first, count: size.of(PAIRS) * 2, letters, next, opened: false })
+    let (templates, next) = (Vec::new(), Vec::new());
+    Box::new(Pairs { kind, first, count: size.of(PAIRS) * 2, templates, next, opened: false })
 }
 
 impl Pairs {
@@ -54,17 +54,17 @@ impl Traffic for Pairs {
         if self.kind == Kind::Far { end - self.count / 2..end } else { end..end }
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut Stage<'_>) {
+    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
         stage.say(id, "<presence/>");
     }
 
-    fn tick(&mut self, stage: &mut Stage<'_>) {
+    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
         if !self.opened {
             self.opened = true;
             for index in 0..self.count {
                 stage.open(self.first + index);
                 let to = stage.full(self.partner(index));
-                self.letters.push(Letter::new(&to, "chat", MESSAGE_BYTES));
+                self.templates.push(MessageTemplate::new(&to, "chat", MESSAGE_BYTES));
             }
         }
         if stage.composing && self.next.is_empty() {
@@ -76,7 +76,7 @@ impl Traffic for Pairs {
             if stage.composing && stage.now >= self.next[index] {
                 self.next[index] = stage.now.max(self.next[index] + EVERY);
                 let to = self.partner(index);
-                stage.compose(self.kind, self.first + index, to, &mut self.letters[index]);
+                stage.compose(self.kind, self.first + index, to, &mut self.templates[index]);
             }
         }
     }

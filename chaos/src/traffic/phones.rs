@@ -1,13 +1,13 @@
-//! Phones that are away and get push notifications (XEP-0357). The publish-subscribe service of the domain takes the part
-//! of the app's server. It keeps each notification as an item of a node, so the items can be counted.
+//! Offline phones that get push notifications (XEP-0357). The publish-subscribe service of the domain acts as the app server. It keeps
+//! each notification as an item of a node, so the items can be counted.
 
 use std::time::Duration;
 
 use super::{Size, Traffic};
 use crate::client::{ClientId, attribute};
+use crate::driver::TrafficContext;
 use crate::history::{History, Kind};
-use crate::load::body::Letter;
-use crate::play::Stage;
+use crate::load::body::MessageTemplate;
 
 const PHONES: usize = 2;
 const EVERY: Duration = Duration::from_millis(900);
@@ -33,7 +33,7 @@ struct Phones {
     first: ClientId,
     service: String,
     phones: Vec<Phone>,
-    letters: Vec<Letter>,
+    templates: Vec<MessageTemplate>,
     /// The notifications of each phone, once the service has answered.
     counted: Vec<Option<u64>>,
 }
@@ -44,14 +44,14 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
         first,
         service: format!("pubsub.{}", size.domain),
         phones: vec![Phone::Registering(0); count],
-        letters: Vec::new(),
+        templates: Vec::new(),
         counted: vec![None; count],
     })
 }
 
 impl Phones {
     /// Makes the node of a phone, and registers the phone with it. Repeating both does no harm.
-    fn register(&mut self, pair: usize, stage: &mut Stage<'_>) {
+    fn register(&mut self, pair: usize, stage: &mut TrafficContext<'_>) {
         self.phones[pair] = Phone::Registering(0);
         let (id, service) = (self.first + 2 * pair + 1, &self.service);
         let max = "<field var='pubsub#max_items'><value>1000</value></field>";
@@ -62,7 +62,7 @@ impl Phones {
         stage.say(id, format!("<iq type='set' id='enable'>{enable}</iq>"));
     }
 
-    fn registered(&mut self, pair: usize, stanza: &[u8], stage: &mut Stage<'_>) {
+    fn registered(&mut self, pair: usize, stanza: &[u8], stage: &mut TrafficContext<'_>) {
         let Phone::Registering(answers) = self.phones[pair] else { return };
         let text = String::from_utf8_lossy(stanza);
         // The node may exist from a try that was interrupted.
@@ -84,7 +84,7 @@ impl Traffic for Phones {
         2 * self.phones.len()
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut Stage<'_>) {
+    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
         let pair = (id - self.first) / 2;
         match self.phones[pair] {
             Phone::Registering(_) if (id - self.first) % 2 == 1 => self.register(pair, stage),
@@ -92,7 +92,7 @@ impl Traffic for Phones {
         }
     }
 
-    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut Stage<'_>) {
+    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut TrafficContext<'_>) {
         let pair = (id - self.first) / 2;
         match attribute(stanza, "id").as_deref().filter(|_| stanza.starts_with(b"<iq")) {
             Some("node" | "enable") => self.registered(pair, stanza, stage),
@@ -107,13 +107,13 @@ impl Traffic for Phones {
         }
     }
 
-    fn tick(&mut self, stage: &mut Stage<'_>) {
-        if self.letters.is_empty() {
+    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
+        if self.templates.is_empty() {
             for pair in 0..self.phones.len() {
                 let (writer, phone) = (self.first + 2 * pair, self.first + 2 * pair + 1);
                 stage.open(writer);
                 stage.open(phone);
-                self.letters.push(Letter::new(&stage.bare(phone), "chat", MESSAGE_BYTES));
+                self.templates.push(MessageTemplate::new(&stage.bare(phone), "chat", MESSAGE_BYTES));
             }
         }
         for pair in 0..self.phones.len() {
@@ -121,19 +121,19 @@ impl Traffic for Phones {
             if stage.composing && stage.now >= next && messages < MESSAGES_MAX {
                 self.phones[pair] = Phone::Away { next: stage.now.max(next + EVERY), messages: messages + 1 };
                 let writer = self.first + 2 * pair;
-                stage.compose(Kind::Offline, writer, writer + 1, &mut self.letters[pair]);
+                stage.compose(Kind::Offline, writer, writer + 1, &mut self.templates[pair]);
             }
         }
     }
 
-    fn rest(&mut self, stage: &mut Stage<'_>) {
+    fn rest(&mut self, stage: &mut TrafficContext<'_>) {
         for pair in 0..self.phones.len() {
             self.phones[pair] = Phone::Reading;
             stage.open(self.first + 2 * pair + 1);
         }
     }
 
-    fn ask(&mut self, stage: &mut Stage<'_>) {
+    fn ask(&mut self, stage: &mut TrafficContext<'_>) {
         for pair in 0..self.phones.len() {
             let id = self.first + 2 * pair + 1;
             let query = format!("<query xmlns='http://jabber.org/protocol/disco#info' node='push-{id}'/>");

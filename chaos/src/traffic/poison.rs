@@ -6,9 +6,9 @@ use memchr::memmem::find;
 
 use super::{Size, Traffic};
 use crate::client::{ClientId, attribute};
+use crate::driver::TrafficContext;
 use crate::history::{Kind, Poison, Target};
-use crate::load::body::Letter;
-use crate::play::Stage;
+use crate::load::body::MessageTemplate;
 
 const EVERY: Duration = Duration::from_secs(1);
 const MESSAGE_BYTES: usize = 220;
@@ -25,7 +25,7 @@ pub(super) fn make(sender: ClientId, size: &Size) -> Box<dyn Traffic> {
 }
 
 impl Poisoner {
-    fn send(&self, Poison { target, id, .. }: Poison, stage: &mut Stage<'_>) {
+    fn send(&self, Poison { target, id, .. }: Poison, stage: &mut TrafficContext<'_>) {
         let receiver = stage.full(self.sender + 1);
         let (to, kind, place) = match target {
             Target::Sender => (&receiver, "chat", "sender"),
@@ -40,7 +40,7 @@ impl Poisoner {
         }
         let poison =
             format!("<message to='{to}' type='{kind}' id='{id}'><body>abort-at-{place}</body></message>");
-        let mut honest = Letter::new(&receiver, "chat", MESSAGE_BYTES);
+        let mut honest = MessageTemplate::new(&receiver, "chat", MESSAGE_BYTES);
         stage.compose(Kind::Pair, self.sender, self.sender + 1, &mut honest);
         stage.say(self.sender, poison);
         stage.compose(Kind::Pair, self.sender, self.sender + 1, &mut honest);
@@ -52,11 +52,11 @@ impl Traffic for Poisoner {
         2
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut Stage<'_>) {
+    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
         stage.say(id, "<presence/>");
     }
 
-    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut Stage<'_>) {
+    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut TrafficContext<'_>) {
         stage.receive(id, stanza);
         if let Some(poison) = &mut stage.history().poison {
             poison.is_refused |= attribute(stanza, "id") == Some(poison.id.to_string())
@@ -64,11 +64,11 @@ impl Traffic for Poisoner {
         }
     }
 
-    fn tick(&mut self, stage: &mut Stage<'_>) {
+    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
         stage.open(self.sender);
         stage.open(self.sender + 1);
         let Some(poison) = stage.history().poison.filter(|poison| !poison.is_refused) else { return };
-        if stage.now >= self.next && stage.is_in(self.sender) && stage.under_way(self.sender) == 0 {
+        if stage.now >= self.next && stage.is_in(self.sender) && stage.in_flight(self.sender) == 0 {
             self.next = stage.now + EVERY;
             self.send(poison, stage);
         }

@@ -6,9 +6,9 @@ use memchr::memmem::find;
 
 use super::{Size, Traffic};
 use crate::client::{ClientId, attribute};
-use crate::history::{History, Kind, RoomAtRest};
-use crate::load::body::Letter;
-use crate::play::Stage;
+use crate::driver::TrafficContext;
+use crate::history::{FinalRoomState, History, Kind};
+use crate::load::body::MessageTemplate;
 
 const ROOMS: usize = 3;
 const OCCUPANTS: usize = 5;
@@ -20,7 +20,7 @@ const MESSAGE_BYTES: usize = 240;
 
 struct Room {
     address: String,
-    letter: Letter,
+    template: MessageTemplate,
     next: Duration,
     turn: usize,
     /// The occupants that the room reports at rest.
@@ -42,8 +42,8 @@ pub(super) struct Rooms {
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
     let room = |number: usize| {
         let address = format!("room-{number}@{}", size.conference);
-        let letter = Letter::new(&address, "groupchat", MESSAGE_BYTES);
-        Room { address, letter, next: Duration::ZERO, turn: 0, are: None, asked: false }
+        let template = MessageTemplate::new(&address, "groupchat", MESSAGE_BYTES);
+        Room { address, template, next: Duration::ZERO, turn: 0, are: None, asked: false }
     };
     let rooms: Vec<_> = (0..size.of(ROOMS)).map(room).collect();
     let count = rooms.len() * OCCUPANTS;
@@ -58,7 +58,7 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
 }
 
 impl Rooms {
-    fn enter(&mut self, id: ClientId, stage: &mut Stage<'_>) {
+    fn enter(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
         let index = id - self.first;
         (self.inside[index], self.again[index]) = (false, None);
         let room = &self.rooms[index / OCCUPANTS].address;
@@ -66,7 +66,7 @@ impl Rooms {
         stage.say(id, format!("<presence to='{room}/n{id}'>{muc}</presence>"));
     }
 
-    fn presence(&mut self, id: ClientId, stanza: &[u8], stage: &mut Stage<'_>) {
+    fn presence(&mut self, id: ClientId, stanza: &[u8], stage: &mut TrafficContext<'_>) {
         let index = id - self.first;
         let own = format!("{}/n{id}", self.rooms[index / OCCUPANTS].address);
         if attribute(stanza, "from").as_deref() != Some(own.as_str()) {
@@ -129,12 +129,12 @@ impl Traffic for Rooms {
         self.inside.len()
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut Stage<'_>) {
+    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
         stage.say(id, "<presence/>");
         self.enter(id, stage);
     }
 
-    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut Stage<'_>) {
+    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut TrafficContext<'_>) {
         match stanza.get(1) {
             Some(b'm') => drop(stage.receive(id, stanza)),
             Some(b'p') => self.presence(id, stanza, stage),
@@ -142,7 +142,7 @@ impl Traffic for Rooms {
         }
     }
 
-    fn tick(&mut self, stage: &mut Stage<'_>) {
+    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
         if !self.opened {
             self.opened = true;
             (0..self.inside.len()).for_each(|index| stage.open(self.first + index));
@@ -159,13 +159,13 @@ impl Traffic for Rooms {
                 room.turn += 1;
                 // A room refuses messages of a client that has not entered.
                 if self.inside[speaker] {
-                    stage.compose(Kind::Room, self.first + speaker, number, &mut room.letter);
+                    stage.compose(Kind::Room, self.first + speaker, number, &mut room.template);
                 }
             }
         }
     }
 
-    fn ask(&mut self, stage: &mut Stage<'_>) {
+    fn ask(&mut self, stage: &mut TrafficContext<'_>) {
         for (number, room) in self.rooms.iter_mut().enumerate() {
             let occupants = number * OCCUPANTS..(number + 1) * OCCUPANTS;
             let in_it = |index: &usize| self.inside[*index] && stage.is_in(self.first + index);
@@ -187,7 +187,7 @@ impl Traffic for Rooms {
     fn conclude(&self, history: &mut History) {
         for (room, should) in self.rooms.iter().zip(&self.should) {
             let (address, should, are) = (room.address.clone(), should.clone(), room.are.clone());
-            history.rest.rooms.push(RoomAtRest { address, should, are });
+            history.rest.rooms.push(FinalRoomState { address, should, are });
         }
     }
 }

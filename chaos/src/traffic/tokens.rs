@@ -1,5 +1,5 @@
 //! Clients that log in with tokens (XEP-0484) at all nodes in turn, and end them. They run on a thread of their own, with
-//! one short connection for each log-in.
+//! one short connection for each login.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -12,18 +12,18 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 
 use super::{Size, Traffic};
 use crate::client::{ClientId, attribute, hmac_sha256, plain};
-use crate::history::{Chronicle, Complaint, History, TokenLogIns};
+use crate::driver::TrafficContext;
+use crate::history::{History, SharedHistory, TokenLogins, Violation};
 use crate::invariants::TOKENS;
-use crate::play::Stage;
 
-/// Log-ins with one token before it is ended.
+/// Logins with one token before it is ended.
 const USES: u32 = 6;
 const PAUSE: Duration = Duration::from_millis(150);
 const CONNECT_MAX: Duration = Duration::from_millis(500);
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 const MECHANISM: &str = "HT-SHA-256-NONE";
 
-/// The result of a log-in.
+/// The result of a login.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Outcome {
     /// The server accepted it, and perhaps gave a token.
@@ -37,30 +37,30 @@ enum Outcome {
 /// The traffic: it only starts and ends the thread.
 struct Tokens {
     first: ClientId,
-    thread: Option<JoinHandle<TokenLogIns>>,
+    thread: Option<JoinHandle<TokenLogins>>,
     ends: Arc<AtomicBool>,
-    result: TokenLogIns,
+    result: TokenLogins,
 }
 
 pub(super) fn make(first: ClientId, _: &Size) -> Box<dyn Traffic> {
-    Box::new(Tokens { first, thread: None, ends: Arc::default(), result: TokenLogIns::default() })
+    Box::new(Tokens { first, thread: None, ends: Arc::default(), result: TokenLogins::default() })
 }
 
 /// One client at a time, with its token.
-struct Holder {
+struct TokenClient {
     nodes: Vec<SocketAddr>,
-    /// The node of the next log-in.
+    /// The node of the next login.
     node: usize,
     domain: String,
     user: String,
     password: String,
     /// The number of the client; each token belongs to another one.
     client: u32,
-    chronicle: Chronicle,
-    result: TokenLogIns,
+    shared_history: SharedHistory,
+    result: TokenLogins,
 }
 
-impl Holder {
+impl TokenClient {
     /// Gets a token, uses it and ends it.
     fn live(&mut self, ends: &AtomicBool) {
         self.client += 1;
@@ -95,8 +95,8 @@ impl Holder {
     fn complain(&self, what: &str) {
         let node = (self.node + self.nodes.len() - 1) % self.nodes.len();
         let what = format!("node-{node} {what} of client {}", self.client);
-        let complaint = Complaint { at: self.chronicle.now(), about: TOKENS, what };
-        self.chronicle.write().complaints.push(complaint);
+        let violation = Violation { at: self.shared_history.now(), about: TOKENS, what };
+        self.shared_history.write().complaints.push(violation);
     }
 
     /// Logs in at the next node that takes connections, with a token or the password.
@@ -161,22 +161,22 @@ impl Traffic for Tokens {
         1
     }
 
-    fn bound(&mut self, _: ClientId, _: &mut Stage<'_>) {}
+    fn bound(&mut self, _: ClientId, _: &mut TrafficContext<'_>) {}
 
-    fn tick(&mut self, stage: &mut Stage<'_>) {
+    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
         if self.thread.is_some() || !stage.composing {
             return;
         }
-        let accounts = &stage.clients.manners().accounts;
-        let mut holder = Holder {
+        let accounts = &stage.clients.settings().accounts;
+        let mut holder = TokenClient {
             nodes: stage.clients.addresses().to_vec(),
             node: 0,
             domain: accounts.domain.clone(),
             user: accounts.account(self.first).name,
             password: accounts.password.clone(),
             client: 0,
-            chronicle: stage.chronicle.clone(),
-            result: TokenLogIns::default(),
+            shared_history: stage.shared_history.clone(),
+            result: TokenLogins::default(),
         };
         let ends = self.ends.clone();
         let live = move || {
@@ -189,7 +189,7 @@ impl Traffic for Tokens {
         self.thread = std::thread::Builder::new().name("tokens".into()).spawn(live).ok();
     }
 
-    fn ask(&mut self, _: &mut Stage<'_>) {
+    fn ask(&mut self, _: &mut TrafficContext<'_>) {
         self.ends.store(true, Ordering::Relaxed);
         if let Some(Ok(result)) = self.thread.take().map(JoinHandle::join) {
             self.result = result;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::client::{ClientId, Clients};
-use crate::history::{Archive, History, MessageId, Rest};
+use crate::history::{Archive, FinalState, History, MessageId};
 use crate::load::body;
 
 /// Reads one archive, one query at a time.
@@ -77,7 +77,7 @@ impl ArchiveReader {
     }
 
     /// An entry of the archive has arrived.
-    pub(super) fn entry(&mut self, stanza: &[u8], bodies: &body::Reader) {
+    pub(super) fn entry(&mut self, stanza: &[u8], bodies: &body::StampReader) {
         self.page.extend(bodies.read(stanza).and_then(|(_, number)| usize::try_from(number).ok()));
     }
 
@@ -103,7 +103,7 @@ impl ArchiveReader {
     }
 
     /// Records the results. An unfinished archive counts as unreadable.
-    pub(super) fn conclude(self, rest: &mut Rest) {
+    pub(super) fn conclude(self, rest: &mut FinalState) {
         if self.is_done() {
             rest.archives.push((self.archive, self.messages));
         }

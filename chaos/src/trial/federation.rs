@@ -1,16 +1,16 @@
 //! Two clusters that federate.
 
 use crate::client::Accounts;
-use crate::history::{Chronicle, History};
-use crate::site::{DOMAIN, FAR_DOMAIN, Gate, Order, Peer, Site};
+use crate::history::{History, SharedHistory};
+use crate::testbed::{Balancer, DOMAIN, FAR_DOMAIN, Peer, Testbed, TestbedConfig};
 
-use super::watch::Watch;
+use super::monitor::Monitor;
 
 /// Starts the ordered cluster and a second one beside it, each with the other as its peer.
-pub(super) fn start(order: Order, accounts: &Accounts, count: usize) -> anyhow::Result<Vec<Site>> {
-    let (near, far) = (Gate::open()?, Gate::open()?);
+pub(super) fn start(order: TestbedConfig, accounts: &Accounts, count: usize) -> anyhow::Result<Vec<Testbed>> {
+    let (near, far) = (Balancer::open()?, Balancer::open()?);
     let authority = Some(order.folder.clone());
-    let far_order = Order {
+    let far_order = TestbedConfig {
         folder: order.folder.with_extension("far"),
         domain: FAR_DOMAIN,
         peer: Some(Peer { domain: DOMAIN, address: near.address, authority }),
@@ -20,35 +20,35 @@ pub(super) fn start(order: Order, accounts: &Accounts, count: usize) -> anyhow::
         std::fs::remove_dir_all(&far_order.folder)?;
     }
     let peer = Some(Peer { domain: FAR_DOMAIN, address: far.address, authority: None });
-    let first = Site::start(Order { peer, ..order }, accounts, count)?;
-    let second = Site::start(far_order, accounts, count)?;
-    let join = |(mut site, gate): (Site, Gate)| {
-        gate.lead_to(site.servers());
-        site.gate = Some(gate);
-        site
+    let first = Testbed::start(TestbedConfig { peer, ..order }, accounts, count)?;
+    let second = Testbed::start(far_order, accounts, count)?;
+    let join = |(mut testbed, gate): (Testbed, Balancer)| {
+        gate.lead_to(testbed.servers());
+        testbed.gate = Some(gate);
+        testbed
     };
     Ok([(first, near), (second, far)].into_iter().map(join).collect())
 }
 
 /// Observes the second cluster. Its nodes have a history of their own, because its views have nothing to do with those of the first.
 pub(super) struct Observer {
-    watch: Watch,
-    chronicle: Chronicle,
+    watch: Monitor,
+    shared_history: SharedHistory,
 }
 
 impl Observer {
-    pub(super) fn begin(site: &Site) -> anyhow::Result<Self> {
-        let chronicle = Chronicle::default();
-        Ok(Self { watch: Watch::begin(site, chronicle.clone())?, chronicle })
+    pub(super) fn begin(testbed: &Testbed) -> anyhow::Result<Self> {
+        let shared_history = SharedHistory::default();
+        Ok(Self { watch: Monitor::begin(testbed, shared_history.clone())?, shared_history })
     }
 
     /// Notes what was seen of the second cluster and of the connections between both.
-    pub(super) fn conclude(self, sites: &[Site], near: &Chronicle) {
+    pub(super) fn conclude(self, testbeds: &[Testbed], near: &SharedHistory) {
         drop(self.watch);
-        let samples = std::mem::take(&mut self.chronicle.write().samples);
-        let writes = sites.get(1).map(Site::written).unwrap_or_default();
-        let gates = sites.iter().filter_map(|site| site.gate.as_ref());
-        let mut streams: Vec<_> = gates.flat_map(Gate::opened).map(|moment| near.at(moment)).collect();
+        let samples = std::mem::take(&mut self.shared_history.write().samples);
+        let writes = testbeds.get(1).map(Testbed::written).unwrap_or_default();
+        let gates = testbeds.iter().filter_map(|testbed| testbed.gate.as_ref());
+        let mut streams: Vec<_> = gates.flat_map(Balancer::opened).map(|moment| near.at(moment)).collect();
         streams.sort_unstable();
         let mut history = near.write();
         history.streams = streams;

@@ -1,26 +1,28 @@
 //! One run: a cluster with traffic, faults, recovery, a restart of all nodes, and the verdict.
 
 mod archives;
-mod breaking;
 mod federation;
-mod newcomers;
+mod injector;
+mod monitor;
+mod probes;
 mod readers;
-mod watch;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use newcomers::Newcomers;
+use probes::ProbeClients;
 use readers::Readers;
 use serde::{Deserialize, Serialize};
 
-use crate::client::{Accounts, Engine, Far, Manners, Mechanism, Purpose, Security, Targets};
-use crate::history::{Chronicle, Complaint, History};
+use crate::client::{
+    Accounts, ClientSettings, Engine, Mechanism, Purpose, RemoteAccounts, Security, Targets,
+};
+use crate::driver::{Signals, TrafficDriver};
+use crate::history::{History, SharedHistory, Violation};
 use crate::interrupt;
-use crate::play::{Play, Signals};
-use crate::site::{DOMAIN, FAR_DOMAIN, Order, Site, Store};
+use crate::testbed::{DOMAIN, FAR_DOMAIN, Store, Testbed, TestbedConfig};
 use crate::traffic::{self, Size, Traffic};
 
 /// A node that is asked to end may take so long.
@@ -62,9 +64,9 @@ pub fn latency_ms_max() -> u64 {
     250
 }
 
-/// Where it is run.
+/// The programs and the directory of a run.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct TrialPaths {
     /// The program.
     pub muster: PathBuf,
     /// Another build of it, for upgrades.
@@ -77,7 +79,7 @@ pub struct Place {
 ///
 /// # Errors
 /// It could not be run: that is not the cluster's failure, unless a node ended by itself.
-pub fn run(plan: &Plan, place: &Place) -> anyhow::Result<History> {
+pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     interrupt::catch()?;
     let folder = place.out.join("site");
     if folder.exists() {
@@ -88,12 +90,13 @@ pub fn run(plan: &Plan, place: &Place) -> anyhow::Result<History> {
         password: "chaos-password".into(),
         resource: "here".into(),
         first: 0,
-        far: Far::default(),
+        far: RemoteAccounts::default(),
     };
-    let (chronicle, signals) = (Chronicle::default(), Arc::new(Signals::default()));
-    let mut play = Play::new(traffic_of(plan)?, plan.nodes, plan.seed, chronicle.clone(), signals.clone());
-    accounts.far = Far { domain: FAR_DOMAIN.into(), numbers: play.far(), odd: false };
-    let order = Order {
+    let (shared_history, signals) = (SharedHistory::default(), Arc::new(Signals::default()));
+    let mut play =
+        TrafficDriver::new(traffic_of(plan)?, plan.nodes, plan.seed, shared_history.clone(), signals.clone());
+    accounts.far = RemoteAccounts { domain: FAR_DOMAIN.into(), numbers: play.far(), odd: false };
+    let order = TestbedConfig {
         muster: place.muster.clone(),
         other: place.other.clone(),
         folder,
@@ -107,47 +110,48 @@ pub fn run(plan: &Plan, place: &Place) -> anyhow::Result<History> {
     // At the end, one new client for each node logs in. All of them write to one offline account.
     let (newcomers, absent) = (play.count(), play.count() + plan.nodes);
     let count = absent + 1;
-    let sites = match plan.federated {
-        false => Site::start(order, &accounts, count).map(|site| vec![site]),
+    let testbeds = match plan.federated {
+        false => Testbed::start(order, &accounts, count).map(|testbed| vec![testbed]),
         true => federation::start(order, &accounts, count),
     };
-    let sites = sites.context("the cluster could not be started")?;
-    play.set_far(sites[0].nodes.len());
-    let targets: Vec<_> = sites.iter().flat_map(|site| &site.nodes).map(|node| node.clients).collect();
-    let manners = manners(accounts);
-    let watch = watch::Watch::begin(&sites[0], chronicle.clone())?;
-    let far = sites.get(1).map(federation::Observer::begin).transpose()?;
-    let breaking = breaking::begin(sites, plan.clone(), chronicle.clone(), signals.clone())?;
-    let mut engine = Engine::new(&Targets::of(&targets), manners.clone(), count)?;
+    let testbeds = testbeds.context("the cluster could not be started")?;
+    play.set_far(testbeds[0].nodes.len());
+    let targets: Vec<_> =
+        testbeds.iter().flat_map(|testbed| &testbed.nodes).map(|node| node.clients).collect();
+    let settings = settings(accounts);
+    let watch = monitor::Monitor::begin(&testbeds[0], shared_history.clone())?;
+    let far = testbeds.get(1).map(federation::Observer::begin).transpose()?;
+    let breaking = injector::begin(testbeds, plan.clone(), shared_history.clone(), signals.clone())?;
+    let mut engine = Engine::new(&Targets::of(&targets), settings.clone(), count)?;
     let played = engine.run(&mut play);
     signals.broken.store(played.is_err(), std::sync::atomic::Ordering::Relaxed);
     let broke = breaking.join().map_err(|_| anyhow::anyhow!("the thread of faults panicked"))?;
     drop(watch);
     played?;
-    let mut sites = broke?;
+    let mut testbeds = broke?;
     if let Some(far) = far {
-        far.conclude(&sites, &chronicle);
+        far.conclude(&testbeds, &shared_history);
     }
-    sites.truncate(1);
-    let mut site = sites.remove(0);
-    let mut newcomers = Newcomers::new(newcomers, plan.nodes, absent);
+    testbeds.truncate(1);
+    let mut testbed = testbeds.remove(0);
+    let mut newcomers = ProbeClients::new(newcomers, plan.nodes, absent);
     engine.run(&mut newcomers)?;
-    newcomers.conclude(&mut chronicle.write());
+    newcomers.conclude(&mut shared_history.write());
     drop(engine);
-    eprintln!("{:8.2}  everything is restarted", chronicle.now().as_secs_f64());
-    restart(&mut site, &chronicle)?;
-    let mut engine = Engine::new(&Targets::of(&targets), manners, count)?;
-    let mut readers = Readers::new(&chronicle.write(), plan.nodes, absent);
+    eprintln!("{:8.2}  everything is restarted", shared_history.now().as_secs_f64());
+    restart(&mut testbed, &shared_history)?;
+    let mut engine = Engine::new(&Targets::of(&targets), settings, count)?;
+    let mut readers = Readers::new(&shared_history.write(), plan.nodes, absent);
     engine.run(&mut readers)?;
-    readers.conclude(&mut chronicle.write());
-    chronicle.write().writes = site.written();
-    let history = std::mem::take(&mut *chronicle.write());
+    readers.conclude(&mut shared_history.write());
+    shared_history.write().writes = testbed.written();
+    let history = std::mem::take(&mut *shared_history.write());
     Ok(history)
 }
 
 /// How all clients behave.
-fn manners(accounts: Accounts) -> Manners {
-    Manners {
+fn settings(accounts: Accounts) -> ClientSettings {
+    ClientSettings {
         accounts,
         security: Security::Plain,
         mechanism: Mechanism::ScramSha1,
@@ -160,19 +164,19 @@ fn manners(accounts: Accounts) -> Manners {
 }
 
 /// Stops every node, one after the other, and starts them all.
-fn restart(site: &mut Site, chronicle: &Chronicle) -> anyhow::Result<()> {
-    let all = site.running();
+fn restart(testbed: &mut Testbed, shared_history: &SharedHistory) -> anyhow::Result<()> {
+    let all = testbed.running();
     for node in &all {
-        if let Err(error) = site.stop_node(*node, END_TIME_MAX) {
-            let complaint =
-                Complaint { at: chronicle.now(), about: "ends-when-asked", what: format!("{error:#}") };
-            chronicle.write().complaints.push(complaint);
+        if let Err(error) = testbed.stop_node(*node, END_TIME_MAX) {
+            let violation =
+                Violation { at: shared_history.now(), about: "ends-when-asked", what: format!("{error:#}") };
+            shared_history.write().complaints.push(violation);
         }
     }
     for node in &all {
-        site.start_node(*node)?;
+        testbed.start_node(*node)?;
     }
-    site.wait_until_ready(&all)
+    testbed.wait_until_ready(&all)
 }
 
 fn traffic_of(plan: &Plan) -> anyhow::Result<Vec<Box<dyn Traffic>>> {

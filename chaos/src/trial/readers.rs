@@ -28,7 +28,7 @@ pub(super) struct Readers {
     items: Vec<(ClientId, usize, u64)>,
     read_items: Vec<ClientId>,
     archives: BTreeMap<ClientId, ArchiveReader>,
-    bodies: body::Reader,
+    bodies: body::StampReader,
     for_absent: BTreeSet<String>,
     again: Vec<(Duration, ClientId)>,
     /// Clients whose request was refused because the server was busy, and when they repeat it.
@@ -50,7 +50,7 @@ impl Readers {
             items: Vec::new(),
             read_items: Vec::new(),
             archives: ArchiveReader::all(history),
-            bodies: body::Reader::default(),
+            bodies: body::StampReader::default(),
             for_absent: BTreeSet::new(),
             again: Vec::new(),
             busy: Vec::new(),
@@ -86,7 +86,7 @@ impl Readers {
 
     /// Requests the published items of a client.
     fn request_items(id: ClientId, clients: &mut Clients) {
-        let (service, node) = changes::node_of(id, &clients.manners().accounts.domain);
+        let (service, node) = changes::node_of(id, &clients.settings().accounts.domain);
         let to = service.map(|service| format!(" to='{service}'")).unwrap_or_default();
         let request = format!(
             "<iq type='get' id='items'{to}><pubsub xmlns='http://jabber.org/protocol/pubsub'><items node='{node}'/>\

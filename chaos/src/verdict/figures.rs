@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::history::{Absence, History, Kind};
+use crate::history::{Disconnection, History, Kind};
 
 /// A message that takes longer was not served when it was sent.
 const PROMPT: Duration = Duration::from_secs(1);
@@ -16,7 +16,7 @@ const INFLUENCE: Duration = Duration::from_secs(10);
 
 /// Count and effects of the faults of one kind.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Felt {
+pub struct FaultImpact {
     /// How often it was done.
     pub times: usize,
     /// How long clients were without their session, in seconds, sorted: from the moment they noticed.
@@ -45,8 +45,8 @@ pub fn availability(history: &History) -> Vec<(f64, usize, usize)> {
 
 /// How each kind of fault was felt.
 #[must_use]
-pub fn felt(history: &History) -> BTreeMap<&'static str, Felt> {
-    let mut all: BTreeMap<&'static str, Felt> = BTreeMap::new();
+pub fn felt(history: &History) -> BTreeMap<&'static str, FaultImpact> {
+    let mut all: BTreeMap<&'static str, FaultImpact> = BTreeMap::new();
     let next = history.incidents.iter().skip(1).map(|next| next.from).chain([Duration::MAX]);
     for (incident, next) in history.incidents.iter().zip(next) {
         let felt = all.entry(incident.fault).or_default();
@@ -72,7 +72,7 @@ pub fn felt(history: &History) -> BTreeMap<&'static str, Felt> {
 
 /// The times without a connection that were longest, longest first.
 #[must_use]
-pub fn longest(history: &History) -> Vec<&Absence> {
+pub fn longest(history: &History) -> Vec<&Disconnection> {
     let mut all: Vec<_> = history.absences.iter().collect();
     all.sort_by_key(|absence| std::cmp::Reverse(absence.to.saturating_sub(absence.from)));
     all.truncate(LONGEST_MAX);

@@ -1,11 +1,11 @@
-//! The verdict for people.
+//! The verdict as a Markdown page.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use super::Finding;
-use super::figures::{Felt, availability, quantile};
-use crate::history::{Absence, History};
+use super::figures::{FaultImpact, availability, quantile};
+use crate::history::{Disconnection, History};
 use crate::trial::Plan;
 
 /// Violations of one invariant that are shown.
@@ -16,8 +16,8 @@ pub(super) fn page(
     plan: &Plan,
     history: &History,
     findings: &[Finding],
-    felt: &BTreeMap<&'static str, Felt>,
-    longest: &[&Absence],
+    felt: &BTreeMap<&'static str, FaultImpact>,
+    longest: &[&Disconnection],
 ) -> String {
     let mut page = String::new();
     let failed = findings.iter().filter(|finding| finding.count > 0).count();
@@ -77,12 +77,12 @@ pub(super) fn page(
     page
 }
 
-fn waited_longest(page: &mut String, history: &History, longest: &[&Absence]) {
+fn waited_longest(page: &mut String, history: &History, longest: &[&Disconnection]) {
     page.push_str("\n## Who was away longest\n\n| from | seconds | client | left | why | found | tried before |\n|---|---|---|---|---|---|---|\n");
     for absence in longest {
         let (from, took) = (absence.from.as_secs_f64(), (absence.to - absence.from).as_secs_f64());
         let client = history.lives[absence.life].client;
-        let Absence { left, found, why, tried, .. } = absence;
+        let Disconnection { left, found, why, tried, .. } = absence;
         let (why, tried) = (without_tags(why), without_tags(&tried.join("; ")));
         let _ = writeln!(
             page,

@@ -1,8 +1,8 @@
 //! The verdict on a run, as a page with pictures and as JSON.
 
+mod charts;
 mod figures;
 mod markdown;
-mod pictures;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::history::{Absence, History, Incident};
-use crate::invariants::{self, Terms};
+use crate::history::{Disconnection, History, Incident};
+use crate::invariants::{self, RunConditions};
 use crate::trial::Plan;
-use figures::Felt;
+use figures::FaultImpact;
 
 /// Violations of one invariant that are told in full; the rest is counted.
 const TOLD_MAX: usize = 50;
@@ -40,12 +40,12 @@ struct Report<'a> {
     sessions_resumed: usize,
     sessions_lost: usize,
     /// The longest interruptions, longest first.
-    longest: &'a [&'a Absence],
-    felt: &'a BTreeMap<&'static str, Felt>,
+    longest: &'a [&'a Disconnection],
+    felt: &'a BTreeMap<&'static str, FaultImpact>,
     incidents: &'a [Incident],
 }
 
-/// Judges, writes report.md, report.json and pictures into a folder, and returns the names of the invariants that were
+/// Judges, writes report.md, report.json and pictures into a directory, and returns the names of the invariants that were
 /// broken.
 ///
 /// # Errors
@@ -68,14 +68,14 @@ pub fn pass(plan: &Plan, history: &History, out: &Path) -> anyhow::Result<Vec<&'
     };
     std::fs::write(out.join("report.json"), serde_json::to_string_pretty(&report)?)?;
     std::fs::write(out.join("report.md"), markdown::page(plan, history, &findings, &felt, &longest))?;
-    std::fs::write(out.join("availability.svg"), pictures::timeline(history))?;
-    std::fs::write(out.join("resumption.svg"), pictures::resumption(&felt))?;
+    std::fs::write(out.join("availability.svg"), charts::timeline(history))?;
+    std::fs::write(out.join("resumption.svg"), charts::resumption(&felt))?;
     tell(&report, out);
     Ok(findings.iter().filter(|finding| finding.count > 0).map(|finding| finding.invariant).collect())
 }
 
 fn judge(plan: &Plan, history: &History) -> Vec<Finding> {
-    let terms = Terms {
+    let terms = RunConditions {
         single: !history.has_multiple_faults,
         latency_max: Duration::from_millis(plan.latency_ms_max),
     };

@@ -85,7 +85,7 @@ impl Record {
 
 /// A view, and the members of this view that have answered.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct ProbeResult {
     pub(super) view: View,
     pub(super) alive: Vec<Member>,
 }
@@ -94,10 +94,10 @@ pub(super) struct Found {
 pub(super) async fn ask(
     register: &dyn ViewRegister,
     is_enough: impl Fn(&Member) -> bool,
-) -> Result<Found, RegisterError> {
+) -> Result<ProbeResult, RegisterError> {
     let (mut epoch, mut request, mut reads) = (None, 0, 0);
     for _ in 0..READS_MAX {
-        let Some(mut record) = Record::load(register).await? else { return Ok(Found::default()) };
+        let Some(mut record) = Record::load(register).await? else { return Ok(ProbeResult::default()) };
         if epoch != Some(record.view.epoch) || record.probe.request < request {
             record.probe.request += 1;
             (request, reads) = (record.probe.request, 0);
@@ -108,7 +108,7 @@ pub(super) async fn ask(
         let (alive, silent): (Vec<_>, Vec<_>) =
             members.partition(|member| record.probe.has_answered(member.incarnation, request));
         if silent.is_empty() || alive.iter().any(&is_enough) || reads > READS_PER_VIEW {
-            return Ok(Found { view: record.view, alive });
+            return Ok(ProbeResult { view: record.view, alive });
         }
         sleep(READ_EVERY).await;
     }

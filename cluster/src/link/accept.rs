@@ -11,10 +11,10 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::connection::{self, Begun};
+use super::connection::{self, BufferedStream};
 use super::dial::GREETING_BYTES_MAX;
-use super::greetings::{Greetings, Permit};
-use super::handshake::{self, Own};
+use super::handshake::{self, LocalNode};
+use super::pending_handshakes::{PendingHandshakes, Permit};
 use super::stream::Stream;
 use super::{Event, LinkContext, LinkError, Remote};
 use crate::simulation::Environment;
@@ -25,7 +25,7 @@ const STRANGER_PAUSE: Duration = Duration::from_secs(1);
 
 /// Accepts connections until the task ends. The connections end with it.
 pub(crate) async fn listen(context: Arc<LinkContext>, listener: Arc<TcpListener>) {
-    let greetings = Greetings::new(context.limits.greetings_max);
+    let handshakes = PendingHandshakes::new(context.limits.handshakes_max);
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -46,7 +46,7 @@ pub(crate) async fn listen(context: Arc<LinkContext>, listener: Arc<TcpListener>
             }
         };
         let source = from.ip().to_canonical();
-        match greetings.enter(source, is_member(&context, source), context.now()) {
+        match handshakes.enter(source, is_member(&context, source), context.now()) {
             Some(permit) => drop(connections.spawn_local(serve_tcp(context.clone(), tcp, from, permit))),
             None => context.refused("busy", from, &"too many handshakes at once"),
         }
@@ -55,7 +55,7 @@ pub(crate) async fn listen(context: Arc<LinkContext>, listener: Arc<TcpListener>
 
 /// The same in a simulation.
 pub(crate) async fn listen_to(context: Arc<LinkContext>, environment: Arc<dyn Environment>) {
-    let greetings = Arc::new(Semaphore::new(context.limits.greetings_max));
+    let handshakes = Arc::new(Semaphore::new(context.limits.handshakes_max));
     let mut connections = JoinSet::new();
     loop {
         let pipe = tokio::select! {
@@ -63,7 +63,7 @@ pub(crate) async fn listen_to(context: Arc<LinkContext>, environment: Arc<dyn En
             pipe = environment.accept() => pipe,
             Some(_) = connections.join_next() => continue,
         };
-        let Ok(permit) = greetings.clone().try_acquire_owned() else { continue };
+        let Ok(permit) = handshakes.clone().try_acquire_owned() else { continue };
         let (context, from) = (context.clone(), environment.address());
         connections.spawn_local(async move {
             let greeting =
@@ -84,7 +84,7 @@ fn is_member(context: &LinkContext, source: IpAddr) -> bool {
 async fn serve_tcp(context: Arc<LinkContext>, tcp: TcpStream, from: SocketAddr, permit: Permit) {
     let greeting = async {
         tcp.readable().await?;
-        permit.has_spoken();
+        permit.has_sent_data();
         greet(&context, Stream::accept(&context, tcp).await?).await
     };
     let greeted = tokio::select! {
@@ -103,8 +103,12 @@ async fn serve_tcp(context: Arc<LinkContext>, tcp: TcpStream, from: SocketAddr, 
     serve(&context, greeted, from).await;
 }
 
-async fn serve(context: &LinkContext, greeted: Result<Option<Greeted>, LinkError>, from: SocketAddr) {
-    let Greeted { mut words, hello, remote, version } = match greeted {
+async fn serve(
+    context: &LinkContext,
+    greeted: Result<Option<AuthenticatedPeer>, LinkError>,
+    from: SocketAddr,
+) {
+    let AuthenticatedPeer { mut words, hello, remote, version } = match greeted {
         Ok(Some(greeted)) => greeted,
         Ok(None) | Err(LinkError::Late | LinkError::Refusing(Refusal::Turn | Refusal::Stranger)) => return,
         Err(error) => return context.refused(error.label(), from, &error),
@@ -141,23 +145,23 @@ async fn serve(context: &LinkContext, greeted: Result<Option<Greeted>, LinkError
 }
 
 /// An authenticated node that may link.
-struct Greeted {
-    words: Begun,
+struct AuthenticatedPeer {
+    words: BufferedStream,
     hello: Hello,
     remote: Arc<Remote>,
     version: u16,
 }
 
 /// Authenticates the peer. None: the connection is the lane of an existing link and was passed to that.
-async fn greet(context: &LinkContext, stream: Stream) -> Result<Option<Greeted>, LinkError> {
-    let mut words = Begun { stream, buffer: BytesMut::new() };
+async fn greet(context: &LinkContext, stream: Stream) -> Result<Option<AuthenticatedPeer>, LinkError> {
+    let mut words = BufferedStream { stream, buffer: BytesMut::new() };
     let hello = match connection::read_control(&mut words, GREETING_BYTES_MAX).await? {
         Control::Hello(hello) => hello,
         Control::Lane { key } => return context.awaited.came(key, words, &context.cluster).map(|()| None),
         _ => return Err(LinkError::Turn),
     };
     let remote = context.remotes.load().get(&hello.incarnation).filter(|r| r.who.node == hello.node).cloned();
-    let own = Own { me: &context.me, cluster: &context.cluster };
+    let own = LocalNode { me: &context.me, cluster: &context.cluster };
     let named = words.stream.is_with(&hello.node, &context.cluster);
     let is_readable = |version| match &remote {
         Some(remote) if remote.version.is_none() => Err(Refusal::Version),
@@ -165,7 +169,7 @@ async fn greet(context: &LinkContext, stream: Stream) -> Result<Option<Greeted>,
     };
     let judged = handshake::judge(&own, &hello, named, |_| remote.is_some()).and_then(is_readable);
     match (judged, remote) {
-        (Ok(version), Some(remote)) => Ok(Some(Greeted { words, hello, remote, version })),
+        (Ok(version), Some(remote)) => Ok(Some(AuthenticatedPeer { words, hello, remote, version })),
         (Err(refusal), remote) => {
             notice(context, &hello, refusal, remote.as_deref());
             connection::write_control(&mut words.stream, &[Control::Refuse(refusal)]).await?;

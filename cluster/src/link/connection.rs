@@ -23,13 +23,13 @@ const READ_BYTES: usize = 2 << 10;
 const LAST_READ_MAX: Duration = Duration::from_millis(200);
 
 /// A connection, and the bytes that followed its first frame.
-pub(super) struct Begun {
+pub(super) struct BufferedStream {
     pub(super) stream: Stream,
     pub(super) buffer: BytesMut,
 }
 
 /// Reads one control frame of the greeting, before the peer is known.
-pub(super) async fn read_control(begun: &mut Begun, max: usize) -> Result<Control, LinkError> {
+pub(super) async fn read_control(begun: &mut BufferedStream, max: usize) -> Result<Control, LinkError> {
     loop {
         match frame::split(&mut begun.buffer, max)? {
             Some((Kind::Control, payload)) => return Ok(codec::take(&payload)?),
@@ -67,8 +67,8 @@ pub(super) async fn fill(
 pub(super) async fn run(
     context: &LinkContext,
     remote: &Arc<Remote>,
-    words: Begun,
-    lane: Begun,
+    words: BufferedStream,
+    lane: BufferedStream,
     peer_received: u64,
     turn: OwnedMutexGuard<()>,
 ) {
@@ -83,7 +83,7 @@ pub(super) async fn run(
     let known = Control::Known { epoch: context.epoch.load(Ordering::Relaxed) };
     remote.known.store(0, Ordering::Relaxed);
     remote.words.push_control(&codec::control(&known).expect("a number fits into a frame"));
-    let standing = Standing::begin(context, remote);
+    let standing = LinkGuard::begin(context, remote);
     heartbeat::begin(context, remote);
 
     let mut lane = context.ends.lanes.start(context, remote, lane, turn);
@@ -110,21 +110,21 @@ pub(super) async fn run(
 }
 
 /// A running link. Its end is reported even if its task is aborted.
-struct Standing<'a> {
+struct LinkGuard<'a> {
     context: &'a LinkContext,
     remote: &'a Remote,
 }
 
-impl<'a> Standing<'a> {
-    fn begin(context: &'a LinkContext, remote: &'a Remote) -> Standing<'a> {
+impl<'a> LinkGuard<'a> {
+    fn begin(context: &'a LinkContext, remote: &'a Remote) -> LinkGuard<'a> {
         remote.up.send_replace(true);
         metrics::gauge!(names::LINKS).increment(1);
         context.tell(Event::Up(remote.who.incarnation));
-        Standing { context, remote }
+        LinkGuard { context, remote }
     }
 }
 
-impl Drop for Standing<'_> {
+impl Drop for LinkGuard<'_> {
     fn drop(&mut self) {
         self.remote.up.send_replace(false);
         metrics::gauge!(names::LINKS).decrement(1);
@@ -145,7 +145,7 @@ async fn read(
             if kind != Kind::Control {
                 return Err(LinkError::Turn);
             }
-            heed(context, remote, codec::take(&payload)?)?;
+            handle_received(context, remote, codec::take(&payload)?)?;
         }
         bytes.increment(fill(&mut reader, &mut buffer, READ_BYTES).await?);
         heartbeat::hear(context, remote);
@@ -153,11 +153,11 @@ async fn read(
 }
 
 /// Handles a control frame.
-fn heed(context: &LinkContext, remote: &Remote, control: Control) -> Result<(), LinkError> {
+fn handle_received(context: &LinkContext, remote: &Remote, control: Control) -> Result<(), LinkError> {
     match control {
         Control::Ping { sent, received } => {
             remote.outbox.confirm(received);
-            heartbeat::heed(context, remote, sent);
+            heartbeat::handle_received(context, remote, sent);
         }
         Control::Pong { sent, received } => {
             remote.outbox.confirm(received);

@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::connection::{self, Begun};
+use super::connection::{self, BufferedStream};
 use super::stream::Stream;
 use super::{Event, LinkContext, LinkError, Remote, handshake};
 use crate::simulation::{self, Pipe};
@@ -59,7 +59,7 @@ pub(crate) async fn keep(context: Arc<LinkContext>, remote: Arc<Remote>) {
             }
             Err(error) => tracing::debug!(peer = %remote.who.node, %error, "no link"),
         }
-        let jittered = pause.mul_f64(0.5 + simulation::chance() / 2.0);
+        let jittered = pause.mul_f64(0.5 + simulation::random_fraction() / 2.0);
         tokio::select! {
             biased;
             () = tokio::time::sleep(jittered) => pause = (pause * 2).min(PAUSE_MAX),
@@ -84,16 +84,16 @@ async fn attempt(context: &LinkContext, remote: &Arc<Remote>, dials: bool) -> Re
 }
 
 /// A connection on which no byte was exchanged yet.
-enum Opened {
+enum FreshConnection {
     Tcp(TcpStream),
     Simulated(Box<dyn Pipe>),
 }
 
-async fn open(context: &LinkContext, remote: &Remote) -> Result<Opened, LinkError> {
+async fn open(context: &LinkContext, remote: &Remote) -> Result<FreshConnection, LinkError> {
     let opening = async {
         match &context.environment {
-            None => TcpStream::connect(remote.address).await.map(Opened::Tcp),
-            Some(environment) => environment.dial(remote.address).await.map(Opened::Simulated),
+            None => TcpStream::connect(remote.address).await.map(FreshConnection::Tcp),
+            Some(environment) => environment.dial(remote.address).await.map(FreshConnection::Simulated),
         }
     };
     match timeout(CONNECT_TIME_MAX, opening).await {
@@ -105,19 +105,27 @@ async fn open(context: &LinkContext, remote: &Remote) -> Result<Opened, LinkErro
 }
 
 /// Checks that the right node answers.
-async fn prove(context: &LinkContext, remote: &Remote, opened: Opened) -> Result<Begun, LinkError> {
+async fn prove(
+    context: &LinkContext,
+    remote: &Remote,
+    opened: FreshConnection,
+) -> Result<BufferedStream, LinkError> {
     let stream = match opened {
-        Opened::Tcp(tcp) => Stream::connect(context, tcp).await?,
-        Opened::Simulated(pipe) => Stream::Simulated(pipe),
+        FreshConnection::Tcp(tcp) => Stream::connect(context, tcp).await?,
+        FreshConnection::Simulated(pipe) => Stream::Simulated(pipe),
     };
     match stream.is_with(&remote.who.node, &context.cluster) {
-        true => Ok(Begun { stream, buffer: BytesMut::new() }),
+        true => Ok(BufferedStream { stream, buffer: BytesMut::new() }),
         false => Err(LinkError::Name),
     }
 }
 
 /// Opens the lane that the other side requests.
-async fn open_lane(context: &LinkContext, remote: &Remote, words: &mut Begun) -> Result<Begun, LinkError> {
+async fn open_lane(
+    context: &LinkContext,
+    remote: &Remote,
+    words: &mut BufferedStream,
+) -> Result<BufferedStream, LinkError> {
     let asked @ Control::Lane { .. } = connection::read_control(words, GREETING_BYTES_MAX).await? else {
         return Err(LinkError::Turn);
     };
@@ -129,8 +137,8 @@ async fn open_lane(context: &LinkContext, remote: &Remote, words: &mut Begun) ->
 async fn greet(
     context: &LinkContext,
     remote: &Remote,
-    opened: Opened,
-) -> Result<(Begun, Welcome), LinkError> {
+    opened: FreshConnection,
+) -> Result<(BufferedStream, Welcome), LinkError> {
     let mut words = prove(context, remote, opened).await?;
     let hello = Hello {
         version_min: VERSION_MIN,

@@ -1,11 +1,11 @@
-//! The greeting of two nodes: decides without any socket which nodes may link.
+//! The handshake of two nodes. It decides without I/O which nodes may link.
 
 use crate::wire::{Hello, Refusal, VERSION_MAX, VERSION_MIN, Welcome};
 use crate::{Incarnation, NodeId, Peer};
 
 /// The accepting node.
 #[derive(Debug, Clone)]
-pub(crate) struct Own<'a> {
+pub(crate) struct LocalNode<'a> {
     /// Its name and incarnation.
     pub(crate) me: &'a Peer,
     /// The cluster's name.
@@ -29,7 +29,7 @@ pub(crate) fn version(hello: &Hello) -> Option<u16> {
 /// # Errors
 /// The refusal to send.
 pub(crate) fn judge(
-    own: &Own<'_>,
+    own: &LocalNode<'_>,
     hello: &Hello,
     named: bool,
     member: impl FnOnce(Incarnation) -> bool,
@@ -86,7 +86,9 @@ mod tests {
         let mut hello = hello();
         change(&mut hello);
         let me = Peer { node: id("b"), incarnation: Incarnation(2) };
-        judge(&Own { me: &me, cluster: "c" }, &hello, hello.node != id("false"), |i| i == Incarnation(1))
+        judge(&LocalNode { me: &me, cluster: "c" }, &hello, hello.node != id("false"), |i| {
+            i == Incarnation(1)
+        })
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub(super) fn hear(context: &LinkContext, remote: &Remote) {
 }
 
 /// Answers a ping at once, or with the next ping if there are many peers.
-pub(super) fn heed(context: &LinkContext, remote: &Remote, sent: u64) {
+pub(super) fn handle_received(context: &LinkContext, remote: &Remote, sent: u64) {
     hear(context, remote);
     remote.owed.store(now(context).wrapping_sub(sent).max(1), Ordering::Relaxed);
     if !are_many(context) {

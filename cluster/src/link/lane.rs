@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::{JoinSet, spawn_blocking};
 
-use super::connection::{self, Begun};
+use super::connection::{self, BufferedStream};
 use super::stream::Stream;
 use super::{Delivery, LinkContext, LinkError, Remote};
 use crate::map::HashMap;
@@ -43,7 +43,7 @@ impl Lanes {
         &self,
         context: &LinkContext,
         remote: &Arc<Remote>,
-        lane: Begun,
+        lane: BufferedStream,
         turn: OwnedMutexGuard<()>,
     ) -> JoinSet<Result<(), LinkError>> {
         let mut alone = JoinSet::new();
@@ -60,7 +60,7 @@ impl Lanes {
     }
 }
 
-async fn run(context: &LinkContext, remote: &Remote, mut lane: Begun) -> Result<(), LinkError> {
+async fn run(context: &LinkContext, remote: &Remote, mut lane: BufferedStream) -> Result<(), LinkError> {
     lane.stream.settle()?;
     let (reader, writer) = tokio::io::split(lane.stream);
     tokio::select! {
@@ -79,7 +79,7 @@ async fn read(
     let messages = metrics::counter!(names::MESSAGES, "direction" => "in");
     let bytes = metrics::counter!(names::BYTES, "direction" => "in");
     let mut unconfirmed = (0, 0);
-    let mut parts = Parts::of(remote);
+    let mut parts = PartialMessage::of(remote);
     loop {
         let mut count = 0;
         while let Some((kind, payload)) = frame::split(&mut buffer, PAYLOAD_MAX)? {
@@ -135,15 +135,15 @@ fn take(context: &LinkContext, remote: &Remote, version: u8, payload: &[u8]) {
 }
 
 /// The received part of a message that takes several frames. If the connection breaks, the next one brings the rest.
-struct Parts<'a> {
+struct PartialMessage<'a> {
     remote: &'a Remote,
     bytes: Arc<Vec<u8>>,
 }
 
-impl<'a> Parts<'a> {
-    fn of(remote: &'a Remote) -> Parts<'a> {
+impl<'a> PartialMessage<'a> {
+    fn of(remote: &'a Remote) -> PartialMessage<'a> {
         let mut parts = remote.parts.lock().unwrap_or_else(PoisonError::into_inner);
-        Parts { remote, bytes: std::mem::take(&mut *parts) }
+        PartialMessage { remote, bytes: std::mem::take(&mut *parts) }
     }
 
     fn add(&mut self, part: &[u8]) -> Result<(), FrameError> {
@@ -184,7 +184,7 @@ impl<'a> Parts<'a> {
     }
 }
 
-impl Drop for Parts<'_> {
+impl Drop for PartialMessage<'_> {
     fn drop(&mut self) {
         let mut parts = self.remote.parts.lock().unwrap_or_else(PoisonError::into_inner);
         *parts = std::mem::take(&mut self.bytes);
@@ -193,32 +193,32 @@ impl Drop for Parts<'_> {
 
 /// Lanes that peers were asked to open.
 #[derive(Default)]
-pub(crate) struct Awaited(Mutex<ByKey>);
+pub(crate) struct ExpectedLanes(Mutex<LanesByKey>);
 
-type ByKey = HashMap<u64, (NodeId, oneshot::Sender<Begun>)>;
+type LanesByKey = HashMap<u64, (NodeId, oneshot::Sender<BufferedStream>)>;
 
 /// When this is dropped, its lane is no longer expected.
-pub(super) struct Awaiting<'a> {
-    awaited: &'a Awaited,
+pub(super) struct ExpectedLaneGuard<'a> {
+    awaited: &'a ExpectedLanes,
     /// The key with which the lane must begin.
     pub(super) key: u64,
     /// Receives the connection.
-    pub(super) lane: oneshot::Receiver<Begun>,
+    pub(super) lane: oneshot::Receiver<BufferedStream>,
 }
 
-impl Awaited {
-    pub(super) fn expect(&self, from: &NodeId) -> Awaiting<'_> {
+impl ExpectedLanes {
+    pub(super) fn expect(&self, from: &NodeId) -> ExpectedLaneGuard<'_> {
         let (sender, lane) = oneshot::channel();
         let key = simulation::random();
         self.lock().insert(key, (from.clone(), sender));
-        Awaiting { awaited: self, key, lane }
+        ExpectedLaneGuard { awaited: self, key, lane }
     }
 
     /// Passes a connection that began with that key to the task that waits for it.
     ///
     /// # Errors
     /// No task waits for the key, or the connection belongs to another node.
-    pub(super) fn came(&self, key: u64, lane: Begun, cluster: &str) -> Result<(), LinkError> {
+    pub(super) fn came(&self, key: u64, lane: BufferedStream, cluster: &str) -> Result<(), LinkError> {
         let Some((node, sender)) = self.lock().remove(&key) else { return Err(LinkError::Late) };
         if !lane.stream.is_with(&node, cluster) {
             return Err(LinkError::Name);
@@ -226,12 +226,12 @@ impl Awaited {
         sender.send(lane).map_err(|_| LinkError::Late)
     }
 
-    fn lock(&self) -> MutexGuard<'_, ByKey> {
+    fn lock(&self) -> MutexGuard<'_, LanesByKey> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Awaiting<'_> {
+impl Drop for ExpectedLaneGuard<'_> {
     fn drop(&mut self) {
         self.awaited.lock().remove(&self.key);
     }

@@ -4,11 +4,11 @@
 mod accept;
 mod connection;
 mod dial;
-mod greetings;
 mod handshake;
 mod heartbeat;
 mod lane;
 mod outbox;
+mod pending_handshakes;
 mod stream;
 
 use std::net::SocketAddr;
@@ -22,11 +22,11 @@ use tokio::sync::{Mutex, Notify, mpsc, watch};
 pub(crate) use accept::{listen, listen_to};
 pub(crate) use dial::keep;
 pub(crate) use heartbeat::{PEERS_MANY, beat};
-pub(crate) use lane::{Awaited, Lanes};
+pub(crate) use lane::{ExpectedLanes, Lanes};
 pub(crate) use outbox::Outbox;
 
+use crate::log_throttle::LogThrottle;
 use crate::map::HashMap;
-use crate::quiet::Quiet;
 use crate::simulation::Environment;
 use crate::tls::Tls;
 use crate::wire::codec::{self, CodecError};
@@ -55,7 +55,7 @@ pub(crate) type Delivery = Box<dyn FnOnce(&Peer) + Send>;
 
 /// The receiver of messages, and the threads of lanes.
 #[derive(Clone)]
-pub(crate) struct Ends {
+pub(crate) struct Receivers {
     pub(crate) sink: Arc<dyn Sink>,
     pub(crate) lanes: Arc<Lanes>,
 }
@@ -95,11 +95,11 @@ pub(crate) struct LinkContext {
     /// The receiver of events.
     pub(crate) events: mpsc::UnboundedSender<Event>,
     /// The receiver of messages.
-    pub(crate) ends: Ends,
+    pub(crate) ends: Receivers,
     /// Lanes that peers will open.
-    pub(crate) awaited: Arc<Awaited>,
+    pub(crate) awaited: Arc<ExpectedLanes>,
     /// Limits log lines about refused connections.
-    pub(crate) quiet: Arc<Quiet>,
+    pub(crate) quiet: Arc<LogThrottle>,
     /// The network of a simulation.
     pub(crate) environment: Option<Arc<dyn Environment>>,
 }

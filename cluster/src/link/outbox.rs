@@ -54,7 +54,7 @@ struct Batch {
 
 /// The next frames to write.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Writing {
+pub(crate) struct NextFrames {
     /// Control frames, to be written first.
     pub(crate) control: Vec<u8>,
     /// Messages.
@@ -116,7 +116,7 @@ impl Outbox {
     }
 
     /// Returns the next frames to write, and waits for them if there are none.
-    pub(crate) async fn take(&self) -> Writing {
+    pub(crate) async fn take(&self) -> NextFrames {
         loop {
             if let Some(writing) = self.try_take() {
                 return writing;
@@ -125,7 +125,7 @@ impl Outbox {
         }
     }
 
-    fn try_take(&self) -> Option<Writing> {
+    fn try_take(&self) -> Option<NextFrames> {
         let mut inner = self.lock();
         let control = std::mem::take(&mut inner.control);
         let batched = inner.batched;
@@ -135,7 +135,7 @@ impl Outbox {
             return None;
         }
         inner.idle = false;
-        Some(Writing { control, messages, fresh: inner.batched - batched })
+        Some(NextFrames { control, messages, fresh: inner.batched - batched })
     }
 
     /// The peer has all messages up to this number.
@@ -328,7 +328,7 @@ mod tests {
         outbox.push_control(b"control");
         assert_eq!(
             outbox.try_take(),
-            Some(Writing { control: b"control".to_vec(), messages: message(1).into(), fresh: 1 })
+            Some(NextFrames { control: b"control".to_vec(), messages: message(1).into(), fresh: 1 })
         );
         outbox.push_control(b"control");
         outbox.rewind(1);

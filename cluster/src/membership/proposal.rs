@@ -152,7 +152,7 @@ impl Membership {
         }
         let missing = self.missing(now);
         let leaves = state == State::Draining;
-        let goes = |(peer, theirs): (&Member, super::Rumour)| {
+        let goes = |(peer, theirs): (&Member, super::GossipEntry)| {
             let reaches = theirs.register.unwrap_or(self.register);
             let (mine, its) =
                 ((missing, !self.register, &self.me.node), (theirs.missing, !reaches, &peer.node));

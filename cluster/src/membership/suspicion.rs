@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Effect, Rumour};
+use super::{Effect, GossipEntry};
 use crate::lease::PROMISE;
 use crate::link::PEERS_MANY;
 use crate::map::{HashMap, HashSet};
@@ -58,7 +58,7 @@ struct Contact {
     /// come and go as long as its network is broken.
     is_new: bool,
     /// The peer's entry in gossip, if it has one.
-    rumour: Option<Rumour>,
+    gossiped: Option<GossipEntry>,
     asked: Option<Duration>,
     /// The nodes that agreed that the peer is lost, and when.
     agreed: HashMap<Incarnation, Duration>,
@@ -105,7 +105,7 @@ impl Suspicion {
             let contact = self.contacts.entry(member.incarnation).or_insert_with(|| Contact {
                 link: Link::Lost { since: now, heard: now, gone: false, silent: false },
                 is_new: false,
-                rumour: None,
+                gossiped: None,
                 asked: None,
                 agreed: HashMap::default(),
             });
@@ -154,12 +154,12 @@ impl Suspicion {
         &mut self,
         peer: Incarnation,
         last: Duration,
-        rumour: Option<Rumour>,
+        gossiped: Option<GossipEntry>,
         now: Duration,
         out: &mut Vec<Effect>,
     ) {
         let Some(contact) = self.contacts.get_mut(&peer) else { return };
-        contact.rumour = rumour;
+        contact.gossiped = gossiped;
         let (Link::Up { heard } | Link::Lost { heard, .. }) = &mut contact.link;
         *heard = (*heard).max(last);
         let silent = now.saturating_sub(*heard) >= self.silence_max;
@@ -221,7 +221,8 @@ impl Suspicion {
     /// A linked peer that reports that it reaches the register.
     pub(super) fn writer(&self) -> Option<Incarnation> {
         let writes = |c: &Contact| {
-            matches!(c.link, Link::Up { .. }) && c.rumour.is_some_and(|r| r.alive && r.register == Some(true))
+            matches!(c.link, Link::Up { .. })
+                && c.gossiped.is_some_and(|r| r.alive && r.register == Some(true))
         };
         self.contacts.iter().filter(|(_, c)| writes(c)).map(|(peer, _)| *peer).min()
     }
@@ -232,13 +233,13 @@ impl Suspicion {
         view: &'a View,
         now: Duration,
         silent: Duration,
-    ) -> impl Iterator<Item = (&'a Member, Rumour)> {
+    ) -> impl Iterator<Item = (&'a Member, GossipEntry)> {
         let acting = view.members.iter().filter(|m| m.acts());
         acting.filter_map(move |member| {
-            let Contact { link, rumour, .. } = self.contacts.get(&member.incarnation)?;
+            let Contact { link, gossiped, .. } = self.contacts.get(&member.incarnation)?;
             let (Link::Up { heard } | Link::Lost { heard, gone: false, .. }) = link else { return None };
-            let rumour = rumour.filter(|rumour| rumour.alive)?;
-            (now.saturating_sub(*heard) >= silent).then_some((member, rumour))
+            let gossiped = gossiped.filter(|gossiped| gossiped.alive)?;
+            (now.saturating_sub(*heard) >= silent).then_some((member, gossiped))
         })
     }
 
@@ -355,8 +356,8 @@ impl Contact {
             Link::Up { .. } => false,
             Link::Lost { since, gone, silent, .. } => {
                 let lost = now.saturating_sub(since);
-                let patience = match (silent, self.rumour) {
-                    (true, Some(Rumour { alive: true, .. })) => REDIAL_TIME_MAX,
+                let patience = match (silent, self.gossiped) {
+                    (true, Some(GossipEntry { alive: true, .. })) => REDIAL_TIME_MAX,
                     (true, _) => Duration::ZERO,
                     (false, _) => silence_max,
                 };

@@ -342,8 +342,8 @@ fn under_random_faults_removed_nodes_never_commit_and_the_cluster_recovers() {
     }
 }
 
-/// A cluster of some nodes, each in its present run.
-struct Play {
+/// A cluster of some nodes, each with its current incarnation.
+struct TestCluster {
     world: World,
     runs: Vec<u64>,
     next: u64,
@@ -351,9 +351,9 @@ struct Play {
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-impl Play {
-    fn begin(count: usize) -> Play {
-        let mut play = Play { world: World::new(), runs: vec![0; count], next: 1 };
+impl TestCluster {
+    fn begin(count: usize) -> TestCluster {
+        let mut play = TestCluster { world: World::new(), runs: vec![0; count], next: 1 };
         (0..count).for_each(|x| play.start(x));
         play
     }
@@ -408,7 +408,7 @@ impl Play {
 
 fn history(seed: u64) {
     let mut dice = StdRng::seed_from_u64(seed);
-    let mut play = Play::begin(dice.random_range(2..=5));
+    let mut play = TestCluster::begin(dice.random_range(2..=5));
     if dice.random() {
         play.world.slow(seed);
     }

@@ -202,8 +202,8 @@ fn the_quick_way_picks_whom_the_walk_picks() {
         for (i, member) in view.members.iter_mut().enumerate() {
             member.state = states[(i * i + count) % states.len()];
         }
-        let draws = Draw::all(&view, Role::Sessions);
-        assert!(Draw::are_even(&draws));
+        let draws = MemberSeed::all(&view, Role::Sessions);
+        assert!(MemberSeed::are_even(&draws));
         for slot in Slot::all() {
             assert_eq!(Owners::pick_even(&view, &draws, slot), Owners::pick(&view, &draws, slot), "{slot:?}");
         }

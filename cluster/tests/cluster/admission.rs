@@ -2,12 +2,12 @@
 
 use muster_cluster::admission::{admit, check, recover};
 use muster_cluster::{
-    Config, Conflict, Fate, MoveError, NodeId, ProcessLock, RecoverError, Secret, StartError, State, View,
-    ViewRegister,
+    Config, Conflict, Liveness, NodeId, ProcessLock, RecoverError, Secret, StartError, State,
+    TransitionError, View, ViewRegister,
 };
 
+use crate::fixture::{Fixture, Node};
 use crate::identity::ends_as;
-use crate::stage::{Node, Stage};
 
 fn id(name: &str) -> NodeId {
     NodeId::new(name).unwrap()
@@ -19,10 +19,10 @@ fn alone(name: &str, lock: &str) -> Config {
 
 async fn kill(node: &Node) {
     node.cluster.stop();
-    ends_as(node, Fate::Stopped).await;
+    ends_as(node, Liveness::Stopped).await;
 }
 
-impl Stage {
+impl Fixture {
     async fn stored(&self) -> View {
         View::from_bytes(&self.register.load().await.unwrap().unwrap()).unwrap()
     }
@@ -50,7 +50,7 @@ impl Stage {
         }
         // Two nodes that start together both pass the admission.
         let node = self.start_with(config).await;
-        ends_as(&node, Fate::Refused).await;
+        ends_as(&node, Liveness::Refused).await;
         assert_eq!(node.cluster.conflict(), Some(expected));
         assert_eq!(self.stored().await, before);
     }
@@ -58,7 +58,7 @@ impl Stage {
 
 #[tokio::test]
 async fn a_cluster_refuses_a_node_without_a_network_or_with_another_key_or_name() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a] = stage.form(["a"]).await;
     for name in ["a", "b"] {
         stage.refuses(alone(name, "x"), Conflict::NoNetwork).await;
@@ -72,7 +72,7 @@ async fn a_cluster_refuses_a_node_without_a_network_or_with_another_key_or_name(
 
 #[tokio::test]
 async fn a_running_stand_alone_node_excludes_all_others() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let first = stage.admitted(alone("a", "x")).await;
     let refuses = |config| stage.refuses(config, Conflict::StandAlone(id("a")));
     tokio::join!(refuses(alone("a", "y")), refuses(alone("b", "y")), refuses(stage.config("c")));
@@ -85,7 +85,7 @@ async fn a_running_stand_alone_node_excludes_all_others() {
 
 #[tokio::test]
 async fn a_killed_stand_alone_node_is_replaced_under_any_name_and_by_a_cluster() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     for config in [alone("a", "x"), alone("a", "x"), alone("b", "x"), alone("c", "y"), stage.config("d")] {
         // No process will answer, so the time for answers can pass at once.
         tokio::time::pause();
@@ -99,7 +99,7 @@ async fn a_killed_stand_alone_node_is_replaced_under_any_name_and_by_a_cluster()
 
 #[tokio::test]
 async fn the_key_is_compared_by_gossip_if_an_older_version_wrote_the_view() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [_a] = stage.form(["a"]).await;
     let view = View { identity: None, ..stage.stored().await };
     stage.register.roll_back(view.epoch, Some(view.to_bytes()));
@@ -114,7 +114,7 @@ async fn the_key_is_compared_by_gossip_if_an_older_version_wrote_the_view() {
 
 #[tokio::test]
 async fn recovery_changes_the_key_of_a_stopped_cluster() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a] = stage.form(["a"]).await;
     let config = stage.with_other_key("a");
     assert_eq!(recover(&config, &*stage.register, true).await, Err(RecoverError::Alive(vec![id("a")])));
@@ -127,7 +127,7 @@ async fn recovery_changes_the_key_of_a_stopped_cluster() {
 
 #[tokio::test]
 async fn a_store_that_was_restored_onto_other_and_fewer_nodes_is_recovered() {
-    let (original, restored, copy) = (Stage::new(), Stage::new(), Stage::new());
+    let (original, restored, copy) = (Fixture::new(), Fixture::new(), Fixture::new());
     let _old = original.form(["a", "b", "c"]).await;
     let backup = original.stored().await;
     for stage in [&restored, &copy] {
@@ -149,23 +149,23 @@ async fn a_store_that_was_restored_onto_other_and_fewer_nodes_is_recovered() {
 
 #[tokio::test]
 async fn an_owner_that_finds_itself_removed_does_not_keep_its_incarnation() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a] = stage.form(["a"]).await;
     let view = stage.stored().await.without(&id("a"));
     stage.register.roll_back(view.epoch, Some(view.to_bytes()));
-    ends_as(&a, Fate::Ousted).await;
+    ends_as(&a, Liveness::Ousted).await;
 }
 
 #[tokio::test]
 async fn several_nodes_are_removed_at_once() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a, b, c, d] = stage.form(["a", "b", "c", "d"]).await;
     let forget = async |name| a.cluster.forget(&id(name)).await;
-    assert_eq!(forget("b").await, Err(MoveError::NotDown(id("b"))));
+    assert_eq!(forget("b").await, Err(TransitionError::NotDown(id("b"))));
     for node in [b, c, d] {
         node.cluster.leave().await.unwrap();
         a.sees(node.cluster.me().as_str(), State::Down).await;
     }
     tokio::try_join!(forget("b"), forget("c"), forget("d")).unwrap();
-    assert_eq!(forget("b").await, Err(MoveError::NoMember(id("b"))));
+    assert_eq!(forget("b").await, Err(TransitionError::NoMember(id("b"))));
 }

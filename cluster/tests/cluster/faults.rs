@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use muster_cluster::{Fate, Incarnation, Role, Slot, State, ViewRegister};
+use muster_cluster::{Incarnation, Liveness, Role, Slot, State, ViewRegister};
 use tokio::time::timeout;
 
-use crate::stage::{PATIENCE, Stage};
+use crate::fixture::{Fixture, PATIENCE};
 
 #[tokio::test]
 async fn a_node_that_dies_is_noticed_and_exactly_its_slots_go_to_their_backups() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a, b, c] = stage.form(["a", "b", "c"]).await;
     let before = a.cluster.table();
     b.cluster.stop();
@@ -27,7 +27,7 @@ async fn a_node_that_dies_is_noticed_and_exactly_its_slots_go_to_their_backups()
 
 #[tokio::test]
 async fn the_survivor_of_two_nodes_serves_alone() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a, b] = stage.form(["a", "b"]).await;
     a.cluster.stop();
     b.sees("a", State::Down).await;
@@ -36,7 +36,7 @@ async fn the_survivor_of_two_nodes_serves_alone() {
 
 #[tokio::test]
 async fn a_node_that_returns_takes_exactly_its_own_slots_back() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a, b, _c] = stage.form(["a", "b", "c"]).await;
     let before = a.cluster.table();
     b.cluster.stop();
@@ -53,12 +53,12 @@ async fn a_node_that_returns_takes_exactly_its_own_slots_back() {
         );
     }
     a.send(&again, 9).await;
-    assert_eq!(again.basket.of(1).await, [9]);
+    assert_eq!(again.inbox.of(1).await, [9]);
 }
 
 #[tokio::test]
 async fn a_link_that_breaks_loses_nothing_and_doubles_nothing() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a] = stage.form(["a"]).await;
     let (b, proxy) = stage.behind_a_wire("b").await;
     a.sees("b", State::Up).await;
@@ -72,40 +72,40 @@ async fn a_link_that_breaks_loses_nothing_and_doubles_nothing() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
-    assert_eq!(b.basket.of(5_000).await, (0..5_000).collect::<Vec<_>>());
-    assert_eq!(a.basket.of(5_000).await, (0..5_000).collect::<Vec<_>>());
+    assert_eq!(b.inbox.of(5_000).await, (0..5_000).collect::<Vec<_>>());
+    assert_eq!(a.inbox.of(5_000).await, (0..5_000).collect::<Vec<_>>());
     assert_eq!(a.cluster.table().member(b.cluster.me()).unwrap().state, State::Up);
 }
 
 #[tokio::test]
 async fn a_lane_that_hangs_is_made_anew_and_parts_nobody() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a] = stage.form(["a"]).await;
     let (b, proxy) = stage.behind_a_wire("b").await;
     a.sees("b", State::Up).await;
     a.send(&b, 0).await;
-    b.basket.of(1).await;
+    b.inbox.of(1).await;
     let epoch = a.cluster.table().epoch();
     proxy.hang_youngest();
     for n in 1..100 {
         a.send(&b, n).await;
     }
-    assert_eq!(b.basket.of(100).await, (0..100).collect::<Vec<_>>());
+    assert_eq!(b.inbox.of(100).await, (0..100).collect::<Vec<_>>());
     assert_eq!(a.cluster.table().epoch(), epoch, "nobody was put down meanwhile");
     assert!(a.cluster.holds_lease() && b.cluster.holds_lease());
 }
 
 #[tokio::test]
 async fn a_node_cut_off_is_put_down_by_the_majority_and_comes_back_as_a_new_incarnation() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a, b] = stage.form(["a", "b"]).await;
     let (z, proxy) = stage.behind_a_wire("z").await;
     a.sees("z", State::Up).await;
     b.sees("z", State::Up).await;
     // Both others dial z through the proxy. They stay linked with each other.
     proxy.block(true);
-    let mut fate = z.cluster.fate();
-    timeout(PATIENCE, fate.wait_for(|f| *f == Fate::Ousted)).await.expect("ousted").unwrap();
+    let mut liveness = z.cluster.liveness();
+    timeout(PATIENCE, liveness.wait_for(|f| *f == Liveness::Ousted)).await.expect("ousted").unwrap();
     assert!(!z.cluster.holds_lease() && a.cluster.holds_lease() && b.cluster.holds_lease());
     a.sees("z", State::Down).await;
     b.sees("z", State::Down).await;
@@ -116,28 +116,28 @@ async fn a_node_cut_off_is_put_down_by_the_majority_and_comes_back_as_a_new_inca
     z.join().await;
     a.sees("z", State::Up).await;
     a.send(&z, 3).await;
-    assert_eq!(z.basket.of(1).await, [3]);
+    assert_eq!(z.inbox.of(1).await, [3]);
 }
 
 #[tokio::test]
 async fn while_the_store_is_away_the_view_is_frozen_and_messages_go_on() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a, b] = stage.form(["a", "b"]).await;
-    stage.register.set_away(true);
+    stage.register.set_unavailable(true);
     let epoch = a.cluster.table().epoch();
     a.send(&b, 1).await;
-    assert_eq!(b.basket.of(1).await, [1]);
+    assert_eq!(b.inbox.of(1).await, [1]);
     let c = stage.start("c").await;
     assert!(timeout(Duration::from_millis(800), c.cluster.join()).await.is_err());
     assert_eq!(a.cluster.table().epoch(), epoch);
     assert!(a.cluster.is_ready());
-    stage.register.set_away(false);
+    stage.register.set_unavailable(false);
     c.join().await;
 }
 
 #[tokio::test]
 async fn a_store_that_rolled_back_is_given_the_highest_view_again() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a, _b] = stage.form(["a", "b"]).await;
     stage.register.roll_back(0, None);
     let restored = async {

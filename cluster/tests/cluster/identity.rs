@@ -1,22 +1,22 @@
 //! Identity of nodes: processes with one name, certificates, and how nodes find each other.
 
-use muster_cluster::{Cluster, Fate, State};
+use muster_cluster::{Cluster, Liveness, State};
 use tokio::time::timeout;
 
-use crate::stage::{Node, PATIENCE, Stage};
+use crate::fixture::{Fixture, Node, PATIENCE};
 
-pub(crate) async fn ends_as(node: &Node, expected: Fate) {
-    let mut fate = node.cluster.fate();
-    timeout(PATIENCE, fate.wait_for(|fate| *fate == expected)).await.expect("in time").unwrap();
+pub(crate) async fn ends_as(node: &Node, expected: Liveness) {
+    let mut liveness = node.cluster.liveness();
+    timeout(PATIENCE, liveness.wait_for(|liveness| *liveness == expected)).await.expect("in time").unwrap();
 }
 
 #[tokio::test]
 async fn of_two_processes_with_one_name_the_later_remains() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a, b] = stage.form(["a", "b"]).await;
     let later = stage.start("b").await;
     later.join().await;
-    ends_as(&b, Fate::Replaced).await;
+    ends_as(&b, Liveness::Replaced).await;
     a.until("the later process", |t| t.member_of(later.cluster.incarnation()).is_some()).await;
     assert!(!b.cluster.is_ready());
 
@@ -24,8 +24,8 @@ async fn of_two_processes_with_one_name_the_later_remains() {
     let mut config = stage.config("b");
     config.started = Some(b.cluster.started());
     let again = stage.start_with(config.clone()).await;
-    ends_as(&again, Fate::Replaced).await;
-    assert_eq!(*later.cluster.fate().borrow(), Fate::Member);
+    ends_as(&again, Liveness::Replaced).await;
+    assert_eq!(*later.cluster.liveness().borrow(), Liveness::Member);
     assert!(a.cluster.table().member_of(later.cluster.incarnation()).is_some());
 
     later.cluster.leave().await.unwrap();
@@ -36,7 +36,7 @@ async fn of_two_processes_with_one_name_the_later_remains() {
 
 #[tokio::test]
 async fn gossip_finds_nodes_by_the_addresses_in_the_view() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a] = stage.form(["a"]).await;
     let mut config = stage.config("b");
     let network = config.network.as_mut().unwrap();
@@ -57,7 +57,7 @@ async fn gossip_finds_nodes_by_the_addresses_in_the_view() {
 
 #[tokio::test]
 async fn nodes_can_share_a_certificate_with_the_name_of_the_cluster() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let shared = stage.authority.issue("test");
     let mut nodes = Vec::new();
     for name in ["a", "b"] {
@@ -70,5 +70,5 @@ async fn nodes_can_share_a_certificate_with_the_name_of_the_cluster() {
     }
     nodes[0].sees("b", State::Up).await;
     nodes[0].send(&nodes[1], 1).await;
-    assert_eq!(nodes[1].basket.of(1).await, [1]);
+    assert_eq!(nodes[1].inbox.of(1).await, [1]);
 }

@@ -1,4 +1,4 @@
-//! Clusters of integers over loopback: real sockets, certificates, gossip; a register in memory.
+//! Tests of clusters that exchange integers over loopback, with real sockets, certificates and gossip, and a register in memory.
 
 // clippy.toml allows it in unit tests; these are all tests.
 #![allow(clippy::unwrap_used)]
@@ -6,11 +6,11 @@
 mod admission;
 mod authority;
 mod faults;
-mod forms;
+mod fixture;
+mod foreign_nodes;
+mod formation;
 mod identity;
-mod many;
+mod large;
 mod partitions;
 mod proxy;
-mod stage;
-mod strangers;
 mod versions;

@@ -1,15 +1,18 @@
 //! Links that lose bytes in one or both directions. A majority continues, the rest is fenced, and the cluster recovers
 //! by itself.
 
-use muster_cluster::{Fate, State};
+use muster_cluster::{Liveness, State};
 use tokio::time::timeout;
 
-use crate::stage::{Node, PATIENCE, Stage};
+use crate::fixture::{Fixture, Node, PATIENCE};
 
 impl Node {
     async fn is_ousted(&self) {
-        let mut fate = self.cluster.fate();
-        timeout(PATIENCE, fate.wait_for(|f| *f == Fate::Ousted)).await.expect("ousted in time").unwrap();
+        let mut liveness = self.cluster.liveness();
+        timeout(PATIENCE, liveness.wait_for(|f| *f == Liveness::Ousted))
+            .await
+            .expect("ousted in time")
+            .unwrap();
         assert!(!self.cluster.holds_lease() && !self.cluster.is_ready());
     }
 
@@ -40,7 +43,7 @@ impl Node {
 
 #[tokio::test]
 async fn of_two_isolated_nodes_the_store_selects_one_and_the_other_rejoins() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a] = stage.form(["a"]).await;
     let (b, wire) = stage.behind_a_wire("b").await;
     a.sees("b", State::Up).await;
@@ -48,11 +51,11 @@ async fn of_two_isolated_nodes_the_store_selects_one_and_the_other_rejoins() {
     b.holds_its_lease().await;
     wire.lose(true, true);
     let (stays, goes) = {
-        let (mut one, mut other) = (a.cluster.fate(), b.cluster.fate());
+        let (mut one, mut other) = (a.cluster.liveness(), b.cluster.liveness());
         let lost = async {
             tokio::select! {
-                _ = one.wait_for(|f| *f == Fate::Ousted) => (&b, &a),
-                _ = other.wait_for(|f| *f == Fate::Ousted) => (&a, &b),
+                _ = one.wait_for(|f| *f == Liveness::Ousted) => (&b, &a),
+                _ = other.wait_for(|f| *f == Liveness::Ousted) => (&a, &b),
             }
         };
         timeout(PATIENCE, lost).await.expect("one of them goes")
@@ -63,16 +66,16 @@ async fn of_two_isolated_nodes_the_store_selects_one_and_the_other_rejoins() {
     goes.comes_back().await;
     stays.sees(goes.cluster.me().as_str(), State::Up).await;
     a.send(&b, 1).await;
-    assert_eq!(b.basket.of(1).await, [1]);
+    assert_eq!(b.inbox.of(1).await, [1]);
 }
 
 #[tokio::test]
 async fn two_that_lose_each_other_and_the_store_wait_and_go_on_when_they_have_each_other_again() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a] = stage.form(["a"]).await;
     let (b, wire) = stage.behind_a_wire("b").await;
     a.sees("b", State::Up).await;
-    stage.register.set_away(true);
+    stage.register.set_unavailable(true);
     a.holds_its_lease().await;
     b.holds_its_lease().await;
     wire.lose(true, true);
@@ -81,12 +84,12 @@ async fn two_that_lose_each_other_and_the_store_wait_and_go_on_when_they_have_ea
     wire.lose(false, false);
     a.holds_its_lease().await;
     b.holds_its_lease().await;
-    assert_eq!([&a, &b].map(|node| *node.cluster.fate().borrow()), [Fate::Member; 2]);
+    assert_eq!([&a, &b].map(|node| *node.cluster.liveness().borrow()), [Liveness::Member; 2]);
 }
 
 #[tokio::test]
 async fn a_node_that_hears_and_is_not_heard_is_put_down_and_comes_back() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a, b] = stage.form(["a", "b"]).await;
     let (z, wire) = stage.behind_a_wire("z").await;
     a.sees("z", State::Up).await;
@@ -98,12 +101,12 @@ async fn a_node_that_hears_and_is_not_heard_is_put_down_and_comes_back() {
     wire.lose(false, false);
     z.comes_back().await;
     a.sees("z", State::Up).await;
-    assert_eq!([&a, &b].map(|node| *node.cluster.fate().borrow()), [Fate::Member; 2]);
+    assert_eq!([&a, &b].map(|node| *node.cluster.liveness().borrow()), [Liveness::Member; 2]);
 }
 
 #[tokio::test]
 async fn a_lost_link_removes_one_node_once_until_the_link_is_restored() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let [a] = stage.form(["a"]).await;
     let (b, wire) = stage.behind_a_wire("b").await;
     a.sees("b", State::Up).await;
@@ -118,10 +121,10 @@ async fn a_lost_link_removes_one_node_once_until_the_link_is_restored() {
     a.sees("b", State::Down).await;
     b.cluster.rejoin().await.unwrap();
     a.sees("b", State::Joining).await;
-    assert_eq!([&a, &c].map(|node| *node.cluster.fate().borrow()), [Fate::Member; 2]);
+    assert_eq!([&a, &c].map(|node| *node.cluster.liveness().borrow()), [Liveness::Member; 2]);
     assert!(a.cluster.is_ready() && c.cluster.is_ready());
     wire.lose(false, false);
     b.join().await;
     a.sees("b", State::Up).await;
-    assert_eq!([&a, &c].map(|node| *node.cluster.fate().borrow()), [Fate::Member; 2]);
+    assert_eq!([&a, &c].map(|node| *node.cluster.liveness().borrow()), [Liveness::Member; 2]);
 }

@@ -1,4 +1,4 @@
-//! A wire that can be cut: the link address that others dial leads through it.
+//! A proxy in front of a node's link address. A test can cut it.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, de::Error};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::stage::{PATIENCE, Stage};
+use crate::fixture::{Fixture, PATIENCE};
 
 thread_local! {
     static VERSION: Cell<u8> = const { Cell::new(0) };
@@ -16,16 +16,16 @@ thread_local! {
 
 /// The version in which the text was written.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-enum Word {
+enum VersionedText {
     Text(String, #[serde(serialize_with = "in_force")] u8),
     /// It can be written and not read.
-    Broken(u64, Unread),
+    Broken(u64, Undecodable),
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
-struct Unread(u8);
+struct Undecodable(u8);
 
-impl<'de> Deserialize<'de> for Unread {
+impl<'de> Deserialize<'de> for Undecodable {
     fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
         Err(D::Error::custom("never"))
     }
@@ -35,7 +35,7 @@ fn in_force<S: serde::Serializer>(_: &u8, serializer: S) -> Result<S::Ok, S::Err
     serializer.serialize_u8(VERSION.get())
 }
 
-impl Message for Word {
+impl Message for VersionedText {
     const VERSION: u8 = 5;
 
     fn with_version<R>(version: u8, work: impl FnOnce() -> R) -> R {
@@ -47,37 +47,37 @@ impl Message for Word {
 }
 
 #[derive(Default)]
-struct Heard {
-    words: Mutex<Vec<Word>>,
+struct RecordingInbox {
+    words: Mutex<Vec<VersionedText>>,
     count: watch::Sender<usize>,
 }
 
-impl Heard {
-    fn push(&self, word: Word) {
+impl RecordingInbox {
+    fn push(&self, word: VersionedText) {
         let mut words = self.words.lock().unwrap();
         words.push(word);
         self.count.send_replace(words.len());
     }
 
-    async fn all(&self, count: usize) -> Vec<Word> {
+    async fn all(&self, count: usize) -> Vec<VersionedText> {
         let mut counts = self.count.subscribe();
         timeout(PATIENCE, counts.wait_for(|n| *n >= count)).await.expect("messages in time").unwrap();
         self.words.lock().unwrap().clone()
     }
 }
 
-impl Inbox<Word> for Heard {
-    fn receive(&self, _: &Peer, message: Word) {
+impl Inbox<VersionedText> for RecordingInbox {
+    fn receive(&self, _: &Peer, message: VersionedText) {
         self.push(message);
     }
 
     fn unreadable(&self, _: &Peer, message: &Unreadable<'_>) {
-        self.push(Word::Text(message.kind.into(), message.head::<u64>().unwrap() as u8));
+        self.push(VersionedText::Text(message.kind.into(), message.head::<u64>().unwrap() as u8));
     }
 }
 
-async fn start(stage: &Stage, name: &str, messages: u8) -> (Cluster<Word>, Arc<Heard>) {
-    let heard = Arc::<Heard>::default();
+async fn start(stage: &Fixture, name: &str, messages: u8) -> (Cluster<VersionedText>, Arc<RecordingInbox>) {
+    let heard = Arc::<RecordingInbox>::default();
     let config = Config { messages, ..stage.config(name) };
     let cluster = Cluster::start(config, stage.register.clone(), heard.clone(), vec![]).await.unwrap();
     stage.add_seed(cluster.addresses());
@@ -85,7 +85,7 @@ async fn start(stage: &Stage, name: &str, messages: u8) -> (Cluster<Word>, Arc<H
 }
 
 /// Waits until one has the other as a member.
-async fn knows(one: &Cluster<Word>, other: &Cluster<Word>) -> Incarnation {
+async fn knows(one: &Cluster<VersionedText>, other: &Cluster<VersionedText>) -> Incarnation {
     let (mut watch, other) = (one.watch(), other.incarnation());
     let known = watch.wait_for(|table| table.member_of(other).is_some());
     drop(timeout(PATIENCE, known).await.expect("a member in time").unwrap());
@@ -94,25 +94,25 @@ async fn knows(one: &Cluster<Word>, other: &Cluster<Word>) -> Incarnation {
 
 #[tokio::test]
 async fn two_nodes_use_the_older_version_and_messages_of_any_size_keep_their_order() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let (newer, _) = start(&stage, "a", 5).await;
     let (older, heard) = start(&stage, "b", 4).await;
     let to = knows(&newer, &older).await;
     let long = "x".repeat(3_500_000);
-    let words = ["one", &long, "two"].map(|text| Word::Text(text.into(), 4));
+    let words = ["one", &long, "two"].map(|text| VersionedText::Text(text.into(), 4));
     words.iter().for_each(|word| newer.send(to, word.clone()).unwrap());
-    newer.send(to, Word::Broken(7, Unread(0))).unwrap();
+    newer.send(to, VersionedText::Broken(7, Undecodable(0))).unwrap();
     newer.send(to, words[0].clone()).unwrap();
     let heard = heard.all(5).await;
     assert!(heard[..3] == words, "in order and whole");
-    assert_eq!(heard[3..], [Word::Text("Broken".into(), 7), words[0].clone()], "the link goes on");
+    assert_eq!(heard[3..], [VersionedText::Text("Broken".into(), 7), words[0].clone()], "the link goes on");
 }
 
 #[tokio::test]
 async fn nodes_that_are_two_versions_apart_do_not_speak() {
-    let stage = Stage::new();
+    let stage = Fixture::new();
     let (newer, _) = start(&stage, "a", 5).await;
     let (older, _) = start(&stage, "b", 3).await;
     let to = knows(&newer, &older).await;
-    assert!(matches!(newer.send(to, Word::Text("x".into(), 0)), Err(SendError::Unreachable(_))));
+    assert!(matches!(newer.send(to, VersionedText::Text("x".into(), 0)), Err(SendError::Unreachable(_))));
 }

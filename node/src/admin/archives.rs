@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::AccountProviders;
 use muster_actors::storage::{Batch, Storage};
-use muster_proto::archive::Measured;
+use muster_proto::archive::StoredSize;
 use muster_proto::options::Domain;
 use muster_proto::store::{
     Collection, Key, Page, Query, Reply, Size, StoreError, Write as Change, collection,
@@ -99,7 +99,7 @@ impl Archives {
 
     async fn measure(&self, archive: Key) -> Result<ArchiveSize, ArchiveError> {
         let mut size = ArchiveSize { address: archive.owner.to_string(), ..ArchiveSize::default() };
-        let document = self.storage.query(Query::Document(Measured::key(&archive)));
+        let document = self.storage.query(Query::Document(StoredSize::key(&archive)));
         loop {
             let page = Page { after: Some(size.kept.last), limit: MEASURED_AT_ONCE, ..Page::default() };
             let Reply::Size(part) = self.storage.query(Query::Size(archive.clone(), page)).await? else {
@@ -111,7 +111,7 @@ impl Archives {
             }
         }
         if let Reply::Document(document) = document.await? {
-            size.removed = Measured::read(document.as_deref()).removed;
+            size.removed = StoredSize::read(document.as_deref()).removed;
         }
         Ok(size)
     }
@@ -122,7 +122,7 @@ impl Archives {
     /// The address, or the store.
     pub async fn erase(&self, address: &str) -> Result<(), ArchiveError> {
         let archive = self.archive_of(address)?;
-        let size = Measured::key(&archive);
+        let size = StoredSize::key(&archive);
         Ok(self.storage.write(Batch::unfenced(vec![Change::Remove(archive), Change::Remove(size)])).await?)
     }
 

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// How long a process may take to end by itself.
 const END_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// The folders of servers that end after the nodes.
+/// The directories of servers that end after the nodes.
 const STORES: [&str; 2] = ["redis", "postgres"];
 
 /// Starts a process with its log and its pid file in this directory.
@@ -25,7 +25,7 @@ pub(crate) fn spawn(folder: &Path, mut command: Command) -> io::Result<Child> {
     Ok(child)
 }
 
-/// Starts the node whose configuration is in this folder.
+/// Starts the node whose configuration is in this directory.
 pub(crate) fn launch(folder: &Path) -> io::Result<Child> {
     let mut command = Command::new(program());
     command.arg("serve").arg("--config").arg(folder.join("muster.toml"));
@@ -42,10 +42,10 @@ pub(crate) fn program() -> PathBuf {
     }
 }
 
-/// The running processes of a cluster, each with its folder. It does not matter who started them.
+/// The running processes of a cluster, each with its directory. It does not matter who started them.
 ///
 /// A node is identified by its configuration file, so one that was started by hand is found, too. The servers of the
-/// store are identified by their working folders.
+/// store are identified by their working directories.
 pub(crate) fn running(dir: &Path) -> Vec<(Pid, PathBuf)> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
@@ -55,7 +55,7 @@ pub(crate) fn running(dir: &Path) -> Vec<(Pid, PathBuf)> {
     found
 }
 
-/// The folder in `dir` that a process runs for.
+/// The directory in `dir` that a process runs for.
 fn folder_of(pid: i32, dir: &Path) -> Option<PathBuf> {
     let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let command = String::from_utf8_lossy(&command);

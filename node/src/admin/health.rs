@@ -1,4 +1,4 @@
-//! What needs attention, in words, with what to do.
+//! Warnings about the cluster for operators, each with the action that resolves it.
 
 use std::collections::BTreeMap;
 

@@ -51,22 +51,22 @@ pub(crate) struct Events(Mutex<VecDeque<Event>>);
 
 /// The last observed state of a member.
 #[derive(Clone, Copy)]
-struct Seen {
+struct ObservedMember {
     incarnation: Incarnation,
     state: State,
     lost: Option<Instant>,
 }
 
 #[derive(Default)]
-struct Watch {
-    seen: HashMap<String, Seen>,
+struct MemberWatcher {
+    seen: HashMap<String, ObservedMember>,
     /// When the present move of slots started.
     moving: Option<Instant>,
 }
 
 /// Observes the members as long as the node runs.
 pub(crate) async fn follow(system: System, state: Arc<AdminState>) {
-    let mut watch = Watch::default();
+    let mut watch = MemberWatcher::default();
     let mut tick = tokio::time::interval(STEP);
     loop {
         tick.tick().await;
@@ -83,7 +83,7 @@ pub(crate) async fn follow(system: System, state: Arc<AdminState>) {
     }
 }
 
-impl Watch {
+impl MemberWatcher {
     fn look(&mut self, member: &MemberStatus) -> Option<Event> {
         let now = Instant::now();
         let (node, state) = (member.member.node.to_string(), member.member.state);
@@ -91,7 +91,7 @@ impl Watch {
         let before = self.seen.get(&node).copied();
         let lost = is_lost.then(|| before.and_then(|before| before.lost).unwrap_or(now));
         let incarnation = member.member.incarnation;
-        self.seen.insert(node.clone(), Seen { incarnation, state, lost });
+        self.seen.insert(node.clone(), ObservedMember { incarnation, state, lost });
         // Members that exist when this node starts are not new.
         let before = before?;
         if before.state == state && before.incarnation == incarnation {

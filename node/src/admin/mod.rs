@@ -6,12 +6,12 @@ pub(crate) mod dev_cluster;
 pub(crate) mod health;
 pub(crate) mod invitations;
 pub(crate) mod member_events;
+pub(crate) mod queued_messages;
 pub(crate) mod rpc;
 pub(crate) mod sessions;
 pub(crate) mod settings;
 pub(crate) mod traffic;
 pub(crate) mod users;
-pub(crate) mod waiting;
 
 /// What one node remembers for administrators.
 #[derive(Default)]

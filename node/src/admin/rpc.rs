@@ -10,7 +10,7 @@ use muster_cluster::State;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::waiting::Waiting;
+use super::queued_messages::QueuedMessagesCache;
 use super::{AdminState, health, member_events, settings, traffic};
 use crate::config::Config;
 use crate::runtime::drain;
@@ -59,7 +59,7 @@ impl Topic {
 pub(crate) async fn answer_nodes(system: System, state: Arc<AdminState>, config: Config) {
     actix_rt::spawn(traffic::sample(state.clone()));
     actix_rt::spawn(member_events::follow(system.clone(), state.clone()));
-    let waiting = Arc::new(Waiting::default());
+    let waiting = Arc::new(QueuedMessagesCache::default());
     let mut requests = system.admin_requests();
     while let Some(request) = requests.recv().await {
         let topic = Topic::ALL.into_iter().find(|topic| topic.name() == &*request.text);
@@ -84,7 +84,7 @@ pub(crate) async fn answer_nodes(system: System, state: Arc<AdminState>, config:
             Some(Topic::Return) => {
                 let system = system.clone();
                 actix_rt::spawn(async move {
-                    if let Err(error) = system.come_back().await {
+                    if let Err(error) = system.cancel_drain().await {
                         tracing::warn!(%error, "the drain could not be ended");
                     }
                 });

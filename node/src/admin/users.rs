@@ -1,4 +1,5 @@
-//! Accounts as an administrator names them: text in, checked against the domains of the configuration, into the store.
+//! Operations of administrators on accounts. Each parses an address, checks its domain against the configuration, and acts on the
+//! store.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

@@ -1,4 +1,4 @@
-//! `muster cluster` and `muster node`: what the running node knows, and the removal of members.
+//! `muster cluster` and `muster node`: the status of the running node, and the removal of members.
 
 use std::path::Path;
 

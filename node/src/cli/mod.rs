@@ -1,4 +1,4 @@
-//! The command line: what `muster --help` says, and how each command ends.
+//! The command line: its commands, help texts and exit codes.
 
 /// Prints a line. The reader may have closed the pipe (`
 ///  head`) or the terminal, which must not interrupt the command.

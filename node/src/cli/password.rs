@@ -28,7 +28,7 @@ impl PasswordSource {
             }
             None => {
                 let stdin = std::io::stdin();
-                let _quiet = stdin.is_terminal().then(Quiet::start);
+                let _quiet = stdin.is_terminal().then(EchoGuard::start);
                 stdin.lock().read_line(&mut line).map_err(refused)?;
             }
         }
@@ -43,9 +43,9 @@ impl PasswordSource {
 }
 
 /// A terminal that does not show the typed text, until dropped.
-struct Quiet(Option<rustix::termios::Termios>);
+struct EchoGuard(Option<rustix::termios::Termios>);
 
-impl Quiet {
+impl EchoGuard {
     fn start() -> Self {
         eprint!("Password: ");
         let before = tcgetattr(std::io::stdin()).ok();
@@ -58,7 +58,7 @@ impl Quiet {
     }
 }
 
-impl Drop for Quiet {
+impl Drop for EchoGuard {
     fn drop(&mut self) {
         if let Some(before) = &self.0 {
             let _ = tcsetattr(std::io::stdin(), OptionalActions::Flush, before);

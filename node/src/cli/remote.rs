@@ -1,4 +1,4 @@
-//! The admin API of the node that a configuration describes, spoken to from the command line.
+//! The command line's client for the admin API of a running node.
 
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;

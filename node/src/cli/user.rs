@@ -1,4 +1,4 @@
-//! `muster user`: through the node that runs here, or straight to the store when none does.
+//! `muster user`: works through the local node, or directly on the store if no node runs.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

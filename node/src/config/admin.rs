@@ -6,7 +6,7 @@ use jid::BareJid;
 use muster_proto::authorization::ClusterRoles;
 use serde::{Deserialize, Serialize};
 
-use super::fault::Faults;
+use super::error::ConfigErrors;
 use super::tokens;
 
 /// The HTTP API and the dashboard.
@@ -21,7 +21,7 @@ pub struct Admin {
     pub admins: Vec<String>,
     /// Accounts that may log in to the dashboard and change nothing.
     pub viewers: Vec<String>,
-    /// The folder of a development cluster, whose nodes the dashboard may kill and start.
+    /// The directory of a development cluster, whose nodes the dashboard may kill and start.
     pub cluster_directory: Option<PathBuf>,
 }
 
@@ -35,7 +35,7 @@ impl Admin {
         ClusterRoles { admins: accounts(&self.admins), viewers: accounts(&self.viewers) }
     }
 
-    pub(super) fn check(&self, faults: &mut Faults) {
+    pub(super) fn check(&self, faults: &mut ConfigErrors) {
         // The kernel keeps 108 bytes of a socket's path.
         if self.socket.as_ref().is_some_and(|path| path.as_os_str().len() > 107) {
             let fix = "name a shorter path, such as /run/muster/admin";

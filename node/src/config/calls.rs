@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use muster_proto::calls::{CallServer, CallServers};
 use serde::{Deserialize, Serialize};
 
-use super::fault::Faults;
+use super::error::ConfigErrors;
 use super::sections::Sections;
 
 /// TURN and STUN servers, which clients need for calls.
@@ -27,7 +27,7 @@ impl Calls {
 }
 
 /// Checks conditions between several keys.
-pub(super) fn check(sections: &Sections, faults: &mut Faults) {
+pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) {
     let calls = &sections.calls;
     for uri in calls.servers.iter().filter(|uri| CallServer::parse(uri).is_none()) {
         let fix = "for example \"turn:turn.example.org:3478?transport=udp\"";

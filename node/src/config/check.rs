@@ -11,7 +11,7 @@ use openssl::pkey::PKey;
 use openssl::x509::X509;
 
 use super::calls;
-use super::fault::Faults;
+use super::error::ConfigErrors;
 use super::peers;
 use super::receivers;
 use super::secret::{self, read_secret};
@@ -20,7 +20,7 @@ use super::service::Service;
 use super::upload;
 
 /// Checks everything and returns the domains as XMPP knows them.
-pub(super) fn check(sections: &Sections, faults: &mut Faults) -> Vec<options::Domain> {
+pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) -> Vec<options::Domain> {
     node(sections, faults);
     listeners(sections, faults);
     tls(sections, faults);
@@ -34,7 +34,7 @@ pub(super) fn check(sections: &Sections, faults: &mut Faults) -> Vec<options::Do
     domains
 }
 
-fn node(sections: &Sections, faults: &mut Faults) {
+fn node(sections: &Sections, faults: &mut ConfigErrors) {
     let id = &sections.node.id;
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
     if id.is_empty() || id.len() > 63 || !id.bytes().all(plain) {
@@ -58,7 +58,7 @@ fn node(sections: &Sections, faults: &mut Faults) {
 }
 
 /// Each component has a domain of its own, and a secret.
-fn components(sections: &Sections, domains: &[options::Domain], faults: &mut Faults) {
+fn components(sections: &Sections, domains: &[options::Domain], faults: &mut ConfigErrors) {
     let mut names = HashSet::new();
     for (index, component) in sections.component.iter().enumerate() {
         let path = format!("component.{index}");
@@ -88,7 +88,7 @@ fn components(sections: &Sections, domains: &[options::Domain], faults: &mut Fau
     }
 }
 
-fn listeners(sections: &Sections, faults: &mut Faults) {
+fn listeners(sections: &Sections, faults: &mut ConfigErrors) {
     let mut seen = HashMap::new();
     for (index, listener) in sections.listener.iter().enumerate() {
         let path = format!("listener.{index}");
@@ -133,7 +133,7 @@ fn listeners(sections: &Sections, faults: &mut Faults) {
 }
 
 /// Checks the keys that only some kinds of listeners have.
-fn keys_of_kind(listener: &Listener, path: &str, faults: &mut Faults) {
+fn keys_of_kind(listener: &Listener, path: &str, faults: &mut ConfigErrors) {
     const KEYS: [(&[&str], &[Kind]); 3] = [
         (&["serves", "hosts", "origins", "websockets"], &[Kind::Http]),
         (&["connections_max", "threads"], &[Kind::Http, Kind::Upload]),
@@ -153,7 +153,7 @@ fn keys_of_kind(listener: &Listener, path: &str, faults: &mut Faults) {
     }
 }
 
-fn http(listener: &Listener, path: &str, in_clear: bool, faults: &mut Faults) {
+fn http(listener: &Listener, path: &str, in_clear: bool, faults: &mut ConfigErrors) {
     if listener.encryption() == ListenerTls::StartTls {
         faults.at(&format!("{path}.tls"), "HTTP has no STARTTLS", "use \"direct\" or \"none\"");
     }
@@ -168,7 +168,7 @@ fn http(listener: &Listener, path: &str, in_clear: bool, faults: &mut Faults) {
     }
 }
 
-fn tls(sections: &Sections, faults: &mut Faults) {
+fn tls(sections: &Sections, faults: &mut ConfigErrors) {
     let federates = sections.federation.dns || !sections.peer.is_empty();
     let is_encrypted = |listener: &Listener| {
         let kinds = [Kind::Client, Kind::Component, Kind::Server, Kind::Http, Kind::Upload];
@@ -191,7 +191,7 @@ fn pair(
     wanted: bool,
     certificate: &Option<std::path::PathBuf>,
     key: &Option<std::path::PathBuf>,
-    faults: &mut Faults,
+    faults: &mut ConfigErrors,
 ) {
     let mut missing = |name: &str, file: &Option<std::path::PathBuf>| {
         if wanted && file.is_none() {
@@ -221,7 +221,7 @@ fn pair(
     }
 }
 
-fn certificates(path: &str, file: &Path, faults: &mut Faults) -> Vec<X509> {
+fn certificates(path: &str, file: &Path, faults: &mut ConfigErrors) -> Vec<X509> {
     let pem = match std::fs::read(file) {
         Ok(pem) => pem,
         Err(error) => {
@@ -242,7 +242,7 @@ fn certificates(path: &str, file: &Path, faults: &mut Faults) -> Vec<X509> {
     }
 }
 
-fn storage(sections: &Sections, faults: &mut Faults) {
+fn storage(sections: &Sections, faults: &mut ConfigErrors) {
     let storage = &sections.storage;
     if storage.archive.as_ref().is_some_and(|archive| archive.archive.is_some()) {
         faults.at("storage.archive.archive", "has no meaning", "remove it");
@@ -303,7 +303,7 @@ pub(super) fn secret_of(
     path: &str,
     file: &Option<std::path::PathBuf>,
     bytes_min: usize,
-    faults: &mut Faults,
+    faults: &mut ConfigErrors,
 ) {
     let Some(file) = file else { return };
     match read_secret(file) {
@@ -316,7 +316,7 @@ pub(super) fn secret_of(
     }
 }
 
-fn cluster(sections: &Sections, faults: &mut Faults) {
+fn cluster(sections: &Sections, faults: &mut ConfigErrors) {
     let cluster = &sections.cluster;
     let has = |kind| sections.listener.iter().any(|listener| listener.kind == kind);
     let (link, gossip) = (has(Kind::Link), has(Kind::Gossip));
@@ -351,7 +351,7 @@ fn cluster(sections: &Sections, faults: &mut Faults) {
     }
 }
 
-pub(super) fn host_port(path: &str, text: &str, fix: &str, faults: &mut Faults) {
+pub(super) fn host_port(path: &str, text: &str, fix: &str, faults: &mut ConfigErrors) {
     let good =
         text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
     if !good {
@@ -359,7 +359,7 @@ pub(super) fn host_port(path: &str, text: &str, fix: &str, faults: &mut Faults) 
     }
 }
 
-fn numbers(sections: &Sections, faults: &mut Faults) {
+fn numbers(sections: &Sections, faults: &mut ConfigErrors) {
     let limits = &sections.limits;
     if limits.stanza_bytes_max < 10_000 {
         let fix = "10000 is the least that RFC 6120 §13.12 allows; 262144 is the default";

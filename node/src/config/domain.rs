@@ -8,7 +8,7 @@ use muster_proto::options::{self, Inviters, RoomCreators};
 use serde::{Deserialize, Serialize};
 use url::Url;
 
-use super::fault::Faults;
+use super::error::ConfigErrors;
 use super::sections::Sections;
 use super::upload::Store;
 
@@ -68,7 +68,7 @@ impl Default for Domain {
 }
 
 /// Checks all domains and returns them as XMPP knows them.
-pub(super) fn check(sections: &Sections, faults: &mut Faults) -> Vec<options::Domain> {
+pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) -> Vec<options::Domain> {
     let mut names = HashMap::new();
     let mut domains = Vec::new();
     if sections.domain.is_empty() {
@@ -128,7 +128,7 @@ pub(super) fn check(sections: &Sections, faults: &mut Faults) -> Vec<options::Do
     domains
 }
 
-fn admins(domain: &Domain, path: &str, faults: &mut Faults) -> Vec<BareJid> {
+fn admins(domain: &Domain, path: &str, faults: &mut ConfigErrors) -> Vec<BareJid> {
     let mut admins = Vec::new();
     for admin in &domain.admins {
         match BareJid::new(admin) {
@@ -143,7 +143,7 @@ fn admins(domain: &Domain, path: &str, faults: &mut Faults) -> Vec<BareJid> {
     admins
 }
 
-fn web_url(domain: &Domain, path: &str, faults: &mut Faults) {
+fn web_url(domain: &Domain, path: &str, faults: &mut ConfigErrors) {
     let is_url = Url::parse(&domain.web_url).is_ok_and(|url| matches!(url.scheme(), "https" | "http"));
     if !domain.web_url.is_empty() && !is_url {
         let what = format!("{:?} is not the address of a web site", domain.web_url);
@@ -151,7 +151,7 @@ fn web_url(domain: &Domain, path: &str, faults: &mut Faults) {
     }
 }
 
-fn contacts(domain: &Domain, path: &str, faults: &mut Faults) {
+fn contacts(domain: &Domain, path: &str, faults: &mut ConfigErrors) {
     for (purpose, addresses) in &domain.contacts {
         let path = format!("{path}.contacts");
         if !PURPOSES.contains(&purpose.as_str()) {

@@ -5,13 +5,13 @@ use serde::de::DeserializeOwned;
 use toml::de::DeTable;
 use toml::{Table, Value};
 
-use super::fault::Faults;
+use super::error::ConfigErrors;
 use super::origin::{self, Origin};
 use super::retired;
 use super::sections::Sections;
 
 /// The sections of the file, overridden by environment variables.
-pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mut Faults) -> Sections {
+pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mut ConfigErrors) -> Sections {
     let (lines, errors) = DeTable::parse_recoverable(text);
     if !errors.is_empty() {
         for error in errors {
@@ -58,7 +58,7 @@ pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mu
 }
 
 /// `MUSTER_NODE__ID=a` sets `node.id`; `MUSTER_LISTENER__0__ADDRESS` sets a key of the first listener.
-fn override_by(environment: &[(String, String)], table: &mut Table, faults: &mut Faults) {
+fn override_by(environment: &[(String, String)], table: &mut Table, faults: &mut ConfigErrors) {
     // Variables with single underscores are not ours: Kubernetes makes MUSTER_SERVICE_HOST of a service's name.
     let ours = environment.iter().filter(|(name, _)| name.starts_with("MUSTER_") && name.contains("__"));
     for (name, value) in ours {
@@ -93,7 +93,7 @@ fn override_by(environment: &[(String, String)], table: &mut Table, faults: &mut
 fn section<T: Serialize + DeserializeOwned + Default>(
     table: &mut Table,
     name: &str,
-    faults: &mut Faults,
+    faults: &mut ConfigErrors,
 ) -> T {
     match table.remove(name) {
         None => T::default(),
@@ -108,7 +108,7 @@ fn section<T: Serialize + DeserializeOwned + Default>(
 fn list<T: Serialize + DeserializeOwned + Default>(
     table: &mut Table,
     name: &str,
-    faults: &mut Faults,
+    faults: &mut ConfigErrors,
 ) -> Vec<T> {
     let fix = format!("write [[{name}]] on a line of its own before each entry");
     let Some(value) = table.remove(name) else { return Vec::new() };
@@ -128,7 +128,11 @@ fn list<T: Serialize + DeserializeOwned + Default>(
 }
 
 /// Tries each key by itself, then takes all that are good.
-fn keys<T: Serialize + DeserializeOwned + Default>(section: Table, path: &str, faults: &mut Faults) -> T {
+fn keys<T: Serialize + DeserializeOwned + Default>(
+    section: Table,
+    path: &str,
+    faults: &mut ConfigErrors,
+) -> T {
     let known = keys_of::<T>();
     let mut good = Table::new();
     for (key, value) in section {

@@ -1,4 +1,4 @@
-//! The configuration: a TOML file, overridden by environment variables. All faults are reported together.
+//! The configuration: a TOML file, overridden by environment variables. All errors are reported together.
 //!
 //! [`Config::load`] turns both into values that need no further checking. A refusal names the file, the line and the
 //! fix. `muster.toml` at the root documents every key.
@@ -7,7 +7,7 @@ mod admin;
 mod calls;
 mod check;
 mod domain;
-mod fault;
+mod error;
 mod load;
 mod node_id;
 mod origin;
@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 pub use admin::Admin;
 pub use calls::Calls;
 pub use domain::Domain;
-pub use fault::{ConfigError, Fault};
+pub use error::{ConfigError, ConfigIssue};
 pub use peers::{Certificates, Component, Federation, Peer};
 pub use receivers::{RedisStream, Webhook, receivers};
 pub use secret::{SecretError, read_secret};
@@ -99,7 +99,7 @@ impl Config {
     /// Every fault found, with its place and its fix.
     pub fn load_with(file: &Path, environment: &[(String, String)]) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(file).map_err(|error| {
-            ConfigError::one(Fault {
+            ConfigError::one(ConfigIssue {
                 place: file.display().to_string(),
                 what: format!("cannot be read: {error}"),
                 fix: "name an existing, readable file with --config".into(),
@@ -108,12 +108,12 @@ impl Config {
         Self::parse(file, &text, environment)
     }
 
-    /// Reads this text as if it were in `file`: paths in it are relative to that file's folder.
+    /// Reads this text as if it were in `file`: paths in it are relative to that file's directory.
     ///
     /// # Errors
     /// Every fault found, with its place and its fix.
     pub fn parse(file: &Path, text: &str, environment: &[(String, String)]) -> Result<Self, ConfigError> {
-        let mut faults = fault::Faults::new(file);
+        let mut faults = error::ConfigErrors::new(file);
         let mut sections = load::sections(text, environment, &mut faults);
         sections.resolve_paths(file.parent().unwrap_or(Path::new(".")));
         sections.name_zone();

@@ -1,9 +1,9 @@
-//! Where each key was written: its line in the file, or the variable that overrides it.
+//! The origin of each key: its line in the file, or the variable that overrides it.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::fault::Faults;
+use super::error::ConfigErrors;
 
 /// Where a key was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub(super) enum Origin {
 }
 
 /// Notes the line of every key: `node.id`, `listener.0.address`.
-pub(super) fn note_lines(text: &str, table: &DeTable<'_>, faults: &mut Faults) {
+pub(super) fn note_lines(text: &str, table: &DeTable<'_>, faults: &mut ConfigErrors) {
     let lines = Lines::new(text);
     for (key, value) in table.iter() {
         let name = key.get_ref().as_ref();
@@ -24,7 +24,7 @@ pub(super) fn note_lines(text: &str, table: &DeTable<'_>, faults: &mut Faults) {
     }
 }
 
-fn note_value(lines: &Lines, path: &str, value: &Spanned<DeValue<'_>>, faults: &mut Faults) {
+fn note_value(lines: &Lines, path: &str, value: &Spanned<DeValue<'_>>, faults: &mut ConfigErrors) {
     match value.get_ref() {
         DeValue::Table(table) => {
             for (key, value) in table.iter() {

@@ -9,7 +9,7 @@ use muster_proto::options::{Rights, Unconfirmed};
 use serde::{Deserialize, Serialize};
 
 use super::check::host_port;
-use super::fault::Faults;
+use super::error::ConfigErrors;
 use super::sections::ListenerTls;
 
 /// Communication with other servers.
@@ -147,7 +147,7 @@ pub struct Component {
 }
 
 /// Checks the names, the addresses and the limits.
-pub(super) fn check(federation: &Federation, peers: &[Peer], faults: &mut Faults) {
+pub(super) fn check(federation: &Federation, peers: &[Peer], faults: &mut ConfigErrors) {
     let example = "for example \"other.example\"";
     for (key, names) in [("allow", &federation.allow), ("deny", &federation.deny)] {
         for name in names.iter().filter(|name| !is_domain(name)) {

@@ -1,4 +1,4 @@
-//! `[[webhook]]` and `[[redis_stream]]`: programs that are told what happens.
+//! `[[webhook]]` and `[[redis_stream]]`: the receivers of events.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use muster_actors::redis_stream;
 use muster_proto::events::{EventKind, Receiver};
 use serde::{Deserialize, Serialize};
 
-use super::fault::Faults;
+use super::error::ConfigErrors;
 use super::read_secret;
 
 /// The minimum length of a webhook's key, in bytes.
@@ -51,7 +51,7 @@ impl Webhook {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RedisStream {
-    /// Its name, for the log and the queue of its events. No web hook has the same.
+    /// Its name, for the log and the queue of its events. No webhook has the same.
     pub name: String,
     /// The server: `redis://` or `rediss://`, host, port, and perhaps a user and the number of a database.
     pub url: String,
@@ -105,7 +105,7 @@ pub fn receivers(webhooks: &[Webhook], streams: &[RedisStream]) -> Vec<Receiver>
     webhooks.chain(streams.iter().map(|it| receiver(&it.name, &it.events, &it.addresses))).collect()
 }
 
-pub(super) fn check(webhooks: &[Webhook], streams: &[RedisStream], faults: &mut Faults) {
+pub(super) fn check(webhooks: &[Webhook], streams: &[RedisStream], faults: &mut ConfigErrors) {
     for (index, webhook) in webhooks.iter().enumerate() {
         let path = |key: &str| format!("webhook.{index}.{key}");
         if !super::urls::is_confidential(&webhook.url) {
@@ -136,8 +136,8 @@ pub(super) fn check(webhooks: &[Webhook], streams: &[RedisStream], faults: &mut 
     check_filters(&receivers(webhooks, streams), webhooks.len(), faults);
 }
 
-/// Checks what all receivers have. So many of them are web hooks.
-fn check_filters(receivers: &[Receiver], webhooks: usize, faults: &mut Faults) {
+/// Checks what all receivers have. So many of them are webhooks.
+fn check_filters(receivers: &[Receiver], webhooks: usize, faults: &mut ConfigErrors) {
     for (index, receiver) in receivers.iter().enumerate() {
         let path = |key: &str| match index.checked_sub(webhooks) {
             None => format!("webhook.{index}.{key}"),

@@ -2,7 +2,7 @@
 
 use toml::{Table, Value};
 
-use super::fault::Faults;
+use super::error::ConfigErrors;
 
 /// The change of a setting.
 #[derive(Clone, Copy)]
@@ -43,7 +43,7 @@ pub(super) const RETIRED: [(&str, Change); 23] = [
 ];
 
 /// Reports and removes the retired keys below this path, so that they cause no further errors.
-pub(super) fn refuse(table: &mut Table, path: &str, faults: &mut Faults) {
+pub(super) fn refuse(table: &mut Table, path: &str, faults: &mut ConfigErrors) {
     table.retain(|key, value| match value {
         _ if report(path, key, faults) => false,
         Value::Table(section) if !section.is_empty() => {
@@ -63,7 +63,7 @@ pub(super) fn refuse(table: &mut Table, path: &str, faults: &mut Faults) {
 }
 
 /// Reports the key if it is retired. `path` is its section with a final dot, such as `listener.0.` or `storage.archive.`.
-fn report(path: &str, key: &str, faults: &mut Faults) -> bool {
+fn report(path: &str, key: &str, faults: &mut ConfigErrors) -> bool {
     let Some((section, rest)) = path.split_once('.') else { return false };
     let Some((_, change)) = RETIRED.iter().find(|(old, _)| old.split_once('.') == Some((section, key)))
     else {

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// The name of the secret that a node generates in its data folder.
+/// The name of the secret that a node generates in its data directory.
 pub(super) const GENERATED: &str = "server.secret";
 
 /// The reason why a secret cannot be used.

@@ -54,7 +54,7 @@ pub struct Node {
     pub roles: Vec<Role>,
     /// Its share of the slots, in percent of a normal node's.
     pub weight: u16,
-    /// The folder of its own files.
+    /// The directory of its own files.
     pub data: PathBuf,
     /// Threads that run sessions, rooms and sockets; 0 is one per core.
     pub threads: usize,
@@ -148,7 +148,7 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ListenerTls {
-    /// Connections begin without encryption and must change to TLS before log-in (RFC 6120 §5).
+    /// Connections begin without encryption and must change to TLS before login (RFC 6120 §5).
     StartTls,
     /// Connections begin with TLS (XEP-0368).
     Direct,
@@ -191,7 +191,7 @@ pub struct Auth {
     pub secret_file: Option<PathBuf>,
     /// Rounds of PBKDF2 for passwords that are set from now on.
     pub iterations: u32,
-    /// Days for which a token for log-in without a password is good; 0: there are none.
+    /// Days for which a token for login without a password is good; 0: there are none.
     pub token_days_max: u64,
     /// Accounts whose keys are remembered, so that they can log in while the store is away.
     pub credential_cache_max: usize,
@@ -369,7 +369,7 @@ impl Sections {
         }
     }
 
-    /// Makes relative paths relative to the file's folder.
+    /// Makes relative paths relative to the file's directory.
     pub(super) fn resolve_paths(&mut self, folder: &Path) {
         let optional = [
             &mut self.tls.certificate,

@@ -16,7 +16,7 @@ pub enum Service {
     Manual,
     /// The HTTP API for administration, which the command line uses.
     Admin,
-    /// The dashboard, and log-in to the API with an administrator's password.
+    /// The dashboard, and login to the API with an administrator's password.
     Dashboard,
     /// Everything that is measured, for Prometheus.
     Metrics,

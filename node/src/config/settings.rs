@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::fault::Faults;
+use super::error::ConfigErrors;
 use super::origin::Origin;
 use super::sections::Sections;
 
@@ -37,7 +37,7 @@ pub enum Source {
 }
 
 /// All settings, section by section.
-pub(super) fn all(sections: &Sections, faults: &Faults) -> Vec<Setting> {
+pub(super) fn all(sections: &Sections, faults: &ConfigErrors) -> Vec<Setting> {
     let mut settings = Vec::new();
     let Ok(Value::Object(sections)) = serde_json::to_value(sections) else { return settings };
     for (name, section) in &sections {
@@ -53,7 +53,7 @@ pub(super) fn all(sections: &Sections, faults: &Faults) -> Vec<Setting> {
     settings
 }
 
-fn add(path: &str, section: &Value, faults: &Faults, settings: &mut Vec<Setting>) {
+fn add(path: &str, section: &Value, faults: &ConfigErrors, settings: &mut Vec<Setting>) {
     for (name, value) in section.as_object().into_iter().flatten() {
         let key = format!("{path}.{name}");
         let (source, place) = match faults.origin(&key) {
@@ -66,7 +66,7 @@ fn add(path: &str, section: &Value, faults: &Faults, settings: &mut Vec<Setting>
     }
 }
 
-/// A copy without passwords and parameters in URLs. The path of a web hook often is a secret, too.
+/// A copy without passwords and parameters in URLs. The path of a webhook often is a secret, too.
 fn without_secrets(value: &Value, hides_paths: bool) -> Value {
     match value {
         Value::String(text) => hide(text, hides_paths).into(),

@@ -1,11 +1,11 @@
-//! Where people upload the files that they send.
+//! `[upload]`: the storage and the limits of uploaded files.
 
 use std::path::PathBuf;
 
 use muster_proto::upload::{self, Bucket};
 use serde::{Deserialize, Serialize};
 
-use super::fault::Faults;
+use super::error::ConfigErrors;
 use super::sections::Sections;
 
 /// Most days that files can be kept: the server counts the uploads of each account for so long.
@@ -87,7 +87,7 @@ impl Upload {
 }
 
 /// Checks conditions between several keys.
-pub(super) fn check(sections: &Sections, faults: &mut Faults) {
+pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) {
     let upload = &sections.upload;
     if upload.store == Store::Off {
         return;

@@ -1,4 +1,4 @@
-//! `/chat`: Converse.js, made ready for this server.
+//! `/chat`: Converse.js, configured for this server.
 
 use actix_web::http::header::CACHE_CONTROL;
 use actix_web::web::{Data, Path};

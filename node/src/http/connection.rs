@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use muster_actors::Wire;
+use muster_actors::AcceptedStream;
 use openssl::ssl::{Ssl, SslContext};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -42,10 +42,10 @@ impl Connection {
     }
 
     /// The connection as the actors take it.
-    pub(super) fn into_wire(self) -> io::Result<Wire> {
+    pub(super) fn into_wire(self) -> io::Result<AcceptedStream> {
         Ok(match self {
-            Self::Clear(tcp) => Wire::Tcp(tcp.into_std()?),
-            Self::Tls(stream) => Wire::Tls(stream),
+            Self::Clear(tcp) => AcceptedStream::Tcp(tcp.into_std()?),
+            Self::Tls(stream) => AcceptedStream::Tls(stream),
         })
     }
 }

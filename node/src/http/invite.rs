@@ -1,5 +1,5 @@
-//! `/invite/TOKEN`: what an invitation leads to (XEP-0379 §3.3, XEP-0401 §4.1.2). A newcomer makes an account here; who uses an app opens
-//! the invitation there.
+//! `/invite/TOKEN`: the landing page of an invitation (XEP-0379 §3.3, XEP-0401 §4.1.2). A new user registers here, or opens the
+//! invitation in an app.
 
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Form, Path};
@@ -8,7 +8,7 @@ use jid::BareJid;
 use muster_actors::System;
 use muster_proto::accounts::registration;
 use muster_proto::invitations::{Invitation, Token};
-use muster_proto::stream::Newcomer;
+use muster_proto::stream::Registrant;
 use muster_proto::uri;
 use serde::Deserialize;
 
@@ -22,7 +22,7 @@ const APPS: &str = "<p>Apps: <a href=\"https://conversations.im\">Conversations<
 
 /// The form that an invited person submits.
 #[derive(Deserialize)]
-pub(super) struct Filled {
+pub(super) struct RegistrationForm {
     username: Option<String>,
     password: String,
 }
@@ -98,7 +98,7 @@ pub(super) async fn register(
     shared: Data<Shared>,
     site: Data<Site>,
     text: Path<String>,
-    filled: Form<Filled>,
+    filled: Form<RegistrationForm>,
 ) -> HttpResponse {
     let Some(system) = shared.system() else { return starting() };
     let (token, invitation) = match find(&system, &text).await {
@@ -110,7 +110,7 @@ pub(super) async fn register(
         *response.status_mut() = StatusCode::BAD_REQUEST;
         response
     };
-    let Filled { username, password } = filled.into_inner();
+    let RegistrationForm { username, password } = filled.into_inner();
     let username = username.unwrap_or_default();
     let account = match &invitation.name {
         Some(name) => BareJid::new(name),
@@ -126,7 +126,7 @@ pub(super) async fn register(
         Ok(()) => {
             let invitation = Some(token.clone());
             let from = request.peer_addr().filter(|_| site.listener.rate_limited).map(|peer| peer.ip());
-            system.register(Newcomer { account: account.clone(), password, invitation }, from).await
+            system.register(Registrant { account: account.clone(), password, invitation }, from).await
         }
         Err(error) => Err(error),
     };

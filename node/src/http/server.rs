@@ -1,4 +1,4 @@
-//! The servers of HTTP listeners: TLS, requests, and the way out for WebSockets.
+//! The servers of HTTP listeners: TLS, requests, and upgrades to WebSockets.
 
 use std::io;
 use std::net::TcpListener;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use muster_actors::System;
 
-use super::api::{Access, Sent};
+use super::api::{Access, SentMessages};
 use crate::admin::AdminState;
 use crate::config::{Config, Node};
 use crate::runtime::error::StartError;
@@ -28,7 +28,7 @@ pub(crate) struct Shared {
     /// Authorisation of API requests.
     pub(crate) access: Access,
     /// Messages that the API has sent.
-    pub(crate) sent: Sent,
+    pub(crate) sent: SentMessages,
     /// What this node remembers for administrators.
     pub(crate) admin: Arc<AdminState>,
     /// How long a drain may take, among others.
@@ -45,7 +45,7 @@ impl Shared {
             domains: config.options.domains.iter().map(|domain| domain.name.clone()).collect(),
             conferences: config.options.domains.iter().map(|domain| domain.conference.clone()).collect(),
             access: Access::new(config),
-            sent: Sent::default(),
+            sent: SentMessages::default(),
             admin: Arc::default(),
             node: config.node.clone(),
         })

@@ -1,4 +1,4 @@
-//! The node's data folder: its lock, and the secrets that the node generates.
+//! The node's data directory: its lock, and the secrets that the node generates.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -11,17 +11,17 @@ use muster_cluster::ProcessLock;
 use crate::config::Config;
 use crate::runtime::error::StartError;
 
-/// The data folder of a running node.
+/// The data directory of a running node.
 pub(crate) struct DataDir {
     directory: File,
-    /// The lock on the folder. None: the file system has no locks.
+    /// The lock on the directory. None: the file system has no locks.
     pub(crate) lock: Option<ProcessLock>,
     /// The token of the admin API.
     pub(crate) token: String,
 }
 
 impl DataDir {
-    /// Creates and locks the folder, and writes a new admin token. Generates the node's secret if none exists.
+    /// Creates and locks the directory, and writes a new admin token. Generates the node's secret if none exists.
     pub(crate) fn open(config: &Config) -> Result<Self, StartError> {
         Self::prepare(config).map_err(|error| StartError::Data { folder: config.node.data.clone(), error })
     }
@@ -35,7 +35,7 @@ impl DataDir {
             Err(TryLockError::Error(_)) => None,
         };
         let token = match std::fs::read_to_string(config.admin_token_file()) {
-            // Another process uses the folder. A new token would lock the command line out of that process.
+            // Another process uses the directory. A new token would lock the command line out of that process.
             Ok(token) if is_held == Some(false) && !token.is_empty() => token,
             _ => write_random(&config.admin_token_file())?,
         };
@@ -56,13 +56,13 @@ impl Drop for DataDir {
     }
 }
 
-/// The lock of the folder for a command that starts no node. The command does not keep the lock.
+/// The lock of the directory for a command that starts no node. The command does not keep the lock.
 pub(crate) fn inspect_lock(config: &Config) -> Option<ProcessLock> {
     let is_held = File::open(&config.node.data).ok()?.try_lock().is_ok();
     Some(ProcessLock { id: lock_id(config)?, is_held })
 }
 
-/// Identifies the folder within the running kernel. A copy of the folder has another id.
+/// Identifies the directory within the running kernel. A copy of the directory has another id.
 fn lock_id(config: &Config) -> Option<String> {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let folder = std::fs::metadata(&config.node.data).ok()?;

@@ -1,4 +1,4 @@
-//! Why a node does not start: each reason names what to change.
+//! The errors that prevent the start of a node. Each message names what to change.
 
 use std::net::SocketAddr;
 
@@ -33,10 +33,10 @@ pub enum StartError {
     /// A file of the configuration.
     #[error(transparent)]
     Setup(#[from] SetupError),
-    /// The data folder, or the folder for uploads, cannot be written.
+    /// The data directory, or the directory for uploads, cannot be written.
     #[error("the directory {folder} cannot be used: {error} (create it, and let the user that runs muster write to it)", folder = folder.display())]
     Data {
-        /// Which folder.
+        /// Which directory.
         folder: std::path::PathBuf,
         /// The system's message.
         error: std::io::Error,

@@ -107,7 +107,7 @@ fn without_reserve(limit: usize) -> usize {
 const DELAYED_MAX: usize = 1024;
 
 /// Decides about new connections.
-pub trait Admit: 'static {
+pub trait AdmissionPolicy: 'static {
     /// The permit of an accepted connection.
     type Permit: 'static;
 
@@ -127,7 +127,7 @@ pub trait Admit: 'static {
 
 /// Accepts connections until the future is dropped. The limits for each address are checked first, so that one address
 /// cannot use up the common rate.
-pub async fn accept_all<A: Admit>(listener: TcpListener, admission: A) {
+pub async fn accept_all<A: AdmissionPolicy>(listener: TcpListener, admission: A) {
     let mut logged: Option<Instant> = None;
     let mut complain = |error: &dyn std::fmt::Display| {
         counter!("muster_accept_errors_total").increment(1);
@@ -175,7 +175,7 @@ pub async fn accept_all<A: Admit>(listener: TcpListener, admission: A) {
     }
 }
 
-async fn wait_for_node(admission: &impl Admit) {
+async fn wait_for_node(admission: &impl AdmissionPolicy) {
     let delay = admission.node_delay();
     if !delay.is_zero() {
         tokio::time::sleep(delay).await;
@@ -212,13 +212,13 @@ mod tests {
     use super::*;
 
     /// Admits all connections or none, and reports their addresses.
-    struct Door {
+    struct TestPolicy {
         is_full: bool,
         wait: Duration,
         came: UnboundedSender<TcpStream>,
     }
 
-    impl Admit for Door {
+    impl AdmissionPolicy for TestPolicy {
         type Permit = ();
 
         fn is_full(&self, _: usize) -> bool {
@@ -243,7 +243,7 @@ mod tests {
         let listener = bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address = listener.local_addr().unwrap();
         let (came, accepted) = unbounded_channel();
-        tokio::task::spawn_local(accept_all(listener, Door { is_full, wait, came }));
+        tokio::task::spawn_local(accept_all(listener, TestPolicy { is_full, wait, came }));
         (address, accepted)
     }
 

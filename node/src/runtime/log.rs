@@ -25,12 +25,12 @@ pub fn start(log: &Log, node: &str) {
         LogFormat::Text => {
             let lines = lines
                 .with_ansi(false)
-                .event_format(Named { node, inner: Format::default().with_ansi(false) });
+                .event_format(NodeNameFormat { node, inner: Format::default().with_ansi(false) });
             tracing_subscriber::registry().with(level).with(lines).try_init()
         }
         LogFormat::Json => {
             let inner = Format::default().json().flatten_event(true).with_span_list(false);
-            let lines = lines.fmt_fields(JsonFields::new()).event_format(Named { node, inner });
+            let lines = lines.fmt_fields(JsonFields::new()).event_format(NodeNameFormat { node, inner });
             tracing_subscriber::registry().with(level).with(lines).try_init()
         }
     };
@@ -54,12 +54,12 @@ fn filter(level: &str) -> EnvFilter {
 }
 
 /// Puts the node's name into each line.
-struct Named<F> {
+struct NodeNameFormat<F> {
     node: String,
     inner: F,
 }
 
-impl<S, N> FormatEvent<S, N> for Named<Format>
+impl<S, N> FormatEvent<S, N> for NodeNameFormat<Format>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -70,7 +70,7 @@ where
     }
 }
 
-impl<S, N> FormatEvent<S, N> for Named<Format<Json>>
+impl<S, N> FormatEvent<S, N> for NodeNameFormat<Format<Json>>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,

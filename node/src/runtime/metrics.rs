@@ -1,4 +1,4 @@
-//! The recorder that `/metrics` is rendered from, and what the process tells about itself.
+//! The recorder behind `/metrics`, and the metrics of the process.
 
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -90,7 +90,7 @@ pub fn descriptors() -> (u64, u64) {
     (open_files().unwrap_or(0), most.unwrap_or(0))
 }
 
-/// Linux tells it as the folder's size since 6.2. To read the folder makes the system keep a kibibyte for each file.
+/// Linux tells it as the directory's size since 6.2. To read the directory makes the system keep a kibibyte for each file.
 fn open_files() -> Option<u64> {
     let folder = std::path::Path::new("/proc/self/fd");
     match folder.metadata().ok()?.len() {

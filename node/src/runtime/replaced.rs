@@ -1,7 +1,7 @@
-//! Two processes with the name of one node: the one that started later stays.
+//! Handles two processes with the same node id: the one that started later stays.
 //!
-//! A supervisor may start the other one again. So that it does not replace its successor in turn, a file in its data folder says
-//! since when it counts as started. In a container that folder lives as long as the pod.
+//! A supervisor may start the other one again. So that it does not replace its successor in turn, a file in its data directory says
+//! since when it counts as started. In a container that directory lives as long as the pod.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Certificates for clients: read from files, told clearly when they are wrong or will soon be.
+//! Loads the certificates for clients from files, and reports those that are invalid or expire soon.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

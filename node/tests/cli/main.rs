@@ -1,4 +1,4 @@
-//! The command line as a shell sees it: exit codes, words, and accounts with and without a running node.
+//! Tests of the command line: exit codes, output, and accounts with and without a running node.
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 

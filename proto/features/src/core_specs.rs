@@ -1,4 +1,4 @@
-//! Specifications that live in the machines themselves: here they only say their name, and announce themselves.
+//! Specifications that the state machines implement. Here each only has its name and its announcements.
 
 use minidom::Element;
 use muster_proto::hooks::{AddressKind, Feature, Hooks, Spec};
@@ -24,7 +24,7 @@ impl Feature for StreamManagement {
     }
 }
 
-/// Limits for stanzas of clients: see [`muster_proto::xml::reader`]. Stanzas before log-in are small, so the limits are
+/// Limits for stanzas of clients: see [`muster_proto::xml::reader`]. Stanzas before login are small, so the limits are
 /// announced afterwards.
 pub struct StreamLimits;
 
@@ -108,11 +108,11 @@ elsewhere! {
     TwoWayStreams "XEP-0288" "1.0.1" "Bidirectional Server-to-Server Connections";
     /// Direct TLS: see the listeners.
     DirectTls "XEP-0368" "1.1.0" "SRV records for XMPP over TLS";
-    /// The log-in says what else the client wants: see [`muster_proto::stream`].
+    /// The login says what else the client wants: see [`muster_proto::stream`].
     ExtensibleSasl "XEP-0388" "1.0.4" "Extensible SASL Profile";
-    /// A log-in completes the keys that an account lacks: see [`muster_proto::sasl::upgrade`].
+    /// A login completes the keys that an account lacks: see [`muster_proto::sasl::upgrade`].
     SaslUpgrades "XEP-0480" "0.2.0" "SASL Upgrade Tasks";
-    /// Log-in with a token: see [`muster_proto::sasl::tokens`].
+    /// Login with a token: see [`muster_proto::sasl::tokens`].
     Tokens "XEP-0484" "0.2.0" "Fast Authentication Streamlining Tokens";
     /// SCRAM protects the list of offered mechanisms: see [`muster_proto::sasl`].
     DowngradeProtection "XEP-0474" "0.5.0" "SASL SCRAM Downgrade Protection";

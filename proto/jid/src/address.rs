@@ -10,7 +10,7 @@ use std::str::FromStr;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::error::{Error, Portion};
+use crate::error::{Error, JidPart};
 use crate::{domainpart, localpart, resourcepart};
 
 /// Each part of an address has at most this many bytes (RFC 7622 §3.1).
@@ -54,7 +54,7 @@ impl Jid {
     }
 
     fn join(local: Option<&str>, domain: &str, resource: Option<&str>) -> Result<Self, Error> {
-        let parts = [(local, Portion::Local), (Some(domain), Portion::Domain), (resource, Portion::Resource)];
+        let parts = [(local, JidPart::Local), (Some(domain), JidPart::Domain), (resource, JidPart::Resource)];
         for (part, portion) in parts {
             match part.map_or(1, str::len) {
                 0 => return Err(Error::Empty(portion)),

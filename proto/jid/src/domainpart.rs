@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 
 use idna::uts46::{AsciiDenyList, DnsLength, Hyphens, Uts46};
 
-use crate::error::{Error, Portion};
+use crate::error::{Error, JidPart};
 
 /// RFC 1035 §2.3.4.
 const LABEL_BYTES_MAX: usize = 63;
@@ -21,7 +21,7 @@ pub(crate) fn prepare(text: &str) -> Result<Cow<'_, str>, Error> {
     }
     let text = text.strip_suffix(DOTS).unwrap_or(text);
     if text.is_empty() {
-        return Err(Error::Empty(Portion::Domain));
+        return Err(Error::Empty(JidPart::Domain));
     }
     if let Some(address) = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')) {
         let address: Ipv6Addr = address.parse().map_err(|_| Error::Domain)?;

@@ -7,13 +7,13 @@ use std::fmt;
 pub enum Error {
     /// Nothing is there, or nothing visible.
     #[error("{0} is empty")]
-    Empty(Portion),
+    Empty(JidPart),
     /// RFC 7622 §3.1 allows 1023 bytes.
     #[error("{0} is longer than 1023 bytes")]
-    Long(Portion),
+    Long(JidPart),
     /// A character that is not allowed there.
-    #[error("{0} cannot contain {named}", named = Named(*.1))]
-    Character(Portion, char),
+    #[error("{0} cannot contain {named}", named = DisplayedChar(*.1))]
+    Character(JidPart, char),
     /// A resource starts with a space (RFC 7622 §3.5, example 18).
     #[error("the name after the / starts with a space")]
     LeadingSpace,
@@ -33,7 +33,7 @@ pub enum Error {
 
 /// The three parts of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Portion {
+pub enum JidPart {
     /// The part before the `@`.
     Local,
     /// The only part that every address has.
@@ -42,7 +42,7 @@ pub enum Portion {
     Resource,
 }
 
-impl fmt::Display for Portion {
+impl fmt::Display for JidPart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Local => "the name before the @",
@@ -52,9 +52,9 @@ impl fmt::Display for Portion {
     }
 }
 
-struct Named(char);
+struct DisplayedChar(char);
 
-impl fmt::Display for Named {
+impl fmt::Display for DisplayedChar {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             ' ' => f.write_str("spaces"),

@@ -11,7 +11,7 @@ mod unicode;
 
 pub use address::{BareJid, FullJid, Jid, Part};
 pub use domainpart::dns_name;
-pub use error::{Error, Portion};
+pub use error::{Error, JidPart};
 pub use resourcepart::opaque;
 
 #[cfg(test)]

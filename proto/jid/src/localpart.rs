@@ -8,12 +8,12 @@ use std::borrow::Cow;
 use icu_properties::CodePointMapData;
 use icu_properties::props::{BidiClass, GeneralCategory, Script};
 
-use crate::error::{Error, Portion};
+use crate::error::{Error, JidPart};
 use crate::unicode::{self, NFC, NFKC};
 
 /// Prepares a localpart. The caller checks its length.
 pub(crate) fn prepare(text: &str) -> Result<Cow<'_, str>, Error> {
-    let refuse = |c| Error::Character(Portion::Local, c);
+    let refuse = |c| Error::Character(JidPart::Local, c);
     if text.bytes().all(|byte| is_allowed_ascii(byte) && !byte.is_ascii_uppercase()) {
         return Ok(text.into());
     }

@@ -1,4 +1,4 @@
-//! When two nicknames are the same for people (RFC 8266 §2.4): letter case, width and spaces make no difference.
+//! Compares nicknames (RFC 8266 §2.4). Letter case, width and spaces make no difference.
 
 /// A nickname in the form in which it is compared. It equals those that people would confuse with it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

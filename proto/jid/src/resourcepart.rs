@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use crate::error::{Error, Portion};
+use crate::error::{Error, JidPart};
 use crate::unicode::{self, NFC};
 
 /// Prepares a resourcepart; its length is left to the caller.
@@ -31,7 +31,7 @@ pub fn opaque(text: &str) -> Result<Cow<'_, str>, Error> {
             c if stays(c) => mapped.push(c),
             c if unicode::is_space(c) => mapped.push(' '),
             c if unicode::is_ignorable(c) => {}
-            c => return Err(Error::Character(Portion::Resource, c)),
+            c => return Err(Error::Character(JidPart::Resource, c)),
         }
     }
     Ok(NFC.normalize(&mapped).into_owned().into())

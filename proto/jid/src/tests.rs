@@ -18,7 +18,7 @@ fn refused(text: &str, why: Error) {
     assert_eq!(Jid::new(text), Err(why), "{text:?}");
 }
 
-const fn bad(portion: Portion, c: char) -> Error {
+const fn bad(portion: JidPart, c: char) -> Error {
     Error::Character(portion, c)
 }
 
@@ -45,14 +45,14 @@ fn the_examples_of_the_specification_hold() {
     }
     mapped("Σ@example.com", "σ@example.com");
     // Table 2.
-    refused("\"juliet\"@example.com", bad(Portion::Local, '"'));
-    refused("foo bar@example.com", bad(Portion::Local, ' '));
+    refused("\"juliet\"@example.com", bad(JidPart::Local, '"'));
+    refused("foo bar@example.com", bad(JidPart::Local, ' '));
     refused("juliet@example.com/ foo", Error::LeadingSpace);
-    refused("@example.com/", Error::Empty(Portion::Local));
-    refused("henryⅣ@example.com", bad(Portion::Local, 'ⅳ'));
-    refused("♚@example.com", bad(Portion::Local, '♚'));
-    refused("juliet@", Error::Empty(Portion::Domain));
-    refused("/foobar", Error::Empty(Portion::Domain));
+    refused("@example.com/", Error::Empty(JidPart::Local));
+    refused("henryⅣ@example.com", bad(JidPart::Local, 'ⅳ'));
+    refused("♚@example.com", bad(JidPart::Local, '♚'));
+    refused("juliet@", Error::Empty(JidPart::Domain));
+    refused("/foobar", Error::Empty(JidPart::Domain));
 }
 
 #[test]
@@ -84,11 +84,11 @@ fn resources_and_nicknames_are_kept_as_people_write_them() {
     mapped("a@b/e\u{301}", "a@b/é");
     mapped("a@b/one\u{A0}two\u{3000}three", "a@b/one two three");
     mapped("a@b/\u{2068}Mia\u{2069}\u{FEFF}\u{200B}\u{AD}", "a@b/Mia");
-    refused("a@b/\u{7}", bad(Portion::Resource, '\u{7}'));
-    refused("a@b/\u{E000}", bad(Portion::Resource, '\u{E000}'));
+    refused("a@b/\u{7}", bad(JidPart::Resource, '\u{7}'));
+    refused("a@b/\u{E000}", bad(JidPart::Resource, '\u{E000}'));
     refused("a@b/\u{A0}x", Error::LeadingSpace);
-    refused("a@b/\u{3164}", Error::Empty(Portion::Resource));
-    refused(&format!("a@b/{}", "é".repeat(512)), Error::Long(Portion::Resource));
+    refused("a@b/\u{3164}", Error::Empty(JidPart::Resource));
+    refused(&format!("a@b/{}", "é".repeat(512)), Error::Long(JidPart::Resource));
 }
 
 #[test]
@@ -102,11 +102,11 @@ fn names_of_accounts_have_one_form() {
     mapped("e\u{301}\u{212A}@example.com", "ék@example.com");
     mapped("علی‌رضا@example.com", "علیرضا@example.com");
     mapped("jul\u{200B}i\u{202E}et\u{FE0F}@example.com", "juliet@example.com");
-    refused("\u{200B}@example.com", Error::Empty(Portion::Local));
-    refused("x²@example.com", bad(Portion::Local, '²'));
-    refused("ﬁsh@example.com", bad(Portion::Local, 'ﬁ'));
-    refused("a·b@example.com", bad(Portion::Local, '·'));
-    refused("٣۳@example.com", bad(Portion::Local, '٣'));
+    refused("\u{200B}@example.com", Error::Empty(JidPart::Local));
+    refused("x²@example.com", bad(JidPart::Local, '²'));
+    refused("ﬁsh@example.com", bad(JidPart::Local, 'ﬁ'));
+    refused("a·b@example.com", bad(JidPart::Local, '·'));
+    refused("٣۳@example.com", bad(JidPart::Local, '٣'));
     refused("aliعلی@example.com", Error::Direction);
     refused("12علی@example.com", Error::Direction);
 }

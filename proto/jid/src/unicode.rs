@@ -1,4 +1,4 @@
-//! Questions about single characters, answered from the Unicode tables that `idna` uses as well.
+//! Properties of single characters, from the Unicode tables that `idna` uses as well.
 
 use icu_normalizer::{ComposingNormalizer, ComposingNormalizerBorrowed};
 use icu_properties::props::{BidiClass, DefaultIgnorableCodePoint, GeneralCategory, GeneralCategoryGroup};

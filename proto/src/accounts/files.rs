@@ -6,7 +6,7 @@ use jid::BareJid;
 
 use super::{Host, PAGE, Pages};
 use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
-use crate::upload::Place;
+use crate::upload::FileLocation;
 
 /// A bucket accepts an upload to an open slot after the deletion. So the deletion is repeated after this many milliseconds.
 const REPEAT_AFTER: u64 = 3_600_000;
@@ -28,7 +28,7 @@ fn enqueue(domain: &str, due: u64, path: &str) -> Write {
 }
 
 /// The writes that add a slot to the index, and remove the slots before `first_day`. `id` is in microseconds since 1970.
-pub fn record(account: &BareJid, id: u64, place: &Place, first_day: u64) -> Vec<Write> {
+pub fn record(account: &BareJid, id: u64, place: &FileLocation, first_day: u64) -> Vec<Write> {
     let expired = (first_day * MICROSECONDS_PER_DAY).saturating_sub(1);
     vec![Write::Trim(index(account), expired), Write::Append(index(account), id, place.path().into_bytes())]
 }
@@ -57,7 +57,7 @@ pub(super) async fn delete_due(host: &impl Host, domain: &str) -> Result<(), Sto
             if due > start || host.now().0 > start + WORK_TIME_MAX {
                 return Ok(());
             }
-            if let Some(place) = Place::from_path(path)
+            if let Some(place) = FileLocation::from_path(path)
                 && !host.delete_file(place).await
             {
                 return Ok(());

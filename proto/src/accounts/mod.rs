@@ -26,12 +26,12 @@ pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
 use crate::invitations::Token;
 use crate::machine::{Timestamp, store_error};
 use crate::options::Options;
-use crate::runtime_settings::ToNodes;
+use crate::runtime_settings::NodeBroadcast;
 use crate::sasl::Credentials;
 use crate::session::Order;
 use crate::stanza::{Condition, Stanza, StanzaError};
-use crate::store::{Key, Names, Query, Reply, StoreError, Write};
-use crate::upload::Place;
+use crate::store::{FieldRange, Key, Query, Reply, StoreError, Write};
+use crate::upload::FileLocation;
 
 /// The number of entries that an operation reads and handles at once.
 const PAGE: usize = 256;
@@ -62,7 +62,7 @@ pub trait Host {
         related: Vec<Write>,
     ) -> impl Future<Output = Outcome>;
     /// Deletes an uploaded file. Returns whether the file is gone.
-    fn delete_file(&self, place: Place) -> impl Future<Output = bool>;
+    fn delete_file(&self, place: FileLocation) -> impl Future<Output = bool>;
     /// Whether [`Host::deliver`] reaches a cluster.
     fn has_cluster(&self) -> bool;
     /// Sends messages, and waits until their receivers have handled or refused them. Returns `false` after a timeout.
@@ -76,7 +76,7 @@ pub enum Message {
     /// A stanza for a room.
     Stanza(Stanza),
     /// A message for all nodes.
-    Nodes(ToNodes),
+    Nodes(NodeBroadcast),
     /// Delays the following messages until all nodes know the changes of credentials that this node has written.
     Barrier,
 }
@@ -222,7 +222,7 @@ impl Pages {
     }
 
     async fn next(&mut self, host: &impl Host) -> Result<Option<Vec<String>>, StoreError> {
-        let wanted = Names { after: self.after.clone(), limit: PAGE, ..Names::default() };
+        let wanted = FieldRange { after: self.after.clone(), limit: PAGE, ..FieldRange::default() };
         let page = fields(host, Query::Names(self.key.clone(), wanted)).await?;
         let Some((last, _)) = page.last() else { return Ok(None) };
         self.after.clone_from(last);

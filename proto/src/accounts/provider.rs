@@ -4,7 +4,7 @@ use jid::BareJid;
 
 use crate::sasl::upgrade::NewKeys;
 use crate::sasl::{Credentials, Hash};
-use crate::store::Names;
+use crate::store::FieldRange;
 
 /// The abilities of a provider. The default describes the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub enum AccountQuery {
     /// Whether the account exists. The answer is a `Document`: see [`super::records::exists`].
     Exists(BareJid),
     /// Addresses of accounts in this domain. The answer is a `Map` with empty values.
-    List(String, Selection, Names),
+    List(String, Selection, FieldRange),
     /// The number of accounts in this domain. The answer is a `Count`.
     Count(String, Selection),
 }

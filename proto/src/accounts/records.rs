@@ -6,7 +6,7 @@ use crate::sasl::Credentials;
 use crate::session::offline::waiting;
 use crate::store::{Key, Reply, StoreError, Write, collection};
 
-/// Longest password that can be set, in bytes: it is hashed on every log-in.
+/// Longest password that can be set, in bytes: it is hashed on every login.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 /// The name and JSON of the stored state that marks an account as never used.
 pub const NEW_ACCOUNT: (&str, &[u8]) = ("notices", br#"{"is_new":true}"#);

@@ -12,7 +12,7 @@ use super::{
     references, value,
 };
 use crate::options::HostKind;
-use crate::runtime_settings::ToNodes;
+use crate::runtime_settings::NodeBroadcast;
 use crate::sasl::Hash;
 use crate::session::Order;
 use crate::stanza::{PresenceType, Stanza};
@@ -231,7 +231,7 @@ async fn remove_administrator(host: &impl Host, address: &BareJid, domain: &str)
     let removed = async {
         let Some(json) = others().await? else { return Ok(()) };
         host.write(vec![Write::SetField(key(), FIELD.into(), json.clone().into_bytes())]).await?;
-        let changed = ToNodes::Changed(domain.into(), FIELD.into(), Some(json.into()));
+        let changed = NodeBroadcast::Changed(domain.into(), FIELD.into(), Some(json.into()));
         host.deliver(vec![Message::Nodes(changed)]).await;
         Ok(())
     }

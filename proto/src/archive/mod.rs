@@ -3,10 +3,10 @@
 //! An archive is a log in the store. The owner of the account or room assigns the ids: strictly increasing microseconds
 //! since 1970. So an id contains the time, and the order of ids is the order of delivery.
 
+mod full_text;
 mod owners;
 mod retention;
 mod search;
-mod words;
 
 use jid::{BareJid, Jid};
 pub use muster_store::conversation::{self, attribute};
@@ -19,7 +19,7 @@ use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::store::{Query, Reply, StoreError};
 
 pub use owners::reading_points;
-pub use retention::{CHECKED_EVERY, Measured, keep_limits};
+pub use retention::{CHECKED_EVERY, StoredSize, keep_limits};
 pub(crate) use search::result;
 pub use search::{LongSearch, Search, ends, form, metadata};
 
@@ -84,7 +84,7 @@ pub fn time_of(id: u64) -> Timestamp {
 
 /// Whether a message is part of a conversation (§5.1, XEP-0334 §4): bodies (also encrypted ones), receipts, markers and
 /// reactions are. Chat states, and what a room tells its occupants about others, are not.
-pub fn is_worth_it(message: &Stanza) -> bool {
+pub fn is_conversation_message(message: &Stanza) -> bool {
     let facts = message.facts;
     let is_talk = matches!(message.kind, Kind::Message(MessageType::Normal | MessageType::Chat));
     let is_refused = !facts.may_be_archived() || facts.contains(Facts::RESULT);

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Archiving, DAY};
-use crate::machine::{Env, Expired, Out};
+use crate::machine::{Env, ExpiredEntries, Out};
 use crate::options::Options;
 use crate::store::{Key, Page, Query, Reply, Size, Write, collection};
 
@@ -22,7 +22,7 @@ const STEPS_MAX: u32 = 100;
 /// The size of an archive, as the store keeps it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Measured {
+pub struct StoredSize {
     /// The id of the oldest entry.
     first: u64,
     /// The id of the newest entry that was counted.
@@ -37,7 +37,7 @@ pub struct Measured {
     pub removed: u64,
 }
 
-impl Measured {
+impl StoredSize {
     /// Where the size of an archive is stored.
     pub fn key(archive: &Key) -> Key {
         Key::new(collection::ARCHIVE_SIZE, archive.owner.clone())
@@ -67,7 +67,7 @@ impl Measured {
         self.bytes = self.bytes.saturating_sub(oldest.bytes);
         self.turnover += oldest.entries;
         self.removed += oldest.entries;
-        // Tombstones are smaller than the messages that they replace. Counting anew from time to time corrects the size.
+        // Tombstones are smaller than the messages that they replace. Counting again from time to time corrects the size.
         if self.turnover > self.entries.max(CHECKED_EVERY) {
             self.count_anew();
         }
@@ -85,7 +85,7 @@ struct Check {
     oldest: u64,
     entries_max: u64,
     bytes_max: u64,
-    size: Measured,
+    size: StoredSize,
     steps_left: u32,
 }
 
@@ -122,13 +122,13 @@ pub fn keep_limits<M: Archiving>(
         oldest: id.saturating_sub(limit(archive_days_max).saturating_mul(DAY)),
         entries_max: limit(archive_messages_max),
         bytes_max: limit(archive_bytes_max),
-        size: Measured::default(),
+        size: StoredSize::default(),
         steps_left: STEPS_MAX,
         archive,
     };
-    out.ask(Query::Document(Measured::key(&check.archive)), move |machine, reply, _, out| match reply {
+    out.ask(Query::Document(StoredSize::key(&check.archive)), move |machine, reply, _, out| match reply {
         Ok(Reply::Document(document)) => {
-            Check { size: Measured::read(document.as_deref()), ..check }.count(machine, out);
+            Check { size: StoredSize::read(document.as_deref()), ..check }.count(machine, out);
         }
         _ => *machine.is_checked() = false,
     });
@@ -166,7 +166,7 @@ impl Check {
 
     /// The newest entry stays in any case.
     fn excess(&self) -> Option<Excess> {
-        let Measured { first, last, entries, bytes, .. } = self.size;
+        let StoredSize { first, last, entries, bytes, .. } = self.size;
         let surplus = entries.saturating_sub(self.entries_max).min(REMOVED_MAX);
         let excess = bytes.saturating_sub(self.bytes_max);
         let about = (excess / (bytes / entries.max(1)).max(1)).clamp(1, REMOVED_MAX);
@@ -206,7 +206,8 @@ impl Check {
             self.size.remove(oldest, next.first);
             let writes = vec![Write::Trim(self.archive.clone(), oldest.last), self.size.write(&self.archive)];
             out.persist_then(writes, move |machine, _, out| {
-                out.expired = Some(Expired { archive: self.archive.clone(), size: oldest, is_first_time });
+                out.expired =
+                    Some(ExpiredEntries { archive: self.archive.clone(), size: oldest, is_first_time });
                 match self.size.entries {
                     0 => self.count(machine, out),
                     _ => self.shrink(machine, out),

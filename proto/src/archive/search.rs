@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use jid::Jid;
 use minidom::Element;
 
-use super::words::Words;
+use super::full_text::SearchTerms;
 use super::{Archiving, conversation, is_possible_id, time_of};
 use crate::form::{Field, FieldKind, Form, FormKind, wrong};
 use crate::hooks::AddressKind;
@@ -42,7 +42,7 @@ pub struct Search {
     iq: Stanza,
     queryid: Option<String>,
     with: Option<Jid>,
-    words: Option<Words>,
+    words: Option<SearchTerms>,
     /// Only entries with higher ids.
     after: Option<u64>,
     /// Only entries with lower ids.
@@ -180,7 +180,9 @@ impl Search {
             match field.var.as_str() {
                 "FORM_TYPE" => {}
                 "with" => self.with = form.jids("with")?.pop(),
-                FULL_TEXT if env.options.archive_search => self.words = Some(Words::new(&field.values[0])),
+                FULL_TEXT if env.options.archive_search => {
+                    self.words = Some(SearchTerms::new(&field.values[0]))
+                }
                 "start" => self.after(time(field)?.0.saturating_mul(1_000).saturating_sub(1)),
                 // Some clients drop the fraction of a second. Without it the whole second is meant, so that they miss nothing.
                 "end" => {

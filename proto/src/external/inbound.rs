@@ -7,7 +7,7 @@ use crate::federation::{FROM_DOMAIN, report_in};
 use crate::hooks::Verdict;
 use crate::machine::{Env, Machine, Out, SocketId, Timestamp, ToSocket};
 use crate::session::SmEvent;
-use crate::sm_queue::TooHigh;
+use crate::sm_queue::AckTooHigh;
 use crate::stanza::{Condition, ErrorType, Stanza};
 use crate::stream::error::StreamError;
 use crate::write_queue;
@@ -39,7 +39,7 @@ impl<P: Protocol> ExternalDomain<P> {
             SmEvent::Acked(h) => match queue.handled(h) {
                 Ok(0) => {}
                 Ok(_) => self.commit(Change::Acked(sid, h), out),
-                Err(TooHigh) => {
+                Err(AckTooHigh) => {
                     out.socket(socket, ToSocket::End(StreamError::handled_too_high(h, queue.sent)));
                     self.refuse_all(sid, &P::unavailable(&self.address), out);
                 }

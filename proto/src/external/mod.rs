@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::{Env, Machine, Out, SocketId, Timestamp};
 use crate::session::{Input, Order, SessionRequest};
-use crate::sm_queue::{self, Detached, PendingInbound, Queued, SmQueue};
+use crate::sm_queue::{self, Detached, PendingInbound, SmQueue, UnackedStanza};
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Query, Reply};
 use crate::token_bucket::TokenBucket;
@@ -203,7 +203,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
             }
             Change::Sent(sid, stanza, at) => {
                 self.change(sid, |connection| {
-                    connection.queue.push(Queued { stanza, at, share: 0, kept: 0 })
+                    connection.queue.push(UnackedStanza { stanza, at, share: 0, kept: 0 })
                 });
             }
             Change::Acked(sid, h) => self.change(sid, |connection| drop(connection.queue.trim(h))),

@@ -14,7 +14,7 @@ use crate::session::{Change, Session};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Write, collection};
 
-pub use registry::{Event, Features, Filter, Hooks, Moment, NodeHooks, Verdict};
+pub use registry::{Event, Features, Filter, HookPoint, Hooks, NodeHooks, Verdict};
 pub use room::{RoomCx, RoomEvent, RoomFilter, RoomHookPoint};
 pub use state::{FeatureChange, State, States};
 pub use transient::Transient;
@@ -138,7 +138,7 @@ impl Cx<'_, '_> {
     /// Changes a feature's state of one client.
     pub fn change_client<S: State>(&mut self, sid: u64, change: &S::Change) {
         let change = FeatureChange::new::<S>(change);
-        // Clients repeat the same settings at each log-in. A setting that changes nothing is not replicated.
+        // Clients repeat the same settings at each login. A setting that changes nothing is not replicated.
         if self.session.resource(sid).is_some_and(|client| client.features.would_change(&change)) {
             self.commit(Change::ClientFeature(sid, change));
         }

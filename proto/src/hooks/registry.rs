@@ -1,4 +1,4 @@
-//! The moments at which features take part in what happens, and the index of who does.
+//! The hook points of accounts, and the hooks that features have registered for each.
 //!
 //! Each moment has one list, in the order of the list of features. A moment that no feature takes part in costs the look at an
 //! empty list.
@@ -43,7 +43,7 @@ pub enum Verdict {
 /// The kinds of [`Event`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs)]
-pub enum Moment {
+pub enum HookPoint {
     Sent,
     Delivered,
     Kept,
@@ -92,21 +92,21 @@ pub enum Event<'a> {
 
 impl Event<'_> {
     /// The kind of the event.
-    pub fn moment(&self) -> Moment {
+    pub fn moment(&self) -> HookPoint {
         match self {
-            Self::Sent(_) => Moment::Sent,
-            Self::Delivered(..) => Moment::Delivered,
-            Self::Kept(..) => Moment::Kept,
-            Self::Bound => Moment::Bound,
-            Self::Available(_) => Moment::Available,
-            Self::Unavailable(_) => Moment::Unavailable,
-            Self::Detached => Moment::Detached,
-            Self::Resumed => Moment::Resumed,
-            Self::Gone => Moment::Gone,
-            Self::Subscription(_) => Moment::Subscription,
-            Self::ClientState(_) => Moment::ClientState,
-            Self::Revoked(_) => Moment::Revoked,
-            Self::Timer => Moment::Timer,
+            Self::Sent(_) => HookPoint::Sent,
+            Self::Delivered(..) => HookPoint::Delivered,
+            Self::Kept(..) => HookPoint::Kept,
+            Self::Bound => HookPoint::Bound,
+            Self::Available(_) => HookPoint::Available,
+            Self::Unavailable(_) => HookPoint::Unavailable,
+            Self::Detached => HookPoint::Detached,
+            Self::Resumed => HookPoint::Resumed,
+            Self::Gone => HookPoint::Gone,
+            Self::Subscription(_) => HookPoint::Subscription,
+            Self::ClientState(_) => HookPoint::ClientState,
+            Self::Revoked(_) => HookPoint::Revoked,
+            Self::Timer => HookPoint::Timer,
         }
     }
 }
@@ -114,13 +114,13 @@ impl Event<'_> {
 type OnIq = Box<dyn Fn(&mut Cx<'_, '_>, &Stanza) -> Answer + Send + Sync>;
 type OnStanza = Box<dyn Fn(&mut Cx<'_, '_>, &mut Stanza) -> Verdict + Send + Sync>;
 type OnEvent = Box<dyn Fn(&mut Cx<'_, '_>, &Event<'_>) + Send + Sync>;
-type Hides = Box<dyn Fn(&Session, &BareJid) -> bool + Send + Sync>;
-type Description = Box<dyn Fn(&Domain) -> Option<Form> + Send + Sync>;
+type HidesPresence = Box<dyn Fn(&Session, &BareJid) -> bool + Send + Sync>;
+type DiscoForm = Box<dyn Fn(&Domain) -> Option<Form> + Send + Sync>;
 type OnBind = Box<dyn Fn(&mut Cx<'_, '_>, &Element) -> Option<Element> + Send + Sync>;
 type StreamFeature = Box<dyn Fn(&Domain, &Env<'_>) -> Option<Element> + Send + Sync>;
 type Interceptor = fn(&mut Cx<'_, '_>, &Stanza) -> Option<Answer>;
 type OnExternal = fn(&Env<'_>, &mut Stanza) -> Verdict;
-type Greetings = fn(&Env<'_>, &str) -> Vec<Stanza>;
+type OnComponentOpened = fn(&Env<'_>, &str) -> Vec<Stanza>;
 type IndexItem = fn(&Session, &Element, &Env<'_>) -> Option<Write>;
 type OnPublish = fn(&mut Cx<'_, '_>, &Stanza, &Element) -> Result<Answer, StanzaError>;
 
@@ -144,17 +144,17 @@ pub(super) type Request = (AddressKind, IqType, &'static str, &'static str);
 #[derive(Default)]
 pub struct Hooks {
     announced: Vec<(AddressKind, &'static str)>,
-    descriptions: Vec<Description>,
+    descriptions: Vec<DiscoForm>,
     stream_features: Vec<StreamFeature>,
     with_bind: Vec<((&'static str, &'static str), OnBind)>,
     requests: Vec<(Request, OnIq)>,
     interceptors: Vec<Interceptor>,
     filters: [Vec<OnStanza>; 4],
     events: [Vec<OnEvent>; 13],
-    hides: Vec<Hides>,
+    hides: Vec<HidesPresence>,
     inactive: Vec<fn(&Resource) -> bool>,
     external_filters: Vec<OnExternal>,
-    component_greetings: Vec<Greetings>,
+    component_greetings: Vec<OnComponentOpened>,
     nodes: Vec<(&'static str, NodeHooks)>,
     pub(super) room: RoomHooks,
 }
@@ -220,7 +220,7 @@ impl Hooks {
     }
 
     /// Hears of each event of this kind.
-    pub fn on<F>(&mut self, moment: Moment, hook: F)
+    pub fn on<F>(&mut self, moment: HookPoint, hook: F)
     where
         F: Fn(&mut Cx<'_, '_>, &Event<'_>) + Send + Sync + 'static,
     {
@@ -243,7 +243,7 @@ impl Hooks {
     }
 
     /// Adds stanzas that each new connection of a component gets. The argument is the domain of the component.
-    pub fn greet_component(&mut self, stanzas: Greetings) {
+    pub fn greet_component(&mut self, stanzas: OnComponentOpened) {
         self.component_greetings.push(stanzas);
     }
 
@@ -258,7 +258,7 @@ impl Hooks {
     }
 }
 
-/// Every feature, and who takes part in what.
+/// All features, with their hooks by hook point.
 pub struct Features {
     specs: Vec<Spec>,
     pub(super) hooks: Hooks,
@@ -355,12 +355,12 @@ impl Features {
     /// Takes a stanza past a filter.
     pub fn filter(&self, filter: Filter, cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         let verdicts = self.hooks.filters[filter as usize].iter().map(|hook| hook(cx, stanza));
-        first_but_pass(verdicts)
+        first_decision(verdicts)
     }
 
     /// Takes a stanza from another server or a component past its filters.
     pub fn filter_external(&self, env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
-        first_but_pass(self.hooks.external_filters.iter().map(|hook| hook(env, stanza)))
+        first_decision(self.hooks.external_filters.iter().map(|hook| hook(env, stanza)))
     }
 
     /// Tells of an event.
@@ -381,6 +381,6 @@ pub(super) fn is_asked((at, kind, ns, name): &Request, place: AddressKind, iq: &
         && payload.is_some_and(|payload| *payload.name == **name && *payload.ns == **ns)
 }
 
-pub(super) fn first_but_pass(mut verdicts: impl Iterator<Item = Verdict>) -> Verdict {
+pub(super) fn first_decision(mut verdicts: impl Iterator<Item = Verdict>) -> Verdict {
     verdicts.find(|verdict| *verdict != Verdict::Pass).unwrap_or(Verdict::Pass)
 }

@@ -2,7 +2,7 @@
 
 use jid::BareJid;
 
-use super::registry::{Request, first_but_pass, is_asked};
+use super::registry::{Request, first_decision, is_asked};
 use super::{AddressKind, Answer, Features, Hooks, Verdict};
 use crate::form::Field;
 use crate::machine::{Env, Out};
@@ -167,7 +167,7 @@ impl Features {
     /// Takes a stanza past a filter of a room.
     pub fn room_filter(&self, filter: RoomFilter, cx: &mut RoomCx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         let verdicts = self.hooks.room.filters[filter as usize].iter().map(|hook| hook(cx, stanza));
-        first_but_pass(verdicts)
+        first_decision(verdicts)
     }
 
     /// Runs the hooks for an event of a room.

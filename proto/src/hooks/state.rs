@@ -27,7 +27,7 @@ pub trait State:
     /// The only code that changes it.
     fn apply(&mut self, change: Self::Change);
 
-    /// The time of the next [`Moment::Timer`](super::Moment::Timer), for the state of an account or a client.
+    /// The time of the next [`HookPoint::Timer`](super::HookPoint::Timer), for the state of an account or a client.
     fn next_timer(&self) -> Option<Timestamp> {
         None
     }
@@ -54,11 +54,11 @@ enum Entry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct FeatureChange {
     name: Box<str>,
-    what: What,
+    what: StateUpdate,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum What {
+enum StateUpdate {
     /// [`State::Change`] as JSON.
     Change(Box<str>),
     /// The whole state as JSON; `None`: as it was at the beginning.
@@ -69,12 +69,12 @@ impl FeatureChange {
     /// Encodes a change.
     pub fn new<S: State>(change: &S::Change) -> Self {
         let json = serde_json::to_string(change).expect("a change is plain data");
-        Self { name: S::NAME.into(), what: What::Change(json.into()) }
+        Self { name: S::NAME.into(), what: StateUpdate::Change(json.into()) }
     }
 
     /// Replaces the state as a whole.
     pub(super) fn replace<S: State>(json: Option<String>) -> Self {
-        Self { name: S::NAME.into(), what: What::Replace(json.map(Into::into)) }
+        Self { name: S::NAME.into(), what: StateUpdate::Replace(json.map(Into::into)) }
     }
 }
 
@@ -82,12 +82,12 @@ impl<'de> Deserialize<'de> for FeatureChange {
     /// Fails if this version does not know the change: then it needs the state as a whole.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
-        struct Raw {
+        struct RawChange {
             name: Box<str>,
-            what: What,
+            what: StateUpdate,
         }
-        let Raw { name, what } = Raw::deserialize(deserializer)?;
-        if let What::Change(change) = &what {
+        let RawChange { name, what } = RawChange::deserialize(deserializer)?;
+        if let StateUpdate::Change(change) = &what {
             let kind = kind(&name).ok_or_else(|| D::Error::custom("a change of an unknown feature"))?;
             if !(kind.default)().apply_json(change) {
                 return Err(D::Error::custom("an unknown change of a feature"));
@@ -127,8 +127,8 @@ impl States {
         let place = self.0.iter().position(|entry| *entry.name() == *name);
         let old = place.map(|place| self.0.remove(place));
         let new = match what {
-            What::Change(change) => Entry::changed(old, &name, &change),
-            What::Replace(json) => json.map(|json| Entry::read(&name, &json)),
+            StateUpdate::Change(change) => Entry::changed(old, &name, &change),
+            StateUpdate::Replace(json) => json.map(|json| Entry::read(&name, &json)),
         };
         if let Some(new) = new {
             self.0.insert(place.unwrap_or(self.0.len()), new);

@@ -8,23 +8,23 @@ use serde::{Deserialize, Serialize};
 use super::*;
 use crate::testing::{World, options};
 
-/// Takes part in everything and notes it.
-struct Everywhere(Arc<Mutex<BTreeSet<String>>>);
+/// Registers every hook and records its calls.
+struct RecordingFeature(Arc<Mutex<BTreeSet<String>>>);
 
-const MOMENTS: [Moment; 13] = [
-    Moment::Sent,
-    Moment::Delivered,
-    Moment::Kept,
-    Moment::Bound,
-    Moment::Available,
-    Moment::Unavailable,
-    Moment::Detached,
-    Moment::Resumed,
-    Moment::Gone,
-    Moment::Subscription,
-    Moment::ClientState,
-    Moment::Revoked,
-    Moment::Timer,
+const MOMENTS: [HookPoint; 13] = [
+    HookPoint::Sent,
+    HookPoint::Delivered,
+    HookPoint::Kept,
+    HookPoint::Bound,
+    HookPoint::Available,
+    HookPoint::Unavailable,
+    HookPoint::Detached,
+    HookPoint::Resumed,
+    HookPoint::Gone,
+    HookPoint::Subscription,
+    HookPoint::ClientState,
+    HookPoint::Revoked,
+    HookPoint::Timer,
 ];
 
 const ROOM_POINTS: [RoomHookPoint; 8] = [
@@ -38,7 +38,7 @@ const ROOM_POINTS: [RoomHookPoint; 8] = [
     RoomHookPoint::Destroying,
 ];
 
-impl Feature for Everywhere {
+impl Feature for RecordingFeature {
     fn spec(&self) -> Spec {
         Spec::xep("everywhere", "", "")
     }
@@ -88,7 +88,7 @@ impl Feature for Everywhere {
 #[test]
 fn every_hook_is_called() {
     let seen = Arc::new(Mutex::new(BTreeSet::new()));
-    let mut world = World::with_features(options(), vec![Box::new(Everywhere(seen.clone()))]);
+    let mut world = World::with_features(options(), vec![Box::new(RecordingFeature(seen.clone()))]);
     world.account("romeo@montague.lit");
     let juliet = world.enter("juliet@capulet.lit/balcony");
     world.says(juliet, "<message to='romeo@montague.lit' type='chat'><body>Romeo?</body></message>");
@@ -106,7 +106,7 @@ fn every_hook_is_called() {
     world.arrives("<message from='romeo@montague.lit/orchard' to='capulet.lit'/>");
     world.arrives(&format!("<presence from='nurse@capulet.lit' to='{room}' type='unsubscribed'/>"));
     world.says(juliet, &format!("<presence to='{room}/J' type='unavailable'/>"));
-    world.word(juliet, crate::session::SmEvent::Active(true));
+    world.handle_sm_event(juliet, crate::session::SmEvent::Active(true));
     let (id, _) = world.enables(juliet, true, None);
     world.leaves(juliet);
     world.resumes("juliet@capulet.lit", &id.unwrap(), 0);

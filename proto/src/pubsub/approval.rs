@@ -5,7 +5,7 @@ use jid::Jid;
 use super::container::NodeContainer;
 use super::edit::save;
 use super::nodes::{Change, Subscription};
-use super::rights::must_own;
+use super::rights::require_owner;
 use super::{notify, subscribe};
 use crate::form::{Field, FieldKind, Form, FormKind};
 use crate::hooks::{Cx, Verdict};
@@ -57,7 +57,7 @@ pub(super) fn answered<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, message: &Stanz
     };
     let node = cx.session.nodes().and_then(|nodes| nodes.get(name));
     let is_pending = |node: &&super::nodes::Node| {
-        node.subscribers.get(jid) == Some(&Subscription::Pending) && must_own(cx, node, from).is_ok()
+        node.subscribers.get(jid) == Some(&Subscription::Pending) && require_owner(cx, node, from).is_ok()
     };
     if form.kind == FormKind::Submit && node.filter(is_pending).is_some() {
         decide(cx, name, vec![(jid.clone(), is_allowed.then_some(Subscription::Subscribed))]);

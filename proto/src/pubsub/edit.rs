@@ -7,7 +7,7 @@ use minidom::Element;
 use super::config::{Access, Config};
 use super::container::NodeContainer;
 use super::nodes::{Change, Item, LAST_BYTES_MAX, Node, Nodes, content};
-use super::notify::{self, News};
+use super::notify::{self, Notifications};
 use super::quota::{fits, fits_others};
 use crate::hooks::{Cx, NodeHooks};
 use crate::machine::{Env, Out, store_error};
@@ -43,7 +43,7 @@ pub fn edit<C: NodeContainer>(
     let known = nodes.get(&edit.node);
     let new = Node { config: edit.config.clone(), ..Node::default() };
     let node = known.unwrap_or(&new);
-    let mut news = News::of(cx, node, events(&edit, &node.config));
+    let mut news = Notifications::of(cx, node, events(&edit, &node.config));
     let mut change = Change { node: edit.node.clone(), removed: edit.retracted, ..Change::default() };
     change.config = known.is_none().then(|| node.config.clone());
     let mut writes = vec![];

@@ -8,10 +8,10 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::config::Access;
-use super::nodes::{Affiliation, Change, Node, Nodes, Subscription, Used};
+use super::nodes::{Affiliation, Change, Node, Nodes, StorageUsage, Subscription};
 use crate::hooks::State;
 use crate::options::Options;
-use crate::store::{Collection, Key, Names, Query, Reply, Write, collection};
+use crate::store::{Collection, FieldRange, Key, Query, Reply, Write, collection};
 
 /// The number of origins that the usage of one node names. The others only count in the totals.
 const ORIGINS_MAX: usize = 8;
@@ -36,13 +36,13 @@ pub(super) struct Membership {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Usage {
-    pub(super) used: Used,
+    pub(super) used: StorageUsage,
     /// The subscriptions and items of other users, by origin: bytes in memory, and bytes in the store.
     pub(super) origins: BTreeMap<String, (usize, usize)>,
 }
 
 impl Usage {
-    fn of(node: &Node, used: Used, options: &Options) -> Self {
+    fn of(node: &Node, used: StorageUsage, options: &Options) -> Self {
         let mut all = BTreeMap::<&str, (usize, usize)>::new();
         for (jid, memory, stored) in node.entries_of_others() {
             let sum = all.entry(options.origin(jid)).or_default();
@@ -153,6 +153,6 @@ pub(super) fn affected_users(node: Option<&Node>, change: &Change) -> BTreeSet<S
 
 /// Finds one entry of a node that is still stored under the address of the service, as before version 7 of the records.
 pub(crate) fn earlier_layout(service: &str) -> Query {
-    let first = Names { prefix: format!("{}\n", Nodes::NAME), limit: 1, ..Names::default() };
+    let first = FieldRange { prefix: format!("{}\n", Nodes::NAME), limit: 1, ..FieldRange::default() };
     Query::Names(Key::new(collection::FEATURES, service), first)
 }

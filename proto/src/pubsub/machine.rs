@@ -14,7 +14,7 @@ use super::quota::event_rate;
 use super::{approval, removal, service};
 use crate::accounts::references;
 use crate::hooks::{AddressKind, Answer, Cx, FeatureChange, States};
-use crate::machine::{Env, Excess, Machine, Out, Timestamp, store_error};
+use crate::machine::{BudgetExcess, Env, Machine, Out, Timestamp, store_error};
 use crate::ns;
 use crate::options::{HostKind, Options};
 use crate::sasl::Hash;
@@ -290,7 +290,7 @@ impl NodeContainer for PubsubNode {
         }
         let is_logged = !std::mem::replace(&mut self.transient.has_logged, true);
         let limit = "room_sent_bytes_per_minute_max";
-        out.excess = Some(Excess { account: by.clone(), limit, is_refused: true, is_logged });
+        out.excess = Some(BudgetExcess { account: by.clone(), limit, is_refused: true, is_logged });
         false
     }
 

@@ -69,12 +69,12 @@ pub enum Subscription {
 pub struct Nodes {
     nodes: BTreeMap<String, Node>,
     /// By creator; an account's own nodes have none.
-    used: BTreeMap<String, Used>,
+    used: BTreeMap<String, StorageUsage>,
 }
 
 /// The storage that nodes of a user take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Used {
+pub struct StorageUsage {
     /// How many there are.
     pub nodes: usize,
     /// Bytes in memory: names, members, subscribers and the index of items.
@@ -89,7 +89,7 @@ pub struct Used {
     pub others_stored: usize,
 }
 
-impl Used {
+impl StorageUsage {
     pub(super) fn add(&mut self, more: &Self) {
         self.nodes += more.nodes;
         self.memory += more.memory;
@@ -211,7 +211,7 @@ impl Nodes {
     }
 
     /// The storage that nodes of this creator take.
-    pub fn used_by(&self, creator: Option<&BareJid>) -> Used {
+    pub fn used_by(&self, creator: Option<&BareJid>) -> StorageUsage {
         self.used.get(creator.map_or("", |creator| creator.as_str())).copied().unwrap_or_default()
     }
 

@@ -62,9 +62,9 @@ pub(super) fn for_subscriber(event: Stanza) -> Stanza {
     event.with(&el("headers", ns::SHIM).child(header))
 }
 
-/// Events, and who gets them.
+/// Events and their receivers.
 #[derive(Default)]
-pub(super) struct News {
+pub(super) struct Notifications {
     events: Vec<Stanza>,
     contacts: Vec<Jid>,
     subscribers: Vec<Jid>,
@@ -76,7 +76,7 @@ pub(super) struct News {
     is_from_stranger: bool,
 }
 
-impl News {
+impl Notifications {
     /// Events of a node, for all receivers that may read it now.
     pub(super) fn of<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, events: Vec<Element>) -> Self {
         if events.is_empty() {
@@ -192,7 +192,7 @@ pub fn tell_own_clients(
     out: &mut Out<Session>,
 ) {
     let event = message(session, &item(node, Some(id), None, Some(content)));
-    News { events: vec![event], ..News::default() }.send(session, env, out);
+    Notifications { events: vec![event], ..Notifications::default() }.send(session, env, out);
 }
 
 /// The last item of a node as a notification, if it is in memory.

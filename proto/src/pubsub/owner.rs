@@ -8,10 +8,10 @@ use super::config::Config;
 use super::container::NodeContainer;
 use super::edit::save;
 use super::nodes::{Affiliation, Change, Node, Subscription};
-use super::notify::{self, News};
+use super::notify::{self, Notifications};
 use super::quota::{fits, fits_others};
 use super::requests::{named, not_found, sender};
-use super::rights::{is_born_owner, must_own};
+use super::rights::{is_implicit_owner, require_owner};
 use super::{approval, subscribe};
 use crate::form::{Form, FormKind, wrong};
 use crate::hooks::{Answer, Cx};
@@ -32,7 +32,7 @@ fn owned<'a, C: NodeContainer>(
 ) -> Result<&'a Node, StanzaError> {
     let node = cx.session.nodes().and_then(|nodes| nodes.get(name));
     let node = node.ok_or_else(|| not_found(name))?;
-    must_own(cx, node, sender(iq)?)?;
+    require_owner(cx, node, sender(iq)?)?;
     Ok(node)
 }
 
@@ -114,7 +114,7 @@ pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<An
         "delete" => notify::deleted(&name, &request),
         _ => notify::of_node(event, &name),
     };
-    let mut news = News::of(cx, node, event.map(event_of).into_iter().collect());
+    let mut news = Notifications::of(cx, node, event.map(event_of).into_iter().collect());
     news.charge(cx, sender(iq)?)?;
     let iq = iq.clone();
     save(cx, change, vec![], move |session, saved, env, out| match saved {
@@ -153,7 +153,7 @@ fn affiliate<C: NodeContainer>(
         let jid = Jid::new(item.attr("jid").ok_or(Condition::BadRequest)?)?.into_bare();
         let text = item.attr("affiliation").unwrap_or_default();
         let affiliation = Affiliation::parse(text).ok_or_else(|| wrong("affiliation", text))?;
-        if is_born_owner(cx.session, cx.env, node, &jid) {
+        if is_implicit_owner(cx.session, cx.env, node, &jid) {
             return Err(Condition::NotAcceptable.text(format!("{jid} stays an owner of this node.")));
         }
         if affiliation == Affiliation::Outcast {

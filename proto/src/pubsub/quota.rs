@@ -5,7 +5,7 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 
 use super::container::NodeContainer;
-use super::nodes::{Affiliation, Node, Used};
+use super::nodes::{Affiliation, Node, StorageUsage};
 use super::rights::affiliation;
 use crate::hooks::Cx;
 use crate::options::Limits;
@@ -31,7 +31,7 @@ pub(crate) fn event_rate(limits: &Limits) -> Rate {
 }
 
 /// The storage that all nodes of a creator take.
-fn used_by<C: NodeContainer>(cx: &Cx<'_, '_, C>, creator: Option<&BareJid>) -> Used {
+fn used_by<C: NodeContainer>(cx: &Cx<'_, '_, C>, creator: Option<&BareJid>) -> StorageUsage {
     let mut used = cx.session.nodes().map(|nodes| nodes.used_by(creator)).unwrap_or_default();
     if let Some(elsewhere) = cx.session.usage_elsewhere() {
         used.add(&elsewhere.used);

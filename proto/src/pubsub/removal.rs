@@ -6,7 +6,7 @@ use jid::{BareJid, Jid};
 
 use super::container::NodeContainer;
 use super::nodes::{Change, Item, Node, Nodes};
-use super::notify::{self, News};
+use super::notify::{self, Notifications};
 use crate::accounts::references;
 use crate::hooks::Cx;
 use crate::options::Options;
@@ -19,7 +19,7 @@ pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, who: &BareJid) {
     let change = |(name, node): (&str, &Node)| {
         if node.config.creator.as_ref() == Some(who) {
             let event = node.config.notifies_delete.then(|| notify::of_node("delete", name));
-            return (Change::deletion(name, node), News::of(cx, node, event.into_iter().collect()));
+            return (Change::deletion(name, node), Notifications::of(cx, node, event.into_iter().collect()));
         }
         let subscribers = node.subscribers.keys().filter(|jid| jid.to_bare() == *who);
         let published = node.items.iter().filter(|item| item.by.as_ref() == Some(who));
@@ -31,7 +31,7 @@ pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, who: &BareJid) {
             last: node.last.clone(),
             ..Change::default()
         };
-        (change, News::default())
+        (change, Notifications::default())
     };
     let changes: Vec<_> = nodes.iter().map(change).filter(|(change, _)| !change.is_empty()).collect();
     for (change, news) in changes {

@@ -17,7 +17,7 @@ pub(super) fn error(condition: Condition, detail: &str, text: impl Into<String>)
 
 /// Whether an address always owns a node: users own the nodes of their accounts; creators and administrators own those
 /// of a service.
-pub(super) fn is_born_owner<C: NodeContainer>(
+pub(super) fn is_implicit_owner<C: NodeContainer>(
     session: &C,
     env: &Env<'_>,
     node: &Node,
@@ -40,7 +40,7 @@ pub(super) fn affiliation<C: NodeContainer>(
     who: &Jid,
 ) -> Affiliation {
     let who = who.to_bare();
-    match is_born_owner(session, env, node, &who) {
+    match is_implicit_owner(session, env, node, &who) {
         true => Affiliation::Owner,
         false => node.members.get(&who).copied().unwrap_or_default(),
     }
@@ -110,7 +110,7 @@ pub(super) fn may_publish<C: NodeContainer>(
 }
 
 /// Only owners configure, purge and delete.
-pub(super) fn must_own<C: NodeContainer>(
+pub(super) fn require_owner<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     node: &Node,
     who: &Jid,

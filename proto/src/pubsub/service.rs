@@ -23,7 +23,7 @@ use crate::ns;
 use crate::sasl::Hash;
 use crate::session::{Order, Session};
 use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
-use crate::store::{Key, Names, Query, Reply, collection};
+use crate::store::{FieldRange, Key, Query, Reply, collection};
 use crate::xml::{Build, el};
 
 /// The number of nodes that one answer considers. The next page has the following nodes (XEP-0059).
@@ -59,7 +59,8 @@ pub fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let max =
         text("max").map(|max| max.trim().parse::<usize>().map_err(|_| wrong("max", &max))).transpose()?;
     let limit = max.unwrap_or(PAGE_NODES_MAX).min(PAGE_NODES_MAX);
-    let names = Names { after: text("after").unwrap_or_default(), limit: limit + 1, ..Names::default() };
+    let names =
+        FieldRange { after: text("after").unwrap_or_default(), limit: limit + 1, ..FieldRange::default() };
     let list = List { iq: iq.clone(), service, user, limit, is_paged: set.is_some() };
     let page = Query::Names(if lists_all { list.listings() } else { list.memberships() }, names);
     list.read(page, cx.out);

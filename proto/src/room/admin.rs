@@ -9,9 +9,9 @@ use minidom::Element;
 use super::affiliations::{Affiliation, Entry, Role};
 use super::broadcast::{Audience, Notice};
 use super::config::Whois;
-use super::news::News;
+use super::errors::{malformed, no_occupant};
 use super::occupants::Occupant;
-use super::refusals::{malformed, no_occupant};
+use super::pending_broadcasts::OccupantUpdate;
 use super::versions::CHANGES_MAX;
 use super::{Change, Room};
 use crate::machine::{Env, Machine, Out};
@@ -132,7 +132,7 @@ impl Room {
         let items = iq.child("query", ns::MUC_ADMIN).ok_or_else(|| malformed("it is empty"));
         let items = items.and_then(|query| self.read(&query));
         let judged = items.and_then(|items| {
-            items.iter().try_for_each(|item| self.judge(item, &iq, user, env))?;
+            items.iter().try_for_each(|item| self.check_permission(item, &iq, user, env))?;
             self.keeps_an_owner(&items)?;
             self.fits(&items, env)?;
             self.charge_changes(self.changed_by(&items), user, env, out)?;
@@ -216,7 +216,7 @@ impl Room {
             }
             let absent = self.do_item(item, (actor.as_ref(), version.clone()), env, &mut news, out);
             if let Some((user, old)) = absent.filter(|_| are_few) {
-                self.tell_of_absent(&user, old, version, out);
+                self.broadcast_absent_affiliation(&user, old, version, out);
             }
         }
         if bans_domains {
@@ -224,7 +224,7 @@ impl Room {
         }
         out.route(iq.result(None));
         self.announce(news, env, out);
-        self.end_if_deserted(env, out);
+        self.destroy_if_empty(env, out);
     }
 
     /// The writes that store the new affiliations.
@@ -257,7 +257,7 @@ impl Room {
         item: Item,
         (actor, version): (Option<&String>, Option<String>),
         env: &Env<'_>,
-        news: &mut Vec<News>,
+        news: &mut Vec<OccupantUpdate>,
         out: &mut Out<Self>,
     ) -> Option<(BareJid, Affiliation)> {
         let entry = self.entry(&item);
@@ -267,7 +267,7 @@ impl Room {
                 let codes = if role == Role::None { vec![307] } else { vec![] };
                 let notice = Notice { codes, reason, actor: actor.cloned(), ..Notice::default() };
                 let affiliation = who.affiliation;
-                news.push(self.restand(who, affiliation, role, notice, env, out));
+                news.push(self.set_affiliation_and_role(who, affiliation, role, notice, env, out));
                 None
             }
             Item::Affiliation { user, reason, .. } => {
@@ -292,7 +292,7 @@ impl Room {
         &mut self,
         actor: Option<&String>,
         env: &Env<'_>,
-        news: &mut Vec<News>,
+        news: &mut Vec<OccupantUpdate>,
         out: &mut Out<Self>,
     ) {
         let is_banned = |who: &&Occupant| self.affiliation(&who.user, env) == Affiliation::Outcast;
@@ -323,7 +323,7 @@ impl Room {
         notice: Notice,
         env: &Env<'_>,
         out: &mut Out<Self>,
-    ) -> News {
+    ) -> OccupantUpdate {
         let (code, role) = if now == Affiliation::Outcast {
             (Some(301), Role::None)
         } else if now < Affiliation::Member && self.config.members_only {
@@ -332,11 +332,11 @@ impl Room {
             (None, who.role.after(who.affiliation, now, &self.config))
         };
         let notice = Notice { codes: code.into_iter().collect(), ..notice };
-        self.restand(who, now, role, notice, env, out)
+        self.set_affiliation_and_role(who, now, role, notice, env, out)
     }
 
     /// Changes affiliation and role of an occupant, and tells it. Without a role the occupant is removed.
-    pub(super) fn restand(
+    pub(super) fn set_affiliation_and_role(
         &mut self,
         mut who: Occupant,
         affiliation: Affiliation,
@@ -344,7 +344,7 @@ impl Room {
         notice: Notice,
         env: &Env<'_>,
         out: &mut Out<Self>,
-    ) -> News {
+    ) -> OccupantUpdate {
         let was_shown = self.config.broadcasts(who.role);
         let sees = !self.sees_jids(who.role) && self.sees_jids(role);
         (who.affiliation, who.role) = (affiliation, role);
@@ -354,7 +354,7 @@ impl Room {
             self.commit(Change::Standing(who.nick().to_owned(), affiliation, role), out);
             self.tell(&who, &who.shown().presence, &notice, Audience::Own, env, out);
         }
-        News { who, notice, was_shown, sees }
+        OccupantUpdate { who, notice, was_shown, sees }
     }
 }
 

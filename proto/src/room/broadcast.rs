@@ -6,8 +6,8 @@ use minidom::Element;
 use super::Room;
 use super::affiliations::Role;
 use super::config::Whois;
-use super::news::News;
 use super::occupants::Occupant;
+use super::pending_broadcasts::OccupantUpdate;
 use super::versions::Versions;
 use crate::machine::{Effect, Env, Out};
 use crate::ns;
@@ -117,17 +117,23 @@ impl Room {
     }
 
     /// Sends the presence of some users again, for example after a change of their hats.
-    pub fn show_again(&mut self, users: &[BareJid], env: &Env<'_>, out: &mut Out<Self>) {
+    pub fn rebroadcast_presence(&mut self, users: &[BareJid], env: &Env<'_>, out: &mut Out<Self>) {
         let mut news = Vec::new();
         for who in users.iter().flat_map(|user| self.occupants.of_user(user)) {
             self.tell(who, &who.shown().presence, &Notice::default(), Audience::Own, env, out);
-            news.push(News::of(who.clone(), self.config.broadcasts(who.role)));
+            news.push(OccupantUpdate::of(who.clone(), self.config.broadcasts(who.role)));
         }
         self.announce(news, env, out);
     }
 
     /// Sends a new occupant the presence of all others.
-    pub(super) fn tell_of_others(&self, who: &Occupant, seat: &FullJid, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn send_occupant_list(
+        &self,
+        who: &Occupant,
+        seat: &FullJid,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         let with_jid = self.sees_jids(who.role);
         let is_shown = |other: &&Occupant| other.jid != who.jid && self.config.broadcasts(other.role);
         for other in self.occupants.iter().filter(is_shown) {

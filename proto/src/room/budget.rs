@@ -11,7 +11,7 @@ use super::admin::Item;
 use super::affiliations::{Affiliation, Role};
 use super::versions::CHANGES_MAX;
 use crate::archive::LongSearch;
-use crate::machine::{Env, Excess, Out};
+use crate::machine::{BudgetExcess, Env, Out};
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use crate::token_bucket::{Rate, TokenBucket};
 
@@ -105,11 +105,11 @@ impl Budget {
     }
 
     /// A user has exceeded a budget. The log names each user once a minute.
-    fn excess(&mut self, account: BareJid, limit: &'static str, env: &Env<'_>) -> Option<Excess> {
+    fn excess(&mut self, account: BareJid, limit: &'static str, env: &Env<'_>) -> Option<BudgetExcess> {
         let now = Duration::from_millis(env.now.0);
         let share = self.share(&account, env);
         let is_logged = share.is_some_and(|share| share.logged.take(1, &LOGGED, now));
-        Some(Excess { account, limit, is_refused: true, is_logged })
+        Some(BudgetExcess { account, limit, is_refused: true, is_logged })
     }
 }
 
@@ -182,7 +182,7 @@ impl Room {
     ///
     /// # Errors
     /// `resource-constraint`: too many people were changed lately.
-    pub fn charge_showing(
+    pub fn charge_rebroadcast(
         &mut self,
         shown: &[BareJid],
         user: &BareJid,

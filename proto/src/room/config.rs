@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::affiliations::Role;
-use super::refusals::malformed;
+use super::errors::malformed;
 use crate::form::{Field, FieldKind, Form, FormKind, wrong};
 use crate::ns;
 use crate::options::{Limits, Options};

@@ -1,4 +1,4 @@
-//! Rooms as administrators make them and look at them.
+//! Creation and inspection of rooms by administrators.
 
 use serde_json::{Value, json};
 

@@ -26,16 +26,16 @@ const HISTORY_BYTES_MAX: usize = 1024 * 1024;
 /// The recent messages, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
-    messages: VecDeque<Past>,
+    messages: VecDeque<HistoryEntry>,
     /// The number of messages that were removed here but not yet in the store.
     surplus: usize,
     /// The highest id that the room has given.
     last_id: u64,
 }
 
-/// A message.
+/// A message in the history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Past {
+pub struct HistoryEntry {
     /// The id in the log of the store.
     pub id: u64,
     /// When the message was sent.
@@ -44,7 +44,7 @@ pub struct Past {
     pub stanza: Stanza,
 }
 
-impl Past {
+impl HistoryEntry {
     /// The message as a new occupant gets it.
     fn delayed(&self, room: &BareJid, is_anonymous: bool) -> Stanza {
         let mut stanza = self.stanza.clone();
@@ -58,13 +58,13 @@ impl Past {
 
 /// The part of the history that a new occupant requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct HistoryRequest {
     chars_max: Option<usize>,
     stanzas_max: Option<usize>,
     since: Option<Timestamp>,
 }
 
-impl Wanted {
+impl HistoryRequest {
     /// Reads `<history/>` from the `<x/>` of an entering client. Malformed values limit nothing.
     pub(super) fn parse(x: Option<&Element>, now: Timestamp) -> Self {
         let Some(history) = x.and_then(|x| x.get_child("history", ns::MUC)) else { return Self::default() };
@@ -83,24 +83,30 @@ impl History {
         let mut history = Self { last_id: entries.last().map_or(0, |(id, _)| *id), ..Self::default() };
         let read = |(id, xml): (u64, Vec<u8>)| {
             let stanza = Stanza::parse(&xml).ok()?;
-            Some(Past { id, at: archive::time_of(id), stanza })
+            Some(HistoryEntry { id, at: archive::time_of(id), stanza })
         };
         history.messages = entries.into_iter().filter_map(read).collect();
         history
     }
 
     /// Every message, oldest first.
-    pub fn iter(&self) -> impl Iterator<Item = &Past> {
+    pub fn iter(&self) -> impl Iterator<Item = &HistoryEntry> {
         self.messages.iter()
     }
 
     /// The newest messages that match all limits, oldest first.
-    fn select(&self, room: &BareJid, wanted: Wanted, stanzas_max: usize, is_anonymous: bool) -> Vec<&Past> {
+    fn select(
+        &self,
+        room: &BareJid,
+        wanted: HistoryRequest,
+        stanzas_max: usize,
+        is_anonymous: bool,
+    ) -> Vec<&HistoryEntry> {
         let stanzas_max = wanted.stanzas_max.map_or(stanzas_max, |wish| wish.min(stanzas_max));
         // The newcomer gets the subject by itself (XEP-0045 §7.2.15).
         let messages = self.messages.iter().rev().filter(|past| !changes_subject(&past.stanza));
         let mut chars = 0usize;
-        let fits = |past: &&Past| {
+        let fits = |past: &&HistoryEntry| {
             // The limit counts the characters of the complete stanza, not bytes (XEP-0045 §7.2.14).
             chars = chars.saturating_add(match wanted.chars_max {
                 Some(_) => {
@@ -110,25 +116,25 @@ impl History {
             });
             wanted.chars_max.is_none_or(|max| chars <= max && max > 0)
         };
-        let recent = |past: &&Past| wanted.since.is_none_or(|since| past.at >= since);
+        let recent = |past: &&HistoryEntry| wanted.since.is_none_or(|since| past.at >= since);
         let mut chosen: Vec<_> = messages.take(stanzas_max).take_while(recent).take_while(fits).collect();
         chosen.reverse();
         chosen
     }
 
     /// The message of this id.
-    pub(super) fn get(&self, id: u64) -> Option<&Past> {
+    pub(super) fn get(&self, id: u64) -> Option<&HistoryEntry> {
         let at = self.messages.binary_search_by_key(&id, |past| past.id).ok()?;
         self.messages.get(at)
     }
 
-    pub(super) fn replace(&mut self, new: Past) {
+    pub(super) fn replace(&mut self, new: HistoryEntry) {
         if let Ok(at) = self.messages.binary_search_by_key(&new.id, |past| past.id) {
             self.messages[at] = new;
         }
     }
 
-    pub(super) fn push(&mut self, past: Past, messages_max: usize) {
+    pub(super) fn push(&mut self, past: HistoryEntry, messages_max: usize) {
         self.last_id = past.id;
         self.messages.push_back(past);
         self.shrink(messages_max);
@@ -147,7 +153,7 @@ impl History {
     /// Answers a query of a log as the store would.
     fn answer(&self, query: &Query) -> Reply {
         let Query::Page(_, page) = query else { return Reply::Count(self.messages.len() as u64) };
-        let is_wanted = |past: &&Past| {
+        let is_wanted = |past: &&HistoryEntry| {
             page.after.is_none_or(|after| past.id > after)
                 && page.before.is_none_or(|before| past.id < before)
         };
@@ -197,7 +203,7 @@ impl Room {
             out.persist(vec![Write::Append(archive.clone(), id, said.to_xml())]);
             archive::keep_limits(self, archive, last, id, env, out);
         }
-        let past = Past { id, at: archive::time_of(id), stanza: said.clone() };
+        let past = HistoryEntry { id, at: archive::time_of(id), stanza: said.clone() };
         self.commit(Change::Said(past), out);
         self.trim(env, out);
     }
@@ -252,7 +258,7 @@ impl Room {
     }
 
     /// Sends a new occupant the recent messages.
-    pub(super) fn send_history(&self, seat: &FullJid, wanted: Wanted, out: &mut Out<Self>) {
+    pub(super) fn send_history(&self, seat: &FullJid, wanted: HistoryRequest, out: &mut Out<Self>) {
         let is_anonymous = !self.sees_jids(Role::None);
         for past in self.history.select(&self.address, wanted, self.config.history_max, is_anonymous) {
             out.route(past.delayed(&self.address, is_anonymous).with_to(seat.clone()));

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::affiliations::{Affiliation, Entry, Role};
 use super::anonymity::replace;
+use super::errors::{lists_full, malformed, not_inside};
 use super::occupants::Occupant;
-use super::refusals::{malformed, not_inside, too_many_people};
 use super::{Change, Room};
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
@@ -122,7 +122,7 @@ impl Room {
         let invitees = invites.iter().map(to).collect::<Result<Vec<_>, StanzaError>>()?;
         let room_left = env.options.limits.room_affiliations_max.saturating_sub(self.affiliations.len());
         if self.config.members_only && invitees.len() > room_left {
-            return Err(too_many_people());
+            return Err(lists_full());
         }
         Ok(invitees)
     }
@@ -147,7 +147,7 @@ impl Room {
             for user in strangers {
                 let version = room.version_if_wanted();
                 room.set_affiliation(&user, Some(entry.clone()), env, out);
-                room.tell_of_absent(&user, Affiliation::None, version, out);
+                room.broadcast_absent_affiliation(&user, Affiliation::None, version, out);
             }
             let Some(from) = &stanza.from else { return };
             for (to, invite) in invitees {

@@ -4,9 +4,9 @@ use jid::{FullJid, Jid};
 
 use super::affiliations::Role;
 use super::broadcast::{Audience, Notice, status, unavailable};
-use super::enter::reflected;
-use super::news::News;
+use super::join::reflected;
 use super::occupants::Occupant;
+use super::pending_broadcasts::OccupantUpdate;
 use super::{Change, Room};
 use crate::hooks::RoomEvent;
 use crate::machine::{Env, Machine, Out};
@@ -45,17 +45,17 @@ impl Room {
         let gone: Vec<_> = self.occupants.iter().filter(|occupant| lost(&occupant.user)).cloned().collect();
         // All of them are removed first, so that the room sends no presence to connections that are gone.
         for occupant in &gone {
-            occupant.seats.iter().for_each(|seat| self.rise(occupant, &seat.jid, env, out));
+            occupant.seats.iter().for_each(|seat| self.remove_session(occupant, &seat.jid, env, out));
         }
         let news = gone.into_iter().map(|who| {
             let was_shown = self.config.broadcasts(who.role);
-            News {
+            OccupantUpdate {
                 notice: Notice::codes(&[333]),
-                ..News::of(Occupant { role: Role::None, ..who }, was_shown)
+                ..OccupantUpdate::of(Occupant { role: Role::None, ..who }, was_shown)
             }
         });
         self.announce(news.collect(), env, out);
-        self.end_if_deserted(env, out);
+        self.destroy_if_empty(env, out);
     }
 
     /// Removes one connection. The occupant leaves with its last connection.
@@ -71,10 +71,10 @@ impl Room {
         self.tell(&occupant, presence, notice, Audience::Seat(seat), env, out);
         if occupant.seats.len() == 1 {
             self.tell(&occupant, presence, notice, Audience::Others, env, out);
-            self.rise(&occupant, seat, env, out);
-            return self.end_if_deserted(env, out);
+            self.remove_session(&occupant, seat, env, out);
+            return self.destroy_if_empty(env, out);
         }
-        self.rise(&occupant, seat, env, out);
+        self.remove_session(&occupant, seat, env, out);
         let Some(rest) = self.occupants.named(occupant.nick()).cloned() else { return };
         if occupant.shown().jid == *seat {
             self.tell(&rest, &rest.shown().presence, &Notice::default(), Audience::Others, env, out);
@@ -82,7 +82,7 @@ impl Room {
         }
     }
 
-    fn rise(&mut self, who: &Occupant, seat: &FullJid, env: &Env<'_>, out: &mut Out<Self>) {
+    fn remove_session(&mut self, who: &Occupant, seat: &FullJid, env: &Env<'_>, out: &mut Out<Self>) {
         self.commit(Change::Left(seat.clone()), out);
         self.tell_features(&RoomEvent::Left(&who.user), env, out);
     }
@@ -91,7 +91,7 @@ impl Room {
     pub(super) fn remove(&mut self, who: &Occupant, notice: &Notice, env: &Env<'_>, out: &mut Out<Self>) {
         self.tell(who, &unavailable(), notice, Audience::Own, env, out);
         for seat in &who.seats {
-            self.rise(who, &seat.jid, env, out);
+            self.remove_session(who, &seat.jid, env, out);
         }
     }
 
@@ -104,7 +104,7 @@ impl Room {
     }
 
     /// A temporary room ends with its last occupant (§7.14).
-    pub(super) fn end_if_deserted(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn destroy_if_empty(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         // The room may become persistent by the change that is being written.
         let may_end = self.exists && self.occupants.is_empty() && !self.writing.is_busy();
         if may_end && (self.locked || !self.config.persistent) {

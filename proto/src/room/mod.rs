@@ -9,30 +9,30 @@ mod budget;
 pub mod config;
 mod creation;
 mod disco;
-mod enter;
+mod errors;
 mod features;
 pub mod history;
 mod invite;
-mod judge;
+mod join;
 mod key;
 mod leave;
 mod message;
-mod names;
-mod news;
+mod nick_index;
 pub mod occupants;
 mod opening;
 mod owner;
+mod pending_broadcasts;
+mod permissions;
 mod persist;
 pub(crate) mod quota;
-mod refusals;
 mod register;
 mod relay;
 mod removal;
-mod request;
 pub mod retract;
 mod settings;
-mod strangers;
+mod unaffiliated;
 mod versions;
+mod voice;
 
 use jid::{BareJid, FullJid, Jid};
 use serde::{Deserialize, Serialize};
@@ -54,9 +54,9 @@ use crate::store::{Query, Reply};
 use crate::write_queue::{self, QueueState};
 use affiliations::{Affiliation, Affiliations, Entry, Role};
 use config::Config;
-use history::{History, Past};
+use history::{History, HistoryEntry};
 use invite::{Invitation, Invitations};
-use names::Names;
+use nick_index::NickIndex;
 use occupants::{Occupant, Occupants};
 
 /// A room. Its serialised form is its snapshot.
@@ -84,9 +84,9 @@ pub struct Room {
     pub steps: u64,
     /// The nicknames in `affiliations`.
     #[serde(skip)]
-    reserved: Names,
+    reserved: NickIndex,
     #[serde(skip)]
-    writing: persist::Writing,
+    writing: persist::PendingStoreRequests,
     /// The state of features that is not replicated.
     #[serde(skip)]
     pub transient: Transient,
@@ -138,7 +138,7 @@ pub enum Change {
     /// The subject changed.
     Subject(Subject),
     /// A message was added to the history.
-    Said(Past),
+    Said(HistoryEntry),
     /// Removed messages were deleted from the store.
     Trimmed,
     /// The room was destroyed.
@@ -152,7 +152,7 @@ pub enum Change {
     /// An invitation was declined, or could not be delivered.
     InvitationClosed(Invitation),
     /// A message in the history was replaced by a tombstone.
-    Replaced(Past),
+    Replaced(HistoryEntry),
     /// A stanza was refused. The change only replicates its idempotency key.
     Refused(()),
     /// See [`crate::next`].
@@ -164,10 +164,10 @@ pub enum Change {
 pub(crate) fn state_kinds() -> Vec<StateKind> {
     vec![
         StateKind::of::<key::RoomKey>(),
-        StateKind::of::<news::Untold>(),
-        StateKind::of::<quota::CountsFor>(),
+        StateKind::of::<pending_broadcasts::PendingBroadcasts>(),
+        StateKind::of::<quota::QuotaOwner>(),
         StateKind::of::<settings::Settings>(),
-        StateKind::of::<versions::Wanted>(),
+        StateKind::of::<versions::WantsVersions>(),
     ]
 }
 
@@ -194,8 +194,8 @@ impl Machine for Room {
             invitations: Invitations::default(),
             #[cfg(feature = "next-version")]
             steps: 0,
-            reserved: Names::default(),
-            writing: persist::Writing::default(),
+            reserved: NickIndex::default(),
+            writing: persist::PendingStoreRequests::default(),
             transient: Transient::default(),
             budget: budget::Budget::default(),
         };
@@ -226,10 +226,10 @@ impl Machine for Room {
             }
             Change::Entered(occupant) => {
                 self.invitations.accepted(&occupant.user);
-                self.occupants.sit(occupant);
+                self.occupants.add_session(occupant);
             }
             Change::Presence(seat, presence) => self.occupants.show(&seat, &presence),
-            Change::Left(seat) => self.occupants.rise(&seat),
+            Change::Left(seat) => self.occupants.remove_session(&seat),
             Change::Renamed(nick, jid) => self.occupants.rename(&nick, &jid),
             Change::Standing(nick, affiliation, role) => self.occupants.set(&nick, affiliation, role),
             Change::Affiliation(user, entry) => self.affiliate(user, entry),
@@ -279,7 +279,7 @@ impl Room {
             self.commit(Change::Refused(()), out);
             return out.refuse(&stanza, write_queue::refusal());
         }
-        self.unlist_the_dead(out);
+        self.unlist_lost_room(out);
         if self.exists {
             self.create_key(env, out);
         }
@@ -312,7 +312,7 @@ impl Room {
         }
         // For everybody but its owner a locked room does not exist (§7.2.10).
         if !self.exists || (self.locked && self.affiliation(&user, env) < Affiliation::Owner) {
-            return out.refuse(&iq, refusals::no_room());
+            return out.refuse(&iq, errors::no_room());
         }
         match (kind, payload) {
             (IqType::Get, Some((ns::DISCO_INFO, "query"))) => self.disco_info(&iq, &user, env, out),
@@ -401,7 +401,7 @@ impl Room {
         self.config = Config::default();
         self.subject = Subject::default();
         self.affiliations.clear();
-        self.reserved = Names::default();
+        self.reserved = NickIndex::default();
         self.occupants = Occupants::default();
         self.history = History::default();
         self.features = States::default();

@@ -1,4 +1,4 @@
-//! The occupants of a room by nickname, each with its connections ("seats") (XEP-0045 §7.2.8).
+//! The occupants of a room by nickname, each with its sessions (XEP-0045 §7.2.8).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use jid::{BareJid, FullJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::affiliations::{Affiliation, Role};
-use super::names::Names;
+use super::nick_index::NickIndex;
 use crate::stanza::Stanza;
 
 /// All occupants.
@@ -16,7 +16,7 @@ pub struct Occupants {
     by_nick: BTreeMap<String, Occupant>,
     nicks: BTreeMap<FullJid, String>,
     #[serde(skip)]
-    names: Names,
+    names: NickIndex,
 }
 
 /// An occupant.
@@ -31,12 +31,12 @@ pub struct Occupant {
     /// The role.
     pub role: Role,
     /// The connections. The last one's presence is shown. Never empty.
-    pub seats: Vec<Seat>,
+    pub seats: Vec<OccupantSession>,
 }
 
-/// A connection of an occupant.
+/// One client of an occupant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seat {
+pub struct OccupantSession {
     /// The real full JID.
     pub jid: FullJid,
     /// The presence, without elements that only the room can add.
@@ -50,7 +50,7 @@ impl Occupant {
     }
 
     /// The connection whose presence is shown.
-    pub fn shown(&self) -> &Seat {
+    pub fn shown(&self) -> &OccupantSession {
         self.seats.last().expect("an occupant has a seat")
     }
 
@@ -110,7 +110,7 @@ impl Occupants {
         all
     }
 
-    pub(super) fn sit(&mut self, new: Occupant) {
+    pub(super) fn add_session(&mut self, new: Occupant) {
         let nick = new.nick().to_owned();
         for seat in &new.seats {
             self.nicks.insert(seat.jid.clone(), nick.clone());
@@ -127,7 +127,7 @@ impl Occupants {
         }
     }
 
-    pub(super) fn rise(&mut self, jid: &FullJid) {
+    pub(super) fn remove_session(&mut self, jid: &FullJid) {
         let Some(nick) = self.nicks.remove(jid) else { return };
         let Some(occupant) = self.by_nick.get_mut(&nick) else { return };
         occupant.seats.retain(|seat| seat.jid != *jid);
@@ -140,7 +140,7 @@ impl Occupants {
     pub(super) fn show(&mut self, jid: &FullJid, presence: &Stanza) {
         let Some(occupant) = self.nicks.get(jid).and_then(|nick| self.by_nick.get_mut(nick)) else { return };
         occupant.seats.retain(|seat| seat.jid != *jid);
-        occupant.seats.push(Seat { jid: jid.clone(), presence: presence.clone() });
+        occupant.seats.push(OccupantSession { jid: jid.clone(), presence: presence.clone() });
     }
 
     pub(super) fn rename(&mut self, nick: &str, jid: &FullJid) {

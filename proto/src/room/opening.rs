@@ -1,4 +1,4 @@
-//! When a new room opens to others (XEP-0045 §10.1).
+//! Unlocks a new room for other users (XEP-0045 §10.1).
 //!
 //! A new room is locked until its creator submits the configuration form, which may be empty. Many clients never submit
 //! it. For them the room opens with the default configuration in two cases:

@@ -9,10 +9,10 @@ use super::admin::Item;
 use super::affiliations::{Affiliation, Role};
 use super::broadcast::{Audience, Notice, unavailable};
 use super::config::{Config, Whois};
-use super::news::News;
+use super::errors::{malformed, owners_only};
 use super::occupants::{Occupant, Occupants};
+use super::pending_broadcasts::OccupantUpdate;
 use super::persist::Listing;
-use super::refusals::{malformed, owners_only};
 use super::settings::Settings;
 use super::{Change, Room};
 use crate::form::{Field, FieldKind, Form, FormKind};
@@ -210,13 +210,13 @@ impl Room {
         for (who, role) in affected(&self.occupants, old, &self.config) {
             let (affiliation, was_shown) = (who.affiliation, old.broadcasts(who.role));
             let change = match role == who.role {
-                true => News::of(who, was_shown),
+                true => OccupantUpdate::of(who, was_shown),
                 false => {
                     let codes: &[u16] = if role == Role::None { &[322] } else { &[] };
-                    self.restand(who, affiliation, role, Notice::codes(codes), env, out)
+                    self.set_affiliation_and_role(who, affiliation, role, Notice::codes(codes), env, out)
                 }
             };
-            news.push(News { was_shown, ..change });
+            news.push(OccupantUpdate { was_shown, ..change });
         }
         self.announce(news, env, out);
     }

@@ -58,9 +58,9 @@ struct Document {
     steps: u64,
 }
 
-/// Open questions to the store. They are not part of the state and end with the process.
+/// Pending requests to the store. They are not part of the state and end with the process.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Writing {
+pub(super) struct PendingStoreRequests {
     /// The number of open questions.
     pending: usize,
     /// A change of configuration or affiliations is being written. The next change waits, so that it is checked against
@@ -104,7 +104,7 @@ impl Listing {
     }
 }
 
-impl Writing {
+impl PendingStoreRequests {
     pub(super) fn is_done(&self) -> bool {
         self.pending == 0 && self.waiting.is_empty()
     }
@@ -118,7 +118,7 @@ impl Writing {
     }
 }
 
-/// The questions to the store before the first input.
+/// The queries to the store before the first input.
 pub(super) fn queries(address: &jid::BareJid) -> Vec<Query> {
     let key = |collection| Key::new(collection, address.as_str());
     let page = Page { limit: LOADED_MAX, newest: true, ..Page::default() };
@@ -191,13 +191,18 @@ impl Room {
             traced(request.trace, &mut out.effects[before..]);
             room.write_stale(out);
             room.proceed(env, out);
-            room.end_if_deserted(env, out);
+            room.destroy_if_empty(env, out);
         });
     }
 
     /// Asks the store before a change, and continues with the answer. Later changes wait meanwhile.
-    pub(super) fn ask_first<F>(&mut self, query: Query, request: Stanza, out: &mut Out<Self>, then: F)
-    where
+    pub(super) fn query_before_change<F>(
+        &mut self,
+        query: Query,
+        request: Stanza,
+        out: &mut Out<Self>,
+        then: F,
+    ) where
         F: FnOnce(&mut Self, Result<Reply, StoreError>, Stanza, &Env<'_>, &mut Out<Self>) + Send + 'static,
     {
         self.writing.busy = true;
@@ -210,12 +215,12 @@ impl Room {
             traced(trace, &mut out.effects[before..]);
             room.write_stale(out);
             room.proceed(env, out);
-            room.end_if_deserted(env, out);
+            room.destroy_if_empty(env, out);
         });
     }
 
     /// Asks the store something that no request waits for.
-    pub(super) fn ask_aside<F>(&mut self, query: Query, out: &mut Out<Self>, then: F)
+    pub(super) fn query_in_background<F>(&mut self, query: Query, out: &mut Out<Self>, then: F)
     where
         F: FnOnce(&mut Self, Result<Reply, StoreError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
     {
@@ -330,8 +335,9 @@ impl Room {
         writes.extend(self.counting());
         writes
             .extend(self.affiliations.iter().flat_map(|(user, entry)| self.entry_writes(user, Some(entry))));
-        let append =
-            |past: &super::history::Past| Write::Append(self.history_key(), past.id, past.stanza.to_xml());
+        let append = |past: &super::history::HistoryEntry| {
+            Write::Append(self.history_key(), past.id, past.stanza.to_xml())
+        };
         writes.extend(self.history.iter().map(append));
         writes.extend(self.features.to_json().map(|(name, json)| self.feature_write(name, Some(json))));
         writes
@@ -349,7 +355,7 @@ impl Room {
             Write::Remove(key(collection::VCARD)),
             self.unlisting(),
         ];
-        writes.extend(self.uncounting());
+        writes.extend(self.quota_release_write());
         writes.extend(self.affiliations.keys().map(|user| {
             Write::RemoveField(Key::new(collection::MEMBERSHIPS, user.as_str()), self.address.to_string())
         }));
@@ -381,7 +387,7 @@ impl Room {
     }
 
     /// Removes a temporary room that ended with its node from the directory.
-    pub(super) fn unlist_the_dead(&mut self, out: &mut Out<Self>) {
+    pub(super) fn unlist_lost_room(&mut self, out: &mut Out<Self>) {
         if std::mem::take(&mut self.writing.listed_dead) {
             out.persist(vec![self.unlisting()]);
         }

@@ -15,9 +15,9 @@ use crate::store::{Key, Query, Reply, Write, collection};
 
 /// The account for which a persistent room counts. `None`: an administrator made the room.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CountsFor(Option<BareJid>);
+pub struct QuotaOwner(Option<BareJid>);
 
-impl State for CountsFor {
+impl State for QuotaOwner {
     type Change = Option<BareJid>;
     const NAME: &'static str = "counts-for";
 
@@ -37,20 +37,23 @@ impl Room {
         then: impl FnOnce(&mut Self, Stanza, &Env<'_>, &mut Out<Self>) + Send + 'static,
     ) {
         if self.is_service_admin(user, env) {
-            self.change_state::<CountsFor>(&None, out);
+            self.change_state::<QuotaOwner>(&None, out);
             return then(self, request, env, out);
         }
         let user = payer(user, env);
-        self.ask_first(Query::Count(rooms_of(&user)), request, out, move |room, reply, request, env, out| {
-            match reply.map(|reply| is_used_up(&reply, env)) {
+        self.query_before_change(
+            Query::Count(rooms_of(&user)),
+            request,
+            out,
+            move |room, reply, request, env, out| match reply.map(|reply| is_used_up(&reply, env)) {
                 Ok(false) => {
-                    room.change_state::<CountsFor>(&Some(user), out);
+                    room.change_state::<QuotaOwner>(&Some(user), out);
                     then(room, request, env, out);
                 }
                 Ok(true) => out.refuse(&request, too_many(env)),
                 Err(error) => out.refuse(&request, persist::refusal(&error)),
-            }
-        });
+            },
+        );
     }
 
     /// Finds out whether a new room can become persistent when it opens with the defaults of the service.
@@ -58,7 +61,7 @@ impl Room {
         if !env.options.rooms.persistent || self.is_service_admin(creator, env) {
             return;
         }
-        self.ask_aside(Query::Count(rooms_of(&payer(creator, env))), out, |room, reply, env, _| {
+        self.query_in_background(Query::Count(rooms_of(&payer(creator, env))), out, |room, reply, env, _| {
             room.stays_temporary(reply.is_ok_and(|reply| is_used_up(&reply, env)));
         });
     }
@@ -68,25 +71,25 @@ impl Room {
         let is_owner = |user: &&BareJid| self.affiliations[*user].affiliation == Affiliation::Owner;
         let creator = self.affiliations.keys().find(is_owner).cloned();
         let creator = creator.filter(|creator| !self.is_service_admin(creator, env));
-        self.change_state::<CountsFor>(&creator.map(|creator| payer(&creator, env)), out);
+        self.change_state::<QuotaOwner>(&creator.map(|creator| payer(&creator, env)), out);
     }
 
     /// The room does not count for a later account with the address of this removed account.
     pub(super) fn stop_counting_for(&mut self, user: &BareJid, out: &mut Out<Self>) {
-        if self.features.get::<CountsFor>().is_some_and(|counted| counted.0.as_ref() == Some(user)) {
-            self.remember_state::<CountsFor>(&None, out);
+        if self.features.get::<QuotaOwner>().is_some_and(|counted| counted.0.as_ref() == Some(user)) {
+            self.remember_state::<QuotaOwner>(&None, out);
         }
     }
 
     /// The write that counts this room.
     pub(super) fn counting(&self) -> Option<Write> {
-        let key = rooms_of(self.features.get::<CountsFor>()?.0.as_ref()?);
+        let key = rooms_of(self.features.get::<QuotaOwner>()?.0.as_ref()?);
         Some(Write::SetField(key, self.address.to_string(), vec![]))
     }
 
     /// The write after which this room does not count any more.
-    pub(super) fn uncounting(&self) -> Option<Write> {
-        let key = rooms_of(self.features.get::<CountsFor>()?.0.as_ref()?);
+    pub(super) fn quota_release_write(&self) -> Option<Write> {
+        let key = rooms_of(self.features.get::<QuotaOwner>()?.0.as_ref()?);
         Some(Write::RemoveField(key, self.address.to_string()))
     }
 }

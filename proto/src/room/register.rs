@@ -9,8 +9,8 @@ use super::Room;
 use super::admin::Item;
 use super::affiliations::Affiliation;
 use super::config::Config;
-use super::enter::nickname_taken;
-use super::refusals::{malformed, too_many_people};
+use super::errors::{lists_full, malformed};
+use super::join::nickname_taken;
 use crate::form::{Field, Form, FormKind};
 use crate::machine::{Env, Out};
 use crate::ns;
@@ -121,7 +121,7 @@ impl Room {
             Affiliation::None if self.config.is_restricted() => {
                 Err(Condition::NotAllowed.text("Ask an administrator of this room to make you a member."))
             }
-            Affiliation::None if !self.takes_registration(user, env) => Err(too_many_people()),
+            Affiliation::None if !self.takes_registration(user, env) => Err(lists_full()),
             _ => Ok(()),
         }
     }

@@ -7,8 +7,8 @@ use jid::{FullJid, Jid};
 
 use super::Room;
 use super::anonymity::{hide_answerer, hide_sender};
+use super::errors::{no_occupant, not_inside};
 use super::occupants::Occupant;
-use super::refusals::{no_occupant, not_inside};
 use crate::machine::Out;
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza};

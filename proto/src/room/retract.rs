@@ -1,6 +1,6 @@
 //! Finds messages of a room by id (XEP-0359) and replaces them with tombstones.
 
-use super::history::Past;
+use super::history::HistoryEntry;
 use super::{Change, Room};
 use crate::archive;
 use crate::machine::{Env, Machine, Out, store_error};
@@ -40,7 +40,7 @@ impl Room {
             out.persist(vec![Write::Append(self.history_key(), id, stanza.to_xml())]);
         }
         if self.history.get(id).is_some() {
-            self.commit(Change::Replaced(Past { id, at: archive::time_of(id), stanza }), out);
+            self.commit(Change::Replaced(HistoryEntry { id, at: archive::time_of(id), stanza }), out);
         }
     }
 }

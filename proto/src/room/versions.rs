@@ -27,9 +27,9 @@ pub(super) const CHANGES_MAX: usize = 20;
 
 /// Whether a client in the room uses versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wanted(bool);
+pub struct WantsVersions(bool);
 
-impl State for Wanted {
+impl State for WantsVersions {
     type Change = bool;
     const NAME: &'static str = "affiliation-versions";
 
@@ -54,7 +54,7 @@ impl Versions {
 impl Room {
     /// The present version, if a client in the room uses versions.
     pub(super) fn version_if_wanted(&self) -> Option<String> {
-        self.features.get::<Wanted>().map(|_| self.version())
+        self.features.get::<WantsVersions>().map(|_| self.version())
     }
 
     /// The versions that a message about a change contains.
@@ -106,15 +106,15 @@ impl Room {
                 out.route(message(MessageType::Normal).with(&x));
             }
         }
-        if self.features.get::<Wanted>().is_none() {
-            self.change_state::<Wanted>(&true, out);
+        if self.features.get::<WantsVersions>().is_none() {
+            self.change_state::<WantsVersions>(&true, out);
         }
         Some(Versions { since: None, until })
     }
 
     /// Tells occupants who can see it the new affiliation of an absent user (XEP-0045 §10.3, XEP-0463 §5.2.2). Clients that
     /// encrypt for all members need this. `since` is the version before the change, if clients use versions.
-    pub(super) fn tell_of_absent(
+    pub(super) fn broadcast_absent_affiliation(
         &self,
         user: &BareJid,
         old: Affiliation,

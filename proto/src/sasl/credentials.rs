@@ -199,7 +199,7 @@ impl Keys {
     }
 }
 
-/// A password that will be compared with stored keys, for log-in with PLAIN. The comparison is slow and belongs on a
+/// A password that will be compared with stored keys, for login with PLAIN. The comparison is slow and belongs on a
 /// thread for slow work.
 pub struct Derivation {
     password: String,

@@ -1,25 +1,25 @@
-//! A log-in attempt: the messages so far, and the next step.
+//! A login attempt: the messages so far, and the next step.
 
 use jid::BareJid;
 
 use super::credentials::{Credentials, Derivation, Derived, Hash, Keys, PasswordCheck, prepare};
 use super::failure::{Failure, Refusal};
 use super::mechanism::Mechanism;
-use super::scram::{Binding, Challenged, ClientFirst};
-use super::tokens::{ClientTokens, TokenOwner, TokenWish};
+use super::scram::{AwaitingProof, Binding, ClientFirst};
+use super::tokens::{ClientTokens, TokenOwner, TokenRequest};
 use super::upgrade::{NewKeys, Upgrade};
 use crate::accounts::Capabilities;
 use crate::machine::Timestamp;
 use crate::store::StoreError;
-use crate::stream::TlsFacts;
+use crate::stream::TlsInfo;
 
 /// Facts about the stream that an exchange needs.
 #[derive(Clone, Debug)]
-pub struct Circumstances {
+pub struct SaslContext {
     /// The domain of the accounts.
     pub domain: String,
     /// The TLS connection, if there is one.
-    pub tls: Option<TlsFacts>,
+    pub tls: Option<TlsInfo>,
     /// Whether a mechanism with channel binding was offered.
     pub binding_offered: bool,
     /// The mechanisms and channel bindings that were offered, as XEP-0474 §5.1 writes them. SCRAM proves this list to the client.
@@ -49,7 +49,7 @@ pub enum Step {
     Derive(Derivation),
     /// Let the provider check the password of an account without keys.
     Verify(PasswordCheck),
-    /// The log-in succeeded.
+    /// The login succeeded.
     Success {
         /// The account.
         account: BareJid,
@@ -58,7 +58,7 @@ pub enum Step {
         /// The last message of the mechanism, for example the proof of the server.
         data: Option<Vec<u8>>,
     },
-    /// The log-in failed. The account may not exist.
+    /// The login failed. The account may not exist.
     Failure(Refusal, Option<BareJid>),
 }
 
@@ -67,16 +67,16 @@ const LOGGED_CHARS_MAX: usize = 32;
 /// Only for the log. For the client this looks like a wrong password.
 const NO_ACCOUNT: &str = "there is no such account";
 
-/// A log-in attempt.
+/// A login attempt.
 #[derive(Debug)]
 pub struct Exchange {
-    at: Circumstances,
+    at: SaslContext,
     mechanism: Mechanism,
     /// The account, once it is known.
     account: Option<BareJid>,
     /// Set if the client can have tokens.
     owner: Option<TokenOwner>,
-    /// The client's tokens before and after this log-in, if it used one.
+    /// The client's tokens before and after this login, if it used one.
     used: Option<(ClientTokens, ClientTokens)>,
     /// An administrator has disabled the account.
     is_disabled: bool,
@@ -94,7 +94,7 @@ enum State {
     /// SCRAM waits for the stored keys.
     Keys { first: ClientFirst, hash: Hash, binding: Vec<u8> },
     /// SCRAM waits for the proof of the client.
-    Proof { challenged: Challenged, known: bool },
+    Proof { challenged: AwaitingProof, known: bool },
     /// PLAIN waits for the stored keys.
     Password { sent: String, prepared: String },
     /// PLAIN waits for the comparison. `known`: the account exists.
@@ -111,7 +111,7 @@ enum State {
 
 impl Exchange {
     /// Starts an exchange, with the initial response if the client has sent one.
-    pub fn start(mechanism: Mechanism, initial: Option<&[u8]>, at: Circumstances) -> (Self, Step) {
+    pub fn start(mechanism: Mechanism, initial: Option<&[u8]>, at: SaslContext) -> (Self, Step) {
         let mut exchange = Self {
             at,
             mechanism,
@@ -201,16 +201,16 @@ impl Exchange {
         self.success(Some(answer))
     }
 
-    /// The changes of the client's tokens after its log-in, and the new token: see [`ClientTokens::after_log_in`].
+    /// The changes of the client's tokens after its login, and the new token: see [`ClientTokens::after_login`].
     pub fn renew_tokens(
         self,
-        wish: TokenWish,
+        wish: TokenRequest,
         nonce: String,
         now: Timestamp,
         days: u64,
     ) -> (Option<Option<ClientTokens>>, Option<(String, Timestamp)>) {
         let Some(owner) = self.owner else { return (None, None) };
-        ClientTokens::after_log_in(self.used, wish, &owner, nonce, now, days)
+        ClientTokens::after_login(self.used, wish, &owner, nonce, now, days)
     }
 
     /// Handles the result of a comparison.
@@ -336,12 +336,12 @@ impl Exchange {
         let keys = found.and_then(|found| found.keys(hash).cloned());
         let known = keys.is_some();
         let keys = keys.unwrap_or_else(|| self.pretended(hash, &first.user));
-        let (message, challenged) = Challenged::new(first, hash, keys, &self.at, binding);
+        let (message, challenged) = AwaitingProof::new(first, hash, keys, &self.at, binding);
         self.state = State::Proof { challenged, known };
         Step::Challenge(message.into_bytes())
     }
 
-    fn proof(&mut self, challenged: Challenged, known: bool, message: &str) -> Result<Step, Refusal> {
+    fn proof(&mut self, challenged: AwaitingProof, known: bool, message: &str) -> Result<Step, Refusal> {
         match challenged.finish(message) {
             Err(Failure::MalformedRequest) => Err(Failure::MalformedRequest.into()),
             Ok(_) | Err(_) if !known => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),

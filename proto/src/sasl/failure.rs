@@ -1,4 +1,4 @@
-//! Reasons for a failed log-in (RFC 6120 §6.5): a condition for the client and a text for the log.
+//! Reasons for a failed login (RFC 6120 §6.5): a condition for the client and a text for the log.
 
 use std::borrow::Cow;
 

@@ -2,7 +2,7 @@
 
 use super::credentials::Hash;
 use crate::options::Domain;
-use crate::stream::{Channel, TlsFacts};
+use crate::stream::{Channel, TlsInfo};
 
 /// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -18,7 +18,7 @@ pub enum Mechanism {
     },
     /// A plain password (RFC 4616).
     Plain,
-    /// An anonymous log-in (RFC 4505).
+    /// An anonymous login (RFC 4505).
     Anonymous,
     /// A token of XEP-0484, with or without a channel binding (draft-schmaus-kitten-sasl-ht).
     Token(Option<&'static str>),
@@ -99,7 +99,7 @@ impl Mechanism {
     }
 }
 
-impl TlsFacts {
+impl TlsInfo {
     /// The accounts of this domain that the client's certificate names.
     pub fn identities_at(&self, domain: &str) -> Vec<&jid::BareJid> {
         self.client_identities

@@ -17,6 +17,6 @@ pub use credentials::{
     Credentials, Derivation, Derived, Hash, ITERATIONS, ITERATIONS_MIN, Keys, PasswordCheck, PasswordError,
     is_password, prepare,
 };
-pub use exchange::{Circumstances, Exchange, Step, account_named};
+pub use exchange::{Exchange, SaslContext, Step, account_named};
 pub use failure::{Failure, Refusal};
 pub use mechanism::Mechanism;

@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use subtle::ConstantTimeEq;
 
 use super::credentials::{Hash, Keys};
-use super::exchange::Circumstances;
+use super::exchange::SaslContext;
 use super::failure::Failure;
 
 /// The maximum length of a client's nonce.
@@ -93,7 +93,7 @@ fn sasl_name(text: &str) -> Result<String, Failure> {
 
 /// SCRAM after the challenge: it waits for the proof of the client.
 #[derive(Debug)]
-pub(super) struct Challenged {
+pub(super) struct AwaitingProof {
     hash: Hash,
     keys: Keys,
     nonce: String,
@@ -103,14 +103,14 @@ pub(super) struct Challenged {
     signed: String,
 }
 
-impl Challenged {
+impl AwaitingProof {
     /// Answers the first message. Returns the challenge and the state that checks the proof. `binding` is the data of
     /// the channel if the client uses channel binding.
     pub(super) fn new(
         first: ClientFirst,
         hash: Hash,
         keys: Keys,
-        at: &Circumstances,
+        at: &SaslContext,
         binding: &[u8],
     ) -> (String, Self) {
         let nonce = format!("{}{}", first.nonce, at.nonce);

@@ -4,12 +4,12 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 
 use super::*;
 use crate::store::StoreError;
-use crate::stream::TlsFacts;
+use crate::stream::TlsInfo;
 
 const DOMAIN: &str = "capulet.lit";
 
-fn at(nonce: &str) -> Circumstances {
-    Circumstances {
+fn at(nonce: &str) -> SaslContext {
+    SaslContext {
         domain: DOMAIN.to_owned(),
         tls: None,
         binding_offered: false,
@@ -22,14 +22,14 @@ fn at(nonce: &str) -> Circumstances {
     }
 }
 
-fn with_tls(identities: &[&str]) -> Circumstances {
-    let facts = TlsFacts {
+fn with_tls(identities: &[&str]) -> SaslContext {
+    let facts = TlsInfo {
         exporter: Some(vec![1; 32]),
         server_end_point: Some(vec![2; 32]),
         client_identities: identities.iter().map(|name| jid::BareJid::new(name).unwrap()).collect(),
         server_names: vec![],
     };
-    Circumstances { tls: Some(facts), binding_offered: true, ..at("server") }
+    SaslContext { tls: Some(facts), binding_offered: true, ..at("server") }
 }
 
 fn scram(hash: Hash, bound: bool) -> Mechanism {
@@ -58,7 +58,7 @@ fn log_in(
     user: &str,
     password: &str,
     stored: Option<Credentials>,
-    at: Circumstances,
+    at: SaslContext,
 ) -> Step {
     let mechanism = scram(hash, flag.starts_with('p'));
     let header = format!("{flag},,");
@@ -269,7 +269,7 @@ fn a_plain_password_is_derived_and_compared() {
 #[test]
 fn a_certificate_says_who_it_is() {
     let start =
-        |authzid: &str, at: Circumstances| Exchange::start(Mechanism::External, Some(authzid.as_bytes()), at);
+        |authzid: &str, at: SaslContext| Exchange::start(Mechanism::External, Some(authzid.as_bytes()), at);
     let (mut exchange, step) = start("", with_tls(&["juliet@capulet.lit", "juliet@other.lit"]));
     assert!(matches!(step, Step::Lookup(_)));
     assert!(matches!(exchange.found(Ok(juliet())), Step::Success { .. }));

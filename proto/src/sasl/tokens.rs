@@ -1,4 +1,4 @@
-//! Tokens (XEP-0484): a client gets a token when it logs in, and uses it for the next log-in in one round trip.
+//! Tokens (XEP-0484): a client gets a token when it logs in, and uses it for the next login in one round trip.
 //!
 //! The store does not contain tokens, only a nonce for each. A token is derived from the nonce, the secret of the
 //! domain and the keys of the account's password. So all nodes can check a token, the store reveals none, and a new
@@ -55,9 +55,9 @@ pub struct TokenOwner {
     key: Vec<u8>,
 }
 
-/// Requests of a client about its tokens during a log-in.
+/// Requests of a client about its tokens during a login.
 #[derive(Clone, Debug, Default)]
-pub struct TokenWish {
+pub struct TokenRequest {
     /// A new token for this mechanism.
     pub request: Option<Mechanism>,
     /// The end of the used token.
@@ -144,9 +144,9 @@ impl ClientTokens {
 
     /// The new tokens of a client that has logged in, if they change. `used` are its former tokens if it used one. Also
     /// returns the new token and its expiry, if the client gets one.
-    pub fn after_log_in(
+    pub fn after_login(
         used: Option<(Self, Self)>,
-        wish: TokenWish,
+        wish: TokenRequest,
         owner: &TokenOwner,
         nonce: String,
         now: Timestamp,
@@ -215,7 +215,7 @@ pub fn writes(
     now: Timestamp,
 ) -> Vec<Write> {
     let Some(tokens) = tokens else { return vec![Write::RemoveField(key(account), client)] };
-    // The client may have ended its token at another node while this log-in was under way.
+    // The client may have ended its token at another node while this login was in progress.
     let is_known = stored.iter().any(|(name, _)| *name == client);
     if tokens.current.is_some() && !is_known {
         return vec![];
@@ -247,8 +247,8 @@ mod tests {
     }
 
     fn first(owner: &TokenOwner) -> (ClientTokens, String) {
-        let wish = TokenWish { request: Some(mechanism()), ..TokenWish::default() };
-        let (stored, given) = ClientTokens::after_log_in(None, wish, owner, "1".into(), Timestamp(DAY), 30);
+        let wish = TokenRequest { request: Some(mechanism()), ..TokenRequest::default() };
+        let (stored, given) = ClientTokens::after_login(None, wish, owner, "1".into(), Timestamp(DAY), 30);
         (stored.unwrap().unwrap(), given.unwrap().0)
     }
 
@@ -288,9 +288,9 @@ mod tests {
             let before = tokens.clone();
             check(tokens, token, &owner, now).unwrap();
             let used = Some((before, tokens.clone()));
-            let wish = TokenWish::default();
+            let wish = TokenRequest::default();
             let (stored, given) =
-                ClientTokens::after_log_in(used, wish, &owner, now.to_string(), Timestamp(now), 30);
+                ClientTokens::after_login(used, wish, &owner, now.to_string(), Timestamp(now), 30);
             stored.into_iter().flatten().for_each(|stored| *tokens = stored);
             given.map(|(token, _)| token)
         };
@@ -309,8 +309,8 @@ mod tests {
         let (before, token) = first(&owner);
         let mut after = before.clone();
         check(&mut after, &token, &owner, DAY).unwrap();
-        let wish = TokenWish { invalidate: true, ..TokenWish::default() };
-        let outcome = ClientTokens::after_log_in(
+        let wish = TokenRequest { invalidate: true, ..TokenRequest::default() };
+        let outcome = ClientTokens::after_login(
             Some((before, after)),
             wish,
             &owner,

@@ -68,7 +68,7 @@ impl Upgrade {
 }
 
 impl NewKeys {
-    /// Adds the keys to stored credentials, as JSON. `None` if the password has changed since the log-in, or if the
+    /// Adds the keys to stored credentials, as JSON. `None` if the password has changed since the login, or if the
     /// credentials cannot be read. Fields of a newer version stay.
     pub fn add_to(&self, stored: &[u8]) -> Option<Vec<u8>> {
         let found: Credentials = serde_json::from_slice(stored).ok()?;

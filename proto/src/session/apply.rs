@@ -2,7 +2,7 @@
 
 use super::{Change, Offline, Resource, Roster, Session};
 use crate::hooks::States;
-use crate::sm_queue::{Acknowledged, SmQueue};
+use crate::sm_queue::{AckResult, SmQueue};
 
 /// The number of expired sessions that are remembered for one account.
 const ENDED_MAX: usize = 4;
@@ -122,7 +122,7 @@ impl Session {
         resource.and_then(|resource| resource.managed.as_deref_mut()).map(change).unwrap_or_default()
     }
 
-    fn mark_had(&mut self, has: Acknowledged) {
+    fn mark_had(&mut self, has: AckResult) {
         self.offline.confirm(has.kept);
         self.mark_read(has.shares);
     }

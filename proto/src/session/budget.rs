@@ -3,7 +3,7 @@
 //! An account that exceeds its budget is slowed down first: its connections are read less often. If that is not
 //! sufficient, its stanzas are refused. After thousands of refused stanzas its streams are closed.
 
-mod others;
+mod senders;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::Session;
 use crate::archive::LongSearch;
 use crate::federation::OF_DOMAIN;
 use crate::hooks::AddressKind;
-use crate::machine::{Effect, Env, Excess, Machine, Out, SocketId, Timestamp, ToSocket};
+use crate::machine::{BudgetExcess, Effect, Env, Machine, Out, SocketId, Timestamp, ToSocket};
 use crate::ns;
 use crate::options::Limits;
 use crate::stanza::{
@@ -91,14 +91,14 @@ mod points {
 pub(crate) struct Budget {
     messages: TokenBucket,
     work: TokenBucket,
-    rare: Option<Box<Rare>>,
+    rare: Option<Box<ExtraBudgets>>,
 }
 
 /// State that few accounts have: those that have exceeded a budget, and those whose apps are woken.
 #[derive(Clone, Debug, Default)]
-struct Rare {
+struct ExtraBudgets {
     /// The budgets of other senders, by their relation to the user.
-    senders: [others::SenderBudget; 3],
+    senders: [senders::SenderBudget; 3],
     /// Searches in the archive for messages that contacts retract.
     retractions: TokenBucket,
     search: LongSearch,
@@ -151,14 +151,14 @@ impl Budget {
         limit: &'static str,
         is_refused: bool,
         env: &Env<'_>,
-    ) -> Excess {
+    ) -> BudgetExcess {
         let now = Duration::from_millis(env.now.0);
         let rare = self.rare.get_or_insert_default();
         let is_logged = is_refused && now >= rare.logged;
         if is_logged {
             rare.logged = now + LOG_AGAIN;
         }
-        Excess { account, limit, is_refused, is_logged }
+        BudgetExcess { account, limit, is_refused, is_logged }
     }
 
     /// Counts a stanza that a limit has refused, and pauses its socket. After thousands, returns the error that ends the stream.
@@ -226,14 +226,14 @@ impl Session {
         if is_message && !self.has_left_today(cost, env) {
             return self.exceeds(sid, PER_DAY, Duration::MAX, env, out);
         }
-        let wait = self.under_way.budget.charge(is_message, cost, &rate, now);
+        let wait = self.transient.budget.charge(is_message, cost, &rate, now);
         if is_message && wait <= DEBT_MAX {
-            self.under_way.unstored.add(cost, env.now);
+            self.transient.unstored.add(cost, env.now);
         }
         let copies = if is_message { self.copies(stanza) } else { 0 };
         let wait_for_work = match copies {
             0 => Duration::ZERO,
-            copies => self.under_way.budget.charge(false, copies, &work(limits), now),
+            copies => self.transient.budget.charge(false, copies, &work(limits), now),
         };
         if wait.max(wait_for_work).is_zero() {
             return Ok(());
@@ -245,7 +245,7 @@ impl Session {
 
     /// Whether this domain may send or get one more report of abuse now. Reports of its own users are counted apart.
     pub fn takes_report(&mut self, is_own: bool, env: &Env<'_>) -> bool {
-        let remote = self.under_way.remote();
+        let remote = self.transient.remote();
         remote.is_charged = true;
         let reports = if is_own { &mut remote.own_reports } else { &mut remote.reports };
         reports.take(1, &OF_DOMAIN, Duration::from_millis(env.now.0))
@@ -253,18 +253,18 @@ impl Session {
 
     /// Whether the session must stay because of the budget of its domain.
     pub(super) fn is_charged(&self) -> bool {
-        self.under_way.remote.as_ref().is_some_and(|remote| remote.is_charged)
+        self.transient.remote.as_ref().is_some_and(|remote| remote.is_charged)
     }
 
     /// The time at which the budget of a domain without a connection has recovered.
     pub(super) fn charged_until(&self) -> Option<Timestamp> {
         let reports = self
-            .under_way
+            .transient
             .remote
             .as_ref()
             .map(|remote| remote.reports.full_at().max(remote.own_reports.full_at()))
             .unwrap_or_default();
-        let full_at = self.under_way.budget.full_at().max(reports).as_millis();
+        let full_at = self.transient.budget.full_at().max(reports).as_millis();
         let until = Timestamp(u64::try_from(full_at).unwrap_or(u64::MAX).saturating_add(1));
         (self.is_charged() && self.resources.is_empty()).then_some(until)
     }
@@ -272,7 +272,7 @@ impl Session {
     /// Lets a session go whose domain has its whole budget again.
     pub(super) fn forget_charges(&mut self, env: &Env<'_>) {
         if self.charged_until().is_some_and(|until| until <= env.now) {
-            self.under_way.remote().is_charged = false;
+            self.transient.remote().is_charged = false;
         }
     }
 
@@ -286,7 +286,7 @@ impl Session {
         out: &mut Out<Self>,
     ) -> Result<(), StanzaError> {
         let is_refused = !self.resource(sid).is_some_and(|client| slow_down(client.socket, wait, out));
-        out.excess = Some(self.under_way.budget.excess(self.address.clone(), limit, is_refused, env));
+        out.excess = Some(self.transient.budget.excess(self.address.clone(), limit, is_refused, env));
         if is_refused {
             self.refused(sid, env, out);
             let text = match limit {
@@ -301,7 +301,7 @@ impl Session {
     /// A stanza was refused because of a limit. Thousands of them end the stream.
     fn refused(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(socket) = self.resource(sid).map(|client| client.socket) else { return };
-        if let Some(why) = self.under_way.budget.count_refusal(socket, self.resources.len(), env, out) {
+        if let Some(why) = self.transient.budget.count_refusal(socket, self.resources.len(), env, out) {
             self.end(sid, why, env, out);
         }
     }
@@ -310,7 +310,7 @@ impl Session {
     pub fn charge_work(&mut self, points: u64, env: &Env<'_>) {
         let (now, rate) = (Duration::from_millis(env.now.0), work(&env.options.limits));
         let per_minute = rate.tokens * (MINUTE.as_secs() / WORK_PERIOD.as_secs());
-        let work = &mut self.under_way.budget.work;
+        let work = &mut self.transient.budget.work;
         if work.wait(0, &rate, now) < MINUTE {
             work.charge(points.min(per_minute), &rate, now);
         }
@@ -319,7 +319,7 @@ impl Session {
     /// Charges work that follows from a message, unless the account is far over its budget. Then the work is not done.
     pub fn takes_work(&mut self, points: u64, env: &Env<'_>) -> bool {
         let (now, rate) = (Duration::from_millis(env.now.0), work(&env.options.limits));
-        let work = &mut self.under_way.budget.work;
+        let work = &mut self.transient.budget.work;
         let may = work.wait(0, &rate, now) <= DEBT_MAX;
         if may {
             work.charge(points, &rate, now);
@@ -329,7 +329,7 @@ impl Session {
 
     /// The long search in the archive of the account.
     pub(crate) fn long_search(&mut self) -> &mut LongSearch {
-        &mut self.under_way.budget.rare.get_or_insert_default().search
+        &mut self.transient.budget.rare.get_or_insert_default().search
     }
 
     /// Charges what the server writes to the store because of a change, which can be more than the client sent.
@@ -366,7 +366,7 @@ impl Session {
 
     /// Charges what the clients of the account are told because one of them has sent a stanza. For example a client that comes online gets
     /// unanswered subscription requests and the last items of all nodes.
-    pub(super) fn charge_told(&mut self, effects: &[Effect<Self>], env: &Env<'_>) {
+    pub(super) fn charge_notifications(&mut self, effects: &[Effect<Self>], env: &Env<'_>) {
         let told = effects.iter().filter_map(|effect| match effect {
             Effect::Socket(_, ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza)) => Some(stanza),
             _ => None,
@@ -408,7 +408,7 @@ impl Session {
 
     /// Whether a client may get so many bytes of unacknowledged stanzas again now.
     pub(super) fn may_replay(&mut self, bytes: usize, env: &Env<'_>) -> bool {
-        let rare = self.under_way.budget.rare.get_or_insert_default();
+        let rare = self.transient.budget.rare.get_or_insert_default();
         rare.replayed.take(bytes as u64, &REPLAYED, Duration::from_millis(env.now.0))
     }
 

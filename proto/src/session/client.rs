@@ -12,9 +12,9 @@ use crate::pubsub::PubsubNode;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::write_queue;
 
-/// Where an address leads.
+/// The destination of a stanza.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum Destination {
     /// To a domain of ours, or to one of its services.
     Host(HostKind),
     /// To this account or one of its resources.
@@ -28,7 +28,7 @@ impl Session {
     pub(super) fn client(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let first = out.effects.len();
         self.handle_client(sid, stanza, env, out);
-        self.charge_told(out.effects.get(first..).unwrap_or_default(), env);
+        self.charge_notifications(out.effects.get(first..).unwrap_or_default(), env);
     }
 
     fn handle_client(&mut self, sid: u64, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
@@ -62,16 +62,18 @@ impl Session {
         }
         match (stanza.kind, self.way(stanza.to.as_ref(), env)) {
             (Kind::Presence(kind), way) => {
-                if stanza.to.is_none() || !matches!(way, Way::Host(_)) {
+                if stanza.to.is_none() || !matches!(way, Destination::Host(_)) {
                     self.presence_out(sid, kind, stanza, env, out);
                 } else if kind == PresenceType::Subscribe {
                     let error = Condition::ServiceUnavailable.text("A server has no presence.");
                     self.bounce(sid, &stanza, error, env, out);
                 }
             }
-            (_, Way::Host(HostKind::PubSub)) if PubsubNode::name_in(&stanza).is_some() => out.route(stanza),
-            (Kind::Iq(_), Way::Host(host)) => self.answer(host.into(), &stanza, env, out),
-            (Kind::Message(kind), Way::Host(_)) => {
+            (_, Destination::Host(HostKind::PubSub)) if PubsubNode::name_in(&stanza).is_some() => {
+                out.route(stanza)
+            }
+            (Kind::Iq(_), Destination::Host(host)) => self.answer(host.into(), &stanza, env, out),
+            (Kind::Message(kind), Destination::Host(_)) => {
                 // RFC 6121 §8.4: no person reads messages to a server.
                 if !matches!(kind, MessageType::Error | MessageType::Headline) {
                     let text = "This address does not accept messages.";
@@ -79,19 +81,19 @@ impl Session {
                     self.bounce(sid, &stanza, error, env, out);
                 }
             }
-            (Kind::Iq(_) | Kind::Message(_), Way::Own) => self.arrive(stanza, env, out),
-            (Kind::Iq(_) | Kind::Message(_), Way::Away) => out.route(stanza),
+            (Kind::Iq(_) | Kind::Message(_), Destination::Own) => self.arrive(stanza, env, out),
+            (Kind::Iq(_) | Kind::Message(_), Destination::Away) => out.route(stanza),
         }
     }
 
     /// Sends a message in the name of the account, for a component that may do so (XEP-0356 §4.2).
-    pub fn speak(&mut self, message: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub fn send_as_account(&mut self, message: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let (place, way) = (self.place(message.to.as_ref(), env), self.way(message.to.as_ref(), env));
         let mut cx = Cx { place, session: self, sid: None, env, out };
         env.features.tell(&mut cx, &Event::Sent(&message));
         match way {
-            Way::Own => self.arrive(message, env, out),
-            Way::Host(_) | Way::Away => out.route(message),
+            Destination::Own => self.arrive(message, env, out),
+            Destination::Host(_) | Destination::Away => out.route(message),
         }
     }
 
@@ -115,23 +117,23 @@ impl Session {
         self.deliver(sid, error, env, out);
     }
 
-    fn way(&self, to: Option<&Jid>, env: &Env<'_>) -> Way {
-        let Some(to) = to else { return Way::Own };
+    fn way(&self, to: Option<&Jid>, env: &Env<'_>) -> Destination {
+        let Some(to) = to else { return Destination::Own };
         if self.is_own(to) {
-            return Way::Own;
+            return Destination::Own;
         }
         let host = if to.node().is_none() { env.options.host(to.domain().as_str()) } else { None };
-        host.map_or(Way::Away, Way::Host)
+        host.map_or(Destination::Away, Destination::Host)
     }
 
     /// The kind of an address, for features.
     fn place(&self, to: Option<&Jid>, env: &Env<'_>) -> AddressKind {
         match (self.way(to, env), to) {
-            (Way::Host(host), _) => host.into(),
-            (Way::Away, Some(to)) if env.options.conference(to.domain().as_str()).is_some() => {
+            (Destination::Host(host), _) => host.into(),
+            (Destination::Away, Some(to)) if env.options.conference(to.domain().as_str()).is_some() => {
                 AddressKind::Room
             }
-            (Way::Own | Way::Away, _) => AddressKind::Account,
+            (Destination::Own | Destination::Away, _) => AddressKind::Account,
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::write_queue::{self, QueueState};
 
 /// The result of the delivery rules for a stanza.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum DeliveryDecision {
     /// Deliver it to these sessions.
     Deliver(Vec<u64>),
     /// Store it until the user is available (XEP-0160), if it is worth storing.
@@ -25,7 +25,12 @@ pub enum Fate {
 }
 
 /// The rules of RFC 6121 §8.5. `resource` is the resource of the stanza's address, `resources` are the bound resources.
-pub fn fate(kind: Kind, exists: bool, resource: Option<&str>, resources: &[Resource]) -> Fate {
+pub fn decide_delivery(
+    kind: Kind,
+    exists: bool,
+    resource: Option<&str>,
+    resources: &[Resource],
+) -> DeliveryDecision {
     if !exists {
         return fate_of_no_account(kind, resource);
     }
@@ -36,61 +41,65 @@ pub fn fate(kind: Kind, exists: bool, resource: Option<&str>, resources: &[Resou
     | Kind::Iq(_) = kind
         && let Some(found) = resources.iter().find(|resource| resource.jid.resource().as_str() == name)
     {
-        return Fate::Deliver(vec![found.sid]); // §8.5.3.1
+        return DeliveryDecision::Deliver(vec![found.sid]); // §8.5.3.1
     }
     // §8.5.3.2: no resource matches.
     match kind {
         Kind::Message(MessageType::Chat) => fate_at_bare(kind, resources),
         Kind::Message(MessageType::Normal | MessageType::Groupchat) => {
-            Fate::Refuse(Condition::ServiceUnavailable)
+            DeliveryDecision::Refuse(Condition::ServiceUnavailable)
         }
-        Kind::Message(MessageType::Headline | MessageType::Error) => Fate::Drop,
+        Kind::Message(MessageType::Headline | MessageType::Error) => DeliveryDecision::Drop,
         Kind::Presence(PresenceType::Available | PresenceType::Unavailable | PresenceType::Error) => {
-            Fate::Drop
+            DeliveryDecision::Drop
         }
-        Kind::Presence(_) => Fate::Server,
-        Kind::Iq(IqType::Get | IqType::Set) => Fate::Refuse(Condition::ServiceUnavailable),
-        Kind::Iq(IqType::Result | IqType::Error) => Fate::Drop,
+        Kind::Presence(_) => DeliveryDecision::Server,
+        Kind::Iq(IqType::Get | IqType::Set) => DeliveryDecision::Refuse(Condition::ServiceUnavailable),
+        Kind::Iq(IqType::Result | IqType::Error) => DeliveryDecision::Drop,
     }
 }
 
 /// §8.5.1: the account does not exist.
-fn fate_of_no_account(kind: Kind, resource: Option<&str>) -> Fate {
+fn fate_of_no_account(kind: Kind, resource: Option<&str>) -> DeliveryDecision {
     match kind {
         // Features answer a stranger in the same way whether the account exists or not (XEP-0030 §8, XEP-0054 §3.3).
-        Kind::Iq(IqType::Get | IqType::Set) if resource.is_none() => Fate::Server,
-        Kind::Message(MessageType::Error | MessageType::Headline) => Fate::Drop,
-        Kind::Message(_) | Kind::Iq(IqType::Get | IqType::Set) => Fate::Refuse(Condition::ServiceUnavailable),
+        Kind::Iq(IqType::Get | IqType::Set) if resource.is_none() => DeliveryDecision::Server,
+        Kind::Message(MessageType::Error | MessageType::Headline) => DeliveryDecision::Drop,
+        Kind::Message(_) | Kind::Iq(IqType::Get | IqType::Set) => {
+            DeliveryDecision::Refuse(Condition::ServiceUnavailable)
+        }
         // A probe for an account that does not exist is answered with unavailable presence (§4.3.2).
-        Kind::Presence(PresenceType::Probe) => Fate::Server,
-        Kind::Presence(_) | Kind::Iq(IqType::Result | IqType::Error) => Fate::Drop,
+        Kind::Presence(PresenceType::Probe) => DeliveryDecision::Server,
+        Kind::Presence(_) | Kind::Iq(IqType::Result | IqType::Error) => DeliveryDecision::Drop,
     }
 }
 
 /// §8.5.2: the address is bare.
-fn fate_at_bare(kind: Kind, resources: &[Resource]) -> Fate {
+fn fate_at_bare(kind: Kind, resources: &[Resource]) -> DeliveryDecision {
     let sids = |wanted: fn(&Resource) -> bool| -> Vec<u64> {
         resources.iter().filter(|resource| wanted(resource)).map(|resource| resource.sid).collect()
     };
-    let or = |found: Vec<u64>, none: Fate| if found.is_empty() { none } else { Fate::Deliver(found) };
+    let or = |found: Vec<u64>, none: DeliveryDecision| {
+        if found.is_empty() { none } else { DeliveryDecision::Deliver(found) }
+    };
     match kind {
         Kind::Message(MessageType::Normal | MessageType::Chat) => {
-            or(sids(Resource::wants_messages), Fate::Keep)
+            or(sids(Resource::wants_messages), DeliveryDecision::Keep)
         }
-        Kind::Message(MessageType::Headline) => or(sids(Resource::wants_messages), Fate::Drop),
-        Kind::Message(MessageType::Groupchat) => Fate::Refuse(Condition::ServiceUnavailable),
-        Kind::Message(MessageType::Error) => Fate::Drop,
+        Kind::Message(MessageType::Headline) => or(sids(Resource::wants_messages), DeliveryDecision::Drop),
+        Kind::Message(MessageType::Groupchat) => DeliveryDecision::Refuse(Condition::ServiceUnavailable),
+        Kind::Message(MessageType::Error) => DeliveryDecision::Drop,
         Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => {
-            or(sids(Resource::is_available), Fate::Drop)
+            or(sids(Resource::is_available), DeliveryDecision::Drop)
         }
-        Kind::Presence(_) | Kind::Iq(IqType::Get | IqType::Set) => Fate::Server,
-        Kind::Iq(IqType::Result | IqType::Error) => Fate::Drop,
+        Kind::Presence(_) | Kind::Iq(IqType::Get | IqType::Set) => DeliveryDecision::Server,
+        Kind::Iq(IqType::Result | IqType::Error) => DeliveryDecision::Drop,
     }
 }
 
 /// The error is the same whether the account exists or not, so that accounts cannot be found by guessing (RFC 6121
 /// §8.5.1, §8.5.2.2.1).
-pub(super) fn nobody_there() -> StanzaError {
+pub(super) fn recipient_unavailable() -> StanzaError {
     let text = "This message was not delivered: the recipient is unavailable.";
     Condition::ServiceUnavailable.text(text)
 }
@@ -147,7 +156,7 @@ impl Session {
     }
 
     fn enter(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        if stanza.to.is_none() || stanza.from.is_none() || Self::confirms_end_of_gone(&stanza) {
+        if stanza.to.is_none() || stanza.from.is_none() || Self::is_stale_leave_confirmation(&stanza) {
             return;
         }
         // The session of the sender refuses messages earlier. A message that it has accepted still fits into a full queue.
@@ -170,8 +179,8 @@ impl Session {
             Verdict::Refuse(error) => return out.refuse(&stanza, error),
         }
         let resource = stanza.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
-        let delivered = match fate(stanza.kind, self.exists, resource, &self.resources) {
-            Fate::Deliver(sids) => {
+        let delivered = match decide_delivery(stanza.kind, self.exists, resource, &self.resources) {
+            DeliveryDecision::Deliver(sids) => {
                 // A client in no room gets this message of its predecessor, perhaps before its stream is managed. The replica
                 // must know that, or a new owner would deliver the message again.
                 let is_in_no_room =
@@ -182,25 +191,25 @@ impl Session {
                 {
                     self.commit(Change::Refused, out);
                 }
-                self.hand_out(sids, &stanza, env, out)
+                self.deliver_to_sessions(sids, &stanza, env, out)
             }
-            Fate::Keep => {
+            DeliveryDecision::Keep => {
                 self.keep(stanza.clone(), env, out);
                 vec![]
             }
-            Fate::Refuse(_) if matches!(stanza.kind, Kind::Message(_)) => {
-                self.refuse_message(&stanza, nobody_there(), out);
+            DeliveryDecision::Refuse(_) if matches!(stanza.kind, Kind::Message(_)) => {
+                self.refuse_message(&stanza, recipient_unavailable(), out);
                 vec![]
             }
-            Fate::Refuse(condition) => {
+            DeliveryDecision::Refuse(condition) => {
                 out.refuse(&stanza, condition);
                 vec![]
             }
-            Fate::Drop => {
+            DeliveryDecision::Drop => {
                 self.answered(&stanza, env, out);
                 vec![]
             }
-            Fate::Server => {
+            DeliveryDecision::Server => {
                 self.serve(&stanza, env, out);
                 vec![]
             }
@@ -222,7 +231,7 @@ impl Session {
     }
 
     /// Delivers a stanza to sessions. Returns the sessions that received it.
-    pub(super) fn hand_out(
+    pub(super) fn deliver_to_sessions(
         &mut self,
         sids: Vec<u64>,
         stanza: &Stanza,
@@ -231,7 +240,7 @@ impl Session {
     ) -> Vec<u64> {
         let is_message = matches!(stanza.kind, Kind::Message(_));
         // Stored messages are still there although a reader is available: the former owner died during their delivery.
-        if is_message && self.under_way.delivery.retry_at.is_none() {
+        if is_message && self.transient.delivery.retry_at.is_none() {
             self.hand_over(out);
         }
         // While older messages are being written to the store or read from it, newer ones wait behind them (RFC 6120

@@ -1,4 +1,4 @@
-//! Contacts that the account has invited (XEP-0379): they need no answer of the user.
+//! Approves the subscription requests of contacts that the account has invited (XEP-0379).
 
 use jid::BareJid;
 

@@ -33,7 +33,7 @@ pub enum SmEvent {
 
 /// An expired resource, so that its client can still learn which stanzas were handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ended {
+pub struct ExpiredResource {
     /// The session's number.
     pub sid: u64,
     /// See [`SmQueue::nonce`](crate::sm_queue::SmQueue::nonce).

@@ -3,9 +3,9 @@
 mod apply;
 pub(crate) mod budget;
 mod client;
-pub(crate) mod daily;
+pub(crate) mod daily_quota;
 pub mod delivery;
-mod directed;
+mod directed_presence;
 mod guests;
 mod inviting;
 mod iq;
@@ -14,6 +14,7 @@ mod negotiation;
 pub mod offline;
 mod offline_delivery;
 mod presence;
+mod queued_messages;
 mod removal;
 mod request;
 pub mod resources;
@@ -22,9 +23,8 @@ pub mod roster;
 pub mod strangers;
 mod subscribing;
 pub mod subscription;
+mod transient;
 mod unacked;
-mod under_way;
-mod waiting;
 
 use std::collections::BTreeMap;
 
@@ -38,18 +38,18 @@ use crate::hooks::{Event, FeatureChange, States};
 use crate::machine::{Env, Machine, Out, SocketId, Timestamp};
 use crate::pubsub::Nodes;
 use crate::remote_domain::Direction;
-use crate::sm_queue::{Detached, Queued, SmQueue};
+use crate::sm_queue::{Detached, SmQueue, UnackedStanza};
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, collection};
 
 pub use managed::SmEvent;
 pub use negotiation::manage;
 pub use offline::Offline;
+pub use queued_messages::QueuedMessages;
 pub use removal::Generation;
 pub use resources::Resource;
 pub use roster::{Item, Roster};
-use under_way::UnderWay;
-pub use waiting::Waiting;
+use transient::TransientState;
 
 /// An account in use. Serialised, it is its own snapshot.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -71,7 +71,7 @@ pub struct Session {
     /// The greatest number given to a session so far.
     pub sid_last: u64,
     /// Managed sessions whose time was over a while ago.
-    pub ended: Vec<managed::Ended>,
+    pub ended: Vec<managed::ExpiredResource>,
     /// The last number of a message that went to several clients and may come back from one of them.
     pub shares: u64,
     /// The greatest id that the account's archive has given (XEP-0313).
@@ -84,7 +84,7 @@ pub struct Session {
     pub steps: u64,
     /// Operations in progress. They are not state, so they are not replicated.
     #[serde(skip)]
-    pub(crate) under_way: UnderWay,
+    pub(crate) transient: TransientState,
 }
 
 /// How a connection comes to a session.
@@ -215,7 +215,7 @@ pub enum Change {
     /// The stanzas of a managed client were handled up to this number.
     InboundHandled(u64, u32),
     /// A stanza was sent to the client.
-    Sent(u64, Queued),
+    Sent(u64, UnackedStanza),
     /// The client has handled the stanzas up to this number.
     Acked(u64, u32),
     /// A client without stream management has received the shared message with this number.
@@ -225,7 +225,7 @@ pub enum Change {
     /// The client continues on this connection, and has handled the server's stanzas up to this number.
     Attached(u64, SocketId, u32),
     /// Its time was over.
-    Ended(managed::Ended),
+    Ended(managed::ExpiredResource),
     /// Sessions that ended before this time are removed from the list.
     EndedForgotten(Timestamp),
     /// A resource has sent a presence: it is available with this priority, or `None`: unavailable.
@@ -266,7 +266,7 @@ pub enum Change {
 /// The types in [`Session::features`] and [`Resource::features`] that the session itself uses.
 pub(crate) fn state_kinds() -> Vec<StateKind> {
     vec![
-        StateKind::of::<daily::SentInDay>(),
+        StateKind::of::<daily_quota::DailyUsage>(),
         StateKind::of::<negotiation::ReadsArchive>(),
         StateKind::of::<strangers::OfflineSenders>(),
         StateKind::of::<Generation>(),
@@ -305,7 +305,7 @@ impl Machine for Session {
             _ => States::default(),
         };
         removal::generation(credentials).into_iter().for_each(|change| features.apply(change));
-        let under_way = UnderWay::default();
+        let transient = TransientState::default();
         Self {
             address,
             exists,
@@ -321,18 +321,18 @@ impl Machine for Session {
             features,
             #[cfg(feature = "next-version")]
             steps: 0,
-            under_way,
+            transient,
         }
     }
 
     fn handle(&mut self, input: Input, env: &Env<'_>, out: &mut Out<Self>) {
         let first = out.effects.len();
-        self.under_way.share = None;
-        self.under_way.archived = None;
+        self.transient.share = None;
+        self.transient.archived = None;
         match input {
             Input::Enter { socket, ask, instead_of } => self.asked(socket, ask, instead_of, env, out),
             Input::Client { sid, stanza } => self.client(sid, stanza, env, out),
-            Input::SmEvent { sid, socket, word } => self.word(sid, socket, word, env, out),
+            Input::SmEvent { sid, socket, word } => self.handle_sm_event(sid, socket, word, env, out),
             Input::Reattach { sid, socket, wrote } => self.reattach(sid, socket, wrote, out),
             Input::Closed { socket, resumable } => self.closed(socket, resumable, env, out),
             Input::Stanza(stanza) => self.receive(stanza, env, out),
@@ -361,7 +361,7 @@ impl Machine for Session {
 
     fn on_takeover(&mut self, writes: usize, env: &Env<'_>, out: &mut Out<Self>) {
         let first = out.effects.len();
-        self.under_way.writes_again = writes;
+        self.transient.writes_again = writes;
         match self.offline.is_unconfirmed() && !self.readers().is_empty() {
             true => self.await_written(self.offline.taken, out),
             false => self.return_unconfirmed(out),
@@ -373,9 +373,9 @@ impl Machine for Session {
     fn is_idle(&self) -> bool {
         self.resources.is_empty()
             && self.ended.is_empty()
-            && self.under_way.questions == 0
+            && self.transient.questions == 0
             && !self.is_charged()
-            && self.under_way.unstored.due().is_none()
+            && self.transient.unstored.due().is_none()
     }
 
     fn next_timer(&self) -> Option<Timestamp> {

@@ -1,10 +1,10 @@
-//! Requests that a client sends together with its log-in (XEP-0386 §3.2). They take effect in the step that binds the
+//! Requests that a client sends together with its login (XEP-0386 §3.2). They take effect in the step that binds the
 //! resource, so the client misses no stanza in between.
 
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
-use super::resources::Wish;
+use super::resources::BindRequest;
 use super::{Session, SmEvent};
 use crate::hooks::{AddressKind, Cx, FeatureChange, State};
 use crate::machine::{Env, Machine, Out, SocketId, ToSocket};
@@ -32,7 +32,13 @@ impl State for ReadsArchive {
 
 impl Session {
     /// Reads the start of the archive and then binds the resource: the client is told the range of its archive.
-    pub(super) fn bind_inline(&mut self, socket: SocketId, wish: Wish, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn bind_inline(
+        &mut self,
+        socket: SocketId,
+        wish: BindRequest,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         if self.archived == 0 || env.queue != QueueState::Normal {
             return self.bind(socket, wish, env, out);
         }
@@ -43,7 +49,7 @@ impl Session {
                 Ok(Reply::Page(entries)) => entries.first().map(|(id, _)| *id),
                 _ => None,
             };
-            session.bind(socket, Wish { oldest, ..wish }, env, out);
+            session.bind(socket, BindRequest { oldest, ..wish }, env, out);
         });
     }
 
@@ -51,7 +57,7 @@ impl Session {
     pub(super) fn negotiate(
         &mut self,
         sid: u64,
-        wishes: &str,
+        requests: &str,
         oldest: Option<u64>,
         env: &Env<'_>,
         out: &mut Out<Self>,
@@ -60,8 +66,8 @@ impl Session {
         // An archive that could not be read is not reported as empty.
         let is_known = ends.is_some() || self.archived == 0;
         let mut bound = el("bound", ns::BIND2).children_of(is_known.then(|| archive::ends(ends)));
-        let wishes = xml::parse(wishes.as_bytes());
-        for wish in wishes.iter().flat_map(Element::children) {
+        let requests = xml::parse(requests.as_bytes());
+        for wish in requests.iter().flat_map(Element::children) {
             let mut cx = Cx { place: AddressKind::Account, session: self, sid: Some(sid), env, out };
             bound = bound.children_of(env.features.bind_with(&mut cx, wish));
         }

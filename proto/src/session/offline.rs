@@ -4,7 +4,7 @@ use jid::BareJid;
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
-use super::delivery::nobody_there;
+use super::delivery::recipient_unavailable;
 use super::{Change, Session};
 use crate::hooks::Event;
 use crate::machine::{Env, Machine, Out, Timestamp};
@@ -95,7 +95,7 @@ impl Session {
         if !self.is_worth_keeping(&stanza) {
             // A lost chat state needs no error. The sender of any other message is told (RFC 6121 §8.5.2.2.1).
             if !stanza.facts.is_empty() && !stanza.facts.only_chat_state() {
-                self.refuse_message(&stanza, nobody_there(), out);
+                self.refuse_message(&stanza, recipient_unavailable(), out);
             }
             return;
         }
@@ -120,7 +120,7 @@ impl Session {
         if is_new {
             self.tell_features(None, &Event::Kept(&stanza, id), env, out);
         }
-        self.under_way.delivery.unwritten.push_back((id, stanza));
+        self.transient.delivery.unwritten.push_back((id, stanza));
         out.persist_then(writes, move |session, _, out| session.offline_written(id, out));
     }
 

@@ -79,27 +79,27 @@ impl Session {
     /// available when the delivery starts get them (XEP-0160 §2). Clients that become available later get newer
     /// messages.
     pub(super) fn hand_over(&mut self, out: &mut Out<Self>) {
-        if self.offline.count > 0 && !self.under_way.delivery.is_active {
+        if self.offline.count > 0 && !self.transient.delivery.is_active {
             self.hand_over_to(self.readers(), self.offline.id_last, out);
         }
     }
 
     /// Continues the delivery: these clients get the messages up to that id.
     fn hand_over_to(&mut self, first: Vec<u64>, until: u64, out: &mut Out<Self>) {
-        self.under_way.delivery.is_active = self.offline.count > 0 && !first.is_empty();
-        if !self.under_way.delivery.is_active {
+        self.transient.delivery.is_active = self.offline.count > 0 && !first.is_empty();
+        if !self.transient.delivery.is_active {
             return;
         }
         let (after, takes_more) = (self.offline.taken, first.iter().any(|sid| self.takes_more(*sid)));
         let reads_unwritten = takes_more && self.are_all_unwritten();
-        let delivery = &mut self.under_way.delivery;
+        let delivery = &mut self.transient.delivery;
         delivery.reads_unwritten = reads_unwritten;
         if !takes_more || delivery.reads_unwritten {
             delivery.paused = Some((first, until));
             return;
         }
         let page =
-            Page { after: Some(after), limit: self.under_way.delivery.page_messages(), ..Page::default() };
+            Page { after: Some(after), limit: self.transient.delivery.page_messages(), ..Page::default() };
         out.ask(Query::Page(self.offline_key(), page), move |session, reply, env, out| {
             let Ok(Reply::Page(messages)) = reply else { return session.page_failed(env, out) };
             session.page_read(after, &messages, first, until, env, out);
@@ -109,10 +109,10 @@ impl Session {
     /// Continues the delivery from memory if no waiting message is in the store yet. So a user who returns during an outage
     /// of the store gets messages without delay.
     pub(super) fn deliver_unwritten(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        while std::mem::take(&mut self.under_way.delivery.reads_unwritten)
-            && let Some((first, until)) = self.under_way.delivery.paused.take()
+        while std::mem::take(&mut self.transient.delivery.reads_unwritten)
+            && let Some((first, until)) = self.transient.delivery.paused.take()
         {
-            let (after, delivery) = (self.offline.taken, &self.under_way.delivery);
+            let (after, delivery) = (self.offline.taken, &self.transient.delivery);
             let page = delivery.unwritten_after(after).take(delivery.page_messages());
             let page: Vec<_> = page.map(|(id, message)| (*id, message.to_xml())).collect();
             self.page_read(after, &page, first, until, env, out);
@@ -121,12 +121,12 @@ impl Session {
 
     /// Whether all waiting messages are still in memory.
     fn are_all_unwritten(&self) -> bool {
-        self.under_way.delivery.unwritten_after(self.offline.taken).len() as u64 >= self.offline.count
+        self.transient.delivery.unwritten_after(self.offline.taken).len() as u64 >= self.offline.count
     }
 
     /// The store has written the messages up to this id.
     pub(super) fn offline_written(&mut self, id: u64, out: &mut Out<Self>) {
-        let unwritten = &mut self.under_way.delivery.unwritten;
+        let unwritten = &mut self.transient.delivery.unwritten;
         while unwritten.pop_front_if(|(other, _)| *other <= id).is_some() {}
         if unwritten.is_empty() {
             unwritten.shrink_to_fit();
@@ -136,25 +136,25 @@ impl Session {
 
     /// Repeats a failed query when it is due.
     pub(super) fn retry_delivery(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        if self.under_way.delivery.timer().is_some_and(|at| at <= env.now) {
+        if self.transient.delivery.timer().is_some_and(|at| at <= env.now) {
             self.hand_over(out);
-            if !self.under_way.delivery.is_active {
-                self.under_way.delivery.retry_at = None;
+            if !self.transient.delivery.is_active {
+                self.transient.delivery.retry_at = None;
             }
         }
     }
 
     /// Whether a new message must wait behind stored ones (RFC 6120 §10.1).
     pub(super) fn has_older_messages(&self, env: &Env<'_>) -> bool {
-        let delivery = &self.under_way.delivery;
-        let is_delayed = self.under_way.is_keeping() || env.queue != QueueState::Normal;
+        let delivery = &self.transient.delivery;
+        let is_delayed = self.transient.is_storing() || env.queue != QueueState::Normal;
         !delivery.is_overtaken() && (delivery.is_active || self.offline.count > 0 && is_delayed)
     }
 
     /// A page could not be read. In a long outage, the messages that are still in memory are delivered first.
     fn page_failed(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         let readers = self.readers();
-        let delivery = &mut self.under_way.delivery;
+        let delivery = &mut self.transient.delivery;
         delivery.is_active = false;
         if delivery.retry_at.replace(Timestamp(env.now.0 + RETRY_MILLIS)).is_none() {
             delivery.failed_since = env.now;
@@ -182,14 +182,14 @@ impl Session {
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
-        (self.under_way.delivery.is_active, self.under_way.delivery.retry_at) = (false, None);
+        (self.transient.delivery.is_active, self.transient.delivery.retry_at) = (false, None);
         let all = self.readers();
         let first: Vec<u64> = first.into_iter().filter(|sid| all.contains(sid)).collect();
         if first.is_empty() || self.offline.taken != after {
             return self.hand_over(out); // gone again: it waits for others
         }
         let Some((last, _)) = messages.last() else {
-            if self.under_way.is_keeping() {
+            if self.transient.is_storing() {
                 return; // handed over as soon as it is written
             }
             let (count, taken) = (self.offline.count, self.offline.taken);
@@ -205,7 +205,7 @@ impl Session {
     /// Whether a client has read most of its messages.
     fn takes_more(&self, sid: u64) -> bool {
         let managed = self.resource(sid).and_then(|resource| resource.managed.as_ref());
-        managed.map_or(self.under_way.delivery.bytes, |managed| managed.bytes) < AHEAD_BYTES
+        managed.map_or(self.transient.delivery.bytes, |managed| managed.bytes) < AHEAD_BYTES
     }
 
     fn hand_over_page(
@@ -217,12 +217,12 @@ impl Session {
         out: &mut Out<Self>,
     ) {
         let bytes = messages.iter().map(|(_, text)| text.len()).sum::<usize>();
-        self.under_way.delivery.bytes += bytes;
-        self.under_way.delivery.message_bytes = (bytes / messages.len()).max(1);
+        self.transient.delivery.bytes += bytes;
+        self.transient.delivery.message_bytes = (bytes / messages.len()).max(1);
         let all = self.readers();
         for (id, text) in messages {
             let Ok(message) = Stanza::parse(text) else { continue };
-            self.under_way.delivery.id = *id;
+            self.transient.delivery.id = *id;
             let is_archived = message.facts.contains(Facts::STANZA_ID);
             self.together(out, |session, out| {
                 for sid in if *id <= until { first } else { &all } {
@@ -232,7 +232,7 @@ impl Session {
                 }
             });
         }
-        self.under_way.delivery.id = 0;
+        self.transient.delivery.id = 0;
     }
 
     /// Requests a report from the connections of all readers when the messages up to that id are written.
@@ -241,8 +241,8 @@ impl Session {
             let Some(resource) = self.resource(sid) else { continue };
             let (socket, is_managed) = (resource.socket, resource.managed.is_some());
             if !is_managed {
-                self.under_way.delivery.awaited.retain(|(of, _)| *of != sid);
-                self.under_way.delivery.awaited.push((sid, id));
+                self.transient.delivery.awaited.retain(|(of, _)| *of != sid);
+                self.transient.delivery.awaited.push((sid, id));
             }
             // A managed client is asked for an acknowledgement.
             out.socket(socket, ToSocket::ReportWritten(id));
@@ -255,7 +255,7 @@ impl Session {
 
     /// The messages up to that id were written to the connection of a client.
     pub(super) fn written(&mut self, sid: u64, id: u64, out: &mut Out<Self>) {
-        self.under_way.delivery.awaited.retain(|(of, until)| *of != sid || *until > id);
+        self.transient.delivery.awaited.retain(|(of, until)| *of != sid || *until > id);
         self.have(id, out);
     }
 
@@ -265,11 +265,11 @@ impl Session {
         if id > before {
             self.commit(Change::Confirmed(id), out);
         }
-        self.go_on_delivering(before, out);
+        self.continue_delivery(before, out);
     }
 
     /// Removes confirmed messages from the store, and continues the delivery if a client can read more.
-    pub(super) fn go_on_delivering(&mut self, confirmed_before: u64, out: &mut Out<Self>) {
+    pub(super) fn continue_delivery(&mut self, confirmed_before: u64, out: &mut Out<Self>) {
         let confirmed = self.offline.confirmed;
         if confirmed > confirmed_before {
             let mut writes = vec![Write::Trim(self.offline_key(), confirmed)];
@@ -279,12 +279,12 @@ impl Session {
             out.persist(writes);
         }
         if !self.offline.is_unconfirmed() {
-            self.under_way.delivery.bytes = 0;
+            self.transient.delivery.bytes = 0;
         }
-        if let Some((mut first, until)) = self.under_way.delivery.paused.take() {
+        if let Some((mut first, until)) = self.transient.delivery.paused.take() {
             first.retain(|sid| self.resource(*sid).is_some_and(super::Resource::wants_messages));
             if first.is_empty() {
-                self.under_way.delivery.is_active = false;
+                self.transient.delivery.is_active = false;
                 return self.hand_over(out);
             }
             self.hand_over_to(first, until, out);
@@ -299,17 +299,17 @@ impl Session {
             let managed = resource.managed.as_ref();
             managed.is_some_and(|managed| managed.queue.iter().any(|queued| queued.kept > confirmed))
         };
-        self.under_way.delivery.awaited.iter().any(is_there) || self.resources.iter().any(holds)
+        self.transient.delivery.awaited.iter().any(is_there) || self.resources.iter().any(holds)
     }
 
     /// A client has left. Messages that only this client got, and did not confirm, wait again.
     pub(super) fn return_unconfirmed(&mut self, out: &mut Out<Self>) {
         if !self.offline.is_unconfirmed() || self.is_awaited() {
             // Another client may be able to read more than this one.
-            return self.go_on_delivering(self.offline.confirmed, out);
+            return self.continue_delivery(self.offline.confirmed, out);
         }
         self.commit(Change::TakenBack(self.offline.confirmed), out);
-        let delivery = &mut self.under_way.delivery;
+        let delivery = &mut self.transient.delivery;
         (delivery.bytes, delivery.awaited) = (0, Vec::new());
         if delivery.paused.take().is_some() {
             delivery.is_active = false;

@@ -74,7 +74,7 @@ impl Session {
         let was_available = resource.is_available();
         let mut to = if was_available { self.watchers(env) } else { vec![] };
         // Receivers of directed presence who do not get it as a contact or as a resource of the user (§4.6.3).
-        let is_told = |jid: &&Jid| was_available && self.hears_broadcasts(jid);
+        let is_told = |jid: &&Jid| was_available && self.receives_broadcasts(jid);
         let directed = resource.directed.iter().filter(|jid| !is_told(jid)).cloned();
         let may_confirm =
             |jid: &Jid| !by_itself && jid.is_full() && env.options.domain(jid.domain().as_str()).is_none();
@@ -112,14 +112,14 @@ impl Session {
 
     /// Whether a room confirms that a client has left which is gone. Another client may have its address by now, and would
     /// believe that it has left the room.
-    pub(super) fn confirms_end_of_gone(stanza: &Stanza) -> bool {
+    pub(super) fn is_stale_leave_confirmation(stanza: &Stanza) -> bool {
         stanza.kind == Kind::Presence(PresenceType::Unavailable)
             && stanza.id.as_deref() == Some(FOR_GONE)
             && stanza.facts.contains(Facts::MUC_USER)
     }
 
     /// Whether this address gets the broadcasts of the account.
-    pub(super) fn hears_broadcasts(&self, jid: &Jid) -> bool {
+    pub(super) fn receives_broadcasts(&self, jid: &Jid) -> bool {
         let bare = jid.to_bare();
         bare == self.address || self.roster.is_from(&bare)
     }
@@ -127,7 +127,7 @@ impl Session {
     /// Answers a probe (§4.3.2).
     pub(super) fn probed(&mut self, probe: &Stanza, out: &mut Out<Self>) {
         let (Some(from), Some(to)) = (&probe.from, &probe.to) else { return };
-        if !self.exists || !self.hears_broadcasts(from) {
+        if !self.exists || !self.receives_broadcasts(from) {
             let no = Stanza::presence(PresenceType::Unsubscribed).with_from(self.address.clone());
             return out.route(no.with_to(from.to_bare()));
         }

@@ -17,13 +17,13 @@ const TIMEOUT: u64 = 30_000;
 const OPEN_MAX: usize = 256;
 
 /// Continues with the answer; `None` if there was none in time.
-type Answered = Box<dyn FnOnce(&mut Session, Option<&Stanza>, &Env<'_>, &mut Out<Session>) + Send>;
+type OnAnswer = Box<dyn FnOnce(&mut Session, Option<&Stanza>, &Env<'_>, &mut Out<Session>) + Send>;
 
 struct Request {
     id: Box<str>,
     to: Jid,
     until: Timestamp,
-    then: Answered,
+    then: OnAnswer,
 }
 
 /// The open requests.
@@ -60,14 +60,14 @@ impl Session {
         out: &mut Out<Self>,
         then: impl FnOnce(&mut Self, Option<&Stanza>, &Env<'_>, &mut Out<Self>) + Send + 'static,
     ) {
-        if self.under_way.requests.0.len() >= OPEN_MAX {
+        if self.transient.requests.0.len() >= OPEN_MAX {
             return then(self, None, env, out);
         }
-        let id = format!("{:016x}-{}", env.random, self.under_way.requests.0.len());
+        let id = format!("{:016x}-{}", env.random, self.transient.requests.0.len());
         let iq = Stanza::iq(kind, &id, Some(payload)).with_from(self.address.clone()).with_to(to.clone());
         let until = Timestamp(env.now.0 + TIMEOUT);
         let request = Request { id: id.into(), to: to.clone(), until, then: Box::new(then) };
-        self.under_way.requests.0.push(request);
+        self.transient.requests.0.push(request);
         let own = self.resources.iter().find(|resource| resource.jid == to).map(|resource| resource.sid);
         match own {
             Some(sid) => self.deliver(sid, iq, env, out),
@@ -78,7 +78,7 @@ impl Session {
     /// Handles an answer to the account itself. Only the receiver of the request can answer it.
     pub(super) fn answered(&mut self, answer: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let (Kind::Iq(_), Some(from), Some(id)) = (answer.kind, &answer.from, &answer.id) else { return };
-        let requests = &mut self.under_way.requests.0;
+        let requests = &mut self.transient.requests.0;
         if let Some(place) = requests.iter().position(|request| *request.id == **id && request.to == *from) {
             (requests.remove(place).then)(self, Some(answer), env, out);
         }
@@ -86,8 +86,8 @@ impl Session {
 
     /// Continues without an answer for requests whose time is over.
     pub(super) fn expire_requests(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        while self.under_way.requests.next_timeout().is_some_and(|until| until <= env.now) {
-            (self.under_way.requests.0.remove(0).then)(self, None, env, out);
+        while self.transient.requests.next_timeout().is_some_and(|until| until <= env.now) {
+            (self.transient.requests.0.remove(0).then)(self, None, env, out);
         }
     }
 }

@@ -52,10 +52,10 @@ impl Session {
 }
 
 /// The parameters of a request to bind a resource.
-pub(super) struct Wish {
+pub(super) struct BindRequest {
     pub(super) resource: Option<String>,
     pub(super) anonymous: bool,
-    /// The requests that the client sent with its log-in.
+    /// The requests that the client sent with its login.
     pub(super) inline: Option<Box<str>>,
     /// The first entry of the archive, if the client has to be told.
     pub(super) oldest: Option<u64>,
@@ -125,7 +125,7 @@ impl Session {
                 out.socket(socket, ToSocket::Refused(write_queue::refusal()));
             }
             SessionRequest::Bind { resource, anonymous, inline } => {
-                let wish = Wish { resource, anonymous, inline, oldest: None };
+                let wish = BindRequest { resource, anonymous, inline, oldest: None };
                 match wish.inline.is_some() {
                     true => self.bind_inline(socket, wish, env, out),
                     false => self.bind(socket, wish, env, out),
@@ -155,7 +155,7 @@ impl Session {
         holder.map(|resource| resource.socket)
     }
 
-    pub(super) fn bind(&mut self, socket: SocketId, wish: Wish, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn bind(&mut self, socket: SocketId, wish: BindRequest, env: &Env<'_>, out: &mut Out<Self>) {
         // The connection has asked before, and the answer was lost with a node.
         if let Some(resource) = self.resources.iter().find(|resource| resource.socket == socket) {
             let (sid, jid) = (resource.sid, resource.jid.clone());
@@ -207,7 +207,14 @@ impl Session {
         Ok(jid)
     }
 
-    fn bound(&mut self, jid: FullJid, socket: SocketId, wish: &Wish, env: &Env<'_>, out: &mut Out<Self>) {
+    fn bound(
+        &mut self,
+        jid: FullJid,
+        socket: SocketId,
+        wish: &BindRequest,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         // The new session replaces an old one with the same resource (RFC 6120 §7.7.2.2).
         let old = self.resources.iter().find(|resource| resource.jid == jid).map(|resource| resource.sid);
         if let Some(old) = old {
@@ -241,11 +248,12 @@ impl Session {
         socket: SocketId,
         sid: u64,
         jid: FullJid,
-        wish: &Wish,
+        wish: &BindRequest,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
-        let inline = wish.inline.as_ref().map(|wishes| self.negotiate(sid, wishes, wish.oldest, env, out));
+        let inline =
+            wish.inline.as_ref().map(|requests| self.negotiate(sid, requests, wish.oldest, env, out));
         out.socket(socket, ToSocket::Bound { sid, jid, inline });
     }
 

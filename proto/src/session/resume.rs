@@ -1,10 +1,10 @@
 //! Stream management (XEP-0198): the events of managed clients, lost connections, and resumption.
 
-use super::managed::{self, Ended, SmEvent};
+use super::managed::{self, ExpiredResource, SmEvent};
 use super::{Change, Session};
 use crate::hooks::Event;
 use crate::machine::{Env, Machine, Out, SocketId, Timestamp, ToSocket};
-use crate::sm_queue::{self, Detached, Queued, SmQueue, TooHigh};
+use crate::sm_queue::{self, AckTooHigh, Detached, SmQueue, UnackedStanza};
 use crate::stanza::{Facts, Kind, Stanza};
 use crate::stream::error::{StreamCondition, StreamError};
 
@@ -18,7 +18,7 @@ const UNSTORED_MILLIS_MAX: u64 = 6 * 3_600_000;
 
 impl Session {
     /// Handles an event of a managed client in the order of its stanzas.
-    pub(super) fn word(
+    pub(super) fn handle_sm_event(
         &mut self,
         sid: u64,
         socket: SocketId,
@@ -38,13 +38,13 @@ impl Session {
                 let answer = self.enable(sid, resume, max, env, out);
                 answer.into_iter().for_each(|answer| out.socket(socket, answer));
             }
-            (Some(managed), word) if managed.is_attached() => self.managed_word(sid, word, env, out),
+            (Some(managed), word) if managed.is_attached() => self.handle_managed_event(sid, word, env, out),
             // Late events of an abandoned connection: the client repeats them when it resumes.
             (Some(_) | None, _) => {}
         }
     }
 
-    fn managed_word(&mut self, sid: u64, word: SmEvent, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle_managed_event(&mut self, sid: u64, word: SmEvent, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(resource) = self.resources.iter_mut().find(|resource| resource.sid == sid) else { return };
         let (socket, Some(managed)) = (resource.socket, &mut resource.managed) else { return };
         match word {
@@ -97,7 +97,7 @@ impl Session {
             return Some(enabled(sid, managed));
         }
         let limit = u32::try_from(env.options.limits.resume_seconds_max).unwrap_or(u32::MAX);
-        // Anonymous users cannot resume, because they get another address with each log-in.
+        // Anonymous users cannot resume, because they get another address with each login.
         let seconds_max = if resume && !self.anonymous { max.unwrap_or(limit).min(limit) } else { 0 };
         let managed = SmQueue { nonce: env.random, seconds_max, ..SmQueue::default() };
         let answer = enabled(sid, &managed);
@@ -112,9 +112,9 @@ impl Session {
             Ok(_) => {
                 let confirmed = self.offline.confirmed;
                 self.commit(Change::Acked(sid, h), out);
-                self.go_on_delivering(confirmed, out);
+                self.continue_delivery(confirmed, out);
             }
-            Err(TooHigh) => {
+            Err(AckTooHigh) => {
                 out.socket(socket, ToSocket::End(StreamError::handled_too_high(h, managed.sent)));
                 self.close(sid, env, out);
             }
@@ -157,7 +157,7 @@ impl Session {
         let confirmed = self.offline.confirmed;
         self.commit(Change::Attached(sid, socket, h), out);
         self.replay(sid, env, out);
-        self.go_on_delivering(confirmed, out);
+        self.continue_delivery(confirmed, out);
         self.tell_features(Some(sid), &Event::Resumed, env, out);
     }
 
@@ -166,7 +166,7 @@ impl Session {
         let Some(resource) = self.resource(sid) else { return };
         let (socket, Some(managed)) = (resource.socket, &resource.managed) else { return };
         let domain = self.address.domain().as_str();
-        let late = |queued: &Queued| stamped(queued.stanza.clone(), domain, queued.at);
+        let late = |queued: &UnackedStanza| stamped(queued.stanza.clone(), domain, queued.at);
         managed.replay((sid, resource.jid.clone()), socket, late, out);
         tracing::debug!(sid, h = managed.heard, again = managed.queue.len(), now = env.now.0, "resumed");
     }
@@ -212,7 +212,7 @@ impl Session {
         if managed.is_resumable() {
             let until = Timestamp(env.now.0 + env.options.limits.resume_seconds_max * 1_000);
             let (nonce, heard) = (managed.nonce, managed.heard);
-            self.commit(Change::Ended(Ended { sid, nonce, heard, until }), out);
+            self.commit(Change::Ended(ExpiredResource { sid, nonce, heard, until }), out);
         }
         self.close(sid, env, out);
     }
@@ -232,17 +232,17 @@ impl Session {
     /// The time of the next timer.
     pub fn next_timer(&self) -> Option<Timestamp> {
         let detached = self.detached().map(|(_, detached)| detached.until);
-        let requests = self.under_way.requests.next_timeout();
+        let requests = self.transient.requests.next_timeout();
         let features = self.resources.iter().filter_map(|resource| resource.features.next_timer());
         let features = features.chain(self.features.next_timer());
         let ended = self.ended.iter().map(|ended| ended.until);
-        let budgets = self.charged_until().into_iter().chain(self.under_way.unstored.due());
+        let budgets = self.charged_until().into_iter().chain(self.transient.unstored.due());
         detached
             .chain(ended)
             .chain(requests)
             .chain(features)
             .chain(budgets)
-            .chain(self.under_way.delivery.timer())
+            .chain(self.transient.delivery.timer())
             .min()
     }
 

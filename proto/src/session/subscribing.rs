@@ -1,4 +1,4 @@
-//! Subscriptions in use (RFC 6121 §3): what the user says to a contact, and what a contact says to the user.
+//! Handles outbound and inbound subscription stanzas (RFC 6121 §3).
 //!
 //! A subscription stanza and the roster push that belongs to it are sent at once, so that nothing overtakes them (RFC 6120 §10.1).
 //! Neither waits for the store.

@@ -4,14 +4,14 @@
 use super::delivery::carbon_original;
 use super::{Change, Session};
 use crate::machine::{Env, Machine, Out, ToSocket};
-use crate::session::delivery::{Fate, fate, nobody_there};
+use crate::session::delivery::{DeliveryDecision, decide_delivery, recipient_unavailable};
 use crate::session::resume::stamped;
-use crate::sm_queue::{self, Queued, SmQueue};
+use crate::sm_queue::{self, SmQueue, UnackedStanza};
 use crate::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 
 /// A message that is being delivered to several clients of the account.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Share {
+pub(super) struct SharedDelivery {
     number: u64,
     /// A client without stream management got it, which is the best possible confirmation.
     read: bool,
@@ -28,9 +28,9 @@ impl Session {
         give: impl FnOnce(&mut Self, &mut Out<Self>) -> T,
     ) -> T {
         let number = self.shares + 1;
-        let outer = self.under_way.share.replace(Share { number, ..Share::default() });
+        let outer = self.transient.share.replace(SharedDelivery { number, ..SharedDelivery::default() });
         let given = give(self, out);
-        let share = std::mem::replace(&mut self.under_way.share, outer);
+        let share = std::mem::replace(&mut self.transient.share, outer);
         if share.is_some_and(|share| share.read && share.queued) {
             self.commit(Change::Read(number), out);
         }
@@ -40,7 +40,7 @@ impl Session {
     /// Sends a stanza to the connection of a client, if there is one, and queues it until it is acknowledged.
     pub fn write(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(resource) = self.resources.iter().find(|resource| resource.sid == sid) else { return };
-        let share = self.under_way.share.as_mut().filter(|_| matches!(stanza.kind, Kind::Message(_)));
+        let share = self.transient.share.as_mut().filter(|_| matches!(stanza.kind, Kind::Message(_)));
         let Some(managed) = &resource.managed else {
             share.into_iter().for_each(|share| share.read = true);
             return out.socket(resource.socket, ToSocket::Stanza(stanza));
@@ -50,10 +50,10 @@ impl Session {
             share.queued = true;
             share.number
         });
-        let kept = self.under_way.delivery.id;
-        self.commit(Change::Sent(sid, Queued { stanza, at: env.now, share, kept }), out);
-        if self.is_too_much(sid, env) && !self.under_way.overflowing.contains(&sid) {
-            self.under_way.overflowing.push(sid);
+        let kept = self.transient.delivery.id;
+        self.commit(Change::Sent(sid, UnackedStanza { stanza, at: env.now, share, kept }), out);
+        if self.is_too_much(sid, env) && !self.transient.overflowing.contains(&sid) {
+            self.transient.overflowing.push(sid);
         }
     }
 
@@ -96,14 +96,14 @@ impl Session {
     }
 
     /// Ends sessions whose queue exceeds its limit.
-    pub(super) fn relieve(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        while let Some(sid) = self.under_way.overflowing.pop() {
+    pub(super) fn end_overflowing(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        while let Some(sid) = self.transient.overflowing.pop() {
             self.expire(sid, env, out);
         }
     }
 
     /// Delivers the unacknowledged stanzas of an ended session again, in order, as if the session had never existed.
-    pub(super) fn send_on(&mut self, unacked: Vec<Queued>, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn send_on(&mut self, unacked: Vec<UnackedStanza>, env: &Env<'_>, out: &mut Out<Self>) {
         for queued in unacked {
             let is_held = |share| {
                 let mut managed = self.resources.iter().filter_map(|resource| resource.managed.as_ref());
@@ -114,7 +114,7 @@ impl Session {
             if queued.is_read() || queued.kept > 0 || is_held(queued.share) || is_result {
                 continue;
             }
-            let Queued { stanza, at, .. } = queued;
+            let UnackedStanza { stanza, at, .. } = queued;
             let stanza = match stanza.facts.contains(Facts::CARBON) {
                 false => stanza,
                 // The client that the copy was addressed to has ended too.
@@ -140,13 +140,13 @@ impl Session {
 
     /// Delivers the message as if it had just arrived for the account.
     fn send_message_on(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        match fate(stanza.kind, self.exists, None, &self.resources) {
-            Fate::Deliver(sids) => {
-                self.together(out, |session, out| session.hand_out(sids, &stanza, env, out));
+        match decide_delivery(stanza.kind, self.exists, None, &self.resources) {
+            DeliveryDecision::Deliver(sids) => {
+                self.together(out, |session, out| session.deliver_to_sessions(sids, &stanza, env, out));
             }
-            Fate::Keep => self.keep(stanza, env, out),
-            Fate::Refuse(_) => self.refuse_message(&stanza, nobody_there(), out),
-            Fate::Drop | Fate::Server => {}
+            DeliveryDecision::Keep => self.keep(stanza, env, out),
+            DeliveryDecision::Refuse(_) => self.refuse_message(&stanza, recipient_unavailable(), out),
+            DeliveryDecision::Drop | DeliveryDecision::Server => {}
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Resource binding (RFC 6120 §7), and what a bound client sends.
+//! Resource binding (RFC 6120 §7), and the elements that a client sends after it.
 
 use jid::{BareJid, FullJid, Jid};
 

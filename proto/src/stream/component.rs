@@ -1,5 +1,5 @@
-//! Streams of external components (XEP-0114): a component proves by a secret that it serves its domain, and speaks for every
-//! address there.
+//! Streams of external components (XEP-0114). A component authenticates with a secret, and may then send from every address of its
+//! domain.
 
 use std::borrow::Cow;
 
@@ -10,8 +10,8 @@ use sha1::{Digest, Sha1};
 use subtle::ConstantTimeEq;
 
 use super::framing::{Framing, Output};
-use super::management::Numbers;
-use super::{Effect, Peer, Profile, State, Stream, StreamCondition, StreamError, Who};
+use super::management::SmCounters;
+use super::{AuthenticatedClient, Effect, Peer, Profile, State, Stream, StreamCondition, StreamError};
 use crate::machine::{Env, Resumption};
 use crate::sasl::Failure;
 use crate::session::{SessionRequest, SmEvent};
@@ -59,7 +59,7 @@ impl Stream {
             reader.set_bytes_max(env.options.limits.stanza_bytes_max);
             reader.skip_excess(self.profile);
         }
-        self.peer = Peer::LoggedIn(Who { account: domain, anonymous: false });
+        self.peer = Peer::LoggedIn(AuthenticatedClient { account: domain, anonymous: false });
         out.push(Effect::Enter(SessionRequest::Component));
         Ok(State::Joining)
     }
@@ -71,7 +71,7 @@ impl Stream {
             Profile::Server => self.server_joined(out),
             Profile::Client => {}
         }
-        self.numbers = Some(Box::new(Numbers::joined(&how, self.is_acknowledged(), self.egress(env))));
+        self.numbers = Some(Box::new(SmCounters::joined(&how, self.is_acknowledged(), self.egress(env))));
         if self.profile == Profile::Component {
             self.begin_pings(env, out);
         }
@@ -91,7 +91,7 @@ impl Stream {
             Profile::Component | Profile::Client => self.check_from(&jid, &stanza)?,
         }
         stanza.from.get_or_insert_with(|| jid.to_domain().into());
-        if self.take_read(&stanza, out) || self.take_ping_answer(&stanza) {
+        if self.take_ping_reply(&stanza, out) || self.take_ping_answer(&stanza) {
             // The other side is there.
         } else if stanza.to.is_none() {
             self.answer(stanza.error(Condition::BadRequest.text("This stanza has no `to`.")), &jid, out);
@@ -130,7 +130,7 @@ impl Stream {
     }
 
     /// Keeps a stanza that comes before the proof.
-    pub(super) fn hold_early(
+    pub(super) fn buffer_before_handshake(
         &mut self,
         domain: BareJid,
         stanza: &Stanza,

@@ -4,7 +4,7 @@ pub use muster_xml::stream::{StreamCondition, StreamError};
 
 /// How a stream ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum CloseReason {
     /// The client closed it in order (RFC 6120 §4.4).
     Closed,
     /// The connection broke.
@@ -13,7 +13,7 @@ pub enum Ending {
     Failed(StreamError),
 }
 
-impl Ending {
+impl CloseReason {
     /// Whether a managed client may resume. Not if it closed the stream, or broke the rules (XEP-0198 §7).
     pub fn is_resumable(&self) -> bool {
         match self {

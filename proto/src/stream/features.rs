@@ -1,4 +1,4 @@
-//! Stream features (RFC 6120 §4.3.2): what may be negotiated where the stream stands.
+//! Stream features (RFC 6120 §4.3.2): what a peer can negotiate in each state of the stream.
 
 use minidom::Element;
 
@@ -26,7 +26,7 @@ impl Stream {
             }
             (State::Open(_), Some(domain)) => {
                 let mut features = logged_in(domain, env);
-                // Clients such as xmpp.js enable whatever is offered, but it was enabled with the log-in.
+                // Clients such as xmpp.js enable whatever is offered, but it was enabled with the login.
                 features.retain(|feature| !(self.is_managed() && feature.is("sm", ns::SM)));
                 features
             }
@@ -75,7 +75,7 @@ impl Stream {
         Mechanism::TOKENS.into_iter().filter(|_| env.options.token_days_max > 0).filter(is_offered).collect()
     }
 
-    /// Features that a client can negotiate together with its log-in (XEP-0388 §2.1).
+    /// Features that a client can negotiate together with its login (XEP-0388 §2.1).
     fn inline(&self, domain: &Domain, env: &Env<'_>) -> Element {
         let feature = |name: &str| el("feature", ns::BIND2).with("var", name);
         let with_bind = env.features.with_bind().into_iter().map(feature);

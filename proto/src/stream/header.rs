@@ -1,10 +1,10 @@
-//! Stream headers (RFC 6120 §4.7): the client's is judged, ours is written.
+//! Checks the peer's stream header and writes the server's (RFC 6120 §4.7).
 
 use jid::{BareJid, Jid};
 use minidom::Element;
 
 use super::framing::Output;
-use super::{Channel, Effect, Named, Peer, Profile, State, Stream, StreamCondition, StreamError};
+use super::{Channel, ClaimedAccount, Effect, Peer, Profile, State, Stream, StreamCondition, StreamError};
 use crate::machine::Env;
 use crate::ns;
 use crate::sasl::{Credentials, Hash};
@@ -56,7 +56,7 @@ impl Stream {
         let is_ours =
             |from: &BareJid| from.node().is_some() && Some(from.domain().as_str()) == self.domain.as_deref();
         if let (State::LogIn, Some(account)) = (&next, from.clone().filter(is_ours)) {
-            // The offered mechanisms depend on the account. The answer serves the log-in, too. The header leaves together with
+            // The offered mechanisms depend on the account. The answer serves the login, too. The header leaves together with
             // the features, in one write.
             out.push(Effect::Lookup(account.clone()));
             return Ok(State::Greeting(Box::new(account)));
@@ -78,7 +78,7 @@ impl Stream {
             // An account that does not exist looks like a new one.
             let has_keys = |hash: &Hash| found.as_ref().is_none_or(|found| found.keys(*hash).is_some());
             let hashes = Hash::ALL.into_iter().filter(has_keys).collect();
-            self.peer = Peer::Named(Box::new(Named { account, hashes, credentials: Some(found) }));
+            self.peer = Peer::Named(Box::new(ClaimedAccount { account, hashes, credentials: Some(found) }));
         }
         self.offers(State::LogIn, env, out)
     }
@@ -91,7 +91,7 @@ impl Stream {
 
     /// Writes our header.
     pub(super) fn greet(&mut self, to: Option<&BareJid>, env: &Env<'_>, out: &mut Output<'_>) {
-        let id = self.chance.draw(env);
+        let id = self.nonces.draw(env);
         let number = u128::from_str_radix(&id, 16).expect("32 hexadecimal digits are 128 bits");
         self.id = number.to_be_bytes();
         let first = env.options.domains.first().map(|domain| domain.name.as_str());

@@ -1,31 +1,31 @@
-//! Requests that a client sends together with its log-in (XEP-0388, XEP-0386, XEP-0198 §9). The client resumes a
+//! Requests that a client sends together with its login (XEP-0388, XEP-0386, XEP-0198 §9). The client resumes a
 //! session or binds a resource, and gets all answers at once in `<success/>`.
 
 use jid::{BareJid, FullJid};
 use minidom::Element;
 
 use super::framing::Output;
-use super::management::{Numbers, failed};
+use super::management::{SmCounters, failed};
 use super::{Effect, Input, Peer, State, Stream, StreamCondition, StreamError};
 use crate::datetime;
 use crate::machine::{Env, Resumption};
 use crate::ns;
-use crate::sasl::tokens::{TokenWish, client_name, resource_of};
+use crate::sasl::tokens::{TokenRequest, client_name, resource_of};
 use crate::sasl::{Exchange, Mechanism};
 use crate::session::SessionRequest;
 use crate::stanza::Condition;
 use crate::store::StoreError;
 use crate::xml::{self, Build, el, writer};
 
-/// The requests that came with a log-in, and their results so far.
+/// The requests that came with a login, and their results so far.
 #[derive(Debug)]
-pub(super) struct Wishes {
+pub(super) struct InlineRequests {
     /// The client's own stable id (XEP-0388 §2.3).
     agent: Option<String>,
     /// To derive the keys that its account lacks (XEP-0480).
     pub(super) upgrade: bool,
     /// To get a token, or to end it (XEP-0484).
-    token: TokenWish,
+    token: TokenRequest,
     /// The token that it gets, once that is stored.
     given: Option<Element>,
     /// The client ends its token.
@@ -38,7 +38,7 @@ pub(super) struct Wishes {
     answers: Vec<Element>,
 }
 
-impl Wishes {
+impl InlineRequests {
     /// Reads `<authenticate/>`.
     pub(super) fn read(element: &Element) -> Self {
         let agent = element.get_child("user-agent", ns::SASL2);
@@ -51,7 +51,7 @@ impl Wishes {
             let text = agent.and_then(|agent| agent.get_child(name, ns::SASL2)).map(Element::text);
             text.filter(|text| !text.is_empty())
         };
-        let token = TokenWish {
+        let token = TokenRequest {
             request: request.and_then(|request| Mechanism::token(request.attr("mechanism")?)),
             invalidate: fast.is_some_and(|fast| matches!(fast.attr("invalidate"), Some("true" | "1"))),
             software: about("software"),
@@ -73,7 +73,7 @@ impl Wishes {
     }
 }
 
-impl Wishes {
+impl InlineRequests {
     /// The name under which the client's tokens are stored.
     pub(super) fn client(&self) -> Option<String> {
         self.agent.as_deref().map(client_name)
@@ -84,7 +84,7 @@ impl Stream {
     /// The client has proved who it is. There is no new stream: more may be said on this one now.
     pub(super) fn logged_in(
         &mut self,
-        mut wishes: Box<Wishes>,
+        mut requests: Box<InlineRequests>,
         exchange: Exchange,
         data: Option<String>,
         env: &Env<'_>,
@@ -95,57 +95,57 @@ impl Stream {
             reader.skip_excess(self.profile);
         }
         let data = data.map(|data| el("additional-data", ns::SASL2).text_of(data));
-        wishes.answers.splice(0..0, data);
-        let (wish, nonce) = (std::mem::take(&mut wishes.token), self.chance.draw(env));
-        wishes.invalidates = wish.invalidate;
+        requests.answers.splice(0..0, data);
+        let (wish, nonce) = (std::mem::take(&mut requests.token), self.nonces.draw(env));
+        requests.invalidates = wish.invalidate;
         let has_token = wish.request.is_some() || matches!(exchange.mechanism(), Mechanism::Token(_));
-        if let (Peer::LoggedIn(who), Some(client), true) = (&self.peer, wishes.client(), has_token) {
+        if let (Peer::LoggedIn(who), Some(client), true) = (&self.peer, requests.client(), has_token) {
             self.shown.get_or_insert_default().device =
                 Some(resource_of(who.account.as_str(), &client, &env.options.sasl_secret));
         }
         let (stored, given) = exchange.renew_tokens(wish, nonce, env.now, env.options.token_days_max);
-        if let (Some(tokens), Some(client), Some(account)) = (stored, wishes.client(), self.account()) {
-            wishes.given = given.map(|(token, expires)| {
+        if let (Some(tokens), Some(client), Some(account)) = (stored, requests.client(), self.account()) {
+            requests.given = given.map(|(token, expires)| {
                 el("token", ns::FAST).with("expiry", datetime::stamp(expires)).with("token", token)
             });
             out.push(Effect::SaveTokens { account: account.clone(), client, tokens });
-            return State::Saving(wishes);
+            return State::Saving(requests);
         }
-        self.fulfil(wishes, env, out)
+        self.fulfil(requests, env, out)
     }
 
     /// The tokens of the client are stored, or not. Then it gets none.
     pub(super) fn saved(
         &mut self,
-        mut wishes: Box<Wishes>,
+        mut requests: Box<InlineRequests>,
         saved: Result<(), StoreError>,
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
-        let given = wishes.given.take();
+        let given = requests.given.take();
         match saved {
-            Ok(()) => wishes.answers.extend(given),
-            Err(_) if wishes.invalidates => {
+            Ok(()) => requests.answers.extend(given),
+            Err(_) if requests.invalidates => {
                 let why = "your token could not be ended; please try again";
                 return Err(StreamError::because(StreamCondition::InternalServerError, why));
             }
             Err(_) => {}
         }
-        Ok(self.fulfil(wishes, env, out))
+        Ok(self.fulfil(requests, env, out))
     }
 
     /// Handles the next request. A resumed session has a resource already (XEP-0386 §3.2).
-    fn fulfil(&mut self, wishes: Box<Wishes>, env: &Env<'_>, out: &mut Output<'_>) -> State {
+    fn fulfil(&mut self, requests: Box<InlineRequests>, env: &Env<'_>, out: &mut Output<'_>) -> State {
         let Peer::LoggedIn(who) = self.peer.clone() else { return State::Closed };
-        if let Some((id, h)) = &wishes.resume {
+        if let Some((id, h)) = &requests.resume {
             out.push(Effect::Enter(SessionRequest::Resume { id: id.clone(), h: *h }));
-            return State::Entering(wishes);
+            return State::Entering(requests);
         }
-        let Some(bind) = &wishes.bind else {
-            succeed(who.account.as_str(), wishes.answers, out);
+        let Some(bind) = &requests.bind else {
+            succeed(who.account.as_str(), requests.answers, out);
             return self.offers(State::Unbound, env, out);
         };
-        let resource = self.resource(&who.account, bind, wishes.agent.as_deref(), env);
+        let resource = self.resource(&who.account, bind, requests.agent.as_deref(), env);
         let mut request = Vec::new();
         writer::element(bind, ns::CLIENT, &mut request);
         let inline = String::from_utf8(request).ok().map(Into::into);
@@ -154,51 +154,51 @@ impl Stream {
             anonymous: who.anonymous,
             inline,
         }));
-        State::Entering(wishes)
+        State::Entering(requests)
     }
 
     /// The account's session has answered.
     pub(super) fn entered(
         &mut self,
-        mut wishes: Box<Wishes>,
+        mut requests: Box<InlineRequests>,
         input: Input<'_>,
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> State {
         match input {
-            Input::Resumed(how) => self.goes_on(wishes, how, out),
+            Input::Resumed(how) => self.goes_on(requests, how, out),
             Input::NotResumed(h) => {
-                wishes.resume = None;
-                wishes.answers.push(failed(h, Condition::ItemNotFound));
-                self.fulfil(wishes, env, out)
+                requests.resume = None;
+                requests.answers.push(failed(h, Condition::ItemNotFound));
+                self.fulfil(requests, env, out)
             }
             Input::Bound(jid, answer) => {
                 let answer = answer.and_then(|answer| xml::parse(answer.as_bytes()));
-                self.is_there(wishes, jid, answer, env, out)
+                self.is_there(requests, jid, answer, env, out)
             }
             // The client may still ask for another resource.
             Input::Refused(_) => {
                 let account = self.account().map(ToString::to_string).unwrap_or_default();
-                succeed(&account, wishes.answers, out);
+                succeed(&account, requests.answers, out);
                 self.offers(State::Unbound, env, out)
             }
-            _ => State::Entering(wishes),
+            _ => State::Entering(requests),
         }
     }
 
     /// XEP-0198 §9.2: no features follow.
-    fn goes_on(&mut self, mut wishes: Box<Wishes>, how: Resumption, out: &mut Output<'_>) -> State {
+    fn goes_on(&mut self, mut requests: Box<InlineRequests>, how: Resumption, out: &mut Output<'_>) -> State {
         self.shown = None;
-        let (previd, _) = wishes.resume.take().unwrap_or_default();
+        let (previd, _) = requests.resume.take().unwrap_or_default();
         let (jid, resumed) = self.resumed_as(previd, how);
-        wishes.answers.push(resumed);
-        succeed(jid.as_str(), wishes.answers, out);
+        requests.answers.push(resumed);
+        succeed(jid.as_str(), requests.answers, out);
         State::Open(jid)
     }
 
     fn is_there(
         &mut self,
-        mut wishes: Box<Wishes>,
+        mut requests: Box<InlineRequests>,
         jid: FullJid,
         answer: Option<Element>,
         env: &Env<'_>,
@@ -207,21 +207,21 @@ impl Stream {
         self.shown = None;
         let answer = answer.unwrap_or_else(|| {
             // An owner of the version before has bound the resource and done nothing else.
-            let manages = wishes.bind.as_ref().is_some_and(|bind| bind.has_child("enable", ns::SM));
+            let manages = requests.bind.as_ref().is_some_and(|bind| bind.has_child("enable", ns::SM));
             let failed = manages.then(|| failed(None, Condition::InternalServerError));
             el("bound", ns::BIND2).children_of(failed)
         });
         if answer.has_child("enabled", ns::SM) {
-            self.numbers = Some(Box::new(Numbers::default()));
+            self.numbers = Some(Box::new(SmCounters::default()));
         }
-        wishes.answers.push(answer);
-        succeed(jid.as_str(), wishes.answers, out);
+        requests.answers.push(answer);
+        succeed(jid.as_str(), requests.answers, out);
         self.offers(State::Open(jid), env, out)
     }
 
     /// The name of a resource (XEP-0386 §3.2.1): the same each time for the same client, which is known by its id.
     fn resource(&mut self, account: &BareJid, bind: &Element, agent: Option<&str>, env: &Env<'_>) -> String {
-        let client = agent.map_or_else(|| self.chance.draw(env), client_name);
+        let client = agent.map_or_else(|| self.nonces.draw(env), client_name);
         let id = resource_of(account.as_str(), &client, &env.options.sasl_secret);
         let tag = bind.get_child("tag", ns::BIND2).map(Element::text).unwrap_or_default();
         let named = format!("{}/{id}", tag.trim());

@@ -1,46 +1,46 @@
-//! Log-in (RFC 6120 §6, XEP-0388): SASL's elements, around an exchange that knows nothing of them.
+//! The elements of SASL and SASL2 (RFC 6120 §6, XEP-0388). The exchange itself is independent of them.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jid::BareJid;
 use minidom::Element;
 
 use super::framing::Output;
-use super::inline::Wishes;
-use super::{Channel, Effect, Input, Peer, State, Stream, StreamCondition, StreamError, Who};
+use super::inline::InlineRequests;
+use super::{AuthenticatedClient, Channel, Effect, Input, Peer, State, Stream, StreamCondition, StreamError};
 use crate::machine::Env;
 use crate::ns;
 use crate::options::Domain;
 use crate::sasl::upgrade::Upgrade;
-use crate::sasl::{Circumstances, Credentials, Exchange, Failure, Mechanism, Refusal, Step, account_named};
+use crate::sasl::{Credentials, Exchange, Failure, Mechanism, Refusal, SaslContext, Step, account_named};
 use crate::xml::{Build, el};
 
-/// A log-in that is under way.
+/// A login in progress.
 #[derive(Debug)]
-pub(super) struct LogIn {
+pub(super) struct LoginState {
     pub(super) exchange: Exchange,
-    /// Requests that came with the log-in. `None`: the client uses the profile of RFC 6120.
-    wishes: Option<Box<Wishes>>,
+    /// Requests that came with the login. `None`: the client uses the profile of RFC 6120.
+    requests: Option<Box<InlineRequests>>,
 }
 
-/// The tokens that a client has shown before its session.
+/// The tokens that a client has presented before its session.
 #[derive(Debug, Default)]
-pub(super) struct Shown {
+pub(super) struct PresentedTokens {
     /// The invitation to create an account.
     pub(super) invitation: Option<crate::invitations::Token>,
     /// The last part of the resource of a client with a token (XEP-0484). A revocation finds the session by this part.
     pub(super) device: Option<String>,
 }
 
-impl LogIn {
+impl LoginState {
     /// The task that the client wants to do and its account needs.
     fn take_upgrade(&mut self) -> Option<Upgrade> {
-        let wants = self.wishes.as_ref().is_some_and(|wishes| wishes.upgrade);
+        let wants = self.requests.as_ref().is_some_and(|requests| requests.upgrade);
         self.exchange.take_upgrade().filter(|_| wants)
     }
 
     /// The namespace of all that belongs to it.
     fn ns(&self) -> &'static str {
-        if self.wishes.is_some() { ns::SASL2 } else { ns::SASL }
+        if self.requests.is_some() { ns::SASL2 } else { ns::SASL }
     }
 }
 
@@ -92,7 +92,7 @@ impl Stream {
         self.refuse(ns, failure.into(), mechanism, account, env, out)
     }
 
-    fn start(&mut self, element: &Element, env: &Env<'_>) -> Result<(Box<LogIn>, Step), Failure> {
+    fn start(&mut self, element: &Element, env: &Env<'_>) -> Result<(Box<LoginState>, Step), Failure> {
         let domain = self.domain.as_deref().and_then(|name| env.options.domain(name));
         let domain = domain.ok_or(Failure::TemporaryAuthFailure)?;
         let name = element.attr("mechanism").unwrap_or_default();
@@ -102,8 +102,8 @@ impl Stream {
         };
         let initial = initial(element)?;
         let is_bound = |mechanism: &Mechanism| matches!(mechanism, Mechanism::Scram { bound: true, .. });
-        let wishes = (element.ns() == ns::SASL2).then(|| Box::new(Wishes::read(element)));
-        let at = Circumstances {
+        let requests = (element.ns() == ns::SASL2).then(|| Box::new(InlineRequests::read(element)));
+        let at = SaslContext {
             domain: domain.name.clone(),
             tls: match &self.channel {
                 Channel::Tls(facts) => facts.as_deref().cloned(),
@@ -111,14 +111,14 @@ impl Stream {
             },
             binding_offered: self.mechanisms(domain).iter().any(is_bound),
             offer: self.offer(domain),
-            client: wishes.as_ref().and_then(|wishes| wishes.client()),
-            nonce: self.chance.draw(env),
+            client: requests.as_ref().and_then(|requests| requests.client()),
+            nonce: self.nonces.draw(env),
             secret: env.options.sasl_secret,
             iterations: env.options.sasl_iterations,
             provider: domain.provider,
         };
         let (exchange, step) = Exchange::start(mechanism, initial.as_deref(), at);
-        Ok((Box::new(LogIn { exchange, wishes }), step))
+        Ok((Box::new(LoginState { exchange, requests }), step))
     }
 
     fn choose(&self, name: &str, domain: &Domain) -> Result<Mechanism, Failure> {
@@ -141,7 +141,7 @@ impl Stream {
     /// The world has answered what an exchange asked for.
     pub(super) fn answered(
         &mut self,
-        mut log_in: Box<LogIn>,
+        mut log_in: Box<LoginState>,
         input: Input<'_>,
         env: &Env<'_>,
         out: &mut Output<'_>,
@@ -159,7 +159,7 @@ impl Stream {
     /// Does what an exchange asks for.
     pub(super) fn proceed(
         &mut self,
-        mut log_in: Box<LogIn>,
+        mut log_in: Box<LoginState>,
         step: Step,
         env: &Env<'_>,
         out: &mut Output<'_>,
@@ -201,12 +201,12 @@ impl Stream {
                 if let Some(keys) = log_in.exchange.take_new_keys() {
                     out.push(Effect::SaveKeys { account: account.clone(), keys });
                 }
-                self.peer = Peer::LoggedIn(Who { account, anonymous });
+                self.peer = Peer::LoggedIn(AuthenticatedClient { account, anonymous });
                 if let Channel::Tls(facts) = &mut self.channel {
                     *facts = None;
                 }
-                if let Some(wishes) = log_in.wishes {
-                    return Ok(self.logged_in(wishes, log_in.exchange, data, env, out));
+                if let Some(requests) = log_in.requests {
+                    return Ok(self.logged_in(requests, log_in.exchange, data, env, out));
                 }
                 out.element(&el("success", ns).text_of(data.unwrap_or_default()));
                 self.restart();
@@ -228,7 +228,7 @@ impl Stream {
         }
     }
 
-    /// Says why a log-in failed; the client may try again a few times (RFC 6120 §6.4.5).
+    /// Says why a login failed; the client may try again a few times (RFC 6120 §6.4.5).
     pub(super) fn refuse(
         &mut self,
         ns: &'static str,

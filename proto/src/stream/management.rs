@@ -6,8 +6,8 @@ use std::io::Write as _;
 use jid::FullJid;
 use minidom::Element;
 
-use super::excess::Egress;
 use super::framing::Output;
+use super::oversize::Egress;
 use super::pings::Pings;
 use super::{Effect, Framing, Input, Profile, State, Stream, StreamCondition, StreamError};
 use crate::machine::{Env, Resumption};
@@ -24,7 +24,7 @@ const ASK: &[u8] = b"<r xmlns='urn:xmpp:sm:3'/>";
 
 /// The state of a numbered stanza.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wrote {
+pub enum WriteOutcome {
     /// The stanza was written now.
     Now,
     /// The stanza was written before.
@@ -36,9 +36,9 @@ pub enum Wrote {
     Refused(Option<Stanza>),
 }
 
-/// The numbers of a managed stream, modulo 2^32.
+/// The counters of a managed stream, modulo 2^32.
 #[derive(Debug, Default)]
-pub(super) struct Numbers {
+pub(super) struct SmCounters {
     /// Of the last stanza that came.
     heard: u32,
     /// Of the last stanza that was written.
@@ -62,16 +62,16 @@ pub(super) struct Numbers {
     heard_base: u32,
 }
 
-/// The two short elements that managed clients send with every few stanzas.
+/// `<r/>` or `<a/>`, which managed clients send with every few stanzas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Short {
+enum AckElement {
     /// `<r/>`
     Asks,
     /// `<a/>`
     Has(u32),
 }
 
-impl Numbers {
+impl SmCounters {
     /// The numbers of a connection that resumes a session.
     fn resumed(how: &Resumption) -> Self {
         let Resumption { heard, sent, .. } = *how;
@@ -119,20 +119,20 @@ impl Numbers {
         }
     }
 
-    fn take(&mut self, short: Short, out: &mut Output<'_>) {
+    fn take(&mut self, short: AckElement, out: &mut Output<'_>) {
         let short = match short {
-            Short::Has(h) => {
+            AckElement::Has(h) => {
                 if let Some(egress) = &mut self.egress {
                     self.base = self.base.wrapping_add(egress.acknowledge(h.wrapping_add(self.base)));
                 }
-                Short::Has(h.wrapping_add(self.base))
+                AckElement::Has(h.wrapping_add(self.base))
             }
-            Short::Asks => Short::Asks,
+            AckElement::Asks => AckElement::Asks,
         };
         match short {
-            Short::Asks => out.push(Effect::SmEvent(SmEvent::AckRequested(self.heard))),
-            Short::Has(h) if h == self.acked => {}
-            Short::Has(h) => {
+            AckElement::Asks => out.push(Effect::SmEvent(SmEvent::AckRequested(self.heard))),
+            AckElement::Has(h) if h == self.acked => {}
+            AckElement::Has(h) => {
                 self.acked = h;
                 out.push(Effect::SmEvent(SmEvent::Acked(h)));
             }
@@ -164,17 +164,17 @@ impl Stream {
             }
             (State::Unbound, "resume", _) => Ok(Self::resume(element, out)),
             (state @ State::Open(..), "r", Some(numbers)) => {
-                numbers.take(Short::Asks, out);
+                numbers.take(AckElement::Asks, out);
                 Ok(state)
             }
             (state @ State::Open(..), "a", Some(numbers)) => match h(element) {
                 Some(h) => {
-                    numbers.take(Short::Has(h), out);
+                    numbers.take(AckElement::Has(h), out);
                     Ok(state)
                 }
                 None => Ok(refuse(state, Condition::BadRequest, out)),
             },
-            // §3: before log-in or bind; acknowledgements without stream management; resumption after binding a
+            // §3: before login or bind; acknowledgements without stream management; resumption after binding a
             // resource.
             (state, "enable" | "resume" | "a" | "r", _) => {
                 Ok(refuse(state, Condition::UnexpectedRequest, out))
@@ -185,7 +185,7 @@ impl Stream {
 
     /// Takes `<r/>` or `<a/>` from the front of what a managed client says, if it stands there in the words that nearly
     /// all clients use: with every few stanzas comes one, and to read it as XML costs half as much as to read a stanza.
-    pub(super) fn take_short(&mut self, bytes: &mut &[u8], out: &mut Output<'_>) -> bool {
+    pub(super) fn take_ack_element(&mut self, bytes: &mut &[u8], out: &mut Output<'_>) -> bool {
         let (State::Open(_), Some(numbers)) = (&self.state, &mut self.numbers) else { return false };
         if numbers.is_silent {
             return false;
@@ -215,7 +215,7 @@ impl Stream {
                 write_failed(h, Condition::ItemNotFound, out);
                 State::Unbound
             }
-            (state, Input::Timeout(_)) if self.has_unasked() => {
+            (state, Input::Timeout(_)) if self.needs_ack_request() => {
                 self.ask(out);
                 state
             }
@@ -249,7 +249,7 @@ impl Stream {
 
     /// The same, returning the client's address and the element for the client.
     pub(super) fn resumed_as(&mut self, previd: String, how: Resumption) -> (FullJid, Element) {
-        self.numbers = Some(Box::new(Numbers::resumed(&how)));
+        self.numbers = Some(Box::new(SmCounters::resumed(&how)));
         (how.jid, el("resumed", ns::SM).with("previd", previd).with("h", how.heard.to_string()))
     }
 
@@ -298,13 +298,13 @@ impl Stream {
     }
 
     /// Writes a numbered stanza of the session if it follows the last one, and asks for an acknowledgement now and then.
-    pub fn write_counted(&mut self, number: u32, stanza: &Stanza, bytes: &mut Vec<u8>) -> Wrote {
+    pub fn write_counted(&mut self, number: u32, stanza: &Stanza, bytes: &mut Vec<u8>) -> WriteOutcome {
         let framing = self.framing();
-        let Some(numbers) = self.numbers.as_mut() else { return Wrote::NotYet };
+        let Some(numbers) = self.numbers.as_mut() else { return WriteOutcome::NotYet };
         if number != numbers.wrote.wrapping_add(1) {
-            return if is_ahead(number, numbers.wrote) { Wrote::NotYet } else { Wrote::Before };
+            return if is_ahead(number, numbers.wrote) { WriteOutcome::NotYet } else { WriteOutcome::Before };
         }
-        let (mut wrote, start) = (Wrote::Now, bytes.len());
+        let (mut wrote, start) = (WriteOutcome::Now, bytes.len());
         match &mut numbers.egress {
             None => framing.stanza(stanza, bytes),
             Some(egress) => {
@@ -339,11 +339,11 @@ impl Stream {
             (numbers.is_silent, numbers.base) = (false, numbers.wrote);
             numbers.egress.iter_mut().for_each(|egress| egress.skipped.clear());
         }
-        self.count_from_here();
+        self.start_counting();
     }
 
     /// The other server counts its stanzas from now on.
-    pub(super) fn count_from_here(&mut self) {
+    pub(super) fn start_counting(&mut self) {
         if let Some(numbers) = &mut self.numbers {
             (numbers.heard_base, numbers.told) = (numbers.heard, numbers.heard);
         }
@@ -370,7 +370,7 @@ impl Stream {
     }
 
     /// Whether stanzas were written for which no acknowledgement was asked yet; see [`super::Timeout::Ack`].
-    pub fn has_unasked(&self) -> bool {
+    pub fn needs_ack_request(&self) -> bool {
         self.numbers.as_ref().is_some_and(|numbers| numbers.unasked > 0)
     }
 }
@@ -402,18 +402,18 @@ pub(crate) fn enable(element: &Element) -> Option<SmEvent> {
 
 /// Reads `<r/>` or `<a/>` at the front of these bytes, if it is written as nearly all clients do. Returns the rest,
 /// too.
-fn short(bytes: &[u8]) -> Option<(Short, &[u8])> {
+fn short(bytes: &[u8]) -> Option<(AckElement, &[u8])> {
     let (name, rest) = bytes.strip_prefix(b"<")?.split_first()?;
     let single = rest.strip_prefix(b" xmlns='urn:xmpp:sm:3'");
     let rest = single.or_else(|| rest.strip_prefix(b" xmlns=\"urn:xmpp:sm:3\""))?;
     let (short, rest) = match name {
-        b'r' => (Short::Asks, rest),
+        b'r' => (AckElement::Asks, rest),
         b'a' => {
             let (quote, rest) = rest.strip_prefix(b" h=")?.split_first()?;
             let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
             let h = std::str::from_utf8(&rest[..digits]).ok()?.parse().ok()?;
             let rest = rest[digits..].strip_prefix(&[*quote])?;
-            (Short::Has(h), Some(rest).filter(|_| matches!(quote, b'\'' | b'"'))?)
+            (AckElement::Has(h), Some(rest).filter(|_| matches!(quote, b'\'' | b'"'))?)
         }
         _ => return None,
     };

@@ -6,7 +6,7 @@ use minidom::Element;
 
 use super::framing::Output;
 use super::websocket::{self, Decoder, Piece};
-use super::{Effect, Ending, State, Stream, StreamCondition, StreamError};
+use super::{CloseReason, Effect, State, Stream, StreamCondition, StreamError};
 use crate::machine::Env;
 use crate::ns;
 use crate::xml::reader::Header;
@@ -16,9 +16,9 @@ thread_local! {
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// The known facts about the message that is being read.
+/// The state of the WebSocket message that is being read.
 #[derive(Debug, Default)]
-pub(super) struct Messages {
+pub(super) struct MessageState {
     frames: Decoder,
     has_begun: bool,
     /// Its element has come.
@@ -41,7 +41,7 @@ impl Stream {
             // §3.6: the stream is closed with it. A client that is managed may resume it.
             Ok(Some(Piece::Close)) => {
                 out.write(|_, bytes| websocket::write_close(bytes));
-                out.push(Effect::Close(Ending::Lost));
+                out.push(Effect::Close(CloseReason::Lost));
                 self.state = State::Closed;
                 Ok(())
             }

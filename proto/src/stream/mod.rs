@@ -1,14 +1,12 @@
 //! The server's side of an XML stream (RFC 6120): bytes in, effects out.
 //!
-//! It parses, negotiates TLS, log-in and resource, and then yields checked stanzas. It returns no errors to its caller:
+//! It parses, negotiates TLS, login and resource, and then yields checked stanzas. It returns no errors to its caller:
 //! a fault is written as a stream error, followed by [`Effect::Close`].
 
 mod batches;
 mod bound;
-mod chance;
 mod component;
 pub mod error;
-mod excess;
 mod features;
 mod framing;
 mod header;
@@ -16,6 +14,8 @@ mod inline;
 mod login;
 pub(crate) mod management;
 mod messages;
+mod nonce;
+mod oversize;
 mod pings;
 mod register;
 pub mod server;
@@ -27,11 +27,11 @@ mod websocket;
 
 use jid::{BareJid, FullJid};
 
-pub use error::{Ending, StreamCondition, StreamError};
+pub use error::{CloseReason, StreamCondition, StreamError};
 pub use framing::Framing;
-pub use management::Wrote;
+pub use management::WriteOutcome;
 pub use muster_xml::stream::Profile;
-pub use register::Newcomer;
+pub use register::Registrant;
 
 use crate::invitations::Token;
 use crate::machine::Resumption;
@@ -48,22 +48,22 @@ use crate::xml::reader::Reader;
 pub enum Channel {
     /// No TLS yet: STARTTLS is required (RFC 6120 §5).
     Clear,
-    /// No TLS ever, on a loopback listener: log-in by any mechanism is allowed.
+    /// No TLS ever, on a loopback listener: login by any mechanism is allowed.
     Plain,
-    /// TLS is active, by STARTTLS or from the first byte (XEP-0368). Its facts are only needed until the log-in.
-    Tls(Option<Box<TlsFacts>>),
+    /// TLS is active, by STARTTLS or from the first byte (XEP-0368). Its facts are only needed until the login.
+    Tls(Option<Box<TlsInfo>>),
 }
 
 impl Channel {
     /// A channel that TLS protects.
-    pub fn tls(facts: TlsFacts) -> Self {
+    pub fn tls(facts: TlsInfo) -> Self {
         Self::Tls(Some(Box::new(facts)))
     }
 }
 
-/// The facts of a TLS connection that the log-in needs.
+/// The facts of a TLS connection that the login needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TlsFacts {
+pub struct TlsInfo {
     /// 32 bytes of keying material, label `EXPORTER-Channel-Binding`, empty context (RFC 9266); only with TLS 1.3, or with
     /// 1.2 and the extended master secret.
     pub exporter: Option<Vec<u8>>,
@@ -85,7 +85,7 @@ pub enum Input<'a> {
     /// The answer to [`Effect::Verify`], or why there is none.
     Verified(Result<bool, Condition>),
     /// TLS stands, as [`Effect::StartTls`] asked.
-    Encrypted(TlsFacts),
+    Encrypted(TlsInfo),
     /// The answer to [`Effect::Lookup`].
     Credentials(Result<Option<Credentials>, StoreError>),
     /// The answer to [`Effect::FindTokens`].
@@ -136,7 +136,7 @@ pub enum Timeout {
     /// `idle_seconds_max` since the last byte came. The first asks the client whether it is there; the second without a
     /// byte between them ends the stream.
     Idle,
-    /// A while since a numbered stanza was written, and [`Stream::has_unasked`].
+    /// A while since a numbered stanza was written, and [`Stream::needs_ack_request`].
     Ack,
 }
 
@@ -179,12 +179,12 @@ pub enum Effect {
     /// Ask the provider of the account, and answer with [`Input::PasswordVerified`].
     VerifyPassword(PasswordCheck),
     /// Ask the server of the claimed domain whether the key is valid, and say [`Input::Verified`].
-    Verify(server::Claim),
+    Verify(server::DialbackClaim),
     /// The other side has judged the key that this stream was opened for.
     Verified(bool),
     /// The client is this account.
     LoggedIn(BareJid),
-    /// A log-in failed: for rate limits, metrics and the log.
+    /// A login failed: for rate limits, metrics and the log.
     LogInFailed {
         /// The account, if the client has named it. It may not exist.
         account: Option<BareJid>,
@@ -196,7 +196,7 @@ pub enum Effect {
     /// Look whether this is an invitation to make an account, and say [`Input::Invited`].
     CheckInvitation(Token),
     /// Make this account, unless it is there, and say [`Input::Registered`].
-    Register(Newcomer),
+    Register(Registrant),
     /// Ask the account that logged in for a session, and say [`Input::Bound`] or [`Input::Refused`], [`Input::Resumed`] or
     /// [`Input::NotResumed`].
     Enter(SessionRequest),
@@ -215,7 +215,7 @@ pub enum Effect {
         reason: String,
     },
     /// The stream has ended: write the remaining bytes, and close TLS and the connection.
-    Close(Ending),
+    Close(CloseReason),
 }
 
 /// A stream.
@@ -223,14 +223,14 @@ pub enum Effect {
 pub struct Stream {
     profile: Profile,
     channel: Channel,
-    chance: chance::Chance,
+    nonces: nonce::NonceSource,
     /// The id of the last header that was sent.
     id: [u8; 16],
-    /// Made anew for every stream that runs over the connection.
+    /// Made again for every stream that runs over the connection.
     reader: Option<Reader>,
     framing: Framing,
     /// The message that is being read, if the stream runs over a WebSocket.
-    messages: Option<Box<messages::Messages>>,
+    messages: Option<Box<messages::MessageState>>,
     state: State,
     /// Bytes that came while an answer was waited for, or that follow a full batch.
     pending: Vec<u8>,
@@ -244,10 +244,10 @@ pub struct Stream {
     peer: Peer,
     /// The language of stanzas that do not say theirs (RFC 6120 §8.1.5).
     lang: Option<Box<str>>,
-    /// Failed log-ins.
+    /// Failed logins.
     failures: u32,
     /// Rare results of the negotiation. The box keeps the stream small.
-    shown: Option<Box<login::Shown>>,
+    shown: Option<Box<login::PresentedTokens>>,
     /// The number of pings so far. The id of a ping contains its number.
     pings: u32,
     /// The client has not answered the last ping.
@@ -255,7 +255,7 @@ pub struct Stream {
     /// The client was asked whether it is there, and no byte came since.
     is_silent: bool,
     /// Set once it is managed.
-    numbers: Option<Box<management::Numbers>>,
+    numbers: Option<Box<management::SmCounters>>,
     /// Set if it is with another server.
     server: Option<Box<server::Server>>,
 }
@@ -277,17 +277,17 @@ enum State {
     /// The world must make an account, which answers this IQ.
     Registering(Box<Stanza>),
     /// The client must send the next message of the exchange.
-    Responding(Box<login::LogIn>),
+    Responding(Box<login::LoginState>),
     /// The world must answer before it can.
-    Asking(Box<login::LogIn>),
+    Asking(Box<login::LoginState>),
     /// The client has logged in and must do a task first.
     Tasked(Box<tasks::Task>),
     /// The client has done the task, and the result must be stored.
-    Completing(Box<login::LogIn>),
+    Completing(Box<login::LoginState>),
     /// The client has logged in, and its tokens must be stored.
-    Saving(Box<inline::Wishes>),
-    /// The client has logged in, and its session must accept the requests that came with the log-in.
-    Entering(Box<inline::Wishes>),
+    Saving(Box<inline::InlineRequests>),
+    /// The client has logged in, and its session must accept the requests that came with the login.
+    Entering(Box<inline::InlineRequests>),
     /// The client has logged in and must open the stream again.
     Reopening,
     /// The client must bind a resource.
@@ -316,24 +316,24 @@ enum Peer {
     /// Nothing.
     Unknown,
     /// The client named its account in the header.
-    Named(Box<Named>),
+    Named(Box<ClaimedAccount>),
     /// The client has logged in.
-    LoggedIn(Who),
+    LoggedIn(AuthenticatedClient),
 }
 
 /// The account that a client named before it logged in.
 #[derive(Clone, Debug)]
-struct Named {
+struct ClaimedAccount {
     account: BareJid,
     /// The hashes for which the account has keys.
     hashes: Vec<crate::sasl::Hash>,
-    /// The stored credentials, for the first log-in.
+    /// The stored credentials, for the first login.
     credentials: Option<Option<Credentials>>,
 }
 
 /// The logged-in client.
 #[derive(Clone, Debug)]
-struct Who {
+struct AuthenticatedClient {
     account: BareJid,
     anonymous: bool,
 }
@@ -350,7 +350,7 @@ impl Stream {
         Self {
             profile,
             channel,
-            chance: chance::Chance::new(seed),
+            nonces: nonce::NonceSource::new(seed),
             id: [0; 16],
             reader: None,
             framing: Framing::Document,
@@ -396,11 +396,11 @@ impl Stream {
     /// Whether the stream accepts bytes now. While it waits for an answer (TLS, look-up, derivation, bind) the socket
     /// stops reading. Bytes that were read already are kept, up to the limit of one stanza.
     pub fn wants_bytes(&self) -> bool {
-        !self.is_at_work() && !matches!(self.state, State::Securing | State::Closed)
+        !self.is_waiting_for_server() && !matches!(self.state, State::Securing | State::Closed)
     }
 
     /// Whether the client waits for this server: for a look-up, a derivation, a session.
-    pub fn is_at_work(&self) -> bool {
+    pub fn is_waiting_for_server(&self) -> bool {
         matches!(
             self.state,
             State::Greeting(_)

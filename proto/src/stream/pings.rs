@@ -53,7 +53,7 @@ impl Stream {
     }
 
     /// Whether the stanza answers such a ping. An error is an answer, too.
-    pub(super) fn take_read(&mut self, stanza: &Stanza, out: &mut Output<'_>) -> bool {
+    pub(super) fn take_ping_reply(&mut self, stanza: &Stanza, out: &mut Output<'_>) -> bool {
         let Some(numbers) = &mut self.numbers else { return false };
         let Some(pings) = &mut numbers.pings else { return false };
         let is_answer = matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))

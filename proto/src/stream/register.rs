@@ -1,5 +1,4 @@
-//! Making an account before logging in (XEP-0077 §3.1), at domains that allow it to everybody or to those who are invited
-//! (XEP-0445).
+//! Registration before login (XEP-0077 §3.1), at domains that allow it to everybody or to invited users (XEP-0445).
 
 use jid::BareJid;
 use minidom::Element;
@@ -17,7 +16,7 @@ use crate::xml::{Build, el};
 
 /// A client that wants to register an account.
 #[derive(Clone)]
-pub struct Newcomer {
+pub struct Registrant {
     /// Which.
     pub account: BareJid,
     /// Its password.
@@ -26,7 +25,7 @@ pub struct Newcomer {
     pub invitation: Option<Token>,
 }
 
-impl std::fmt::Debug for Newcomer {
+impl std::fmt::Debug for Registrant {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Newcomer").field("account", &self.account).finish_non_exhaustive()
     }
@@ -91,7 +90,7 @@ impl Stream {
                 match wish(&iq, domain).and_then(|wish| unreserved(wish, env)) {
                     Ok((account, password)) => {
                         let invitation = self.invitation().cloned();
-                        out.push(Effect::Register(Newcomer { account, password, invitation }));
+                        out.push(Effect::Register(Registrant { account, password, invitation }));
                         Ok(State::Registering(Box::new(without_content(iq))))
                     }
                     Err(error) => {

@@ -1,11 +1,12 @@
-//! The steps of a stream: which input means what where it stands.
+//! The transitions of a stream: the handling of each input in each state.
 
 use minidom::Element;
 
 use super::framing::{Framing, Output};
 use super::server::Step;
 use super::{
-    Channel, Effect, Ending, Input, Profile, State, Stream, StreamCondition, StreamError, Timeout, messages,
+    Channel, CloseReason, Effect, Input, Profile, State, Stream, StreamCondition, StreamError, Timeout,
+    messages,
 };
 use crate::machine::Env;
 use crate::ns;
@@ -30,12 +31,14 @@ impl Stream {
                 all.extend_from_slice(bytes);
                 return self.receive(&all, env, out);
             }
-            (_, Input::PeerClosed) => return out.push(Effect::Close(Ending::Lost)),
+            (_, Input::PeerClosed) => return out.push(Effect::Close(CloseReason::Lost)),
             // Clear text must not follow <proceed/>.
-            (State::Securing, Input::End(error)) => return out.push(Effect::Close(Ending::Failed(error))),
+            (State::Securing, Input::End(error)) => {
+                return out.push(Effect::Close(CloseReason::Failed(error)));
+            }
             // A closed stream cannot be resumed (XEP-0198 §7), so Gajim would forget its session and leave its rooms.
             (_, Input::End(error)) if self.may_stay_unfinished(&error) => {
-                return out.push(Effect::Close(Ending::Failed(error)));
+                return out.push(Effect::Close(CloseReason::Failed(error)));
             }
             (state, input) => self.step(state, input, env, out),
         };
@@ -47,7 +50,7 @@ impl Stream {
                     self.receive(&pending, env, out);
                 }
             }
-            Err(error) if securing => out.push(Effect::Close(Ending::Failed(error))),
+            Err(error) if securing => out.push(Effect::Close(CloseReason::Failed(error))),
             Err(error) => self.fail(error, env, out),
         }
     }
@@ -85,8 +88,8 @@ impl Stream {
             }
             (State::Asking(log_in), input) => self.answered(log_in, input, env, out),
             (State::Completing(log_in), Input::KeysSaved(saved)) => self.completed(log_in, saved, env, out),
-            (State::Saving(wishes), Input::TokensSaved(saved)) => self.saved(wishes, saved, env, out),
-            (State::Entering(wishes), input) => Ok(self.entered(wishes, input, env, out)),
+            (State::Saving(requests), Input::TokensSaved(saved)) => self.saved(requests, saved, env, out),
+            (State::Entering(requests), input) => Ok(self.entered(requests, input, env, out)),
             (State::Registering(iq), Input::Registered(made)) => Ok(self.registered(&iq, made, out)),
             (State::Registering(iq), Input::Invited(found)) => Ok(self.invited(&iq, found, out)),
             (State::Binding(iq), Input::Bound(jid, _)) => Ok(self.bound(&iq, jid, out)),
@@ -149,7 +152,7 @@ impl Stream {
 
     /// Takes XML from the front of `bytes` until something is complete; whether it is.
     pub(super) fn advance(&mut self, bytes: &mut &[u8], env: &Env<'_>, out: &mut Output<'_>) -> bool {
-        if self.take_short(bytes, out) {
+        if self.take_ack_element(bytes, out) {
             return true;
         }
         let mut reader = self.reader.take().unwrap_or_else(|| self.new_reader(env));
@@ -206,8 +209,10 @@ impl Stream {
                 Ok(State::Unbound)
             }
             (state @ State::LogIn, Event::Stanza(stanza)) => self.stranger(state, stanza, env, out),
-            (State::Proving(domain), Event::Stanza(stanza)) => self.hold_early(domain, &stanza, env),
-            // RFC 6120 §4.9.3.12: only after log-in and bind.
+            (State::Proving(domain), Event::Stanza(stanza)) => {
+                self.buffer_before_handshake(domain, &stanza, env)
+            }
+            // RFC 6120 §4.9.3.12: only after login and bind.
             (_, Event::Stanza(_) | Event::Bad(..) | Event::TooLarge(..)) => {
                 Err(StreamCondition::NotAuthorized.into())
             }
@@ -248,7 +253,7 @@ impl Stream {
             (_, "starttls", ns::TLS) => {
                 out.element(&Element::bare("failure", ns::TLS));
                 out.close();
-                out.push(Effect::Close(Ending::Failed(StreamCondition::UnsupportedFeature.into())));
+                out.push(Effect::Close(CloseReason::Failed(StreamCondition::UnsupportedFeature.into())));
                 Ok(State::Closed)
             }
             (State::Proving(domain), "handshake", _) => self.prove(domain, &element.text(), env, out),
@@ -280,7 +285,7 @@ impl Stream {
             framing.stream_element("error", bytes, |bytes| error.write_content(bytes))
         });
         out.close();
-        out.push(Effect::Close(Ending::Failed(error)));
+        out.push(Effect::Close(CloseReason::Failed(error)));
         self.state = State::Closed;
         (self.pending, self.reader) = (Vec::new(), None);
     }
@@ -289,6 +294,6 @@ impl Stream {
 /// The client closed the stream: so do we.
 fn closed(out: &mut Output<'_>) -> State {
     out.close();
-    out.push(Effect::Close(Ending::Closed));
+    out.push(Effect::Close(CloseReason::Closed));
     State::Closed
 }

@@ -1,11 +1,11 @@
-//! Tasks between a successful log-in and `<success/>` (XEP-0388 §2.6.3). There is one: the client derives the keys that its
+//! Tasks between a successful login and `<success/>` (XEP-0388 §2.6.3). There is one: the client derives the keys that its
 //! account lacks for a stronger SCRAM mechanism (XEP-0480 §3).
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
 
 use super::framing::Output;
-use super::login::{LogIn, decode};
+use super::login::{LoginState, decode};
 use super::{Effect, State, Stream, StreamCondition, StreamError};
 use crate::machine::Env;
 use crate::ns;
@@ -17,7 +17,7 @@ use crate::xml::{Build, el};
 /// The client must do its task.
 #[derive(Debug)]
 pub(super) struct Task {
-    log_in: Box<LogIn>,
+    log_in: Box<LoginState>,
     upgrade: Upgrade,
     /// Whether the client knows the salt.
     is_started: bool,
@@ -36,7 +36,7 @@ pub(super) fn offer() -> Element {
 impl Stream {
     /// Gives the client its task. `data` is the last message of the mechanism, as base64.
     pub(super) fn give_task(
-        log_in: Box<LogIn>,
+        log_in: Box<LoginState>,
         upgrade: Upgrade,
         data: Option<String>,
         out: &mut Output<'_>,
@@ -78,7 +78,7 @@ impl Stream {
             },
             ("abort", _) => Failure::Aborted,
             ("next" | "task-data", _) => Failure::MalformedRequest,
-            // XEP-0388 §6.2: no second log-in.
+            // XEP-0388 §6.2: no second login.
             _ => return Err(StreamCondition::PolicyViolation.into()),
         };
         let account = task.log_in.exchange.account().cloned();
@@ -89,7 +89,7 @@ impl Stream {
     /// reached costs the client nothing: it gets the task again when it logs in again.
     pub(super) fn completed(
         &mut self,
-        log_in: Box<LogIn>,
+        log_in: Box<LoginState>,
         saved: Result<bool, StoreError>,
         env: &Env<'_>,
         out: &mut Output<'_>,

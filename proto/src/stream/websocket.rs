@@ -1,4 +1,4 @@
-//! WebSocket frames (RFC 6455 §5): a client's are read as their bytes arrive, ours are written.
+//! Decodes the client's WebSocket frames as their bytes arrive, and encodes the server's (RFC 6455 §5).
 //!
 //! Nothing waits until a frame is complete: its text goes to the XML reader as it comes. So the limits of the reader hold, however long
 //! a frame claims to be, and a frame costs no memory.

@@ -14,7 +14,7 @@ use crate::machine::Timestamp;
 use crate::options::Options;
 use crate::sasl::Credentials;
 use crate::store::{Query, Reply, StoreError, Write};
-use crate::upload::Place;
+use crate::upload::FileLocation;
 
 /// A host that yields before each request to the store, so that tests can interleave and interrupt operations.
 pub struct TestHost<'a> {
@@ -26,7 +26,7 @@ pub struct TestHost<'a> {
     /// All receivers refuse their messages.
     pub is_overloaded: bool,
     /// The deleted files.
-    pub deleted: RefCell<Vec<Place>>,
+    pub deleted: RefCell<Vec<FileLocation>>,
 }
 
 impl World {
@@ -100,7 +100,7 @@ impl Host for TestHost<'_> {
         stored::apply(address, change, related, |query| self.query(query), |writes| self.write(writes)).await
     }
 
-    async fn delete_file(&self, place: Place) -> bool {
+    async fn delete_file(&self, place: FileLocation) -> bool {
         self.deleted.borrow_mut().push(place);
         true
     }

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use jid::BareJid;
 
-use super::{Client, Copies, World, counted, env, load};
+use super::{Client, Replicated, World, counted, env, load};
 use crate::component::Component;
 use crate::external::{ExternalDomain, Protocol};
 use crate::machine::{Effect, Machine, Timestamp};
 use crate::remote_domain::{Direction, RemoteDomain};
 use crate::session::{Input, SessionRequest};
 
-type Machines<M> = BTreeMap<BareJid, Copies<M>>;
+type Machines<M> = BTreeMap<BareJid, Replicated<M>>;
 
 /// The machines that are in memory.
 #[derive(Default)]
@@ -49,12 +49,12 @@ impl World {
 
     /// The machine of a remote domain, if it is in memory.
     pub fn remote_domain(&self, domain: &str) -> Option<&RemoteDomain> {
-        self.external.servers.get(&BareJid::new(domain).ok()?).map(Copies::machine)
+        self.external.servers.get(&BareJid::new(domain).ok()?).map(Replicated::machine)
     }
 
     /// The machine of a component, if it is in memory.
     pub fn component(&self, domain: &str) -> Option<&Component> {
-        self.external.components.get(&BareJid::new(domain).ok()?).map(Copies::machine)
+        self.external.components.get(&BareJid::new(domain).ok()?).map(Replicated::machine)
     }
 
     /// Whether the address is a domain of another server or of a component.

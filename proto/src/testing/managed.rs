@@ -20,7 +20,7 @@ pub struct SmCounts {
 impl World {
     /// The client asks that its stream be managed; the id by which it may resume, and for how many seconds.
     pub fn enables(&mut self, client: Client, resume: bool, max: Option<u32>) -> (Option<String>, u32) {
-        self.word(client, SmEvent::Enable { resume, max });
+        self.handle_sm_event(client, SmEvent::Enable { resume, max });
         let enabled = self.takes(client).into_iter().find_map(|told| match told {
             ToSocket::Enabled { id, max } => Some((id, max)),
             _ => None,
@@ -30,13 +30,13 @@ impl World {
 
     /// The client acknowledges the stanzas up to `h`.
     pub fn acks(&mut self, client: Client, h: u32) {
-        self.word(client, SmEvent::Acked(h));
+        self.handle_sm_event(client, SmEvent::Acked(h));
     }
 
     /// The client asks how many of its stanzas were handled. Stanzas received before are removed.
     pub fn asks(&mut self, client: Client) -> Option<u32> {
         let said = self.counted(client)?.said;
-        self.word(client, SmEvent::AckRequested(said));
+        self.handle_sm_event(client, SmEvent::AckRequested(said));
         self.takes(client).into_iter().find_map(|told| match told {
             ToSocket::Ack(h) => Some(h),
             _ => None,
@@ -60,7 +60,7 @@ impl World {
     }
 
     /// The client says something that is no stanza.
-    pub fn word(&mut self, client: Client, word: SmEvent) {
+    pub fn handle_sm_event(&mut self, client: Client, word: SmEvent) {
         let socket = &self.sockets[client.0];
         let (Some(account), Some((sid, _))) = (socket.address.clone(), &socket.bound) else {
             panic!("{client:?} is not bound");

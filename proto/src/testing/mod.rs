@@ -4,12 +4,12 @@
 //! second copy of the machine, which must stay equal.
 
 pub mod accounts;
-mod copies;
 mod external;
 mod fixtures;
 mod managed;
 mod nodes;
 mod pubsub;
+mod replicated;
 mod steps;
 mod store;
 
@@ -17,13 +17,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use jid::{BareJid, FullJid, Jid};
 
-use self::copies::Copies;
 pub use self::fixtures::{options, stanza};
 pub use self::managed::SmCounts;
+use self::replicated::Replicated;
 pub use self::store::MemoryStore;
 use crate::hooks::{Feature, Features};
 use crate::machine::{
-    Connect, Derived, Effect, Env, Machine, Out, Persisted, Resumption, SocketId, Then, Timestamp, ToSocket,
+    Connect, Effect, Env, Machine, OnDerived, OnPersisted, OnReply, Out, Resumption, SocketId, Timestamp,
+    ToSocket,
 };
 use crate::options::Options;
 use crate::pubsub::PubsubNode;
@@ -55,10 +56,10 @@ pub struct World {
     /// The features of the server.
     pub features: Features,
     random: u64,
-    sessions: BTreeMap<BareJid, Copies<Session>>,
-    rooms: BTreeMap<BareJid, Copies<Room>>,
+    sessions: BTreeMap<BareJid, Replicated<Session>>,
+    rooms: BTreeMap<BareJid, Replicated<Room>>,
     external: external::ExternalDomains,
-    pubsub_nodes: BTreeMap<BareJid, Copies<PubsubNode>>,
+    pubsub_nodes: BTreeMap<BareJid, Replicated<PubsubNode>>,
     sockets: Vec<Socket>,
     events: VecDeque<Event>,
     /// Answers of a slow store.
@@ -90,13 +91,13 @@ enum Event {
     PubsubNode(BareJid, pubsub::Step),
     SessionAlarm(BareJid),
     RoomAlarm(BareJid),
-    SessionThen(BareJid, Then<Session>, Result<Reply, StoreError>),
-    SessionWrite(BareJid, Vec<Write>, Then<Session>),
-    SessionPersist(BareJid, Vec<Write>, Option<Persisted<Session>>),
-    RoomPersisted(BareJid, Persisted<Room>),
-    RoomThen(BareJid, Then<Room>, Result<Reply, StoreError>),
+    SessionThen(BareJid, OnReply<Session>, Result<Reply, StoreError>),
+    SessionWrite(BareJid, Vec<Write>, OnReply<Session>),
+    SessionPersist(BareJid, Vec<Write>, Option<OnPersisted<Session>>),
+    RoomPersisted(BareJid, OnPersisted<Room>),
+    RoomThen(BareJid, OnReply<Room>, Result<Reply, StoreError>),
     SessionStep(BareJid, nodes::Step),
-    RoomDerived(BareJid, Derived<Room>, Box<str>),
+    RoomDerived(BareJid, OnDerived<Room>, Box<str>),
 }
 
 /// The session and the number of a managed client's stanza.
@@ -187,7 +188,7 @@ impl World {
         if let Some(counted) = &mut socket.counted {
             counted.said = counted.said.wrapping_add(1);
             let word = session::SmEvent::Stanza(counted.said, stanza);
-            return self.word(client, word);
+            return self.handle_sm_event(client, word);
         }
         let input = session::Input::Client { sid: *sid, stanza };
         self.happens(Event::Session(account, input));
@@ -281,12 +282,12 @@ impl World {
 
     /// The session of an account, if it is in memory.
     pub fn session(&self, account: &str) -> Option<&Session> {
-        self.sessions.get(&BareJid::new(account).ok()?).map(Copies::machine)
+        self.sessions.get(&BareJid::new(account).ok()?).map(Replicated::machine)
     }
 
     /// The room of that address, if it is in memory.
     pub fn room(&self, address: &str) -> Option<&Room> {
-        self.rooms.get(&BareJid::new(address).ok()?).map(Copies::machine)
+        self.rooms.get(&BareJid::new(address).ok()?).map(Replicated::machine)
     }
 
     /// From now on the store's answers wait until [`World::store_answers`].
@@ -395,11 +396,14 @@ fn env<'a>(random: &mut u64, now: Timestamp, options: &'a Options, features: &'a
     Env { now, random: *random, options, features, queue: Default::default() }
 }
 
-fn load<M: Machine>(store: &MemoryStore, address: &BareJid) -> Copies<M> {
+fn load<M: Machine>(store: &MemoryStore, address: &BareJid) -> Replicated<M> {
     let replies = crate::machine::Read::initial::<M>(address)
         .map(|read| store.read(read))
         .collect::<Result<Vec<_>, _>>();
-    Copies::new(address.clone(), replies.expect("a test fails the store only while machines are in memory"))
+    Replicated::new(
+        address.clone(),
+        replies.expect("a test fails the store only while machines are in memory"),
+    )
 }
 
 fn derive(password: &str) -> crate::sasl::Credentials {

@@ -2,9 +2,9 @@
 
 use jid::BareJid;
 
-use super::{Copies, Event, World};
+use super::{Event, Replicated, World};
 use crate::machine::{Env, Out};
-use crate::runtime_settings::{Census, ToNodes};
+use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
 use crate::session::Session;
 
 /// A continuation of a session with its answer.
@@ -22,22 +22,24 @@ impl World {
         self.events.push_back(Event::SessionStep(address.clone(), step));
     }
 
-    pub(super) fn tell_nodes(&mut self, what: ToNodes) {
+    pub(super) fn tell_nodes(&mut self, what: NodeBroadcast) {
         match what {
-            ToNodes::Announce(domain, message) => {
+            NodeBroadcast::Announce(domain, message) => {
                 let sessions = self.sessions.keys();
                 let here = sessions.filter(|jid| jid.node().is_some() && jid.domain().as_str() == &*domain);
                 for account in here.cloned().collect::<Vec<_>>() {
                     self.route(message.clone().with_to(account));
                 }
             }
-            ToNodes::Changed(domain, name, json) => self.options.live.set(&domain, &name, json.as_deref()),
+            NodeBroadcast::Changed(domain, name, json) => {
+                self.options.live.set(&domain, &name, json.as_deref())
+            }
         }
     }
 
-    pub(super) fn census(&self, domain: &str) -> Census {
-        let mut census = Census::default();
-        let sessions = self.sessions.values().map(Copies::machine);
+    pub(super) fn census(&self, domain: &str) -> OnlineUsers {
+        let mut census = OnlineUsers::default();
+        let sessions = self.sessions.values().map(Replicated::machine);
         let online =
             sessions.filter(|session| session.address.node().is_some() && !session.resources.is_empty());
         for session in online.filter(|session| session.address.domain().as_str() == domain) {

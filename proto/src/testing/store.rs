@@ -9,14 +9,14 @@ use crate::store::{Collection, Key, Page, Query, Reply, Size, StoreError, Write}
 /// A store in memory.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore {
-    things: BTreeMap<(Collection, Box<str>), Thing>,
+    things: BTreeMap<(Collection, Box<str>), StoredValue>,
     /// Whether every question and write fails with [`StoreError::Away`].
     pub away: bool,
 }
 
 /// A stored document, map or log.
 #[derive(Clone, Debug)]
-enum Thing {
+enum StoredValue {
     Document(Vec<u8>),
     Map(BTreeMap<String, Vec<u8>>),
     Log(BTreeMap<u64, Vec<u8>>),
@@ -43,32 +43,36 @@ impl MemoryStore {
         let key = query.key();
         let thing = self.things.get(&(key.collection, key.owner.clone()));
         Ok(match (query, thing) {
-            (Query::Document(_), Some(Thing::Document(value))) => Reply::Document(Some(value.clone())),
-            (Query::Field(_, name), Some(Thing::Map(fields))) => Reply::Document(fields.get(name).cloned()),
+            (Query::Document(_), Some(StoredValue::Document(value))) => Reply::Document(Some(value.clone())),
+            (Query::Field(_, name), Some(StoredValue::Map(fields))) => {
+                Reply::Document(fields.get(name).cloned())
+            }
             (Query::Document(_) | Query::Field(..), _) => Reply::Document(None),
-            (Query::Map(_), Some(Thing::Map(fields))) => {
+            (Query::Map(_), Some(StoredValue::Map(fields))) => {
                 Reply::Map(fields.iter().map(|(name, value)| (name.clone(), value.clone())).collect())
             }
-            (Query::Names(_, names), Some(Thing::Map(fields))) => {
+            (Query::Names(_, names), Some(StoredValue::Map(fields))) => {
                 let wanted = fields.keys().filter(|name| names.has(name)).take(names.limit);
                 Reply::Map(wanted.map(|name| (name.clone(), vec![])).collect())
             }
-            (Query::Fields(_, names), Some(Thing::Map(fields))) => {
+            (Query::Fields(_, names), Some(StoredValue::Map(fields))) => {
                 let wanted = names.iter().filter_map(|name| fields.get_key_value(name));
                 Reply::Map(wanted.map(|(name, value)| (name.clone(), value.clone())).collect())
             }
             (Query::Map(_) | Query::Fields(..) | Query::Names(..), _) => Reply::Map(vec![]),
-            (Query::Page(_, page), Some(Thing::Log(entries))) => Reply::Page(cut(entries, page, |_| true)),
-            (Query::Tagged(_, page, tag), Some(Thing::Log(entries))) => {
+            (Query::Page(_, page), Some(StoredValue::Log(entries))) => {
+                Reply::Page(cut(entries, page, |_| true))
+            }
+            (Query::Tagged(_, page, tag), Some(StoredValue::Log(entries))) => {
                 Reply::Page(cut(entries, page, |value| key.tag(value) == Some(*tag)))
             }
             (Query::Page(..) | Query::Tagged(..), _) => Reply::Page(vec![]),
-            (Query::Size(_, page), Some(Thing::Log(entries))) => Reply::Size(Size::of(
+            (Query::Size(_, page), Some(StoredValue::Log(entries))) => Reply::Size(Size::of(
                 cut(entries, page, |_| true).iter().map(|(id, value)| (*id, value.len())),
             )),
             (Query::Size(..), _) => Reply::Size(Size::default()),
-            (Query::Count(_), Some(Thing::Map(fields))) => Reply::Count(fields.len() as u64),
-            (Query::Count(_), Some(Thing::Log(entries))) => Reply::Count(entries.len() as u64),
+            (Query::Count(_), Some(StoredValue::Map(fields))) => Reply::Count(fields.len() as u64),
+            (Query::Count(_), Some(StoredValue::Log(entries))) => Reply::Count(entries.len() as u64),
             (Query::Count(_), _) => Reply::Count(0),
         })
     }
@@ -96,7 +100,7 @@ impl MemoryStore {
         let key = (write.key().collection, write.key().owner.clone());
         match write {
             Write::Put(_, value) => {
-                self.things.insert(key, Thing::Document(value.clone()));
+                self.things.insert(key, StoredValue::Document(value.clone()));
             }
             Write::SetField(_, name, value) => {
                 self.fields(key).insert(name.clone(), value.clone());
@@ -114,7 +118,7 @@ impl MemoryStore {
             Write::Swap(swap) => {
                 if self.ask(&Query::Document(swap.key.clone())) == Ok(Reply::Document(swap.expected.clone()))
                 {
-                    self.things.insert(key, Thing::Document(swap.value.clone()));
+                    self.things.insert(key, StoredValue::Document(swap.value.clone()));
                 }
             }
             Write::Remove(_) => {
@@ -124,32 +128,32 @@ impl MemoryStore {
     }
 
     fn fields(&mut self, key: (Collection, Box<str>)) -> &mut BTreeMap<String, Vec<u8>> {
-        match self.things.entry(key.clone()).or_insert_with(|| Thing::Map(BTreeMap::new())) {
-            Thing::Map(fields) => fields,
-            Thing::Document(_) | Thing::Log(_) => panic!("{key:?} is not a map"),
+        match self.things.entry(key.clone()).or_insert_with(|| StoredValue::Map(BTreeMap::new())) {
+            StoredValue::Map(fields) => fields,
+            StoredValue::Document(_) | StoredValue::Log(_) => panic!("{key:?} is not a map"),
         }
     }
 
     fn entries(&mut self, key: (Collection, Box<str>)) -> &mut BTreeMap<u64, Vec<u8>> {
-        match self.things.entry(key.clone()).or_insert_with(|| Thing::Log(BTreeMap::new())) {
-            Thing::Log(entries) => entries,
-            Thing::Document(_) | Thing::Map(_) => panic!("{key:?} is not a log"),
+        match self.things.entry(key.clone()).or_insert_with(|| StoredValue::Log(BTreeMap::new())) {
+            StoredValue::Log(entries) => entries,
+            StoredValue::Document(_) | StoredValue::Map(_) => panic!("{key:?} is not a log"),
         }
     }
 
     /// The writes that make it.
     pub fn writes(&self) -> Vec<Write> {
-        let of = |((collection, owner), thing): (&(Collection, Box<str>), &Thing)| {
+        let of = |((collection, owner), thing): (&(Collection, Box<str>), &StoredValue)| {
             let key = || Key::new(collection, owner.clone());
             match thing {
-                Thing::Document(value) => vec![Write::Put(key(), value.clone())],
-                Thing::Map(fields) => {
+                StoredValue::Document(value) => vec![Write::Put(key(), value.clone())],
+                StoredValue::Map(fields) => {
                     let field = |(name, value): (&String, &Vec<u8>)| {
                         Write::SetField(key(), name.clone(), value.clone())
                     };
                     fields.iter().map(field).collect()
                 }
-                Thing::Log(entries) => {
+                StoredValue::Log(entries) => {
                     entries.iter().map(|(id, value)| Write::Append(key(), *id, value.clone())).collect()
                 }
             }
@@ -166,9 +170,9 @@ impl MemoryStore {
     pub fn has(&self, collection: Collection, owner: &str) -> bool {
         match self.things.get(&(collection, owner.into())) {
             None => false,
-            Some(Thing::Document(_)) => true,
-            Some(Thing::Map(fields)) => !fields.is_empty(),
-            Some(Thing::Log(entries)) => !entries.is_empty(),
+            Some(StoredValue::Document(_)) => true,
+            Some(StoredValue::Map(fields)) => !fields.is_empty(),
+            Some(StoredValue::Log(entries)) => !entries.is_empty(),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use data_encoding::HEXLOWER;
 use url::{Position, Url};
 
-use super::{Place, Wanted};
+use super::{FileLocation, UploadRequest};
 use crate::datetime;
 use crate::machine::Timestamp;
 use crate::sasl::Hash;
@@ -50,7 +50,13 @@ struct Permit<'a> {
 
 impl Bucket {
     /// The URL for the upload of a file of this length and type.
-    pub(super) fn upload(&self, place: &Place, wanted: &Wanted, seconds: u64, now: Timestamp) -> String {
+    pub(super) fn upload(
+        &self,
+        place: &FileLocation,
+        wanted: &UploadRequest,
+        seconds: u64,
+        now: Timestamp,
+    ) -> String {
         let mut headers = vec![("content-length", wanted.bytes.to_string())];
         headers.extend(wanted.media_type.clone().map(|media_type| ("content-type", media_type)));
         let path = place.path();
@@ -58,7 +64,7 @@ impl Bucket {
     }
 
     /// The URL for a download by this method, GET or HEAD.
-    pub fn download(&self, method: &str, place: &Place, now: Timestamp) -> String {
+    pub fn download(&self, method: &str, place: &FileLocation, now: Timestamp) -> String {
         let (how, media_type) = match place.media_type() {
             Some(media_type) => ("inline", media_type),
             None => ("attachment", "application/octet-stream"),
@@ -72,7 +78,7 @@ impl Bucket {
     }
 
     /// The URL for the deletion of a file.
-    pub fn deletion(&self, place: &Place, now: Timestamp) -> String {
+    pub fn deletion(&self, place: &FileLocation, now: Timestamp) -> String {
         let path = place.path();
         self.sign(
             &Permit { method: "DELETE", path: &path, seconds: DOWNLOAD_SECONDS, headers: &[], query: &[] },

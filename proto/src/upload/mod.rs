@@ -68,16 +68,16 @@ pub struct Upload {
 
 /// The file that a client wants to upload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct UploadRequest {
     /// Its length in bytes.
     pub bytes: u64,
     /// Its type, if the client has named one.
     pub media_type: Option<String>,
 }
 
-/// Where a file is.
+/// The location of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct FileLocation {
     /// Days from 1970 to its slot.
     day: u64,
     id: String,
@@ -92,16 +92,16 @@ pub struct Slot {
     /// For everybody who shall see the file.
     pub get: String,
     /// The file.
-    pub place: Place,
+    pub place: FileLocation,
 }
 
 impl Upload {
     /// Makes a slot. `unique` differs between any two slots.
-    pub fn slot(&self, name: &str, wanted: &Wanted, unique: &str, now: Timestamp) -> Slot {
+    pub fn slot(&self, name: &str, wanted: &UploadRequest, unique: &str, now: Timestamp) -> Slot {
         let mut id = Hash::Sha256.hmac(&self.secret, format!("id\n{unique}").as_bytes());
         id.truncate(ID_BYTES);
         let name = file_name(name, wanted.media_type.as_deref());
-        let place = Place { day: day(now), id: URL_SAFE_NO_PAD.encode(id), name };
+        let place = FileLocation { day: day(now), id: URL_SAFE_NO_PAD.encode(id), name };
         let get = format!("{}/{}", self.url, place.path());
         let put = match &self.bucket {
             Some(bucket) => bucket.upload(&place, wanted, SLOT_SECONDS, now),
@@ -112,27 +112,27 @@ impl Upload {
 
     /// The upload that the server has agreed to, from the query of the upload's address. `None`: the signature is
     /// invalid, or the slot has expired.
-    pub fn agreed(&self, place: &Place, query: &str, now: Timestamp) -> Option<Wanted> {
+    pub fn agreed(&self, place: &FileLocation, query: &str, now: Timestamp) -> Option<UploadRequest> {
         let field = |name: &str| {
             let mut fields = query.split('&').filter_map(|field| field.split_once('='));
             fields.find(|(key, _)| *key == name).and_then(|(_, value)| decode(value))
         };
         let until: u64 = field("until")?.parse().ok()?;
         let media_type = field("type").filter(|media_type| !media_type.is_empty());
-        let wanted = Wanted { bytes: field("bytes")?.parse().ok()?, media_type };
+        let wanted = UploadRequest { bytes: field("bytes")?.parse().ok()?, media_type };
         let signature = self.signature(place, &wanted, until);
         let is_signed: bool = signature.as_bytes().ct_eq(field("signature")?.as_bytes()).into();
         (is_signed && now.0 / 1_000 <= until).then_some(wanted)
     }
 
     /// The query of an address for an upload.
-    fn ticket(&self, place: &Place, wanted: &Wanted, until: u64) -> String {
+    fn ticket(&self, place: &FileLocation, wanted: &UploadRequest, until: u64) -> String {
         let media_type = wanted.media_type.as_deref().map(encode).unwrap_or_default();
         let signature = self.signature(place, wanted, until);
         format!("bytes={}&type={media_type}&until={until}&signature={signature}", wanted.bytes)
     }
 
-    fn signature(&self, place: &Place, wanted: &Wanted, until: u64) -> String {
+    fn signature(&self, place: &FileLocation, wanted: &UploadRequest, until: u64) -> String {
         let media_type = wanted.media_type.as_deref().unwrap_or_default();
         let terms = format!("put\n{}\n{}\n{until}\n{media_type}", place.path(), wanted.bytes);
         URL_SAFE_NO_PAD.encode(Hash::Sha256.hmac(&self.secret, terms.as_bytes()))
@@ -144,7 +144,7 @@ impl Upload {
     }
 }
 
-impl Place {
+impl FileLocation {
     /// Reads the parts of an address; `None` if no slot has such an address.
     pub fn new(day: &str, id: &str, name: &str) -> Option<Self> {
         let is_id = URL_SAFE_NO_PAD.decode(id).is_ok_and(|id| id.len() == ID_BYTES);
@@ -152,7 +152,7 @@ impl Place {
         (is_id && file_name(name, None) == name).then(|| Self { day, id: id.into(), name: name.into() })
     }
 
-    /// Reads the result of [`Place::path`].
+    /// Reads the result of [`FileLocation::path`].
     pub(crate) fn from_path(path: &str) -> Option<Self> {
         let mut parts = path.split('/');
         Self::new(parts.next()?, parts.next()?, &decode(parts.next()?)?)
@@ -168,7 +168,7 @@ impl Place {
         self.day
     }
 
-    /// The name of the file in the folder of its day.
+    /// The name of the file in the directory of its day.
     pub fn file(&self) -> String {
         format!("{}-{}", self.id, self.name)
     }
@@ -184,7 +184,7 @@ impl Place {
     }
 }
 
-impl Wanted {
+impl UploadRequest {
     /// Whether an upload with this `Content-Type` is what the client has asked for. Parameters of the type do not matter.
     pub fn is_of(&self, content_type: Option<&str>) -> bool {
         let essence = |kind: &str| kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();

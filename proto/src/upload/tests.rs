@@ -13,15 +13,15 @@ fn upload() -> Upload {
     }
 }
 
-fn wanted(media_type: &str) -> Wanted {
-    Wanted { bytes: 23_456, media_type: Some(media_type.into()) }
+fn wanted(media_type: &str) -> UploadRequest {
+    UploadRequest { bytes: 23_456, media_type: Some(media_type.into()) }
 }
 
 /// The place and the query of an address.
-fn parts(url: &str) -> (Place, &str) {
+fn parts(url: &str) -> (FileLocation, &str) {
     let (path, query) = url.split_once('?').unwrap_or((url, ""));
     let parts: Vec<_> = path.strip_prefix("https://files.capulet.lit/upload/").unwrap().split('/').collect();
-    (Place::new(parts[0], parts[1], &decode(parts[2]).unwrap()).unwrap(), query)
+    (FileLocation::new(parts[0], parts[1], &decode(parts[2]).unwrap()).unwrap(), query)
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn any_node_knows_what_was_agreed_and_nobody_can_change_it() {
     assert!(slot.get.ends_with("/tr%C3%A8s%20cool.jpg") && slot.put.starts_with(&slot.get), "{slot:?}");
     let (place, query) = parts(&slot.put);
     assert_eq!(upload.agreed(&place, query, NOW), Some(wanted("image/jpeg")));
-    // Some HTTP libraries write a query anew.
+    // Some HTTP libraries write a query again.
     assert!(upload.agreed(&place, &query.replace("%2F", "/"), NOW).is_some());
     for (from, to) in
         [("23456", "23457"), ("jpeg", "png"), ("until=", "until=9"), ("signature=", "signature=x")]
@@ -49,7 +49,7 @@ fn the_type_of_an_upload_may_have_parameters() {
     assert!(wanted("image/jpeg").is_of(Some("Image/JPEG; q=1")));
     assert!(!wanted("image/jpeg").is_of(Some("text/html")));
     assert!(!wanted("image/jpeg").is_of(None));
-    assert!(Wanted { bytes: 1, media_type: None }.is_of(Some("text/html")));
+    assert!(UploadRequest { bytes: 1, media_type: None }.is_of(Some("text/html")));
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn names_of_files_are_harmless_and_keep_their_ending() {
 #[test]
 fn an_address_that_no_slot_has_names_no_file() {
     let id = URL_SAFE_NO_PAD.encode([1; ID_BYTES]);
-    assert!(Place::new("19675", &id, "a.jpg").is_some());
+    assert!(FileLocation::new("19675", &id, "a.jpg").is_some());
     for (day, id, name) in [
         ("+19675", id.as_str(), "a.jpg"),
         ("019675", &id, "a.jpg"),
@@ -87,7 +87,7 @@ fn an_address_that_no_slot_has_names_no_file() {
         ("19675", &id, "a/../b"),
         ("19675", &id, "a\0"),
     ] {
-        assert_eq!(Place::new(day, id, name), None, "{day}/{id}/{name}");
+        assert_eq!(FileLocation::new(day, id, name), None, "{day}/{id}/{name}");
     }
 }
 

@@ -58,7 +58,7 @@ impl Key {
     }
 }
 
-/// A question to the store. Answers arrive in the order in which one owner asked and wrote.
+/// A query to the store. Answers arrive in the order of one owner's queries and writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Query {
     /// The value of a document.
@@ -70,7 +70,7 @@ pub enum Query {
     /// All fields of a map.
     Map(Key),
     /// Names of the fields of a map, answered as [`Reply::Map`] with empty values.
-    Names(Key, Names),
+    Names(Key, FieldRange),
     /// Entries of a log.
     Page(Key, Page),
     /// Entries of a log with this tag ([`Key::tag`]), and those without one, which older versions have written. A store without an index
@@ -130,9 +130,9 @@ impl Size {
     }
 }
 
-/// Which fields of a map, in order of their names.
+/// A range of the fields of a map, in the order of their names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Names {
+pub struct FieldRange {
     /// Only names that begin so.
     pub prefix: String,
     /// Only names that come after this one.
@@ -141,7 +141,7 @@ pub struct Names {
     pub limit: usize,
 }
 
-impl Names {
+impl FieldRange {
     /// Whether a name is wanted, apart from the limit.
     pub fn has(&self, name: &str) -> bool {
         name.starts_with(&self.prefix) && (self.after.is_empty() || name > self.after.as_str())
@@ -341,7 +341,7 @@ pub mod collection {
     pub const MEMBERSHIPS: Collection = "memberships";
     /// Log of a room: its recent messages, as XML.
     pub const HISTORY: Collection = "history";
-    /// Map of a queue of a web hook: one field per event (address, time), value JSON.
+    /// Map of a queue of a webhook: one field per event (address, time), value JSON.
     pub const EVENTS: Collection = "events";
     /// Document of an address or an invitation: the lock of an operation on accounts, JSON.
     pub const LOCK: Collection = "lock";

@@ -47,16 +47,16 @@ thread_local! {
 }
 
 /// While it lives, this thread writes and reads records of a version.
-pub struct InForce(u8);
+pub struct VersionGuard(u8);
 
-impl InForce {
+impl VersionGuard {
     /// Begins with that version.
     pub fn new(version: u8) -> Self {
         Self(IN_FORCE.replace(version))
     }
 }
 
-impl Drop for InForce {
+impl Drop for VersionGuard {
     fn drop(&mut self) {
         IN_FORCE.set(self.0);
     }

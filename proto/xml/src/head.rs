@@ -8,7 +8,7 @@ use minidom::Element;
 use minidom::rxml::{Namespace, NcName};
 
 use super::chars;
-use super::unit::{Outer, Unit};
+use super::element_parser::{ElementParser, StreamNamespaces};
 use super::writer;
 use crate::ns;
 use crate::stanza::{Condition, IqType, Kind, Parts, PresenceType, StanzaError};
@@ -50,7 +50,11 @@ impl Head {
     ///
     /// # Errors
     /// `invalid-from` if the sender is not a JID.
-    pub(super) fn read(unit: &mut Unit, bytes: &[u8], outer: &Outer) -> Result<Option<Self>, StreamError> {
+    pub(super) fn read(
+        unit: &mut ElementParser,
+        bytes: &[u8],
+        outer: &StreamNamespaces,
+    ) -> Result<Option<Self>, StreamError> {
         let name = unit.local(bytes);
         if !unit.root.is_client || !matches!(name, "message" | "presence" | "iq") {
             return Ok(None);
@@ -100,7 +104,7 @@ impl Head {
 
 /// An element that contains only text and no namespaces or references, as in SASL and stream management. `None` if the
 /// element must be parsed completely.
-pub(super) fn plain(unit: &Unit, bytes: &[u8]) -> Option<Element> {
+pub(super) fn plain(unit: &ElementParser, bytes: &[u8]) -> Option<Element> {
     let text = bytes.get(unit.root.content..unit.content_end).unwrap_or_default();
     if unit.elements != 1 || text.iter().any(|byte| matches!(byte, b'&' | b'<' | b'\r')) {
         return None;
@@ -134,7 +138,7 @@ fn fallback(name: &str) -> Kind {
 }
 
 /// Adds the namespace declarations of the stream header that the stanza uses.
-fn borrow(mut extra: String, borrowed: u64, outer: &Outer) -> Option<Box<str>> {
+fn borrow(mut extra: String, borrowed: u64, outer: &StreamNamespaces) -> Option<Box<str>> {
     if borrowed != 0 {
         let mut declarations = Vec::new();
         for (index, (prefix, uri)) in outer.iter().enumerate() {
@@ -147,7 +151,7 @@ fn borrow(mut extra: String, borrowed: u64, outer: &Outer) -> Option<Box<str>> {
     if extra.is_empty() { None } else { Some(extra.into()) }
 }
 
-fn inner(unit: &Unit, bytes: &[u8]) -> Inner {
+fn inner(unit: &ElementParser, bytes: &[u8]) -> Inner {
     let range = unit.root.content..unit.content_end;
     let Some(default) = unit.root.default.as_ref().filter(|_| !unit.undeclared.is_empty()) else {
         return Inner::At(range);

@@ -1,6 +1,7 @@
 //! The XML of XMPP: a strict streaming reader (RFC 6120 §11), a writer, stanzas, errors, namespaces and data forms.
 
 mod chars;
+mod element_parser;
 pub mod form;
 pub mod framer;
 mod head;
@@ -12,7 +13,6 @@ pub mod stanza;
 pub mod stream;
 mod token;
 mod tree;
-mod unit;
 pub mod writer;
 
 use minidom::rxml::{Namespace, NcName};

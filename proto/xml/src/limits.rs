@@ -268,6 +268,6 @@ impl Outbound {
         if is_flat && count(b'=') <= SCOPES_MAX.min(bounds.attributes_max()) {
             return Ok(());
         }
-        super::unit::Unit::default().read(stanza, &Vec::new(), bounds).map(drop)
+        super::element_parser::ElementParser::default().read(stanza, &Vec::new(), bounds).map(drop)
     }
 }

@@ -40,7 +40,7 @@ pub const SCRAM_UPGRADE: &str = "urn:xmpp:scram-upgrade:0";
 pub const SASL_CB: &str = "urn:xmpp:sasl-cb:0";
 /// Resource binding (RFC 6120 §7).
 pub const BIND: &str = "urn:ietf:params:xml:ns:xmpp-bind";
-/// Resource binding inline with log-in (XEP-0386).
+/// Resource binding inline with login (XEP-0386).
 pub const BIND2: &str = "urn:xmpp:bind:0";
 /// Which clients can use an account (XEP-0494).
 pub const CLIENT_ACCESS: &str = "urn:xmpp:cam:0";
@@ -56,7 +56,7 @@ pub const ACCOUNT: &str = "urn:muster:account";
 pub const PARS: &str = "urn:xmpp:pars:0";
 /// The stream feature: invitations open registration (XEP-0445).
 pub const IBR_TOKEN: &str = "urn:xmpp:ibr-token:0";
-/// Tokens for fast log-in (XEP-0484).
+/// Tokens for fast login (XEP-0484).
 pub const FAST: &str = "urn:xmpp:fast:0";
 /// Session establishment (RFC 3921 §3), kept as a no-op for old clients.
 pub const SESSION: &str = "urn:ietf:params:xml:ns:xmpp-session";

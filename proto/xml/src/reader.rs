@@ -9,10 +9,10 @@ use std::sync::Arc;
 use minidom::Element;
 
 use super::chars::{self, is_space, not_well_formed, too_much};
+use super::element_parser::{ElementParser, StreamNamespaces};
 use super::head;
 use super::limits::{Bounds, Limits, Source};
-use super::skip::{Skip, StartTag};
-use super::unit::{Outer, Unit};
+use super::skip::{Skipper, StartTag};
 use super::{token, tree};
 use crate::ns;
 use crate::stanza::{Parts, Stanza, StanzaError};
@@ -87,7 +87,7 @@ enum State {
 
 thread_local! {
     /// The parser for one child of a stream. All readers of a thread share it, so an idle connection needs none.
-    static SPARE: Cell<Option<Box<Unit>>> = const { Cell::new(None) };
+    static SPARE: Cell<Option<Box<ElementParser>>> = const { Cell::new(None) };
     /// The last start tag of a stream. Most clients send the same tag, and their readers share it.
     static LAST_TAG: RefCell<Arc<StreamTag>> = RefCell::default();
 }
@@ -97,7 +97,7 @@ thread_local! {
 struct StreamTag {
     /// The element's name with its prefix.
     name: Box<str>,
-    outer: Outer,
+    outer: StreamNamespaces,
 }
 
 /// The entry of [`StreamTag::outer`] that names the content namespace of a stream which is not a client's. No prefix can be
@@ -112,21 +112,21 @@ pub struct Reader {
     /// The received part of the present child, if the child is incomplete.
     buffer: Vec<u8>,
     /// The state of the parser for this part.
-    unit: Option<Box<Unit>>,
+    unit: Option<Box<ElementParser>>,
     tag: Arc<StreamTag>,
     /// The stanza that is being skipped.
-    excess: Option<Box<Excess>>,
+    excess: Option<Box<OversizedStanza>>,
 }
 
 /// A stanza that exceeds the limit.
 #[derive(Debug)]
-struct Excess {
+struct OversizedStanza {
     tag: StartTag,
     /// The head, once the start tag is complete.
     stanza: Option<Stanza>,
     reason: StreamError,
     bytes: usize,
-    skip: Skip,
+    skip: Skipper,
 }
 
 impl Reader {
@@ -143,7 +143,7 @@ impl Reader {
         Self { state: State::Open, tag: shared(tag), ..Self::new(limits) }
     }
 
-    /// Changes the maximum size of a child of the stream. The limit is lower before log-in.
+    /// Changes the maximum size of a child of the stream. The limit is lower before login.
     pub fn set_bytes_max(&mut self, bytes_max: usize) {
         self.bounds = self.bounds.with_bytes_max(bytes_max);
     }
@@ -179,7 +179,7 @@ impl Reader {
         result
     }
 
-    fn advance(&mut self, unit: &mut Unit, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
+    fn advance(&mut self, unit: &mut ElementParser, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
         loop {
             if self.state == State::Over {
                 *input = &[];
@@ -231,7 +231,7 @@ impl Reader {
     }
 
     /// Whether the stream continues after this error in the present child.
-    fn may_skip(&self, unit: &Unit, bytes: &[u8], error: &StreamError) -> bool {
+    fn may_skip(&self, unit: &ElementParser, bytes: &[u8], error: &StreamError) -> bool {
         // A client loses its stream for a start tag with too many attributes.
         let has_head = unit.elements > 0 || *error == self.bounds.too_large() || self.bounds.is_shared();
         error.condition == StreamCondition::PolicyViolation
@@ -243,15 +243,15 @@ impl Reader {
     /// Starts to skip the present child, which exceeds a limit. `before` bytes of it arrived before `input`.
     fn begin_to_skip(
         &mut self,
-        unit: &mut Unit,
+        unit: &mut ElementParser,
         before: usize,
         reason: StreamError,
         input: &mut &[u8],
     ) -> Result<Option<Event>, StreamError> {
         let buffer = std::mem::take(&mut self.buffer);
         unit.reset();
-        let (tag, skip) = (StartTag::default(), Skip::default());
-        self.excess = Some(Box::new(Excess { tag, stanza: None, reason, bytes: 0, skip }));
+        let (tag, skip) = (StartTag::default(), Skipper::default());
+        self.excess = Some(Box::new(OversizedStanza { tag, stanza: None, reason, bytes: 0, skip }));
         if self.skip(unit, &mut &buffer[..before])?.is_some() {
             return Err(not_well_formed("not a start tag"));
         }
@@ -259,7 +259,7 @@ impl Reader {
     }
 
     /// Continues to skip a stanza.
-    fn skip(&mut self, unit: &mut Unit, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
+    fn skip(&mut self, unit: &mut ElementParser, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
         let Some(mut excess) = self.excess.take() else { return Ok(None) };
         let end = excess.skip.read(input)?;
         let (taken, rest) = input.split_at(end.unwrap_or(input.len()));
@@ -310,24 +310,24 @@ impl Reader {
     /// Turns a complete child into an event, and prepares the reader for the next.
     fn finish(
         &mut self,
-        found: Found,
-        unit: &mut Unit,
+        found: StreamPart,
+        unit: &mut ElementParser,
         end: usize,
         new: &[u8],
     ) -> Result<Option<Event>, StreamError> {
         let buffer = std::mem::take(&mut self.buffer);
         let bytes = if buffer.is_empty() { &new[..end] } else { &buffer[..end] };
         let event = match found {
-            Found::Declaration => {
+            StreamPart::Declaration => {
                 self.state = State::Declared;
                 None
             }
-            Found::Header => {
+            StreamPart::Header => {
                 self.state = State::Open;
                 Some(Event::Header(self.header(unit, bytes)?))
             }
-            Found::Footer => Some(Event::End),
-            Found::Child => match head::Head::read(unit, bytes, &self.tag.outer)? {
+            StreamPart::Footer => Some(Event::End),
+            StreamPart::Child => match head::Head::read(unit, bytes, &self.tag.outer)? {
                 Some(head) => {
                     let head::Head { mut stanza, error, inner } = head;
                     stanza.inner = inner.into_bytes(buffer, new);
@@ -343,7 +343,7 @@ impl Reader {
         Ok(event)
     }
 
-    fn header(&mut self, unit: &Unit, bytes: &[u8]) -> Result<Header, StreamError> {
+    fn header(&mut self, unit: &ElementParser, bytes: &[u8]) -> Result<Header, StreamError> {
         let root = &unit.root;
         let mut outer = unit.declared(bytes);
         let declared: usize = outer.iter().map(|(prefix, uri)| prefix.len() + uri.len()).sum();
@@ -383,7 +383,7 @@ impl Reader {
         Ok(header)
     }
 
-    fn nonza(&self, unit: &Unit, bytes: &[u8]) -> Result<Element, StreamError> {
+    fn nonza(&self, unit: &ElementParser, bytes: &[u8]) -> Result<Element, StreamError> {
         if bytes.len() > NONZA_BYTES_MAX || unit.elements > NONZA_ELEMENTS_MAX {
             return Err(too_much("larger than an element may be that is not a stanza"));
         }
@@ -403,7 +403,7 @@ fn shared(tag: StreamTag) -> Arc<StreamTag> {
 }
 
 /// A complete part of the stream.
-enum Found {
+enum StreamPart {
     Declaration,
     Header,
     Footer,
@@ -413,11 +413,11 @@ enum Found {
 /// Continues to parse a child, the header or the end of the stream. Returns the part and its end, once complete.
 fn complete(
     state: State,
-    unit: &mut Unit,
+    unit: &mut ElementParser,
     bytes: &[u8],
     bounds: &Bounds,
     tag: &StreamTag,
-) -> Result<Option<(usize, Found)>, StreamError> {
+) -> Result<Option<(usize, StreamPart)>, StreamError> {
     if bytes[0] != b'<' {
         chars::check(&bytes[..1])?;
         return Err(match state {
@@ -429,20 +429,20 @@ fn complete(
     }
     let Some(second) = bytes.get(1) else { return Ok(None) };
     Ok(match (state, second) {
-        (State::Start, b'?') => token::declaration(bytes)?.map(|end| (end, Found::Declaration)),
+        (State::Start, b'?') => token::declaration(bytes)?.map(|end| (end, StreamPart::Declaration)),
         (State::Start | State::Declared, b'/') => return Err(not_well_formed("this is not a stream")),
         (State::Start | State::Declared, _) => {
-            unit.read_header(bytes, bounds)?.map(|end| (end, Found::Header))
+            unit.read_header(bytes, bounds)?.map(|end| (end, StreamPart::Header))
         }
         (State::Open | State::Over, b'/') => match unit.read_footer(bytes)? {
-            Some((end, closed)) if closed == tag.name.as_bytes() => Some((end, Found::Footer)),
+            Some((end, closed)) if closed == tag.name.as_bytes() => Some((end, StreamPart::Footer)),
             Some(_) => return Err(not_well_formed("the end of another element than the stream")),
             None => None,
         },
         (State::Open | State::Over, _) => {
             let Some(end) = unit.read(bytes, &tag.outer, bounds)? else { return Ok(None) };
             bounds.check(&unit.cost, end, unit.content_end - unit.root.content)?;
-            Some((end, Found::Child))
+            Some((end, StreamPart::Child))
         }
     })
 }

@@ -11,14 +11,14 @@ const ATTRIBUTE_BYTES_MAX: usize = 9 * 1024;
 
 /// A stanza that is being skipped. Only bytes that can end it are examined.
 #[derive(Debug, Default)]
-pub(super) struct Skip {
+pub(super) struct Skipper {
     /// The number of open elements.
     pub(super) depth: u32,
-    place: Place,
+    place: ScanState,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-enum Place {
+enum ScanState {
     /// Between tags.
     #[default]
     Text,
@@ -36,7 +36,7 @@ enum Place {
     Cdata(usize),
 }
 
-impl Skip {
+impl Skipper {
     /// Continues with these bytes. Returns the end of the stanza if it is among them.
     ///
     /// # Errors The input is not XML, or XML that XMPP forbids.
@@ -55,49 +55,49 @@ impl Skip {
     /// Finds the next byte that changes the state.
     fn find(&mut self, rest: &[u8]) -> Option<usize> {
         match self.place {
-            Place::Text => memchr(b'<', rest),
-            Place::End => memchr(b'>', rest),
-            Place::Value(quote) => memchr2(quote, b'<', rest),
-            Place::Start(_) => {
+            ScanState::Text => memchr(b'<', rest),
+            ScanState::End => memchr(b'>', rest),
+            ScanState::Value(quote) => memchr2(quote, b'<', rest),
+            ScanState::Start(_) => {
                 let found = memchr3(b'>', b'\'', b'"', rest);
                 if let Some(last) = rest[..found.unwrap_or(rest.len())].last() {
-                    self.place = Place::Start(*last == b'/');
+                    self.place = ScanState::Start(*last == b'/');
                 }
                 found
             }
-            Place::Cdata(0) => memchr(b']', rest),
-            Place::Opened | Place::Mark(_) | Place::Cdata(_) => (!rest.is_empty()).then_some(0),
+            ScanState::Cdata(0) => memchr(b']', rest),
+            ScanState::Opened | ScanState::Mark(_) | ScanState::Cdata(_) => (!rest.is_empty()).then_some(0),
         }
     }
 
     /// Handles that byte. Returns whether an element ended.
     fn take(&mut self, byte: u8) -> Result<bool, StreamError> {
-        let has_closed = matches!((self.place, byte), (Place::Start(true), b'>') | (Place::End, _));
+        let has_closed = matches!((self.place, byte), (ScanState::Start(true), b'>') | (ScanState::End, _));
         self.place = match (self.place, byte) {
-            (Place::Text, _) => Place::Opened,
-            (Place::Opened, b'/') => Place::End,
-            (Place::Opened, b'!') => Place::Mark(1),
-            (Place::Opened, b'?') => return Err(restricted("processing instruction")),
-            (Place::Opened, _) => Place::Start(false),
-            (Place::Start(is_empty), b'>') => {
+            (ScanState::Text, _) => ScanState::Opened,
+            (ScanState::Opened, b'/') => ScanState::End,
+            (ScanState::Opened, b'!') => ScanState::Mark(1),
+            (ScanState::Opened, b'?') => return Err(restricted("processing instruction")),
+            (ScanState::Opened, _) => ScanState::Start(false),
+            (ScanState::Start(is_empty), b'>') => {
                 self.depth += u32::from(!is_empty);
-                Place::Text
+                ScanState::Text
             }
-            (Place::Start(_), quote) => Place::Value(quote),
-            (Place::Value(_), b'<') => return Err(not_well_formed("< inside a tag")),
-            (Place::Value(_), _) => Place::Start(false),
-            (Place::End, _) => {
+            (ScanState::Start(_), quote) => ScanState::Value(quote),
+            (ScanState::Value(_), b'<') => return Err(not_well_formed("< inside a tag")),
+            (ScanState::Value(_), _) => ScanState::Start(false),
+            (ScanState::End, _) => {
                 self.depth = self.depth.saturating_sub(1);
-                Place::Text
+                ScanState::Text
             }
-            (Place::Mark(count), byte) if byte != CDATA[count] => {
+            (ScanState::Mark(count), byte) if byte != CDATA[count] => {
                 return Err(restricted("comment or document type"));
             }
-            (Place::Mark(count), _) if count + 1 == CDATA.len() => Place::Cdata(0),
-            (Place::Mark(count), _) => Place::Mark(count + 1),
-            (Place::Cdata(2), b'>') => Place::Text,
-            (Place::Cdata(count), b']') => Place::Cdata(2.min(count + 1)),
-            (Place::Cdata(_), _) => Place::Cdata(0),
+            (ScanState::Mark(count), _) if count + 1 == CDATA.len() => ScanState::Cdata(0),
+            (ScanState::Mark(count), _) => ScanState::Mark(count + 1),
+            (ScanState::Cdata(2), b'>') => ScanState::Text,
+            (ScanState::Cdata(count), b']') => ScanState::Cdata(2.min(count + 1)),
+            (ScanState::Cdata(_), _) => ScanState::Cdata(0),
         };
         Ok(has_closed)
     }

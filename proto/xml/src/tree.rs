@@ -4,9 +4,9 @@ use minidom::Element;
 use minidom::rxml::{Namespace, NcName};
 
 use super::chars;
+use super::element_parser::{ElementParser, StreamNamespaces, Token};
 use super::limits::{Bounds, Cost};
 use super::token::{self, Tag};
-use super::unit::{Outer, Token, Unit};
 
 /// Reads a whole element that this server has written or stored. Returns `None` if the XML is malformed.
 ///
@@ -16,18 +16,22 @@ pub fn parse(bytes: &[u8]) -> Option<Element> {
     if bytes.starts_with(b"<?") {
         bytes = bytes[token::declaration(bytes).ok()??..].trim_ascii_start();
     }
-    build(bytes, &Outer::new(), |cost| cost.exceeds_stored(bytes.len()))
+    build(bytes, &StreamNamespaces::new(), |cost| cost.exceeds_stored(bytes.len()))
 }
 
 /// Reads a stanza in transit. Filters rely on the tree, so it omits nothing of a stanza that a stream has accepted.
 /// Only a node of an older version passes on stanzas that repeat long namespaces too often.
 pub(crate) fn parse_accepted(bytes: &[u8]) -> Option<Element> {
-    build(bytes, &Outer::new(), Cost::repeats_long_namespaces)
+    build(bytes, &StreamNamespaces::new(), Cost::repeats_long_namespaces)
 }
 
 /// Reads an element. Omits each descendant with which the costs would be too high.
-pub(super) fn build(bytes: &[u8], outer: &Outer, is_too_high: impl Fn(&Cost) -> bool) -> Option<Element> {
-    let (mut unit, mut open) = (Unit::default(), Vec::<Element>::new());
+pub(super) fn build(
+    bytes: &[u8],
+    outer: &StreamNamespaces,
+    is_too_high: impl Fn(&Cost) -> bool,
+) -> Option<Element> {
+    let (mut unit, mut open) = (ElementParser::default(), Vec::<Element>::new());
     // The number of open elements that the tree omits.
     let mut omitted = 0_usize;
     let mut is_complete = true;
@@ -67,7 +71,7 @@ pub(super) fn build(bytes: &[u8], outer: &Outer, is_too_high: impl Fn(&Cost) -> 
 }
 
 /// The element of the start tag that the parser has just read.
-fn element(unit: &Unit, tag: Tag, bytes: &[u8], outer: &Outer) -> Option<Element> {
+fn element(unit: &ElementParser, tag: Tag, bytes: &[u8], outer: &StreamNamespaces) -> Option<Element> {
     let (ns, _) = unit.resolve(bytes, outer, tag.name.prefix)?;
     let mut element = Element::bare(tag.name.local.of(bytes), ns);
     for attribute in unit.attributes().iter().filter(|attribute| attribute.declared(bytes).is_none()) {

@@ -13,7 +13,7 @@ use crate::parser::Parser;
 use crate::store::Store;
 
 /// A message with the session in which it was sent.
-type Written = (Message, u32);
+type SentMessage = (Message, u32);
 
 /// Reads all archives and reports differences to the oracle.
 pub async fn compare(store: &Store, roles: &[Role], oracle: &Oracle) {
@@ -38,7 +38,7 @@ pub async fn compare(store: &Store, roles: &[Role], oracle: &Oracle) {
     }
 }
 
-fn written(xml: &[u8]) -> Option<Written> {
+fn written(xml: &[u8]) -> Option<SentMessage> {
     let mut parser = Parser::default();
     parser.feed(b"<stream>");
     parser.feed(xml);
@@ -50,9 +50,9 @@ fn written(xml: &[u8]) -> Option<Written> {
 /// The errors in an archive: acknowledged messages must be there, each of them once, in the order in which each session
 /// of the client received them.
 fn differences(
-    archive: &[Written],
+    archive: &[SentMessage],
     acknowledged: &[Message],
-    received: &[Vec<Written>],
+    received: &[Vec<SentMessage>],
 ) -> Vec<(Invariant, String)> {
     let mut found = vec![];
     let mut places = BTreeMap::new();

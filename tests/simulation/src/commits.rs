@@ -4,39 +4,39 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::network::Place;
+use crate::network::HostId;
 
 /// The commits of all nodes. A handle.
 #[derive(Clone, Default)]
-pub struct Commits(Arc<Mutex<Known>>);
+pub struct Commits(Arc<Mutex<CommitsState>>);
 
 #[derive(Default)]
-struct Known {
-    last: BTreeMap<(&'static str, String), Last>,
+struct CommitsState {
+    last: BTreeMap<(&'static str, String), LastCommits>,
     faults: Vec<String>,
 }
 
 /// The commits for one address.
 #[derive(Default)]
-struct Last {
+struct LastCommits {
     /// The highest epoch of a commit.
     epoch: u64,
     /// The nodes that committed in this epoch, in order. After a handover the old owner can complete what it had
     /// started, but must not start anything.
-    by: Vec<Place>,
+    by: Vec<HostId>,
 }
 
 impl Commits {
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, CommitsState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes that a node commits for an address, with the epoch of its view.
-    pub fn note(&self, kind: &'static str, address: &str, by: Place, epoch: u64) {
+    pub fn note(&self, kind: &'static str, address: &str, by: HostId, epoch: u64) {
         let mut known = self.known();
         let last = known.last.entry((kind, address.to_owned())).or_default();
         if epoch > last.epoch {
-            *last = Last { epoch, by: vec![by] };
+            *last = LastCommits { epoch, by: vec![by] };
         } else if epoch == last.epoch && !last.by.contains(&by) {
             last.by.push(by);
         } else if epoch < last.epoch || last.by.last() != Some(&by) {

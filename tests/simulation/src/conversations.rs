@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::client::connection::{Connection, DOMAIN};
-use crate::fault::Scene;
+use crate::fault::FaultTargets;
 use crate::parser::Element;
-use crate::play::{Script, simulate, start};
+use crate::runner::{Script, simulate, start};
 
 const ROOM: &str = "hall@conference.verona.lit";
 
@@ -20,7 +20,7 @@ fn on_three_nodes(
     seed: u64,
     clients: usize,
     slow_ms: u64,
-    test: impl AsyncFnOnce(Scene, Vec<Connection>) + 'static,
+    test: impl AsyncFnOnce(FaultTargets, Vec<Connection>) + 'static,
 ) {
     on_nodes(
         seed,
@@ -34,7 +34,7 @@ fn on_nodes(
     seed: u64,
     script: Script,
     clients: usize,
-    test: impl AsyncFnOnce(Scene, Vec<Connection>) + 'static,
+    test: impl AsyncFnOnce(FaultTargets, Vec<Connection>) + 'static,
 ) {
     simulate(seed, script, false, async move |scene, script, mut rng| {
         start(&scene, clients, script.slow, &mut rng).await;
@@ -81,12 +81,12 @@ async fn blacklist(admin: &mut Connection) -> Element {
     ask(admin, &to, &format!("<{command} sessionid='{session}'>{form}</command>")).await
 }
 
-fn has_blacklist(scene: &Scene, place: usize) -> bool {
+fn has_blacklist(scene: &FaultTargets, place: usize) -> bool {
     scene.nodes.ask(place, |system| system.options().live.has_lists()).unwrap()
 }
 
 /// A node that neither owns this address nor has the connections.
-fn bystander(scene: &Scene, address: &str) -> usize {
+fn bystander(scene: &FaultTargets, address: &str) -> usize {
     let owner = scene.nodes.ask(0, |system| system.ring(&address.parse().unwrap()).owner).flatten().unwrap();
     (1..3).find(|place| crate::environment::name(*place).to_string() != owner).unwrap()
 }

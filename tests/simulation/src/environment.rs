@@ -6,13 +6,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use muster_cluster::simulation::{Environment, Later, Pipe};
+use muster_cluster::simulation::{BoxedFuture, Environment, Pipe};
 use muster_cluster::{GossipFacts, NodeId};
 use tokio::time::Instant;
 
 use crate::commits::Commits;
 use crate::external::SERVER_PORT;
-use crate::network::{Network, OUTSIDE, Place, Port};
+use crate::network::{HostId, Network, OUTSIDE, Port};
 use crate::rng::Rng;
 
 /// The start of wall clocks: a day in 2026, in seconds since 1970.
@@ -52,11 +52,11 @@ struct Element {
 
 /// The gossip of all nodes.
 #[derive(Clone, Default)]
-pub struct GossipBoard(Arc<Mutex<BTreeMap<Place, BTreeMap<Place, Element>>>>);
+pub struct GossipBoard(Arc<Mutex<BTreeMap<HostId, BTreeMap<HostId, Element>>>>);
 
 impl GossipBoard {
     /// A node sends its own facts and everything it knows to all nodes that it reaches.
-    fn tell(&self, from: Place, mine: GossipFacts, network: &Network) -> Vec<(Place, GossipFacts)> {
+    fn tell(&self, from: HostId, mine: GossipFacts, network: &Network) -> Vec<(HostId, GossipFacts)> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         let own = all.entry(from).or_default();
@@ -83,7 +83,7 @@ impl GossipBoard {
 /// The environment of one node.
 pub struct NodeEnvironment {
     /// The node.
-    pub place: Place,
+    pub place: HostId,
     /// The version of its records.
     pub version: u8,
     /// Its clocks.
@@ -99,17 +99,17 @@ pub struct NodeEnvironment {
 }
 
 /// The name of a node.
-pub fn name(place: Place) -> NodeId {
+pub fn name(place: HostId) -> NodeId {
     NodeId::new(&format!("n{place}")).expect("short and simple")
 }
 
 /// The address for links to a node.
-pub fn address(place: Place) -> SocketAddr {
+pub fn address(place: HostId) -> SocketAddr {
     let last = u8::try_from(place + 1).expect("few nodes");
     SocketAddr::from(([10, 0, 0, last], 5))
 }
 
-fn place(address: SocketAddr) -> Place {
+fn place(address: SocketAddr) -> HostId {
     match address.ip() {
         std::net::IpAddr::V4(ip) => usize::from(ip.octets()[3]) - 1,
         std::net::IpAddr::V6(_) => OUTSIDE,
@@ -133,7 +133,7 @@ impl Environment for NodeEnvironment {
         self.rng.lock().unwrap_or_else(PoisonError::into_inner).draw()
     }
 
-    fn dial(&self, to: SocketAddr) -> Later<io::Result<Box<dyn Pipe>>> {
+    fn dial(&self, to: SocketAddr) -> BoxedFuture<io::Result<Box<dyn Pipe>>> {
         let (network, from) = (self.network.clone(), self.place);
         Box::pin(async move {
             let end = match to.port() {
@@ -144,7 +144,7 @@ impl Environment for NodeEnvironment {
         })
     }
 
-    fn accept(&self) -> Later<Box<dyn Pipe>> {
+    fn accept(&self) -> BoxedFuture<Box<dyn Pipe>> {
         let (network, at) = (self.network.clone(), self.place);
         Box::pin(async move { Box::new(network.accept(at, Port::Links).await) as Box<dyn Pipe> })
     }

@@ -16,11 +16,11 @@ use sha1::{Digest, Sha1};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::client::connection::{Connection, DOMAIN, Lost};
+use crate::client::connection::{Connection, DOMAIN, DisconnectReason};
 use crate::client::session::{Kind, Message};
-use crate::fault::Scene;
+use crate::fault::FaultTargets;
 use crate::invariant::Invariant;
-use crate::network::{OUTSIDE, Place, Port};
+use crate::network::{HostId, OUTSIDE, Port};
 use crate::oracle::{Oracle, Phase};
 use crate::parser::Element;
 use crate::rng::Rng;
@@ -59,7 +59,7 @@ pub fn configure(options: &mut Options) {
 }
 
 /// Starts both. They write to the first `clients` accounts.
-pub fn start(scene: &Scene, oracle: &Rc<Oracle>, clients: usize, rng: &mut Rng) {
+pub fn start(scene: &FaultTargets, oracle: &Rc<Oracle>, clients: usize, rng: &mut Rng) {
     let sessions = Rc::new(Cell::new(0));
     scene.network.listen(OUTSIDE, Port::Servers);
     spawn_local(accept(scene.clone(), oracle.clone(), sessions.clone(), rng.fork()));
@@ -76,7 +76,7 @@ pub fn start(scene: &Scene, oracle: &Rc<Oracle>, clients: usize, rng: &mut Rng) 
 struct Sender {
     user: usize,
     clients: usize,
-    scene: Scene,
+    scene: FaultTargets,
     oracle: Rc<Oracle>,
     rng: Rng,
     /// The number of the last connection of any peer.
@@ -97,7 +97,7 @@ impl Sender {
         }
     }
 
-    async fn connect(&self, node: Place) -> Result<Connection, Lost> {
+    async fn connect(&self, node: HostId) -> Result<Connection, DisconnectReason> {
         let (network, domain) = (&self.scene.network, domain_of(self.user));
         if self.user == COMPONENT {
             let mut connection = Connection::dial(network, node, Port::Components).await?;
@@ -121,7 +121,7 @@ impl Sender {
     }
 
     /// Uses one connection until it is lost.
-    async fn talk(&mut self, node: Place) -> Result<std::convert::Infallible, Lost> {
+    async fn talk(&mut self, node: HostId) -> Result<std::convert::Infallible, DisconnectReason> {
         let mut connection = self.connect(node).await?;
         let session = next(&self.sessions);
         self.oracle.connected(self.user, node);
@@ -153,14 +153,14 @@ impl Sender {
                 }
                 () = sleep_until(speaks) => {
                     if self.oracle.phase() == Phase::Talk && leaves <= Instant::now() {
-                        return Err(Lost("goes elsewhere".into()));
+                        return Err(DisconnectReason("goes elsewhere".into()));
                     }
                     speaks = Instant::now() + self.rng.millis(100, 500);
                     self.speak(&mut connection, session).await?;
                 }
                 () = sleep_until(asks) => {
                     if asked.replace(self.unconfirmed.len()).is_some() {
-                        return Err(Lost("no confirmation".into()));
+                        return Err(DisconnectReason("no confirmation".into()));
                     }
                     asks = Instant::now() + ANSWER_TIME_MAX;
                     connection.send(&self.request_for_confirmation()).await?;
@@ -189,7 +189,7 @@ impl Sender {
         count
     }
 
-    async fn speak(&mut self, connection: &mut Connection, session: u32) -> Result<(), Lost> {
+    async fn speak(&mut self, connection: &mut Connection, session: u32) -> Result<(), DisconnectReason> {
         let receivers = match self.oracle.phase() {
             Phase::Talk => vec![self.rng.below(self.clients)],
             Phase::Last if !std::mem::replace(&mut self.said_last, true) => (0..self.clients).collect(),
@@ -208,7 +208,12 @@ impl Sender {
         Ok(())
     }
 
-    async fn write(&self, connection: &mut Connection, message: &Message, session: u32) -> Result<(), Lost> {
+    async fn write(
+        &self,
+        connection: &mut Connection,
+        message: &Message,
+        session: u32,
+    ) -> Result<(), DisconnectReason> {
         self.oracle.sent(message, session);
         let (id, user, to) = (message.id(session), self.user, message.to);
         let addresses = format!("from='u{user}@{}/x' to='u{to}@{DOMAIN}'", domain_of(user));
@@ -219,7 +224,7 @@ impl Sender {
 }
 
 /// Accepts the connections that nodes open to the other server.
-async fn accept(scene: Scene, oracle: Rc<Oracle>, sessions: Rc<Cell<u32>>, mut rng: Rng) {
+async fn accept(scene: FaultTargets, oracle: Rc<Oracle>, sessions: Rc<Cell<u32>>, mut rng: Rng) {
     loop {
         let connection = Connection::new(scene.network.accept(OUTSIDE, Port::Servers).await);
         spawn_local(serve(connection, oracle.clone(), next(&sessions), leave_time(&mut rng)));
@@ -232,7 +237,7 @@ async fn serve(
     oracle: Rc<Oracle>,
     session: u32,
     leaves: Instant,
-) -> Result<(), Lost> {
+) -> Result<(), DisconnectReason> {
     let (mut features, mut count) =
         (format!("<mechanisms {SASL}><mechanism>EXTERNAL</mechanism></mechanisms>"), 0);
     let addresses = format!("from='{}' to='{DOMAIN}'", domain_of(SERVER));
@@ -271,7 +276,7 @@ async fn take(
     received: &Element,
     (user, session): (usize, u32),
     oracle: &Oracle,
-) -> Result<(), Lost> {
+) -> Result<(), DisconnectReason> {
     let id = received.attr("id").unwrap_or_default();
     match (received.attr("type"), Message::read(id)) {
         (Some("error"), Some((message, _))) => oracle.refused(&message, &received.xml, true),

@@ -6,7 +6,7 @@ use muster_proto::store::StoreError;
 use tokio::time::sleep;
 
 use crate::history::History;
-use crate::network::{Network, OUTSIDE, Place};
+use crate::network::{HostId, Network, OUTSIDE};
 use crate::nodes::Nodes;
 use crate::note;
 use crate::rng::Rng;
@@ -16,31 +16,31 @@ use crate::store::Store;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// A process is killed, or its whole machine.
-    Kill(Place, bool),
+    Kill(HostId, bool),
     /// All processes are killed at once.
     KillAll,
     /// A process is paused.
-    Pause(Place),
+    Pause(HostId),
     /// A node reaches no other node. The flag tells whether clients reach it.
-    CutOff(Place, bool),
+    CutOff(HostId, bool),
     /// Two nodes do not reach each other.
-    CutLink(Place, Place),
+    CutLink(HostId, HostId),
     /// The first node does not reach the second, but the second reaches the first.
-    CutOneWay(Place, Place),
+    CutOneWay(HostId, HostId),
     /// Messages from the first node to the second are delayed.
-    Slow(Place, Place, Duration),
+    Slow(HostId, HostId, Duration),
     /// The connection between two nodes breaks repeatedly.
-    Drop(Place, Place),
+    Drop(HostId, HostId),
     /// The store does not answer.
     StoreAway,
     /// The store answers queries, but writes nothing.
     DiskFull,
     /// The store does not answer this node.
-    StoreCut(Place),
+    StoreCut(HostId),
     /// The register loses its newest views.
     RollBack(usize),
     /// A node is stopped in order.
-    Drain(Place),
+    Drain(HostId),
     /// All nodes are restarted in order, one after the other.
     Roll,
     /// A node joins.
@@ -49,7 +49,7 @@ pub enum Fault {
 
 /// A fault with its time.
 #[derive(Clone, Debug)]
-pub struct Act {
+pub struct ScheduledFault {
     /// The start, counted from when all clients have exchanged messages for a while.
     pub at: Duration,
     /// The duration.
@@ -60,7 +60,7 @@ pub struct Act {
 
 /// The parts of the cluster that faults act on.
 #[derive(Clone)]
-pub struct Scene {
+pub struct FaultTargets {
     /// The nodes.
     pub nodes: Nodes,
     /// The network between them.
@@ -80,7 +80,7 @@ impl Fault {
 
 /// Whether all promises hold under these faults: a single fault, also during a planned operation. If one of two nodes
 /// is stopped, the other holds the only replica until it is back, so another fault can lose data.
-pub fn are_borne(nodes: usize, acts: &[Act]) -> bool {
+pub fn are_borne(nodes: usize, acts: &[ScheduledFault]) -> bool {
     let wanted = acts.iter().filter(|act| act.fault.is_wanted()).count();
     let is_alone = nodes == 2 && acts.iter().any(|act| matches!(act.fault, Fault::Drain(_) | Fault::Roll));
     // Of two nodes without a link, one leaves the cluster.
@@ -96,7 +96,7 @@ pub fn are_borne(nodes: usize, acts: &[Act]) -> bool {
 }
 
 /// The faults of a seed.
-pub fn plan(nodes: usize, rng: &mut Rng) -> Vec<Act> {
+pub fn plan(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
     let count = if rng.one_in(5) {
         0
     } else if rng.below(5) < 3 {
@@ -105,13 +105,17 @@ pub fn plan(nodes: usize, rng: &mut Rng) -> Vec<Act> {
         2 + rng.below(3)
     };
     (0..count)
-        .map(|_| Act { at: rng.millis(500, 5_000), lasts: rng.millis(300, 7_000), fault: fault(nodes, rng) })
+        .map(|_| ScheduledFault {
+            at: rng.millis(500, 5_000),
+            lasts: rng.millis(300, 7_000),
+            fault: fault(nodes, rng),
+        })
         .collect()
 }
 
 /// A fault during a planned operation, or shortly before or after it. Such histories contain most of the unexpected
 /// orders of events.
-pub fn pair(nodes: usize, rng: &mut Rng) -> Vec<Act> {
+pub fn pair(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
     let change = match rng.below(4) {
         0 => Fault::Drain(rng.below(nodes)),
         1 => Fault::Join,
@@ -120,7 +124,7 @@ pub fn pair(nodes: usize, rng: &mut Rng) -> Vec<Act> {
     let fault = std::iter::repeat_with(|| fault(nodes, rng)).find(|fault| !fault.is_wanted());
     let at = rng.millis(1_500, 4_000);
     let about_then = at - Duration::from_millis(1_000) + rng.millis(0, 4_000);
-    let mut act = |at, fault| Act { at, lasts: rng.millis(500, 8_000), fault };
+    let mut act = |at, fault| ScheduledFault { at, lasts: rng.millis(500, 8_000), fault };
     vec![act(at, change), act(about_then, fault.expect("there are others"))]
 }
 
@@ -145,18 +149,18 @@ fn fault(nodes: usize, rng: &mut Rng) -> Fault {
     }
 }
 
-impl Act {
+impl ScheduledFault {
     /// The end of the fault.
     pub fn end(&self) -> Duration {
         self.at + self.lasts
     }
 
     /// Causes the fault and ends it.
-    pub async fn play(self, scene: Scene, mut rng: Rng) {
+    pub async fn play(self, scene: FaultTargets, mut rng: Rng) {
         sleep(self.at).await;
         note!(scene.history, "** {:?} for {:?}", self.fault, self.lasts);
-        let Scene { nodes, network, store, history } = &scene;
-        let all: Vec<Place> = (0..nodes.count()).collect();
+        let FaultTargets { nodes, network, store, history } = &scene;
+        let all: Vec<HostId> = (0..nodes.count()).collect();
         match self.fault {
             Fault::Kill(place, silently) => {
                 nodes.kill(place, silently);
@@ -188,7 +192,7 @@ impl Act {
                 sleep(self.lasts).await;
                 all.iter().for_each(|place| start(nodes, *place));
             }
-            Fault::StoreAway => for_a_time(self.lasts, |is_on| store.set_away(is_on)).await,
+            Fault::StoreAway => for_a_time(self.lasts, |is_on| store.set_unavailable(is_on)).await,
             Fault::DiskFull => {
                 let error = || StoreError::Away("the disk is full".into());
                 for_a_time(self.lasts, |is_on| store.fail_writes(is_on.then(error))).await;
@@ -216,7 +220,7 @@ impl Act {
     }
 }
 
-async fn cut(network: &Network, ways: &[(Place, Place)], lasts: Duration) {
+async fn cut(network: &Network, ways: &[(HostId, HostId)], lasts: Duration) {
     for_a_time(lasts, |is_on| ways.iter().for_each(|(from, to)| network.cut(*from, *to, is_on))).await;
 }
 
@@ -227,14 +231,14 @@ async fn for_a_time(lasts: Duration, switch: impl Fn(bool)) {
     switch(false);
 }
 
-fn start(nodes: &Nodes, place: Place) {
+fn start(nodes: &Nodes, place: HostId) {
     if !nodes.exists(place) {
         nodes.start(place);
     }
 }
 
 /// Waits until the node is ready for clients, with a time limit.
-pub async fn wait_ready(nodes: &Nodes, place: Place) {
+pub async fn wait_ready(nodes: &Nodes, place: HostId) {
     for _ in 0..100 {
         if nodes.is_ready(place) {
             return;

@@ -2,7 +2,7 @@
 
 /// The faults under which an invariant must hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Demand {
+pub enum FaultTolerance {
     /// All faults: safety.
     Always,
     /// A single fault, also during a planned operation.
@@ -71,16 +71,16 @@ impl Invariant {
     ];
 
     /// When the invariant must hold. Violations under other faults are only counted.
-    pub fn demand(self) -> Demand {
+    pub fn demand(self) -> FaultTolerance {
         match self {
-            Self::OneWriter | Self::Stored => Demand::Always,
-            Self::NotDoubled | Self::OneOwner => Demand::SingleFault,
-            Self::Kept | Self::NotRefused => Demand::SingleFault,
-            Self::SessionSurvives | Self::RoomSurvives => Demand::SingleFault,
-            Self::PairOrder | Self::RoomOrder | Self::Archived => Demand::SingleFault,
-            Self::ExactCount => Demand::Always,
-            Self::Membership | Self::ViewConverges | Self::ServiceReturns => Demand::Always,
-            Self::NothingUnderWay | Self::LeavesInTime => Demand::Always,
+            Self::OneWriter | Self::Stored => FaultTolerance::Always,
+            Self::NotDoubled | Self::OneOwner => FaultTolerance::SingleFault,
+            Self::Kept | Self::NotRefused => FaultTolerance::SingleFault,
+            Self::SessionSurvives | Self::RoomSurvives => FaultTolerance::SingleFault,
+            Self::PairOrder | Self::RoomOrder | Self::Archived => FaultTolerance::SingleFault,
+            Self::ExactCount => FaultTolerance::Always,
+            Self::Membership | Self::ViewConverges | Self::ServiceReturns => FaultTolerance::Always,
+            Self::NothingUnderWay | Self::LeavesInTime => FaultTolerance::Always,
         }
     }
 }

@@ -17,11 +17,11 @@ mod nodes;
 mod oracle;
 mod parser;
 mod pipe;
-mod play;
 mod rng;
+mod runner;
 mod store;
 
-pub use fault::{Act, Fault};
-pub use invariant::{Demand, Invariant};
+pub use fault::{Fault, ScheduledFault};
+pub use invariant::{FaultTolerance, Invariant};
 pub use log::aloud;
-pub use play::{Outcome, Script, play, play_script};
+pub use runner::{Outcome, Script, play, play_script};

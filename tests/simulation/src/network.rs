@@ -8,14 +8,14 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use crate::pipe::{End, Wire};
+use crate::pipe::{End, PipeState};
 use crate::rng::Rng;
 
 /// The number of a node. All clients are at [`OUTSIDE`].
-pub type Place = usize;
+pub type HostId = usize;
 
 /// The location of clients.
-pub const OUTSIDE: Place = usize::MAX;
+pub const OUTSIDE: HostId = usize::MAX;
 
 /// The kind of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,12 +42,12 @@ struct Shared {
 
 struct State {
     rng: Rng,
-    cut: BTreeSet<(Place, Place)>,
-    slow: BTreeMap<(Place, Place), Duration>,
-    listeners: BTreeMap<(Place, Port), Arc<Listener>>,
+    cut: BTreeSet<(HostId, HostId)>,
+    slow: BTreeMap<(HostId, HostId), Duration>,
+    listeners: BTreeMap<(HostId, Port), Arc<Listener>>,
     /// Machines that do not answer at all, not even with a refusal.
-    dark: BTreeSet<Place>,
-    wires: Vec<Weak<Wire>>,
+    dark: BTreeSet<HostId>,
+    wires: Vec<Weak<PipeState>>,
 }
 
 #[derive(Default)]
@@ -70,12 +70,12 @@ impl Network {
     }
 
     /// Whether data passes from one location to the other.
-    pub fn passes(&self, from: Place, to: Place) -> bool {
+    pub fn passes(&self, from: HostId, to: HostId) -> bool {
         !self.state().cut.contains(&(from, to))
     }
 
     /// The present delay of a small message.
-    pub fn delay(&self, from: Place, to: Place) -> Duration {
+    pub fn delay(&self, from: HostId, to: HostId) -> Duration {
         let mut state = self.state();
         let slow = state.slow.get(&(from, to)).copied().unwrap_or_default();
         let jitter = state.rng.millis(1, 3);
@@ -88,7 +88,7 @@ impl Network {
     }
 
     /// Starts a listener.
-    pub fn listen(&self, at: Place, port: Port) {
+    pub fn listen(&self, at: HostId, port: Port) {
         let mut state = self.state();
         state.dark.remove(&at);
         state.listeners.insert((at, port), Arc::default());
@@ -97,7 +97,7 @@ impl Network {
     }
 
     /// Accepts the next connection.
-    pub async fn accept(&self, at: Place, port: Port) -> End {
+    pub async fn accept(&self, at: HostId, port: Port) -> End {
         let Some(listener) = self.state().listeners.get(&(at, port)).cloned() else {
             return std::future::pending().await;
         };
@@ -111,7 +111,7 @@ impl Network {
     }
 
     /// Opens a connection. The attempt is refused without a listener, and never ends if no answer comes back.
-    pub async fn dial(&self, from: Place, to: Place, port: Port) -> io::Result<End> {
+    pub async fn dial(&self, from: HostId, to: HostId, port: Port) -> io::Result<End> {
         loop {
             sleep(self.delay(from, to)).await;
             let changed = self.0.changed.notified();
@@ -133,7 +133,7 @@ impl Network {
     }
 
     /// Interrupts or restores one direction.
-    pub fn cut(&self, from: Place, to: Place, is_cut: bool) {
+    pub fn cut(&self, from: HostId, to: HostId, is_cut: bool) {
         let changed = match is_cut {
             true => self.state().cut.insert((from, to)),
             false => self.state().cut.remove(&(from, to)),
@@ -145,7 +145,7 @@ impl Network {
     }
 
     /// Delays one direction.
-    pub fn slow(&self, from: Place, to: Place, by: Duration) {
+    pub fn slow(&self, from: HostId, to: HostId, by: Duration) {
         match by.is_zero() {
             true => self.state().slow.remove(&(from, to)),
             false => self.state().slow.insert((from, to), by),
@@ -160,7 +160,7 @@ impl Network {
     }
 
     /// Resets the connections between two locations. Data in transit is lost.
-    pub fn reset(&self, one: Place, other: Place) {
+    pub fn reset(&self, one: HostId, other: HostId) {
         for wire in self.wires() {
             if wire.is_between(one, other) {
                 wire.reset();
@@ -169,7 +169,7 @@ impl Network {
     }
 
     /// A process has ended. If its machine is gone too, the other sides are not told.
-    pub fn gone(&self, place: Place, silently: bool) {
+    pub fn gone(&self, place: HostId, silently: bool) {
         let mut state = self.state();
         let listeners = std::mem::take(&mut state.listeners).into_iter();
         let (gone, left): (Vec<_>, Vec<_>) = listeners.partition(|((at, _), _)| *at == place);
@@ -186,14 +186,14 @@ impl Network {
         }
     }
 
-    fn wires(&self) -> Vec<Arc<Wire>> {
+    fn wires(&self) -> Vec<Arc<PipeState>> {
         let mut state = self.state();
         state.wires.retain(|wire| wire.strong_count() > 0);
         state.wires.iter().filter_map(Weak::upgrade).collect()
     }
 
     /// The arrival time of a message that is sent now, after one that arrives at `last`.
-    pub fn arrival(&self, from: Place, to: Place, last: Instant) -> Instant {
+    pub fn arrival(&self, from: HostId, to: HostId, last: Instant) -> Instant {
         (Instant::now() + self.delay(from, to)).max(last)
     }
 }

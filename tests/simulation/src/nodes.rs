@@ -11,25 +11,25 @@ use std::time::Duration;
 use muster_actors::{ClientListener, KindSpec, ListenerTls, Status, System, storage};
 use muster_cluster::{Config, Limits, Roles, simulation};
 use muster_proto::options::Options;
-use muster_proto::runtime_settings::Live;
+use muster_proto::runtime_settings::LiveSettings;
 use muster_proto::stream::Profile;
-use muster_proto::wire::{InForce, VERSION};
+use muster_proto::wire::{VERSION, VersionGuard};
 use tokio::task::{AbortHandle, LocalSet};
 use tokio::time::Instant;
 
 use crate::commits::Commits;
 use crate::environment::{self, Clock, GossipBoard, NodeEnvironment};
 use crate::history::History;
-use crate::network::{Network, Place, Port};
+use crate::network::{HostId, Network, Port};
 use crate::note;
 use crate::rng::Rng;
 use crate::store::Store;
 
 /// All nodes. A handle.
 #[derive(Clone)]
-pub struct Nodes(Rc<RefCell<All>>);
+pub struct Nodes(Rc<RefCell<NodesState>>);
 
-struct All {
+struct NodesState {
     nodes: Vec<Node>,
     rng: Rng,
     network: Network,
@@ -37,13 +37,13 @@ struct All {
     commits: Commits,
     store: Store,
     history: History,
-    setting: Setting,
+    setting: NodeConfig,
     since: Instant,
     longest_drain: Duration,
 }
 
 /// The configuration of all nodes.
-pub struct Setting {
+pub struct NodeConfig {
     /// The options for users.
     pub options: Options,
     /// Kinds of entities besides the built-in ones.
@@ -63,12 +63,12 @@ struct Node {
     clock: Clock,
     /// The version of its records.
     version: u8,
-    run: Option<Run>,
+    run: Option<NodeProcess>,
     paused: bool,
 }
 
 /// A process.
-struct Run {
+struct NodeProcess {
     local: Rc<RefCell<LocalSet>>,
     environment: Arc<NodeEnvironment>,
     system: System,
@@ -79,7 +79,7 @@ impl Nodes {
     /// This number of nodes, none of which is running.
     pub fn new(
         count: usize,
-        setting: Setting,
+        setting: NodeConfig,
         network: Network,
         store: Store,
         history: History,
@@ -93,7 +93,7 @@ impl Nodes {
             })
             .collect();
         let (gossip_board, commits) = (GossipBoard::default(), Commits::default());
-        Self(Rc::new(RefCell::new(All {
+        Self(Rc::new(RefCell::new(NodesState {
             nodes,
             rng,
             network,
@@ -108,7 +108,7 @@ impl Nodes {
     }
 
     /// Adds a node, which is not started yet.
-    pub fn add(&self) -> Place {
+    pub fn add(&self) -> HostId {
         let mut all = self.0.borrow_mut();
         let node = Node::new(Roles::all(), all.since, &mut all.rng.clone());
         all.nodes.push(node);
@@ -129,7 +129,7 @@ impl Nodes {
     ///
     /// # Panics
     /// It runs already, or is misconfigured.
-    pub fn start(&self, place: Place) {
+    pub fn start(&self, place: HostId) {
         let mut all = self.0.borrow_mut();
         assert!(all.nodes[place].run.is_none(), "it runs already");
         if all.setting.two_versions {
@@ -157,7 +157,7 @@ impl Nodes {
         let (limits, roles) = (all.setting.limits.clone(), all.nodes[place].roles);
         let config = Config { limits, roles, messages: version, ..Config::alone(environment::name(place)) };
         // Clones of the options share the settings of administrators; real nodes do not.
-        let options = Options { live: Live::default(), ..all.setting.options.clone() };
+        let options = Options { live: LiveSettings::default(), ..all.setting.options.clone() };
         let system = System::simulate(
             options,
             muster_features::all(),
@@ -178,13 +178,13 @@ impl Nodes {
         }
         drop(outside);
         drop(guard);
-        let run = Run { local: Rc::new(RefCell::new(local)), environment, system, line: line_task };
+        let run = NodeProcess { local: Rc::new(RefCell::new(local)), environment, system, line: line_task };
         all.nodes[place].run = Some(run);
         all.nodes[place].paused = false;
     }
 
     /// Kills the process of a node, or its whole machine so that the other sides are not told.
-    pub fn kill(&self, place: Place, silently: bool) {
+    pub fn kill(&self, place: HostId, silently: bool) {
         let mut all = self.0.borrow_mut();
         let Some(run) = all.nodes[place].run.take() else { return };
         all.nodes[place].paused = false;
@@ -195,7 +195,7 @@ impl Nodes {
     }
 
     /// Pauses or continues the process of a node.
-    pub fn pause(&self, place: Place, paused: bool) {
+    pub fn pause(&self, place: HostId, paused: bool) {
         let mut all = self.0.borrow_mut();
         if all.nodes[place].paused != paused {
             note!(all.history, "n{place} is {}", if paused { "paused" } else { "woken" });
@@ -209,7 +209,7 @@ impl Nodes {
     }
 
     /// Stops a node in order. Returns when its process has ended or was killed.
-    pub async fn drain(&self, place: Place) {
+    pub async fn drain(&self, place: HostId) {
         let since = Instant::now();
         let task = {
             let all = self.0.borrow();
@@ -234,30 +234,30 @@ impl Nodes {
     }
 
     /// Whether the process exists and is not paused.
-    pub fn is_running(&self, place: Place) -> bool {
+    pub fn is_running(&self, place: HostId) -> bool {
         let all = self.0.borrow();
         all.nodes[place].run.is_some() && !all.nodes[place].paused
     }
 
     /// Whether the process exists.
-    pub fn exists(&self, place: Place) -> bool {
+    pub fn exists(&self, place: HostId) -> bool {
         self.0.borrow().nodes[place].run.is_some()
     }
 
     /// Chooses a node that is ready, like a load balancer.
-    pub fn choose(&self, rng: &mut Rng) -> Place {
-        let mut places: Vec<Place> = (0..self.count()).collect();
+    pub fn choose(&self, rng: &mut Rng) -> HostId {
+        let mut places: Vec<HostId> = (0..self.count()).collect();
         rng.shuffle(&mut places);
         places.iter().copied().find(|place| self.is_ready(*place)).unwrap_or(places[0])
     }
 
     /// Whether the node is ready for clients.
-    pub fn is_ready(&self, place: Place) -> bool {
+    pub fn is_ready(&self, place: HostId) -> bool {
         self.why_not_ready(place).is_none()
     }
 
     /// The reason why the node is not ready for clients.
-    pub fn why_not_ready(&self, place: Place) -> Option<&'static str> {
+    pub fn why_not_ready(&self, place: HostId) -> Option<&'static str> {
         if !self.is_running(place) {
             return Some("it does not run");
         }
@@ -265,12 +265,12 @@ impl Nodes {
     }
 
     /// The status for operators.
-    pub fn status(&self, place: Place) -> Option<Status> {
+    pub fn status(&self, place: HostId) -> Option<Status> {
         self.ask(place, System::status)
     }
 
     /// Calls a function with the system of a node, if its process exists.
-    pub fn ask<T>(&self, place: Place, ask: impl FnOnce(&System) -> T) -> Option<T> {
+    pub fn ask<T>(&self, place: HostId, ask: impl FnOnce(&System) -> T) -> Option<T> {
         let all = self.0.borrow();
         let run = all.nodes[place].run.as_ref()?;
         let _outside = enter(&run.environment);
@@ -309,7 +309,7 @@ fn clock(since: Instant, rng: &mut Rng) -> Clock {
 }
 
 /// Until this value is dropped, the thread runs as that node.
-struct Entered(Option<Arc<NodeEnvironment>>, #[allow(dead_code)] InForce);
+struct NodeGuard(Option<Arc<NodeEnvironment>>, #[allow(dead_code)] VersionGuard);
 
 thread_local! {
     static ENTERED: RefCell<Option<Arc<NodeEnvironment>>> = const { RefCell::new(None) };
@@ -318,15 +318,15 @@ thread_local! {
 /// The environment for code outside the nodes.
 pub fn enter(environment: &Arc<NodeEnvironment>) -> impl Drop + use<> {
     simulation::enter(Some(environment.clone()));
-    Entered(ENTERED.replace(Some(environment.clone())), InForce::new(environment.version))
+    NodeGuard(ENTERED.replace(Some(environment.clone())), VersionGuard::new(environment.version))
 }
 
 /// The node that is running now, or [`crate::network::OUTSIDE`].
-pub fn current() -> Option<Place> {
+pub fn current() -> Option<HostId> {
     ENTERED.with_borrow(|environment| environment.as_ref().map(|environment| environment.place))
 }
 
-impl Drop for Entered {
+impl Drop for NodeGuard {
     fn drop(&mut self) {
         let before = self.0.take();
         simulation::enter(before.clone().map(|environment| environment as _));
@@ -334,16 +334,16 @@ impl Drop for Entered {
     }
 }
 
-fn end(run: Run) {
+fn end(run: NodeProcess) {
     run.line.abort();
-    let Run { local, environment, system, .. } = run;
+    let NodeProcess { local, environment, system, .. } = run;
     let _outside = enter(&environment);
     // The system may be in use by the present poll. It ends afterwards.
     drop(system);
     drop(local);
 }
 
-async fn accept(network: Network, (place, port): (Place, Port), profile: Profile, system: System) {
+async fn accept(network: Network, (place, port): (HostId, Port), profile: Profile, system: System) {
     let listener = Arc::new(ClientListener::new(ListenerTls::None, false, None).with_profile(profile));
     loop {
         let end = network.accept(place, port).await;

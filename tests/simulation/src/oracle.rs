@@ -10,7 +10,7 @@ use crate::client::Role;
 use crate::client::session::{Kind, Message};
 use crate::history::History;
 use crate::invariant::Invariant;
-use crate::network::Place;
+use crate::network::HostId;
 use crate::note;
 use crate::store::Store;
 
@@ -33,11 +33,11 @@ pub struct Oracle {
     history: History,
     store: Store,
     phase: Cell<Phase>,
-    known: RefCell<Known>,
+    known: RefCell<OracleState>,
 }
 
 #[derive(Default)]
-struct Known {
+struct OracleState {
     sent: BTreeMap<Message, Delivery>,
     /// The received messages of each session, in order.
     received: BTreeMap<SessionKey, Vec<(Message, u32)>>,
@@ -91,25 +91,25 @@ impl Oracle {
     }
 
     /// A client has a session on a connection.
-    pub fn connected(&self, client: usize, node: Place) {
+    pub fn connected(&self, client: usize, node: HostId) {
         note!(self.history, "u{client} is at n{node}");
         self.known.borrow_mut().online.insert(client);
     }
 
     /// A client has lost its connection.
-    pub fn disconnected(&self, client: usize, node: Place, why: &str) {
+    pub fn disconnected(&self, client: usize, node: HostId, why: &str) {
         note!(self.history, "u{client} is not at n{node}: {why}");
         self.known.borrow_mut().online.remove(&client);
     }
 
     /// A client has started a session.
-    pub fn began(&self, client: usize, session: u32, node: Place) {
+    pub fn began(&self, client: usize, session: u32, node: HostId) {
         note!(self.history, "u{client} begins session {session} at n{node}");
         self.known.borrow_mut().sessions.insert(client, session);
     }
 
     /// A client has resumed its session.
-    pub fn resumed(&self, client: usize, node: Place, h: u32) {
+    pub fn resumed(&self, client: usize, node: HostId, h: u32) {
         note!(self.history, "u{client} resumes at n{node} with h={h}");
     }
 
@@ -246,7 +246,7 @@ impl Oracle {
     }
 }
 
-impl Known {
+impl OracleState {
     /// The receivers that have not received a message.
     fn missing(&self, message: &Message, roles: &[Role]) -> Vec<usize> {
         let received = self.sent.get(message).map(|delivery| &delivery.received);

@@ -11,20 +11,20 @@ use muster_cluster::simulation::Pipe;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::network::{Network, Place};
+use crate::network::{HostId, Network};
 
 /// The maximum amount of data in transit in one direction, in bytes. Beyond it the writer waits.
 const WINDOW: usize = 256 << 10;
 
 /// A connection as the network sees it.
-pub struct Wire {
+pub struct PipeState {
     /// The location that opened it, and the other one.
-    places: [Place; 2],
-    lanes: [Mutex<Lane>; 2],
+    places: [HostId; 2],
+    lanes: [Mutex<Direction>; 2],
 }
 
 /// One direction: from `places[i]` to the other location.
-struct Lane {
+struct Direction {
     flying: VecDeque<(Instant, Bytes)>,
     bytes: usize,
     last: Instant,
@@ -46,7 +46,7 @@ enum Closing {
 
 /// One end of a connection. Closes the connection when dropped.
 pub struct End {
-    wire: Arc<Wire>,
+    wire: Arc<PipeState>,
     side: usize,
     network: Network,
     alarm: Option<Pin<Box<Sleep>>>,
@@ -56,7 +56,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Lane {
+impl Direction {
     fn new() -> Self {
         let (flying, last) = (VecDeque::new(), Instant::now());
         Self { flying, bytes: 0, last, end: None, reader: None, writer: None }
@@ -74,9 +74,9 @@ impl Lane {
     }
 }
 
-impl Wire {
+impl PipeState {
     /// Whether the connection is between these locations.
-    pub fn is_between(&self, one: Place, other: Place) -> bool {
+    pub fn is_between(&self, one: HostId, other: HostId) -> bool {
         self.places == [one, other] || self.places == [other, one]
     }
 
@@ -95,7 +95,7 @@ impl Wire {
     }
 
     /// The process at this end has ended. Its last data still arrives, unless it is lost.
-    pub fn lose(&self, place: Place, silently: bool, lost: bool) {
+    pub fn lose(&self, place: HostId, silently: bool, lost: bool) {
         for side in (0..2).filter(|side| self.places[*side] == place) {
             let mut lane = lock(&self.lanes[side]);
             if lost {
@@ -109,14 +109,14 @@ impl Wire {
 
 impl End {
     /// Both ends of a new connection.
-    pub fn pair(network: Network, from: Place, to: Place) -> (End, End, Arc<Wire>) {
-        let lanes = [Mutex::new(Lane::new()), Mutex::new(Lane::new())];
-        let wire = Arc::new(Wire { places: [from, to], lanes });
+    pub fn pair(network: Network, from: HostId, to: HostId) -> (End, End, Arc<PipeState>) {
+        let lanes = [Mutex::new(Direction::new()), Mutex::new(Direction::new())];
+        let wire = Arc::new(PipeState { places: [from, to], lanes });
         let end = |side| End { wire: wire.clone(), side, network: network.clone(), alarm: None };
         (end(0), end(1), wire)
     }
 
-    fn places(&self) -> (Place, Place) {
+    fn places(&self) -> (HostId, HostId) {
         (self.wire.places[self.side], self.wire.places[1 - self.side])
     }
 
@@ -136,7 +136,7 @@ impl End {
 }
 
 impl Pipe for End {
-    fn is_closed_there(&self) -> bool {
+    fn is_closed_by_peer(&self) -> bool {
         let (me, peer) = self.places();
         let closed = lock(&self.wire.lanes[1 - self.side]).end;
         let is_known = |(at, how)| how == Closing::Reset || how == Closing::End && at <= Instant::now();

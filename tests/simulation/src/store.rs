@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use muster_actors::storage::{Backend, Batch, Config, Mark, Memory, Pending, RetryingStorage, Storage};
+use muster_actors::storage::{Backend, Batch, BatchId, Config, Memory, Pending, RetryingStorage, Storage};
 use muster_cluster::{MemoryRegister, RegisterError, ViewRegister};
 use muster_proto::store::{Key, Page, Query, Reply, StoreError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::commits::Commits;
-use crate::network::Place;
+use crate::network::HostId;
 use crate::rng::Rng;
 
 /// The time after which a query to an unreachable store fails.
@@ -36,7 +36,7 @@ struct Shared {
     /// When a request last failed.
     failed_at: Mutex<Option<Instant>>,
     /// The nodes that do not reach the store.
-    cut: Mutex<BTreeSet<Place>>,
+    cut: Mutex<BTreeSet<HostId>>,
     /// All agreed views, for a rollback.
     views: Mutex<Vec<(u64, Vec<u8>)>>,
     /// The writers of each slot.
@@ -64,9 +64,9 @@ impl Default for Store {
 
 impl Store {
     /// Stops or restores the answers of the store.
-    pub fn set_away(&self, away: bool) {
+    pub fn set_unavailable(&self, away: bool) {
         self.0.away.store(away, Ordering::Relaxed);
-        self.0.register.set_away(away);
+        self.0.register.set_unavailable(away);
     }
 
     /// Lets all writes fail with this error, or succeed again. Queries are still answered.
@@ -80,7 +80,7 @@ impl Store {
     }
 
     /// Stops or restores the answers to one node.
-    pub fn cut(&self, from: Place, cut: bool) {
+    pub fn cut(&self, from: HostId, cut: bool) {
         match cut {
             true => lock(&self.0.cut).insert(from),
             false => lock(&self.0.cut).remove(&from),
@@ -89,7 +89,7 @@ impl Store {
 
     /// Restores the answers to all nodes.
     pub fn heal(&self) {
-        self.set_away(false);
+        self.set_unavailable(false);
         self.fail_writes(None);
         lock(&self.0.cut).clear();
     }
@@ -126,11 +126,11 @@ impl Store {
         self.0.writers.faults()
     }
 
-    fn is_away(&self, from: Place) -> bool {
+    fn is_away(&self, from: HostId) -> bool {
         self.0.away.load(Ordering::Relaxed) || lock(&self.0.cut).contains(&from)
     }
 
-    async fn write(&self, by: Place, batch: Batch) -> Result<(), StoreError> {
+    async fn write(&self, by: HostId, batch: Batch) -> Result<(), StoreError> {
         let fence = batch.fence;
         let written = self.0.memory.write(batch).await;
         if let (Some(fence), Ok(())) = (fence, &written) {
@@ -142,13 +142,13 @@ impl Store {
     /// The connection of a node to the store, and the task that runs it. The task ends with the node.
     pub fn connect(
         &self,
-        of: Place,
+        of: HostId,
         config: &Config,
         mut rng: Rng,
     ) -> (Arc<dyn Storage>, impl Future<Output = ()> + use<>) {
         let (jobs, mut todo) = mpsc::unbounded_channel();
         let waiting = Arc::new(AtomicUsize::new(0));
-        let line = Arc::new(Line { of, jobs, waiting: waiting.clone(), store: self.clone() });
+        let line = Arc::new(StoreConnection { of, jobs, waiting: waiting.clone(), store: self.clone() });
         let queue =
             Arc::new(RetryingStorage::without_thread(line, config.queue_bytes_max, config.queue_time()));
         let storage = queue.clone();
@@ -174,7 +174,7 @@ impl Store {
         })
     }
 
-    async fn serve(&self, of: Place, job: Job) {
+    async fn serve(&self, of: HostId, job: Job) {
         let is_away = self.is_away(of);
         let away = || StoreError::Away("it does not answer".into());
         let write_error = is_away.then(away).or_else(|| lock(&self.0.write_error).clone());
@@ -215,12 +215,12 @@ fn unreached<T>() -> Result<T, RegisterError> {
     Err(RegisterError("it does not answer".into()))
 }
 
-type Give<T> = Box<dyn FnOnce(Result<T, StoreError>) + Send>;
+type AnswerCallback<T> = Box<dyn FnOnce(Result<T, StoreError>) + Send>;
 type Answer<T> = oneshot::Sender<Result<T, RegisterError>>;
 
 enum Job {
-    Query(Query, Give<Reply>),
-    Write(Batch, Give<()>),
+    Query(Query, AnswerCallback<Reply>),
+    Write(Batch, AnswerCallback<()>),
     Load(Answer<Option<Vec<u8>>>),
     Set(u64, u64, Vec<u8>, Answer<bool>),
     Claim(u64, u64, Duration, Answer<bool>),
@@ -228,14 +228,14 @@ enum Job {
 
 /// The connection of a node to the store.
 #[derive(Clone)]
-struct Line {
-    of: Place,
+struct StoreConnection {
+    of: HostId,
     jobs: mpsc::UnboundedSender<(Instant, Job)>,
     waiting: Arc<AtomicUsize>,
     store: Store,
 }
 
-impl Line {
+impl StoreConnection {
     fn send(&self, job: Job) {
         self.waiting.fetch_add(1, Ordering::Relaxed);
         // The receiver ends with the node. Then no caller waits for an answer.
@@ -250,7 +250,7 @@ impl Line {
 }
 
 #[async_trait]
-impl Storage for Line {
+impl Storage for StoreConnection {
     fn query(&self, query: Query) -> Pending<Reply> {
         let (answer, pending) = Pending::later();
         self.send(Job::Query(query, Box::new(answer)));
@@ -278,15 +278,15 @@ impl Storage for Line {
     async fn close(&self) {}
 }
 
-impl Backend for Line {
+impl Backend for StoreConnection {
     /// A failed write has no effect here, so the mark is not needed.
-    fn write_once(&self, _: Mark, batch: Arc<Batch>) -> Pending<()> {
+    fn write_once(&self, _: BatchId, batch: Arc<Batch>) -> Pending<()> {
         self.write(Batch::clone(&batch))
     }
 }
 
 #[async_trait]
-impl ViewRegister for Line {
+impl ViewRegister for StoreConnection {
     async fn load(&self) -> Result<Option<Vec<u8>>, RegisterError> {
         self.ask(Job::Load).await
     }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use muster_actors::sabotage;
-use muster_simulation::{Act, Fault, Invariant, Script, play_script};
+use muster_simulation::{Fault, Invariant, ScheduledFault, Script, play_script};
 
 /// The number of histories among which at least one must show the fault.
 const SEEDS: u64 = 24;
@@ -14,7 +14,7 @@ fn is_caught(broken: &'static str, by: &[Invariant], lasts: u64, fault: &Fault) 
     sabotage::ask(broken);
     let caught = (0..SEEDS).find(|seed| {
         let (at, lasts) = (Duration::from_millis(1_000), Duration::from_millis(lasts));
-        let acts = Some(vec![Act { at, lasts, fault: fault.clone() }]);
+        let acts = Some(vec![ScheduledFault { at, lasts, fault: fault.clone() }]);
         let outcome = play_script(*seed, Script { nodes: Some(3), acts, ..Script::default() }, false);
         outcome.violations.iter().any(|(invariant, _)| by.contains(invariant))
     });
@@ -42,7 +42,7 @@ fn a_message_that_reaches_an_external_domain_twice_is_found() {
     sabotage::ask(sabotage::DEDUP_OFF);
     let is_caught = |seed: u64| {
         let (at, lasts) = (Duration::from_secs(1), Duration::from_secs(3));
-        let acts = Some(vec![Act { at, lasts, fault: Fault::Kill(0, false) }]);
+        let acts = Some(vec![ScheduledFault { at, lasts, fault: Fault::Kill(0, false) }]);
         let script = Script { nodes: Some(3), acts, external: true, pace: Some(20), ..Script::default() };
         let violations = play_script(seed, script, false).violations;
         violations

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use muster_simulation::{Act, Fault, Script, aloud, play_script};
+use muster_simulation::{Fault, ScheduledFault, Script, aloud, play_script};
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
@@ -28,7 +28,7 @@ fn no_acknowledged_message_is_lost_when_a_node_dies_or_leaves() {
     let faults =
         (0..3).flat_map(|node| [Fault::Kill(node, false), Fault::Kill(node, true), Fault::Drain(node)]);
     hold((0..).zip(faults.map(|fault| {
-        let act = Act { at: Duration::from_secs(1), lasts: Duration::from_secs(6), fault };
+        let act = ScheduledFault { at: Duration::from_secs(1), lasts: Duration::from_secs(6), fault };
         Script { nodes: Some(3), acts: Some(vec![act]), ..Script::default() }
     })));
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_cluster::Limits;
-use muster_simulation::{Act, Fault, Script, play_script};
+use muster_simulation::{Fault, ScheduledFault, Script, play_script};
 
 fn scene(nodes: usize, at: u64, lasts: u64, fault: Fault) {
     scenes(nodes, &[(at, lasts, fault)]);
@@ -22,7 +22,7 @@ fn scenes_of(seeds: impl IntoIterator<Item = u64>, nodes: usize, faults: &[(u64,
 /// Runs one history without violations. Returns the epoch of the last view.
 fn play(seed: u64, nodes: usize, faults: &[(u64, u64, Fault)]) -> u64 {
     let millis = Duration::from_millis;
-    let act = |(at, lasts, fault): &(u64, u64, Fault)| Act {
+    let act = |(at, lasts, fault): &(u64, u64, Fault)| ScheduledFault {
         at: millis(*at),
         lasts: millis(*lasts),
         fault: fault.clone(),
@@ -155,7 +155,8 @@ fn a_node_that_stops_keeps_its_replicas_while_another_fails() {
 #[test]
 fn two_nodes_can_stop_at_the_same_time() {
     let millis = Duration::from_millis;
-    let drain = |at, place| Act { at: millis(at), lasts: millis(8_000), fault: Fault::Drain(place) };
+    let drain =
+        |at, place| ScheduledFault { at: millis(at), lasts: millis(8_000), fault: Fault::Drain(place) };
     for seed in 0..24 {
         let acts = Some(vec![drain(1_000, 0), drain(1_040, 1)]);
         let script = Script { nodes: Some(5), acts, slow: millis(150), ..Script::default() };
@@ -269,7 +270,8 @@ fn owners_do_not_depend_on_nodes_without_slots() {
     let millis = Duration::from_millis;
     for seed in 0..6 {
         let wires = (0..2).flat_map(|owner| (2..5).map(move |edge| Fault::CutLink(owner, edge)));
-        let acts = wires.map(|fault| Act { at: millis(1_000), lasts: millis(4_000), fault }).collect();
+        let acts =
+            wires.map(|fault| ScheduledFault { at: millis(1_000), lasts: millis(4_000), fault }).collect();
         let script = Script { nodes: Some(5), edges: 3, acts: Some(acts), ..Script::default() };
         let outcome = play_script(seed, script, false);
         assert!(outcome.violations.is_empty(), "{}\n{:#?}", outcome.history, outcome.violations);
@@ -283,8 +285,11 @@ fn clients_of_a_node_without_slots_survive_the_death_of_an_owner() {
         [(1_000, Fault::Kill(0, false)), (1_000, Fault::Kill(1, true)), (1_000, Fault::Drain(0))]
     {
         for seed in 0..6 {
-            let act =
-                Act { at: Duration::from_millis(at), lasts: Duration::from_secs(5), fault: fault.clone() };
+            let act = ScheduledFault {
+                at: Duration::from_millis(at),
+                lasts: Duration::from_secs(5),
+                fault: fault.clone(),
+            };
             let script = Script { nodes: Some(5), edges: 2, acts: Some(vec![act]), ..Script::default() };
             let outcome = play_script(seed, script, false);
             assert!(outcome.violations.is_empty(), "{}\n{:#?}", outcome.history, outcome.violations);
@@ -295,8 +300,9 @@ fn clients_of_a_node_without_slots_survive_the_death_of_an_owner() {
 /// Plays an outage that outlasts the time limits of the server. With a second fault, that one begins in the middle.
 fn outage(seed: u64, minutes: u64, fault: &Fault, second: Option<Fault>) {
     let (at, lasts) = (Duration::from_secs(10), Duration::from_secs(60 * minutes));
-    let second = second.map(|fault| Act { at: at + lasts / 2, lasts: Duration::from_secs(5), fault });
-    let acts = Some([Act { at, lasts, fault: fault.clone() }].into_iter().chain(second).collect());
+    let second =
+        second.map(|fault| ScheduledFault { at: at + lasts / 2, lasts: Duration::from_secs(5), fault });
+    let acts = Some([ScheduledFault { at, lasts, fault: fault.clone() }].into_iter().chain(second).collect());
     let pace = Some(400 * minutes.min(10));
     let outcome = play_script(seed, Script { nodes: Some(3), acts, pace, ..Script::default() }, false);
     assert!(outcome.violations.is_empty(), "{}\n{:#?}", outcome.history, outcome.violations);

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use muster_simulation::{Act, Fault, Script, play_script};
+use muster_simulation::{Fault, ScheduledFault, Script, play_script};
 
 /// The number of random histories.
 const SEEDS: u64 = 100;
@@ -19,7 +19,7 @@ fn holds(seed: u64, script: Script) {
 #[test]
 fn a_cluster_is_upgraded_and_downgraded_under_load() {
     for seed in 0..24 {
-        let roll = |seconds| Act {
+        let roll = |seconds| ScheduledFault {
             at: Duration::from_secs(seconds),
             lasts: Duration::from_secs(1),
             fault: Fault::Roll,

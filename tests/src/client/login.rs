@@ -1,12 +1,12 @@
-//! The steps of a log-in (RFC 6120 §4 to §7), each on its own so that a scene may take another turn.
+//! The steps of a login (RFC 6120 §4 to §7). Each is a separate method, so that a scene can deviate from them.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_proto::{Element, ns};
 
 use super::scram::Scram;
-use super::{Client, Heard, PATIENCE};
+use super::{Client, PATIENCE, StreamEvent};
 
-/// How a log-in ended.
+/// How a login ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// With `<success/>`.
@@ -30,7 +30,7 @@ impl Client {
             .as_bytes(),
         );
         match self.next(PATIENCE) {
-            Some(Heard::Header(_)) => {}
+            Some(StreamEvent::Header(_)) => {}
             other => panic!("a stream header should have come, but: {other:?}"),
         }
         let features = self.element();
@@ -153,7 +153,7 @@ impl Client {
         outcome(&self.element())
     }
 
-    /// The data that binds a log-in to this connection.
+    /// The data that binds a login to this connection.
     ///
     /// # Panics
     /// There is no TLS.

@@ -1,14 +1,14 @@
-//! Scenes that share a server must not meet: each wears a mask, so that its `romeo@montague.lit` is an account of its own
-//! while the scene reads as if it were alone.
+//! Isolates scenes that share a server. Each scene has its own suffix for localparts, so its `romeo@montague.lit` is a separate
+//! account.
 
-/// The names of the domains of every stage. `verona.lit` permits anonymous log-ins and registration.
+/// The names of the domains of every stage. `verona.lit` permits anonymous logins and registration.
 pub const DOMAINS: [&str; 3] = ["montague.lit", "capulet.lit", "verona.lit"];
 
 /// Text that is appended to the localpart of each sent address, and removed from each received one.
 #[derive(Clone, Debug, Default)]
-pub struct Mask(String);
+pub struct LocalpartSuffix(String);
 
-impl Mask {
+impl LocalpartSuffix {
     /// The mask of the scene of this number.
     pub fn of(number: usize) -> Self {
         // Tildes are allowed in localparts and rare elsewhere. The text ends with a digit, which right-to-left names
@@ -46,13 +46,13 @@ mod tests {
     fn addresses_are_masked_and_unmasked() {
         let text =
             "<message to='romeo@montague.lit/orchard'><x jid='hall@conference.capulet.lit'/></message>";
-        let mask = Mask::of(7);
+        let mask = LocalpartSuffix::of(7);
         let hidden = mask.hide(text);
         assert!(
             hidden.contains("romeo~00007@montague.lit/orchard") && hidden.contains("hall~00007@conference"),
             "{hidden}"
         );
         assert_eq!(mask.show(hidden), text);
-        assert_eq!(Mask::default().hide(text), text);
+        assert_eq!(LocalpartSuffix::default().hide(text), text);
     }
 }

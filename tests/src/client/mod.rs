@@ -1,10 +1,10 @@
-//! A small blocking client: bytes over some pipe, elements in and out, and the steps of a log-in.
+//! A small blocking client: bytes over some pipe, elements in and out, and the steps of a login.
 
 pub mod login;
 pub mod mask;
+mod parser;
 pub mod pipe;
 pub mod scram;
-mod wire;
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use muster_proto::Element;
 use openssl::ssl::{SslConnector, SslRef};
 
-pub use mask::Mask;
+pub use mask::LocalpartSuffix;
+pub use parser::{StreamEvent, StreamParser};
 pub use pipe::{Pipe, Received};
-pub use wire::{Heard, Wire};
 
 /// How long a client waits for what must come. Nothing waits this long unless something is broken.
 pub const PATIENCE: Duration = Duration::from_secs(20);
@@ -22,15 +22,15 @@ pub const PATIENCE: Duration = Duration::from_secs(20);
 /// A connection, from the client's point of view.
 pub struct Client {
     pipe: Option<Box<dyn Pipe>>,
-    mask: Mask,
-    wire: Wire,
-    heard: VecDeque<Heard>,
+    mask: LocalpartSuffix,
+    wire: StreamParser,
+    heard: VecDeque<StreamEvent>,
 }
 
 impl Client {
     /// A client on a new connection.
-    pub fn new(pipe: Box<dyn Pipe>, mask: Mask) -> Self {
-        Self { pipe: Some(pipe), wire: Wire::new(mask.clone()), mask, heard: VecDeque::new() }
+    pub fn new(pipe: Box<dyn Pipe>, mask: LocalpartSuffix) -> Self {
+        Self { pipe: Some(pipe), wire: StreamParser::new(mask.clone()), mask, heard: VecDeque::new() }
     }
 
     /// Sends text. Does nothing if the connection is gone.
@@ -47,7 +47,7 @@ impl Client {
     }
 
     /// The next thing to hear, waiting for it; `None` if nothing came in time.
-    pub fn next(&mut self, patience: Duration) -> Option<Heard> {
+    pub fn next(&mut self, patience: Duration) -> Option<StreamEvent> {
         let deadline = Instant::now() + patience;
         loop {
             if let Some(heard) = self.heard.pop_front() {
@@ -55,7 +55,7 @@ impl Client {
             }
             match self.pipe.as_mut().map_or(Received::Closed, |pipe| pipe.receive(deadline)) {
                 Received::Bytes(bytes) => self.heard.extend(self.wire.feed(&bytes)),
-                Received::Closed => return Some(Heard::Closed),
+                Received::Closed => return Some(StreamEvent::Closed),
                 Received::Nothing => return None,
             }
         }
@@ -79,14 +79,14 @@ impl Client {
     /// Something else was heard, or nothing.
     pub fn element(&mut self) -> Element {
         match self.next(PATIENCE) {
-            Some(Heard::Element(element)) => element,
+            Some(StreamEvent::Element(element)) => element,
             other => panic!("an element should have come, but: {other:?}"),
         }
     }
 
-    /// Starts a new stream on the same connection: after log-in or STARTTLS.
+    /// Starts a new stream on the same connection: after login or STARTTLS.
     pub fn restart(&mut self) {
-        self.wire = Wire::new(self.mask.clone());
+        self.wire = StreamParser::new(self.mask.clone());
     }
 
     /// Starts TLS and a new stream over it. Bytes that were read without encryption are dropped.

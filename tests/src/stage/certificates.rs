@@ -77,7 +77,7 @@ impl Authority {
         builder.build()
     }
 
-    /// Writes what so many nodes need into a folder.
+    /// Writes what so many nodes need into a directory.
     pub(super) fn write(&self, folder: &Path, nodes: usize) {
         let dns = |name: String| SanType::DnsName(name.try_into().expect("a DNS name"));
         let domains = DOMAINS.iter().flat_map(|name| [name.to_string(), format!("conference.{name}")]);

@@ -1,5 +1,5 @@
-//! The stage in memory: each player's bytes go through a stream of their own into a tiny world of sessions and rooms. No
-//! socket, no thread, no clock.
+//! The stage in memory. Each player has its own stream into a test environment of sessions and rooms, without sockets, threads or
+//! clocks.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,14 +14,14 @@ use muster_proto::sasl::{Credentials, tokens};
 use muster_proto::session::SessionRequest;
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Query, Reply, collection};
-use muster_proto::stream::{Channel, Effect, Input, Newcomer, Stream, Timeout, Wrote};
+use muster_proto::stream::{Channel, Effect, Input, Registrant, Stream, Timeout, WriteOutcome};
 use muster_proto::testing::{self, World};
 
-use super::{House, PASSWORD};
+use super::{PASSWORD, StageBackend};
 use crate::client::mask::DOMAINS;
 use crate::client::{Pipe, Received};
 
-/// The domains of every stage. Only the last permits anonymous log-ins and registration.
+/// The domains of every stage. Only the last permits anonymous logins and registration.
 pub fn options() -> Options {
     let domain = |name: &&str| Domain {
         name: (*name).to_owned(),
@@ -36,18 +36,18 @@ pub fn options() -> Options {
     Options { domains: DOMAINS.iter().map(domain).collect(), limits: Limits::default(), ..Options::default() }
 }
 
-/// The house in memory.
+/// The back end in memory.
 #[derive(Clone)]
-pub struct Memory(Rc<RefCell<Machines>>);
+pub struct MemoryBackend(Rc<RefCell<Machines>>);
 
 struct Machines {
     world: World,
     features: Features,
-    lines: Vec<Line>,
+    lines: Vec<Connection>,
 }
 
 /// A connection.
-struct Line {
+struct Connection {
     stream: Stream,
     client: Option<testing::Client>,
     unread: Vec<u8>,
@@ -55,7 +55,7 @@ struct Line {
     closed: bool,
 }
 
-impl Default for Memory {
+impl Default for MemoryBackend {
     fn default() -> Self {
         let machines = Machines {
             world: World::with_features(options(), muster_features::all()),
@@ -66,7 +66,7 @@ impl Default for Memory {
     }
 }
 
-impl House for Memory {
+impl StageBackend for MemoryBackend {
     fn name(&self) -> &'static str {
         "memory"
     }
@@ -83,24 +83,24 @@ impl House for Memory {
         let mut machines = self.0.borrow_mut();
         let number = machines.lines.len();
         let seed = [u8::try_from(number).expect("few connections"); 16];
-        machines.lines.push(Line {
+        machines.lines.push(Connection {
             stream: Stream::new(Channel::Plain, seed),
             client: None,
             unread: vec![],
             ended: false,
             closed: false,
         });
-        Box::new(Wire { machines: self.0.clone(), number })
+        Box::new(MemoryPipe { machines: self.0.clone(), number })
     }
 }
 
-/// A player's end of a line.
-struct Wire {
+/// A player's end of a connection.
+struct MemoryPipe {
     machines: Rc<RefCell<Machines>>,
     number: usize,
 }
 
-impl Pipe for Wire {
+impl Pipe for MemoryPipe {
     fn send(&mut self, bytes: &[u8]) {
         let mut machines = self.machines.borrow_mut();
         machines.feed(self.number, Input::Bytes(bytes));
@@ -120,7 +120,7 @@ impl Pipe for Wire {
     }
 }
 
-impl Drop for Wire {
+impl Drop for MemoryPipe {
     fn drop(&mut self) {
         let mut machines = self.machines.borrow_mut();
         machines.feed(self.number, Input::PeerClosed);
@@ -140,7 +140,7 @@ impl Machines {
         }
     }
 
-    fn register(&mut self, number: usize, newcomer: &Newcomer) {
+    fn register(&mut self, number: usize, newcomer: &Registrant) {
         let account = newcomer.account.as_str();
         let made = match self.world.store.has(collection::CREDENTIALS, account) {
             true => Err(Condition::Conflict.into()),
@@ -207,7 +207,7 @@ impl Machines {
             }
             Effect::SmEvent(word) => {
                 let Some(client) = self.lines[number].client else { return };
-                self.world.word(client, word);
+                self.world.handle_sm_event(client, word);
                 self.answer_for_others();
                 self.settle();
             }
@@ -235,14 +235,14 @@ impl Machines {
     fn told(&mut self, number: usize, told: ToSocket) {
         match told {
             ToSocket::Stanza(stanza) => {
-                let Line { stream, unread, .. } = &mut self.lines[number];
+                let Connection { stream, unread, .. } = &mut self.lines[number];
                 stream.write(&stanza, unread);
             }
             ToSocket::SmStanza(count, stanza) => {
-                let Line { stream, unread, .. } = &mut self.lines[number];
+                let Connection { stream, unread, .. } = &mut self.lines[number];
                 assert_eq!(
                     stream.write_counted(count, &stanza, unread),
-                    Wrote::Now,
+                    WriteOutcome::Now,
                     "nothing is lost in memory"
                 );
             }
@@ -254,10 +254,10 @@ impl Machines {
                 self.feed(number, Input::NotResumed(h));
             }
             ToSocket::Ack(h) => {
-                let Line { stream, unread, .. } = &mut self.lines[number];
+                let Connection { stream, unread, .. } = &mut self.lines[number];
                 stream.write_handled(h, unread);
             }
-            ToSocket::ReportWritten(_) if self.lines[number].stream.has_unasked() => {
+            ToSocket::ReportWritten(_) if self.lines[number].stream.needs_ack_request() => {
                 self.feed(number, Input::Timeout(Timeout::Ack));
             }
             ToSocket::ReportWritten(_) | ToSocket::SlowDown(_) => {}

@@ -11,19 +11,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use muster_proto::Jid;
 
-use crate::client::{Client, Mask, Pipe};
+use crate::client::{Client, LocalpartSuffix, Pipe};
 use crate::pattern;
 use crate::player::Player;
-use crate::script::Script;
+use crate::transcript::Transcript;
 
 pub use memory::options;
-pub use nodes::{Door, Nodes, NodesHouse};
+pub use nodes::{ListenerKind, Nodes, NodesBackend};
 
 /// The password of every account of a stage.
 pub const PASSWORD: &str = "wherefore art thou";
 
-/// The environment of a stage.
-pub trait House {
+/// The server behind a stage.
+pub trait StageBackend {
     /// How failures call it.
     fn name(&self) -> &'static str;
 
@@ -36,28 +36,28 @@ pub trait House {
 
 /// Where a scene is played.
 pub struct Stage {
-    house: Box<dyn House>,
-    mask: Mask,
-    play: Rc<Play>,
+    backend: Box<dyn StageBackend>,
+    mask: LocalpartSuffix,
+    play: Rc<SceneState>,
 }
 
 /// State that the players of a scene share.
-pub(crate) struct Play {
-    script: RefCell<Script>,
+pub(crate) struct SceneState {
+    script: RefCell<Transcript>,
     cast: RefCell<Vec<Player>>,
     number: Cell<u64>,
 }
 
 impl Stage {
     /// A stage in a house. Scenes that share a house wear different masks.
-    pub fn new(house: Box<dyn House>, mask: Mask) -> Self {
-        let play = Play { script: RefCell::default(), cast: RefCell::default(), number: Cell::new(0) };
-        Self { house, mask, play: Rc::new(play) }
+    pub fn new(backend: Box<dyn StageBackend>, mask: LocalpartSuffix) -> Self {
+        let play = SceneState { script: RefCell::default(), cast: RefCell::default(), number: Cell::new(0) };
+        Self { backend, mask, play: Rc::new(play) }
     }
 
     /// Machines in memory, with streams before them, all in one thread.
     pub fn memory() -> Self {
-        Self::new(Box::new(memory::Memory::default()), Mask::default())
+        Self::new(Box::new(memory::MemoryBackend::default()), LocalpartSuffix::default())
     }
 
     /// A node that other scenes use, too.
@@ -79,12 +79,12 @@ impl Stage {
     pub fn at(nodes: &Arc<Nodes>, doors: Vec<usize>) -> Self {
         static SCENES: AtomicUsize = AtomicUsize::new(0);
         let number = SCENES.fetch_add(1, Ordering::Relaxed);
-        Self::new(Box::new(NodesHouse::new(nodes.clone(), doors, number)), Mask::of(number))
+        Self::new(Box::new(NodesBackend::new(nodes.clone(), doors, number)), LocalpartSuffix::of(number))
     }
 
     /// The same scene from other nodes: its accounts are those of the earlier stage.
     pub fn resume(earlier: &Stage, nodes: &Arc<Nodes>, doors: Vec<usize>) -> Self {
-        Self::new(Box::new(NodesHouse::new(nodes.clone(), doors, 0)), earlier.mask.clone())
+        Self::new(Box::new(NodesBackend::new(nodes.clone(), doors, 0)), earlier.mask.clone())
     }
 
     /// Says what comes next: the title of a failure.
@@ -94,7 +94,7 @@ impl Stage {
 
     /// Makes an account.
     pub fn account(&mut self, jid: &str) {
-        self.house.account(&self.mask.hide(jid));
+        self.backend.account(&self.mask.hide(jid));
     }
 
     /// An address as the server knows it.
@@ -136,7 +136,7 @@ impl Stage {
 
     /// A connection on which nothing was said yet.
     pub fn visit(&mut self) -> Player {
-        let client = Client::new(self.house.dial(), self.mask.clone());
+        let client = Client::new(self.backend.dial(), self.mask.clone());
         let mut cast = self.play.cast.borrow_mut();
         let player = Player::new(self.play.clone(), format!("visitor {}", cast.len() + 1), client);
         cast.push(player.clone());
@@ -159,7 +159,7 @@ impl Drop for Stage {
             let title = script.title().unwrap_or("the scene");
             eprintln!(
                 "\nOn the stage \"{}\", in \"{title}\", it went otherwise:\n{}",
-                self.house.name(),
+                self.backend.name(),
                 script.text()
             );
         }
@@ -168,8 +168,8 @@ impl Drop for Stage {
     }
 }
 
-impl Play {
-    pub(crate) fn script(&self) -> RefMut<'_, Script> {
+impl SceneState {
+    pub(crate) fn script(&self) -> RefMut<'_, Transcript> {
         self.script.borrow_mut()
     }
 

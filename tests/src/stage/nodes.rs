@@ -13,10 +13,10 @@ use muster::config::Kind;
 use muster::{Config, Node, Running};
 
 use super::certificates::Authority;
-use super::{House, PASSWORD};
+use super::{PASSWORD, StageBackend};
 use crate::client::mask::DOMAINS;
 use crate::client::pipe::Tcp;
-use crate::client::{Mask, Pipe};
+use crate::client::{LocalpartSuffix, Pipe};
 
 /// How long nodes may take to find each other.
 const START_TIME_MAX: Duration = Duration::from_secs(60);
@@ -25,7 +25,7 @@ const SCENES_MAX: usize = 2_000;
 
 /// The client listeners of each node, in the order of its configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Door {
+pub enum ListenerKind {
     /// Without TLS.
     Plain,
     /// TLS by STARTTLS.
@@ -36,7 +36,7 @@ pub enum Door {
 
 /// Some nodes that act as one domain.
 pub struct Nodes {
-    folder: Folder,
+    folder: TempDir,
     authority: Authority,
     gossip: Vec<SocketAddr>,
     settings: String,
@@ -44,10 +44,10 @@ pub struct Nodes {
     accounts: Mutex<HashSet<String>>,
 }
 
-/// A folder that goes with its owner.
-struct Folder(PathBuf);
+/// A directory that is removed when dropped.
+struct TempDir(PathBuf);
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -91,7 +91,7 @@ impl Nodes {
         authority.write(&folder, most);
         let nodes = std::iter::repeat_with(|| None).take(most).collect();
         Self {
-            folder: Folder(folder),
+            folder: TempDir(folder),
             authority,
             gossip,
             settings: settings.to_owned(),
@@ -194,7 +194,7 @@ impl Nodes {
     ///
     /// # Panics
     /// It does not run.
-    pub fn address(&self, number: usize, door: Door) -> SocketAddr {
+    pub fn address(&self, number: usize, door: ListenerKind) -> SocketAddr {
         self.addresses(number, Kind::Client)[door as usize]
     }
 
@@ -291,8 +291,9 @@ impl Nodes {
 /// The domains of every stage, with an administrator for each scene.
 fn domains() -> String {
     let one = |name: &&str| {
-        let admins: Vec<_> =
-            (0..SCENES_MAX).map(|scene| format!("\"{}@{name}\"", Mask::of(scene).name("admin"))).collect();
+        let admins: Vec<_> = (0..SCENES_MAX)
+            .map(|scene| format!("\"{}@{name}\"", LocalpartSuffix::of(scene).name("admin")))
+            .collect();
         let is_open = *name == "verona.lit";
         format!(
             "[[domain]]\nname = \"{name}\"\nadmins = [{}]\nanonymous = {is_open}\nregistration = {is_open}\n",
@@ -317,21 +318,21 @@ fn sweep() {
     }
 }
 
-/// Nodes as the house of one scene.
-pub struct NodesHouse {
+/// Nodes as the back end of one scene.
+pub struct NodesBackend {
     nodes: Arc<Nodes>,
     doors: Vec<usize>,
     next: usize,
 }
 
-impl NodesHouse {
+impl NodesBackend {
     /// The house of a scene. Players go to these nodes in turn, beginning with the one at this place.
     pub fn new(nodes: Arc<Nodes>, doors: Vec<usize>, first: usize) -> Self {
         Self { nodes, doors, next: first }
     }
 }
 
-impl House for NodesHouse {
+impl StageBackend for NodesBackend {
     fn name(&self) -> &'static str {
         if self.nodes.gossip.len() == 1 { "node" } else { "cluster" }
     }
@@ -343,6 +344,6 @@ impl House for NodesHouse {
     fn dial(&mut self) -> Box<dyn Pipe> {
         let number = self.doors[self.next % self.doors.len()];
         self.next += 1;
-        Box::new(Tcp::dial(self.nodes.address(number, Door::Plain)))
+        Box::new(Tcp::dial(self.nodes.address(number, ListenerKind::Plain)))
     }
 }

@@ -1,7 +1,7 @@
 //! Configuration of rooms by their owners (XEP-0045 §10).
 
-use muster_tests::acts::{configure, enter_room, gather, listen_for};
 use muster_tests::on_every_stage;
+use muster_tests::setup::{configure, enter_room, gather, listen_for};
 
 use super::HALL;
 

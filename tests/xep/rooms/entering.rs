@@ -1,7 +1,7 @@
 //! Entering a room, nicknames, and the first stanzas (XEP-0045 §7.1, §7.2, §7.6).
 
-use muster_tests::acts::{configure, enter_room, gather};
 use muster_tests::on_every_stage;
+use muster_tests::setup::{configure, enter_room, gather};
 
 use super::HALL;
 
@@ -117,7 +117,7 @@ on_every_stage! {
         stage.scene("One of them leaves, and she is still there");
         phone.says(&format!("<presence to='{HALL}/Juliet' type='unavailable'/>"));
         juliet.says(&format!("<message to='{HALL}' type='groupchat' id='m2'><body>Ay me!</body></message>"));
-        muster_tests::acts::listen_for(&romeo, |heard| {
+        muster_tests::setup::listen_for(&romeo, |heard| {
             assert_ne!(heard.attr("type"), Some("unavailable"), "{heard:?}");
             heard.attr("id") == Some("m2")
         });

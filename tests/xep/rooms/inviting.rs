@@ -1,7 +1,7 @@
 //! Invitations (XEP-0045 §7.8, XEP-0249).
 
-use muster_tests::acts::{configure, enter_room, gather};
 use muster_tests::on_every_stage;
+use muster_tests::setup::{configure, enter_room, gather};
 
 use super::HALL;
 

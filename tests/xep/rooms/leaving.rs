@@ -1,7 +1,7 @@
-//! Out of a room, by will or not (XEP-0045 §7.14).
+//! Leaving a room, voluntarily or not (XEP-0045 §7.14).
 
-use muster_tests::acts::{enter_room, gather};
 use muster_tests::on_every_stage;
+use muster_tests::setup::{enter_room, gather};
 
 use super::HALL;
 

@@ -1,8 +1,8 @@
 //! Rooms (XEP-0045), direct invitations (XEP-0249) and self-ping (XEP-0410).
 
 mod configuring;
+mod discovery;
 mod entering;
-mod finding;
 mod inviting;
 mod leaving;
 mod moderating;

@@ -1,6 +1,6 @@
 //! Kicks, bans, voice and affiliations (XEP-0045 §8, §9, §10).
 
-use muster_tests::acts::{configure, enter_room, gather};
+use muster_tests::setup::{configure, enter_room, gather};
 use muster_tests::{Player, on_every_stage};
 
 use super::HALL;
@@ -10,7 +10,7 @@ const X: &str = "<x xmlns='http://jabber.org/protocol/muc#user'>";
 /// Sets something of the list; yields the type of the answer.
 fn administer(player: &Player, item: &str, answer: &str) {
     player.says(&format!("<iq to='{HALL}' type='set' id='a1'><query xmlns='http://jabber.org/protocol/muc#admin'>{item}</query></iq>"));
-    let heard = muster_tests::acts::listen_for(player, |heard| heard.attr("id") == Some("a1"));
+    let heard = muster_tests::setup::listen_for(player, |heard| heard.attr("id") == Some("a1"));
     let wrong = String::from(&heard);
     assert!(wrong.contains(answer), "{answer} should be in {wrong}");
     player.forgets();

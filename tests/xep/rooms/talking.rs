@@ -1,7 +1,7 @@
 //! Messages to all occupants and to one, and the subject (XEP-0045 §7.4, §7.5, §8.1).
 
-use muster_tests::acts::{enter_room, gather};
 use muster_tests::on_every_stage;
+use muster_tests::setup::{enter_room, gather};
 
 use super::HALL;
 

@@ -1,7 +1,7 @@
 //! The tests that every store must pass.
 
-mod fences;
-mod marks;
+mod fencing;
+mod idempotence;
 mod order;
 mod register;
 mod shapes;
@@ -15,20 +15,20 @@ use super::{Backend, Batch, Storage};
 
 /// A store under test.
 #[derive(Clone)]
-pub(crate) struct Subject(pub(crate) Arc<dyn Storage>);
+pub(crate) struct StoreUnderTest(pub(crate) Arc<dyn Storage>);
 
 /// Runs all tests. Each has its own owners, so one store serves all.
 pub(crate) async fn holds(store: Arc<dyn Storage>) {
-    let subject = Subject(store);
+    let subject = StoreUnderTest(store);
     shapes::play(&subject).await;
     order::play(&subject).await;
-    fences::play(&subject).await;
+    fencing::play(&subject).await;
     register::play(&subject).await;
 }
 
 /// Runs all tests, and those of repeated writes.
 pub(crate) async fn backend_holds(store: Arc<dyn Backend>) {
-    marks::play(&store).await;
+    idempotence::play(&store).await;
     holds(store).await;
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn all() -> Page {
     Page { limit: usize::MAX, ..Page::default() }
 }
 
-impl Subject {
+impl StoreUnderTest {
     pub(crate) async fn write(&self, writes: impl Into<Vec<Write>>) {
         self.try_write(Batch::unfenced(writes.into())).await.unwrap();
     }

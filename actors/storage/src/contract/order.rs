@@ -6,15 +6,15 @@ use futures_util::future::join_all;
 use muster_store::{Query, Reply, StoreError, Write};
 
 use super::super::Batch;
-use super::{Subject, all, document, log};
+use super::{StoreUnderTest, all, document, log};
 
-pub(super) async fn play(store: &Subject) {
+pub(super) async fn play(store: &StoreUnderTest) {
     a_question_sees_what_was_written_before_and_not_what_came_after(store).await;
     answers_come_in_the_order_of_the_calls(store).await;
     many_who_write_at_once_all_find_their_writes(store).await;
 }
 
-async fn a_question_sees_what_was_written_before_and_not_what_came_after(store: &Subject) {
+async fn a_question_sees_what_was_written_before_and_not_what_came_after(store: &StoreUnderTest) {
     let owner = "seen@capulet.lit";
     let key = || document(owner);
     store.write([Write::Put(key(), b"0".to_vec())]).await;
@@ -40,7 +40,7 @@ async fn a_question_sees_what_was_written_before_and_not_what_came_after(store: 
     }
 }
 
-async fn answers_come_in_the_order_of_the_calls(store: &Subject) {
+async fn answers_come_in_the_order_of_the_calls(store: &StoreUnderTest) {
     let owner = "answered@capulet.lit";
     let order = RefCell::new(Vec::new());
     let note = async |n: u32, write: bool| -> Result<(), StoreError> {
@@ -62,7 +62,7 @@ async fn answers_come_in_the_order_of_the_calls(store: &Subject) {
     assert_eq!(*order.borrow(), (0..20).collect::<Vec<_>>());
 }
 
-async fn many_who_write_at_once_all_find_their_writes(store: &Subject) {
+async fn many_who_write_at_once_all_find_their_writes(store: &StoreUnderTest) {
     let owner = |n: usize| format!("crowd-{}@capulet.lit", n % 100);
     let writes = (0..2_000).map(|n| {
         store.0.write(Batch::unfenced(vec![Write::Append(

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 
-use super::Subject;
+use super::StoreUnderTest;
 
-pub(super) async fn play(store: &Subject) {
+pub(super) async fn play(store: &StoreUnderTest) {
     let register = store.0.register();
     assert_eq!(register.load().await, Ok(None));
     assert_eq!(register.compare_and_set(3, 4, b"four".to_vec()).await, Ok(false), "there is no view yet");

@@ -1,10 +1,10 @@
 //! Documents, maps and logs return what was written.
 
-use muster_store::{Key, Names, Page, Query, Reply, Size, Write, collection};
+use muster_store::{FieldRange, Key, Page, Query, Reply, Size, Write, collection};
 
-use super::{Subject, all, document, log, map};
+use super::{StoreUnderTest, all, document, log, map};
 
-pub(super) async fn play(store: &Subject) {
+pub(super) async fn play(store: &StoreUnderTest) {
     a_document_is_what_was_put_last(store).await;
     a_swap_needs_the_expected_value(store).await;
     a_map_has_its_fields_in_order(store).await;
@@ -19,7 +19,7 @@ pub(super) async fn play(store: &Subject) {
     a_large_batch_is_written_whole(store).await;
 }
 
-async fn a_swap_needs_the_expected_value(store: &Subject) {
+async fn a_swap_needs_the_expected_value(store: &StoreUnderTest) {
     let owner = "swap@capulet.lit";
     let cases = [
         (Some(0), 1, None),
@@ -34,7 +34,7 @@ async fn a_swap_needs_the_expected_value(store: &Subject) {
     }
 }
 
-async fn a_document_is_what_was_put_last(store: &Subject) {
+async fn a_document_is_what_was_put_last(store: &StoreUnderTest) {
     let owner = "put@capulet.lit";
     assert_eq!(store.document(owner).await, None);
     store.write([Write::Put(document(owner), b"one".to_vec())]).await;
@@ -46,7 +46,7 @@ async fn a_document_is_what_was_put_last(store: &Subject) {
     assert_eq!(store.document("Put@capulet.lit").await, None, "owners differ by case");
 }
 
-async fn a_map_has_its_fields_in_order(store: &Subject) {
+async fn a_map_has_its_fields_in_order(store: &StoreUnderTest) {
     let owner = "map@capulet.lit";
     assert_eq!(store.map(owner).await, []);
     assert_eq!(store.count(map(owner)).await, 0);
@@ -55,7 +55,7 @@ async fn a_map_has_its_fields_in_order(store: &Subject) {
     let names: Vec<_> = store.map(owner).await.into_iter().map(|(name, _)| name).collect();
     assert_eq!(names, ["a", "b", "c", "ä"]);
     let names = async |prefix: &str, after: &str, limit: usize| {
-        let names = Names { prefix: prefix.to_owned(), after: after.to_owned(), limit };
+        let names = FieldRange { prefix: prefix.to_owned(), after: after.to_owned(), limit };
         match store.0.query(Query::Names(map(owner), names)).await.unwrap() {
             Reply::Map(fields) => fields.into_iter().map(|(name, _)| name).collect::<Vec<_>>(),
             other => panic!("{other:?}"),
@@ -80,7 +80,7 @@ async fn a_map_has_its_fields_in_order(store: &Subject) {
     assert_eq!(store.count(map(owner)).await, 3);
 }
 
-async fn a_log_gives_pages_from_both_ends(store: &Subject) {
+async fn a_log_gives_pages_from_both_ends(store: &StoreUnderTest) {
     let owner = "log@capulet.lit";
     assert_eq!(store.page(owner, all()).await, []);
     // Ids in use are microseconds, which a double can just represent.
@@ -112,7 +112,7 @@ async fn a_log_gives_pages_from_both_ends(store: &Subject) {
     assert_eq!(store.count(log(owner)).await, 12);
 }
 
-async fn a_log_tells_the_size_of_each_part(store: &Subject) {
+async fn a_log_tells_the_size_of_each_part(store: &StoreUnderTest) {
     let owner = "size@capulet.lit";
     let size = async |page: Page| match store.0.query(Query::Size(log(owner), page)).await.unwrap() {
         Reply::Size(Size { entries, bytes, first, last }) => (entries, bytes, first, last),
@@ -133,7 +133,7 @@ async fn a_log_tells_the_size_of_each_part(store: &Subject) {
     assert_eq!(size(all()).await, (2, 1_001, id(3), id(4)), "an entry that was replaced counts once");
 }
 
-async fn an_archive_gives_all_messages_of_one_conversation(store: &Subject) {
+async fn an_archive_gives_all_messages_of_one_conversation(store: &StoreUnderTest) {
     let owner = "tagged@capulet.lit";
     let archive = || Key::new(collection::ARCHIVE, owner);
     let message =
@@ -171,7 +171,7 @@ async fn an_archive_gives_all_messages_of_one_conversation(store: &Subject) {
     }
 }
 
-async fn a_log_forgets_what_is_trimmed_or_removed(store: &Subject) {
+async fn a_log_forgets_what_is_trimmed_or_removed(store: &StoreUnderTest) {
     let owner = "trim@capulet.lit";
     store.write((1..=6).map(|id| Write::Append(log(owner), id, vec![7])).collect::<Vec<_>>()).await;
     store.write([Write::Trim(log(owner), 2), Write::RemoveEntry(log(owner), 4)]).await;
@@ -184,7 +184,7 @@ async fn a_log_forgets_what_is_trimmed_or_removed(store: &Subject) {
     assert_eq!(store.page(owner, all()).await, [(3, b"again".to_vec())], "what was trimmed may come back");
 }
 
-async fn everything_can_be_done_twice(store: &Subject) {
+async fn everything_can_be_done_twice(store: &StoreUnderTest) {
     let owner = "twice@capulet.lit";
     let writes = vec![
         Write::Put(document(owner), b"x".to_vec()),
@@ -207,7 +207,7 @@ async fn everything_can_be_done_twice(store: &Subject) {
     assert_eq!(store.page(owner, all()).await, [(2, b"other".to_vec())], "an id is one entry");
 }
 
-async fn any_bytes_can_be_a_value(store: &Subject) {
+async fn any_bytes_can_be_a_value(store: &StoreUnderTest) {
     let owner = "bytes@capulet.lit";
     let every_byte: Vec<u8> = (0..=255).collect();
     let large: Vec<u8> = (0..300_000u32).map(|n| (n % 251) as u8).collect();
@@ -236,7 +236,7 @@ async fn any_bytes_can_be_a_value(store: &Subject) {
     assert_eq!(store.page(owner, all()).await, entries, "equal values are entries of their own");
 }
 
-async fn any_text_can_be_an_owner_or_a_field(store: &Subject) {
+async fn any_text_can_be_an_owner_or_a_field(store: &StoreUnderTest) {
     let long = format!("{}@{}", "l".repeat(1023), "d".repeat(1023));
     let owners = [
         "джульетта@капулетти.рф",
@@ -264,7 +264,7 @@ async fn any_text_can_be_an_owner_or_a_field(store: &Subject) {
     }
 }
 
-async fn removal_takes_a_thing_whole_and_nothing_else(store: &Subject) {
+async fn removal_takes_a_thing_whole_and_nothing_else(store: &StoreUnderTest) {
     let (gone, kept) = ("gone@capulet.lit", "kept@capulet.lit");
     for owner in [gone, kept] {
         store
@@ -289,7 +289,7 @@ async fn removal_takes_a_thing_whole_and_nothing_else(store: &Subject) {
     assert!(store.document(kept).await.is_some());
 }
 
-async fn a_large_batch_is_written_whole(store: &Subject) {
+async fn a_large_batch_is_written_whole(store: &StoreUnderTest) {
     let owner = |n: u32| format!("many-{n}@capulet.lit");
     let mut writes = Vec::new();
     for n in 0..5_000 {

@@ -2,8 +2,7 @@
 //!
 //! A group of writes is one transaction. A few connections serve the slots in parallel; each slot always uses the same one.
 
-mod faults;
-mod lane;
+mod errors;
 mod plan;
 mod schema;
 mod server;
@@ -12,6 +11,7 @@ mod statements;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod worker;
 
 use std::sync::Arc;
 use std::thread;
@@ -21,13 +21,13 @@ use tokio::sync::oneshot;
 
 use super::StartError;
 use super::config::Config;
-use super::remote::{Lane, Lanes, RemoteStore};
+use super::remote::{RemoteStore, WorkerHandle, WorkerPool};
 use server::Server;
 
 /// Connections of each node.
-const LANES: usize = 4;
+const WORKERS: usize = 4;
 
-type Started = Result<(Lanes, Handle), StartError>;
+type Started = Result<(WorkerPool, Handle), StartError>;
 
 /// Connects, creates or updates the schema, and starts the thread.
 ///
@@ -40,11 +40,11 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
         .name("store-postgres".to_owned())
         .spawn(move || serve(server, started))
         .map_err(StartError::Thread)?;
-    let (lanes, runtime) = ready.await.expect("the thread answers before it ends")?;
-    Ok(RemoteStore::new(lanes, runtime, config.queue_bytes_max))
+    let (workers, runtime) = ready.await.expect("the thread answers before it ends")?;
+    Ok(RemoteStore::new(workers, runtime, config.queue_bytes_max))
 }
 
-/// The thread: prepares the schema, then runs all lanes to their ends.
+/// The thread: prepares the schema, then runs all workers to their ends.
 fn serve(server: Server, started: oneshot::Sender<Started>) {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -56,15 +56,15 @@ fn serve(server: Server, started: oneshot::Sender<Started>) {
         }
         let server = Arc::new(server);
         let (mut all, mut running) = (Vec::new(), Vec::new());
-        for _ in 0..LANES {
-            let (lane, queue, reachable) = Lane::new();
-            all.push(lane);
-            running.push(tokio::spawn(lane::run(Arc::clone(&server), queue, reachable)));
+        for _ in 0..WORKERS {
+            let (worker, queue, reachable) = WorkerHandle::new();
+            all.push(worker);
+            running.push(tokio::spawn(worker::run(Arc::clone(&server), queue, reachable)));
         }
-        let of_slot = |slot, lanes| usize::from(slot) % lanes;
-        let _ = started.send(Ok((Lanes { all, of_slot, whole: true }, Handle::current())));
-        for lane in running {
-            let _ = lane.await;
+        let of_slot = |slot, workers| usize::from(slot) % workers;
+        let _ = started.send(Ok((WorkerPool { all, of_slot, whole: true }, Handle::current())));
+        for worker in running {
+            let _ = worker.await;
         }
     });
 }

@@ -2,13 +2,13 @@
 
 use std::collections::HashSet;
 
-use super::super::remote::{Request, What};
+use super::super::remote::{Request, RequestBody};
 use super::super::slots;
 
-/// Requests that are served together, by their places in the group: all questions, and then all writes.
+/// Requests that are served together, by their places in the group: all queries, and then all writes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Round {
-    /// Questions. No earlier write in the round concerns their slots.
+    /// Queries. No earlier write in the round concerns their slots.
     pub(super) questions: Vec<usize>,
     /// Writes.
     pub(super) writes: Vec<usize>,
@@ -20,10 +20,10 @@ pub(super) fn rounds(group: &[Request]) -> (Vec<Round>, Vec<usize>) {
     let mut waiting = Vec::new();
     for (at, request) in group.iter().enumerate() {
         match &request.what {
-            What::Query(..) => waiting.push((at, false, vec![request.slot])),
-            What::Write(batch, ..) => waiting.push((at, true, slots::of_batch(batch))),
-            What::Load(_) | What::Swap { .. } | What::Claim { .. } => register.push(at),
-            What::Close(_) => {}
+            RequestBody::Query(..) => waiting.push((at, false, vec![request.slot])),
+            RequestBody::Write(batch, ..) => waiting.push((at, true, slots::of_batch(batch))),
+            RequestBody::Load(_) | RequestBody::Swap { .. } | RequestBody::Claim { .. } => register.push(at),
+            RequestBody::Close(_) => {}
         }
     }
     while !waiting.is_empty() {

@@ -3,7 +3,7 @@
 use tokio_postgres::{Client, Error};
 
 use super::super::error::StartError;
-use super::faults::{self, Remedy};
+use super::errors::{self, RetryAction};
 use super::server::Server;
 
 /// The version of the tables that this build uses.
@@ -42,9 +42,9 @@ async fn create(client: &Client) -> Result<(), Error> {
 /// # Errors
 /// PostgreSQL cannot be reached or refuses the user, or a newer version has written the tables.
 pub(super) async fn prepare(server: &Server) -> Result<(), StartError> {
-    let away = |error: &tokio_postgres::Error| match faults::is_refusal(error) {
-        true => StartError::PostgresRefuses(faults::text(error)),
-        false => StartError::PostgresAway(faults::text(error)),
+    let away = |error: &tokio_postgres::Error| match errors::is_refusal(error) {
+        true => StartError::PostgresRefuses(errors::text(error)),
+        false => StartError::PostgresAway(errors::text(error)),
     };
     let session = server.connect().await.map_err(|error| away(&error))?;
     let client = session.client();
@@ -54,8 +54,8 @@ pub(super) async fn prepare(server: &Server) -> Result<(), StartError> {
             // A concurrent `CREATE TABLE IF NOT EXISTS` can fail with a duplicate name.
             Err(error)
                 if attempt < ATTEMPTS
-                    && !faults::is_refusal(&error)
-                    && faults::remedy(&error) != Remedy::Reconnect => {}
+                    && !errors::is_refusal(&error)
+                    && errors::retry_action(&error) != RetryAction::Reconnect => {}
             Err(error) => return Err(away(&error)),
         }
     }

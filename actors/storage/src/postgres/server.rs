@@ -9,7 +9,7 @@ use tokio_postgres::config::{SslMode, TargetSessionAttrs};
 
 use super::super::config::Config;
 use super::super::error::StartError;
-use super::faults;
+use super::errors;
 use super::session::Session;
 
 /// A server, or several of which one is the primary.
@@ -23,7 +23,7 @@ impl Server {
     /// # Errors
     /// A setting is invalid, or a file cannot be read.
     pub(super) fn new(config: &Config) -> Result<Self, StartError> {
-        let invalid = |error: tokio_postgres::Error| StartError::Url(faults::text(&error));
+        let invalid = |error: tokio_postgres::Error| StartError::Url(errors::text(&error));
         let mut settings: tokio_postgres::Config = config.url.parse().map_err(invalid)?;
         if let Some(path) = &config.password_file {
             let password = fs::read_to_string(path).map_err(|error| StartError::Password {
@@ -58,7 +58,7 @@ impl Server {
         let (client, connection) = self.settings.connect(self.tls.clone()).await?;
         tokio::spawn(async move {
             if let Err(error) = connection.await {
-                tracing::debug!(error = faults::text(&error), "a connection to PostgreSQL ended");
+                tracing::debug!(error = errors::text(&error), "a connection to PostgreSQL ended");
             }
         });
         Ok(Session::new(client))

@@ -1,4 +1,4 @@
-//! The SQL of each question and each write. The statements also work on YugabyteDB and CockroachDB.
+//! The SQL of each query and each write. The statements also work on YugabyteDB and CockroachDB.
 //!
 //! Owners and fields are `BYTEA`, because they can contain any character, and are sorted by their bytes.
 
@@ -115,7 +115,7 @@ fn bounds(page: &Page) -> [Value<'static>; 3] {
     [page.after.map_or(-1, signed), page.before.map_or(i64::MAX, signed), limit].map(Value::Number)
 }
 
-/// The statement for a question.
+/// The statement for a query.
 pub(super) fn ask<'a>(session: &'a Session, query: &'a Query) -> Step<'a> {
     match query {
         Query::Document(key) => session.run(Sql::Document, of(key, &[])),

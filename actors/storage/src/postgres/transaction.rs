@@ -4,13 +4,13 @@
 use muster_store::StoreError;
 use tokio_postgres::Error;
 
-use super::super::{Batch, Mark, slots};
+use super::super::{Batch, BatchId, slots};
 use super::session::{Session, Step, Value, pipeline};
 use super::statements::{self, Sql, signed};
 
-/// How a batch stands before its writes.
+/// The result of checking the id and the fencing token of a batch before its writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum BatchCheck {
     /// The batch must be written.
     Due,
     /// The batch was written before.
@@ -25,7 +25,7 @@ enum Standing {
 /// The transaction failed, and none of them was written. After a lost connection the outcome is unknown.
 pub(super) async fn write(
     session: &Session,
-    batches: &[(&Batch, Option<Mark>)],
+    batches: &[(&Batch, Option<BatchId>)],
 ) -> Result<Vec<Result<(), StoreError>>, Error> {
     let touched: Vec<_> = batches.iter().map(|(batch, _)| slots::of_batch(batch)).collect();
     let mut steps = vec![session.command("BEGIN")];
@@ -47,17 +47,17 @@ pub(super) async fn write(
             let is_known = marks.first().is_some_and(Vec::is_empty);
             let holds = batch.fence.is_none() || answers.next().is_some_and(|rows| rows[0].get(0));
             match (is_known, holds) {
-                (true, _) => Standing::Known,
-                (false, true) => Standing::Due,
-                (false, false) => Standing::Stale,
+                (true, _) => BatchCheck::Known,
+                (false, true) => BatchCheck::Due,
+                (false, false) => BatchCheck::Stale,
             }
         })
         .collect();
-    let any_stale = standings.contains(&Standing::Stale);
+    let any_stale = standings.contains(&BatchCheck::Stale);
     let mut steps: Vec<Step<'_>> = Vec::new();
     for (((batch, mark), slots), standing) in batches.iter().zip(&touched).zip(&standings) {
         match standing {
-            Standing::Due => {
+            BatchCheck::Due => {
                 if any_stale {
                     // A stale batch of the same writer may have taken the mark back.
                     steps.extend(
@@ -69,22 +69,22 @@ pub(super) async fn write(
                 batch.writes.iter().for_each(|write| statements::apply(session, write, &mut steps));
             }
             // If it is repeated, it must be stale again.
-            Standing::Stale => {
+            BatchCheck::Stale => {
                 steps
                     .extend(mark.iter().flat_map(|mark| {
                         slots.iter().map(|slot| marked(session, Sql::Unmark, *slot, *mark))
                     }));
             }
-            Standing::Known => {}
+            BatchCheck::Known => {}
         }
     }
     steps.push(session.command("COMMIT"));
     pipeline(steps).await?;
-    let outcome = |standing| if standing == Standing::Stale { Err(StoreError::Stale) } else { Ok(()) };
+    let outcome = |standing| if standing == BatchCheck::Stale { Err(StoreError::Stale) } else { Ok(()) };
     Ok(standings.into_iter().map(outcome).collect())
 }
 
-fn marked(session: &Session, sql: Sql, slot: u16, mark: Mark) -> Step<'_> {
+fn marked(session: &Session, sql: Sql, slot: u16, mark: BatchId) -> Step<'_> {
     let numbers = [mark.writer.cast_signed(), signed(mark.number)].map(Value::Number);
     session.run(sql, [Value::Slot(slot)].into_iter().chain(numbers).collect())
 }

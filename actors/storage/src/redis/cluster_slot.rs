@@ -1,16 +1,16 @@
-//! Maps slots to lanes of a Redis Cluster. Servers own ranges of Redis' own slots, so these decide.
+//! Maps slots to workers of a Redis Cluster. Servers own ranges of Redis' own slots, so these decide.
 
 /// Redis' slots (Redis Cluster specification, "Key distribution model").
 const HASH_SLOTS: usize = 16_384;
 
-/// The lane of a slot, out of so many lanes.
-pub(super) fn lane(slot: u16, lanes: usize) -> usize {
-    if lanes == 1 { 0 } else { hash_slot(slot.to_string().as_bytes()) * lanes / HASH_SLOTS }
+/// The worker of a slot, out of so many workers.
+pub(super) fn worker(slot: u16, workers: usize) -> usize {
+    if workers == 1 { 0 } else { hash_slot(slot.to_string().as_bytes()) * workers / HASH_SLOTS }
 }
 
-/// A slot that belongs to this lane.
-pub(super) fn slot_of_lane(number: usize, lanes: usize) -> u16 {
-    (0..=u16::MAX).find(|slot| lane(*slot, lanes) == number).unwrap_or(0)
+/// A slot that belongs to this worker.
+pub(super) fn slot_of_worker(number: usize, workers: usize) -> u16 {
+    (0..=u16::MAX).find(|slot| worker(*slot, workers) == number).unwrap_or(0)
 }
 
 /// Redis' slot of a hash tag: CRC16 (XMODEM) modulo 16384.
@@ -37,9 +37,9 @@ mod tests {
     #[test]
     fn every_lane_has_its_share_of_the_slots() {
         let mut shares = [0; 16];
-        (0..16_384).for_each(|slot| shares[lane(slot, 16)] += 1);
+        (0..16_384).for_each(|slot| shares[worker(slot, 16)] += 1);
         assert!(shares.iter().all(|share| (900..1_150).contains(share)), "{shares:?}");
-        assert!((0..16).all(|number| lane(slot_of_lane(number, 16), 16) == number));
-        assert_eq!(lane(9_999, 1), 0);
+        assert!((0..16).all(|number| worker(slot_of_worker(number, 16), 16) == number));
+        assert_eq!(worker(9_999, 1), 0);
     }
 }

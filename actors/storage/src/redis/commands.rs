@@ -1,4 +1,4 @@
-//! The commands for each question and write. A document is a string, a map is a hash, and a log is a sorted set.
+//! The commands for each query and write. A document is a string, a map is a hash, and a log is a sorted set.
 //!
 //! Every key contains its slot as hash tag, for example `m:{1234}:roster:juliet@capulet.lit`. So all keys of a slot lie
 //! on one server of a Redis Cluster. The member of a log is the entry's id in eight bytes and its value; its score is
@@ -6,14 +6,14 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use muster_store::{Key, Names, Page, Query, Reply, Size, StoreError, Write};
+use muster_store::{FieldRange, Key, Page, Query, Reply, Size, StoreError, Write};
 use redis::{Cmd, Value, cmd};
 
-use super::super::remote::{Request, What};
-use super::super::{Batch, Mark, slots};
-use super::faults;
+use super::super::remote::{Request, RequestBody};
+use super::super::{Batch, BatchId, slots};
+use super::errors;
 use super::register;
-use super::script::{self, By, Which};
+use super::script::{self, ScriptKind, ScriptReference};
 
 /// The key of a record.
 fn name(prefix: &str, key: &Key) -> String {
@@ -21,31 +21,31 @@ fn name(prefix: &str, key: &Key) -> String {
 }
 
 /// The commands of a request, in order.
-pub(super) fn of(request: &Request, prefix: &str, by: By) -> Vec<Cmd> {
+pub(super) fn of(request: &Request, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
     match &request.what {
-        What::Query(query, _) => ask(query, prefix, by),
-        What::Write(batch, mark, _) => vec![write(batch, *mark, prefix, by)],
-        What::Load(_) => {
+        RequestBody::Query(query, _) => ask(query, prefix, by),
+        RequestBody::Write(batch, mark, _) => vec![write(batch, *mark, prefix, by)],
+        RequestBody::Load(_) => {
             let mut load = cmd("HGET");
             load.arg(register::key(prefix)).arg("view");
             vec![load]
         }
-        What::Swap { expected, epoch, view, .. } => {
-            let mut swap = script::call(Which::Swap, by);
+        RequestBody::Swap { expected, epoch, view, .. } => {
+            let mut swap = script::call(ScriptKind::Swap, by);
             swap.arg(1).arg(register::key(prefix)).arg(*expected).arg(*epoch).arg(&view[..]);
             vec![swap]
         }
-        What::Claim { holder, epoch, time, .. } => {
-            let mut claim = script::call(Which::Claim, by);
+        RequestBody::Claim { holder, epoch, time, .. } => {
+            let mut claim = script::call(ScriptKind::Claim, by);
             claim.arg(2).arg(register::key(prefix)).arg(register::lease_key(prefix));
             claim.arg(*epoch).arg(*holder).arg(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
             vec![claim]
         }
-        What::Close(_) => vec![],
+        RequestBody::Close(_) => vec![],
     }
 }
 
-fn ask(query: &Query, prefix: &str, by: By) -> Vec<Cmd> {
+fn ask(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
     let on = |command: &str, key: &Key| {
         let mut command = cmd(command);
         command.arg(name(prefix, key));
@@ -75,7 +75,7 @@ fn ask(query: &Query, prefix: &str, by: By) -> Vec<Cmd> {
         }
         Query::Size(key, page) => {
             let (command, first, last, limit) = range(page);
-            let mut size = script::call(Which::Size, by);
+            let mut size = script::call(ScriptKind::Size, by);
             size.arg(1).arg(name(prefix, key)).arg(command).arg(first).arg(last).arg(limit);
             vec![size]
         }
@@ -94,7 +94,7 @@ fn range(page: &Page) -> (&'static str, String, String, i64) {
 }
 
 /// The script that writes a batch, once if it has a mark.
-pub(super) fn write(batch: &Batch, mark: Option<Mark>, prefix: &str, by: By) -> Cmd {
+pub(super) fn write(batch: &Batch, mark: Option<BatchId>, prefix: &str, by: ScriptReference) -> Cmd {
     let mut keys = Vec::with_capacity(batch.writes.len() + 1);
     let mut arguments: Vec<Vec<u8>> = Vec::with_capacity(batch.writes.len() * 4 + 1);
     match batch.fence {
@@ -119,7 +119,7 @@ pub(super) fn write(batch: &Batch, mark: Option<Mark>, prefix: &str, by: By) -> 
             arguments.extend(parts.iter().map(|part| part.to_vec()));
         });
     }
-    let mut call = script::call(Which::Batch, by);
+    let mut call = script::call(ScriptKind::Batch, by);
     call.arg(keys.len()).arg(keys).arg(arguments);
     call
 }
@@ -149,10 +149,10 @@ fn change(write: &Write, mut command: impl FnMut(&str, &[&[u8]])) {
     }
 }
 
-/// Converts the results of a question's commands.
+/// Converts the results of a query's commands.
 pub(super) fn reply(query: &Query, values: Vec<Value>) -> Result<Reply, StoreError> {
     let mut values = values.into_iter();
-    let mut next = || values.next().ok_or_else(faults::unexpected);
+    let mut next = || values.next().ok_or_else(errors::unexpected);
     match query {
         Query::Document(_) | Query::Field(..) => optional(next()?).map(Reply::Document),
         Query::Fields(_, names) => values_of(names, next()?).map(Reply::Map),
@@ -175,13 +175,13 @@ pub(super) fn optional(value: Value) -> Result<Option<Vec<u8>>, StoreError> {
 fn bytes(value: Value) -> Result<Vec<u8>, StoreError> {
     match value {
         Value::BulkString(bytes) => Ok(bytes),
-        other => Err(faults::refusal(&other)),
+        other => Err(errors::refusal(&other)),
     }
 }
 
 /// The values of these fields, in the same order.
 fn values_of(names: &BTreeSet<String>, value: Value) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-    let Value::Array(values) = value else { return Err(faults::refusal(&value)) };
+    let Value::Array(values) = value else { return Err(errors::refusal(&value)) };
     let field = |(name, value): (&String, Value)| {
         optional(value).map(|value| value.map(|value| (name.clone(), value))).transpose()
     };
@@ -190,22 +190,22 @@ fn values_of(names: &BTreeSet<String>, value: Value) -> Result<Vec<(String, Vec<
 
 fn fields(value: Value) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
     let found: HashMap<Vec<u8>, Vec<u8>> = match value {
-        value @ Value::ServerError(_) => return Err(faults::refusal(&value)),
-        value => redis::from_redis_value(value).map_err(|_| faults::unexpected())?,
+        value @ Value::ServerError(_) => return Err(errors::refusal(&value)),
+        value => redis::from_redis_value(value).map_err(|_| errors::unexpected())?,
     };
     let mut fields = found
         .into_iter()
-        .map(|(name, value)| Ok((String::from_utf8(name).map_err(|_| faults::unexpected())?, value)))
+        .map(|(name, value)| Ok((String::from_utf8(name).map_err(|_| errors::unexpected())?, value)))
         .collect::<Result<Vec<_>, StoreError>>()?;
     fields.sort_unstable_by(|(left, _), (right, _)| left.cmp(right));
     Ok(fields)
 }
 
-fn names(value: Value, wanted: &Names) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-    let Value::Array(found) = value else { return Err(faults::refusal(&value)) };
+fn names(value: Value, wanted: &FieldRange) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+    let Value::Array(found) = value else { return Err(errors::refusal(&value)) };
     let mut names = Vec::new();
     for name in found {
-        let name = String::from_utf8(bytes(name)?).map_err(|_| faults::unexpected())?;
+        let name = String::from_utf8(bytes(name)?).map_err(|_| errors::unexpected())?;
         if wanted.has(&name) {
             names.push((name, vec![]));
         }
@@ -216,11 +216,11 @@ fn names(value: Value, wanted: &Names) -> Result<Vec<(String, Vec<u8>)>, StoreEr
 }
 
 fn entries(value: Value, newest: bool) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
-    let Value::Array(members) = value else { return Err(faults::refusal(&value)) };
+    let Value::Array(members) = value else { return Err(errors::refusal(&value)) };
     let mut entries = Vec::with_capacity(members.len());
     for member in members {
         let mut member = bytes(member)?;
-        let (id, _) = member.split_first_chunk::<8>().ok_or_else(faults::unexpected)?;
+        let (id, _) = member.split_first_chunk::<8>().ok_or_else(errors::unexpected)?;
         let id = u64::from_be_bytes(*id);
         member.drain(..8);
         entries.push((id, member));
@@ -232,8 +232,8 @@ fn entries(value: Value, newest: bool) -> Result<Vec<(u64, Vec<u8>)>, StoreError
 }
 
 fn size(value: Value) -> Result<Size, StoreError> {
-    let Value::Array(_) = value else { return Err(faults::refusal(&value)) };
-    let (entries, bytes, first, last) = redis::from_redis_value(value).map_err(|_| faults::unexpected())?;
+    let Value::Array(_) = value else { return Err(errors::refusal(&value)) };
+    let (entries, bytes, first, last) = redis::from_redis_value(value).map_err(|_| errors::unexpected())?;
     Ok(Size { entries, bytes, first, last })
 }
 
@@ -241,7 +241,7 @@ fn length(value: Value) -> Result<u64, StoreError> {
     match value {
         Value::Int(length) => Ok(length.unsigned_abs()),
         Value::ServerError(error) if error.code() == "WRONGTYPE" => Ok(0),
-        other => Err(faults::refusal(&other)),
+        other => Err(errors::refusal(&other)),
     }
 }
 
@@ -249,7 +249,7 @@ fn length(value: Value) -> Result<u64, StoreError> {
 pub(super) fn yes(values: Vec<Value>) -> Result<bool, StoreError> {
     match values.into_iter().next() {
         Some(Value::Int(answer)) => Ok(answer == 1),
-        Some(other) => Err(faults::refusal(&other)),
-        None => Err(faults::unexpected()),
+        Some(other) => Err(errors::refusal(&other)),
+        None => Err(errors::unexpected()),
     }
 }

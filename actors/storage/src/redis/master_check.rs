@@ -10,12 +10,12 @@ use redis::Client;
 use redis::sentinel::SentinelClient;
 use tokio::time;
 
-/// Interval between two questions. Recent writes are kept much longer.
+/// Interval between two queries. Recent writes are kept much longer.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// The current master, by number. Without sentinels it never changes.
+/// Counts the changes of the master. Without sentinels it never changes.
 #[derive(Default)]
-pub(super) struct Reign {
+pub(super) struct MasterGeneration {
     /// The number of replaced masters.
     ended: AtomicU64,
     /// The address of the current master.
@@ -24,7 +24,7 @@ pub(super) struct Reign {
     sentinels: Option<tokio::sync::Mutex<SentinelClient>>,
 }
 
-impl Reign {
+impl MasterGeneration {
     /// A master that these sentinels watch.
     pub(super) fn watched_by(sentinels: SentinelClient) -> Self {
         Self { sentinels: Some(tokio::sync::Mutex::new(sentinels)), ..Self::default() }

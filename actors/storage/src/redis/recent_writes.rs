@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::super::config::Config;
-use super::super::{Batch, Mark, budget};
+use super::super::{Batch, BatchId, budget};
 
 /// Older writes are not repeated. Others may have changed the data since, and the store may have forgotten the marks.
 const AGE_MAX: Duration = Duration::from_secs(30 * 60);
@@ -17,25 +17,25 @@ const AGE_MAX: Duration = Duration::from_secs(30 * 60);
 const GROUP_BYTES: usize = 1024 * 1024;
 
 /// The recently acknowledged writes, in order.
-pub(super) struct Tail {
+pub(super) struct RecentWrites {
     time_max: Duration,
     bytes_max: usize,
-    kept: VecDeque<Kept>,
+    kept: VecDeque<RecentBatch>,
     bytes: usize,
     /// The number of repeated writes, while it is unknown whether the server has them.
     again: Option<usize>,
 }
 
 /// An acknowledged batch.
-pub(super) struct Kept {
+pub(super) struct RecentBatch {
     pub(super) slot: u16,
     pub(super) batch: Arc<Batch>,
-    pub(super) mark: Mark,
+    pub(super) mark: BatchId,
     bytes: usize,
     at: Instant,
 }
 
-impl Tail {
+impl RecentWrites {
     /// Keeps writes within the configured limits.
     pub(super) fn new(config: &Config) -> Self {
         Self {
@@ -48,10 +48,10 @@ impl Tail {
     }
 
     /// Adds an acknowledged batch.
-    pub(super) fn push(&mut self, slot: u16, batch: Arc<Batch>, mark: Mark, at: Instant) {
+    pub(super) fn push(&mut self, slot: u16, batch: Arc<Batch>, mark: BatchId, at: Instant) {
         let bytes = budget::bytes_of(&batch.writes);
         self.bytes += bytes;
-        self.kept.push_back(Kept { slot, batch, mark, bytes, at });
+        self.kept.push_back(RecentBatch { slot, batch, mark, bytes, at });
     }
 
     /// The server answers, so older writes are safe and can be removed.
@@ -65,12 +65,12 @@ impl Tail {
     }
 
     /// Another server may have taken over. All writes must be repeated.
-    pub(super) fn doubt(&mut self) {
+    pub(super) fn mark_for_replay(&mut self) {
         self.again = (!self.kept.is_empty()).then_some(0);
     }
 
     /// The next batches to repeat, at most so many. None if no repetition is due.
-    pub(super) fn due(&mut self, now: Instant, most: usize) -> Option<Vec<&Kept>> {
+    pub(super) fn due(&mut self, now: Instant, most: usize) -> Option<Vec<&RecentBatch>> {
         let from = self.again?;
         if self.kept.back().is_none_or(|last| now.duration_since(last.at) > AGE_MAX) {
             tracing::warn!(
@@ -81,7 +81,7 @@ impl Tail {
             return None;
         }
         let mut bytes = 0;
-        let fits = |kept: &&Kept| {
+        let fits = |kept: &&RecentBatch| {
             let first = bytes == 0;
             bytes += kept.bytes;
             first || bytes <= GROUP_BYTES
@@ -108,47 +108,47 @@ mod tests {
     use super::*;
     use crate::contract::document;
 
-    fn keep(tail: &mut Tail, number: u64, at: Instant) {
+    fn keep(recent: &mut RecentWrites, number: u64, at: Instant) {
         let batch = Batch::unfenced(vec![Write::Put(document("a@x"), vec![0; 900])]);
-        tail.push(7, Arc::new(batch), Mark { writer: 1, number }, at);
-        tail.trim(at);
+        recent.push(7, Arc::new(batch), BatchId { writer: 1, number }, at);
+        recent.trim(at);
     }
 
-    fn numbers(tail: &mut Tail, now: Instant, most: usize) -> Option<Vec<u64>> {
-        tail.due(now, most).map(|due| due.iter().map(|kept| kept.mark.number).collect())
+    fn numbers(recent: &mut RecentWrites, now: Instant, most: usize) -> Option<Vec<u64>> {
+        recent.due(now, most).map(|due| due.iter().map(|kept| kept.mark.number).collect())
     }
 
     #[test]
     fn the_last_seconds_and_bytes_are_kept_and_given_in_order() {
         let config =
             Config { recent_writes_seconds_max: 10, recent_writes_bytes_max: 3_000, ..Config::default() };
-        let (mut tail, began) = (Tail::new(&config), Instant::now());
+        let (mut recent, began) = (RecentWrites::new(&config), Instant::now());
         let at = |second| began + Duration::from_secs(second);
-        assert_eq!(numbers(&mut tail, at(0), 9), None);
-        (1..=3).for_each(|number| keep(&mut tail, number, at(number)));
-        keep(&mut tail, 4, at(12));
-        assert_eq!(numbers(&mut tail, at(12), 9), None, "while nothing is in doubt");
-        tail.doubt();
-        assert_eq!(numbers(&mut tail, at(12), 2), Some(vec![2, 3]), "1 is 11 seconds old");
-        assert_eq!(tail.done(2), None);
-        assert_eq!(numbers(&mut tail, at(12), 2), Some(vec![4]));
-        assert_eq!(tail.done(1), Some(3));
-        assert_eq!(numbers(&mut tail, at(12), 2), None);
-        (5..=9).for_each(|number| keep(&mut tail, number, at(13)));
-        tail.doubt();
-        assert_eq!(numbers(&mut tail, at(13), 9), Some(vec![7, 8, 9]), "bytes are bounded");
+        assert_eq!(numbers(&mut recent, at(0), 9), None);
+        (1..=3).for_each(|number| keep(&mut recent, number, at(number)));
+        keep(&mut recent, 4, at(12));
+        assert_eq!(numbers(&mut recent, at(12), 9), None, "while nothing is in doubt");
+        recent.mark_for_replay();
+        assert_eq!(numbers(&mut recent, at(12), 2), Some(vec![2, 3]), "1 is 11 seconds old");
+        assert_eq!(recent.done(2), None);
+        assert_eq!(numbers(&mut recent, at(12), 2), Some(vec![4]));
+        assert_eq!(recent.done(1), Some(3));
+        assert_eq!(numbers(&mut recent, at(12), 2), None);
+        (5..=9).for_each(|number| keep(&mut recent, number, at(13)));
+        recent.mark_for_replay();
+        assert_eq!(numbers(&mut recent, at(13), 9), Some(vec![7, 8, 9]), "bytes are bounded");
     }
 
     #[test]
     fn interrupted_writes_are_repeated_and_old_ones_are_not() {
-        let (mut tail, began) = (Tail::new(&Config::default()), Instant::now());
-        (1..=3).for_each(|number| keep(&mut tail, number, began));
-        tail.doubt();
-        assert_eq!(tail.done(2), None);
-        tail.doubt();
-        assert_eq!(numbers(&mut tail, began, 9), Some(vec![1, 2, 3]));
-        assert_eq!(numbers(&mut tail, began + AGE_MAX * 2, 9), None);
-        tail.doubt();
-        assert_eq!(numbers(&mut tail, began, 9), None);
+        let (mut recent, began) = (RecentWrites::new(&Config::default()), Instant::now());
+        (1..=3).for_each(|number| keep(&mut recent, number, began));
+        recent.mark_for_replay();
+        assert_eq!(recent.done(2), None);
+        recent.mark_for_replay();
+        assert_eq!(numbers(&mut recent, began, 9), Some(vec![1, 2, 3]));
+        assert_eq!(numbers(&mut recent, began + AGE_MAX * 2, 9), None);
+        recent.mark_for_replay();
+        assert_eq!(numbers(&mut recent, began, 9), None);
     }
 }

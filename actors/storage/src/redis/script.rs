@@ -65,7 +65,7 @@ return {#found / 2, bytes, string.format('%.0f', first), string.format('%.0f', l
 
 /// How a script is referenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum By {
+pub(super) enum ScriptReference {
     /// By its hash. The server must have seen the script.
     Hash,
     /// By its text. The server remembers it.
@@ -74,7 +74,7 @@ pub(super) enum By {
 
 /// One of the scripts.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Which {
+pub(super) enum ScriptKind {
     /// A fenced batch.
     Batch,
     /// The register's compare-and-set.
@@ -86,18 +86,18 @@ pub(super) enum Which {
 }
 
 /// A call of a script, without its keys and arguments.
-pub(super) fn call(which: Which, by: By) -> Cmd {
+pub(super) fn call(which: ScriptKind, by: ScriptReference) -> Cmd {
     static BATCH_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(BATCH));
     static SWAP_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(SWAP));
     static CLAIM_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(CLAIM));
     static SIZE_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(SIZE));
     let (script, text) = match which {
-        Which::Batch => (&BATCH_SCRIPT, BATCH),
-        Which::Swap => (&SWAP_SCRIPT, SWAP),
-        Which::Claim => (&CLAIM_SCRIPT, CLAIM),
-        Which::Size => (&SIZE_SCRIPT, SIZE),
+        ScriptKind::Batch => (&BATCH_SCRIPT, BATCH),
+        ScriptKind::Swap => (&SWAP_SCRIPT, SWAP),
+        ScriptKind::Claim => (&CLAIM_SCRIPT, CLAIM),
+        ScriptKind::Size => (&SIZE_SCRIPT, SIZE),
     };
-    let mut call = cmd(if by == By::Hash { "EVALSHA" } else { "EVAL" });
-    call.arg(if by == By::Hash { script.get_hash() } else { text });
+    let mut call = cmd(if by == ScriptReference::Hash { "EVALSHA" } else { "EVAL" });
+    call.arg(if by == ScriptReference::Hash { script.get_hash() } else { text });
     call
 }

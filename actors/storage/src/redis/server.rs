@@ -17,7 +17,7 @@ use tokio::time;
 
 use super::super::config::{Config, Topology};
 use super::super::error::StartError;
-use super::master_check::Reign;
+use super::master_check::MasterGeneration;
 
 /// The client library supports private authorities in this case only.
 const ONE_SERVER: &str = "goes with tls = true and a single server; with sentinels or a Redis Cluster, name the file in the \
@@ -26,11 +26,11 @@ const ONE_SERVER: &str = "goes with tls = true and a single server; with sentine
 /// The configured servers.
 pub(super) struct Server {
     config: Config,
-    way: Way,
-    master_check: Reign,
+    way: Connector,
+    master_check: MasterGeneration,
 }
 
-enum Way {
+enum Connector {
     Alone(Client),
     Sentinels(Mutex<SentinelClient>),
     Cluster(ClusterClient),
@@ -76,15 +76,15 @@ impl Server {
             }
             [first, ..] => first.clone(),
         };
-        let mut master_check = Reign::default();
+        let mut master_check = MasterGeneration::default();
         let way = match config.topology {
-            Topology::Standalone => Way::Alone(client(first, config)?),
-            Topology::Cluster => Way::Cluster(cluster(servers, config.timeout()).map_err(invalid)?),
+            Topology::Standalone => Connector::Alone(client(first, config)?),
+            Topology::Cluster => Connector::Cluster(cluster(servers, config.timeout()).map_err(invalid)?),
             Topology::Sentinel => {
                 let secret = secret("sentinel_password_file", config.sentinel_password_file.as_deref())?;
                 let client = || sentinels(&servers, config, secret.as_deref()).map_err(invalid);
-                master_check = Reign::watched_by(client()?);
-                Way::Sentinels(Mutex::new(client()?))
+                master_check = MasterGeneration::watched_by(client()?);
+                Connector::Sentinels(Mutex::new(client()?))
             }
         };
         Ok(Self { config: config.clone(), way, master_check })
@@ -108,17 +108,17 @@ impl Server {
     }
 
     async fn look(&mut self) -> RedisResult<()> {
-        if let Way::Alone(_) | Way::Sentinels(_) = self.way
+        if let Connector::Alone(_) | Connector::Sentinels(_) = self.way
             && let Link::One(mut connection) = self.connect().await?
         {
             let facts: String = cmd("INFO").query_async(&mut connection).await?;
             warn(&facts);
-            if let (Way::Alone(client), true) = (&self.way, facts.contains("cluster_enabled:1")) {
+            if let (Connector::Alone(client), true) = (&self.way, facts.contains("cluster_enabled:1")) {
                 let seeds = vec![client.get_connection_info().clone()];
-                self.way = Way::Cluster(cluster(seeds, self.config.timeout())?);
+                self.way = Connector::Cluster(cluster(seeds, self.config.timeout())?);
             }
         }
-        if let Way::Cluster(client) = &self.way {
+        if let Connector::Cluster(client) = &self.way {
             client.get_async_connection().await?;
         }
         Ok(())
@@ -126,11 +126,11 @@ impl Server {
 
     /// Whether keys of different slots may lie on different servers.
     pub(super) fn is_cluster(&self) -> bool {
-        matches!(self.way, Way::Cluster(..))
+        matches!(self.way, Connector::Cluster(..))
     }
 
     /// The current master.
-    pub(super) fn master_check(&self) -> &Reign {
+    pub(super) fn master_check(&self) -> &MasterGeneration {
         &self.master_check
     }
 
@@ -141,20 +141,20 @@ impl Server {
 
     /// Connects. The caller limits the time.
     pub(super) async fn connect(&self) -> RedisResult<Link> {
-        // The lane has its own deadlines, which include this connection.
+        // The worker has its own deadlines, which include this connection.
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(self.config.timeout()))
             .set_response_timeout(None);
         match &self.way {
-            Way::Alone(client) => {
+            Connector::Alone(client) => {
                 client.get_multiplexed_async_connection_with_config(&config).await.map(Link::One)
             }
-            Way::Sentinels(client) => {
+            Connector::Sentinels(client) => {
                 let master = client.lock().await.async_get_client().await?;
                 self.master_check.accept(&master);
                 master.get_multiplexed_async_connection_with_config(&config).await.map(Link::One)
             }
-            Way::Cluster(client) => client.get_async_connection().await.map(Link::Cluster),
+            Connector::Cluster(client) => client.get_async_connection().await.map(Link::Cluster),
         }
     }
 }

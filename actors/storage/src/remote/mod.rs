@@ -1,9 +1,9 @@
-//! The part that all stores on servers share: it passes requests to lanes and answers them.
+//! The part that all stores on servers share: it passes requests to workers and answers them.
 //!
-//! One thread serves all lanes, so no arbiter waits. A lane serves its requests in order, in groups that are as large as the
-//! round trip to the server is long. All requests of a slot use the same lane.
+//! One thread serves all workers, so no arbiter waits. A worker serves its requests in order, in groups that are as large as the
+//! round trip to the server is long. All requests of a slot use the same worker.
 
-mod across;
+mod multi_slot;
 mod register;
 
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use super::budget::{self, Budget, Permit};
-use super::pending::Answer;
-use super::{Backend, Batch, Mark, Pending, Storage, slots};
+use super::pending::AnswerSender;
+use super::{Backend, Batch, BatchId, Pending, Storage, slots};
 pub(super) use register::SLOT as REGISTER_SLOT;
 
 /// The longest time for which a node can hold the lease key of the view register.
@@ -28,32 +28,32 @@ pub(super) const KEY_TIME_MAX: Duration = Duration::from_secs(10);
 pub struct RemoteStore {
     budget: Arc<Budget>,
     closed: AtomicBool,
-    lanes: Lanes,
+    workers: WorkerPool,
     runtime: Handle,
 }
 
-/// The lanes of a store.
+/// The workers of a store.
 #[derive(Clone)]
-pub(super) struct Lanes {
-    /// All lanes.
-    pub(super) all: Vec<Lane>,
-    /// The lane of a slot, out of so many.
+pub(super) struct WorkerPool {
+    /// All workers.
+    pub(super) all: Vec<WorkerHandle>,
+    /// The worker of a slot, out of so many.
     pub(super) of_slot: fn(u16, usize) -> usize,
     /// Whether one batch may contain several slots. If not, it is split.
     pub(super) whole: bool,
 }
 
-/// The sending side of a lane.
+/// The sending side of a worker.
 #[derive(Clone)]
-pub(super) struct Lane {
+pub(super) struct WorkerHandle {
     requests: mpsc::UnboundedSender<Request>,
     reachable: Arc<AtomicBool>,
 }
 
-/// A request to a lane.
+/// A request to a worker.
 pub(super) struct Request {
     /// Its content.
-    pub(super) what: What,
+    pub(super) what: RequestBody,
     /// The slot that contains its keys.
     pub(super) slot: u16,
     /// When it was made.
@@ -62,29 +62,29 @@ pub(super) struct Request {
     _permit: Option<Permit>,
 }
 
-/// The content of a request, with the place for its answer.
-pub(super) enum What {
-    /// A question.
-    Query(Query, Answer<Reply>),
+/// The content of a request, with the sender for its answer.
+pub(super) enum RequestBody {
+    /// A query.
+    Query(Query, AnswerSender<Reply>),
     /// A batch of writes.
-    Write(Arc<Batch>, Option<Mark>, Answer<()>),
+    Write(Arc<Batch>, Option<BatchId>, AnswerSender<()>),
     /// Reads the view register.
-    Load(Answer<Option<Vec<u8>>>),
+    Load(AnswerSender<Option<Vec<u8>>>),
     /// Replaces the view in the register.
-    Swap { expected: u64, epoch: u64, view: Vec<u8>, answer: Answer<bool> },
+    Swap { expected: u64, epoch: u64, view: Vec<u8>, answer: AnswerSender<bool> },
     /// Takes the lease key.
-    Claim { holder: u64, epoch: u64, time: Duration, answer: Answer<bool> },
-    /// Ends the lane after all earlier requests.
+    Claim { holder: u64, epoch: u64, time: Duration, answer: AnswerSender<bool> },
+    /// Ends the worker after all earlier requests.
     Close(oneshot::Sender<()>),
 }
 
 impl RemoteStore {
-    /// A store with these lanes, which run on that runtime.
-    pub(super) fn new(lanes: Lanes, runtime: Handle, queue_bytes_max: usize) -> Self {
-        Self { budget: Budget::new(queue_bytes_max), closed: AtomicBool::new(false), lanes, runtime }
+    /// A store with these workers, which run on that runtime.
+    pub(super) fn new(workers: WorkerPool, runtime: Handle, queue_bytes_max: usize) -> Self {
+        Self { budget: Budget::new(queue_bytes_max), closed: AtomicBool::new(false), workers, runtime }
     }
 
-    fn send(&self, mark: Option<Mark>, batch: Arc<Batch>) -> Pending<()> {
+    fn send(&self, mark: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
         let touched = slots::of_batch(&batch);
         let Some(slot) = touched.first().copied() else {
             return Pending::ready(Ok(()));
@@ -94,10 +94,10 @@ impl RemoteStore {
             Err(error) => return Pending::ready(Err(error)),
         };
         let (answer, pending) = Pending::channel();
-        if self.lanes.whole || touched.len() == 1 {
-            self.lanes.of(slot).send(What::Write(batch, mark, answer), slot, Some(permit));
+        if self.workers.whole || touched.len() == 1 {
+            self.workers.of(slot).send(RequestBody::Write(batch, mark, answer), slot, Some(permit));
         } else {
-            across::write(&self.runtime, &self.lanes, (&batch, mark), &touched, answer, permit);
+            multi_slot::write(&self.runtime, &self.workers, (&batch, mark), &touched, answer, permit);
         }
         pending
     }
@@ -106,8 +106,8 @@ impl RemoteStore {
         if self.closed.load(Ordering::SeqCst) {
             return Err(StoreError::Away("it was closed".to_owned()));
         }
-        if !self.lanes.of(slot).is_reachable() {
-            // The lane reconnects by itself. Until then requests fail at once.
+        if !self.workers.of(slot).is_reachable() {
+            // The worker reconnects by itself. Until then requests fail at once.
             return Err(StoreError::Away("the server has not been reached for a while".to_owned()));
         }
         self.budget.take(bytes)
@@ -123,7 +123,7 @@ impl Storage for RemoteStore {
             Err(error) => return Pending::ready(Err(error)),
         };
         let (answer, pending) = Pending::channel();
-        self.lanes.of(slot).send(What::Query(query, answer), slot, Some(permit));
+        self.workers.of(slot).send(RequestBody::Query(query, answer), slot, Some(permit));
         pending
     }
 
@@ -132,11 +132,11 @@ impl Storage for RemoteStore {
     }
 
     fn register(&self) -> Arc<dyn ViewRegister> {
-        Arc::new(register::Register::new(self.lanes.of(REGISTER_SLOT).clone()))
+        Arc::new(register::Register::new(self.workers.of(REGISTER_SLOT).clone()))
     }
 
     fn is_reachable(&self) -> bool {
-        !self.closed.load(Ordering::SeqCst) && self.lanes.all.iter().all(Lane::is_reachable)
+        !self.closed.load(Ordering::SeqCst) && self.workers.all.iter().all(WorkerHandle::is_reachable)
     }
 
     fn waiting(&self) -> usize {
@@ -145,28 +145,28 @@ impl Storage for RemoteStore {
 
     async fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
-        for lane in &self.lanes.all {
+        for worker in &self.workers.all {
             let (done, ended) = oneshot::channel();
-            lane.send(What::Close(done), 0, None);
+            worker.send(RequestBody::Close(done), 0, None);
             let _ = ended.await;
         }
     }
 }
 
 impl Backend for RemoteStore {
-    fn write_once(&self, mark: Mark, batch: Arc<Batch>) -> Pending<()> {
+    fn write_once(&self, mark: BatchId, batch: Arc<Batch>) -> Pending<()> {
         self.send(Some(mark), batch)
     }
 }
 
-impl Lanes {
-    fn of(&self, slot: u16) -> &Lane {
+impl WorkerPool {
+    fn of(&self, slot: u16) -> &WorkerHandle {
         &self.all[(self.of_slot)(slot, self.all.len())]
     }
 }
 
-impl Lane {
-    /// A lane, the queue of its requests, and the flag that says whether its server is reachable.
+impl WorkerHandle {
+    /// A worker, the queue of its requests, and the flag that says whether its server is reachable.
     pub(super) fn new() -> (Self, mpsc::UnboundedReceiver<Request>, Arc<AtomicBool>) {
         let (requests, queue) = mpsc::unbounded_channel();
         let reachable = Arc::new(AtomicBool::new(true));
@@ -177,15 +177,15 @@ impl Lane {
         self.reachable.load(Ordering::Relaxed)
     }
 
-    /// Sends a request. A lane that has ended drops it, which answers `Away`.
-    fn send(&self, what: What, slot: u16, permit: Option<Permit>) {
+    /// Sends a request. A worker that has ended drops it, which answers `Away`.
+    fn send(&self, what: RequestBody, slot: u16, permit: Option<Permit>) {
         let _ = self.requests.send(Request { what, slot, since: Instant::now(), _permit: permit });
     }
 }
 
 impl Request {
     /// Its content. The place in the queue is free from now on.
-    pub(super) fn into_what(self) -> What {
+    pub(super) fn into_what(self) -> RequestBody {
         self.what
     }
 }
@@ -203,9 +203,9 @@ pub(super) fn gather(
     {
         group.push(next);
     }
-    let closing = group.iter().position(|request| matches!(request.what, What::Close(_)));
+    let closing = group.iter().position(|request| matches!(request.what, RequestBody::Close(_)));
     let close = closing.and_then(|at| match group.drain(at..).next().map(|request| request.what) {
-        Some(What::Close(done)) => Some(done),
+        Some(RequestBody::Close(done)) => Some(done),
         _ => None,
     });
     (group, close)

@@ -1,4 +1,4 @@
-//! The view register of a store on a server.
+//! The view register of a store that runs on a database server.
 
 use std::time::Duration;
 
@@ -6,20 +6,20 @@ use async_trait::async_trait;
 use muster_cluster::{RegisterError, ViewRegister};
 
 use super::super::Pending;
-use super::{Lane, What};
+use super::{RequestBody, WorkerHandle};
 
-/// The slot whose lane serves the register.
+/// The slot whose worker serves the register.
 pub(crate) const SLOT: u16 = 0;
 
 /// The view register.
 pub(super) struct Register {
-    lane: Lane,
+    worker: WorkerHandle,
 }
 
 impl Register {
-    /// Uses this lane.
-    pub(super) fn new(lane: Lane) -> Self {
-        Self { lane }
+    /// Uses this worker.
+    pub(super) fn new(worker: WorkerHandle) -> Self {
+        Self { worker }
     }
 }
 
@@ -27,19 +27,19 @@ impl Register {
 impl ViewRegister for Register {
     async fn load(&self) -> Result<Option<Vec<u8>>, RegisterError> {
         let (answer, pending) = Pending::channel();
-        self.lane.send(What::Load(answer), SLOT, None);
+        self.worker.send(RequestBody::Load(answer), SLOT, None);
         pending.await.map_err(|error| RegisterError(error.to_string()))
     }
 
     async fn compare_and_set(&self, expected: u64, epoch: u64, view: Vec<u8>) -> Result<bool, RegisterError> {
         let (answer, pending) = Pending::channel();
-        self.lane.send(What::Swap { expected, epoch, view, answer }, SLOT, None);
+        self.worker.send(RequestBody::Swap { expected, epoch, view, answer }, SLOT, None);
         pending.await.map_err(|error| RegisterError(error.to_string()))
     }
 
     async fn claim(&self, holder: u64, epoch: u64, time: Duration) -> Result<bool, RegisterError> {
         let (answer, pending) = Pending::channel();
-        self.lane.send(What::Claim { holder, epoch, time, answer }, SLOT, None);
+        self.worker.send(RequestBody::Claim { holder, epoch, time, answer }, SLOT, None);
         pending.await.map_err(|error| RegisterError(error.to_string()))
     }
 }

@@ -1,7 +1,7 @@
 //! Repeats writes while the store is unavailable, for as long as their [`Retry`] says. A write
 //! is reported as written only when the store has confirmed it.
 //!
-//! Each slot has one batch under way at a time, so a failed batch is repeated before later ones. Batches that wait
+//! Each slot has one batch in progress at a time, so a failed batch is repeated before later ones. Batches that wait
 //! behind it are sent together.
 
 mod queue;
@@ -20,7 +20,7 @@ use muster_store::{Query, QueueState, Reply, StoreError};
 use tokio::time::Instant;
 
 use super::{Backend, Batch, Pending, Retry, StartError, Storage, budget};
-use queue::{Queue, Sent};
+use queue::{Queue, SentRequest};
 pub(super) use report::describe;
 
 /// Interval at which waiting requests are checked, and the interval while there are none.
@@ -127,7 +127,7 @@ impl Shared {
     }
 
     /// Sends the requests that are ready, and publishes the state of the queue.
-    fn start(&self, queue: &mut Queue) -> Vec<Sent> {
+    fn start(&self, queue: &mut Queue) -> Vec<SentRequest> {
         let sent = queue.start(&*self.store);
         self.state.store(queue.state() as u8, Ordering::Relaxed);
         sent
@@ -147,10 +147,10 @@ impl Shared {
     }
 
     /// Registers for the answers of sent requests. The lock must not be held, because answers may arrive at once.
-    fn follow(self: &Arc<Self>, sent: Vec<Sent>) {
+    fn follow(self: &Arc<Self>, sent: Vec<SentRequest>) {
         for sent in sent {
             match sent {
-                Sent::Write(id, pending) => {
+                SentRequest::Write(id, pending) => {
                     let shared = Arc::downgrade(self);
                     pending.then(move |outcome| {
                         if let Some(shared) = shared.upgrade() {
@@ -158,7 +158,7 @@ impl Shared {
                         }
                     });
                 }
-                Sent::Query(pending, answer) => pending.then(move |reply| answer.send(reply)),
+                SentRequest::Query(pending, answer) => pending.then(move |reply| answer.send(reply)),
             }
         }
     }
@@ -204,7 +204,7 @@ fn look_after(shared: &Weak<Shared>) {
     }
 }
 
-/// About how many bytes a question keeps in memory.
+/// About how many bytes a query keeps in memory.
 fn bytes_of(query: &Query) -> usize {
     64 + query.key().owner.len()
 }

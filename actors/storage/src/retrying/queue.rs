@@ -8,12 +8,12 @@ use muster_cluster::simulation;
 use muster_store::{Query, QueueState, Reply, StoreError};
 use tokio::time::Instant;
 
-use super::super::pending::Answer;
-use super::super::{Backend, Batch, Mark, Pending, Retry, budget, slots};
-use super::report::Report;
+use super::super::pending::AnswerSender;
+use super::super::{Backend, Batch, BatchId, Pending, Retry, budget, slots};
+use super::report::OutageReporter;
 use super::{bytes_of, bytes_of_batch};
 
-/// How long a question may wait behind a write of its slot.
+/// How long a query may wait behind a write of its slot.
 const QUERY_TIME_MAX: Duration = Duration::from_secs(5);
 /// The queue is stalled if the store has not written a batch in this time.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
@@ -38,36 +38,36 @@ pub(super) struct Queue {
     timed: BTreeSet<u64>,
     is_stalled: bool,
     resting: usize,
-    closed: Option<Vec<Answer<()>>>,
-    report: Report,
+    closed: Option<Vec<AnswerSender<()>>>,
+    report: OutageReporter,
 }
 
 struct Entry {
     slots: Vec<u16>,
     bytes: usize,
     since: Instant,
-    what: What,
+    what: RequestBody,
 }
 
-enum What {
-    Query(Query, Answer<Reply>),
+enum RequestBody {
+    Query(Query, AnswerSender<Reply>),
     Write {
         batch: Arc<Batch>,
-        answer: Answer<()>,
+        answer: AnswerSender<()>,
         alone: bool,
     },
     /// A batch that was sent or will be repeated: its mark, its content, and the batches that it combines.
     Started {
         batch: Arc<Batch>,
-        mark: Mark,
-        parts: Vec<Part>,
+        mark: BatchId,
+        parts: Vec<SentBatch>,
         first_sent: Instant,
         pause: Duration,
         rests_until: Option<Instant>,
     },
 }
 
-impl What {
+impl RequestBody {
     fn batch(&self) -> Option<&Batch> {
         match self {
             Self::Query(..) => None,
@@ -81,26 +81,26 @@ impl What {
 }
 
 /// A batch that was sent, perhaps combined with others.
-struct Part {
+struct SentBatch {
     batch: Arc<Batch>,
-    answer: Answer<()>,
+    answer: AnswerSender<()>,
     bytes: usize,
 }
 
 /// A sent request and its answer.
-pub(super) enum Sent {
+pub(super) enum SentRequest {
     Write(u64, Pending<()>),
-    Query(Pending<Reply>, Answer<Reply>),
+    Query(Pending<Reply>, AnswerSender<Reply>),
 }
 
-/// Requests whose time is over.
+/// Requests that have timed out.
 #[derive(Default)]
-pub(super) struct Expired {
-    writes: Vec<(Answer<()>, StoreError)>,
-    queries: Vec<(Answer<Reply>, StoreError)>,
+pub(super) struct ExpiredRequests {
+    writes: Vec<(AnswerSender<()>, StoreError)>,
+    queries: Vec<(AnswerSender<Reply>, StoreError)>,
 }
 
-impl Expired {
+impl ExpiredRequests {
     /// Informs their senders.
     pub(super) fn tell(self) {
         self.writes.into_iter().for_each(|(answer, error)| answer.send(Err(error)));
@@ -125,7 +125,7 @@ impl Queue {
             is_stalled: false,
             resting: 0,
             closed: None,
-            report: Report::default(),
+            report: OutageReporter::default(),
         }
     }
 
@@ -156,22 +156,22 @@ impl Queue {
         })
     }
 
-    /// Queues a question behind the writes of its slot.
+    /// Queues a query behind the writes of its slot.
     pub(super) fn push_query(
         &mut self,
         query: Query,
-        answer: Answer<Reply>,
+        answer: AnswerSender<Reply>,
         now: Instant,
     ) -> Result<(), StoreError> {
         let (slots, bytes) = (vec![slots::of_query(&query)], bytes_of(&query));
-        self.push(slots, bytes, now, What::Query(query, answer))
+        self.push(slots, bytes, now, RequestBody::Query(query, answer))
     }
 
     /// Queues a batch behind earlier requests of its slots.
     pub(super) fn push_write(
         &mut self,
         batch: Batch,
-        answer: Answer<()>,
+        answer: AnswerSender<()>,
         now: Instant,
     ) -> Result<(), StoreError> {
         let (slots, bytes) = (slots::of_batch(&batch), bytes_of_batch(&batch));
@@ -179,10 +179,16 @@ impl Queue {
             answer.send(Ok(()));
             return Ok(());
         }
-        self.push(slots, bytes, now, What::Write { batch: Arc::new(batch), answer, alone: false })
+        self.push(slots, bytes, now, RequestBody::Write { batch: Arc::new(batch), answer, alone: false })
     }
 
-    fn push(&mut self, slots: Vec<u16>, bytes: usize, since: Instant, what: What) -> Result<(), StoreError> {
+    fn push(
+        &mut self,
+        slots: Vec<u16>,
+        bytes: usize,
+        since: Instant,
+        what: RequestBody,
+    ) -> Result<(), StoreError> {
         if self.closed.is_some() {
             return Err(StoreError::Away("it was closed".to_owned()));
         }
@@ -203,10 +209,10 @@ impl Queue {
         Ok(())
     }
 
-    /// Sends each request that is first in all its slots and neither under way nor paused.
+    /// Sends each request that is first in all its slots and neither in progress nor paused.
     ///
     /// The calls happen under the lock, so that they have the order of the queue.
-    pub(super) fn start(&mut self, store: &dyn Backend) -> Vec<Sent> {
+    pub(super) fn start(&mut self, store: &dyn Backend) -> Vec<SentRequest> {
         let mut sent = Vec::new();
         while let Some(id) = self.ready.pop() {
             let Some(entry) = self.entries.get(&id) else { continue };
@@ -214,22 +220,22 @@ impl Queue {
                 continue;
             }
             match &entry.what {
-                What::Query(..) => sent.extend(self.ask(id, store)),
-                What::Write { .. } => {
+                RequestBody::Query(..) => sent.extend(self.ask(id, store)),
+                RequestBody::Write { .. } => {
                     self.begin(id);
                     sent.extend(self.send(id, store));
                 }
-                What::Started { rests_until: Some(_), .. } => sent.extend(self.send(id, store)),
-                What::Started { rests_until: None, .. } => {}
+                RequestBody::Started { rests_until: Some(_), .. } => sent.extend(self.send(id, store)),
+                RequestBody::Started { rests_until: None, .. } => {}
             }
         }
         sent
     }
 
-    fn ask(&mut self, id: u64, store: &dyn Backend) -> Option<Sent> {
+    fn ask(&mut self, id: u64, store: &dyn Backend) -> Option<SentRequest> {
         match self.remove(id)?.what {
-            What::Query(query, answer) => Some(Sent::Query(store.query(query), answer)),
-            What::Write { .. } | What::Started { .. } => None,
+            RequestBody::Query(query, answer) => Some(SentRequest::Query(store.query(query), answer)),
+            RequestBody::Write { .. } | RequestBody::Started { .. } => None,
         }
     }
 
@@ -237,14 +243,14 @@ impl Queue {
     fn begin(&mut self, id: u64) {
         let Some(entry) = self.entries.get(&id) else { return };
         let mut ids = vec![id];
-        if let (What::Write { alone: false, batch, .. }, [slot]) = (&entry.what, &entry.slots[..]) {
+        if let (RequestBody::Write { alone: false, batch, .. }, [slot]) = (&entry.what, &entry.slots[..]) {
             let (fence, until) = (batch.fence, entry.since + TOGETHER_MAX.1);
             let joins = |id: &&u64| {
                 self.entries.get(id).is_some_and(|next| {
                     next.slots.len() == 1
                         && next.what.has_timeout() == entry.what.has_timeout()
                         && (next.since <= until || !next.what.has_timeout())
-                        && matches!(&next.what, What::Write { batch, alone: false, .. } if batch.fence == fence)
+                        && matches!(&next.what, RequestBody::Write { batch, alone: false, .. } if batch.fence == fence)
                 })
             };
             ids.extend(self.slots[slot].iter().skip(1).take(TOGETHER_MAX.0 - 1).take_while(joins));
@@ -253,11 +259,11 @@ impl Queue {
         let (slots, since) = (first.slots.clone(), first.since);
         let mut parts = Vec::with_capacity(ids.len());
         for id in ids {
-            if let Some(Entry { bytes, what: What::Write { batch, answer, .. }, .. }) =
+            if let Some(Entry { bytes, what: RequestBody::Write { batch, answer, .. }, .. }) =
                 self.entries.remove(&id)
             {
                 self.timed.remove(&id);
-                parts.push(Part { batch, answer, bytes });
+                parts.push(SentBatch { batch, answer, bytes });
                 if parts.len() > 1 {
                     // Both batches have a single slot, and the second one is next in its queue.
                     self.slots.get_mut(&slots[0]).and_then(|queue| queue.remove(1));
@@ -273,9 +279,9 @@ impl Queue {
             }),
         };
         self.number += 1;
-        let mark = Mark { writer: self.writer, number: self.number };
+        let mark = BatchId { writer: self.writer, number: self.number };
         let bytes = parts.iter().map(|part| part.bytes).sum();
-        let what = What::Started {
+        let what = RequestBody::Started {
             batch,
             mark,
             parts,
@@ -287,14 +293,15 @@ impl Queue {
         self.entries.insert(id, Entry { slots, bytes, since, what });
     }
 
-    fn send(&mut self, id: u64, store: &dyn Backend) -> Option<Sent> {
-        let What::Started { batch, mark, rests_until, .. } = &mut self.entries.get_mut(&id)?.what else {
+    fn send(&mut self, id: u64, store: &dyn Backend) -> Option<SentRequest> {
+        let RequestBody::Started { batch, mark, rests_until, .. } = &mut self.entries.get_mut(&id)?.what
+        else {
             return None;
         };
         if rests_until.take().is_some() {
             self.resting -= 1;
         }
-        Some(Sent::Write(id, store.write_once(*mark, batch.clone())))
+        Some(SentRequest::Write(id, store.write_once(*mark, batch.clone())))
     }
 
     /// Handles the answer to a sent request. Returns the senders to inform.
@@ -303,10 +310,12 @@ impl Queue {
         id: u64,
         outcome: Result<(), StoreError>,
         now: Instant,
-    ) -> Vec<(Answer<()>, Result<(), StoreError>)> {
+    ) -> Vec<(AnswerSender<()>, Result<(), StoreError>)> {
         let Some(entry) = self.entries.get_mut(&id) else { return Vec::new() };
         let is_over = entry.what.has_timeout() && now >= entry.since + self.time_max;
-        let What::Started { parts, pause, rests_until, .. } = &mut entry.what else { return Vec::new() };
+        let RequestBody::Started { parts, pause, rests_until, .. } = &mut entry.what else {
+            return Vec::new();
+        };
         match &outcome {
             Err(StoreError::Away(reason)) if !is_over => {
                 *rests_until = Some(now + *pause * (50 + (simulation::random() % 50) as u32) / 100);
@@ -324,7 +333,7 @@ impl Queue {
         }
         self.report.ended(&outcome, *pause > PAUSE.0);
         match self.remove(id).map(|entry| entry.what) {
-            Some(What::Started { parts, .. }) => {
+            Some(RequestBody::Started { parts, .. }) => {
                 parts.into_iter().map(|part| (part.answer, outcome.clone())).collect()
             }
             _ => Vec::new(),
@@ -333,7 +342,8 @@ impl Queue {
 
     /// Puts the parts of a failed combination back, before later requests.
     fn take_apart(&mut self, id: u64) {
-        let Some(Entry { slots, since, what: What::Started { parts, .. }, .. }) = self.entries.remove(&id)
+        let Some(Entry { slots, since, what: RequestBody::Started { parts, .. }, .. }) =
+            self.entries.remove(&id)
         else {
             return;
         };
@@ -344,7 +354,7 @@ impl Queue {
             let id = if at == 0 { id } else { self.last + at as u64 };
             queue.insert(at, id);
             self.timed.insert(id);
-            let what = What::Write { batch: part.batch, answer: part.answer, alone: true };
+            let what = RequestBody::Write { batch: part.batch, answer: part.answer, alone: true };
             self.entries.insert(id, Entry { slots: slots.clone(), bytes: part.bytes, since, what });
         }
         self.last += TOGETHER_MAX.0 as u64;
@@ -373,15 +383,15 @@ impl Queue {
     }
 
     /// Removes requests that have waited too long, and marks paused ones as ready.
-    pub(super) fn expire(&mut self, now: Instant) -> Expired {
+    pub(super) fn expire(&mut self, now: Instant) -> ExpiredRequests {
         let mut over = Vec::new();
         self.is_stalled = false;
         for (id, entry) in self.timed.iter().filter_map(|id| self.entries.get_key_value(id)) {
             let is_over = entry.what.has_timeout() && now >= entry.since + self.time_max;
             match &entry.what {
-                What::Query(..) if now >= entry.since + QUERY_TIME_MAX => over.push(*id),
-                What::Write { .. } if is_over => over.push(*id),
-                What::Started { first_sent, rests_until, .. } => {
+                RequestBody::Query(..) if now >= entry.since + QUERY_TIME_MAX => over.push(*id),
+                RequestBody::Write { .. } if is_over => over.push(*id),
+                RequestBody::Started { first_sent, rests_until, .. } => {
                     self.is_stalled |= now >= *first_sent + STALLED_AFTER;
                     match rests_until {
                         Some(_) if is_over => over.push(*id),
@@ -389,23 +399,23 @@ impl Queue {
                         Some(_) | None => {}
                     }
                 }
-                What::Query(..) | What::Write { .. } => {}
+                RequestBody::Query(..) | RequestBody::Write { .. } => {}
             }
         }
-        let mut expired = Expired::default();
+        let mut expired = ExpiredRequests::default();
         for id in over {
             self.give_up(id, "it has not recovered in time", &mut expired);
         }
         expired
     }
 
-    fn give_up(&mut self, id: u64, why: &str, expired: &mut Expired) {
+    fn give_up(&mut self, id: u64, why: &str, expired: &mut ExpiredRequests) {
         let Some(entry) = self.remove(id) else { return };
         let away = || StoreError::Away(why.to_owned());
         match entry.what {
-            What::Query(_, answer) => expired.queries.push((answer, away())),
-            What::Write { answer, .. } => expired.writes.push((answer, away())),
-            What::Started { parts, rests_until, .. } => {
+            RequestBody::Query(_, answer) => expired.queries.push((answer, away())),
+            RequestBody::Write { answer, .. } => expired.writes.push((answer, away())),
+            RequestBody::Started { parts, rests_until, .. } => {
                 self.resting -= usize::from(rests_until.is_some());
                 expired.writes.extend(parts.into_iter().map(|part| (part.answer, away())));
             }
@@ -426,7 +436,7 @@ impl Queue {
 
     /// Gives up all waiting requests.
     pub(super) fn abandon(&mut self) {
-        let mut expired = Expired::default();
+        let mut expired = ExpiredRequests::default();
         for id in self.entries.keys().copied().collect::<Vec<_>>() {
             self.give_up(id, "it was closed", &mut expired);
         }

@@ -39,7 +39,7 @@ pub(crate) fn describe() {
 
 /// The state of an outage.
 #[derive(Default)]
-pub(super) struct Report {
+pub(super) struct OutageReporter {
     outage: Option<Outage>,
     /// When a refusal because of a full queue was last logged.
     full: Option<Instant>,
@@ -55,7 +55,7 @@ struct Outage {
     recovers: bool,
 }
 
-impl Report {
+impl OutageReporter {
     /// A write failed and waits for its repetition.
     pub(super) fn rests(&mut self, reason: &str, now: Instant) {
         counter!(RETRIES).increment(1);

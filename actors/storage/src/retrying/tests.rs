@@ -1,4 +1,4 @@
-//! Outages of a store in memory that does as it is told.
+//! Tests of outages, with a store in memory that fails on demand.
 
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
@@ -6,23 +6,23 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use muster_store::Write;
 
-use super::super::contract::{self, Subject, all, document, log};
-use super::super::{Mark, Memory};
+use super::super::contract::{self, StoreUnderTest, all, document, log};
+use super::super::{BatchId, Memory};
 use super::*;
 
 /// A store that can be told to fail.
 #[derive(Default)]
-struct Moody {
+struct FaultyStore {
     memory: Memory,
-    mood: Mutex<Mood>,
+    mood: Mutex<FaultMode>,
     calls: AtomicU32,
     /// The highest number that came; every new batch must be above it.
     number: AtomicU64,
-    held: Mutex<Vec<super::super::pending::Answer<()>>>,
+    held: Mutex<Vec<super::super::pending::AnswerSender<()>>>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
-enum Mood {
+enum FaultMode {
     #[default]
     Good,
     /// The store refuses everything and writes nothing.
@@ -35,13 +35,13 @@ enum Mood {
     Silent,
 }
 
-impl Moody {
-    fn be(&self, mood: Mood) {
+impl FaultyStore {
+    fn be(&self, mood: FaultMode) {
         *self.mood.lock().unwrap() = mood;
         self.held.lock().unwrap().clear();
     }
 
-    fn mood(&self) -> Mood {
+    fn mood(&self) -> FaultMode {
         *self.mood.lock().unwrap()
     }
 }
@@ -51,9 +51,9 @@ fn away<T>() -> Pending<T> {
 }
 
 #[async_trait]
-impl Storage for Moody {
+impl Storage for FaultyStore {
     fn query(&self, query: Query) -> Pending<Reply> {
-        if self.mood() == Mood::Away { away() } else { self.memory.query(query) }
+        if self.mood() == FaultMode::Away { away() } else { self.memory.query(query) }
     }
 
     fn write(&self, batch: Batch) -> Pending<()> {
@@ -65,7 +65,7 @@ impl Storage for Moody {
     }
 
     fn is_reachable(&self) -> bool {
-        self.mood() != Mood::Away
+        self.mood() != FaultMode::Away
     }
 
     fn waiting(&self) -> usize {
@@ -77,22 +77,22 @@ impl Storage for Moody {
     }
 }
 
-impl Backend for Moody {
-    fn write_once(&self, mark: Mark, batch: Arc<Batch>) -> Pending<()> {
+impl Backend for FaultyStore {
+    fn write_once(&self, mark: BatchId, batch: Arc<Batch>) -> Pending<()> {
         self.calls.fetch_add(1, Ordering::SeqCst);
         self.number.fetch_max(mark.number, Ordering::SeqCst);
         match self.mood() {
-            Mood::Good => self.memory.write_once(mark, batch),
-            Mood::Away => away(),
-            Mood::Unsure => {
+            FaultMode::Good => self.memory.write_once(mark, batch),
+            FaultMode::Away => away(),
+            FaultMode::Unsure => {
                 drop(self.memory.write_once(mark, batch));
                 away()
             }
-            Mood::Picky if batch.writes.iter().any(|write| &*write.key().owner == "bad@x") => {
+            FaultMode::Picky if batch.writes.iter().any(|write| &*write.key().owner == "bad@x") => {
                 Pending::ready(Err(StoreError::Failed("told to".to_owned())))
             }
-            Mood::Picky => self.memory.write_once(mark, batch),
-            Mood::Silent => {
+            FaultMode::Picky => self.memory.write_once(mark, batch),
+            FaultMode::Silent => {
                 let (answer, pending) = Pending::channel();
                 self.held.lock().unwrap().push(answer);
                 pending
@@ -101,9 +101,9 @@ impl Backend for Moody {
     }
 }
 
-fn retrying(time_max: Duration) -> (Arc<Moody>, Subject) {
-    let store = Arc::new(Moody::default());
-    (store.clone(), Subject(Arc::new(RetryingStorage::new(store, 100_000, time_max).unwrap())))
+fn retrying(time_max: Duration) -> (Arc<FaultyStore>, StoreUnderTest) {
+    let store = Arc::new(FaultyStore::default());
+    (store.clone(), StoreUnderTest(Arc::new(RetryingStorage::new(store, 100_000, time_max).unwrap())))
 }
 
 const LONG: Duration = Duration::from_secs(60);
@@ -124,16 +124,16 @@ fn a_store_that_is_waited_for_is_a_store() {
 fn writes_during_an_outage_are_stored_in_order_and_then_confirmed() {
     let (store, subject) = retrying(LONG);
     contract::run(async {
-        store.be(Mood::Away);
+        store.be(FaultMode::Away);
         let written: Vec<_> = (0..50)
             .map(|n| subject.0.write(Batch::unfenced(vec![Write::Put(document("a@x"), vec![n])])))
             .chain((0..50).map(|n| subject.0.write(append("b@x", n))))
             .collect();
-        // A question behind them sees them all, and one of another slot is not held up.
+        // A query behind them sees them all, and one of another slot is not held up.
         let asked = subject.0.query(Query::Document(document("a@x")));
         assert!(matches!(subject.0.query(Query::Document(document("c@x"))).await, Err(StoreError::Away(_))));
         assert_eq!(subject.0.waiting(), 101);
-        store.be(Mood::Good);
+        store.be(FaultMode::Good);
         for outcome in join_all(written).await {
             assert_eq!(outcome, Ok(()));
         }
@@ -147,11 +147,11 @@ fn writes_during_an_outage_are_stored_in_order_and_then_confirmed() {
 fn writes_with_an_unknown_result_take_effect_once() {
     let (store, subject) = retrying(LONG);
     contract::run(async {
-        store.be(Mood::Unsure);
+        store.be(FaultMode::Unsure);
         let written = subject.0.write(append("a@x", 5));
         // The write is there, and an administrator removes it before the retry.
         store.memory.write(Batch::unfenced(vec![Write::RemoveEntry(log("a@x"), 5)])).await.unwrap();
-        store.be(Mood::Good);
+        store.be(FaultMode::Good);
         assert_eq!(written.await, Ok(()));
         assert_eq!(subject.page("a@x", all()).await, []);
     });
@@ -161,7 +161,7 @@ fn writes_with_an_unknown_result_take_effect_once() {
 fn too_much_and_too_long_are_refused_and_never_acknowledged() {
     let (store, subject) = retrying(Duration::from_millis(300));
     contract::run(async {
-        store.be(Mood::Away);
+        store.be(FaultMode::Away);
         let written: Vec<_> = (0..2_000).map(|n| subject.0.write(append(&format!("{n}@x"), n))).collect();
         let refused = subject.0.write(append("late@x", 1)).now_or_never().expect("it is refused at once");
         assert_eq!(refused, Err(StoreError::Away("its queue is full".to_owned())));
@@ -169,7 +169,7 @@ fn too_much_and_too_long_are_refused_and_never_acknowledged() {
             assert!(matches!(outcome, Err(StoreError::Away(_))), "{outcome:?}");
         }
         assert_eq!(subject.0.waiting(), 0);
-        store.be(Mood::Good);
+        store.be(FaultMode::Good);
         assert_eq!(subject.0.write(append("late@x", 2)).await, Ok(()), "there is room again");
         assert_eq!(subject.page("late@x", all()).await.len(), 1);
     });
@@ -179,10 +179,10 @@ fn too_much_and_too_long_are_refused_and_never_acknowledged() {
 fn waiting_writes_of_a_slot_are_sent_together() {
     let (store, subject) = retrying(LONG);
     contract::run(async {
-        store.be(Mood::Silent);
+        store.be(FaultMode::Silent);
         let written: Vec<_> = (0..40).map(|n| subject.0.write(append("a@x", n))).collect();
         assert_eq!(store.calls.load(Ordering::SeqCst), 1, "one of a slot at a time");
-        store.be(Mood::Good);
+        store.be(FaultMode::Good);
         for outcome in join_all(written).await {
             assert_eq!(outcome, Ok(()));
         }
@@ -197,7 +197,7 @@ fn waiting_writes_of_a_slot_are_sent_together() {
 fn a_failed_request_does_not_affect_others_of_its_group() {
     let (store, subject) = retrying(LONG);
     contract::run(async {
-        store.be(Mood::Silent);
+        store.be(FaultMode::Silent);
         let slot = super::super::slots::slot(&document("bad@x"));
         let batch =
             |owner: &str, epoch| Batch::fenced(slot, epoch, vec![Write::Put(document(owner), vec![1])]);
@@ -207,7 +207,7 @@ fn a_failed_request_does_not_affect_others_of_its_group() {
         let bad = subject.0.write(batch("bad@x", 1));
         let after = subject.0.write(Batch::fenced(slot, 1, vec![]));
         let newer = subject.0.write(Batch::fenced(slot, 2, vec![]));
-        store.be(Mood::Picky);
+        store.be(FaultMode::Picky);
         assert_eq!((before.await, good.await), (Ok(()), Ok(())));
         assert!(matches!(bad.await, Err(StoreError::Failed(_))));
         assert_eq!((after.await, newer.await), (Ok(()), Ok(())));
@@ -222,7 +222,7 @@ fn a_batch_of_several_slots_keeps_its_place_in_each() {
     let (store, subject) = retrying(LONG);
     contract::run(async {
         let put = |owner: &str, value: u8| Write::Put(document(owner), vec![value]);
-        store.be(Mood::Away);
+        store.be(FaultMode::Away);
         let written = vec![
             subject.0.write(Batch::unfenced(vec![put("a@x", 1)])),
             subject.0.write(Batch::unfenced(vec![put("a@x", 2), put("b@x", 2)])),
@@ -230,7 +230,7 @@ fn a_batch_of_several_slots_keeps_its_place_in_each() {
             subject.0.write(Batch::unfenced(vec![put("b@x", 4), put("c@x", 4), put("a@x", 4)])),
             subject.0.write(Batch::unfenced(vec![put("c@x", 5)])),
         ];
-        store.be(Mood::Good);
+        store.be(FaultMode::Good);
         for outcome in join_all(written).await {
             assert_eq!(outcome, Ok(()));
         }
@@ -244,12 +244,12 @@ fn a_batch_of_several_slots_keeps_its_place_in_each() {
 fn closing_waits_for_what_was_asked_and_takes_nothing_more() {
     let (store, subject) = retrying(LONG);
     contract::run(async {
-        store.be(Mood::Away);
+        store.be(FaultMode::Away);
         let late = subject.0.write(append("a@x", 1));
         let closing = subject.0.clone();
         let (closed, outcome, ()) = tokio::join!(closing.close(), late, async {
             tokio::task::yield_now().await;
-            store.be(Mood::Good);
+            store.be(FaultMode::Good);
         });
         assert_eq!((closed, outcome), ((), Ok(())));
         assert!(matches!(subject.0.write(append("a@x", 2)).await, Err(StoreError::Away(_))));
@@ -260,7 +260,7 @@ fn closing_waits_for_what_was_asked_and_takes_nothing_more() {
 fn accepted_writes_outlast_the_timeout_and_the_limit_of_the_queue() {
     let (store, subject) = retrying(Duration::from_millis(1));
     contract::run(async {
-        store.be(Mood::Away);
+        store.be(FaultMode::Away);
         let accepted = |id| {
             subject.0.write(Batch { retry: Retry::UntilWritten { held_bytes: 70_000 }, ..append("a@x", id) })
         };
@@ -270,7 +270,7 @@ fn accepted_writes_outlast_the_timeout_and_the_limit_of_the_queue() {
             written.push(accepted(id));
             assert_eq!(subject.0.queue_state(), state);
         }
-        store.be(Mood::Good);
+        store.be(FaultMode::Good);
         assert_eq!(join_all(written).await, [Ok(()), Ok(()), Ok(())]);
         assert_eq!(subject.page("a@x", all()).await.len(), 3);
         assert_eq!(subject.0.queue_state(), QueueState::Normal);

@@ -1,9 +1,9 @@
 //! The embedded store: one SQLite file in WAL mode, shared by the processes of one machine.
 //!
-//! Each process has two threads: a writer with group commit, and a reader, so that a question does not wait for a disk.
+//! Each process has two threads: a writer with group commit, and a reader, so that a query does not wait for a disk.
 
-mod faults;
-mod lanes;
+mod dispatch;
+mod errors;
 #[cfg(test)]
 mod outages;
 mod reader;
@@ -27,9 +27,9 @@ use tokio::sync::oneshot;
 
 use super::budget::{self, Budget, Permit};
 use super::config::Config;
-use super::pending::Answer;
-use super::{Backend, Batch, Mark, Pending, StartError, Storage, slots};
-use lanes::Lanes;
+use super::pending::AnswerSender;
+use super::{Backend, Batch, BatchId, Pending, StartError, Storage, slots};
+use dispatch::ThreadLoads;
 
 /// The embedded store.
 pub struct Sqlite {
@@ -41,7 +41,7 @@ pub struct Sqlite {
 /// State that callers and both threads share.
 struct Shared {
     budget: Arc<Budget>,
-    lanes: Lanes,
+    workers: ThreadLoads,
     reads: AtomicBool,
     writes: AtomicBool,
     closed: AtomicBool,
@@ -59,16 +59,22 @@ fn note<T>(works: &AtomicBool, what: &str, outcome: &Result<T, StoreError>) {
 
 /// A request to a thread.
 enum Request {
-    /// A question.
-    Query { query: Query, slot: u16, answer: Answer<Reply>, permit: Permit },
+    /// A query.
+    Query { query: Query, slot: u16, answer: AnswerSender<Reply>, permit: Permit },
     /// A batch and the slots it touches.
-    Write { batch: Arc<Batch>, mark: Option<Mark>, slots: Vec<u16>, answer: Answer<()>, permit: Permit },
+    Write {
+        batch: Arc<Batch>,
+        mark: Option<BatchId>,
+        slots: Vec<u16>,
+        answer: AnswerSender<()>,
+        permit: Permit,
+    },
     /// Reads the view register.
-    Load { answer: Answer<Option<Vec<u8>>> },
+    Load { answer: AnswerSender<Option<Vec<u8>>> },
     /// Replaces the view in the register.
-    Swap { expected: u64, epoch: u64, view: Vec<u8>, answer: Answer<bool> },
+    Swap { expected: u64, epoch: u64, view: Vec<u8>, answer: AnswerSender<bool> },
     /// Takes the lease key.
-    Claim { holder: u64, epoch: u64, time: Duration, answer: Answer<bool> },
+    Claim { holder: u64, epoch: u64, time: Duration, answer: AnswerSender<bool> },
     /// Ends the thread after all earlier requests.
     Close { done: oneshot::Sender<()> },
 }
@@ -85,7 +91,7 @@ impl Sqlite {
     fn over(writing: Connection, reading: Connection, config: &Config) -> Result<Self, StartError> {
         let shared = Arc::new(Shared {
             budget: Budget::new(config.queue_bytes_max),
-            lanes: Lanes::default(),
+            workers: ThreadLoads::default(),
             reads: AtomicBool::new(true),
             writes: AtomicBool::new(true),
             closed: AtomicBool::new(false),
@@ -96,8 +102,8 @@ impl Sqlite {
         let (reader, requests) = mpsc::channel();
         let (known, forward) = (Arc::clone(&shared), writer.clone());
         start("store-read", move || {
-            // The reader answers all waiting questions from one snapshot, so it need not run at once.
-            priority::give_way();
+            // The reader answers all waiting queries from one snapshot, so it need not run at once.
+            priority::lower_priority();
             reader::run(&reading, &requests, &forward, &known);
         })?;
         Ok(Self { shared, writer, reader })
@@ -117,9 +123,9 @@ impl Storage for Sqlite {
         };
         let (answer, pending) = Pending::channel();
         let slot = slots::of_query(&query);
-        let lane = if self.shared.lanes.query(slot) { &self.reader } else { &self.writer };
+        let worker = if self.shared.workers.query(slot) { &self.reader } else { &self.writer };
         // A thread that has ended drops the request, which answers `Away`.
-        let _ = lane.send(Request::Query { query, slot, answer, permit });
+        let _ = worker.send(Request::Query { query, slot, answer, permit });
         pending
     }
 
@@ -142,9 +148,9 @@ impl Storage for Sqlite {
     async fn close(&self) {
         self.shared.closed.store(true, Ordering::SeqCst);
         // The reader ends first, because the requests that it passes on need the writer.
-        for lane in [&self.reader, &self.writer] {
+        for worker in [&self.reader, &self.writer] {
             let (done, ended) = oneshot::channel();
-            if lane.send(Request::Close { done }).is_ok() {
+            if worker.send(Request::Close { done }).is_ok() {
                 let _ = ended.await;
             }
         }
@@ -153,21 +159,21 @@ impl Storage for Sqlite {
 }
 
 impl Backend for Sqlite {
-    fn write_once(&self, mark: Mark, batch: Arc<Batch>) -> Pending<()> {
+    fn write_once(&self, mark: BatchId, batch: Arc<Batch>) -> Pending<()> {
         self.send(Some(mark), batch)
     }
 }
 
 impl Sqlite {
-    fn send(&self, mark: Option<Mark>, batch: Arc<Batch>) -> Pending<()> {
+    fn send(&self, mark: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
         let permit = match self.shared.admit(budget::bytes_of(&batch.writes)) {
             Ok(permit) => permit,
             Err(error) => return Pending::ready(Err(error)),
         };
         let (answer, pending) = Pending::channel();
         let slots = slots::of_batch(&batch);
-        let lane = if self.shared.lanes.write(&slots) { &self.reader } else { &self.writer };
-        let _ = lane.send(Request::Write { batch, mark, slots, answer, permit });
+        let worker = if self.shared.workers.write(&slots) { &self.reader } else { &self.writer };
+        let _ = worker.send(Request::Write { batch, mark, slots, answer, permit });
         pending
     }
 }
@@ -180,7 +186,7 @@ impl Shared {
         self.budget.take(bytes)
     }
 
-    /// Records the result of the last question. Questions succeed while a disk is full.
+    /// Records the result of the last query. Queries succeed while a disk is full.
     fn note_read<T>(&self, outcome: &Result<T, StoreError>) {
         note(&self.reads, "reads", outcome);
     }

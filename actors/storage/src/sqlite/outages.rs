@@ -7,7 +7,7 @@ use muster_store::Write;
 
 use super::*;
 use crate::RetryingStorage;
-use crate::contract::{self, Subject, all, document, log};
+use crate::contract::{self, StoreUnderTest, all, document, log};
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -39,7 +39,11 @@ fn a_full_disk_is_waited_out_and_reads_go_on() {
                 assert!(Instant::now() < until, "the disk does not fill");
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
-            assert_eq!(Subject(store.clone()).document("none@x").await, None, "who reads does not wait");
+            assert_eq!(
+                StoreUnderTest(store.clone()).document("none@x").await,
+                None,
+                "who reads does not wait"
+            );
             assert!(store.waiting() > 0);
             // An operator frees space.
             let other = rusqlite::Connection::open(&path).unwrap();
@@ -48,7 +52,7 @@ fn a_full_disk_is_waited_out_and_reads_go_on() {
         });
         assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
         for account in 0..7 {
-            let ids: Vec<u64> = Subject(store.clone())
+            let ids: Vec<u64> = StoreUnderTest(store.clone())
                 .page(&format!("{account}@x"), all())
                 .await
                 .into_iter()
@@ -79,7 +83,7 @@ fn a_file_that_is_held_longer_than_an_attempt_takes_is_waited_for() {
             other.execute_batch("ROLLBACK").unwrap();
         });
         assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
-        assert_eq!(Subject(store.clone()).page("a@x", all()).await.len(), 20);
-        assert_eq!(Subject(store).document("b@x").await, Some(vec![19]));
+        assert_eq!(StoreUnderTest(store.clone()).page("a@x", all()).await.len(), 20);
+        assert_eq!(StoreUnderTest(store).document("b@x").await, Some(vec![19]));
     });
 }

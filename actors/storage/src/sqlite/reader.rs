@@ -1,4 +1,4 @@
-//! The reader's thread: answers questions from a snapshot, without waiting for the writer.
+//! The reader's thread: answers queries from a snapshot, without waiting for the writer.
 
 use std::sync::mpsc::{Receiver, Sender};
 
@@ -6,13 +6,13 @@ use muster_store::{Query, Reply};
 use rusqlite::Connection;
 
 use super::super::budget::Permit;
-use super::super::pending::Answer;
-use super::{Request, Shared, faults, statements};
+use super::super::pending::AnswerSender;
+use super::{Request, Shared, errors, statements};
 
-/// Most questions answered from one snapshot.
+/// Most queries answered from one snapshot.
 const GROUP_MAX: usize = 256;
 
-type Asked = (Query, u16, Answer<Reply>, Permit);
+type ReadRequest = (Query, u16, AnswerSender<Reply>, Permit);
 
 /// Serves requests until the thread is told to close or its sender is dropped.
 pub(super) fn run(
@@ -21,21 +21,21 @@ pub(super) fn run(
     writer: &Sender<Request>,
     shared: &Shared,
 ) {
-    let mut group: Vec<Asked> = Vec::new();
+    let mut group: Vec<ReadRequest> = Vec::new();
     while let Ok(first) = requests.recv() {
         let rest = requests.try_iter().take(GROUP_MAX - 1);
         let mut close = None;
         for request in std::iter::once(first).chain(rest) {
             match request {
                 Request::Query { query, slot, answer, permit } => {
-                    if shared.lanes.follows_a_write(slot) {
+                    if shared.workers.follows_a_write(slot) {
                         pass(Request::Query { query, slot, answer, permit }, &[slot], writer, shared);
                     } else {
                         group.push((query, slot, answer, permit));
                     }
                 }
                 Request::Write { batch, mark, slots, answer, permit } => {
-                    // Earlier questions must not see this write.
+                    // Earlier queries must not see this write.
                     serve(connection, &mut group, shared);
                     let touched = slots.clone();
                     pass(Request::Write { batch, mark, slots, answer, permit }, &touched, writer, shared);
@@ -58,24 +58,24 @@ pub(super) fn run(
 }
 
 fn pass(request: Request, slots: &[u16], writer: &Sender<Request>, shared: &Shared) {
-    shared.lanes.passed(slots);
+    shared.workers.passed(slots);
     // The writer outlives the reader; if it has ended, the dropped request answers `Away`.
     let _ = writer.send(request);
-    shared.lanes.read(slots);
+    shared.workers.read(slots);
 }
 
-fn serve(connection: &Connection, group: &mut Vec<Asked>, shared: &Shared) {
+fn serve(connection: &Connection, group: &mut Vec<ReadRequest>, shared: &Shared) {
     if group.is_empty() {
         return;
     }
-    // One snapshot for all questions takes the lock once. Otherwise each question is a transaction of its own.
+    // One snapshot for all queries takes the lock once. Otherwise each query is a transaction of its own.
     let snapshot = group.len() > 1 && connection.execute_batch("BEGIN").is_ok();
     for (query, slot, answer, permit) in group.drain(..) {
-        let reply = statements::answer(connection, &query).map_err(|error| faults::at_work(&error));
+        let reply = statements::answer(connection, &query).map_err(|error| errors::request_error(&error));
         shared.note_read(&reply);
         drop(permit);
         answer.send(reply);
-        shared.lanes.read(&[slot]);
+        shared.workers.read(&[slot]);
     }
     if snapshot {
         let _ = connection.execute_batch("COMMIT");

@@ -10,7 +10,7 @@ use rusqlite::{Connection, OpenFlags, TransactionBehavior};
 
 use super::super::config::{Config, Synchronous};
 use super::super::error::StartError;
-use super::faults;
+use super::errors;
 
 /// How long a transaction waits for another process.
 pub(super) const LOCK_TIME_MAX: Duration = Duration::from_secs(5);
@@ -53,10 +53,10 @@ const TAGS: &str = "
 pub(super) fn open(config: &Config) -> Result<Connection, StartError> {
     create(config)?;
     let mut connection = connect(config)?;
-    prepare(&mut connection, config).map_err(|error| faults::at_start(&config.path, &error))?;
+    prepare(&mut connection, config).map_err(|error| errors::at_start(&config.path, &error))?;
     let mode: String = connection
         .pragma_query_value(None, "journal_mode", |row| row.get(0))
-        .map_err(|error| faults::at_start(&config.path, &error))?;
+        .map_err(|error| errors::at_start(&config.path, &error))?;
     if mode != "wal" {
         return Err(StartError::NoWal(config.path.clone()));
     }
@@ -64,7 +64,7 @@ pub(super) fn open(config: &Config) -> Result<Connection, StartError> {
     // Writers that have been silent for an hour repeat nothing.
     connection
         .execute("DELETE FROM marks WHERE at < unixepoch() - 3600", [])
-        .map_err(|error| faults::at_start(&config.path, &error))?;
+        .map_err(|error| errors::at_start(&config.path, &error))?;
     Ok(connection)
 }
 
@@ -75,7 +75,7 @@ pub(super) fn open_to_read(config: &Config) -> Result<Connection, StartError> {
         prepare(connection, config)?;
         connection.pragma_update(None, "query_only", true)
     };
-    settings(&mut connection).map_err(|error| faults::at_start(&config.path, &error))?;
+    settings(&mut connection).map_err(|error| errors::at_start(&config.path, &error))?;
     Ok(connection)
 }
 
@@ -96,12 +96,12 @@ fn create(config: &Config) -> Result<(), StartError> {
         .mode(0o600)
         .open(path)
         .map(drop)
-        .map_err(|error| faults::at_creation(path, &error))
+        .map_err(|error| errors::at_creation(path, &error))
 }
 
 fn connect(config: &Config) -> Result<Connection, StartError> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    Connection::open_with_flags(&config.path, flags).map_err(|error| faults::at_start(&config.path, &error))
+    Connection::open_with_flags(&config.path, flags).map_err(|error| errors::at_start(&config.path, &error))
 }
 
 fn prepare(connection: &mut Connection, config: &Config) -> rusqlite::Result<()> {
@@ -156,7 +156,7 @@ pub(super) fn create_untagged(path: &std::path::Path) -> Connection {
 fn migrate(connection: &mut Connection, config: &Config) -> Result<(), StartError> {
     let path = &config.path;
     let known = u32::try_from(STEPS.len()).expect("few steps");
-    let to_error = |error: rusqlite::Error| faults::at_start(path, &error);
+    let to_error = |error: rusqlite::Error| errors::at_start(path, &error);
     let transaction =
         connection.transaction_with_behavior(TransactionBehavior::Immediate).map_err(to_error)?;
     let number = |pragma: &str| transaction.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));

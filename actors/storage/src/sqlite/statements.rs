@@ -1,18 +1,18 @@
-//! The SQL of each question and each write.
+//! The SQL of each query and each write.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use muster_cluster::clock;
-use muster_store::{Key, Names, Page, Query, Reply, Size, Write};
+use muster_store::{FieldRange, Key, Page, Query, Reply, Size, Write};
 use rusqlite::{Connection, OptionalExtension, ToSql, params};
 
-use super::super::{FencingToken, Mark, compression};
+use super::super::{BatchId, FencingToken, compression};
 
 /// The longest time for which a node can hold the lease key.
 const KEY_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Answers a question.
+/// Answers a query.
 pub(super) fn answer(connection: &Connection, query: &Query) -> rusqlite::Result<Reply> {
     match query {
         Query::Document(key) => connection
@@ -68,7 +68,7 @@ fn fields(
     Ok(found)
 }
 
-fn names(connection: &Connection, key: &Key, names: &Names) -> rusqlite::Result<Vec<(String, Vec<u8>)>> {
+fn names(connection: &Connection, key: &Key, names: &FieldRange) -> rusqlite::Result<Vec<(String, Vec<u8>)>> {
     // No name has the last character of all, so this is after all names with the prefix.
     let end = format!("{}\u{10ffff}", names.prefix);
     let limit = i64::try_from(names.limit).unwrap_or(i64::MAX);
@@ -171,7 +171,7 @@ pub(super) fn pass(connection: &Connection, fence: FencingToken) -> rusqlite::Re
 }
 
 /// Records the number of a writer in every slot of a batch. Returns whether it is new.
-pub(super) fn mark(connection: &Connection, mark: Mark, slots: &[u16]) -> rusqlite::Result<bool> {
+pub(super) fn mark(connection: &Connection, mark: BatchId, slots: &[u16]) -> rusqlite::Result<bool> {
     let mut fresh = true;
     let mut note = connection.prepare_cached(
         "INSERT INTO marks (slot, writer, number, at) VALUES (?1, ?2, ?3, unixepoch())
@@ -187,14 +187,14 @@ pub(super) fn mark(connection: &Connection, mark: Mark, slots: &[u16]) -> rusqli
 }
 
 /// Whether this writer has reached that number in the first of these slots.
-pub(super) fn is_marked(connection: &Connection, mark: Mark, slots: &[u16]) -> rusqlite::Result<bool> {
+pub(super) fn is_marked(connection: &Connection, mark: BatchId, slots: &[u16]) -> rusqlite::Result<bool> {
     connection
         .prepare_cached("SELECT 1 FROM marks WHERE slot = ?1 AND writer = ?2 AND number >= ?3")?
         .exists(params![slots.first(), writer(mark), signed(mark.number)])
 }
 
 /// The writer's number with the same bits, as SQLite has no unsigned numbers.
-fn writer(mark: Mark) -> i64 {
+fn writer(mark: BatchId) -> i64 {
     mark.writer.cast_signed()
 }
 

@@ -1,4 +1,4 @@
-//! The embedded store: the contract, several at one file, death, and a file that cannot be used.
+//! Tests of the embedded store: the contract, several processes on one file, crashes, and unusable files.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -12,7 +12,7 @@ use muster_store::{Key, Page, Query, Write, collection};
 
 use super::*;
 use crate::config::Synchronous;
-use crate::contract::{self, Subject, all, document, log};
+use crate::contract::{self, StoreUnderTest, all, document, log};
 
 fn config(path: &Path) -> Config {
     Config { path: path.to_path_buf(), synchronous: Synchronous::Normal, ..Config::default() }
@@ -54,7 +54,7 @@ fn written_data_survives_a_restart() {
         assert!(matches!(store.write(fenced).await, Err(StoreError::Away(_))));
         assert!(!store.is_reachable());
 
-        let store = Subject(open(&path));
+        let store = StoreUnderTest(open(&path));
         assert_eq!(store.document("juliet@capulet.lit").await.as_deref(), Some(&b"x"[..]));
         assert!(store.document("nurse@capulet.lit").await.is_some());
         assert_eq!(store.0.write(Batch::fenced(7, 2, vec![])).await, Err(StoreError::Stale));
@@ -99,7 +99,7 @@ fn several_stores_share_one_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("db");
     contract::run(async {
-        let stores: Vec<_> = (0..3).map(|_| Subject(open(&path))).collect();
+        let stores: Vec<_> = (0..3).map(|_| StoreUnderTest(open(&path))).collect();
         let mut writes = Vec::new();
         for n in 0..300u64 {
             for (at, store) in stores.iter().enumerate() {
@@ -130,7 +130,7 @@ fn a_file_locked_by_another_is_waited_for_within_bounds() {
         other.execute_batch("BEGIN IMMEDIATE").unwrap();
         let mut write = store.write(put("a@x", "2"));
         // A read does not wait for the lock, except behind a write of its own slot.
-        let read = Subject(store.clone()).document("b@x").await;
+        let read = StoreUnderTest(store.clone()).document("b@x").await;
         assert_eq!(read, None);
         assert!((&mut write).now_or_never().is_none(), "the write still waits for the lock");
         assert!(matches!(write.await, Err(StoreError::Away(_))));
@@ -140,7 +140,7 @@ fn a_file_locked_by_another_is_waited_for_within_bounds() {
         other.execute_batch("ROLLBACK").unwrap();
         late.await.unwrap();
         assert!(store.is_reachable());
-        assert_eq!(Subject(store).document("a@x").await.as_deref(), Some(&b"3"[..]));
+        assert_eq!(StoreUnderTest(store).document("a@x").await.as_deref(), Some(&b"3"[..]));
     });
 }
 
@@ -166,7 +166,7 @@ fn one_request_that_fails_does_not_take_the_others_with_it() {
         assert!(matches!(&outcomes[1], Err(StoreError::Failed(reason)) if reason.contains("refused")));
         assert_eq!(outcomes[2], Ok(()));
         assert!(store.is_reachable());
-        assert!(Subject(store).document("b@x").await.is_some());
+        assert!(StoreUnderTest(store).document("b@x").await.is_some());
     });
 }
 
@@ -179,8 +179,8 @@ fn a_full_disk_is_named_and_passes() {
     let error = writing
         .execute("INSERT INTO documents (owner, collection, value) VALUES ('a', 'b', zeroblob(1000000))", [])
         .unwrap_err();
-    assert!(faults::concerns_all(&error));
-    assert!(matches!(faults::at_work(&error), StoreError::Away(text) if text.contains("free some")));
+    assert!(errors::concerns_all(&error));
+    assert!(matches!(errors::request_error(&error), StoreError::Away(text) if text.contains("free some")));
 }
 
 #[test]
@@ -232,7 +232,8 @@ fn the_process_that_is_killed() {
     let Some(path) = std::env::var_os(VICTIM) else { return };
     let store = open(Path::new(&path));
     contract::run(async {
-        let last = Subject(store.clone()).page("victim@x", all()).await.last().map_or(0, |(id, _)| *id);
+        let last =
+            StoreUnderTest(store.clone()).page("victim@x", all()).await.last().map_or(0, |(id, _)| *id);
         for n in last + 1.. {
             let append = |owner: &str| Write::Append(log(owner), n, vec![7; 500]);
             // Both writes must be in one transaction. If the process died between two, one document would lack what the
@@ -277,7 +278,7 @@ fn acknowledged_writes_survive_a_crash() {
         assert_eq!(integrity, "ok");
         drop(connection);
         contract::run(async {
-            let store = Subject(open(&path));
+            let store = StoreUnderTest(open(&path));
             for owner in ["victim@x".to_owned(), "other-19@x".to_owned()] {
                 let ids: Vec<_> = store.page(&owner, all()).await.into_iter().map(|(id, _)| id).collect();
                 assert!(ids.len() as u64 >= acknowledged, "{} < {acknowledged}", ids.len());
@@ -299,7 +300,7 @@ fn a_question_is_answered_while_another_process_holds_the_write_lock() {
         other.execute_batch("BEGIN IMMEDIATE; DELETE FROM documents").unwrap();
         let answers = (0..500).map(|n| store.query(Query::Document(document(&format!("{n}@x")))));
         join_all(answers.collect::<Vec<_>>()).await.into_iter().for_each(|answer| drop(answer.unwrap()));
-        assert!(Subject(store).document("a@x").await.is_some(), "what is not committed is not seen");
+        assert!(StoreUnderTest(store).document("a@x").await.is_some(), "what is not committed is not seen");
         other.execute_batch("ROLLBACK").unwrap();
     });
 }

@@ -6,13 +6,13 @@ use muster_store::{Reply, StoreError};
 use rusqlite::Connection;
 use tokio::sync::oneshot;
 
-use super::{Request, Shared, faults, statements};
+use super::{Request, Shared, errors, statements};
 
 /// Most requests in one transaction. This bounds the waiting time of the first one.
 const GROUP_MAX: usize = 2_048;
 
 /// The result of a request, which is reported when the transaction is durable.
-enum Served {
+enum RequestResult {
     Reply(Reply),
     /// Whether the fence held.
     Written(bool),
@@ -66,25 +66,28 @@ fn serve(connection: &Connection, group: &mut Vec<Request>, begun: rusqlite::Res
     let served = begun.and_then(|()| attempt(connection, group));
     match served {
         Ok(served) => {
-            // Questions are answered even if nothing can be written.
-            if !served.iter().all(|served| matches!(served, Served::Reply(_) | Served::Loaded(_))) {
+            // Queries are answered even if nothing can be written.
+            if !served
+                .iter()
+                .all(|served| matches!(served, RequestResult::Reply(_) | RequestResult::Loaded(_)))
+            {
                 shared.note_write(&Ok(()));
             }
             group.drain(..).zip(served).for_each(|(request, served)| answer(request, Ok(served), shared));
         }
-        Err(error) if group.len() > 1 && !faults::concerns_all(&error) => {
+        Err(error) if group.len() > 1 && !errors::concerns_all(&error) => {
             // One request caused the error, so each is executed alone.
             for request in group.drain(..) {
                 let alone = begin(connection, true)
                     .and_then(|()| attempt(connection, std::slice::from_ref(&request)))
                     .map(|mut served| served.remove(0))
-                    .map_err(|error| faults::at_work(&error));
+                    .map_err(|error| errors::request_error(&error));
                 answer(request, alone, shared);
             }
         }
         Err(error) => {
-            let alarm = faults::concerns_all(&error);
-            let error = faults::at_work(&error);
+            let alarm = errors::concerns_all(&error);
+            let error = errors::request_error(&error);
             if alarm {
                 shared.note_write(&Err(error.clone()));
             }
@@ -94,7 +97,7 @@ fn serve(connection: &Connection, group: &mut Vec<Request>, begun: rusqlite::Res
 }
 
 /// Executes all requests in the open transaction and commits it, or executes none.
-fn attempt(connection: &Connection, group: &[Request]) -> rusqlite::Result<Vec<Served>> {
+fn attempt(connection: &Connection, group: &[Request]) -> rusqlite::Result<Vec<RequestResult>> {
     let served = group
         .iter()
         .map(|request| execute(connection, request))
@@ -107,48 +110,50 @@ fn attempt(connection: &Connection, group: &[Request]) -> rusqlite::Result<Vec<S
     served
 }
 
-fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<Served> {
+fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<RequestResult> {
     match request {
-        Request::Query { query, .. } => statements::answer(connection, query).map(Served::Reply),
+        Request::Query { query, .. } => statements::answer(connection, query).map(RequestResult::Reply),
         Request::Write { batch, mark, slots, .. } => {
             let held = batch.fence.map_or(Ok(true), |fence| statements::pass(connection, fence))?;
             let first = match mark {
                 Some(mark) if held => statements::mark(connection, *mark, slots)?,
                 // A batch that was written before a newer owner came stays written.
-                Some(mark) => return statements::is_marked(connection, *mark, slots).map(Served::Written),
+                Some(mark) => {
+                    return statements::is_marked(connection, *mark, slots).map(RequestResult::Written);
+                }
                 None => true,
             };
             if held && first {
                 batch.writes.iter().try_for_each(|write| statements::apply(connection, write))?;
             }
-            Ok(Served::Written(held))
+            Ok(RequestResult::Written(held))
         }
-        Request::Load { .. } => statements::load(connection).map(Served::Loaded),
+        Request::Load { .. } => statements::load(connection).map(RequestResult::Loaded),
         Request::Swap { expected, epoch, view, .. } => {
-            statements::swap(connection, *expected, *epoch, view).map(Served::Swapped)
+            statements::swap(connection, *expected, *epoch, view).map(RequestResult::Swapped)
         }
         Request::Claim { holder, epoch, time, .. } => {
-            statements::claim(connection, *holder, *epoch, *time).map(Served::Swapped)
+            statements::claim(connection, *holder, *epoch, *time).map(RequestResult::Swapped)
         }
         Request::Close { .. } => unreachable!("it was taken out of the group"),
     }
 }
 
-fn answer(request: Request, served: Result<Served, StoreError>, shared: &Shared) {
+fn answer(request: Request, served: Result<RequestResult, StoreError>, shared: &Shared) {
     match request {
         Request::Query { slot, answer, permit, .. } => {
             drop(permit);
-            answer.send(served.map(Served::reply));
-            shared.lanes.written(&[slot]);
+            answer.send(served.map(RequestResult::reply));
+            shared.workers.written(&[slot]);
         }
         Request::Write { slots, answer, permit, .. } => {
             drop(permit);
             let written =
                 served.and_then(|served| if served.yes() { Ok(()) } else { Err(StoreError::Stale) });
             answer.send(written);
-            shared.lanes.written(&slots);
+            shared.workers.written(&slots);
         }
-        Request::Load { answer } => answer.send(served.map(Served::stored)),
+        Request::Load { answer } => answer.send(served.map(RequestResult::stored)),
         Request::Swap { answer, .. } | Request::Claim { answer, .. } => {
             answer.send(served.map(|served| served.yes()));
         }
@@ -156,7 +161,7 @@ fn answer(request: Request, served: Result<Served, StoreError>, shared: &Shared)
     }
 }
 
-impl Served {
+impl RequestResult {
     fn reply(self) -> Reply {
         match self {
             Self::Reply(reply) => reply,

@@ -1,5 +1,5 @@
-//! ejabberd as Debian has it, with a configuration and a database of its own: no shapers, the features that Muster has, kernel
-//! poll on. Its Erlang node has no name, so the machine's own ejabberd is not met.
+//! Starts Debian's ejabberd with a private configuration and database: no shapers, the features that Muster has, and kernel poll. The
+//! Erlang node has no name, so it does not conflict with an installed ejabberd.
 
 use std::path::Path;
 use std::process::Command;

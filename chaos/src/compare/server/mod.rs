@@ -1,8 +1,8 @@
-//! The servers that are compared: each started by us in a scratch folder on free loopback ports, and ended by its pid.
+//! The servers that are compared: each started by us in a scratch directory on free loopback ports, and ended by its pid.
 
+pub(super) mod archives;
+mod baseline;
 mod ejabberd;
-mod floor;
-pub(super) mod history;
 mod muster;
 mod prosody;
 
@@ -15,11 +15,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 
 use super::DOMAIN;
-use crate::client::{Accounts, Engine, Far, Manners, Mechanism, Purpose, Security, Targets};
-use crate::load::{Register, Scene};
+use crate::client::{
+    Accounts, ClientSettings, Engine, Mechanism, Purpose, RemoteAccounts, Security, Targets,
+};
+use crate::load::{LoadParameters, Register};
 use crate::measure::Processes;
 use crate::nodes::Nodes;
-use history::History;
+use archives::SeededArchives;
 
 /// The domain of a component that hands messages on.
 pub(super) const RELAY: &str = "relay.localhost";
@@ -95,12 +97,12 @@ impl Kind {
 }
 
 /// The resources for starting servers.
-pub(super) struct Site {
+pub(super) struct ServerEnvironment {
     pub(super) folder: PathBuf,
     pub(super) muster: PathBuf,
     pub(super) accounts: Accounts,
     pub(super) accounts_count: usize,
-    pub(super) history: History,
+    pub(super) history: SeededArchives,
 }
 
 /// A server that runs.
@@ -124,17 +126,17 @@ enum Stop {
 
 impl Server {
     /// Starts one on the cores that this thread is bound to, and waits until it answers.
-    pub(super) fn start(kind: Kind, site: &Site) -> anyhow::Result<Self> {
-        let folder = site.folder.join(kind.name());
+    pub(super) fn start(kind: Kind, testbed: &ServerEnvironment) -> anyhow::Result<Self> {
+        let folder = testbed.folder.join(kind.name());
         let fresh = !folder.exists();
         std::fs::create_dir_all(&folder)?;
         let started = match kind {
-            Kind::Muster | Kind::MusterMam => muster::start(kind, 1, &folder, site, fresh),
-            Kind::Muster2 => muster::start(kind, 2, &folder, site, fresh),
-            Kind::Muster3 => muster::start(kind, 3, &folder, site, fresh),
-            Kind::Muster5 => muster::start(kind, 5, &folder, site, fresh),
-            Kind::MusterDomains => muster::start_domains(&folder, site, fresh),
-            Kind::Floor => floor::start(&folder),
+            Kind::Muster | Kind::MusterMam => muster::start(kind, 1, &folder, testbed, fresh),
+            Kind::Muster2 => muster::start(kind, 2, &folder, testbed, fresh),
+            Kind::Muster3 => muster::start(kind, 3, &folder, testbed, fresh),
+            Kind::Muster5 => muster::start(kind, 5, &folder, testbed, fresh),
+            Kind::MusterDomains => muster::start_domains(&folder, testbed, fresh),
+            Kind::Floor => baseline::start(&folder),
             Kind::Ejabberd | Kind::EjabberdMam => ejabberd::start(kind, &folder),
             Kind::Prosody | Kind::ProsodyMam => prosody::start(kind, &folder),
         };
@@ -142,7 +144,7 @@ impl Server {
         let registers = fresh && !matches!(kind, Kind::Floor) && !kind.is_muster();
         let prepared = server
             .wait_until_ready(&folder)
-            .and_then(|()| if registers { server.register(site) } else { Ok(()) });
+            .and_then(|()| if registers { server.register(testbed) } else { Ok(()) });
         if let Err(error) = prepared {
             server.stop();
             return Err(error);
@@ -150,8 +152,8 @@ impl Server {
         if fresh && kind != Kind::Floor {
             // A server that has created all accounts uses more memory than one that only serves them.
             server.stop();
-            site.history.fill(kind, &folder)?;
-            return Self::start(kind, site);
+            testbed.history.fill(kind, &folder)?;
+            return Self::start(kind, testbed);
         }
         Ok(server)
     }
@@ -166,11 +168,11 @@ impl Server {
     }
 
     /// The accounts of its users. With two domains, clients alternate between them as their connections do.
-    pub(super) fn accounts(&self, site: &Site) -> Accounts {
+    pub(super) fn accounts(&self, testbed: &ServerEnvironment) -> Accounts {
         let numbers = if self.kind == Kind::MusterDomains { 0..usize::MAX } else { 0..0 };
         Accounts {
-            far: Far { domain: muster::OTHER_DOMAIN.into(), numbers, odd: true },
-            ..site.accounts.clone()
+            far: RemoteAccounts { domain: muster::OTHER_DOMAIN.into(), numbers, odd: true },
+            ..testbed.accounts.clone()
         }
     }
 
@@ -204,10 +206,10 @@ impl Server {
     }
 
     /// Makes the accounts over the wire.
-    fn register(&self, site: &Site) -> anyhow::Result<()> {
-        eprintln!("{}: making {} accounts", self.kind.name(), site.accounts_count);
-        let manners = Manners {
-            accounts: site.accounts.clone(),
+    fn register(&self, testbed: &ServerEnvironment) -> anyhow::Result<()> {
+        eprintln!("{}: making {} accounts", self.kind.name(), testbed.accounts_count);
+        let settings = ClientSettings {
+            accounts: testbed.accounts.clone(),
             security: Security::Plain,
             mechanism: Mechanism::ScramSha1,
             managed: false,
@@ -217,10 +219,15 @@ impl Server {
             eager: false,
         };
         let server = self.processes.clone();
-        let scene =
-            Scene { manners: manners.clone(), server, warm_up_seconds: 0.0, seconds: 0.0, concurrency: 8 };
-        let mut register = Register::new(&scene, site.accounts_count);
-        Engine::new(&Targets::of(&self.plain), manners, site.accounts_count)?.run(&mut register)?;
+        let scene = LoadParameters {
+            settings: settings.clone(),
+            server,
+            warm_up_seconds: 0.0,
+            seconds: 0.0,
+            concurrency: 8,
+        };
+        let mut register = Register::new(&scene, testbed.accounts_count);
+        Engine::new(&Targets::of(&self.plain), settings, testbed.accounts_count)?.run(&mut register)?;
         let report = register.report();
         if report.failed > 0 {
             bail!("{} accounts could not be created: {}", report.failed, report.why.unwrap_or_default());

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Context;
 
 use super::super::DOMAIN;
-use super::{Kind, RELAY, Server, Site, Stop, version};
+use super::{Kind, RELAY, Server, ServerEnvironment, Stop, version};
 use crate::client::Accounts;
 use crate::measure::Processes;
 use crate::nodes::Nodes;
@@ -20,20 +20,20 @@ pub(super) fn start(
     kind: Kind,
     count: u16,
     folder: &Path,
-    site: &Site,
+    testbed: &ServerEnvironment,
     fresh: bool,
 ) -> anyhow::Result<Server> {
     let archive = if kind == Kind::MusterMam { "always" } else { "never" };
     let settings = [WORK, ("MUSTER_ARCHIVE__DEFAULT", archive)];
     let nodes =
-        Nodes::start_with(&site.muster, folder, count, DOMAIN, &settings, &["--components", "relay"])?;
+        Nodes::start_with(&testbed.muster, folder, count, DOMAIN, &settings, &["--components", "relay"])?;
     if fresh {
-        eprintln!("{}: making {} accounts", kind.name(), site.accounts_count);
-        Nodes::import(&site.muster, folder, &site.accounts, site.accounts_count)?;
+        eprintln!("{}: making {} accounts", kind.name(), testbed.accounts_count);
+        Nodes::import(&testbed.muster, folder, &testbed.accounts, testbed.accounts_count)?;
     }
     Ok(Server {
         kind,
-        version: version(&site.muster.to_string_lossy(), &["--version"]),
+        version: version(&testbed.muster.to_string_lossy(), &["--version"]),
         component: Some((nodes.component, secret(folder)?)),
         plain: nodes.plain.clone(),
         direct: nodes.direct.clone(),
@@ -47,7 +47,11 @@ pub(super) fn start(
 pub(super) const OTHER_DOMAIN: &str = "other.localhost";
 
 /// Two domains with one node each, which reach each other without DNS.
-pub(super) fn start_domains(folder: &Path, site: &Site, fresh: bool) -> anyhow::Result<Server> {
+pub(super) fn start_domains(
+    folder: &Path,
+    testbed: &ServerEnvironment,
+    fresh: bool,
+) -> anyhow::Result<Server> {
     let first = Nodes::free_ports_for_two()?;
     let settings = [WORK, STANZAS, BYTES, ("MUSTER_ARCHIVE__DEFAULT", "never")];
     let mut clusters = Vec::new();
@@ -57,10 +61,10 @@ pub(super) fn start_domains(folder: &Path, site: &Site, fresh: bool) -> anyhow::
         let (folder, peer) = (folder.join(domain), format!("{other}=127.0.0.1:{}", other_port + SERVER));
         std::fs::create_dir_all(&folder)?;
         let more = ["--port", &port.to_string(), "--peers", &peer];
-        clusters.push(Nodes::start_with(&site.muster, &folder, 1, domain, &settings, &more)?);
+        clusters.push(Nodes::start_with(&testbed.muster, &folder, 1, domain, &settings, &more)?);
         if fresh {
-            let accounts = Accounts { domain: domain.into(), ..site.accounts.clone() };
-            Nodes::import(&site.muster, &folder, &accounts, site.accounts_count)?;
+            let accounts = Accounts { domain: domain.into(), ..testbed.accounts.clone() };
+            Nodes::import(&testbed.muster, &folder, &accounts, testbed.accounts_count)?;
         }
     }
     let all = |addresses: fn(&Nodes) -> &Vec<std::net::SocketAddr>| {
@@ -68,7 +72,7 @@ pub(super) fn start_domains(folder: &Path, site: &Site, fresh: bool) -> anyhow::
     };
     Ok(Server {
         kind: Kind::MusterDomains,
-        version: version(&site.muster.to_string_lossy(), &["--version"]),
+        version: version(&testbed.muster.to_string_lossy(), &["--version"]),
         component: None,
         plain: all(|nodes| &nodes.plain),
         direct: all(|nodes| &nodes.direct),

@@ -220,8 +220,8 @@ impl World {
         let (heard, answered) = self.signs.get(&(x, y)).copied().unwrap_or_default();
         let missing = self.nodes.get(&y).map_or(0, |membership| membership.missing(self.now));
         let register = self.nodes.get(&y).map(Membership::register);
-        let rumour = Some(Rumour { alive: through || self.hears_of(x, y), missing, register });
-        self.queue.push_back((x, Input::Signs { peer: Incarnation(y), heard, answered, rumour }));
+        let gossiped = Some(GossipEntry { alive: through || self.hears_of(x, y), missing, register });
+        self.queue.push_back((x, Input::Signs { peer: Incarnation(y), heard, answered, gossiped }));
     }
 
     /// Whether gossip comes from the second to the first, over others.

@@ -1,4 +1,5 @@
-//! A node's life, in order: ports, health, certificates, actors; then connections, until it is told to stop.
+//! The lifecycle of a node. It binds ports, starts probes, loads certificates and starts actors. Then it accepts connections until it
+//! is stopped.
 
 use std::net::{SocketAddr, TcpListener as StdListener, TcpStream};
 use std::sync::Arc;
@@ -22,8 +23,8 @@ use crate::runtime::error::StartError;
 use crate::runtime::tls::TlsError;
 use crate::runtime::{drain, events, file_store, listen, log, metrics, replaced, setup, tls};
 
-type Orders = mpsc::UnboundedReceiver<Command>;
-type Bound = oneshot::Sender<Vec<(Kind, SocketAddr)>>;
+type CommandReceiver = mpsc::UnboundedReceiver<Command>;
+type AddressSender = oneshot::Sender<Vec<(Kind, SocketAddr)>>;
 
 /// Lives.
 pub(crate) async fn live(
@@ -31,13 +32,13 @@ pub(crate) async fn live(
     extend: Box<dyn FnOnce(&mut muster_actors::Setup) + Send>,
     folder: &DataDir,
     shared: Arc<Shared>,
-    mut orders: Orders,
-    bound: Bound,
+    mut orders: CommandReceiver,
+    bound: AddressSender,
 ) -> Result<(), StartError> {
     listen::raise_descriptor_limit();
     metrics::start();
     upload::describe();
-    let clients = Clients::bind(&config)?;
+    let clients = ClientListeners::bind(&config)?;
     let sites = bind_http(&config)?;
     let mut addresses = clients.addresses();
     addresses.extend(sites.iter().filter_map(|(_, socket)| Some((Kind::Http, socket.local_addr().ok()?))));
@@ -75,7 +76,7 @@ pub(crate) async fn live(
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
     // This thread accepts all waiting connections at once, so it gives way to the others. Threads that it has started
     // before keep their priority.
-    priority::give_way();
+    priority::lower_priority();
     listeners.extend(clients.accept(&system));
     let end = tokio::select! {
         () = follow(&config, &listeners, &uploads, &system, &mut orders) => Ok(()),
@@ -96,9 +97,9 @@ pub(crate) async fn live(
 async fn follow(
     config: &Config,
     listeners: &[Arc<ClientListener>],
-    uploads: &upload::Serving,
+    uploads: &upload::RunningListeners,
     system: &System,
-    orders: &mut Orders,
+    orders: &mut CommandReceiver,
 ) {
     let mut seen = tls::changed_at(config);
     let mut look = tokio::time::interval(Duration::from_secs(config.tls.reload_seconds));
@@ -129,7 +130,7 @@ async fn follow(
 fn reload_certificates(
     config: &Config,
     listeners: &[Arc<ClientListener>],
-    uploads: &upload::Serving,
+    uploads: &upload::RunningListeners,
     system: &System,
 ) {
     if config.tls.certificate.is_some() {
@@ -182,7 +183,7 @@ fn reload_settings(config: &Config) {
     }
 }
 
-async fn until_stop(orders: &mut Orders) {
+async fn until_stop(orders: &mut CommandReceiver) {
     while orders.recv().await == Some(Command::Reload) {}
 }
 
@@ -217,15 +218,15 @@ fn bind_all(config: &Config, kind: Kind) -> Result<Vec<StdListener>, StartError>
     bound.collect()
 }
 
-/// The door of a client listener.
-struct Door {
+/// Accepts the connections of a client listener.
+struct Acceptor {
     system: System,
     listener: Arc<ClientListener>,
     /// How many clients there may be.
     most: usize,
 }
 
-impl listen::Admit for Door {
+impl listen::AdmissionPolicy for Acceptor {
     type Permit = Admission;
 
     fn is_full(&self, waiting: usize) -> bool {
@@ -285,9 +286,9 @@ fn streams(config: &Config) -> impl Iterator<Item = (&Listener, Profile)> {
 }
 
 /// The listeners for streams, bound and not yet accepting.
-struct Clients(Vec<(Kind, TcpListener, Arc<ClientListener>)>);
+struct ClientListeners(Vec<(Kind, TcpListener, Arc<ClientListener>)>);
 
-impl Clients {
+impl ClientListeners {
     fn bind(config: &Config) -> Result<Self, StartError> {
         let context = context(config, &[Kind::Client, Kind::Component], tls::context)?;
         let servers = match config.listeners(Kind::Server).next() {
@@ -319,8 +320,8 @@ impl Clients {
         let mut listeners = Vec::new();
         for (_, socket, listener) in self.0 {
             listeners.push(listener.clone());
-            let door = Door { system: system.clone(), listener, most };
-            actix_rt::spawn(listen::accept_all(socket, door));
+            let acceptor = Acceptor { system: system.clone(), listener, most };
+            actix_rt::spawn(listen::accept_all(socket, acceptor));
         }
         listeners
     }

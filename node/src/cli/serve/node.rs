@@ -1,4 +1,4 @@
-//! A node in this process: started, told to reload, stopped. `muster serve` is this, and tests use it too.
+//! Starts, reloads and stops a node in this process. `muster serve` and the tests use it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use data_encoding::HEXLOWER;
 use muster_proto::uri;
 
-use super::folder::write_secret;
+use super::directory::write_secret;
 use super::plan::Plan;
 use super::{Failure, refused};
 use crate::admin::users;

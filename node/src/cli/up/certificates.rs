@@ -8,7 +8,7 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, date_time_ymd,
 };
 
-use super::folder::{write_public, write_secret};
+use super::directory::{write_public, write_secret};
 use super::plan::Plan;
 use super::{Failure, refused};
 
@@ -70,7 +70,7 @@ fn sign(
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let now = std::time::SystemTime::now();
     let day = std::time::Duration::from_secs(24 * 3600);
-    // Made anew at each start, and short enough for those who refuse long ones (825 days at Apple).
+    // Made again at each start, and short enough for those who refuse long ones (825 days at Apple).
     (params.not_before, params.not_after) = ((now - day).into(), (now + day * 820).into());
     let signed = params.signed_by(&pair, issuer).map_err(refused)?;
     write_secret(&folder.join(format!("{file}.key")), pair.serialize_pem().as_bytes())?;

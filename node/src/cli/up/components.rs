@@ -1,10 +1,10 @@
 //! The components of a development cluster: a secret for each, kept in a file.
 
-use super::folder::{random_hex, write_secret};
+use super::directory::{random_hex, write_secret};
 use super::plan::Plan;
 use super::{Failure, refused};
 
-/// The file of a component's secret, in the folder of the cluster.
+/// The file of a component's secret, in the directory of the cluster.
 pub(super) fn file(name: &str) -> String {
     format!("component-{name}.secret")
 }

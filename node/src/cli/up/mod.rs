@@ -3,7 +3,7 @@
 mod accounts;
 mod certificates;
 mod components;
-mod folder;
+mod directory;
 mod nodes;
 mod plan;
 mod postgres;
@@ -156,15 +156,15 @@ fn prepare(up: &Up, plan: &Plan) -> Result<(), Failure> {
             "--prepare knows no address of a store but that of its own file: leave --store out",
         ));
     }
-    folder::lay_out(plan)?;
+    directory::lay_out(plan)?;
     for node in &plan.nodes {
-        say!("{}", folder::configure(plan, node, SQLITE)?.display());
+        say!("{}", directory::configure(plan, node, SQLITE)?.display());
     }
     Ok(())
 }
 
 async fn start(up: &Up, plan: &Plan, nodes: &mut Nodes) -> Result<(), Failure> {
-    folder::lay_out(plan)?;
+    directory::lay_out(plan)?;
     let storage = match up.store {
         Store::Sqlite => SQLITE.to_owned(),
         Store::Redis => redis::start(plan, nodes).await?,
@@ -178,10 +178,10 @@ async fn start(up: &Up, plan: &Plan, nodes: &mut Nodes) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prepares the store of a folder that was last used with more nodes or another domain.
+/// Prepares the store of a directory that was last used with more nodes or another domain.
 async fn recover(plan: &Plan, storage: &str) -> Result<(), Failure> {
     let Some(first) = plan.nodes.first() else { return Ok(()) };
-    let config = Config::load(&folder::configure(plan, first, storage)?)?;
+    let config = Config::load(&directory::configure(plan, first, storage)?)?;
     if is_store_missing(&config) {
         return Ok(());
     }
@@ -197,7 +197,7 @@ async fn recover(plan: &Plan, storage: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Stops by what the folder says.
+/// Stops by what the directory says.
 pub(super) fn down(down: &Down) -> Result<(), Failure> {
     let dir = std::path::absolute(&down.dir).map_err(refused)?;
     if !dir.is_dir() {

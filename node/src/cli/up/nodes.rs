@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use super::folder::configure;
+use super::directory::configure;
 use super::plan::Plan;
 use super::{Failure, refused};
 use crate::admin::dev_cluster::{any_running, launch, spawn};
@@ -39,7 +39,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Starts a process with its log and pid in a folder.
+    /// Starts a process with its log and pid in a directory.
     pub(super) fn spawn(&mut self, name: &str, folder: &Path, command: Command) -> Result<(), Failure> {
         let child = spawn(folder, command);
         let child = child.map_err(|error| refused(format!("{name} could not be started: {error}")))?;

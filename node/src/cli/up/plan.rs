@@ -1,4 +1,4 @@
-//! Which node has which ports and files.
+//! Assigns ports and files to the nodes of a development cluster.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
@@ -44,7 +44,7 @@ pub(super) struct NodePlan {
 }
 
 impl Plan {
-    /// Lays out ports and folders.
+    /// Lays out ports and directories.
     pub(super) fn new(up: &Up) -> Result<Self, Failure> {
         if up.nodes == 0 || up.nodes > 64 {
             return Err(refused("--nodes must be between 1 and 64"));

@@ -1,11 +1,11 @@
-//! A private PostgreSQL server on a free loopback port, with its data in the cluster's folder.
+//! A private PostgreSQL server on a free loopback port, with its data in the cluster's directory.
 
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::folder::{free_address, random_hex, write_secret};
+use super::directory::{free_address, random_hex, write_secret};
 use super::nodes::Nodes;
 use super::plan::Plan;
 use super::{Failure, refused};
@@ -43,7 +43,7 @@ pub(super) async fn start(plan: &Plan, nodes: &mut Nodes) -> Result<String, Fail
     ))
 }
 
-/// Creates the data folder with the user `muster`.
+/// Creates the data directory with the user `muster`.
 fn create(folder: &Path, data: &Path, password: &Path) -> Result<(), Failure> {
     if is_root() {
         let owned = Command::new("chown").arg("-R").arg("postgres").arg(folder).status();

@@ -1,10 +1,10 @@
-//! A private redis-server on a free loopback port, with its data in the cluster's folder.
+//! A private redis-server on a free loopback port, with its data in the cluster's directory.
 
 use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::folder::{free_address, random_hex, write_secret};
+use super::directory::{free_address, random_hex, write_secret};
 use super::nodes::Nodes;
 use super::plan::Plan;
 use super::{Failure, refused};

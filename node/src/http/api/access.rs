@@ -20,8 +20,8 @@ use muster_proto::token_bucket::{Rate, TokenBucket};
 use serde::Deserialize;
 
 use super::caller::{Caller, Credential};
-use super::refused::Refused;
-use super::{Extent, Operation, Scope, sessions};
+use super::error::ApiError;
+use super::{Operation, Scope, ScopeLevel, sessions};
 use crate::config::{Config, tokens};
 use crate::http::state::Shared;
 
@@ -36,7 +36,7 @@ pub(crate) struct Access {
     tokens: Option<PathBuf>,
     /// The roles of accounts. This copy shares the settings that commands change with the actors.
     pub(super) options: Arc<Options>,
-    /// The folder of a development cluster.
+    /// The directory of a development cluster.
     pub(super) cluster_directory: Option<PathBuf>,
     used: Mutex<HashMap<String, TokenBucket>>,
     since: Instant,
@@ -65,7 +65,7 @@ impl Access {
 
 /// The address in the path of a request.
 #[derive(Deserialize)]
-struct Addressed {
+struct PathAddress {
     jid: String,
 }
 
@@ -112,33 +112,33 @@ pub(super) async fn check(
 async fn authorize(
     caller: &Caller,
     scope: Scope,
-    extent: Extent,
+    extent: ScopeLevel,
     request: &HttpRequest,
-) -> Result<(), Refused> {
+) -> Result<(), ApiError> {
     if !caller.has_scope(scope) {
         return Err(caller.forbidden(&format!("it needs the scope {:?}", scope.name())));
     }
     match extent {
-        Extent::Cluster => caller.require(Target::Cluster),
-        Extent::Path => {
-            let path = Path::<Addressed>::extract(request).await;
-            caller.authorize(&path.map_err(|error| Refused::bad(error.to_string()))?.jid)
+        ScopeLevel::Cluster => caller.require(Target::Cluster),
+        ScopeLevel::Path => {
+            let path = Path::<PathAddress>::extract(request).await;
+            caller.authorize(&path.map_err(|error| ApiError::bad(error.to_string()))?.jid)
         }
-        Extent::Handler => Ok(()),
+        ScopeLevel::Handler => Ok(()),
     }
 }
 
-async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, Refused> {
-    let Some(shared) = request.app_data::<Data<Shared>>() else { return Err(Refused::starting()) };
+async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, ApiError> {
+    let Some(shared) = request.app_data::<Data<Shared>>() else { return Err(ApiError::starting()) };
     let caller = Caller::new(identify(shared, scope, request).await?, scope, shared.access.options.clone());
     if shared.access.is_too_much(caller.name()) {
         let why = format!("rate limit exceeded: more than {} requests in a second", RATE.tokens);
-        return Err(Refused::new(StatusCode::TOO_MANY_REQUESTS, why));
+        return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, why));
     }
     Ok(caller)
 }
 
-async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Result<Credential, Refused> {
+async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Result<Credential, ApiError> {
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     if let Some(given) = header(AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer ")) {
         return program(shared, given.trim());
@@ -156,12 +156,12 @@ async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Resul
     let is_json = header(CONTENT_TYPE.as_str()).is_none_or(|kind| kind.starts_with("application/json"));
     if !is_ours || !is_json {
         let why = "the request did not come from the dashboard: load the page again";
-        return Err(Refused::new(StatusCode::FORBIDDEN, why));
+        return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     }
     Ok(Credential::Session(session))
 }
 
-fn program(shared: &Shared, given: &str) -> Result<Credential, Refused> {
+fn program(shared: &Shared, given: &str) -> Result<Credential, ApiError> {
     let is_node =
         given.len() == shared.token.len() && openssl::memcmp::eq(given.as_bytes(), shared.token.as_bytes());
     if is_node {
@@ -171,7 +171,7 @@ fn program(shared: &Shared, given: &str) -> Result<Credential, Refused> {
     let (name, scopes) = found.ok_or_else(|| {
         let why =
             "the token is wrong: use one of [admin] tokens_file, or that in admin-token in the data directory";
-        Refused::new(StatusCode::UNAUTHORIZED, why)
+        ApiError::new(StatusCode::UNAUTHORIZED, why)
     })?;
     Ok(Credential::Token { name: format!("token {name}"), scopes })
 }

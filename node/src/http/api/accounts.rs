@@ -11,7 +11,7 @@ use muster_proto::ns;
 use muster_proto::sasl::tokens::ClientTokens;
 use muster_proto::session::Order;
 use muster_proto::stanza::{IqType, Stanza};
-use muster_proto::store::{Key, Names, Query as Ask, Reply, collection};
+use muster_proto::store::{FieldRange, Key, Query as Ask, Reply, collection};
 use muster_proto::xml::el;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use utoipa::{IntoParams, ToSchema};
 
 use super::caller::Caller;
-use super::refused::{Refused, accepted};
+use super::error::{ApiError, accepted};
 use super::{Answer, Created, Done, WithStatus};
 use crate::admin::users::{self, Users};
 use crate::http::state::Shared;
@@ -149,16 +149,16 @@ impl PageQuery {
     pub(super) async fn read(
         self,
         system: &System,
-        query: fn(String, Names) -> Read,
+        query: fn(String, FieldRange) -> Read,
         names: Vec<String>,
-    ) -> Result<(Vec<String>, bool), Refused> {
+    ) -> Result<(Vec<String>, bool), ApiError> {
         let limit = self.limit.unwrap_or(PAGE).clamp(1, PAGE_MAX);
         let domain = self.domain;
         let mut found = Vec::new();
         // Each directory is sorted. One entry more than requested is read from each.
         for name in names.into_iter().filter(|name| domain.as_ref().is_none_or(|domain| domain == name)) {
             let (prefix, after) = (self.prefix.to_lowercase(), self.after.clone());
-            let names = Names { prefix, after, limit: limit + 1 };
+            let names = FieldRange { prefix, after, limit: limit + 1 };
             let Reply::Map(some) = system.providers().read(query(name, names)).await? else { continue };
             found.extend(some.into_iter().map(|(jid, _)| jid));
         }
@@ -169,8 +169,8 @@ impl PageQuery {
     }
 }
 
-pub(super) fn users(shared: &Shared) -> Result<(System, Users), Refused> {
-    let system = shared.system().ok_or_else(Refused::starting)?;
+pub(super) fn users(shared: &Shared) -> Result<(System, Users), ApiError> {
+    let system = shared.system().ok_or_else(ApiError::starting)?;
     let users =
         Users { host: system.accounts(), domains: shared.domains.clone(), iterations: system.iterations() };
     Ok((system, users))
@@ -183,11 +183,11 @@ pub(super) async fn list(
     filter: Query<AccountFilter>,
 ) -> Answer<AccountPage> {
     let (system, _) = users(&shared)?;
-    let query: fn(String, Names) -> Read = match (filter.enabled, filter.waiting) {
+    let query: fn(String, FieldRange) -> Read = match (filter.enabled, filter.waiting) {
         (None, None) => |domain, names| List(domain, Selection::All, names).into(),
         (Some(false), None) => |domain, names| List(domain, Selection::Disabled, names).into(),
         (None, Some(true)) => |domain, names| Ask::Names(Key::new(collection::WAITING, domain), names).into(),
-        _ => return Err(Refused::bad("either enabled=false or waiting=true can be given")),
+        _ => return Err(ApiError::bad("either enabled=false or waiting=true can be given")),
     };
     let (found, has_more) = part.into_inner().read(&system, query, caller.permitted(&shared.domains)).await?;
     let is_disabled = async |jid: &String| match BareJid::stored(jid) {
@@ -230,7 +230,7 @@ pub(super) async fn import(
     shared: Data<Shared>,
     text: Bytes,
 ) -> Answer<ImportResult> {
-    let text = std::str::from_utf8(&text).map_err(|_| Refused::bad("the file is not UTF-8"))?;
+    let text = std::str::from_utf8(&text).map_err(|_| ApiError::bad("the file is not UTF-8"))?;
     let accounts = users::lines(text)?;
     accounts.iter().try_for_each(|(jid, _)| caller.authorize(jid))?;
     let added = users(&shared)?.1.import(accounts).await?;
@@ -266,7 +266,7 @@ pub(super) async fn show(
         }))
     };
     account["devices"] = devices.into_iter().filter_map(device).collect();
-    Ok(Json(serde_json::from_value(account).map_err(|error| Refused::bad(error.to_string()))?))
+    Ok(Json(serde_json::from_value(account).map_err(|error| ApiError::bad(error.to_string()))?))
 }
 
 /// Asks an account or a room for its details.
@@ -274,11 +274,11 @@ pub(super) async fn inspect<T: DeserializeOwned>(
     system: &System,
     jid: &BareJid,
     name: &'static str,
-) -> Result<T, Refused> {
+) -> Result<T, ApiError> {
     let question = Stanza::iq(IqType::Get, "", Some(&el(name, ns::INSPECTION))).with_to(jid.clone());
     let answer = accepted(system.ask(question).await?)?;
     let text = answer.child(name, ns::INSPECTION).map(|payload| payload.text()).unwrap_or_default();
-    serde_json::from_str(&text).map_err(|error| Refused::bad(error.to_string()))
+    serde_json::from_str(&text).map_err(|error| ApiError::bad(error.to_string()))
 }
 
 /// Replaces the incarnations of nodes by their names.

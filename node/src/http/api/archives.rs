@@ -4,7 +4,7 @@ use actix_web::web::{Data, Json, Path};
 use jid::BareJid;
 
 use super::accounts::users;
-use super::refused::Refused;
+use super::error::ApiError;
 use super::rooms::room;
 use super::{Answer, Done};
 use crate::admin::archives::{ArchiveError, Archives};
@@ -20,11 +20,11 @@ pub(super) async fn erase_of_room(shared: Data<Shared>, jid: Path<String>) -> An
 }
 
 async fn erase(shared: &Shared, address: &BareJid) -> Answer {
-    let system = shared.system().ok_or_else(Refused::starting)?;
+    let system = shared.system().ok_or_else(ApiError::starting)?;
     let (providers, domains) = (system.providers().clone(), system.options().domains.clone());
     match (Archives { storage: system.storage(), providers, domains }).erase(address.as_str()).await {
         Ok(()) => Ok(Json(Done {})),
         Err(ArchiveError::Store(error)) => Err(error.into()),
-        Err(error) => Err(Refused::bad(error.to_string())),
+        Err(error) => Err(ApiError::bad(error.to_string())),
     }
 }

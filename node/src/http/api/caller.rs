@@ -9,7 +9,7 @@ use jid::BareJid;
 use muster_proto::authorization::{Principal, Scope, Target};
 use muster_proto::options::Options;
 
-use super::refused::Refused;
+use super::error::ApiError;
 use crate::admin::sessions::SessionToken;
 
 /// The number of addresses in one line of the audit log. A larger change has several lines.
@@ -84,7 +84,7 @@ impl Caller {
     }
 
     /// Refuses the request with status 403 unless the caller may perform it on this target.
-    pub(super) fn require(&self, target: Target<'_>) -> Result<(), Refused> {
+    pub(super) fn require(&self, target: Target<'_>) -> Result<(), ApiError> {
         let why = match target {
             _ if self.may(target) => return Ok(()),
             Target::Cluster => "it is for administrators of the cluster ([admin] admins)".to_owned(),
@@ -97,14 +97,14 @@ impl Caller {
         Err(self.forbidden(&why))
     }
 
-    pub(super) fn forbidden(&self, why: &str) -> Refused {
-        Refused::new(StatusCode::FORBIDDEN, format!("{} may not do this: {why}", self.name()))
+    pub(super) fn forbidden(&self, why: &str) -> ApiError {
+        ApiError::new(StatusCode::FORBIDDEN, format!("{} may not do this: {why}", self.name()))
     }
 
     /// Checks that the caller may act on an account, a room or a domain, and names the address in the audit log.
-    pub(super) fn authorize(&self, address: &str) -> Result<(), Refused> {
+    pub(super) fn authorize(&self, address: &str) -> Result<(), ApiError> {
         let address = BareJid::new(address).map_err(|error| {
-            Refused::bad(format!("{address:?} is not the address of an account or a room ({error})"))
+            ApiError::bad(format!("{address:?} is not the address of an account or a room ({error})"))
         })?;
         let verdict = self.require(Target::Address(&address));
         self.record(address);

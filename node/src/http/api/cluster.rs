@@ -6,21 +6,21 @@ use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::Jid;
 use muster_actors::{NodeStatus, RingSample, RingStatus, Status, System, keep_longest};
-use muster_cluster::{LinkStatus, Load, MoveError, NodeId, State};
+use muster_cluster::{LinkStatus, Load, NodeId, State, TransitionError};
 use muster_proto::session;
 use serde::{Deserialize, Serialize};
 use utoipa::openapi::{Object, ObjectBuilder, OneOfBuilder, RefOr, Schema, Type};
 use utoipa::{IntoParams, ToSchema};
 
 use super::caller::Caller;
-use super::refused::Refused;
+use super::error::ApiError;
 use super::{Answer, Done, WithStatus, processes};
 use crate::admin::health::{self, NodeHealth, Warning};
 use crate::admin::member_events::{self, Event};
+use crate::admin::queued_messages;
 use crate::admin::rpc::{Topic, ask_all};
 use crate::admin::settings::{self, ClusterSettings};
 use crate::admin::traffic::NodeTraffic;
-use crate::admin::waiting;
 use crate::http::state::Shared;
 
 /// The number of displayed slots. It is sufficient to show the share of each node.
@@ -147,8 +147,8 @@ fn by_node<T: ToSchema>() -> ObjectBuilder {
     map.description(Some("The answer of each node by its name; null if the node does not answer."))
 }
 
-fn system(shared: &Shared) -> Result<System, Refused> {
-    shared.system().ok_or_else(Refused::starting)
+fn system(shared: &Shared) -> Result<System, ApiError> {
+    shared.system().ok_or_else(ApiError::starting)
 }
 
 pub(super) async fn status(shared: Data<Shared>) -> Answer<ClusterStatus> {
@@ -163,7 +163,7 @@ pub(super) struct RingQuery {
 
 pub(super) async fn ring(shared: Data<Shared>, query: Query<RingQuery>) -> Answer<Ring> {
     let jid = Jid::new(&query.jid)
-        .map_err(|error| Refused::bad(format!("{:?} is not a JID: {error}", query.jid)))?;
+        .map_err(|error| ApiError::bad(format!("{:?} is not a JID: {error}", query.jid)))?;
     let RingStatus { jid, slot, owner, preference } = system(&shared)?.ring(&jid);
     Ok(Json(Ring { jid, slot, owner, preference }))
 }
@@ -173,7 +173,7 @@ pub(super) async fn drain(shared: Data<Shared>) -> Answer<DrainResult> {
         Ok(()) => Ok(Json(DrainResult { drained: true })),
         Err(_) => {
             let why = "the drain continues beyond node.drain_seconds_max";
-            Err(Refused::new(StatusCode::GATEWAY_TIMEOUT, why))
+            Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, why))
         }
     }
 }
@@ -239,11 +239,11 @@ pub(super) async fn settings(shared: Data<Shared>) -> Answer<ClusterSettings> {
 
 pub(super) async fn waiting(caller: ReqData<Caller>, shared: Data<Shared>) -> Answer<WaitingSessions> {
     let system = system(&shared)?;
-    let answers = ask_all::<Vec<session::Waiting>>(&system, Topic::Waiting).await;
+    let answers = ask_all::<Vec<session::QueuedMessages>>(&system, Topic::Waiting).await;
     let mut sessions: Vec<_> = answers.into_values().flatten().flatten().collect();
     sessions.retain(|session| caller.may_list(&session.jid));
-    keep_longest(&mut sessions, waiting::SESSIONS_MAX);
-    let described = |session::Waiting { jid, messages, since, connected }| WaitingSession {
+    keep_longest(&mut sessions, queued_messages::SESSIONS_MAX);
+    let described = |session::QueuedMessages { jid, messages, since, connected }| WaitingSession {
         jid,
         messages,
         since,
@@ -253,14 +253,16 @@ pub(super) async fn waiting(caller: ReqData<Caller>, shared: Data<Shared>) -> An
 }
 
 pub(super) async fn remove(shared: Data<Shared>, node: Path<String>) -> Answer {
-    let node = NodeId::new(&node).map_err(|error| Refused::bad(error.to_string()))?;
+    let node = NodeId::new(&node).map_err(|error| ApiError::bad(error.to_string()))?;
     match system(&shared)?.remove_node(&node).await {
         Ok(()) => Ok(Json(Done {})),
-        Err(error @ MoveError::NoMember(_)) => Err(Refused::not_found(error.to_string())),
-        Err(error @ MoveError::NotDown(_)) => Err(Refused::new(StatusCode::CONFLICT, error.to_string())),
+        Err(error @ TransitionError::NoMember(_)) => Err(ApiError::not_found(error.to_string())),
+        Err(error @ TransitionError::NotDown(_)) => {
+            Err(ApiError::new(StatusCode::CONFLICT, error.to_string()))
+        }
         Err(error) => {
             let why = format!("the removal is not confirmed ({error}); check the store, and try again");
-            Err(Refused::new(StatusCode::SERVICE_UNAVAILABLE, why))
+            Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why))
         }
     }
 }
@@ -268,7 +270,7 @@ pub(super) async fn remove(shared: Data<Shared>, node: Path<String>) -> Answer {
 pub(super) async fn act(
     shared: Data<Shared>,
     path: Path<(String, String)>,
-) -> Result<WithStatus<Done, 202>, Refused> {
+) -> Result<WithStatus<Done, 202>, ApiError> {
     let system = system(&shared)?;
     let (node, action) = path.into_inner();
     let topic = match action.as_str() {
@@ -277,7 +279,7 @@ pub(super) async fn act(
         "kill" | "start" => {
             let folder = shared.access.cluster_directory.as_deref().ok_or_else(|| {
                 let why = "only a cluster of `muster up` kills and starts its nodes";
-                Refused::new(StatusCode::FORBIDDEN, why)
+                ApiError::new(StatusCode::FORBIDDEN, why)
             })?;
             match action.as_str() {
                 "kill" => processes::kill(folder, &node)?,
@@ -286,14 +288,14 @@ pub(super) async fn act(
             return Ok(WithStatus(Done {}));
         }
         _ => {
-            return Err(Refused::not_found(format!(
+            return Err(ApiError::not_found(format!(
                 "a node cannot {action:?}: drain, return, kill or start"
             )));
         }
     };
     let members = system.members();
     let member = members.iter().find(|seen| seen.member.node.as_str() == node);
-    let member = member.ok_or_else(|| Refused::not_found(format!("there is no {node} in this cluster")))?;
+    let member = member.ok_or_else(|| ApiError::not_found(format!("there is no {node} in this cluster")))?;
     system.ask_node(member.member.incarnation.0, topic.name()).await?;
     Ok(WithStatus(Done {}))
 }

@@ -13,7 +13,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::accounts::{PAGE, PAGE_MAX};
 use super::caller::Caller;
-use super::refused::Refused;
+use super::error::ApiError;
 use super::{Answer, Created, Done, WithStatus};
 use crate::admin::invitations::{self, Links, NewInvitation};
 use crate::http::state::Shared;
@@ -59,7 +59,7 @@ pub(super) async fn invite(
     shared: Data<Shared>,
     wish: Json<NewInvitation>,
 ) -> Created<Links> {
-    let system = shared.system().ok_or_else(Refused::starting)?;
+    let system = shared.system().ok_or_else(ApiError::starting)?;
     let (_, owner, name) = invitations::addresses(system.options(), &wish)?;
     [owner].iter().chain(&name).try_for_each(|address| caller.authorize(address.as_str()))?;
     let issuer = caller.session().map(|session| &session.account);
@@ -97,7 +97,7 @@ pub(super) async fn list(
     shared: Data<Shared>,
     part: Query<InvitationQuery>,
 ) -> Answer<InvitationPage> {
-    let system = shared.system().ok_or_else(Refused::starting)?;
+    let system = shared.system().ok_or_else(ApiError::starting)?;
     let (options, storage) = (system.options(), system.storage());
     let owners = match &part.owner {
         Some(owner) => vec![owner.clone()],
@@ -106,12 +106,12 @@ pub(super) async fn list(
     let mut found = Vec::new();
     for owner in owners {
         let owner = BareJid::new(&owner)
-            .map_err(|error| Refused::bad(format!("the owner is not an address: {error}")))?;
+            .map_err(|error| ApiError::bad(format!("the owner is not an address: {error}")))?;
         caller.authorize(owner.as_str())?;
         found.extend(invitations::list(&*storage, &owner).await?);
     }
     if let Some(after) = &part.after {
-        let after = cursor(after).ok_or_else(|| Refused::bad("after is not the \"next\" of a page"))?;
+        let after = cursor(after).ok_or_else(|| ApiError::bad("after is not the \"next\" of a page"))?;
         found.retain(|entry| place(entry) > after);
     }
     found.sort_by_key(place);
@@ -125,10 +125,10 @@ pub(super) async fn list(
 }
 
 pub(super) async fn revoke(caller: ReqData<Caller>, shared: Data<Shared>, token: Path<String>) -> Answer {
-    let system = shared.system().ok_or_else(Refused::starting)?;
+    let system = shared.system().ok_or_else(ApiError::starting)?;
     let storage = system.storage();
     let found = invitations::find(&*storage, &shared.domains, &token).await?;
-    let (token, invitation) = found.ok_or_else(|| Refused::not_found("there is no such invitation"))?;
+    let (token, invitation) = found.ok_or_else(|| ApiError::not_found("there is no such invitation"))?;
     caller.authorize(token.owner.as_str())?;
     invitation.name.iter().try_for_each(|name| caller.authorize(name))?;
     storage.write(Batch::unfenced(invitation.removal(&token))).await?;

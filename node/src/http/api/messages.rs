@@ -23,8 +23,8 @@ use utoipa::openapi::path::ParameterIn;
 use super::Answer;
 use super::accounts::users;
 use super::caller::Caller;
+use super::error::{ApiError, accepted};
 use super::openapi::{Argument, Description, text_parameter};
-use super::refused::{Refused, accepted};
 use crate::http::state::Shared;
 
 /// The time for which this node remembers the key of a message. The receiver's owner and its backup remember it as
@@ -76,9 +76,9 @@ impl Argument for IdempotencyKey {
 
 /// Messages that were sent before.
 #[derive(Default)]
-pub(crate) struct Sent(Mutex<HashMap<String, Instant>>);
+pub(crate) struct SentMessages(Mutex<HashMap<String, Instant>>);
 
-impl Sent {
+impl SentMessages {
     fn knows(&self, key: &str) -> bool {
         let sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         sent.get(key).is_some_and(|at| at.elapsed() < REMEMBERED)
@@ -103,7 +103,7 @@ pub(super) async fn send(
 ) -> Answer<SendResult> {
     let (system, users) = users(&shared)?;
     let to = Jid::new(&message.to)
-        .map_err(|error| Refused::bad(format!("{:?} is not an address: {error}", message.to)))?;
+        .map_err(|error| ApiError::bad(format!("{:?} is not an address: {error}", message.to)))?;
     caller.record(to.to_bare());
     if system.options().host(to.domain().as_str()).is_some() {
         caller.require(Target::Domain(to.domain().as_str()))?;
@@ -137,7 +137,7 @@ pub(super) async fn send(
         }
         None => {
             let domain = caller.permitted(&shared.domains).into_iter().next().unwrap_or_default();
-            BareJid::new(&domain).map_err(|error| Refused::bad(error.to_string()))?
+            BareJid::new(&domain).map_err(|error| ApiError::bad(error.to_string()))?
         }
     };
     let nick = message.from.as_deref().filter(|_| is_room).map(|name| el("nick", ns::NICK).text_of(name));

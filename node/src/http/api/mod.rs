@@ -8,11 +8,11 @@ mod accounts;
 mod archives;
 mod caller;
 mod cluster;
+mod error;
 mod invitations;
 mod messages;
 mod openapi;
 mod processes;
-mod refused;
 mod rooms;
 mod rosters;
 mod sessions;
@@ -31,9 +31,9 @@ use utoipa::ToSchema;
 
 pub(crate) use access::Access;
 pub use accounts::NewAccount;
-pub(crate) use messages::Sent;
-pub use refused::Refusal;
-use refused::Refused;
+use error::ApiError;
+pub use error::Refusal;
+pub(crate) use messages::SentMessages;
 
 /// The path of the API.
 pub(crate) const PATH: &str = "/api/v1";
@@ -43,9 +43,9 @@ const IMPORT_BYTES_MAX: usize = 64 * 1024 * 1024;
 const JSON_BYTES_MAX: usize = 64 * 1024;
 
 /// The result of a handler.
-type Answer<T = Done> = Result<Json<T>, Refused>;
+type Answer<T = Done> = Result<Json<T>, ApiError>;
 /// The result of a handler that creates something.
-type Created<T> = Result<WithStatus<T, 201>, Refused>;
+type Created<T> = Result<WithStatus<T, 201>, ApiError>;
 
 /// An empty object: the operation has succeeded.
 #[derive(Serialize, ToSchema)]
@@ -69,14 +69,14 @@ struct Operation {
     path: &'static str,
     summary: &'static str,
     /// The required permission. `None`: no authentication is required.
-    permission: Option<(Scope, Extent)>,
+    permission: Option<(Scope, ScopeLevel)>,
     route: fn() -> Route,
     describe: fn(&mut openapi::Description<'_>),
 }
 
 /// Where the caller needs the scope of an operation.
 #[derive(Clone, Copy)]
-enum Extent {
+enum ScopeLevel {
     /// In the whole cluster.
     Cluster,
     /// For the address `{jid}` in the path.
@@ -85,15 +85,15 @@ enum Extent {
     Handler,
 }
 
-const READ: Option<(Scope, Extent)> = Some((Scope::Read, Extent::Cluster));
-const NODES: Option<(Scope, Extent)> = Some((Scope::Nodes, Extent::Cluster));
+const READ: Option<(Scope, ScopeLevel)> = Some((Scope::Read, ScopeLevel::Cluster));
+const NODES: Option<(Scope, ScopeLevel)> = Some((Scope::Nodes, ScopeLevel::Cluster));
 
-const fn by_path(scope: Scope) -> Option<(Scope, Extent)> {
-    Some((scope, Extent::Path))
+const fn by_path(scope: Scope) -> Option<(Scope, ScopeLevel)> {
+    Some((scope, ScopeLevel::Path))
 }
 
-const fn by_handler(scope: Scope) -> Option<(Scope, Extent)> {
-    Some((scope, Extent::Handler))
+const fn by_handler(scope: Scope) -> Option<(Scope, ScopeLevel)> {
+    Some((scope, ScopeLevel::Handler))
 }
 
 macro_rules! operations {
@@ -187,11 +187,10 @@ static OPERATIONS: &[Operation] = operations! {
 
 /// The routes.
 pub(crate) fn routes(app: &mut ServiceConfig) {
-    let json = JsonConfig::default()
-        .limit(JSON_BYTES_MAX)
-        .error_handler(|error, _| refused::malformed(&error).into());
-    let query = QueryConfig::default().error_handler(|error, _| refused::malformed(&error).into());
-    let path = PathConfig::default().error_handler(|error, _| refused::malformed(&error).into());
+    let json =
+        JsonConfig::default().limit(JSON_BYTES_MAX).error_handler(|error, _| error::malformed(&error).into());
+    let query = QueryConfig::default().error_handler(|error, _| error::malformed(&error).into());
+    let path = PathConfig::default().error_handler(|error, _| error::malformed(&error).into());
     let mut scope = web::scope(PATH)
         .app_data(json)
         .app_data(query)
@@ -202,7 +201,7 @@ pub(crate) fn routes(app: &mut ServiceConfig) {
         scope = scope.service(resource(operations));
     }
     app.service(scope.default_service(web::to(|| async {
-        <Answer>::Err(Refused::new(StatusCode::NOT_FOUND, "unknown path: see /api/v1/openapi.json"))
+        <Answer>::Err(ApiError::new(StatusCode::NOT_FOUND, "unknown path: see /api/v1/openapi.json"))
     })));
 }
 

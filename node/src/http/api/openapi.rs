@@ -9,7 +9,7 @@ use utoipa::openapi::security::{ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder
 use utoipa::openapi::{Components, Content, Ref, RefOr, Required, ResponseBuilder, SecurityRequirement};
 use utoipa::{IntoParams, OpenApi, PartialSchema, ToSchema};
 
-use super::refused::{Refusal, Refused};
+use super::error::{ApiError, Refusal};
 use super::{Answer, OPERATIONS, Operation, WithStatus, sessions};
 
 const JSON: &str = "application/json";
@@ -129,7 +129,7 @@ impl<T: Response> Response for CustomizeResponder<T> {
     }
 }
 
-impl<T: Response> Response for Result<T, Refused> {
+impl<T: Response> Response for Result<T, ApiError> {
     fn describe(description: &mut Description<'_>) {
         T::describe(description);
         description.response::<Refusal>("default", "Error");

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 
-use super::refused::Refused;
+use super::error::ApiError;
 use crate::admin::dev_cluster::{launch, running};
 
 /// The delay before this process kills itself, so that its answer can leave.
 const LAST_WORDS: Duration = Duration::from_millis(300);
 
-fn failed(error: impl std::fmt::Display) -> Refused {
-    Refused::new(StatusCode::CONFLICT, error.to_string())
+fn failed(error: impl std::fmt::Display) -> ApiError {
+    ApiError::new(StatusCode::CONFLICT, error.to_string())
 }
 
 /// Kills the process of a node, like a crash.
-pub(super) fn kill(folder: &Path, node: &str) -> Result<(), Refused> {
+pub(super) fn kill(folder: &Path, node: &str) -> Result<(), ApiError> {
     let found = running(folder).into_iter().find(|(_, of)| of.ends_with(node));
     let (pid, _) = found.ok_or_else(|| failed(format!("{node} does not run")))?;
     let kill = move || rustix::process::kill_process(pid, rustix::process::Signal::KILL);
@@ -31,14 +31,14 @@ pub(super) fn kill(folder: &Path, node: &str) -> Result<(), Refused> {
 }
 
 /// Starts a stopped node.
-pub(super) fn start(folder: &Path, node: &str) -> Result<(), Refused> {
+pub(super) fn start(folder: &Path, node: &str) -> Result<(), ApiError> {
     if running(folder).iter().any(|(_, of)| of.ends_with(node)) {
         return Err(failed(format!("{node} runs already")));
     }
     let folder = folder.canonicalize().map_err(failed)?.join(node);
     // A path in place of a name would start a node with any configuration, for example an uploaded one.
     if Path::new(node).file_name() != Some(node.as_ref()) || !folder.join("muster.toml").is_file() {
-        return Err(Refused::not_found(format!("there is no {node} in this cluster")));
+        return Err(ApiError::not_found(format!("there is no {node} in this cluster")));
     }
     let mut child = launch(&folder).map_err(failed)?;
     // The parent must wait for the process, otherwise it remains as a zombie.

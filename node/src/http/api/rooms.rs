@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 
 use super::accounts::{Address, PageQuery, inspect};
 use super::caller::Caller;
-use super::refused::{Refused, accepted};
+use super::error::{ApiError, accepted};
 use super::{Answer, Created, Done, WithStatus};
 use crate::http::state::Shared;
 
@@ -74,16 +74,16 @@ struct Occupant {
     clients: u64,
 }
 
-fn system(shared: &Shared) -> Result<System, Refused> {
-    shared.system().ok_or_else(Refused::starting)
+fn system(shared: &Shared) -> Result<System, ApiError> {
+    shared.system().ok_or_else(ApiError::starting)
 }
 
-pub(super) fn room(shared: &Shared, jid: &str) -> Result<BareJid, Refused> {
+pub(super) fn room(shared: &Shared, jid: &str) -> Result<BareJid, ApiError> {
     let room = BareJid::new(jid).ok().filter(|room| room.node().is_some());
     room.filter(|room| shared.conferences.iter().any(|name| name == room.domain().as_str())).ok_or_else(
         || {
             let example = shared.conferences.first().map_or("", |name| name);
-            Refused::bad(format!("{jid:?} is not the address of a room, such as hall@{example}"))
+            ApiError::bad(format!("{jid:?} is not the address of a room, such as hall@{example}"))
         },
     )
 }
@@ -126,7 +126,7 @@ pub(super) async fn create(
     let room = room(&shared, &new.jid)?;
     caller.authorize(room.as_str())?;
     let owner = new.owner.as_deref().map(BareJid::new).transpose();
-    let owner = owner.map_err(|error| Refused::bad(format!("the owner is not an address: {error}")))?;
+    let owner = owner.map_err(|error| ApiError::bad(format!("the owner is not an address: {error}")))?;
     owner.iter().for_each(|owner| caller.record(owner.clone()));
     let wish = el("room", ns::INSPECTION)
         .with("name", new.name.as_str())
@@ -145,7 +145,7 @@ pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> Answer {
     Ok(Json(Done {}))
 }
 
-async fn set(shared: &Shared, room: &BareJid, payload: &minidom::Element) -> Result<(), Refused> {
+async fn set(shared: &Shared, room: &BareJid, payload: &minidom::Element) -> Result<(), ApiError> {
     let request = Stanza::iq(IqType::Set, "", Some(payload)).with_to(room.clone());
     accepted(system(shared)?.ask(request).await?).map(drop)
 }

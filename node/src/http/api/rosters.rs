@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::accounts::users;
-use super::refused::{Refused, accepted};
+use super::error::{ApiError, accepted};
 use super::{Answer, Done};
 use crate::http::state::Shared;
 
@@ -52,7 +52,7 @@ async fn ask(
     account: BareJid,
     kind: IqType,
     item: Option<minidom::Element>,
-) -> Result<Stanza, Refused> {
+) -> Result<Stanza, ApiError> {
     let query = el("query", ns::ROSTER).children_of(item);
     let question = Stanza::iq(kind, "", Some(&query)).with_to(account);
     accepted(system.ask(question).await?)
@@ -72,9 +72,9 @@ pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> Answer<Rost
     Ok(Json(Roster { contacts }))
 }
 
-fn named(contact: &str) -> Result<String, Refused> {
-    let jid =
-        Jid::new(contact).map_err(|error| Refused::bad(format!("{contact:?} is not an address: {error}")))?;
+fn named(contact: &str) -> Result<String, ApiError> {
+    let jid = Jid::new(contact)
+        .map_err(|error| ApiError::bad(format!("{contact:?} is not an address: {error}")))?;
     Ok(jid.into_bare().to_string())
 }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::caller::{Caller, Credential};
-use super::refused::Refused;
+use super::error::ApiError;
 use super::{Answer, Done, Scope};
 use crate::admin::rpc::{Topic, ask_all};
 use crate::admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
@@ -22,23 +22,23 @@ use crate::http::state::Shared;
 pub(super) const COOKIE: &str = "muster-admin";
 
 /// The result of a handler that sets the cookie.
-type WithCookie<T> = Result<CustomizeResponder<Json<T>>, Refused>;
+type WithCookie<T> = Result<CustomizeResponder<Json<T>>, ApiError>;
 
 /// The session of this browser, for an operation of this scope.
 pub(super) async fn current(
     shared: &Shared,
     scope: Scope,
     request: &HttpRequest,
-) -> Result<SessionToken, Refused> {
-    let nobody = || Refused::new(StatusCode::UNAUTHORIZED, "please log in");
+) -> Result<SessionToken, ApiError> {
+    let nobody = || ApiError::new(StatusCode::UNAUTHORIZED, "please log in");
     let token =
         request.cookie(COOKIE).and_then(|cookie| SessionToken::parse(cookie.value())).ok_or_else(nobody)?;
-    let system = shared.system().ok_or_else(Refused::starting)?;
+    let system = shared.system().ok_or_else(ApiError::starting)?;
     match shared.admin.sessions.check(system.providers(), &token, now()).await? {
         Validity::Ended => Err(nobody()),
         Validity::Cached if scope != Scope::Read => {
             let why = "the dashboard cannot make changes while the store is unavailable";
-            Err(Refused::new(StatusCode::SERVICE_UNAVAILABLE, why))
+            Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why))
         }
         Validity::Confirmed | Validity::Cached => Ok(token),
     }
@@ -78,35 +78,35 @@ pub(super) async fn log_in(
     let peer = peer.filter(|peer| site.serves(Service::Dashboard) && (site.is_secure || peer.is_loopback()));
     let Some(peer) = peer else {
         let why = "passwords are not accepted here: the listener needs TLS and \"dashboard\" in serves";
-        return Err(Refused::new(StatusCode::FORBIDDEN, why));
+        return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     };
     let LogIn { jid, password } = given.into_inner();
     let jid = if jid.contains('@') { jid } else { format!("{jid}@{}", shared.domains[0]) };
     let account = BareJid::new(&jid).map_err(|_| wrong())?;
-    let system = shared.system().ok_or_else(Refused::starting)?;
-    let wait = system.log_in_attempt(peer, &account).ok_or_else(|| {
-        Refused::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
+    let system = shared.system().ok_or_else(ApiError::starting)?;
+    let wait = system.login_attempt(peer, &account).ok_or_else(|| {
+        ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
     })?;
     tokio::time::sleep(wait).await;
     let stored = system.providers().authenticate(&account, &password, system.iterations()).await?;
     tracing::info!(target: "muster::audit", who = %account, %peer, right = stored.is_some(), "login to the dashboard");
     let credentials = stored.ok_or_else(wrong)?;
-    system.log_in_succeeded(peer, &account);
+    system.login_succeeded(peer, &account);
     let token = SessionToken::new(account.clone());
     let caller = Caller::new(Credential::Session(token.clone()), Scope::Read, shared.access.options.clone());
     if !caller.has_scope(Scope::Read) {
         let why = format!(
             "{account} is not an administrator: name it in admins of [admin] or a [[domain]], or in [admin] viewers"
         );
-        return Err(Refused::new(StatusCode::FORBIDDEN, why));
+        return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     }
     shared.admin.sessions.begin(&*system.storage(), &token, &credentials, now()).await?;
     let cookie = cookie(token.to_string(), SESSION_SECONDS.into(), site.is_secure);
     Ok(Json(described(&caller, &shared, &site)).customize().add_cookie(&cookie))
 }
 
-fn wrong() -> Refused {
-    Refused::new(StatusCode::UNAUTHORIZED, "the account or the password is wrong")
+fn wrong() -> ApiError {
+    ApiError::new(StatusCode::UNAUTHORIZED, "the account or the password is wrong")
 }
 
 fn cookie(value: String, seconds: i64, is_secure: bool) -> Cookie<'static> {
@@ -143,7 +143,7 @@ pub(super) async fn log_out(
     site: Data<Site>,
 ) -> WithCookie<Done> {
     if let Some(session) = caller.session() {
-        let system = shared.system().ok_or_else(Refused::starting)?;
+        let system = shared.system().ok_or_else(ApiError::starting)?;
         shared.admin.sessions.end(&*system.storage(), session).await?;
         ask_all::<()>(&system, Topic::Logout).await;
     }

@@ -1,4 +1,4 @@
-//! `<body/>`, which wraps what a request or an answer carries (XEP-0124 §6).
+//! The `<body/>` element that wraps the payload of a request or a response (XEP-0124 §6).
 
 use muster_proto::options::Limits;
 use muster_proto::stream::Profile;
@@ -46,7 +46,7 @@ impl Body {
         self.attribute(name)?.parse().ok()
     }
 
-    /// Whether the client wants a new stream after its log-in (XEP-0206 §5).
+    /// Whether the client wants a new stream after its login (XEP-0206 §5).
     pub(super) fn restarts(&self) -> bool {
         matches!(self.tag.attr_ns(ns::XBOSH, "restart"), Some("true" | "1"))
     }

@@ -19,7 +19,7 @@ use actix_web::http::header::{
 use actix_web::web::{Bytes, Data};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
 use data_encoding::HEXLOWER;
-use muster_actors::Wire;
+use muster_actors::AcceptedStream;
 use muster_cluster::simulation::Pipe;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
@@ -105,7 +105,7 @@ fn open(
 ) -> Result<mpsc::Sender<Call>, &'static str> {
     let place = websocket::place(shared).zip(request.peer_addr());
     let (system, peer) = place.ok_or("system-shutdown")?;
-    // Clients that connect too fast do not wait here: their log-in does.
+    // Clients that connect too fast do not wait here: their login does.
     let (admission, _) = system.admit(peer, &site.listener).ok_or("policy-violation")?;
     let mut id = [0; 16];
     openssl::rand::rand_bytes(&mut id).map_err(|_| "internal-server-error")?;
@@ -114,7 +114,7 @@ fn open(
     let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
     let alive = Arc::new(());
     let wire = StreamEnd { pipe: theirs, session: Arc::downgrade(&alive) };
-    system.accept(Wire::Bosh(Box::new(wire)), admission, &site.listener);
+    system.accept(AcceptedStream::Bosh(Box::new(wire)), admission, &site.listener);
     let (calls, called) = mpsc::channel(CALLS_MAX);
     site.sessions.all().insert(id.clone(), calls.clone());
     let site = site.clone();
@@ -133,7 +133,7 @@ struct StreamEnd {
 }
 
 impl Pipe for StreamEnd {
-    fn is_closed_there(&self) -> bool {
+    fn is_closed_by_peer(&self) -> bool {
         self.session.strong_count() == 0
     }
 }

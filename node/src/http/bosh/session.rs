@@ -33,7 +33,7 @@ pub(super) struct Call {
 }
 
 /// A request that is not answered yet.
-struct Held {
+struct HeldRequest {
     rid: u64,
     until: Instant,
     answer: oneshot::Sender<String>,
@@ -50,7 +50,7 @@ pub(super) struct Session {
     next: u64,
     /// Requests that came before their turn.
     early: BTreeMap<u64, Call>,
-    held: VecDeque<Held>,
+    held: VecDeque<HeldRequest>,
     /// The last answers, for clients that did not get them (§14.3).
     answered: VecDeque<(u64, String)>,
     /// Elements for the client.
@@ -169,7 +169,7 @@ impl Session {
             if body.attribute("type") == Some("terminate") {
                 self.tell(&el("close", ns::FRAMING));
             }
-            self.held.push_back(Held { rid: self.next, until: Instant::now() + self.wait, answer });
+            self.held.push_back(HeldRequest { rid: self.next, until: Instant::now() + self.wait, answer });
             self.next += 1;
         }
     }
@@ -215,7 +215,7 @@ impl Session {
             if self.is_over || !has_news && self.held.len() <= self.hold && first.until > Instant::now() {
                 return;
             }
-            let Some(Held { rid, answer, .. }) = self.held.pop_front() else { return };
+            let Some(HeldRequest { rid, answer, .. }) = self.held.pop_front() else { return };
             let text = self.answer();
             self.answered.push_back((rid, text.clone()));
             if self.answered.len() > self.hold + 1 {

@@ -1,4 +1,4 @@
-//! The listeners at which people upload files and get those of others (XEP-0363).
+//! The listeners for uploads and downloads of files (XEP-0363).
 
 mod requests;
 mod server;
@@ -16,7 +16,7 @@ use tokio::net::TcpSocket;
 
 use crate::config::{Config, Kind, Listener, ListenerTls};
 use crate::runtime::error::StartError;
-use crate::runtime::file_store::Folder;
+use crate::runtime::file_store::FileDirectory;
 use crate::runtime::tls::{self, CurrentContext};
 
 /// Connections that the kernel may hold until they are accepted.
@@ -25,10 +25,10 @@ const BACKLOG: u32 = 1024;
 const SWEEP_EVERY: Duration = Duration::from_secs(3_600);
 
 /// The listeners, bound and not yet answering.
-pub(crate) struct Bound(Vec<(TcpListener, Listener)>);
+pub(crate) struct BoundListeners(Vec<(TcpListener, Listener)>);
 
 /// The listeners that answer.
-pub(crate) struct Serving {
+pub(crate) struct RunningListeners {
     servers: Vec<ServerHandle>,
     context: Option<CurrentContext>,
 }
@@ -37,7 +37,7 @@ pub(crate) struct Serving {
 struct Files {
     upload: Arc<Upload>,
     /// `None` if a store of another kind has the files.
-    folder: Option<Folder>,
+    folder: Option<FileDirectory>,
 }
 
 /// Tells the recorder what each metric means.
@@ -54,12 +54,12 @@ pub(crate) fn describe() {
 ///
 /// # Errors
 /// An address cannot be used.
-pub(crate) fn bind(config: &Config) -> Result<Bound, StartError> {
+pub(crate) fn bind(config: &Config) -> Result<BoundListeners, StartError> {
     let bound = config.listeners(Kind::Upload).map(|listener| {
         let failed = |error| StartError::Bind { address: listener.address, kind: listener.kind, error };
         Ok((bind_shared(listener.address).map_err(failed)?, listener.clone()))
     });
-    Ok(Bound(bound.collect::<Result<_, StartError>>()?))
+    Ok(BoundListeners(bound.collect::<Result<_, StartError>>()?))
 }
 
 /// Nodes of one machine can have the same address: the kernel spreads connections over them, and a file's address stays valid when
@@ -72,7 +72,7 @@ fn bind_shared(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.listen(BACKLOG)?.into_std()
 }
 
-impl Bound {
+impl BoundListeners {
     /// Where they listen.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (Kind, SocketAddr)> {
         self.0.iter().filter_map(|(socket, _)| Some((Kind::Upload, socket.local_addr().ok()?)))
@@ -81,13 +81,17 @@ impl Bound {
     /// Answers from now on.
     ///
     /// # Errors
-    /// The certificate, the folder or a thread cannot be used.
-    pub(crate) fn serve(self, config: &Config, upload: Option<&Arc<Upload>>) -> Result<Serving, StartError> {
-        let mut serving = Serving { servers: Vec::new(), context: None };
+    /// The certificate, the directory or a thread cannot be used.
+    pub(crate) fn serve(
+        self,
+        config: &Config,
+        upload: Option<&Arc<Upload>>,
+    ) -> Result<RunningListeners, StartError> {
+        let mut serving = RunningListeners { servers: Vec::new(), context: None };
         let Some(upload) = upload else { return Ok(serving) };
         let folder = match upload.bucket {
             Some(_) => None,
-            None => Some(Folder::open(&config.upload.directory, upload.days_max)?),
+            None => Some(FileDirectory::open(&config.upload.directory, upload.days_max)?),
         };
         if let Some(folder) = folder.clone() {
             actix_rt::spawn(sweep(folder));
@@ -108,7 +112,7 @@ impl Bound {
     }
 }
 
-impl Serving {
+impl RunningListeners {
     /// Uses the certificate that is in the files now for new connections.
     ///
     /// # Errors
@@ -128,7 +132,7 @@ impl Serving {
     }
 }
 
-async fn sweep(folder: Folder) {
+async fn sweep(folder: FileDirectory) {
     let mut tick = tokio::time::interval(SWEEP_EVERY);
     loop {
         tick.tick().await;

@@ -13,10 +13,10 @@ use actix_web::web::{self, Data, Path, Payload, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse, guard};
 use futures_util::StreamExt;
 use metrics::counter;
-use muster_proto::upload::{Place, Wanted};
+use muster_proto::upload::{FileLocation, UploadRequest};
 use tokio::io::AsyncWriteExt;
 
-use super::{Files, Folder};
+use super::{FileDirectory, Files};
 
 /// How long an upload may pause.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -88,7 +88,12 @@ async fn receive(
     Ok(wanted.bytes)
 }
 
-async fn save(folder: &Folder, place: &Place, wanted: &Wanted, mut body: Payload) -> io::Result<()> {
+async fn save(
+    folder: &FileDirectory,
+    place: &FileLocation,
+    wanted: &UploadRequest,
+    mut body: Payload,
+) -> io::Result<()> {
     let (incoming, file) = folder.begin(place)?;
     let mut file = tokio::fs::File::from_std(file);
     let mut left = wanted.bytes;
@@ -136,7 +141,7 @@ async fn find(files: &Files, address: &Address, request: &HttpRequest) -> Result
 
 const NO_FILE: Refusal = Refusal(StatusCode::NOT_FOUND, "This file does not exist, or not any more.\n");
 
-fn place(address: &Address) -> Result<Place, Refusal> {
+fn place(address: &Address) -> Result<FileLocation, Refusal> {
     let (day, id, name) = &**address;
-    Place::new(day, id, name).ok_or(NO_FILE)
+    FileLocation::new(day, id, name).ok_or(NO_FILE)
 }

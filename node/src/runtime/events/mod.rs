@@ -1,4 +1,4 @@
-//! Sends events to programs: to web hooks, and to streams of Redis.
+//! Sends events to programs: to webhooks, and to streams of Redis.
 //!
 //! Each queue has one sender in the cluster: the owner of the queue's name on the ring. After its death the next owner
 //! continues. An event is removed after the receiver has accepted it, so it can be sent twice, with the same id.
@@ -16,7 +16,7 @@ use metrics::{Unit, describe_counter};
 use muster_actors::storage::Batch;
 use muster_actors::{System, now};
 use muster_proto::events::{self, QUEUES, parse_field};
-use muster_proto::store::{Key, Names, Query, Reply, StoreError, Write};
+use muster_proto::store::{FieldRange, Key, Query, Reply, StoreError, Write};
 use openssl::sha::sha256;
 
 use crate::config::Config;
@@ -123,13 +123,13 @@ pub(crate) fn start(system: &System, config: &Config) {
 }
 
 async fn send_all(system: System, me: String, receiver: Arc<Receiver>, number: u8) {
-    let mut waiting = Waiting::default();
+    let mut waiting = RetrySchedule::default();
     let name = Jid::new(&format!("{}.{number}", receiver.name())).ok();
     loop {
         tokio::time::sleep(LOOK_AGAIN).await;
         let owner = name.as_ref().and_then(|name| system.ring(name).owner);
         if owner.as_deref() != Some(me.as_str()) || system.is_ready().is_err() {
-            waiting = Waiting::default();
+            waiting = RetrySchedule::default();
             continue;
         }
         let queue = events::queue(receiver.name(), number);
@@ -142,9 +142,9 @@ async fn send_all(system: System, me: String, receiver: Arc<Receiver>, number: u
 /// Addresses whose events wait because the receiver has refused one: the number of attempts, and the time of the next
 /// one.
 #[derive(Default)]
-struct Waiting(HashMap<String, (u32, Instant)>);
+struct RetrySchedule(HashMap<String, (u32, Instant)>);
 
-impl Waiting {
+impl RetrySchedule {
     fn waits(&self, address: &str) -> bool {
         self.0.get(address).is_some_and(|(_, until)| *until > Instant::now())
     }
@@ -162,11 +162,11 @@ async fn send_queue(
     system: &System,
     receiver: &Arc<Receiver>,
     queue: &Key,
-    waiting: &mut Waiting,
+    waiting: &mut RetrySchedule,
 ) -> Result<(), StoreError> {
     let mut after = String::new();
     loop {
-        let names = Names { after: after.clone(), limit: PAGE, ..Names::default() };
+        let names = FieldRange { after: after.clone(), limit: PAGE, ..FieldRange::default() };
         let Reply::Map(fields) = system.storage().query(Query::Names(queue.clone(), names)).await? else {
             return Ok(());
         };
@@ -187,7 +187,7 @@ async fn read(
     system: &System,
     queue: &Key,
     fields: &[String],
-    waiting: &Waiting,
+    waiting: &RetrySchedule,
 ) -> Result<Vec<Event>, StoreError> {
     let mut events = vec![];
     for field in fields {
@@ -209,7 +209,7 @@ async fn send(
     receiver: &Arc<Receiver>,
     queue: &Key,
     events: Vec<Event>,
-    waiting: &mut Waiting,
+    waiting: &mut RetrySchedule,
 ) -> Result<(), StoreError> {
     let events = Arc::new(events);
     let name = receiver.name();

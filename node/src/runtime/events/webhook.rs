@@ -1,4 +1,4 @@
-//! Web hooks, signed according to the Standard Webhooks specification.
+//! Webhooks, signed according to the Standard Webhooks specification.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,7 +11,7 @@ use ureq::tls::{RootCerts, TlsConfig, TlsProvider};
 use super::{ANSWER_TIME_MAX, Event};
 use crate::config;
 
-/// One web hook.
+/// One webhook.
 pub(super) struct Webhook {
     pub(super) name: String,
     url: String,

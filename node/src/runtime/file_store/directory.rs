@@ -1,4 +1,4 @@
-//! Files in a folder that all nodes of a machine share. It has a folder for each day, with one file for each upload.
+//! Files in a directory that all nodes of a machine share. It has a directory for each day, with one file for each upload.
 //!
 //! An upload is written to another place and moved when it is complete and on the disk, so no client sees a part of a
 //! file.
@@ -11,41 +11,41 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use muster_proto::machine::Timestamp;
-use muster_proto::upload::{Place, day};
+use muster_proto::upload::{FileLocation, day};
 
 use crate::runtime::error::StartError;
 
-/// The folder of uploads that are not complete.
+/// The directory of uploads that are not complete.
 const INCOMING: &str = "incoming";
 /// An upload without progress for so long was left behind by a node that died.
 const ABANDONED: Duration = Duration::from_secs(3_600);
 /// The time for which a revoked slot is marked.
 const REVOKED: Duration = Duration::from_secs(86_400);
 
-/// The folder.
+/// The directory.
 #[derive(Clone)]
-pub(crate) struct Folder {
+pub(crate) struct FileDirectory {
     path: Arc<Path>,
     days_max: u64,
 }
 
-/// An upload that is not complete. Its file goes with it.
-pub(crate) struct Incoming {
+/// An incomplete upload. Dropping it deletes its file.
+pub(crate) struct PartialUpload {
     path: PathBuf,
     target: PathBuf,
     /// The path that exists if the slot is revoked.
     revoked: PathBuf,
 }
 
-impl Drop for Incoming {
+impl Drop for PartialUpload {
     fn drop(&mut self) {
         // After a complete upload the file has been moved.
         let _ = fs::remove_file(&self.path);
     }
 }
 
-impl Folder {
-    /// Makes the folder if there is none.
+impl FileDirectory {
+    /// Makes the directory if there is none.
     ///
     /// # Errors
     /// This user cannot write there.
@@ -55,37 +55,37 @@ impl Folder {
         Ok(Self::at(path, days_max))
     }
 
-    /// The folder at this path. Nothing is created.
+    /// The directory at this path. Nothing is created.
     pub(crate) fn at(path: &Path, days_max: u64) -> Self {
         Self { path: path.into(), days_max }
     }
 
     /// An empty directory marks a revoked slot. It lies among the incomplete uploads, and is removed after a day.
-    fn revocation_of(&self, place: &Place) -> PathBuf {
+    fn revocation_of(&self, place: &FileLocation) -> PathBuf {
         self.path.join(INCOMING).join(format!("revoked-{}", place.id()))
     }
 
     /// Whether the account of this slot was removed.
-    pub(crate) fn is_revoked(&self, place: &Place) -> bool {
+    pub(crate) fn is_revoked(&self, place: &FileLocation) -> bool {
         self.revocation_of(place).exists()
     }
 
-    /// Deletes a file, and revokes its slot. Fails if this machine does not have the folder.
-    pub(crate) fn delete(&self, place: &Place) -> io::Result<()> {
+    /// Deletes a file, and revokes its slot. Fails if this machine does not have the directory.
+    pub(crate) fn delete(&self, place: &FileLocation) -> io::Result<()> {
         let except = |kind| move |error: io::Error| if error.kind() == kind { Ok(()) } else { Err(error) };
         fs::create_dir(self.revocation_of(place)).or_else(except(io::ErrorKind::AlreadyExists))?;
         fs::remove_file(self.path_of(place)).or_else(except(io::ErrorKind::NotFound))
     }
 
     /// The path of a file.
-    pub(crate) fn path_of(&self, place: &Place) -> PathBuf {
+    pub(crate) fn path_of(&self, place: &FileLocation) -> PathBuf {
         self.path.join(place.day().to_string()).join(place.file())
     }
 
     /// Begins an upload.
-    pub(crate) fn begin(&self, place: &Place) -> io::Result<(Incoming, File)> {
+    pub(crate) fn begin(&self, place: &FileLocation) -> io::Result<(PartialUpload, File)> {
         let name = format!("{}-{:016x}", place.day(), rand::random::<u64>());
-        let incoming = Incoming {
+        let incoming = PartialUpload {
             path: self.path.join(INCOMING).join(name),
             target: self.path_of(place),
             revoked: self.revocation_of(place),
@@ -122,7 +122,7 @@ impl Folder {
     }
 }
 
-impl Incoming {
+impl PartialUpload {
     /// Makes a complete upload visible. It survives a loss of power from then on.
     pub(crate) fn publish(self, file: &File) -> io::Result<()> {
         let folder = self.target.parent().unwrap_or(Path::new("."));
@@ -154,8 +154,8 @@ mod tests {
     #[test]
     fn a_deleted_file_cannot_be_uploaded_again() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path(), 30).unwrap();
-        let place = Place::new("100", &"A".repeat(24), "a.jpg").unwrap();
+        let folder = FileDirectory::open(dir.path(), 30).unwrap();
+        let place = FileLocation::new("100", &"A".repeat(24), "a.jpg").unwrap();
         let [(first, file), (second, other)] = [(); 2].map(|()| folder.begin(&place).unwrap());
         first.publish(&file).unwrap();
         folder.delete(&place).and_then(|()| folder.delete(&place)).unwrap();
@@ -165,8 +165,8 @@ mod tests {
     #[test]
     fn a_file_is_there_when_it_is_complete_and_until_its_days_are_over() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path(), 30).unwrap();
-        let place = Place::new("100", &"A".repeat(24), "a.jpg").unwrap();
+        let folder = FileDirectory::open(dir.path(), 30).unwrap();
+        let place = FileLocation::new("100", &"A".repeat(24), "a.jpg").unwrap();
         let (incoming, mut file) = folder.begin(&place).unwrap();
         file.write_all(b"half").unwrap();
         assert!(!folder.path_of(&place).exists());

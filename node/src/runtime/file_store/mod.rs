@@ -11,7 +11,7 @@ use muster_proto::upload::{Bucket, Upload};
 use ureq::tls::{RootCerts, TlsConfig, TlsProvider};
 
 use crate::config::Config;
-pub(crate) use directory::Folder;
+pub(crate) use directory::FileDirectory;
 
 /// The timeout of a request to the bucket.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ pub(crate) fn deleter(config: &Config, upload: &Upload) -> FileDeleter {
     if let Some(bucket) = &upload.bucket {
         return of_bucket(bucket.clone());
     }
-    let folder = Folder::at(&config.upload.directory, upload.days_max);
+    let folder = FileDirectory::at(&config.upload.directory, upload.days_max);
     Arc::new(move |place| folder.delete(place))
 }
 
@@ -62,7 +62,7 @@ mod tests {
         });
         let delete =
             of_bucket(Bucket { url, region: "r".into(), access_key: "a".into(), secret_key: "s".into() });
-        let place = muster_proto::upload::Place::new("100", &"A".repeat(24), "a.jpg").unwrap();
+        let place = muster_proto::upload::FileLocation::new("100", &"A".repeat(24), "a.jpg").unwrap();
         assert!(delete(&place).is_ok() && delete(&place).is_err());
         let [head, _] = server.join().unwrap();
         assert!(head.starts_with("DELETE /100/AAAA") && head.contains("X-Amz-Signature="), "{head}");

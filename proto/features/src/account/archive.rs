@@ -6,11 +6,11 @@ use jid::Jid;
 use minidom::Element;
 use muster_proto::archive::{self, Preference, Search};
 use muster_proto::hooks::{
-    AddressKind, Answer, Cx, Event, Feature, Filter, Hooks, Moment, RoomCx, Spec, State, Verdict,
+    AddressKind, Answer, Cx, Event, Feature, Filter, HookPoint, Hooks, RoomCx, Spec, State, Verdict,
 };
 use muster_proto::machine::Env;
 use muster_proto::ns;
-use muster_proto::session::delivery::{Fate, fate};
+use muster_proto::session::delivery::{DeliveryDecision, decide_delivery};
 use muster_proto::session::{Change, Session};
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use muster_proto::store::{Key, Write, collection};
@@ -61,7 +61,7 @@ impl Feature for Archive {
         hooks.iq_get(AddressKind::Account, ns::MAM, "metadata", |cx, iq| metadata(cx, iq).into());
         hooks.iq_set(AddressKind::Account, ns::MAM, "query", |cx, iq| search(cx, iq).into());
         hooks.filter(Filter::ToAccount, arrived);
-        hooks.on(Moment::Sent, sent);
+        hooks.on(HookPoint::Sent, sent);
         hooks.announce(AddressKind::Room, &[ns::MAM, ns::MAM_EXTENDED, ns::SID]);
         hooks.room_iq(IqType::Get, ns::MAM, "query", |cx, iq| {
             cx.room
@@ -133,12 +133,13 @@ fn arrived(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     let peer = message.from.as_ref().filter(|from| !cx.session.is_own(from)).or(message.to.as_ref());
     let resource = message.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
     // A message that the account refuses is not archived (§5.1).
-    let is_accepted = || match fate(message.kind, cx.session.exists, resource, &cx.session.resources) {
-        Fate::Deliver(_) => true,
-        Fate::Keep => cx.session.has_room(message, cx.env),
-        Fate::Refuse(_) | Fate::Drop | Fate::Server => false,
-    };
-    let is_archived = archive::is_worth_it(message) && wants(cx, peer) && is_accepted();
+    let is_accepted =
+        || match decide_delivery(message.kind, cx.session.exists, resource, &cx.session.resources) {
+            DeliveryDecision::Deliver(_) => true,
+            DeliveryDecision::Keep => cx.session.has_room(message, cx.env),
+            DeliveryDecision::Refuse(_) | DeliveryDecision::Drop | DeliveryDecision::Server => false,
+        };
+    let is_archived = archive::is_conversation_message(message) && wants(cx, peer) && is_accepted();
     let id = is_archived.then(|| archive::next_id(cx.session.archived, cx.env.now));
     archive::stamp(message, &cx.session.address, id);
     if let Some(id) = id {
@@ -151,7 +152,7 @@ fn arrived(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
 fn sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Sent(message) = event else { return };
     let is_to_self = message.to.as_ref().is_none_or(|to| cx.session.is_own(to));
-    if !is_to_self && archive::is_worth_it(message) && wants(cx, message.to.as_ref()) {
+    if !is_to_self && archive::is_conversation_message(message) && wants(cx, message.to.as_ref()) {
         let id = archive::next_id(cx.session.archived, cx.env.now);
         store(cx, id, message);
     }

@@ -1,4 +1,4 @@
-//! Blocking Command (XEP-0191): an account hears nothing from blocked addresses and says nothing to them.
+//! Blocking Command (XEP-0191): no stanzas pass between an account and the addresses that it has blocked.
 //!
 //! Subscriptions stay, and to a blocked contact the user looks offline ("polite blocking", §4).
 
@@ -69,9 +69,9 @@ impl Blocked {
 
 /// Whether a client has requested the list. Then it is informed of changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Follows(bool);
+pub struct WantsPushes(bool);
 
-impl State for Follows {
+impl State for WantsPushes {
     type Change = ();
     const NAME: &'static str = "blocking-follower";
 
@@ -89,7 +89,7 @@ impl Feature for Blocking {
         hooks.announce(AddressKind::Host, &[ns::BLOCKING]);
         hooks.announce(AddressKind::Account, &[ns::BLOCKING]);
         hooks.state::<Blocked>();
-        hooks.state::<Follows>();
+        hooks.state::<WantsPushes>();
         hooks.iq_get(AddressKind::Account, ns::BLOCKING, "blocklist", list);
         hooks.iq_set(AddressKind::Account, ns::BLOCKING, "block", |cx, iq| block(cx, iq).into());
         hooks.iq_set(AddressKind::Account, ns::BLOCKING, "unblock", |cx, iq| unblock(cx, iq).into());
@@ -131,7 +131,7 @@ fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
     let Some(sid) = cx.sid.filter(|_| is_own(cx, iq)) else {
         return Answer::Error(Condition::Forbidden.into());
     };
-    cx.change_client::<Follows>(sid, &());
+    cx.change_client::<WantsPushes>(sid, &());
     let blocked = cx.session.features.get::<Blocked>().cloned().unwrap_or_default();
     Answer::Result(Some(payload("blocklist", &blocked.0)))
 }
@@ -218,7 +218,7 @@ fn payload<'a>(name: &'static str, addresses: impl IntoIterator<Item = &'a Jid>)
 
 /// §3.3: all clients that have asked for the list.
 fn tell_clients(session: &mut Session, push: &Element, env: &Env<'_>, out: &mut Out<Session>) {
-    let following = session.resources.iter().filter(|client| client.features.get::<Follows>().is_some());
+    let following = session.resources.iter().filter(|client| client.features.get::<WantsPushes>().is_some());
     let following: Vec<_> = following.map(|client| (client.sid, client.jid.clone())).collect();
     for (sid, jid) in following {
         let id = format!("block-{:016x}", env.random);

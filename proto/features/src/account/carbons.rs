@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use muster_proto::archive;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Event, Feature, Hooks, Moment, Spec, State};
+use muster_proto::hooks::{AddressKind, Answer, Cx, Event, Feature, HookPoint, Hooks, Spec, State};
 use muster_proto::ns;
 use muster_proto::options::Options;
 use muster_proto::room::is_mediated;
@@ -54,8 +54,8 @@ impl Feature for Carbons {
             cx.sid.into_iter().for_each(|sid| cx.change_client::<WantsCopies>(sid, &true));
             None
         });
-        hooks.on(Moment::Sent, sent);
-        hooks.on(Moment::Delivered, delivered);
+        hooks.on(HookPoint::Sent, sent);
+        hooks.on(HookPoint::Delivered, delivered);
     }
 }
 

@@ -4,7 +4,7 @@
 //! presence is sent with the next message or request, which wakes the phone anyway.
 
 use minidom::Element;
-use muster_proto::hooks::{Cx, Event, Feature, Filter, Hooks, Moment, Spec, State, Verdict};
+use muster_proto::hooks::{Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, State, Verdict};
 use muster_proto::ns;
 use muster_proto::session::Resource;
 use muster_proto::stanza::{Kind, PresenceType, Stanza};
@@ -15,7 +15,7 @@ const DELAYED_MAX: usize = 512;
 
 /// Presence that is held back for inactive clients, by session.
 #[derive(Clone, Debug, Default)]
-struct Delayed(Vec<(u64, Stanza)>);
+struct DelayedPresence(Vec<(u64, Stanza)>);
 
 /// XEP-0352.
 pub struct ClientState;
@@ -46,12 +46,12 @@ impl Feature for ClientState {
             switch(cx, false);
             None
         });
-        hooks.on(Moment::ClientState, |cx, event| {
+        hooks.on(HookPoint::ClientState, |cx, event| {
             let Event::ClientState(is_active) = *event else { return };
             switch(cx, is_active);
         });
         // A new connection is active until it says otherwise (§5).
-        hooks.on(Moment::Resumed, |cx, _| switch(cx, true));
+        hooks.on(HookPoint::Resumed, |cx, _| switch(cx, true));
         hooks.filter(Filter::ToClient, filter);
     }
 }
@@ -73,7 +73,7 @@ pub(crate) fn is_inactive(client: &Resource) -> bool {
 
 /// Holds a presence back. It replaces an older one of the same sender. Returns `false` if the limit is reached.
 fn delay(cx: &mut Cx<'_, '_>, sid: u64, presence: &Stanza) -> bool {
-    let Delayed(delayed) = cx.session.transient().value();
+    let DelayedPresence(delayed) = cx.session.transient().value();
     delayed.retain(|(of, older)| *of != sid || older.from != presence.from);
     let has_room = delayed.len() < DELAYED_MAX;
     if has_room {
@@ -84,7 +84,7 @@ fn delay(cx: &mut Cx<'_, '_>, sid: u64, presence: &Stanza) -> bool {
 
 /// Delivers the presence that was held back for a client.
 fn flush(cx: &mut Cx<'_, '_>, sid: u64) {
-    let Some(Delayed(delayed)) = cx.session.transient().existing() else { return };
+    let Some(DelayedPresence(delayed)) = cx.session.transient().existing() else { return };
     for (_, presence) in delayed.extract_if(.., |(of, _)| *of == sid).collect::<Vec<_>>() {
         cx.session.write(sid, presence, cx.env, cx.out);
     }
@@ -117,7 +117,7 @@ mod tests {
         let desk = world.enter("juliet@capulet.lit/desk");
         let romeo = world.enter("romeo@montague.lit/orchard");
         world.hears(phone);
-        world.word(phone, SmEvent::Active(false));
+        world.handle_sm_event(phone, SmEvent::Active(false));
         for status in ["one", "two"] {
             world.says(desk, &format!("<presence><status>{status}</status></presence>"));
         }
@@ -130,7 +130,7 @@ mod tests {
         assert!(heard.len() == 2 && heard[0].contains("two") && heard[1].contains("Hist!"), "{heard:?}");
         world.says(desk, "<presence><status>three</status></presence>");
         assert!(world.hears(phone).is_empty());
-        world.word(phone, SmEvent::Active(true));
+        world.handle_sm_event(phone, SmEvent::Active(true));
         assert_eq!(world.hears(phone).len(), 1);
         world.says(desk, "<presence/>");
         assert_eq!(world.hears(phone).len(), 1);

@@ -25,7 +25,8 @@ impl Feature for Delay {
 fn remove_forged(env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
     if stanza.facts.contains(Facts::DELAY) {
         let sender = stanza.from.as_ref().map(Jid::to_bare);
-        let is_forged = |child: &Element| child.is("delay", ns::DELAY) && is_foreign(env, child, sender.as_ref());
+        let is_forged =
+            |child: &Element| child.is("delay", ns::DELAY) && is_foreign(env, child, sender.as_ref());
         let children = stanza.children();
         if children.iter().any(is_forged) {
             stanza.set_children(children.iter().filter(|child| !is_forged(child)));

@@ -1,7 +1,7 @@
 //! Last Activity (XEP-0012): the time since a user was last available, for contacts that may see the user's presence,
 //! and the uptime of the server.
 
-use muster_proto::hooks::{AddressKind, Answer, Cx, Event, Feature, Hooks, Moment, Spec, State};
+use muster_proto::hooks::{AddressKind, Answer, Cx, Event, Feature, HookPoint, Hooks, Spec, State};
 use muster_proto::machine::Timestamp;
 use muster_proto::ns;
 use muster_proto::session::Session;
@@ -16,7 +16,7 @@ pub struct LastActivity;
 
 /// When the last client of the user left.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Left {
+pub struct LastLogout {
     /// In seconds since 1970.
     at: u64,
     /// The status of the last presence.
@@ -26,14 +26,14 @@ pub struct Left {
     log_in: u64,
 }
 
-impl Left {
+impl LastLogout {
     /// When, in seconds since 1970.
     pub(crate) fn seconds(&self) -> u64 {
         self.at
     }
 }
 
-impl State for Left {
+impl State for LastLogout {
     type Change = Self;
     const NAME: &'static str = "last";
 
@@ -50,10 +50,10 @@ impl Feature for LastActivity {
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::LAST]);
         hooks.announce(AddressKind::Account, &[ns::LAST]);
-        hooks.state::<Left>();
+        hooks.state::<LastLogout>();
         hooks.iq_get(AddressKind::Host, ns::LAST, "query", uptime);
         hooks.iq_get(AddressKind::Account, ns::LAST, "query", last);
-        hooks.on(Moment::Unavailable, left);
+        hooks.on(HookPoint::Unavailable, left);
     }
 }
 
@@ -75,8 +75,8 @@ fn last(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
     if cx.session.available().next().is_some() {
         return seconds(cx, u64::MAX, "");
     }
-    match cx.session.features.get::<Left>() {
-        Some(Left { at, status, .. }) => seconds(cx, *at, status),
+    match cx.session.features.get::<LastLogout>() {
+        Some(LastLogout { at, status, .. }) => seconds(cx, *at, status),
         None => Answer::Error(Condition::ItemNotFound.into()),
     }
 }
@@ -87,9 +87,9 @@ fn bound_at(sid: u64) -> Timestamp {
 }
 
 /// When the account was last logged in to, if that is known.
-pub(crate) fn last_log_in(session: &Session) -> Option<Timestamp> {
+pub(crate) fn last_login(session: &Session) -> Option<Timestamp> {
     let now = session.resources.iter().map(|client| bound_at(client.sid)).max();
-    let before = || session.features.get::<Left>().filter(|left| left.log_in > 0);
+    let before = || session.features.get::<LastLogout>().filter(|left| left.log_in > 0);
     now.or_else(|| before().map(|left| Timestamp(left.log_in * 1_000)))
 }
 
@@ -98,8 +98,8 @@ fn left(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     if cx.session.available().next().is_none() {
         let status = if presence.inner.is_empty() { None } else { presence.child_text("status") };
         let log_in = cx.sid.map_or(0, |sid| bound_at(sid).0 / 1_000);
-        let left = Left { at: cx.env.now.0 / 1_000, status: status.unwrap_or_default(), log_in };
-        cx.persist::<Left>(&left);
+        let left = LastLogout { at: cx.env.now.0 / 1_000, status: status.unwrap_or_default(), log_in };
+        cx.persist::<LastLogout>(&left);
     }
 }
 

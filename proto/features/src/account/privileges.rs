@@ -106,7 +106,7 @@ fn message_for_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     }
     match forwarded(stanza) {
         Some(Ok((from, message))) if from == cx.session.address && cx.session.exists => {
-            cx.session.speak(message, cx.env, cx.out);
+            cx.session.send_as_account(message, cx.env, cx.out);
             Verdict::Drop
         }
         Some(_) => Verdict::Refuse(Condition::Forbidden.into()),

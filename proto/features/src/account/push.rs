@@ -9,7 +9,7 @@ use minidom::Element;
 use muster_proto::accounts::Revocation;
 use muster_proto::form::{Field, Form, FormKind};
 use muster_proto::hooks::{
-    AddressKind, Answer, Cx, Event, Feature, Filter, Hooks, Moment, Spec, State, Verdict,
+    AddressKind, Answer, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, State, Verdict,
 };
 use muster_proto::ns;
 use muster_proto::room::is_mediated;
@@ -97,9 +97,9 @@ impl State for Apps {
 
 /// The app that a client belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OfApp(Option<u64>);
+pub struct ClientApp(Option<u64>);
 
-impl State for OfApp {
+impl State for ClientApp {
     type Change = u64;
     const NAME: &'static str = "push-client";
 
@@ -116,22 +116,22 @@ impl Feature for Push {
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Account, &[ns::PUSH]);
         hooks.state::<Apps>();
-        hooks.state::<OfApp>();
+        hooks.state::<ClientApp>();
         hooks.iq_set(AddressKind::Account, ns::PUSH, "enable", |cx, iq| enable(cx, iq).into());
         hooks.iq_set(AddressKind::Account, ns::PUSH, "disable", |cx, iq| disable(cx, iq).into());
-        hooks.on(Moment::Delivered, |cx, event| match *event {
+        hooks.on(HookPoint::Delivered, |cx, event| match *event {
             Event::Delivered(message, served) if !served.is_empty() => arrived(cx, message, served),
             _ => {}
         });
-        hooks.on(Moment::Revoked, |cx, event| {
+        hooks.on(HookPoint::Revoked, |cx, event| {
             let Event::Revoked(revocation) = event else { return };
             revoke(cx, revocation);
         });
-        hooks.on(Moment::Kept, |cx, event| {
+        hooks.on(HookPoint::Kept, |cx, event| {
             let Event::Kept(message, _) = *event else { return };
             arrived(cx, message, &[]);
         });
-        hooks.on(Moment::Detached, |cx, _| detached(cx));
+        hooks.on(HookPoint::Detached, |cx, _| detached(cx));
         hooks.filter(Filter::ToAccount, answered);
     }
 }
@@ -152,11 +152,11 @@ fn enable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
         apps.and_then(|apps| apps.0.iter().find(|app| app.service == service && app.node == node)).cloned();
     let number = known.as_ref().map_or(cx.env.random, |app| app.number);
     if let Some(sid) = cx.sid {
-        cx.change_client::<OfApp>(sid, &number);
+        cx.change_client::<ClientApp>(sid, &number);
     }
     let resource = iq.from.as_ref().and_then(|from| from.resource()).map(|name| name.to_string());
     let app = App { number, service, node, options, failures: 0, resource };
-    // Most clients say this at each log-in.
+    // Most clients say this at each login.
     if known.as_ref() == Some(&app) {
         return Ok(Answer::Result(None));
     }
@@ -218,7 +218,7 @@ fn arrived(cx: &mut Cx<'_, '_>, message: &Stanza, served: &[u64]) {
 /// A client has lost its connection, perhaps before it received its unacknowledged stanzas.
 fn detached(cx: &mut Cx<'_, '_>) {
     let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return };
-    let Some(OfApp(Some(number))) = client.features.get::<OfApp>() else { return };
+    let Some(ClientApp(Some(number))) = client.features.get::<ClientApp>() else { return };
     let apps = cx.session.features.get::<Apps>();
     let app = apps.and_then(|apps| apps.0.iter().find(|app| app.number == *number)).cloned();
     // An inactive client was notified of each message.
@@ -249,7 +249,10 @@ fn is_news(message: &Stanza, session: &Session) -> bool {
 }
 
 fn client_of(session: &Session, number: u64) -> Option<&Resource> {
-    session.resources.iter().find(|client| client.features.get::<OfApp>() == Some(&OfApp(Some(number))))
+    session
+        .resources
+        .iter()
+        .find(|client| client.features.get::<ClientApp>() == Some(&ClientApp(Some(number))))
 }
 
 fn is_asleep(client: &Resource) -> bool {

@@ -1,4 +1,4 @@
-//! In-Band Registration (XEP-0077) for those who are logged in: change the password, or remove the account.
+//! In-Band Registration (XEP-0077) after login: a user changes the password or removes the account.
 //!
 //! Making accounts before logging in belongs to the stream.
 

@@ -1,4 +1,4 @@
-//! Blocking Command Reports (XEP-0377): who blocks an address can tell the administrators why.
+//! Blocking Command Reports (XEP-0377): a user who blocks an address can report the reason to the administrators.
 //!
 //! If the user agrees (`<report-origin/>`, §5), the server of the reported address gets the report as well, without the user's name: a
 //! message from this domain to the contact address for abuse (XEP-0157). Reports from other servers are such messages, too. Sent to a
@@ -28,13 +28,13 @@ pub struct Reports;
 
 /// How many reports the account has sent on its last day with reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sent {
+pub struct ReportCount {
     /// Days since 1970.
     day: u64,
     count: u32,
 }
 
-impl State for Sent {
+impl State for ReportCount {
     type Change = Self;
     const NAME: &'static str = "reports";
 
@@ -51,7 +51,7 @@ impl Feature for Reports {
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::REPORTING]);
         hooks.announce(AddressKind::Account, &[ns::REPORTING]);
-        hooks.state::<Sent>();
+        hooks.state::<ReportCount>();
         hooks.filter(Filter::ToHost, |cx, message| {
             let is_read =
                 cx.place == AddressKind::Host && message.kind != Kind::Message(MessageType::Headline);
@@ -67,13 +67,17 @@ pub(crate) fn tell_admins(session: &mut Session, block: &Element, env: &Env<'_>,
     for item in block.children() {
         let Some(report) = item.get_child("report", ns::REPORTING) else { continue };
         let today = day(env.now);
-        let sent =
-            session.features.get::<Sent>().copied().filter(|sent| sent.day == today).unwrap_or_default();
+        let sent = session
+            .features
+            .get::<ReportCount>()
+            .copied()
+            .filter(|sent| sent.day == today)
+            .unwrap_or_default();
         if sent.count >= REPORTS_MAX {
             return;
         }
-        let sent = Sent { day: today, count: sent.count + 1 };
-        session.commit(Change::Feature(FeatureChange::new::<Sent>(&sent)), out);
+        let sent = ReportCount { day: today, count: sent.count + 1 };
+        session.commit(Change::Feature(FeatureChange::new::<ReportCount>(&sent)), out);
         let id = format!("report-{:x}-{}", env.random, sent.count);
         let reported = item.attr("jid").unwrap_or_default();
         let begin = format!("{} has blocked {reported} and reports this address", session.address);
@@ -212,7 +216,10 @@ mod tests {
     fn federated() -> (World, crate::testing::Client, crate::testing::Client) {
         let mut world = crate::testing::new_world();
         world.options.federation = Federation::new(Rules { dns: true, ..Rules::default() });
-        let far = world.connect_server("far.example", muster_proto::remote_domain::Direction::Bidirectional("capulet.lit".into()));
+        let far = world.connect_server(
+            "far.example",
+            muster_proto::remote_domain::Direction::Bidirectional("capulet.lit".into()),
+        );
         let admin = world.enter("admin@capulet.lit/desk");
         (world, admin, far)
     }

@@ -46,10 +46,10 @@ const VALUES: [(&str, &str, &[&str]); 11] = [
 ];
 
 /// A name in vCard4, and the same in vcard-temp.
-type Names = (&'static str, &'static str);
+type FieldNames = (&'static str, &'static str);
 
 /// Properties with several parts.
-const PARTS: [(Names, &[Names]); 2] = [
+const PARTS: [(FieldNames, &[FieldNames]); 2] = [
     (
         ("n", "N"),
         &[
@@ -95,7 +95,7 @@ fn from_temp(vcard: &Element) -> Element {
         let kinds = (!types.is_empty())
             .then(|| el("parameters", ns::VCARD4).child(el("type", ns::VCARD4).children_of(types)));
         if let Some(((name, _), parts)) = PARTS.iter().find(|((_, temp), _)| *temp == old.name()) {
-            let part = |(name, temp): &Names| {
+            let part = |(name, temp): &FieldNames| {
                 let text = old.get_child(*temp, ns::VCARD).map(Element::text).unwrap_or_default();
                 el(name, ns::VCARD4).text_of(text)
             };
@@ -119,7 +119,7 @@ fn to_temp(vcard: &Element) -> impl Iterator<Item = Element> {
         let types = TYPES.into_iter().filter(|known| kinds.iter().any(|kind| kind == known));
         let types = types.map(|kind| Element::bare(kind, ns::VCARD));
         if let Some(((_, temp), parts)) = PARTS.iter().find(|((name, _), _)| *name == new.name()) {
-            let part = |(name, temp): &Names| {
+            let part = |(name, temp): &FieldNames| {
                 let text = new.get_child(*name, ns::VCARD4)?.text();
                 Some(el(temp, ns::VCARD).text_of(text))
             };

@@ -2,7 +2,7 @@
 //! (§4.11, §4.12).
 
 use jid::Jid;
-use muster_proto::hooks::{AddressKind, Cx, Event, Filter, Hooks, Moment, RoomFilter, State, Verdict};
+use muster_proto::hooks::{AddressKind, Cx, Event, Filter, HookPoint, Hooks, RoomFilter, State, Verdict};
 use muster_proto::machine::{Env, Timestamp};
 use muster_proto::ns;
 use muster_proto::options::Domain;
@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 /// The notices that a user has received.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Told {
+pub struct ReceivedNotices {
     /// The account is new, and has never been used.
     is_new: bool,
     /// The time of the last message of the day that the user has received.
     motd: Timestamp,
 }
 
-impl State for Told {
+impl State for ReceivedNotices {
     type Change = Self;
     const NAME: &'static str = muster_proto::accounts::records::NEW_ACCOUNT.0;
 
@@ -31,8 +31,8 @@ impl State for Told {
 
 /// Registers the parts of XEP-0133 that are not commands.
 pub(crate) fn register(hooks: &mut Hooks) {
-    hooks.state::<Told>();
-    hooks.on(Moment::Available, greet);
+    hooks.state::<ReceivedNotices>();
+    hooks.on(HookPoint::Available, greet);
     hooks.filter(Filter::FromClient, |cx, stanza| {
         let (domain, is_exempt) = judge(cx);
         let other = stanza.to.as_ref();
@@ -66,7 +66,7 @@ pub(crate) fn message(domain: &str, subject: &str, text: &str) -> Stanza {
 fn greet(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
     let Some(sid) = cx.sid else { return };
     let domain = cx.session.address.domain().as_str().to_owned();
-    let told = cx.session.features.get::<Told>().cloned().unwrap_or_default();
+    let told = cx.session.features.get::<ReceivedNotices>().cloned().unwrap_or_default();
     let settings = cx.env.options.live.of(&domain);
     let motd = settings.motd.as_ref().filter(|notice| notice.since > told.motd);
     if motd.is_none() && !told.is_new || cx.session.anonymous {
@@ -82,7 +82,7 @@ fn greet(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
             cx.deliver(sid, notice.with_to(to.clone()));
         }
     }
-    cx.persist::<Told>(&Told { is_new: false, motd: motd_since });
+    cx.persist::<ReceivedNotices>(&ReceivedNotices { is_new: false, motd: motd_since });
 }
 
 /// The domain whose lists apply to an account. Administrators are exempt, because otherwise they could lock themselves

@@ -30,7 +30,7 @@ const ORDERS: [(&str, &str); 2] = [
 pub struct ChannelSearch;
 
 /// A room that can be found.
-struct Found {
+struct PublicRoom {
     address: String,
     listing: Listing,
 }
@@ -53,7 +53,7 @@ impl Feature for ChannelSearch {
     }
 }
 
-impl Found {
+impl PublicRoom {
     fn bytes(&self) -> usize {
         let Listing { name, description, .. } = &self.listing;
         2 * self.address.len() + name.len() + description.len() + 100
@@ -72,13 +72,13 @@ impl Page {
     }
 
     /// The page, and where in the list it begins. The list is in order of addresses.
-    fn cut<'a>(&self, all: &'a [Found]) -> (usize, &'a [Found]) {
+    fn cut<'a>(&self, all: &'a [PublicRoom]) -> (usize, &'a [PublicRoom]) {
         let start = self.after.as_ref().map_or(0, |after| all.partition_point(|room| room.address <= *after));
         let before = self.before.as_ref().filter(|before| !before.is_empty());
         let end = before.map_or(all.len(), |before| all.partition_point(|room| room.address < *before));
         let part = &all[start..end.max(start)];
         let mut bytes = 0;
-        let fits = |room: &&Found| {
+        let fits = |room: &&PublicRoom| {
             bytes += room.bytes();
             bytes <= PAGE_BYTES_MAX
         };
@@ -92,9 +92,9 @@ impl Page {
 }
 
 /// Which page an answer has.
-fn set((start, page): (usize, &[Found]), all: usize) -> Element {
+fn set((start, page): (usize, &[PublicRoom]), all: usize) -> Element {
     let ends = [("first", page.first()), ("last", page.last())];
-    let end = |(name, room): (&'static str, Option<&Found>)| {
+    let end = |(name, room): (&'static str, Option<&PublicRoom>)| {
         let end = el(name, ns::RSM).text_of(&room?.address);
         Some(if name == "first" { end.with("index", start.to_string()) } else { end })
     };
@@ -107,7 +107,7 @@ fn set((start, page): (usize, &[Found]), all: usize) -> Element {
 fn answer(
     cx: &mut Cx<'_, '_>,
     iq: &Stanza,
-    write: impl FnOnce(Vec<Found>) -> Element + Send + 'static,
+    write: impl FnOnce(Vec<PublicRoom>) -> Element + Send + 'static,
 ) -> Answer {
     let service = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
     let (directory, iq) = (Key::new(collection::ROOMS, service), iq.clone());
@@ -116,7 +116,7 @@ fn answer(
             session.charge_work((rooms.len() / ROOMS_PER_POINT) as u64, env);
             let rooms = rooms
                 .into_iter()
-                .map(|(address, json)| Found { address, listing: Listing::from_json(&json) });
+                .map(|(address, json)| PublicRoom { address, listing: Listing::from_json(&json) });
             out.route(iq.result(Some(&write(rooms.filter(|room| room.listing.public).collect()))));
         }
         Ok(_) => out.refuse(&iq, Condition::InternalServerError),
@@ -132,7 +132,7 @@ pub fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let (page, is_paged) = (Page::parse(asked)?, asked.is_some());
     Ok(answer(cx, iq, move |rooms| {
         let (start, found) = page.cut(&rooms);
-        let item = |room: &Found| {
+        let item = |room: &PublicRoom| {
             let name = Some(shortened(&room.listing.name)).filter(|name| !name.is_empty());
             el("item", ns::DISCO_ITEMS).with("jid", &room.address).with_some("name", name)
         };
@@ -202,7 +202,7 @@ fn search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
 }
 
 /// A room as XEP-0433 §7.2 describes it.
-fn item(room: &Found) -> Element {
+fn item(room: &PublicRoom) -> Element {
     let Listing { name, description, lang, is_open, is_anonymous, .. } = &room.listing;
     let text =
         |name, text: &str| (!text.is_empty()).then(|| el(name, ns::CHANNEL_SEARCH).text_of(shortened(text)));

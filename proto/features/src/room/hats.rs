@@ -31,10 +31,10 @@ const TEXT_BYTES_MAX: usize = 256;
 /// XEP-0317.
 pub struct Hats;
 
-/// The hats of a room, and who wears which.
+/// The hats of a room, and their assignment to users.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Wardrobe {
+pub struct RoomHats {
     hats: Vec<Hat>,
     /// URIs of hats, by user.
     worn: BTreeMap<BareJid, Vec<String>>,
@@ -62,7 +62,7 @@ pub enum HatChange {
     Unassigned(BareJid, String),
 }
 
-impl State for Wardrobe {
+impl State for RoomHats {
     type Change = HatChange;
     const NAME: &'static str = "hats";
 
@@ -89,7 +89,7 @@ impl State for Wardrobe {
     }
 }
 
-impl Wardrobe {
+impl RoomHats {
     fn hat(&self, uri: &str) -> Option<&Hat> {
         self.hats.iter().find(|hat| hat.uri == uri)
     }
@@ -126,7 +126,7 @@ impl Feature for Hats {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        hooks.state::<Wardrobe>();
+        hooks.state::<RoomHats>();
         hooks.announce(AddressKind::Room, &[ns::HATS, ns::COMMANDS]);
         hooks.room_iq(IqType::Set, ns::COMMANDS, "command", |cx, iq| command(cx, iq).into());
         hooks.room_commands(&COMMANDS);
@@ -139,11 +139,11 @@ impl Feature for Hats {
 
 /// Adds the hats of an occupant to its presence.
 fn show(room: &Room, who: &Occupant, presence: &mut Stanza) {
-    let Some(wardrobe) = room.features.get::<Wardrobe>() else { return };
+    let Some(room_hats) = room.features.get::<RoomHats>() else { return };
     let hat = |hat: &Hat| {
         el("hat", ns::HATS).with("title", &hat.title).with("uri", &hat.uri).with_some("hue", hat.hue.as_ref())
     };
-    let mut hats = wardrobe.of(&who.user).map(hat).peekable();
+    let mut hats = room_hats.of(&who.user).map(hat).peekable();
     if hats.peek().is_some() && presence.kind != Kind::Presence(PresenceType::Unavailable) {
         presence.push(&el("hats", ns::HATS).children_of(hats));
     }
@@ -152,33 +152,34 @@ fn show(room: &Room, who: &Occupant, presence: &mut Stanza) {
 /// Takes all hats from a user whose account was deleted.
 fn forget(RoomCx { room, out, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let RoomEvent::AccountRemoved(user) = *event else { return };
-    let worn = room.features.get::<Wardrobe>().and_then(|wardrobe| wardrobe.worn.get(user)).cloned();
+    let worn = room.features.get::<RoomHats>().and_then(|room_hats| room_hats.worn.get(user)).cloned();
     for uri in worn.into_iter().flatten() {
-        room.remember_state::<Wardrobe>(&HatChange::Unassigned(user.clone(), uri), out);
+        room.remember_state::<RoomHats>(&HatChange::Unassigned(user.clone(), uri), out);
     }
 }
 
 /// The writes that update the index by which the removal of an account finds its hats.
-fn index(cx: &RoomCx<'_, '_>, mut wardrobe: Wardrobe, change: &HatChange) -> Vec<Write> {
-    let users = wardrobe.concerned(change);
-    wardrobe.apply(change.clone());
+fn index(cx: &RoomCx<'_, '_>, mut room_hats: RoomHats, change: &HatChange) -> Vec<Write> {
+    let users = room_hats.concerned(change);
+    room_hats.apply(change.clone());
     let write =
-        |user| references::write(user, &cx.room.address, references::HAT, wardrobe.worn.contains_key(user));
+        |user| references::write(user, &cx.room.address, references::HAT, room_hats.worn.contains_key(user));
     users.iter().filter(|user| references::is_local(user, cx.env.options)).map(write).collect()
 }
 
 /// Removes all hats of a room from that index.
 fn unindex(cx: &mut RoomCx<'_, '_>, _: &RoomEvent<'_>) {
-    if let Some(wardrobe) = cx.room.features.get::<Wardrobe>().filter(|wardrobe| !wardrobe.worn.is_empty()) {
+    if let Some(room_hats) = cx.room.features.get::<RoomHats>().filter(|room_hats| !room_hats.worn.is_empty())
+    {
         let write = |user| references::write(user, &cx.room.address, references::HAT, false);
-        cx.out.persist(wardrobe.worn.keys().map(write).collect());
+        cx.out.persist(room_hats.worn.keys().map(write).collect());
     }
 }
 
 /// The field of disco#info about hats: a hash that changes with the list (§2).
 fn details(room: &Room, with_content: bool) -> Option<Field> {
-    let wardrobe = room.features.get::<Wardrobe>().filter(|_| with_content)?;
-    let list = serde_json::to_vec(&wardrobe.hats).unwrap_or_default();
+    let room_hats = room.features.get::<RoomHats>().filter(|_| with_content)?;
+    let list = serde_json::to_vec(&room_hats.hats).unwrap_or_default();
     let hash = HEXLOWER.encode(&Sha1::digest(list));
     Some(Field::text("hats#hash").label("Hats hash").value(hash))
 }
@@ -204,23 +205,23 @@ fn command(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> 
     if command.attr("action") == Some("cancel") {
         return Ok(Answer::Result(Some(answer("canceled", None))));
     }
-    let wardrobe = cx.room.features.get::<Wardrobe>().cloned().unwrap_or_default();
+    let room_hats = cx.room.features.get::<RoomHats>().cloned().unwrap_or_default();
     let form = Form::inside(&command)?.filter(|form| form.kind == FormKind::Submit);
     let change = match (node.rsplit(':').next().unwrap_or_default(), form) {
-        ("list", _) => return Ok(Answer::Result(Some(answer("completed", Some(list(&wardrobe)))))),
+        ("list", _) => return Ok(Answer::Result(Some(answer("completed", Some(list(&room_hats)))))),
         ("list-assigned", _) => {
-            return Ok(Answer::Result(Some(answer("completed", Some(assigned(&wardrobe))))));
+            return Ok(Answer::Result(Some(answer("completed", Some(assigned(&room_hats))))));
         }
-        (step, None) => return Ok(Answer::Result(Some(answer("executing", Some(ask(step, &wardrobe)))))),
-        (step, Some(form)) => read(step, &form, &wardrobe)?,
+        (step, None) => return Ok(Answer::Result(Some(answer("executing", Some(ask(step, &room_hats)))))),
+        (step, Some(form)) => read(step, &form, &room_hats)?,
     };
     let is_for_all = matches!(change, HatChange::Made(_) | HatChange::Destroyed(_));
-    let wearers = wardrobe.concerned(&change);
-    cx.room.charge_showing(&wearers, &user, cx.env, cx.out)?;
-    let writes = index(cx, wardrobe, &change);
-    cx.room.save_state::<Wardrobe>(&change, writes, iq.clone(), cx.env, cx.out, move |room, iq, env, out| {
+    let wearers = room_hats.concerned(&change);
+    cx.room.charge_rebroadcast(&wearers, &user, cx.env, cx.out)?;
+    let writes = index(cx, room_hats, &change);
+    cx.room.save_state::<RoomHats>(&change, writes, iq.clone(), cx.env, cx.out, move |room, iq, env, out| {
         out.route(iq.result(Some(&answer("completed", None))));
-        room.show_again(&wearers, env, out);
+        room.rebroadcast_presence(&wearers, env, out);
         if is_for_all {
             room.tell_status(&[104], out);
         }
@@ -233,9 +234,9 @@ fn no_command() -> StanzaError {
 }
 
 /// The form that a command needs.
-fn ask(step: &str, wardrobe: &Wardrobe) -> Element {
+fn ask(step: &str, room_hats: &RoomHats) -> Element {
     let form = Form::new(FormKind::Form, ns::HATS_COMMANDS);
-    let options: Vec<_> = wardrobe.hats.iter().map(|hat| (hat.uri.as_str(), hat.title.as_str())).collect();
+    let options: Vec<_> = room_hats.hats.iter().map(|hat| (hat.uri.as_str(), hat.title.as_str())).collect();
     let hat = Field::choice("hats#uri", &options).label("Hat").required();
     let user = Field::new(FieldKind::JidSingle, "hats#jid").label("Address of the user").required();
     let form = match step {
@@ -250,7 +251,7 @@ fn ask(step: &str, wardrobe: &Wardrobe) -> Element {
     form.to_element()
 }
 
-fn read(step: &str, form: &Form, wardrobe: &Wardrobe) -> Result<HatChange, StanzaError> {
+fn read(step: &str, form: &Form, room_hats: &RoomHats) -> Result<HatChange, StanzaError> {
     let text =
         |var: &str| match form.value(var).map(str::trim).filter(|text| !text.is_empty()) {
             Some(text) if text.len() > TEXT_BYTES_MAX => Err(Condition::NotAcceptable
@@ -261,9 +262,9 @@ fn read(step: &str, form: &Form, wardrobe: &Wardrobe) -> Result<HatChange, Stanz
         text(var)?.ok_or_else(|| Condition::BadRequest.text(format!("The form lacks a value: {var}.")))
     };
     let uri = required("hats#uri")?;
-    let is_known = wardrobe.hat(&uri).is_some();
+    let is_known = room_hats.hat(&uri).is_some();
     if step == "create" {
-        if !is_known && wardrobe.hats.len() >= HATS_MAX {
+        if !is_known && room_hats.hats.len() >= HATS_MAX {
             return Err(Condition::ResourceConstraint.text(format!("A room can have {HATS_MAX} hats.")));
         }
         let hue = text("hats#hue")?;
@@ -283,7 +284,7 @@ fn read(step: &str, form: &Form, wardrobe: &Wardrobe) -> Result<HatChange, Stanz
     if step == "unassign" {
         return Ok(HatChange::Unassigned(user, uri));
     }
-    if wardrobe.worn.len() >= WEARERS_MAX && !wardrobe.worn.contains_key(&user) {
+    if room_hats.worn.len() >= WEARERS_MAX && !room_hats.worn.contains_key(&user) {
         return Err(
             Condition::ResourceConstraint.text(format!("{WEARERS_MAX} users can have hats in a room."))
         );
@@ -291,13 +292,13 @@ fn read(step: &str, form: &Form, wardrobe: &Wardrobe) -> Result<HatChange, Stanz
     Ok(HatChange::Assigned(user, uri))
 }
 
-fn list(wardrobe: &Wardrobe) -> Element {
-    table("Hats", wardrobe.hats.iter().map(|hat| (None, hat)))
+fn list(room_hats: &RoomHats) -> Element {
+    table("Hats", room_hats.hats.iter().map(|hat| (None, hat)))
 }
 
-fn assigned(wardrobe: &Wardrobe) -> Element {
-    let worn = |user| wardrobe.of(user).map(move |hat| (Some(user), hat));
-    table("Assigned hats", wardrobe.worn.keys().flat_map(worn))
+fn assigned(room_hats: &RoomHats) -> Element {
+    let worn = |user| room_hats.of(user).map(move |hat| (Some(user), hat));
+    table("Assigned hats", room_hats.worn.keys().flat_map(worn))
 }
 
 /// A result with several items (XEP-0004 §3.4).

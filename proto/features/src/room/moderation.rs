@@ -16,7 +16,7 @@ use super::{occupant_id, retraction};
 pub struct Moderation;
 
 /// The moderator, and the reason of the retraction.
-struct Judgement {
+struct ModerationDetails {
     id: u64,
     moderator: String,
     occupant_id: String,
@@ -47,7 +47,7 @@ fn moderate(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError>
     Ok(Answer::Later)
 }
 
-fn judge(cx: &RoomCx<'_, '_>, iq: &Stanza) -> Result<Judgement, StanzaError> {
+fn judge(cx: &RoomCx<'_, '_>, iq: &Stanza) -> Result<ModerationDetails, StanzaError> {
     let user = iq.from.as_ref().ok_or(Condition::BadRequest)?.to_bare();
     if !cx.room.is_moderator(iq, &user, cx.env) {
         return Err(Condition::Forbidden.text("Only moderators may retract messages of others."));
@@ -58,7 +58,7 @@ fn judge(cx: &RoomCx<'_, '_>, iq: &Stanza) -> Result<Judgement, StanzaError> {
     }
     let moderator = cx.room.sender(iq).map_or(cx.room.address.as_str(), |sender| sender.jid.as_str());
     let (moderator, occupant_id) = (moderator.to_owned(), occupant_id::of(cx.room, &user));
-    Ok(Judgement { id, moderator, occupant_id, reason })
+    Ok(ModerationDetails { id, moderator, occupant_id, reason })
 }
 
 /// The message and the reason, in this version of the specification or the one before.
@@ -85,11 +85,11 @@ fn request(iq: &Stanza) -> Result<(u64, Option<String>), StanzaError> {
 fn retract(
     room: &mut Room,
     message: &Stanza,
-    judgement: &Judgement,
+    judgement: &ModerationDetails,
     env: &Env<'_>,
     out: &mut Out<Room>,
 ) -> Result<(), StanzaError> {
-    let Judgement { id, moderator, occupant_id, reason } = judgement;
+    let ModerationDetails { id, moderator, occupant_id, reason } = judgement;
     let reason_in = |ns| reason.as_ref().map(|reason| el("reason", ns).text_of(reason));
     let moderator_in = |ns| {
         let id = el("occupant-id", ns::OCCUPANT_ID).with("id", occupant_id);

@@ -5,7 +5,7 @@ use jid::{BareJid, Jid};
 use minidom::Element;
 use muster_proto::archive::{attribute, conversation};
 use muster_proto::hooks::{
-    AddressKind, Cx, Event, Feature, Filter, Hooks, Moment, RoomCx, RoomFilter, Spec, Verdict,
+    AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, RoomCx, RoomFilter, Spec, Verdict,
 };
 use muster_proto::machine::{Env, Out, Timestamp};
 use muster_proto::session::Session;
@@ -40,7 +40,7 @@ impl Feature for Retraction {
             hooks.announce(place, &[ns::RETRACT, ns::RETRACT_TOMBSTONE]);
         }
         hooks.filter(Filter::ToAccount, arrived);
-        hooks.on(Moment::Sent, sent);
+        hooks.on(HookPoint::Sent, sent);
         hooks.room_filter(RoomFilter::OutOf, said);
     }
 }

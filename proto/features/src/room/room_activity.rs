@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jid::{BareJid, Jid};
 use muster_proto::hooks::{
-    AddressKind, Answer, Cx, Feature, Filter, Hooks, Moment, RoomCx, RoomEvent, RoomHookPoint, Spec, State,
-    Verdict,
+    AddressKind, Answer, Cx, Feature, Filter, HookPoint, Hooks, RoomCx, RoomEvent, RoomHookPoint, Spec,
+    State, Verdict,
 };
 use muster_proto::machine::{Env, Out, store_error};
 use muster_proto::ns;
@@ -120,7 +120,7 @@ impl Feature for RoomActivity {
             Verdict::Pass
         });
         hooks.filter(Filter::ToClient, only_for_subscribers);
-        hooks.on(Moment::Unavailable, |cx, _| {
+        hooks.on(HookPoint::Unavailable, |cx, _| {
             cx.sid.into_iter().for_each(|sid| cx.change_client::<Subscribed>(sid, &false));
         });
         hooks.room_iq(IqType::Set, ns::RAI, "watch", watch);

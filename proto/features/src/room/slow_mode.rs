@@ -15,21 +15,21 @@ pub struct SlowMode;
 
 /// Occupants who wrote recently, with the times.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Writers(BTreeMap<BareJid, Timestamp>);
+pub struct RecentSenders(BTreeMap<BareJid, Timestamp>);
 
 /// An occupant writes. Entries of occupants who have waited long enough are removed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Wrote {
+pub struct MessageSent {
     user: BareJid,
     at: Timestamp,
     forgotten: Timestamp,
 }
 
-impl State for Writers {
-    type Change = Wrote;
+impl State for RecentSenders {
+    type Change = MessageSent;
     const NAME: &'static str = "slow-mode";
 
-    fn apply(&mut self, wrote: Wrote) {
+    fn apply(&mut self, wrote: MessageSent) {
         self.0.retain(|_, at| *at > wrote.forgotten);
         self.0.insert(wrote.user, wrote.at);
     }
@@ -41,7 +41,7 @@ impl Feature for SlowMode {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        hooks.state::<Writers>();
+        hooks.state::<RecentSenders>();
         hooks.room_filter(RoomFilter::OutOf, writes);
         hooks.room_info(|room, _| {
             let seconds = Some(room.config().slow_mode_seconds).filter(|seconds| *seconds > 0)?;
@@ -64,12 +64,12 @@ fn writes(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
     }
     let user = author.user.clone();
     let forgotten = Timestamp(cx.env.now.0.saturating_sub(u64::from(seconds) * 1_000));
-    let last = cx.room.features.get::<Writers>().and_then(|writers| writers.0.get(&user));
+    let last = cx.room.features.get::<RecentSenders>().and_then(|writers| writers.0.get(&user));
     if last.is_some_and(|last| *last > forgotten) {
         let text = format!("This room is in slow mode: wait {seconds} seconds between two messages.");
         return Verdict::Refuse(Condition::PolicyViolation.text(text).of_type(ErrorType::Wait));
     }
-    cx.room.change_state::<Writers>(&Wrote { user, at: cx.env.now, forgotten }, cx.out);
+    cx.room.change_state::<RecentSenders>(&MessageSent { user, at: cx.env.now, forgotten }, cx.out);
     Verdict::Pass
 }
 

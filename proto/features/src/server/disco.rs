@@ -1,4 +1,4 @@
-//! Service Discovery (XEP-0030): what the server, its rooms and its accounts are and can do, and what belongs to them.
+//! Service Discovery (XEP-0030): the identities, features and items of the server, its rooms and its accounts.
 
 use minidom::Element;
 use muster_proto::disco::{Identity, Info, Item, items};

@@ -8,7 +8,7 @@ use data_encoding::HEXLOWER;
 use minidom::Element;
 use muster_proto::calls::{CallServer, CallServers};
 use muster_proto::datetime;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Moment, Spec, State};
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, HookPoint, Hooks, Spec, State};
 use muster_proto::machine::{Env, Timestamp};
 use muster_proto::ns;
 use muster_proto::sasl::Hash;
@@ -54,7 +54,7 @@ impl Feature for ExternalServices {
         hooks.iq_get(AddressKind::Host, ns::EXTERNAL_SERVICES, "credentials", |cx, iq| {
             credentials(cx, iq).into()
         });
-        hooks.on(Moment::Timer, |cx, _| renew(cx));
+        hooks.on(HookPoint::Timer, |cx, _| renew(cx));
     }
 }
 

@@ -1,9 +1,9 @@
-//! Which events a client wants, by its capabilities (XEP-0115, XEP-0163 §4.3.2): it names the nodes with `+notify`.
+//! Finds the events that a client wants. Its capabilities name the nodes with `+notify` (XEP-0115, XEP-0163 §4.3.2).
 //!
 //! The server asks a client once for capabilities that the account has not seen before, and holds events for it until it answers.
 
 use minidom::Element;
-use muster_proto::hooks::{AddressKind, Cx, Event, Filter, Hooks, Moment, State, Verdict};
+use muster_proto::hooks::{AddressKind, Cx, Event, Filter, HookPoint, Hooks, State, Verdict};
 use muster_proto::machine::{Effect, Env, Out};
 use muster_proto::ns;
 use muster_proto::session::Session;
@@ -23,13 +23,13 @@ const HELD_MAX: usize = 512;
 
 /// Events for clients that have not announced their interests yet, by session.
 #[derive(Clone, Debug, Default)]
-struct Held(Vec<(u64, Stanza)>);
+struct HeldEvents(Vec<(u64, Stanza)>);
 
 /// Capabilities of the user's clients: what `<c/>` said, and the nodes that such a client wants. The newest is last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen(Vec<(String, Vec<String>)>);
+pub struct CapsCache(Vec<(String, Vec<String>)>);
 
-impl State for Seen {
+impl State for CapsCache {
     type Change = (String, Vec<String>);
     const NAME: &'static str = "capabilities";
 
@@ -42,9 +42,9 @@ impl State for Seen {
 
 /// The hash in the `<c/>` element of a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Says(String);
+pub struct CapsHash(String);
 
-impl State for Says {
+impl State for CapsHash {
     type Change = String;
     const NAME: &'static str = "client-capabilities";
 
@@ -55,9 +55,9 @@ impl State for Says {
 
 /// The part of [`super::caps::Caps`] that concerns clients.
 pub(crate) fn register(hooks: &mut Hooks) {
-    hooks.state::<Seen>();
-    hooks.state::<Says>();
-    hooks.on(Moment::Sent, presence);
+    hooks.state::<CapsCache>();
+    hooks.state::<CapsHash>();
+    hooks.on(HookPoint::Sent, presence);
     hooks.filter(Filter::ToClient, filter);
 }
 
@@ -70,13 +70,13 @@ fn presence(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     }
     let Some(caps) = stanza.child("c", ns::CAPS) else { return };
     let ver = format!("{}#{}", caps.attr("node").unwrap_or_default(), caps.attr("ver").unwrap_or_default());
-    let says = cx.session.resource(sid).and_then(|client| client.features.get::<Says>());
+    let says = cx.session.resource(sid).and_then(|client| client.features.get::<CapsHash>());
     if ver.len() > VER_BYTES_MAX || says.is_some_and(|says| says.0 == ver) {
         return;
     }
     // A client that comes online gets the last items anyway.
     let before = says.map(|says| wanted(cx.session, &says.0).unwrap_or_default().to_vec());
-    cx.change_client::<Says>(sid, &ver);
+    cx.change_client::<CapsHash>(sid, &ver);
     if wanted(cx.session, &ver).is_some() {
         return ask_for_new(cx, sid, &ver, before);
     }
@@ -97,7 +97,7 @@ fn presence(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 
 /// The nodes for which clients with these capabilities request notifications, if that is known.
 fn wanted<'a>(session: &'a Session, ver: &str) -> Option<&'a [String]> {
-    let seen = session.features.get::<Seen>()?;
+    let seen = session.features.get::<CapsCache>()?;
     seen.0.iter().find(|(known, _)| known == ver).map(|(_, wanted)| wanted.as_slice())
 }
 
@@ -105,7 +105,7 @@ fn wanted<'a>(session: &'a Session, ver: &str) -> Option<&'a [String]> {
 pub fn is_wanted(session: &Session, node: &str) -> bool {
     session
         .available()
-        .filter_map(|client| client.features.get::<Says>())
+        .filter_map(|client| client.features.get::<CapsHash>())
         .any(|says| wanted(session, &says.0).is_some_and(|wanted| wanted.iter().any(|wanted| wanted == node)))
 }
 
@@ -150,8 +150,8 @@ fn answered(
     });
     let wanted = wanted.map(ToOwned::to_owned).collect();
     let mut cx = Cx { place: AddressKind::Account, session, sid: Some(sid), env, out };
-    cx.persist::<Seen>(&(ver.to_owned(), wanted));
-    let Some(Held(held)) = cx.session.transient().existing() else { return };
+    cx.persist::<CapsCache>(&(ver.to_owned(), wanted));
+    let Some(HeldEvents(held)) = cx.session.transient().existing() else { return };
     for (_, event) in held.extract_if(.., |(of, _)| *of == sid).collect::<Vec<_>>() {
         cx.deliver(sid, event);
     }
@@ -161,7 +161,7 @@ fn answered(
 fn hold(session: &mut Session, sid: u64, event: &Stanza) {
     let is_foreign =
         session.is_from_stranger(event) && !event.from.as_ref().is_some_and(|from| session.is_own(from));
-    let Held(held) = session.transient().value();
+    let HeldEvents(held) = session.transient().value();
     if held.len() < if is_foreign { HELD_MAX / 2 } else { HELD_MAX } {
         held.push((sid, event.clone()));
     }
@@ -179,7 +179,7 @@ fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         return Verdict::Pass;
     }
     let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return Verdict::Drop };
-    let Some(Says(ver)) = client.features.get() else { return Verdict::Drop };
+    let Some(CapsHash(ver)) = client.features.get() else { return Verdict::Drop };
     let Some(wanted) = wanted(cx.session, ver) else {
         let sid = client.sid;
         hold(cx.session, sid, stanza);

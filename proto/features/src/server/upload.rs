@@ -11,7 +11,7 @@ use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec, State};
 use muster_proto::machine::Timestamp;
 use muster_proto::ns;
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
-use muster_proto::upload::{Slot, Upload, Wanted, day};
+use muster_proto::upload::{Slot, Upload, UploadRequest, day};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
@@ -25,11 +25,11 @@ pub struct FileUpload;
 
 /// How many bytes the account has asked slots for: days since 1970, and the sum of each day. Older days do not count any more.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Uploaded(Vec<(u64, u64)>);
+pub struct UploadUsage(Vec<(u64, u64)>);
 
 /// A slot was given.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Given {
+pub struct SlotGranted {
     /// The day.
     day: u64,
     bytes: u64,
@@ -37,11 +37,11 @@ pub struct Given {
     since: u64,
 }
 
-impl State for Uploaded {
-    type Change = Given;
+impl State for UploadUsage {
+    type Change = SlotGranted;
     const NAME: &'static str = "uploaded";
 
-    fn apply(&mut self, given: Given) {
+    fn apply(&mut self, given: SlotGranted) {
         self.0.retain(|(day, _)| *day >= given.since);
         match self.0.iter_mut().find(|(day, _)| *day == given.day) {
             Some((_, sum)) => *sum += given.bytes,
@@ -57,7 +57,7 @@ impl Feature for FileUpload {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Upload, &[ns::HTTP_UPLOAD, ns::UPLOAD_FOR_MESSAGES]);
-        hooks.state::<Uploaded>();
+        hooks.state::<UploadUsage>();
         hooks.iq_get(AddressKind::Upload, ns::HTTP_UPLOAD, "request", |cx, iq| request(cx, iq).into());
     }
 }
@@ -98,13 +98,13 @@ fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     }
     let media_type = request.attr("content-type").filter(|kind| !kind.is_empty()).map(ToOwned::to_owned);
     let unique = format!("{}\n{}\n{}", cx.session.address, cx.env.now.0, cx.env.random);
-    let slot = upload.slot(name, &Wanted { bytes, media_type }, &unique, cx.env.now);
+    let slot = upload.slot(name, &UploadRequest { bytes, media_type }, &unique, cx.env.now);
     let today = day(cx.env.now);
-    let given = Given { day: today, bytes: counted, since: today.saturating_sub(upload.days_max) };
+    let given = SlotGranted { day: today, bytes: counted, since: today.saturating_sub(upload.days_max) };
     let iq = iq.clone();
     let id = cx.session.next_event(cx.env.now);
     let writes = files::record(&cx.session.address, id, &slot.place, given.since);
-    cx.save_with::<Uploaded>(&given, writes, move |_, saved, _, out| match saved {
+    cx.save_with::<UploadUsage>(&given, writes, move |_, saved, _, out| match saved {
         Ok(()) => out.route(iq.result(Some(&element(&slot)))),
         Err(error) => out.refuse(&iq, error),
     });
@@ -118,7 +118,7 @@ fn element(slot: &Slot) -> Element {
 
 /// When the account may upload so many bytes, if it may not now.
 fn wait_for_space(cx: &Cx<'_, '_>, upload: &Arc<Upload>, bytes: u64) -> Option<Timestamp> {
-    let uploaded = cx.session.features.get::<Uploaded>()?;
+    let uploaded = cx.session.features.get::<UploadUsage>()?;
     let first = day(cx.env.now).saturating_sub(upload.days_max);
     let mut days: Vec<_> = uploaded.0.iter().filter(|(day, _)| *day >= first).collect();
     days.sort_unstable();

@@ -9,7 +9,7 @@ use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
-use muster_proto::store::{Key, Names, Query, Reply, Write, collection};
+use muster_proto::store::{FieldRange, Key, Query, Reply, Write, collection};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
@@ -124,7 +124,7 @@ fn ask(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
             Err(error) => return out.refuse(&iq, store_error(&error)),
         };
         let Some(prefix) = prefix else { return out.route(iq.result(Some(&result(&found, has_form)))) };
-        let names = Names { prefix, limit: FOUND_MAX, ..Names::default() };
+        let names = FieldRange { prefix, limit: FOUND_MAX, ..FieldRange::default() };
         out.ask(AccountQuery::List(name, Selection::All, names), move |_, reply, _, out| match reply {
             Ok(named) => out.route(iq.result(Some(&result(&with_names(found, named), has_form)))),
             Err(error) => out.refuse(&iq, store_error(&error)),

@@ -29,9 +29,9 @@ fn bytes(entries: &[(u64, Vec<u8>)]) -> u64 {
     entries.iter().map(|(_, xml)| xml.len() as u64).sum()
 }
 
-fn measured(world: &World, archive: &Key) -> Measured {
-    match world.store.ask(&Query::Document(Measured::key(archive))).unwrap() {
-        Reply::Document(document) => Measured::read(document.as_deref()),
+fn measured(world: &World, archive: &Key) -> StoredSize {
+    match world.store.ask(&Query::Document(StoredSize::key(archive))).unwrap() {
+        Reply::Document(document) => StoredSize::read(document.as_deref()),
         other => panic!("{other:?}"),
     }
 }

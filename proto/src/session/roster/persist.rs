@@ -51,7 +51,7 @@ impl Session {
         });
     }
 
-    fn contact(&self, contact: &BareJid) -> Kept {
+    fn contact(&self, contact: &BareJid) -> StoredContact {
         (self.roster.item(contact).cloned(), self.requests.get(contact).cloned())
     }
 
@@ -60,8 +60,8 @@ impl Session {
     fn change_contact(
         &mut self,
         contact: &BareJid,
-        old: &Kept,
-        new: &Kept,
+        old: &StoredContact,
+        new: &StoredContact,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) -> Option<Vec<Write>> {
@@ -85,7 +85,14 @@ impl Session {
     }
 
     /// Reverts a change that could not be stored, unless the contact has changed again since.
-    fn take_back(&mut self, contact: BareJid, old: Kept, new: Kept, env: &Env<'_>, out: &mut Out<Self>) {
+    fn take_back(
+        &mut self,
+        contact: BareJid,
+        old: StoredContact,
+        new: StoredContact,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         if self.roster.item(&contact) == new.0.as_ref() && old.0 != new.0 {
             self.commit(Change::Item(contact.clone(), old.0), out);
             self.push(&contact, env, out);
@@ -97,7 +104,7 @@ impl Session {
 }
 
 /// The stored data of a contact.
-type Kept = (Option<Item>, Option<Stanza>);
+type StoredContact = (Option<Item>, Option<Stanza>);
 
 fn field(
     collection: crate::store::Collection,

@@ -19,7 +19,7 @@ const NAME_BYTES_MAX: usize = 1023;
 const GROUPS_MAX: usize = 100;
 
 /// The requested content of an item.
-struct Wish {
+struct RosterUpdate {
     contact: BareJid,
     /// `None`: it shall go.
     kept: Option<(Option<String>, BTreeSet<String>)>,
@@ -44,11 +44,11 @@ impl Session {
         }
         match wish(&query) {
             Err(error) => out.refuse(iq, error),
-            Ok(Wish { contact, .. }) if contact == self.address => {
+            Ok(RosterUpdate { contact, .. }) if contact == self.address => {
                 out.refuse(iq, Condition::NotAllowed.text("This is your own address."));
             }
-            Ok(Wish { contact, kept: None }) => self.roster_remove(contact, iq.clone(), env, out),
-            Ok(Wish { contact, kept: Some((name, groups)) }) => {
+            Ok(RosterUpdate { contact, kept: None }) => self.roster_remove(contact, iq.clone(), env, out),
+            Ok(RosterUpdate { contact, kept: Some((name, groups)) }) => {
                 let known = self.roster.item(&contact).cloned();
                 let bytes_before = known.as_ref().map(Item::bytes);
                 let mut item = Item { name, groups, ..known.unwrap_or_default() };
@@ -159,7 +159,7 @@ fn answer(iq: &Stanza, done: Result<(), StanzaError>, out: &mut Out<Session>) {
 }
 
 /// Reads a set (§2.1.5, §2.3.3). Attributes that only the server may set are ignored.
-fn wish(query: &Element) -> Result<Wish, StanzaError> {
+fn wish(query: &Element) -> Result<RosterUpdate, StanzaError> {
     let mut children = query.children();
     let (Some(item), None) = (children.next(), children.next()) else {
         return Err(Condition::BadRequest.text("One contact can be changed at a time."));
@@ -170,7 +170,7 @@ fn wish(query: &Element) -> Result<Wish, StanzaError> {
     let jid = item.attr("jid").ok_or(Condition::BadRequest)?;
     let contact = Jid::new(jid)?.into_bare();
     if item.attr("subscription") == Some("remove") {
-        return Ok(Wish { contact, kept: None });
+        return Ok(RosterUpdate { contact, kept: None });
     }
     let name = item.attr("name").filter(|name| !name.is_empty()).map(ToOwned::to_owned);
     if name.as_ref().is_some_and(|name| name.len() > NAME_BYTES_MAX) {
@@ -193,7 +193,7 @@ fn wish(query: &Element) -> Result<Wish, StanzaError> {
             return Err(Condition::BadRequest.text("This names a group twice."));
         }
     }
-    Ok(Wish { contact, kept: Some((name, groups)) })
+    Ok(RosterUpdate { contact, kept: Some((name, groups)) })
 }
 
 fn too_long() -> StanzaError {

@@ -1,12 +1,12 @@
-//! Streams that other servers open: they prove which domain they are, and then say what its users say.
+//! Inbound streams of other servers. The peer authenticates its domain, then sends the stanzas of its users.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
 use subtle::ConstantTimeEq;
 
 use super::super::framing::Output;
-use super::super::{Channel, Effect, Peer, State, Stream, StreamCondition, StreamError, excess};
-use super::{Claim, Step, domain_in, is_served, is_welcome, key};
+use super::super::{Channel, Effect, Peer, State, Stream, StreamCondition, StreamError, oversize};
+use super::{DialbackClaim, Step, domain_in, is_served, is_welcome, key};
 use crate::machine::Env;
 use crate::ns;
 use crate::stanza::Condition;
@@ -37,7 +37,7 @@ impl Stream {
         let next = match (state, self.account().cloned(), &self.channel) {
             // The other server has authenticated with its certificate.
             (State::Reopening, Some(account), _) => {
-                features.extend([el("sm", ns::SM), excess::announcement(env)]);
+                features.extend([el("sm", ns::SM), oversize::announcement(env)]);
                 super::super::header::write_features(&features, out);
                 return Ok(self.enter(account, to.as_str(), env, out));
             }
@@ -54,7 +54,7 @@ impl Stream {
                 // XEP-0220 §2.4.2.
                 features.push(el("dialback", ns::DIALBACK_FEATURE).child(el("errors", ns::DIALBACK_FEATURE)));
                 // No further features follow a dialback.
-                features.push(excess::announcement(env));
+                features.push(oversize::announcement(env));
                 Step::Unproven
             }
         };
@@ -84,7 +84,7 @@ impl Stream {
             // XEP-0288 §2.2: the other server announces this before it authenticates.
             (state @ State::Server(Step::Unproven), "bidi", ns::BIDI) => {
                 self.server().is_two_way = true;
-                self.server().bytes_max = excess::announced(element);
+                self.server().bytes_max = oversize::announced(element);
                 Ok(state)
             }
             (State::Server(Step::Unproven), "auth", ns::SASL) => self.external(element, env, out),
@@ -131,7 +131,7 @@ impl Stream {
             return self.failed_to_prove(env);
         };
         out.element(&el("success", ns::SASL));
-        self.peer = Peer::LoggedIn(super::Who { account: peer, anonymous: false });
+        self.peer = Peer::LoggedIn(super::AuthenticatedClient { account: peer, anonymous: false });
         self.restart();
         Ok(State::Reopening)
     }
@@ -145,10 +145,10 @@ impl Stream {
         }
     }
 
-    fn claim(&self, element: &Element, env: &Env<'_>) -> Option<Claim> {
+    fn claim(&self, element: &Element, env: &Env<'_>) -> Option<DialbackClaim> {
         let to = domain_in(element.attr("to"))?;
         let from = domain_in(element.attr("from"))?;
-        Some(Claim {
+        Some(DialbackClaim {
             to: to.as_str().into(),
             id: self.id().into(),
             key: element.text().trim().into(),
@@ -182,7 +182,7 @@ impl Stream {
     /// The server of the claimed domain has judged the key, or DNS the certificate, or neither could be asked.
     pub(in super::super) fn verified(
         &mut self,
-        claim: Claim,
+        claim: DialbackClaim,
         verdict: Result<bool, Condition>,
         env: &Env<'_>,
         out: &mut Output<'_>,
@@ -200,7 +200,7 @@ impl Stream {
         }
     }
 
-    fn believe(&mut self, claim: Claim, env: &Env<'_>, out: &mut Output<'_>) -> State {
+    fn believe(&mut self, claim: DialbackClaim, env: &Env<'_>, out: &mut Output<'_>) -> State {
         let (from, to) = (claim.from.clone(), claim.to.clone());
         self.server().claim = Some(claim);
         self.enter(from, &to, env, out)
@@ -226,11 +226,11 @@ impl Stream {
 }
 
 /// Writes the result of a claim.
-pub(super) fn write_result(claim: &Claim, verdict: &str, out: &mut Output<'_>) {
+pub(super) fn write_result(claim: &DialbackClaim, verdict: &str, out: &mut Output<'_>) {
     write("result", &[("from", &claim.to), ("to", claim.from.as_str()), ("type", verdict)], "", out);
 }
 
-fn write_error(claim: &Claim, condition: Condition, out: &mut Output<'_>) {
+fn write_error(claim: &DialbackClaim, condition: Condition, out: &mut Output<'_>) {
     let error = format!("<error type='cancel'><{} xmlns='{}'/></error>", condition.name(), ns::STANZAS);
     write("result", &[("from", &claim.to), ("to", claim.from.as_str()), ("type", "error")], &error, out);
 }

@@ -11,7 +11,9 @@ use jid::{BareJid, FullJid, dns_name};
 use minidom::Element;
 
 use super::framing::Output;
-use super::{Channel, Effect, Ending, Peer, State, Stream, StreamCondition, StreamError, Who};
+use super::{
+    AuthenticatedClient, Channel, CloseReason, Effect, Peer, State, Stream, StreamCondition, StreamError,
+};
 use crate::machine::Env;
 use crate::ns;
 use crate::options::{Options, RemoteKind};
@@ -32,12 +34,12 @@ pub struct Outgoing {
     /// The domain that it speaks to.
     pub to: BareJid,
     /// Set if the stream is only to ask whether a key is valid.
-    pub claim: Option<Claim>,
+    pub claim: Option<DialbackClaim>,
 }
 
-/// A server says that it is a domain, and shows a key that only this domain can have made (XEP-0220).
+/// The domain that a server claims, and the dialback key that proves the claim (XEP-0220).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub struct DialbackClaim {
     /// The domain that it says it is.
     pub from: BareJid,
     /// The domain of ours that it wants to speak to.
@@ -66,20 +68,20 @@ pub(super) struct Server {
     /// Both sides write stanzas (XEP-0288).
     is_two_way: bool,
     /// The claim that is answered when the session has taken over the connection.
-    claim: Option<Claim>,
+    claim: Option<DialbackClaim>,
     /// The number of the last stanza when the connection was last looked at.
     seen: u32,
     /// The size of the largest stanza that the other side accepts, if it has announced one (XEP-0478).
     pub(super) bytes_max: Option<usize>,
 }
 
-/// Where the negotiation stands.
+/// The state of the negotiation.
 #[derive(Debug)]
 pub(super) enum Step {
     /// The other side must prove which domain it is.
     Unproven,
     /// The server of that domain is asked whether the key is valid.
-    Verifying(Box<Claim>),
+    Verifying(Box<DialbackClaim>),
     /// The other side must say what can be negotiated.
     Features,
     /// The other side must agree to TLS.
@@ -143,7 +145,7 @@ impl Stream {
             let why = format!("the other server says: {condition} {text}");
             out.close();
             let error = StreamError::because(StreamCondition::RemoteConnectionFailed, why);
-            out.push(Effect::Close(Ending::Failed(error)));
+            out.push(Effect::Close(CloseReason::Failed(error)));
             return Ok(State::Closed);
         }
         match (&state, element.name(), &*element.ns()) {
@@ -160,7 +162,7 @@ impl Stream {
         match state {
             State::Open(_) if self.is_outgoing() && before == wrote => {
                 out.close();
-                out.push(Effect::Close(Ending::Closed));
+                out.push(Effect::Close(CloseReason::Closed));
                 State::Closed
             }
             state => state,
@@ -173,7 +175,7 @@ impl Stream {
             reader.set_bytes_max(env.options.limits.stanza_bytes_max);
             reader.skip_excess(self.profile);
         }
-        self.peer = Peer::LoggedIn(Who { account: domain, anonymous: false });
+        self.peer = Peer::LoggedIn(AuthenticatedClient { account: domain, anonymous: false });
         if let Channel::Tls(facts) = &mut self.channel {
             *facts = None;
         }

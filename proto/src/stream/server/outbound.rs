@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
 
 use super::super::framing::Output;
-use super::super::{Channel, Effect, Ending, State, Stream, StreamCondition, StreamError, excess};
+use super::super::{Channel, CloseReason, Effect, State, Stream, StreamCondition, StreamError, oversize};
 use super::{Outgoing, Step, inbound, key};
 use crate::machine::Env;
 use crate::ns;
@@ -50,11 +50,11 @@ impl Stream {
             (State::Server(Step::Dialback), "verify", ns::DIALBACK) => {
                 out.push(Effect::Verified(element.attr("type") == Some("valid")));
                 out.close();
-                out.push(Effect::Close(Ending::Closed));
+                out.push(Effect::Close(CloseReason::Closed));
                 Ok(State::Closed)
             }
             (State::Open(jid), "enabled", ns::SM) => {
-                self.count_from_here();
+                self.start_counting();
                 Ok(State::Open(jid))
             }
             (State::Open(jid), "failed", ns::SM) => {
@@ -82,7 +82,7 @@ impl Stream {
             out.element(&el("starttls", ns::TLS));
             return Ok(State::Server(Step::StartingTls));
         }
-        self.server().bytes_max = excess::announced(features);
+        self.server().bytes_max = oversize::announced(features);
         if self.server().is_proven {
             self.server().acknowledges = features.has_child("sm", ns::SM);
             return Ok(self.enter(call.to.clone(), &call.from, env, out));
@@ -97,7 +97,7 @@ impl Stream {
             return Ok(State::Server(Step::Dialback));
         }
         if features.has_child("bidi", ns::BIDI_FEATURE) {
-            out.element(&el("bidi", ns::BIDI).child(excess::announcement(env)));
+            out.element(&el("bidi", ns::BIDI).child(oversize::announcement(env)));
             self.server().is_two_way = true;
         }
         let mechanisms = features.get_child("mechanisms", ns::SASL);

@@ -45,7 +45,7 @@ fn ping(number: u32) -> String {
 fn writes(scene: &mut Scene, after: u32, count: u32) -> String {
     let (mut bytes, message) = (vec![], Stanza::message(crate::stanza::MessageType::Chat));
     for number in after + 1..=after + count {
-        assert_eq!(scene.stream.write_counted(number, &message, &mut bytes), Wrote::Now);
+        assert_eq!(scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Now);
     }
     String::from_utf8(bytes).unwrap().replace("<message type='chat'/>", "")
 }
@@ -60,7 +60,7 @@ fn a_component_that_answers_pings_confirms_what_it_has_read() {
     scene.says("<iq type='result' id='read-12' from='gateway.capulet.lit' to='capulet.lit'/>");
     assert!(matches!(scene.next(), Effect::SmEvent(SmEvent::Acked(12))));
     assert_eq!(writes(&mut scene, 12, 1), "");
-    assert!(scene.stream.has_unasked());
+    assert!(scene.stream.needs_ack_request());
     scene.answers(Input::Timeout(Timeout::Ack));
     assert_eq!(scene.hears(), ping(13), "and after a while");
     for wrong in ["id='read-14'", "id='read-12'", "id='read-x'"] {
@@ -169,9 +169,11 @@ fn a_stanza_over_a_limit_costs_only_itself_in_both_directions() {
     let (message, mut bytes) =
         (crate::testing::stanza(&format!("<message from='a@b'>{deep}</message>")), vec![]);
     let wrote = scene.stream.write_counted(5, &message, &mut bytes);
-    assert!(matches!(wrote, Wrote::Refused(Some(error)) if is_refusal(&error, "a@b")) && bytes.is_empty());
+    assert!(
+        matches!(wrote, WriteOutcome::Refused(Some(error)) if is_refusal(&error, "a@b")) && bytes.is_empty()
+    );
     let mut roster = crate::testing::stanza("<iq type='result' id='1'/>");
     roster.inner = "<item jid='a@b'/>".repeat(20_000).into();
-    assert_eq!(scene.stream.write_counted(6, &roster, &mut bytes), Wrote::Now);
+    assert_eq!(scene.stream.write_counted(6, &roster, &mut bytes), WriteOutcome::Now);
     assert_eq!(scene.stream.has_left(), Some(6));
 }

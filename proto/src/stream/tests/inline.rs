@@ -8,19 +8,19 @@ use crate::sasl::tokens::ClientTokens;
 
 const SUCCESS: &str = "<success xmlns='urn:xmpp:sasl:2'><authorization-identifier>";
 
-fn authenticate(wishes: &str) -> String {
+fn authenticate(requests: &str) -> String {
     let message = STANDARD.encode("\0juliet\0r0m30");
     format!(
         "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='PLAIN'><initial-response>{message}</initial-response>\
-         <user-agent id='d4565fa7-4d72-4749-b3d3-740edbf87770'><software>Dino</software></user-agent>{wishes}</authenticate>"
+         <user-agent id='d4565fa7-4d72-4749-b3d3-740edbf87770'><software>Dino</software></user-agent>{requests}</authenticate>"
     )
 }
 
 /// Juliet's password was right; what she wants else comes next.
-fn logs_in(wishes: &str) -> Scene {
+fn logs_in(requests: &str) -> Scene {
     let mut scene = Scene::on(Channel::Plain);
     // All in one go, without waiting for an answer.
-    scene.says(&format!("{HEADER}{}", authenticate(wishes)));
+    scene.says(&format!("{HEADER}{}", authenticate(requests)));
     assert!(scene.hears().starts_with(GREETING));
     assert!(matches!(scene.next(), Effect::Lookup(_)));
     scene.answers(Input::Credentials(Ok(juliet())));
@@ -115,7 +115,7 @@ fn a_failure_is_told_in_the_words_of_the_profile() {
     assert_eq!(scene.hears(), failure("invalid-mechanism"));
     scene.says("<authenticate xmlns='urn:xmpp:sasl:2' mechanism='PLAIN'/>");
     assert_eq!(scene.hears(), "<challenge xmlns='urn:xmpp:sasl:2'/>");
-    // The other profile has no part in this log-in.
+    // The other profile has no part in this login.
     scene.says("<response xmlns='urn:ietf:params:xml:ns:xmpp-sasl'>AGp1bGlldAByMG0zMA==</response>");
     scene.fails_to_log_in();
     assert!(scene.hears().contains("<malformed-request"));

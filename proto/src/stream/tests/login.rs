@@ -132,7 +132,7 @@ fn a_store_that_is_away_is_not_a_wrong_password() {
 
 #[test]
 fn a_certificate_and_nobody_log_in_where_they_may() {
-    let juliet_cert = TlsFacts { client_identities: vec!["juliet@capulet.lit".parse().unwrap()], ..facts() };
+    let juliet_cert = TlsInfo { client_identities: vec!["juliet@capulet.lit".parse().unwrap()], ..facts() };
     let mut scene = Scene::on(Channel::tls(juliet_cert));
     scene.says(HEADER);
     assert!(
@@ -218,7 +218,7 @@ fn a_stranger_registers_where_that_is_allowed_and_then_logs_in() {
         format!("<query xmlns='{REGISTER}'><username>nurse</username><password>angelica</password></query>");
     scene.says(&format!("<iq type='set' id='2'>{wish}</iq>"));
     match scene.next() {
-        Effect::Register(crate::stream::Newcomer { account, password, .. }) => {
+        Effect::Register(crate::stream::Registrant { account, password, .. }) => {
             assert!(is_account(&account, "nurse@capulet.lit") && password == "angelica");
         }
         other => panic!("{other:?}"),

@@ -4,7 +4,7 @@ use super::*;
 use crate::machine::Resumption;
 use crate::session::SmEvent;
 use crate::stanza::Condition;
-use crate::stream::Wrote;
+use crate::stream::WriteOutcome;
 use crate::testing::stanza;
 
 fn failed(attributes: &str, condition: &str) -> String {
@@ -219,7 +219,7 @@ fn a_client_resumes_instead_of_binding() {
     assert!(matches!(word(&mut scene), SmEvent::Stanza(8, _)));
     assert!(scene.stream.is_bound() && scene.stream.is_managed());
     let mut bytes = vec![];
-    assert_eq!(scene.stream.write_counted(4, &stanza("<presence/>"), &mut bytes), Wrote::Now);
+    assert_eq!(scene.stream.write_counted(4, &stanza("<presence/>"), &mut bytes), WriteOutcome::Now);
     assert_eq!(bytes, b"<presence/>");
 }
 
@@ -245,19 +245,19 @@ fn a_client_is_asked_every_eight_stanzas_and_after_a_while() {
     let asks = "<r xmlns='urn:xmpp:sm:3'/>";
     for number in 1..=33 {
         let mut bytes = vec![];
-        assert_eq!(scene.stream.write_counted(number, &message, &mut bytes), Wrote::Now);
+        assert_eq!(scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Now);
         let text = String::from_utf8(bytes).unwrap();
         assert_eq!(text.ends_with(asks), number % 8 == 0, "{number}: {text}");
     }
-    assert!(scene.stream.has_unasked());
+    assert!(scene.stream.needs_ack_request());
     scene.answers(Input::Timeout(Timeout::Ack));
     assert_eq!(scene.hears(), asks);
     scene.answers(Input::Timeout(Timeout::Ack));
-    assert!(scene.effects.is_empty() && !scene.stream.has_unasked());
+    assert!(scene.effects.is_empty() && !scene.stream.needs_ack_request());
     let mut wrote = |number| scene.stream.write_counted(number, &message, &mut vec![]);
-    assert_eq!(wrote(35), Wrote::NotYet, "number 34 was lost");
-    assert_eq!(wrote(33), Wrote::Before);
-    assert_eq!(Scene::bound().stream.write_counted(1, &message, &mut vec![]), Wrote::NotYet);
+    assert_eq!(wrote(35), WriteOutcome::NotYet, "number 34 was lost");
+    assert_eq!(wrote(33), WriteOutcome::Before);
+    assert_eq!(Scene::bound().stream.write_counted(1, &message, &mut vec![]), WriteOutcome::NotYet);
 }
 
 #[test]
@@ -301,15 +301,15 @@ fn only_an_end_in_order_or_a_broken_rule_is_an_end_for_ever() {
         (StreamCondition::NotWellFormed, false),
         (StreamCondition::PolicyViolation, false),
     ] {
-        assert_eq!(Ending::Failed(error.into()).is_resumable(), resumable, "{error:?}");
+        assert_eq!(CloseReason::Failed(error.into()).is_resumable(), resumable, "{error:?}");
     }
-    assert!(Ending::Lost.is_resumable() && !Ending::Closed.is_resumable());
+    assert!(CloseReason::Lost.is_resumable() && !CloseReason::Closed.is_resumable());
     let mut scene = managed();
     scene.says(
         "<stream:error><undefined-condition xmlns='urn:ietf:params:xml:ns:xmpp-streams'/></stream:error>",
     );
     scene.hears();
-    assert!(matches!(scene.next(), Effect::Close(Ending::Closed)), "the client has given up");
+    assert!(matches!(scene.next(), Effect::Close(CloseReason::Closed)), "the client has given up");
 }
 
 #[test]

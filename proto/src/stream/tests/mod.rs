@@ -57,8 +57,8 @@ fn domain(name: &str, anonymous: bool) -> Domain {
     }
 }
 
-fn facts() -> TlsFacts {
-    TlsFacts {
+fn facts() -> TlsInfo {
+    TlsInfo {
         exporter: Some(vec![1; 32]),
         server_end_point: Some(vec![2; 32]),
         client_identities: vec![],
@@ -127,7 +127,7 @@ impl Scene {
         }
     }
 
-    /// The next effect is a log-in that failed: account, mechanism and reason.
+    /// The next effect is a login that failed: account, mechanism and reason.
     fn fails_to_log_in(&mut self) -> (Option<String>, String, String) {
         match self.next() {
             Effect::LogInFailed { account, mechanism, refusal } => {
@@ -149,7 +149,7 @@ impl Scene {
         let error = format!("<stream:error><{} xmlns='{}'", condition.name(), crate::ns::STREAMS);
         assert!(heard.contains(&error) && heard.ends_with("</stream:error></stream:stream>"), "{heard}");
         match self.next() {
-            Effect::Close(Ending::Failed(error)) => assert_eq!(error.condition, condition),
+            Effect::Close(CloseReason::Failed(error)) => assert_eq!(error.condition, condition),
             other => panic!("{other:?}"),
         }
         assert!(self.stream.is_closed() && self.effects.is_empty());

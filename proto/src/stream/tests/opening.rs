@@ -1,4 +1,4 @@
-//! Headers, TLS, and errors that end a stream before the log-in.
+//! Headers, TLS, and errors that end a stream before the login.
 
 use super::*;
 use StreamCondition::*;
@@ -35,7 +35,7 @@ fn tls_is_started_once() {
     scene.hears();
     scene.says("<starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>");
     assert_eq!(scene.hears(), "<failure xmlns='urn:ietf:params:xml:ns:xmpp-tls'/></stream:stream>");
-    assert!(matches!(scene.next(), Effect::Close(Ending::Failed(_))));
+    assert!(matches!(scene.next(), Effect::Close(CloseReason::Failed(_))));
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn log_in_has_a_time_limit() {
     scene.answers(Input::Timeout(Timeout::Login));
     // Nothing clear after <proceed/>.
     assert!(
-        matches!(scene.next(), Effect::Close(Ending::Failed(error)) if error.condition == ConnectionTimeout)
+        matches!(scene.next(), Effect::Close(CloseReason::Failed(error)) if error.condition == ConnectionTimeout)
     );
 }
 
@@ -148,16 +148,16 @@ fn a_stream_ends_as_the_client_ends_it() {
     scene.hears();
     scene.says("</stream:stream>");
     assert_eq!(scene.hears(), "</stream:stream>");
-    assert!(matches!(scene.next(), Effect::Close(Ending::Closed)));
+    assert!(matches!(scene.next(), Effect::Close(CloseReason::Closed)));
     let mut scene = Scene::on(Channel::Plain);
     scene.says(HEADER);
     scene.hears();
     scene.says("<stream:error><reset xmlns='urn:ietf:params:xml:ns:xmpp-streams'/></stream:error>");
     assert_eq!(scene.hears(), "</stream:stream>");
-    assert!(matches!(scene.next(), Effect::Close(Ending::Closed)));
+    assert!(matches!(scene.next(), Effect::Close(CloseReason::Closed)));
     let mut scene = Scene::on(Channel::Plain);
     scene.answers(Input::PeerClosed);
-    assert!(matches!(scene.next(), Effect::Close(Ending::Lost)));
+    assert!(matches!(scene.next(), Effect::Close(CloseReason::Lost)));
     scene.answers(Input::PeerClosed);
     assert!(scene.effects.is_empty());
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::federation::{Federation, Rules};
 use crate::machine::Resumption;
 use crate::stanza::MessageType;
-use crate::stream::server::{Claim, Outgoing};
+use crate::stream::server::{DialbackClaim, Outgoing};
 
 const OURS: &str = "capulet.lit";
 const THEIRS: &str = "montague.lit";
@@ -28,7 +28,7 @@ impl Side {
         Self { scene, sees: &[], happened: vec![] }
     }
 
-    fn caller(claim: Option<Claim>) -> Self {
+    fn caller(claim: Option<DialbackClaim>) -> Self {
         let outgoing = Outgoing { from: OURS.into(), to: THEIRS.parse().unwrap(), claim };
         Self::new(OURS, Stream::outgoing(outgoing, Channel::Clear, [1; 16]))
     }
@@ -68,7 +68,7 @@ impl Side {
         if matches!(self.happened.last(), Some(Effect::StartTls)) {
             self.happened.pop();
             let names = self.sees.iter().map(|name| (*name).to_owned()).collect();
-            self.scene.answers(Input::Encrypted(TlsFacts { server_names: names, ..facts() }));
+            self.scene.answers(Input::Encrypted(TlsInfo { server_names: names, ..facts() }));
         }
     }
 }
@@ -118,7 +118,7 @@ fn certificates_prove_who_they_are_and_stanzas_are_acknowledged() {
     ));
     let mut bytes = vec![];
     for number in 8..=16 {
-        assert_eq!(caller.scene.stream.write_counted(number, &message, &mut bytes), Wrote::Now);
+        assert_eq!(caller.scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Now);
     }
     called.scene.answers(Input::Bytes(&bytes));
     talk(&mut caller, &mut called);
@@ -147,7 +147,7 @@ fn without_a_certificate_the_server_of_the_domain_is_asked() {
         let ask = Outgoing {
             from: THEIRS.into(),
             to: OURS.parse().unwrap(),
-            claim: Some(Claim { key, ..claim.clone() }),
+            claim: Some(DialbackClaim { key, ..claim.clone() }),
         };
         let mut asking = Side::new(THEIRS, Stream::outgoing(ask, Channel::Clear, [3; 16]));
         let mut asked = Side::new(OURS, Stream::with(Profile::Server, Channel::Clear, [4; 16]));
@@ -303,12 +303,12 @@ fn a_stanza_over_the_limit_of_the_peer_is_not_sent_and_the_counters_agree() {
     let (large, mut bytes) = ("a".repeat(50_000), vec![]);
     for (number, content) in (8..).zip([&*nested(64), "", &large, &large, ""]) {
         match scene.stream.write_counted(number, &outgoing("message", content), &mut bytes) {
-            Wrote::Refused(Some(error)) => assert!(is_refusal(&error, "a@capulet.lit")),
-            wrote => assert!(wrote == Wrote::Now && content.is_empty()),
+            WriteOutcome::Refused(Some(error)) => assert!(is_refusal(&error, "a@capulet.lit")),
+            wrote => assert!(wrote == WriteOutcome::Now && content.is_empty()),
         }
     }
     let result = outgoing("iq type='result'", &large);
-    assert_eq!(scene.stream.write_counted(13, &result, &mut bytes), Wrote::Refused(None));
+    assert_eq!(scene.stream.write_counted(13, &result, &mut bytes), WriteOutcome::Refused(None));
     called.scene.answers(Input::Bytes(&bytes));
     let [_, _, Effect::SmEvent(SmEvent::Stanza(3, error))] = &called.scene.effects[..] else { panic!() };
     assert!(is_refusal(error, "b@montague.lit"));
@@ -331,7 +331,7 @@ fn the_deepest_and_largest_message_reaches_an_equal_server_in_two_wrappers() {
     let (mut caller, mut called) = connected(true, bytes_max);
     for number in 8..=10 {
         let mut bytes = vec![];
-        assert_eq!(caller.scene.stream.write_counted(number, &message, &mut bytes), Wrote::Now);
+        assert_eq!(caller.scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Now);
         called.scene.answers(Input::Bytes(&bytes));
         assert!(matches!(called.scene.next(), Effect::SmEvent(SmEvent::Stanza(..))));
         message = outgoing("message", "").with(&crate::archive::result(None, 1, &message.to_xml()));

@@ -1,4 +1,4 @@
-//! Upgrades of stored keys during the log-in (XEP-0480).
+//! Upgrades of stored keys during the login (XEP-0480).
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 
@@ -19,7 +19,7 @@ fn text(heard: &str, name: &str) -> String {
 }
 
 /// Juliet logs in with SCRAM-SHA-1 and these wishes. Returns what she hears after her proof.
-fn scram(scene: &mut Scene, found: Credentials, wishes: &str) {
+fn scram(scene: &mut Scene, found: Credentials, requests: &str) {
     scene.says(&HEADER.replace("to=", "from='juliet@capulet.lit' to="));
     scene.next();
     scene.answers(Input::Credentials(Ok(Some(found.clone()))));
@@ -29,7 +29,7 @@ fn scram(scene: &mut Scene, found: Credentials, wishes: &str) {
     );
     let first = STANDARD.encode("n,,n=juliet,r=abc");
     scene.says(&format!(
-        "<authenticate {SASL2} mechanism='SCRAM-SHA-1'><initial-response>{first}</initial-response>{wishes}</authenticate>"
+        "<authenticate {SASL2} mechanism='SCRAM-SHA-1'><initial-response>{first}</initial-response>{requests}</authenticate>"
     ));
     let Effect::Write(bytes) = scene.next() else { panic!() };
     let challenge = text(&String::from_utf8(bytes).unwrap(), "challenge");
@@ -85,9 +85,9 @@ fn a_client_derives_the_keys_that_its_account_lacks() {
 
 #[test]
 fn clients_that_know_no_tasks_log_in_as_before() {
-    for wishes in ["", "<upgrade xmlns='urn:xmpp:sasl:upgrade:0'>UPGR-BLOOP2</upgrade>"] {
+    for requests in ["", "<upgrade xmlns='urn:xmpp:sasl:upgrade:0'>UPGR-BLOOP2</upgrade>"] {
         let mut scene = Scene::on(Channel::Plain);
-        scram(&mut scene, old(), wishes);
+        scram(&mut scene, old(), requests);
         assert!(matches!(scene.next(), Effect::LoggedIn(_)));
     }
 }

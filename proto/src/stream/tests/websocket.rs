@@ -84,7 +84,7 @@ impl Scene {
         );
         assert!(error.starts_with(&expected), "{error}");
         assert_eq!((close.as_str(), end.as_str()), (CLOSE, "[8 [3, 232]]"));
-        assert!(matches!(self.next(), Effect::Close(Ending::Failed(_))));
+        assert!(matches!(self.next(), Effect::Close(CloseReason::Failed(_))));
         assert!(self.stream.is_closed() && self.effects.is_empty());
     }
 }
@@ -107,7 +107,7 @@ fn each_element_is_a_document_in_a_message() {
     assert_eq!(heard(&bytes), [text]);
     scene.sends(CLOSE);
     assert_eq!(scene.hears_messages(), [CLOSE, "[8 [3, 232]]"]);
-    assert!(matches!(scene.next(), Effect::Close(Ending::Closed)));
+    assert!(matches!(scene.next(), Effect::Close(CloseReason::Closed)));
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn a_managed_stream_asks_and_answers_in_messages() {
     // A browser that closes the WebSocket leaves a stream that can be resumed (§3.6).
     scene.answers(Input::Bytes(&frame(0x88, &[3, 233])));
     assert_eq!(scene.hears_messages(), ["[8 [3, 232]]"]);
-    assert!(matches!(scene.next(), Effect::Close(Ending::Lost)));
+    assert!(matches!(scene.next(), Effect::Close(CloseReason::Lost)));
 }
 
 #[test]

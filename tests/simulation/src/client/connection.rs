@@ -1,4 +1,4 @@
-//! A client's connection, and the steps of a log-in.
+//! A client's connection, and the steps of a login.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::network::{Network, OUTSIDE, Place, Port};
+use crate::network::{HostId, Network, OUTSIDE, Port};
 use crate::parser::{Element, Parser};
 use crate::pipe::End;
 
-/// The time limit for each step of a log-in.
+/// The time limit for each step of a login.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
 /// The password of every account.
 pub const PASSWORD: &str = "wherefore";
@@ -19,9 +19,9 @@ pub const DOMAIN: &str = "verona.lit";
 
 /// The reason why a connection ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Lost(pub String);
+pub struct DisconnectReason(pub String);
 
-impl Lost {
+impl DisconnectReason {
     fn because(why: impl ToString) -> Self {
         Self(why.to_string())
     }
@@ -40,9 +40,12 @@ impl Connection {
     }
 
     /// Connects to a port of a node.
-    pub async fn dial(network: &Network, to: Place, port: Port) -> Result<Self, Lost> {
+    pub async fn dial(network: &Network, to: HostId, port: Port) -> Result<Self, DisconnectReason> {
         let dialled = timeout(ANSWER_TIME_MAX, network.dial(OUTSIDE, to, port)).await;
-        dialled.map_err(|_| Lost::because("it does not answer"))?.map(Self::new).map_err(Lost::because)
+        dialled
+            .map_err(|_| DisconnectReason::because("it does not answer"))?
+            .map(Self::new)
+            .map_err(DisconnectReason::because)
     }
 
     /// Expects a new stream after a login.
@@ -50,8 +53,8 @@ impl Connection {
         self.parser = Parser::default();
     }
 
-    /// Connects to a node and logs in. Returns after the stream features that follow the log-in.
-    pub async fn open(network: &Network, to: Place, user: &str) -> Result<Self, Lost> {
+    /// Connects to a node and logs in. Returns after the stream features that follow the login.
+    pub async fn open(network: &Network, to: HostId, user: &str) -> Result<Self, DisconnectReason> {
         let mut connection = Self::dial(network, to, Port::Clients).await?;
         connection.header().await?;
         let plain = STANDARD.encode(format!("\0{user}\0{PASSWORD}"));
@@ -63,7 +66,7 @@ impl Connection {
         Ok(connection)
     }
 
-    async fn header(&mut self) -> Result<(), Lost> {
+    async fn header(&mut self) -> Result<(), DisconnectReason> {
         self.send(&format!(
             "<?xml version='1.0'?><stream:stream to='{DOMAIN}' version='1.0' xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>"
         ))
@@ -73,42 +76,44 @@ impl Connection {
     }
 
     /// Sends text.
-    pub async fn send(&mut self, text: &str) -> Result<(), Lost> {
+    pub async fn send(&mut self, text: &str) -> Result<(), DisconnectReason> {
         let sent = timeout(ANSWER_TIME_MAX, self.end.write_all(text.as_bytes())).await;
-        sent.map_err(|_| Lost::because("it does not read"))?.map_err(Lost::because)
+        sent.map_err(|_| DisconnectReason::because("it does not read"))?.map_err(DisconnectReason::because)
     }
 
     /// Waits for the next element.
-    pub async fn receive(&mut self) -> Result<Element, Lost> {
+    pub async fn receive(&mut self) -> Result<Element, DisconnectReason> {
         let mut bytes = [0; 4096];
         loop {
             if let Some(received) = self.parser.next() {
                 return match received.name.as_str() {
-                    "" => Err(Lost::because("closed")),
-                    "stream:error" => Err(Lost(received.xml)),
+                    "" => Err(DisconnectReason::because("closed")),
+                    "stream:error" => Err(DisconnectReason(received.xml)),
                     _ => Ok(received),
                 };
             }
             match self.end.read(&mut bytes).await {
-                Ok(0) => return Err(Lost::because("ended")),
+                Ok(0) => return Err(DisconnectReason::because("ended")),
                 Ok(read) => self.parser.feed(&bytes[..read]),
-                Err(error) => return Err(Lost::because(error)),
+                Err(error) => return Err(DisconnectReason::because(error)),
             }
         }
     }
 
     /// Waits for the next element, with a time limit.
-    pub async fn answer(&mut self) -> Result<Element, Lost> {
-        timeout(ANSWER_TIME_MAX, self.receive()).await.unwrap_or_else(|_| Err(Lost::because("no answer")))
+    pub async fn answer(&mut self) -> Result<Element, DisconnectReason> {
+        timeout(ANSWER_TIME_MAX, self.receive())
+            .await
+            .unwrap_or_else(|_| Err(DisconnectReason::because("no answer")))
     }
 
     /// Waits for the next element, which must have this name.
-    pub async fn expect(&mut self, name: &str) -> Result<Element, Lost> {
+    pub async fn expect(&mut self, name: &str) -> Result<Element, DisconnectReason> {
         let received = self.answer().await?;
         if received.name == name {
             Ok(received)
         } else {
-            Err(Lost(format!("{name} was expected: {}", received.xml)))
+            Err(DisconnectReason(format!("{name} was expected: {}", received.xml)))
         }
     }
 }

@@ -11,13 +11,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::external::domain_of;
 use crate::invariant::Invariant;
-use crate::network::{Network, Place};
+use crate::network::{HostId, Network};
 use crate::nodes::Nodes;
 use crate::oracle::{Oracle, Phase};
 use crate::parser::Element;
 use crate::rng::Rng;
-use connection::{Connection, DOMAIN, Lost};
-use session::{Kind, Message, Sent, Session};
+use connection::{Connection, DOMAIN, DisconnectReason};
+use session::{Kind, Message, Session, UnackedStanza};
 
 /// If an acknowledgement takes longer, the client assumes that its connection is dead.
 const ACK_TIME_MAX: Duration = Duration::from_secs(5);
@@ -100,7 +100,7 @@ impl Client {
         }
     }
 
-    async fn connect(&mut self, node: Place) -> Result<Connection, Lost> {
+    async fn connect(&mut self, node: HostId) -> Result<Connection, DisconnectReason> {
         let user = format!("u{}", self.role.number);
         let mut connection = Connection::open(&self.network, node, &user).await?;
         if let Some(session) = &self.session {
@@ -121,8 +121,8 @@ impl Client {
         &mut self,
         connection: &mut Connection,
         answer: &Element,
-        node: Place,
-    ) -> Result<(), Lost> {
+        node: HostId,
+    ) -> Result<(), DisconnectReason> {
         let h = answer.attr("h").and_then(|h| h.parse().ok()).unwrap_or(u32::MAX);
         self.oracle.resumed(self.role.number, node, h);
         self.acknowledged(h);
@@ -144,7 +144,7 @@ impl Client {
         self.again.extend(session.unacknowledged());
     }
 
-    async fn begin(&mut self, connection: &mut Connection, node: Place) -> Result<(), Lost> {
+    async fn begin(&mut self, connection: &mut Connection, node: HostId) -> Result<(), DisconnectReason> {
         connection
             .send("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>x</resource></bind></iq>")
             .await?;
@@ -164,7 +164,7 @@ impl Client {
     }
 
     /// Enters its rooms until it is in all of them.
-    async fn enter(&mut self, connection: &mut Connection) -> Result<(), Lost> {
+    async fn enter(&mut self, connection: &mut Connection) -> Result<(), DisconnectReason> {
         let nick = self.nick();
         for room in self.role.rooms.clone() {
             let Some(session) = &mut self.session else { continue };
@@ -198,15 +198,19 @@ impl Client {
         connection: &mut Connection,
         xml: String,
         message: Option<Message>,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), DisconnectReason> {
         if let Some(session) = &mut self.session {
             session.sent = session.sent.wrapping_add(1);
-            session.unacked.push_back(Sent { xml: xml.clone(), message });
+            session.unacked.push_back(UnackedStanza { xml: xml.clone(), message });
         }
         connection.send(&xml).await
     }
 
-    async fn send_message(&mut self, connection: &mut Connection, message: Message) -> Result<(), Lost> {
+    async fn send_message(
+        &mut self,
+        connection: &mut Connection,
+        message: Message,
+    ) -> Result<(), DisconnectReason> {
         let session = self.sessions;
         let id = message.id(session);
         self.oracle.sent(&message, session);
@@ -232,7 +236,7 @@ impl Client {
         }
     }
 
-    async fn talk(&mut self, mut connection: Connection, node: Place) -> Lost {
+    async fn talk(&mut self, mut connection: Connection, node: HostId) -> DisconnectReason {
         self.oracle.connected(self.role.number, node);
         self.roams = self.rng.one_in(3).then(|| Instant::now() + self.rng.millis(1_000, 12_000));
         let mut speaks = Instant::now() + self.rng.millis(0, self.role.pace);
@@ -257,7 +261,7 @@ impl Client {
                 }
                 () = sleep_until(patience) => {
                     if asked.is_some() {
-                        return Lost("no acknowledgement".into());
+                        return DisconnectReason("no acknowledgement".into());
                     }
                     asked = Some(Instant::now());
                     asks = Instant::now() + ASK_EVERY;
@@ -269,7 +273,7 @@ impl Client {
         }
     }
 
-    async fn speak(&mut self, connection: &mut Connection) -> Result<(), Lost> {
+    async fn speak(&mut self, connection: &mut Connection) -> Result<(), DisconnectReason> {
         self.enter(connection).await?;
         match self.oracle.phase() {
             Phase::Talk => {
@@ -307,19 +311,23 @@ impl Client {
     }
 
     /// Leaves its node without a fault, with or without its session.
-    async fn leave(&mut self, connection: &mut Connection) -> Lost {
+    async fn leave(&mut self, connection: &mut Connection) -> DisconnectReason {
         if !self.role.ends {
-            return Lost("goes elsewhere".into());
+            return DisconnectReason("goes elsewhere".into());
         }
         if let Err(lost) = connection.send("</stream:stream>").await {
             return lost;
         }
         self.session.take().into_iter().for_each(|session| self.again.extend(session.unacknowledged()));
-        Lost("ends its session".into())
+        DisconnectReason("ends its session".into())
     }
 
     /// Handles an element from the server. Returns whether it was an acknowledgement.
-    async fn received(&mut self, connection: &mut Connection, received: &Element) -> Result<bool, Lost> {
+    async fn received(
+        &mut self,
+        connection: &mut Connection,
+        received: &Element,
+    ) -> Result<bool, DisconnectReason> {
         match received.name.as_str() {
             "a" => {
                 self.acknowledged(received.attr("h").and_then(|h| h.parse().ok()).unwrap_or(u32::MAX));

@@ -50,7 +50,7 @@ impl Message {
 
 /// An unacknowledged stanza.
 #[derive(Clone, Debug)]
-pub struct Sent {
+pub struct UnackedStanza {
     /// The stanza as text.
     pub xml: String,
     /// The message, if the oracle follows it.
@@ -71,7 +71,7 @@ pub struct Session {
     /// The number of acknowledged stanzas.
     pub acked: u32,
     /// The unacknowledged stanzas.
-    pub unacked: VecDeque<Sent>,
+    pub unacked: VecDeque<UnackedStanza>,
     /// The occupants of each room, as this client was told.
     pub rooms: BTreeMap<usize, BTreeSet<String>>,
     /// Notifications that the client is not in a room any more. They may concern its former session, if a request to
@@ -85,7 +85,7 @@ impl Session {
     /// Handles an acknowledgement. Returns the stanzas that it covers.
     ///
     /// # Errors The number is impossible.
-    pub fn acknowledged(&mut self, h: u32) -> Result<Vec<Sent>, String> {
+    pub fn acknowledged(&mut self, h: u32) -> Result<Vec<UnackedStanza>, String> {
         if h < self.acked {
             return Err(format!("h fell from {} to {h}", self.acked));
         }

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::{on_nodes, wait_for};
 use crate::client::connection::Connection;
 use crate::environment::name;
-use crate::fault::{Scene, wait_ready};
-use crate::play::Script;
+use crate::fault::{FaultTargets, wait_ready};
+use crate::runner::Script;
 
 const COUNTERS: usize = 24;
 
@@ -72,7 +72,7 @@ async fn count(client: &mut Connection, expected: u32) {
     }
 }
 
-fn owns_a_counter(scene: &Scene, place: usize) -> bool {
+fn owns_a_counter(scene: &FaultTargets, place: usize) -> bool {
     let owner = |counter: String| scene.nodes.ask(0, |system| system.ring(&counter.parse().unwrap()).owner);
     counters().any(|counter| owner(counter).flatten() == Some(name(place).to_string()))
 }

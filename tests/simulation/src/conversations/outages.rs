@@ -51,7 +51,7 @@ fn messages_are_delivered_at_once_and_acknowledged_when_they_are_stored() {
                 2,
                 async move |scene, mut clients| {
                     let before = meet(&mut clients).await;
-                    scene.store.set_away(true);
+                    scene.store.set_unavailable(true);
                     // More messages than the window of a socket, for longer than the timeouts of writes and deliveries.
                     for number in 0..200 {
                         clients[0].send(&message(kind, to, number)).await.unwrap();
@@ -82,7 +82,7 @@ fn a_full_queue_refuses_messages_before_anybody_receives_them() {
                 2,
                 async move |scene, mut clients| {
                     meet(&mut clients).await;
-                    scene.store.set_away(true);
+                    scene.store.set_unavailable(true);
                     for number in 0..200 {
                         clients[0].send(&message(kind, to, number)).await.unwrap();
                         sleep(Duration::from_millis(200)).await;
@@ -129,7 +129,7 @@ fn a_write_that_the_store_rejects_is_repeated() {
 #[test]
 fn a_user_who_returns_during_an_outage_gets_the_waiting_messages() {
     on_three_nodes(0, 2, 0, async |scene, mut clients| {
-        scene.store.set_away(true);
+        scene.store.set_unavailable(true);
         clients[0].send(&burst(RECEIVER, "chat", 20)).await.unwrap();
         drain(&mut clients[0]).await;
         clients[1].send("<presence/>").await.unwrap();
@@ -147,7 +147,7 @@ fn a_retraction_during_an_outage_reaches_the_archive() {
     on_three_nodes(0, 2, 0, async |scene, mut clients| {
         let (kind, to, archive) = ("chat", RECEIVER, Key::new(collection::ARCHIVE, "u0@verona.lit"));
         meet(&mut clients).await;
-        scene.store.set_away(true);
+        scene.store.set_unavailable(true);
         let retract = "<retract xmlns='urn:xmpp:message-retract:1' id='m0'/>";
         clients[0]
             .send(&format!(
@@ -167,7 +167,7 @@ fn a_retraction_during_an_outage_reaches_the_archive() {
 fn the_id_of_a_message_that_a_crash_has_lost_works_for_catching_up() {
     on_three_nodes(0, 2, 0, async |scene, mut clients| {
         meet(&mut clients).await;
-        scene.store.set_away(true);
+        scene.store.set_unavailable(true);
         clients[0].send(&message("chat", RECEIVER, 0)).await.unwrap();
         let lost = wait_for(&mut clients[1], "<body>").await.xml;
         let id = lost.rsplit_once(" id='").unwrap().1.split('\'').next().unwrap();
@@ -217,7 +217,7 @@ fn new_messages_overtake_unreadable_offline_messages_only_in_a_long_outage() {
         on_three_nodes(0, 2, 0, async move |scene, mut clients| {
             clients[0].send(&message("chat", RECEIVER, 0)).await.unwrap();
             drain(&mut clients[0]).await;
-            scene.store.set_away(true);
+            scene.store.set_unavailable(true);
             clients[0].send(&message("chat", RECEIVER, 1)).await.unwrap();
             clients[1].send("<presence/>").await.unwrap();
             sleep(Duration::from_secs(seconds - 1)).await;

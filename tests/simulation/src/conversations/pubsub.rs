@@ -6,7 +6,7 @@ use muster_proto::ns;
 use muster_proto::pubsub::PubsubNode;
 
 use super::*;
-use crate::fault::{Act, Fault};
+use crate::fault::{Fault, ScheduledFault};
 use crate::rng::Rng;
 
 const SERVICE: &str = "pubsub.verona.lit";
@@ -55,7 +55,13 @@ async fn publish_rounds(client: &mut Connection) -> Vec<String> {
     confirmed
 }
 
-async fn play(scene: Scene, publisher: &mut Connection, subscriber: &mut Connection, act: Act, seed: u64) {
+async fn play(
+    scene: FaultTargets,
+    publisher: &mut Connection,
+    subscriber: &mut Connection,
+    act: ScheduledFault,
+    seed: u64,
+) {
     let (to, mut owners) = (format!("to='{SERVICE}'"), BTreeSet::new());
     subscriber.send("<presence/>").await.unwrap();
     for node in 0..NODES {
@@ -101,7 +107,7 @@ fn confirmed_items_lists_and_the_removal_of_a_creator_survive_faults() {
     ];
     for (seed, fault) in (0..).zip(faults) {
         // The fault begins while the third round is in progress.
-        let act = Act { at: Duration::from_millis(1_205), lasts: Duration::from_secs(4), fault };
+        let act = ScheduledFault { at: Duration::from_millis(1_205), lasts: Duration::from_secs(4), fault };
         on_three_nodes(seed, 2, 2, async move |scene, mut clients| {
             let [publisher, subscriber] = &mut clients[..] else { unreachable!("there are two clients") };
             play(scene, publisher, subscriber, act, seed).await;

@@ -15,7 +15,7 @@ pub(super) struct Server {
     folder: TempDir,
 }
 
-/// The folder of the programs: Debian keeps them out of the search path.
+/// The directory of the programs: Debian keeps them out of the search path.
 fn programs() -> PathBuf {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let newest =

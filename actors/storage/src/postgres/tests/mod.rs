@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use muster_store::{StoreError, Write};
 
-use crate::contract::{self, Subject, all, document, log};
-use crate::{Backend, Batch, Config, Mark, StartError, slots};
+use crate::contract::{self, StoreUnderTest, all, document, log};
+use crate::{Backend, Batch, BatchId, Config, StartError, slots};
 use fixture::Server;
 
 fn config(server: &Server) -> Config {
@@ -61,17 +61,17 @@ fn a_stale_batch_that_is_repeated_stays_stale() {
         let batch = |epoch, value: &str| {
             Arc::new(Batch::fenced(slot, epoch, vec![Write::Put(document("a@x"), value.into())]))
         };
-        assert_eq!(store.write_once(Mark { writer: 1, number: 1 }, batch(7, "new")).await, Ok(()));
+        assert_eq!(store.write_once(BatchId { writer: 1, number: 1 }, batch(7, "new")).await, Ok(()));
         // Both are in one group: the first is stale, the second is not.
-        let stale = store.write_once(Mark { writer: 2, number: 1 }, batch(6, "old"));
-        let newer = store.write_once(Mark { writer: 2, number: 2 }, batch(8, "newest"));
+        let stale = store.write_once(BatchId { writer: 2, number: 1 }, batch(6, "old"));
+        let newer = store.write_once(BatchId { writer: 2, number: 2 }, batch(8, "newest"));
         assert_eq!((stale.await, newer.await), (Err(StoreError::Stale), Ok(())));
         assert_eq!(store.write(put("a@x", "since")).await, Ok(()));
-        let again = store.write_once(Mark { writer: 2, number: 2 }, batch(8, "newest")).await;
+        let again = store.write_once(BatchId { writer: 2, number: 2 }, batch(8, "newest")).await;
         assert_eq!(again, Ok(()));
-        assert_eq!(Subject(store.clone()).document("a@x").await.as_deref(), Some(&b"since"[..]));
-        let stale = store.write_once(Mark { writer: 3, number: 1 }, batch(6, "old")).await;
-        let again = store.write_once(Mark { writer: 3, number: 1 }, batch(6, "old")).await;
+        assert_eq!(StoreUnderTest(store.clone()).document("a@x").await.as_deref(), Some(&b"since"[..]));
+        let stale = store.write_once(BatchId { writer: 3, number: 1 }, batch(6, "old")).await;
+        let again = store.write_once(BatchId { writer: 3, number: 1 }, batch(6, "old")).await;
         assert_eq!((stale, again), (Err(StoreError::Stale), Err(StoreError::Stale)));
     });
 }
@@ -89,7 +89,7 @@ fn a_killed_server_is_found_again_and_has_everything() {
         server.resume();
         until_reachable(&store).await;
         assert_eq!(store.write(put("a@x", "2")).await, Ok(()));
-        assert_eq!(Subject(store).page("a@x", all()).await.len(), 50);
+        assert_eq!(StoreUnderTest(store).page("a@x", all()).await.len(), 50);
     });
 }
 
@@ -111,6 +111,6 @@ fn a_standby_takes_over_with_all_acknowledged_writes() {
             assert!(Instant::now() < until, "the new primary is not found");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        assert_eq!(Subject(store).page("a@x", all()).await.len(), 50);
+        assert_eq!(StoreUnderTest(store).page("a@x", all()).await.len(), 50);
     });
 }

@@ -9,7 +9,7 @@ use redis::Value;
 use super::super::super::{Batch, Topology, slots};
 use super::fixture::Server as Fixture;
 use super::{Config, open, put};
-use crate::contract::{self, Subject, document};
+use crate::contract::{self, StoreUnderTest, document};
 
 fn start() -> Vec<Fixture> {
     let settings = ["cluster-enabled yes", "cluster-node-timeout 1000", "cluster-require-full-coverage no"];
@@ -84,7 +84,7 @@ fn one_address_is_enough_to_find_a_cluster_and_a_part_that_is_away_holds_up_no_o
             }
         }
         assert!(store.is_reachable());
-        assert_eq!(Subject(store).document("7@x").await.as_deref(), Some(&b"3"[..]));
+        assert_eq!(StoreUnderTest(store).document("7@x").await.as_deref(), Some(&b"3"[..]));
     });
 }
 
@@ -93,8 +93,9 @@ fn a_stale_batch_touches_no_other_server() {
     let servers = start();
     contract::run(async {
         let addresses = vec![servers[0].address()];
-        let store =
-            Subject(open(&Config { addresses, topology: Topology::Cluster, ..Config::default() }).await);
+        let store = StoreUnderTest(
+            open(&Config { addresses, topology: Topology::Cluster, ..Config::default() }).await,
+        );
         let slot = slots::slot(&document("a@x"));
         store.try_write(Batch::fenced(slot, 5, vec![])).await.unwrap();
         let owners: Vec<_> = (0..50).map(|n| format!("{n}@y")).collect();

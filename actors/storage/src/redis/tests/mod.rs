@@ -1,10 +1,10 @@
-//! The shared store against real servers: the contract, restarts, outages, and each way to be reached.
+//! Tests of the Redis store against real servers: the contract, restarts, outages, and each topology.
 
 mod cluster;
-mod encrypted;
 pub(crate) mod fixture;
 mod outages;
 mod sentinel;
+mod tls;
 
 use std::fs;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use muster_store::{Reply, StoreError, Write};
 
-use crate::contract::{self, Subject, all, document, log};
+use crate::contract::{self, StoreUnderTest, all, document, log};
 use crate::{Backend, Batch, Config, StartError, Storage, Topology, slots};
 use fixture::Server as Fixture;
 
@@ -45,8 +45,8 @@ fn redis_holds_the_contract() {
 fn prefixes_keep_clusters_apart_and_every_key_names_its_slot() {
     let server = Fixture::start(&[]);
     contract::run(async {
-        let one = Subject(open(&config(&server)).await);
-        let other = Subject(open(&Config { prefix: "other".to_owned(), ..config(&server) }).await);
+        let one = StoreUnderTest(open(&config(&server)).await);
+        let other = StoreUnderTest(open(&Config { prefix: "other".to_owned(), ..config(&server) }).await);
         one.write([Write::Put(document("a@x"), b"1".to_vec())]).await;
         assert_eq!(other.document("a@x").await, None);
         let key = format!("m:{{{}}}:test-document:a@x", slots::slot(&document("a@x")));
@@ -65,7 +65,7 @@ fn acknowledged_writes_survive_a_restart_of_redis() {
         store.write(Batch::fenced(7, 5, vec![])).await.unwrap();
         server.kill();
         // Requests that are made while Redis restarts are served afterwards, so no caller notices a quick restart.
-        let (query, write) = (Subject(store.clone()), store.write(put("b@x", "x")));
+        let (query, write) = (StoreUnderTest(store.clone()), store.write(put("b@x", "x")));
         server.resume();
         assert_eq!(write.await, Ok(()));
         assert_eq!(query.page("a@x", all()).await.len(), 100);
@@ -117,7 +117,7 @@ fn a_server_that_hangs_is_away_too() {
 fn scripts_that_redis_has_forgotten_are_sent_again() {
     let server = Fixture::start(&[]);
     contract::run(async {
-        let store = Subject(open(&config(&server)).await);
+        let store = StoreUnderTest(open(&config(&server)).await);
         for n in 0..3 {
             let writes = (0..50).map(|k| store.0.write(put(&format!("{k}@x"), &n.to_string())));
             server.command(&["SCRIPT", "FLUSH"]).unwrap();
@@ -135,7 +135,7 @@ fn scripts_that_redis_has_forgotten_are_sent_again() {
 fn a_full_redis_is_named_and_its_questions_are_answered() {
     let server = Fixture::start(&["maxmemory 8mb", "maxmemory-policy noeviction"]);
     contract::run(async {
-        let store = Subject(open(&config(&server)).await);
+        let store = StoreUnderTest(open(&config(&server)).await);
         store.write([Write::Put(document("a@x"), b"1".to_vec())]).await;
         let mut refused = None;
         for n in 0..200 {

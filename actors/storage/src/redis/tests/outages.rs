@@ -53,7 +53,7 @@ async fn load(store: &Arc<dyn Storage>, until: impl Future<Output = ()>) -> Vec<
 }
 
 async fn is_whole(store: Arc<dyn Storage>, written: &[u64]) {
-    let store = Subject(store);
+    let store = StoreUnderTest(store);
     for (n, last) in written.iter().enumerate() {
         let owner = account(n as u64);
         let ids: Vec<u64> = store.page(&owner, all()).await.into_iter().map(|(id, _)| id).collect();

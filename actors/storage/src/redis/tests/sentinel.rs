@@ -15,7 +15,7 @@ use redis::Value;
 use super::super::super::Topology;
 use super::fixture::Server as Fixture;
 use super::{Config, StartError, open, put, refusal};
-use crate::contract::{self, Subject, all, document, log};
+use crate::contract::{self, StoreUnderTest, all, document, log};
 use crate::{Batch, RetryingStorage, Storage, slots};
 
 /// A master, a replica that has what the master has, and a sentinel that knows both.
@@ -76,7 +76,7 @@ fn writes_that_a_promoted_replica_lacks_are_repeated() {
         assert_eq!(store.write(put("a@x", "after")).await, Ok(()));
         assert!(is_master(&replica));
         for account in 0..5u64 {
-            let page = Subject(store.clone()).page(&format!("{account}@x"), all()).await;
+            let page = StoreUnderTest(store.clone()).page(&format!("{account}@x"), all()).await;
             let ids: Vec<u64> = page.into_iter().map(|(id, _)| id).collect();
             assert_eq!(ids, (account..300).step_by(5).collect::<Vec<_>>());
         }
@@ -148,7 +148,7 @@ fn the_master_is_found_by_its_sentinel_and_found_again_after_a_fail_over() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         assert!(is_master(&replica));
-        assert_eq!(Subject(store).document("a@x").await.as_deref(), Some(&b"2"[..]));
+        assert_eq!(StoreUnderTest(store).document("a@x").await.as_deref(), Some(&b"2"[..]));
         // Writes that need a replica get no false acknowledgement while there is none.
         assert!(careful.write(put("a@x", "3")).await.is_err());
     });

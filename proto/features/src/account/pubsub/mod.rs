@@ -1,6 +1,6 @@
 //! Personal Eventing Protocol (XEP-0163) and Publish-Subscribe (XEP-0060). [`muster_proto::pubsub`] has the rules of nodes.
 
-use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, Hooks, Moment, Spec, Verdict};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, HookPoint, Hooks, Spec, Verdict};
 use muster_proto::ns;
 use muster_proto::pubsub::{approval, notify, owner, requests, service};
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza};
@@ -39,8 +39,8 @@ impl Feature for Pep {
         for features in [&[ns::PUBSUB][..], &BOTH, &BOTH_LISTS, &ACCOUNT] {
             hooks.announce(AddressKind::Host, features);
         }
-        hooks.on(Moment::Available, notify::own_last_items);
-        hooks.on(Moment::Delivered, notify::answer_probe);
+        hooks.on(HookPoint::Available, notify::own_last_items);
+        hooks.on(HookPoint::Delivered, notify::answer_probe);
         hooks.filter(Filter::ToAccount, notify::answer_interests);
     }
 }
@@ -72,7 +72,7 @@ impl Feature for PublishSubscribe {
     }
 }
 
-/// Users without an account get a new address with each log-in, so nothing at the service could be theirs.
+/// Users without an account get a new address with each login, so nothing at the service could be theirs.
 fn refuse_anonymous(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_refused =
         cx.place == AddressKind::PubSub && cx.session.anonymous && stanza.kind == Kind::Iq(IqType::Set);

@@ -42,9 +42,9 @@ fn a_phone_is_notified_once_of_each_message_while_it_is_inactive_or_without_conn
     let (mut world, phone, romeo) = verona();
     world.says(romeo, CHAT);
     assert!(pushed(&mut world).is_empty(), "the user looks at it");
-    world.word(phone, SmEvent::Acked(2));
+    world.handle_sm_event(phone, SmEvent::Acked(2));
 
-    world.word(phone, SmEvent::Active(false));
+    world.handle_sm_event(phone, SmEvent::Active(false));
     world.says(romeo, CHAT);
     let notification = pushed(&mut world);
     assert_eq!(notification.len(), 1, "{notification:?}");
@@ -79,7 +79,7 @@ fn a_lost_connection_is_told_if_messages_may_be_lost_with_it() {
 fn only_what_the_user_should_see_now_is_told() {
     let (mut world, phone, romeo) = verona();
     let desk = world.enter("juliet@capulet.lit/desk");
-    world.word(phone, SmEvent::Active(false));
+    world.handle_sm_event(phone, SmEvent::Active(false));
     for (content, is_news) in [
         ("<composing xmlns='http://jabber.org/protocol/chatstates'/>", false),
         ("<received xmlns='urn:xmpp:receipts' id='1'/><store xmlns='urn:xmpp:hints'/>", false),
@@ -98,7 +98,7 @@ fn only_what_the_user_should_see_now_is_told() {
 #[test]
 fn an_app_whose_server_refuses_notifications_is_disabled() {
     let (mut world, phone, romeo) = verona();
-    world.word(phone, SmEvent::Active(false));
+    world.handle_sm_event(phone, SmEvent::Active(false));
     let wait = "type='error'><error type='wait'><recipient-unavailable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></iq>";
     for _ in 0..super::FAILURES_MAX - 1 {
         world.says(romeo, CHAT);
@@ -125,7 +125,7 @@ fn an_app_whose_server_refuses_notifications_is_disabled() {
 #[test]
 fn an_outage_of_the_store_does_not_disable_an_app() {
     let (mut world, phone, romeo) = verona();
-    world.word(phone, SmEvent::Active(false));
+    world.handle_sm_event(phone, SmEvent::Active(false));
     let busy = "type='error'><error type='wait'><resource-constraint xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></iq>";
     for _ in 0..2 * super::FAILURES_MAX {
         world.says(romeo, CHAT);
@@ -137,7 +137,7 @@ fn an_outage_of_the_store_does_not_disable_an_app() {
 #[test]
 fn an_app_can_be_disabled_by_its_user_only() {
     let (mut world, phone, romeo) = verona();
-    world.word(phone, SmEvent::Active(false));
+    world.handle_sm_event(phone, SmEvent::Active(false));
     let disable = "<disable xmlns='urn:xmpp:push:0' jid='push.app.example'/></iq>";
     world.says(romeo, &format!("<iq id='d' type='set' to='juliet@capulet.lit'>{disable}"));
     world.says(romeo, CHAT);
@@ -150,7 +150,7 @@ fn an_app_can_be_disabled_by_its_user_only() {
 #[test]
 fn a_flood_of_messages_is_no_flood_of_notifications() {
     let (mut world, phone, romeo) = verona();
-    world.word(phone, SmEvent::Active(false));
+    world.handle_sm_event(phone, SmEvent::Active(false));
     (0..200).for_each(|_| world.says(romeo, CHAT));
     assert_eq!(pushed(&mut world).len(), 120);
     world.wait(60);

@@ -32,7 +32,7 @@ pub struct Call {
 
 /// Commands of one client that wait for their form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Open(Vec<OpenCommand>);
+pub struct OpenCommands(Vec<OpenCommand>);
 
 /// A command that waits for its form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +51,7 @@ pub enum OpenChange {
     Ended(String),
 }
 
-impl State for Open {
+impl State for OpenCommands {
     type Change = OpenChange;
     const NAME: &'static str = "commands";
 
@@ -81,7 +81,7 @@ impl Call {
         id: &str,
     ) -> Result<Self, StanzaError> {
         let client = cx.sid.and_then(|sid| cx.session.resource(sid));
-        let open = client.and_then(|client| client.features.get::<Open>());
+        let open = client.and_then(|client| client.features.get::<OpenCommands>());
         let command = open.and_then(|open| open.0.iter().find(|it| it.session == id && it.node == node));
         let command = command.ok_or_else(|| bad("bad-sessionid").text("This form is not open any more."))?;
         if cx.env.now > command.until {
@@ -111,7 +111,7 @@ impl Call {
         let until = Timestamp(cx.env.now.0 + LIFETIME_MS);
         let command = OpenCommand { session: self.session.clone(), node: self.node.to_owned(), until };
         if let Some(sid) = cx.sid {
-            cx.change_client::<Open>(sid, &OpenChange::Asked(command));
+            cx.change_client::<OpenCommands>(sid, &OpenChange::Asked(command));
         }
         let actions =
             el("actions", ns::COMMANDS).with("execute", "complete").child(el("complete", ns::COMMANDS));
@@ -178,6 +178,6 @@ fn session_id(env: &Env<'_>, iq: &Stanza) -> String {
 /// The command of this session is over: its id cannot be used again.
 pub(super) fn end(cx: &mut Cx<'_, '_>, session: &str) {
     if let Some(sid) = cx.sid {
-        cx.change_client::<Open>(sid, &OpenChange::Ended(session.to_owned()));
+        cx.change_client::<OpenCommands>(sid, &OpenChange::Ended(session.to_owned()));
     }
 }

@@ -7,7 +7,7 @@ use muster_proto::session::Resource;
 use muster_proto::stanza::{Condition, IqType, Stanza};
 use serde_json::{Value, json};
 
-use crate::account::last_activity::Left;
+use crate::account::last_activity::LastLogout;
 
 pub(super) fn register(hooks: &mut Hooks) {
     hooks.iq_get(AddressKind::Account, ns::INSPECTION, "account", account);
@@ -25,7 +25,7 @@ fn account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
     }
     let session = &cx.session;
     let seen = match session.resources.is_empty() {
-        true => session.features.get::<Left>().map(Left::seconds),
+        true => session.features.get::<LastLogout>().map(LastLogout::seconds),
         false => Some(cx.env.now.0 / 1_000),
     };
     let account = json!({

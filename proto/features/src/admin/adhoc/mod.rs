@@ -9,10 +9,10 @@ mod inspection;
 mod invitations;
 mod notices;
 mod online;
-mod persons;
 mod reports;
 mod sequence;
 mod settings;
+mod user_info;
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
 
-use self::call::{Call, Open};
+use self::call::{Call, OpenCommands};
 use crate::is_own;
 
 /// A command that the server offers.
@@ -73,8 +73,8 @@ static COMMANDS: &[&dyn Command] = &[
     &online::ACTIVE_LIST,
     &online::IDLE_COUNT,
     &online::IDLE_LIST,
-    &persons::Statistics,
-    &persons::LastLogIn,
+    &user_info::Statistics,
+    &user_info::LastLogin,
     &reports::ShowRoster,
     &notices::Announce,
     &notices::SET_MOTD,
@@ -113,7 +113,7 @@ impl Feature for AdHoc {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::COMMANDS]);
-        hooks.state::<Open>();
+        hooks.state::<OpenCommands>();
         hooks.iq_set(AddressKind::Host, ns::COMMANDS, "command", |cx, iq| {
             execute(cx, iq).map(|()| Answer::Later).into()
         });
@@ -131,7 +131,7 @@ impl Feature for Administration {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        hooks.iq_get(AddressKind::Account, ns::ACCOUNT, "account", persons::answer);
+        hooks.iq_get(AddressKind::Account, ns::ACCOUNT, "account", user_info::answer);
         super::notices::register(hooks);
         inspection::register(hooks);
     }

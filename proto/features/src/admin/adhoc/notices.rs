@@ -4,7 +4,7 @@ use muster_proto::form::{Field, FieldKind, Form};
 use muster_proto::hooks::Cx;
 use muster_proto::machine::Env;
 use muster_proto::options::Domain;
-use muster_proto::runtime_settings::{NOTICE_BYTES_MAX, Notice, ToNodes};
+use muster_proto::runtime_settings::{NOTICE_BYTES_MAX, NodeBroadcast, Notice};
 use muster_proto::stanza::StanzaError;
 
 use super::call::Call;
@@ -98,9 +98,12 @@ impl Command for Announce {
     fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let domain = call.domain();
         let message = notices::message(domain, "Announcement", &text(form, "announcement")?);
-        cx.out.tell_nodes(ToNodes::Announce(domain.into(), message), move |_, silent, _, out| match silent {
-            0 => call.done("The announcement was sent.", out),
-            _ => call.warn("Not all nodes have confirmed the announcement. Some users may not get it.", out),
+        cx.out.tell_nodes(NodeBroadcast::Announce(domain.into(), message), move |_, silent, _, out| {
+            match silent {
+                0 => call.done("The announcement was sent.", out),
+                _ => call
+                    .warn("Not all nodes have confirmed the announcement. Some users may not get it.", out),
+            }
         });
         Ok(())
     }

@@ -5,16 +5,16 @@ use muster_proto::hooks::Cx;
 use muster_proto::machine::{Effect, Env, Out};
 use muster_proto::ns;
 use muster_proto::options::Domain;
-use muster_proto::runtime_settings::{Census, LIST_MAX};
+use muster_proto::runtime_settings::{LIST_MAX, OnlineUsers};
 use muster_proto::session::Session;
 use muster_proto::stanza::StanzaError;
 
 use super::call::Call;
 use super::{Command, bad};
 
-/// Which accounts are meant.
+/// The accounts that a command counts or lists.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Which {
+enum UserFilter {
     Online,
     Active,
     Idle,
@@ -25,7 +25,7 @@ enum Which {
 pub(super) struct Online {
     node: &'static str,
     name: &'static str,
-    which: Which,
+    which: UserFilter,
     lists: bool,
     var: &'static str,
     label: &'static str,
@@ -36,7 +36,7 @@ macro_rules! online {
         $(pub(super) static $name: Online = Online {
             node: concat!("http://jabber.org/protocol/admin#", $node),
             name: $title,
-            which: Which::$which,
+            which: UserFilter::$which,
             lists: $lists,
             var: $var,
             label: $label,
@@ -54,11 +54,11 @@ online! {
 }
 
 impl Online {
-    fn field(&self, census: Census, most: usize) -> Field {
+    fn field(&self, census: OnlineUsers, most: usize) -> Field {
         let is_meant = |is_active: bool| match self.which {
-            Which::Online => true,
-            Which::Active => is_active,
-            Which::Idle => !is_active,
+            UserFilter::Online => true,
+            UserFilter::Active => is_active,
+            UserFilter::Idle => !is_active,
         };
         if self.lists {
             let mut accounts: Vec<_> =
@@ -68,9 +68,9 @@ impl Online {
             return Field::new(FieldKind::JidMulti, self.var).label(self.label).values(accounts);
         }
         let number = match self.which {
-            Which::Online => census.active + census.idle,
-            Which::Active => census.active,
-            Which::Idle => census.idle,
+            UserFilter::Online => census.active + census.idle,
+            UserFilter::Active => census.active,
+            UserFilter::Idle => census.idle,
         };
         Field::text(self.var).label(self.label).value(number.to_string())
     }
@@ -98,10 +98,12 @@ impl Command for Online {
         };
         let this = *self;
         let domain = call.domain().into();
-        let then = Box::new(move |_: &mut Session, census: Census, _: &Env<'_>, out: &mut Out<Session>| {
-            let result = Form::new(FormKind::Result, ns::ADMIN).field(this.field(census, most.min(LIST_MAX)));
-            call.report(result.to_element(), out);
-        });
+        let then =
+            Box::new(move |_: &mut Session, census: OnlineUsers, _: &Env<'_>, out: &mut Out<Session>| {
+                let result =
+                    Form::new(FormKind::Result, ns::ADMIN).field(this.field(census, most.min(LIST_MAX)));
+                call.report(result.to_element(), out);
+            });
         cx.out.effects.push(Effect::Census(domain, then));
         Ok(())
     }

@@ -10,7 +10,7 @@ use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::session::Item;
 use muster_proto::stanza::StanzaError;
-use muster_proto::store::{Key, Names, Query, Reply, StoreError, collection};
+use muster_proto::store::{FieldRange, Key, Query, Reply, StoreError, collection};
 use muster_proto::xml::{Build, el};
 
 use super::call::Call;
@@ -149,7 +149,7 @@ impl Command for List {
             }
         };
         let field = Field::new(FieldKind::TextMulti, self.var).label(self.label);
-        let names = Names { limit: most.min(LIST_MAX), ..Names::default() };
+        let names = FieldRange { limit: most.min(LIST_MAX), ..FieldRange::default() };
         let query = AccountQuery::List(call.domain().to_owned(), self.selection, names);
         report(cx, call, query, move |reply| {
             let Reply::Map(accounts) = reply else { return None };

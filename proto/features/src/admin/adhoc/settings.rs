@@ -8,7 +8,7 @@ use muster_proto::hooks::Cx;
 use muster_proto::machine::{Env, Out};
 use muster_proto::ns;
 use muster_proto::options::Domain;
-use muster_proto::runtime_settings::{LIST_MAX, Settings, ToNodes};
+use muster_proto::runtime_settings::{LIST_MAX, NodeBroadcast, Settings};
 use muster_proto::session::Session;
 use muster_proto::stanza::StanzaError;
 use muster_proto::store::{Key, Write, collection};
@@ -86,7 +86,7 @@ pub(super) fn change(
         if let Err(error) = reply {
             return call.away(&error, out);
         }
-        let changed = ToNodes::Changed(call.domain().into(), field.into(), json.map(Into::into));
+        let changed = NodeBroadcast::Changed(call.domain().into(), field.into(), json.map(Into::into));
         out.tell_nodes(changed, move |_, silent, _, out| match (silent, result) {
             (0, Some(result)) => call.report(result, out),
             (0, None) => call.done("Done.", out),

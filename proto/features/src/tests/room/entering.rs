@@ -218,7 +218,7 @@ fn a_newcomer_gets_as_much_history_as_it_wants() {
     }
     scene.says(CRONE, "<message to='{room}' type='groupchat'><body>secret</body><no-store xmlns='urn:xmpp:hints'/></message>");
     let stamp = muster_proto::datetime::stamp(Timestamp(start.0 + 200_000));
-    let wishes = [
+    let requests = [
         ("".to_owned(), 4),
         ("maxchars='0'".to_owned(), 0),
         ("maxstanzas='0'".to_owned(), 0),
@@ -230,7 +230,7 @@ fn a_newcomer_gets_as_much_history_as_it_wants() {
         (format!("since='{stamp}' maxstanzas='1'"), 1),
         ("maxchars='65000'".to_owned(), 4),
     ];
-    for (wish, count) in wishes {
+    for (wish, count) in requests {
         scene.says(HAG, &join("third").replace("muc'/>", &format!("muc'><history {wish}/></x>")));
         let heard = scene.hears(HAG);
         let messages: Vec<_> = heard.iter().filter(|line| line.ends_with("(delayed)")).cloned().collect();

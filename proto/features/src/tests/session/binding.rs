@@ -1,4 +1,4 @@
-//! Resources come and go (RFC 6120 §7).
+//! Binding and unbinding of resources (RFC 6120 §7).
 
 use muster_proto::BareJid;
 use muster_proto::stream::error::StreamCondition;

@@ -1,4 +1,4 @@
-//! Managed clients (XEP-0198): they lose their connection, and nothing else.
+//! Managed clients (XEP-0198) lose no stanza when they lose their connection.
 
 use muster_proto::machine::{Resumption, SocketId, ToSocket};
 use muster_proto::session::{Input, SmEvent};
@@ -333,20 +333,20 @@ fn a_gap_is_not_acknowledged_and_its_socket_must_say_it_again() {
         let xml = format!("<message to='romeo@montague.lit' type='chat'><body>{number}</body></message>");
         SmEvent::Stanza(number, crate::testing::stanza(&xml))
     };
-    world.word(juliet, message(1));
-    world.word(juliet, message(1));
-    world.word(juliet, message(3));
-    world.word(juliet, message(4));
+    world.handle_sm_event(juliet, message(1));
+    world.handle_sm_event(juliet, message(1));
+    world.handle_sm_event(juliet, message(3));
+    world.handle_sm_event(juliet, message(4));
     assert_eq!(bodies(&mut world, romeo), ["1"]);
     assert_eq!(world.takes(juliet), [ToSocket::Repeat(2)], "asked once");
     for number in 1..=4 {
-        world.word(juliet, message(number));
+        world.handle_sm_event(juliet, message(number));
     }
     assert_eq!(bodies(&mut world, romeo), ["2", "3", "4"]);
-    world.word(juliet, SmEvent::AckRequested(9));
+    world.handle_sm_event(juliet, SmEvent::AckRequested(9));
     let missing = [ToSocket::Ack(4), ToSocket::Repeat(5)];
     assert_eq!(world.takes(juliet), missing, "what it has said has not come");
-    world.word(juliet, SmEvent::AckRequested(9));
+    world.handle_sm_event(juliet, SmEvent::AckRequested(9));
     assert_eq!(world.takes(juliet), missing, "the question may have been lost");
     world.leaves(juliet);
     let again = world.resumes("juliet@capulet.lit", &id, 0);
@@ -395,8 +395,8 @@ fn a_client_may_be_managed_and_not_resume() {
     assert_eq!(hears(&mut world, romeo), [format!("presence unavailable {JULIET}")]);
     assert!(world.store.has(OFFLINE, "juliet@capulet.lit"), "what it did not acknowledge waits");
     world.takes(romeo);
-    world.word(romeo, SmEvent::Enable { resume: true, max: Some(60) });
-    world.word(romeo, SmEvent::Enable { resume: true, max: None });
+    world.handle_sm_event(romeo, SmEvent::Enable { resume: true, max: Some(60) });
+    world.handle_sm_event(romeo, SmEvent::Enable { resume: true, max: None });
     let told = world.takes(romeo);
     assert!(matches!(
         &told[..],
@@ -435,9 +435,9 @@ fn a_disconnected_session_makes_room_for_a_new_client() {
 fn answers_of_the_stream_itself_are_counted() {
     let mut world = crate::testing::new_world();
     let (_, juliet, id) = managed_lovers(&mut world);
-    world.word(juliet, SmEvent::Answered(1, None));
+    world.handle_sm_event(juliet, SmEvent::Answered(1, None));
     let answer = crate::testing::stanza(&format!("<iq type='result' id='s' to='{JULIET}'/>"));
-    world.word(juliet, SmEvent::Answered(2, Some(answer)));
+    world.handle_sm_event(juliet, SmEvent::Answered(2, Some(answer)));
     assert_eq!(world.hears(juliet).len(), 1);
     world.leaves(juliet);
     let again = world.resumes("juliet@capulet.lit", &id, 0);

@@ -1,7 +1,7 @@
 //! Messages and requests to bare and full addresses, by RFC 6121 §8.5.
 
 use muster_proto::session::Resource;
-use muster_proto::session::delivery::{Fate, fate};
+use muster_proto::session::delivery::{DeliveryDecision, decide_delivery};
 use muster_proto::stanza::{IqType, MessageType, PresenceType};
 
 use super::*;
@@ -25,21 +25,27 @@ fn message(kind: MessageType) -> Kind {
 }
 
 use MessageType::{Chat, Error, Groupchat, Headline, Normal};
-const REFUSE: Fate = Fate::Refuse(Condition::ServiceUnavailable);
+const REFUSE: DeliveryDecision = DeliveryDecision::Refuse(Condition::ServiceUnavailable);
 
 #[test]
 fn without_an_account_messages_and_requests_are_refused() {
     for to in [None, Some("balcony")] {
         for kind in [Normal, Chat, Groupchat] {
-            assert_eq!(fate(message(kind), false, to, &[]), REFUSE);
+            assert_eq!(decide_delivery(message(kind), false, to, &[]), REFUSE);
         }
-        assert_eq!(fate(message(Error), false, to, &[]), Fate::Drop);
+        assert_eq!(decide_delivery(message(Error), false, to, &[]), DeliveryDecision::Drop);
         // Features answer for the account, and say the same whether it exists or not.
-        let request = if to.is_none() { Fate::Server } else { REFUSE };
-        assert_eq!(fate(Kind::Iq(IqType::Get), false, to, &[]), request);
-        assert_eq!(fate(Kind::Iq(IqType::Result), false, to, &[]), Fate::Drop);
-        assert_eq!(fate(Kind::Presence(PresenceType::Subscribe), false, to, &[]), Fate::Drop);
-        assert_eq!(fate(Kind::Presence(PresenceType::Available), false, to, &[]), Fate::Drop);
+        let request = if to.is_none() { DeliveryDecision::Server } else { REFUSE };
+        assert_eq!(decide_delivery(Kind::Iq(IqType::Get), false, to, &[]), request);
+        assert_eq!(decide_delivery(Kind::Iq(IqType::Result), false, to, &[]), DeliveryDecision::Drop);
+        assert_eq!(
+            decide_delivery(Kind::Presence(PresenceType::Subscribe), false, to, &[]),
+            DeliveryDecision::Drop
+        );
+        assert_eq!(
+            decide_delivery(Kind::Presence(PresenceType::Available), false, to, &[]),
+            DeliveryDecision::Drop
+        );
     }
 }
 
@@ -52,27 +58,31 @@ fn messages_to_the_account_follow_8_5_2() {
     let nobody: [Vec<Resource>; 3] = [vec![], vec![silent()], vec![negative(), silent()]];
     for resources in nobody {
         let table = [
-            (Normal, Fate::Keep),
-            (Chat, Fate::Keep),
+            (Normal, DeliveryDecision::Keep),
+            (Chat, DeliveryDecision::Keep),
             (Groupchat, REFUSE),
-            (Headline, Fate::Drop),
-            (Error, Fate::Drop),
+            (Headline, DeliveryDecision::Drop),
+            (Error, DeliveryDecision::Drop),
         ];
         for (kind, expected) in table {
-            assert_eq!(fate(message(kind), true, None, &resources), expected, "{kind:?} with {resources:?}");
+            assert_eq!(
+                decide_delivery(message(kind), true, None, &resources),
+                expected,
+                "{kind:?} with {resources:?}"
+            );
         }
     }
     let all = [high(), low(), negative(), silent()];
-    let both = Fate::Deliver(vec![1, 2]);
+    let both = DeliveryDecision::Deliver(vec![1, 2]);
     let table = [
         (Normal, both.clone()),
         (Chat, both.clone()),
         (Groupchat, REFUSE),
         (Headline, both),
-        (Error, Fate::Drop),
+        (Error, DeliveryDecision::Drop),
     ];
     for (kind, expected) in table {
-        assert_eq!(fate(message(kind), true, None, &all), expected, "{kind:?}");
+        assert_eq!(decide_delivery(message(kind), true, None, &all), expected, "{kind:?}");
     }
 }
 
@@ -80,31 +90,48 @@ fn messages_to_the_account_follow_8_5_2() {
 fn messages_to_a_resource_follow_8_5_3() {
     let all = [resource(1, "balcony", Some(5)), resource(3, "bot", Some(-1)), resource(4, "silent", None)];
     for kind in [Normal, Chat, Groupchat, Headline, Error] {
-        assert_eq!(fate(message(kind), true, Some("bot"), &all), Fate::Deliver(vec![3]), "{kind:?}");
-        assert_eq!(fate(message(kind), true, Some("silent"), &all), Fate::Deliver(vec![4]), "{kind:?}");
+        assert_eq!(
+            decide_delivery(message(kind), true, Some("bot"), &all),
+            DeliveryDecision::Deliver(vec![3]),
+            "{kind:?}"
+        );
+        assert_eq!(
+            decide_delivery(message(kind), true, Some("silent"), &all),
+            DeliveryDecision::Deliver(vec![4]),
+            "{kind:?}"
+        );
     }
     let table = [
         (Normal, REFUSE),
-        (Chat, Fate::Deliver(vec![1])),
+        (Chat, DeliveryDecision::Deliver(vec![1])),
         (Groupchat, REFUSE),
-        (Headline, Fate::Drop),
-        (Error, Fate::Drop),
+        (Headline, DeliveryDecision::Drop),
+        (Error, DeliveryDecision::Drop),
     ];
     for (kind, expected) in table {
-        assert_eq!(fate(message(kind), true, Some("gone"), &all), expected, "{kind:?}");
+        assert_eq!(decide_delivery(message(kind), true, Some("gone"), &all), expected, "{kind:?}");
     }
-    assert_eq!(fate(message(Chat), true, Some("gone"), &[]), Fate::Keep);
+    assert_eq!(decide_delivery(message(Chat), true, Some("gone"), &[]), DeliveryDecision::Keep);
 }
 
 #[test]
 fn requests_and_presence_to_a_resource_that_is_not_there_follow_8_5_3_2() {
     let all = [resource(1, "balcony", Some(5))];
-    assert_eq!(fate(Kind::Iq(IqType::Get), true, Some("gone"), &all), REFUSE);
-    assert_eq!(fate(Kind::Iq(IqType::Set), true, Some("gone"), &all), REFUSE);
-    assert_eq!(fate(Kind::Iq(IqType::Error), true, Some("gone"), &all), Fate::Drop);
-    assert_eq!(fate(Kind::Presence(PresenceType::Available), true, Some("gone"), &all), Fate::Drop);
-    assert_eq!(fate(Kind::Presence(PresenceType::Probe), true, Some("gone"), &all), Fate::Server);
-    assert_eq!(fate(Kind::Presence(PresenceType::Subscribe), true, Some("balcony"), &all), Fate::Server);
+    assert_eq!(decide_delivery(Kind::Iq(IqType::Get), true, Some("gone"), &all), REFUSE);
+    assert_eq!(decide_delivery(Kind::Iq(IqType::Set), true, Some("gone"), &all), REFUSE);
+    assert_eq!(decide_delivery(Kind::Iq(IqType::Error), true, Some("gone"), &all), DeliveryDecision::Drop);
+    assert_eq!(
+        decide_delivery(Kind::Presence(PresenceType::Available), true, Some("gone"), &all),
+        DeliveryDecision::Drop
+    );
+    assert_eq!(
+        decide_delivery(Kind::Presence(PresenceType::Probe), true, Some("gone"), &all),
+        DeliveryDecision::Server
+    );
+    assert_eq!(
+        decide_delivery(Kind::Presence(PresenceType::Subscribe), true, Some("balcony"), &all),
+        DeliveryDecision::Server
+    );
 }
 
 #[test]

@@ -1,13 +1,13 @@
-//! A resource and all that belongs to it in one step (XEP-0386).
+//! Binding a resource and enabling its features in one step (XEP-0386).
 
 use muster_proto::machine::ToSocket;
 use muster_proto::session::SessionRequest;
 
 use super::*;
 
-fn binds(world: &mut World, resource: &str, wishes: &str) -> (Client, String) {
+fn binds(world: &mut World, resource: &str, requests: &str) -> (Client, String) {
     world.account("juliet@capulet.lit");
-    let inline = Some(format!("<bind xmlns='urn:xmpp:bind:0'>{wishes}</bind>").into());
+    let inline = Some(format!("<bind xmlns='urn:xmpp:bind:0'>{requests}</bind>").into());
     let ask = SessionRequest::Bind { resource: Some(resource.into()), anonymous: false, inline };
     let client = world.comes_in(&"juliet@capulet.lit".parse().unwrap(), ask);
     let bound = world.takes(client).into_iter().find_map(|told| match told {
@@ -20,9 +20,9 @@ fn binds(world: &mut World, resource: &str, wishes: &str) -> (Client, String) {
 #[test]
 fn a_client_has_carbons_and_is_managed_and_inactive_from_the_first_moment() {
     let mut world = crate::testing::new_world();
-    let wishes = "<enable xmlns='urn:xmpp:carbons:2'/><enable xmlns='urn:xmpp:sm:3' resume='true'/>\
+    let requests = "<enable xmlns='urn:xmpp:carbons:2'/><enable xmlns='urn:xmpp:sm:3' resume='true'/>\
                   <inactive xmlns='urn:xmpp:csi:0'/>";
-    let (phone, bound) = binds(&mut world, "phone", wishes);
+    let (phone, bound) = binds(&mut world, "phone", requests);
     assert!(bound.contains("<metadata xmlns='urn:xmpp:mam:2'/><enabled xmlns='urn:xmpp:sm:3' "), "{bound}");
     assert!(bound.contains(" resume='true'"), "{bound}");
     let desk = world.enter("juliet@capulet.lit/desk");

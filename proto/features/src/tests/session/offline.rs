@@ -1,4 +1,4 @@
-//! Messages wait for those who are not there (XEP-0160).
+//! Messages for offline users are stored (XEP-0160).
 
 use muster_proto::session::SessionRequest;
 use muster_proto::stanza::{Facts, PresenceType};

@@ -225,7 +225,10 @@ fn an_error_of_the_stream_leaves_on_the_outgoing_connection() {
     let mut world = world();
     let inbound = connects_to(&mut world, Inbound);
     let error = format!("<message type='error' id='e' from='{JULIET}' to='nurse@{OTHER}'/>");
-    world.word(inbound, muster_proto::session::SmEvent::Answered(1, Some(crate::testing::stanza(&error))));
+    world.handle_sm_event(
+        inbound,
+        muster_proto::session::SmEvent::Answered(1, Some(crate::testing::stanza(&error))),
+    );
     assert!(world.hears(inbound).is_empty());
     let outbound = connects_to(&mut world, Outbound("capulet.lit".into()));
     assert_eq!(ids(world.hears(outbound)), ["e"]);

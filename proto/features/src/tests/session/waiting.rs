@@ -1,12 +1,12 @@
 //! Messages that wait, as administrators see them.
 
-use muster_proto::session::Waiting;
+use muster_proto::session::QueuedMessages;
 use muster_proto::stanza::Facts;
 use muster_proto::store::collection::WAITING;
 
 use super::*;
 
-fn waiting(world: &World) -> Option<Waiting> {
+fn waiting(world: &World) -> Option<QueuedMessages> {
     world.session("juliet@capulet.lit")?.waiting(world.now)
 }
 
@@ -19,11 +19,12 @@ fn messages_wait_for_a_client_that_does_not_confirm_them() {
     world.says(romeo, &format!("<message to='{JULIET}' type='chat'><body>one</body></message>"));
     assert_eq!(waiting(&world), None, "it is on its way");
     world.wait(11);
-    let expected = Waiting { jid: "juliet@capulet.lit".into(), messages: 1, since: sent, connected: true };
+    let expected =
+        QueuedMessages { jid: "juliet@capulet.lit".into(), messages: 1, since: sent, connected: true };
     assert_eq!(waiting(&world), Some(expected.clone()));
     world.leaves(juliet);
     world.says(romeo, &format!("<message to='{JULIET}' type='chat'><body>two</body></message>"));
-    assert_eq!(waiting(&world), Some(Waiting { messages: 2, connected: false, ..expected }));
+    assert_eq!(waiting(&world), Some(QueuedMessages { messages: 2, connected: false, ..expected }));
 }
 
 #[test]

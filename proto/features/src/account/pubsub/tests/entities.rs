@@ -35,7 +35,9 @@ fn names(answer: &str) -> Vec<&str> {
 
 fn is_stored(world: &World, text: &str) -> bool {
     world.store.writes().iter().any(|write| match write {
-        Write::SetField(key, field, value) => format!("{key:?}{field}{}", String::from_utf8_lossy(value)).contains(text),
+        Write::SetField(key, field, value) => {
+            format!("{key:?}{field}{}", String::from_utf8_lossy(value)).contains(text)
+        }
         _ => false,
     })
 }
@@ -56,7 +58,13 @@ fn lists_follow_the_nodes_and_hide_closed_ones() {
     assert_eq!(asks(&mut world, juliet, "get", SERVICE, "<affiliations/>").matches("'owner'").count(), 2);
     for (node, affiliation) in [("closed", "member"), ("open", "outcast")] {
         let change = format!("<affiliation jid='{ROMEO}' affiliation='{affiliation}'/>");
-        owns(&mut world, juliet, "set", SERVICE, &format!("<affiliations node='{node}'>{change}</affiliations>"));
+        owns(
+            &mut world,
+            juliet,
+            "set",
+            SERVICE,
+            &format!("<affiliations node='{node}'>{change}</affiliations>"),
+        );
     }
     assert_eq!(names(&disco(&mut world, romeo, "")), ["closed"]);
     assert_eq!(names(&asks(&mut world, romeo, "get", SERVICE, "<subscriptions/>")), [""; 0]);
@@ -90,7 +98,9 @@ fn accounts_at_their_quota_do_not_fill_the_service_for_others() {
     let mut world = new_world();
     world.options.limits.work_per_minute_max = 10_000_000;
     let members = |number: usize| {
-        let one = |index| format!("<affiliation jid='{number}-{index}{}@a.lit' affiliation='member'/>", "u".repeat(1_000));
+        let one = |index| {
+            format!("<affiliation jid='{number}-{index}{}@a.lit' affiliation='member'/>", "u".repeat(1_000))
+        };
         format!("<affiliations node='{number}'>{}</affiliations>", (0..120).map(one).collect::<String>())
     };
     // Together these accounts use more than the 8 MiB that a whole service had.
@@ -119,7 +129,11 @@ fn the_share_of_one_stranger_covers_all_nodes_of_a_creator() {
         format!("<publish node='{node}'>{}</publish>", (0..80).map(item).collect::<String>())
     };
     for node in ["a", "b"] {
-        assert!(succeeds(&mut world, juliet, &create(node, &[("publish_model", "open"), ("max_items", "max")])));
+        assert!(succeeds(
+            &mut world,
+            juliet,
+            &create(node, &[("publish_model", "open"), ("max_items", "max")])
+        ));
     }
     assert!(succeeds(&mut world, romeo, &publish("a")));
     assert!(!succeeds(&mut world, romeo, &publish("b")));
@@ -148,11 +162,16 @@ fn world_with_earlier_layout() -> World {
         (collection::FEATURES, "pubsub\nnews\nc".to_owned(), config("open")),
         (collection::FEATURES, format!("pubsub\nnews\nm{ROMEO}"), r#""publisher""#.into()),
         (collection::FEATURES, format!("pubsub\nnews\ns{ROMEO}"), r#""subscribed""#.into()),
-        (collection::FEATURES, "pubsub\nnews\nia".into(), format!(r#"{{"id":"a","bytes":26,"at":1,"by":"{ROMEO}"}}"#)),
+        (
+            collection::FEATURES,
+            "pubsub\nnews\nia".into(),
+            format!(r#"{{"id":"a","bytes":26,"at":1,"by":"{ROMEO}"}}"#),
+        ),
         (collection::PUBSUB, "news\na".into(), "<a xmlns='urn:a'>first</a>".into()),
         (collection::FEATURES, "pubsub\ndiary\nc".into(), config("whitelist")),
     ];
-    let writes = entries.map(|(name, field, value)| Write::SetField(Key::new(name, SERVICE), field, value.into()));
+    let writes =
+        entries.map(|(name, field, value)| Write::SetField(Key::new(name, SERVICE), field, value.into()));
     world.store.write(&writes).unwrap();
     world
 }

@@ -14,12 +14,12 @@ fn link(answer: &Stanza) -> String {
 
 #[test]
 fn who_shows_an_invitation_becomes_a_contact_once() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
     let uri = link(&office.says(juliet, &format!("node='{INVITE}'"), ""));
     let token =
         uri.strip_prefix("xmpp:juliet@capulet.lit?roster;preauth=").expect("no account comes with it");
-    let asks = |office: &mut Office, name: &str| {
+    let asks = |office: &mut AdminFixture, name: &str| {
         let client = office.world.enter(&format!("{name}@montague.lit/x"));
         let preauth = format!("<preauth xmlns='urn:xmpp:pars:0' token='{token}'/>");
         office.world.says(
@@ -39,7 +39,7 @@ fn who_shows_an_invitation_becomes_a_contact_once() {
 
 #[test]
 fn an_account_makes_a_limited_number_of_invitations() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
     for _ in 0..muster_proto::invitations::OPEN_MAX {
         link(&office.says(juliet, &format!("node='{INVITE}'"), ""));
@@ -51,15 +51,15 @@ fn an_account_makes_a_limited_number_of_invitations() {
 
 #[test]
 fn administrators_invite_newcomers_and_reserve_names() {
-    let mut office = Office::new();
-    let invite = |office: &mut Office| {
+    let mut office = AdminFixture::new();
+    let invite = |office: &mut AdminFixture| {
         let asked = command(&office.says(office.admin, &format!("node='{CREATE}'"), ""));
         let session = asked.attr("sessionid").expect("a session id").to_owned();
         let form =
             "<x xmlns='jabber:x:data' type='submit'><field var='username'><value>tybalt</value></field></x>";
         office.says(office.admin, &format!("node='{CREATE}' sessionid='{session}'"), form)
     };
-    let asked = |office: &mut Office| office.says(office.admin, &format!("node='{CREATE}'"), "");
+    let asked = |office: &mut AdminFixture| office.says(office.admin, &format!("node='{CREATE}'"), "");
     assert_eq!(conditions(&asked(&mut office)), ["forbidden"], "the domain does not allow it");
     office.world.options.domains[1].invitations = muster_proto::options::Inviters::Admins;
     let uri = link(&invite(&mut office));

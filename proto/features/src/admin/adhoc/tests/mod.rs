@@ -18,12 +18,12 @@ const COUNT: &str = "http://jabber.org/protocol/admin#get-registered-users-num";
 const LIST: &str = "http://jabber.org/protocol/admin#get-registered-users-list";
 const ROSTER: &str = "http://jabber.org/protocol/admin#get-user-roster";
 
-struct Office {
+struct AdminFixture {
     world: World,
     admin: Client,
 }
 
-impl Office {
+impl AdminFixture {
     fn new() -> Self {
         let mut world = crate::testing::new_world();
         let admin = world.enter("admin@capulet.lit/desk");
@@ -100,7 +100,7 @@ const TYBALT: &str = "tybalt@capulet.lit";
 
 #[test]
 fn an_account_is_added_once() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     assert_eq!(office.count(), "0", "the test's own accounts are in no directory");
     let fields: [(&str, &[&str]); 3] =
         [("accountjid", &[TYBALT]), ("password", &["secret"]), ("password-verify", &["secret"])];
@@ -118,7 +118,7 @@ fn an_account_is_added_once() {
 
 #[test]
 fn a_form_that_is_wrong_is_refused_and_may_be_tried_again() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     for fields in [
         &[][..],
         &[("accountjid", &["tybalt@capulet.lit"][..])],
@@ -135,7 +135,7 @@ fn a_form_that_is_wrong_is_refused_and_may_be_tried_again() {
 
 #[test]
 fn accounts_are_deleted_with_their_streams_and_subscriptions() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let roster = Key::new(collection::ROSTER, TYBALT);
     let item = br#"{"to":true,"from":true}"#.to_vec();
     office.world.store.write(&[Write::SetField(roster, "page@elsewhere.lit".into(), item)]).unwrap();
@@ -156,7 +156,7 @@ fn accounts_are_deleted_with_their_streams_and_subscriptions() {
 
 #[test]
 fn an_administrator_does_not_delete_the_ground_under_his_feet() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let answer = office.runs(DELETE, &[("accountjids", &["admin@capulet.lit"])]);
     assert_eq!(conditions(&answer), ["bad-request", "bad-payload"]);
     assert!(credentials(&office.world, "admin@capulet.lit").is_some());
@@ -164,7 +164,7 @@ fn an_administrator_does_not_delete_the_ground_under_his_feet() {
 
 #[test]
 fn a_password_is_changed_and_who_was_logged_in_is_logged_out() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let tybalt = office.world.enter("tybalt@capulet.lit/street");
     let before = credentials(&office.world, TYBALT);
     let answer = office.runs(PASSWORD, &[("accountjid", &[TYBALT]), ("password", &["secret"])]);
@@ -177,7 +177,7 @@ fn a_password_is_changed_and_who_was_logged_in_is_logged_out() {
 
 #[test]
 fn sessions_are_ended_and_the_account_stays() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let tybalt = office.world.enter("tybalt@capulet.lit/street");
     assert_eq!(note(&office.runs(END, &[("accountjids", &[TYBALT])])).0, "info");
     assert!(office.world.ended(tybalt).is_some());
@@ -186,7 +186,7 @@ fn sessions_are_ended_and_the_account_stays() {
 
 #[test]
 fn one_of_several_sessions_is_ended() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let street = office.world.enter("tybalt@capulet.lit/street");
     let hall = office.world.enter("tybalt@capulet.lit/hall");
     assert_eq!(note(&office.runs(END, &[("accountjids", &["tybalt@capulet.lit/street"])])).0, "info");
@@ -196,7 +196,7 @@ fn one_of_several_sessions_is_ended() {
 
 #[test]
 fn a_roster_is_shown() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let roster = Key::new(collection::ROSTER, TYBALT);
     let item = br#"{"name":"Page","groups":["Servants"],"to":true}"#.to_vec();
     office.world.store.write(&[Write::SetField(roster, "page@capulet.lit".into(), item)]).unwrap();
@@ -210,7 +210,7 @@ fn a_roster_is_shown() {
 
 #[test]
 fn others_may_not() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
     let montague = office.world.enter("admin@montague.lit/desk");
     for client in [juliet, montague] {
@@ -230,11 +230,11 @@ fn others_may_not() {
 
 #[test]
 fn a_session_belongs_to_one_client_and_command_and_ends() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let asked = command(&office.says(office.admin, &format!("node='{ADD}'"), ""));
     let session = asked.attr("sessionid").expect("a session id").to_owned();
     let form = submit(&[("accountjid", &[TYBALT]), ("password", &["secret"])]);
-    let says = |office: &mut Office, client, node: &str, id: &str| {
+    let says = |office: &mut AdminFixture, client, node: &str, id: &str| {
         conditions(&office.says(client, &format!("node='{node}' sessionid='{id}'"), &form))
     };
     let other = office.world.enter("admin@capulet.lit/sofa");
@@ -249,7 +249,7 @@ fn a_session_belongs_to_one_client_and_command_and_ends() {
 
 #[test]
 fn a_session_is_used_once_and_each_command_has_its_own() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let admin = office.admin;
     let mut ask = |node: &str| {
         let asked = command(&office.says(admin, &format!("node='{node}'"), ""));
@@ -269,7 +269,7 @@ fn a_session_is_used_once_and_each_command_has_its_own() {
 
 #[test]
 fn a_command_is_cancelled_and_actions_are_understood() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let asked = command(&office.says(office.admin, &format!("node='{ADD}' action='execute'"), ""));
     let session = asked.attr("sessionid").expect("a session id").to_owned();
     let admin = office.admin;
@@ -295,13 +295,13 @@ fn a_disabled_account_is_listed_and_closed_until_it_is_enabled() {
     const DISABLE: &str = "http://jabber.org/protocol/admin#disable-user";
     const ENABLE: &str = "http://jabber.org/protocol/admin#reenable-user";
     const DISABLED: &str = "http://jabber.org/protocol/admin#get-disabled-users-list";
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let tybalt = office.world.enter("tybalt@capulet.lit/street");
-    let is_disabled = |office: &Office| {
+    let is_disabled = |office: &AdminFixture| {
         let stored = credentials(&office.world, TYBALT).expect("the account stays");
         String::from_utf8(stored).unwrap().contains("\"disabled\":true")
     };
-    let listed = |office: &mut Office| {
+    let listed = |office: &mut AdminFixture| {
         let listed = command(&office.runs(DISABLED, &[("max_items", &["25"])]));
         Form::inside(&listed).unwrap().expect("a form").values("disableduserjids").to_vec()
     };

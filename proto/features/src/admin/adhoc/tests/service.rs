@@ -4,7 +4,7 @@ use super::*;
 
 const ADMIN: &str = "http://jabber.org/protocol/admin#";
 
-impl Office {
+impl AdminFixture {
     fn sets(&mut self, node: &str, var: &str, values: &[&str]) {
         let answer = command(&self.runs(&format!("{ADMIN}{node}"), &[(var, values)]));
         assert_eq!(answer.attr("status"), Some("completed"), "{node}");
@@ -26,7 +26,7 @@ impl Office {
 
 #[test]
 fn everybody_gets_the_message_of_the_day_once() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     office.sets("set-motd", "motd", &["The ball", "is tonight."]);
     let juliet = office.world.bind("juliet@capulet.lit/balcony");
     office.world.says(juliet, "<presence/>");
@@ -44,7 +44,7 @@ fn everybody_gets_the_message_of_the_day_once() {
 
 #[test]
 fn a_new_user_is_welcomed_once() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     office.sets("set-welcome", "welcome", &["Welcome to Verona."]);
     let fields: [(&str, &[&str]); 3] =
         [("accountjid", &[TYBALT]), ("password", &["secret"]), ("password-verify", &["secret"])];
@@ -59,7 +59,7 @@ fn a_new_user_is_welcomed_once() {
 
 #[test]
 fn who_is_online_is_told_and_hears_announcements() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
     let nurse = office.world.enter("nurse@capulet.lit/hall");
     office.world.enter("romeo@montague.lit/orchard");
@@ -77,12 +77,12 @@ fn who_is_online_is_told_and_hears_announcements() {
 
 #[test]
 fn nobody_talks_with_who_is_on_the_blacklist() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     office.sets("edit-blacklist", "blacklistjids", &["montague.lit", "tybalt@capulet.lit"]);
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
     let romeo = office.world.enter("romeo@montague.lit/orchard");
     let tybalt = office.world.enter("tybalt@capulet.lit/street");
-    let says = |office: &mut Office, client, to: &str| {
+    let says = |office: &mut AdminFixture, client, to: &str| {
         office.world.says(client, &format!("<message type='chat' to='{to}'><body>Hello</body></message>"));
         office.world.hears_xml(client).concat()
     };
@@ -97,9 +97,9 @@ fn nobody_talks_with_who_is_on_the_blacklist() {
 
 #[test]
 fn an_administrator_makes_others_administrators() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
-    let count = |office: &mut Office| office.says(juliet, &format!("node='{COUNT}'"), "");
+    let count = |office: &mut AdminFixture| office.says(juliet, &format!("node='{COUNT}'"), "");
     assert_eq!(conditions(&count(&mut office)), ["forbidden"]);
     office.sets("edit-admin", "adminjids", &["juliet@capulet.lit"]);
     assert_eq!(command(&count(&mut office)).attr("status"), Some("completed"));
@@ -111,9 +111,9 @@ fn an_administrator_makes_others_administrators() {
 
 #[test]
 fn the_last_log_in_and_the_clients_of_an_account_are_told() {
-    let mut office = Office::new();
+    let mut office = AdminFixture::new();
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
-    let told = |office: &mut Office, node: &str, var: &str, field: &str| {
+    let told = |office: &mut AdminFixture, node: &str, var: &str, field: &str| {
         let answer = command(&office.runs(&format!("{ADMIN}{node}"), &[(var, &["juliet@capulet.lit"])]));
         Form::inside(&answer).unwrap().expect("a form").values(field).to_vec()
     };

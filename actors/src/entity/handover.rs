@@ -1,0 +1,60 @@
+//! Moves an entity's machine to the new owner of its slot. Older replicas stay until the new backup has one.
+
+use actix::{AsyncContext, Context};
+use muster_proto::stanza::Condition;
+
+use super::{Call, EntityActor, EntityKind, EntitySnapshot, GIVE_AGAIN, State};
+use crate::transport::body::DecodedBody;
+use crate::transport::message::NodeMessage;
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Sends the machine to the new owner of its slot.
+    pub(super) fn leave(&mut self, to: u64, ctx: &mut Context<Self>) {
+        let State::Ready(machine) = std::mem::replace(&mut self.state, State::Gone) else { return };
+        let journal = self.journal_with_writes();
+        let is_nothing = machine.is_idle() && journal.is_blank();
+        if is_nothing {
+            self.replica.end::<M>(&self.context, &self.address);
+            return self.left(ctx);
+        }
+        // This node keeps a replica, too, because the machine could be lost with the new owner before that has a
+        // backup. The replica must exist before the new owner can confirm.
+        let replicas = &self.context.kinds.of::<M>().replicas;
+        let known = EntitySnapshot {
+            machine: machine.clone(),
+            journal: journal.clone(),
+            formers: self.replica.replica_holders(),
+        };
+        let is_kept = replicas.keep(to, (self.context.epoch(), 0), self.address.clone(), known).is_some();
+        let message = NodeMessage::Handover { kind: M::ID, body: DecodedBody::default() };
+        let Err(condition) = self.context.send_with(to, message, &(&self.address, &machine, &journal)) else {
+            if !is_kept {
+                self.replica.end::<M>(&self.context, &self.address);
+            }
+            return self.left(ctx);
+        };
+        replicas.forget(to, &self.address);
+        self.state = State::Ready(machine);
+        if condition == Condition::ResourceConstraint {
+            ctx.run_later(GIVE_AGAIN, |owner, ctx| owner.settle(ctx));
+        } else {
+            // The new owner is gone. The next table names another one.
+            self.leaving = None;
+        }
+    }
+
+    fn left(&mut self, ctx: &mut Context<Self>) {
+        self.detach_writes();
+        self.retire(ctx);
+        self.take_postponed(ctx);
+        for (input, delivery) in std::mem::take(&mut self.resuming) {
+            self.context.call(M::ID, &self.address, Call::Input(input, delivery));
+        }
+        self.report_left();
+    }
+
+    /// Tells the handover of the slot that it need not wait for this entity.
+    pub(super) fn report_left(&self) {
+        self.context.handovers.left((M::ROLE, self.slot), &(M::ID, self.address.clone()), &self.context);
+    }
+}

@@ -1,0 +1,147 @@
+//! Requests for slots that do not arrive: their previous owner died during the move, or the owner died before the new
+//! backup had all replicas. The previous backup kept its replicas and hands them over. A node that has nothing to hand
+//! over says so, because the requesting node may have missed a view in which the slot went elsewhere.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_cluster::Role;
+use muster_cluster::map::{HashMap, HashSet};
+use tokio::time::Instant;
+
+use super::arrival::OrphanedSlot;
+use super::{Arrival, SLOT_MOVE_MAX, SlotKey, SlotSource, TableDiff, lock};
+use crate::context::NodeContext;
+use crate::transport::message::NodeMessage;
+
+/// A slot that moves for longer than this is requested.
+const ASK_AFTER: Duration = Duration::from_secs(1);
+
+impl NodeContext {
+    /// Waits for slots of dead owners whose replicas this node may lack. Remembers which nodes have the replicas that
+    /// this node needs by the new view.
+    pub(super) fn expect_replicas(
+        &self,
+        difference: &TableDiff,
+        arriving: &mut HashMap<SlotKey, Arrival>,
+        epoch: u64,
+    ) {
+        let mut filling = lock(&self.handovers.filling);
+        filling.retain(|_, (_, since)| since.elapsed() <= SLOT_MOVE_MAX);
+        for place in difference.taken.iter() {
+            let keeper = filling.remove(place).filter(|(from, _)| difference.is_alive(*from));
+            if let (Some((from, _)), false) = (keeper, arriving.contains_key(place)) {
+                arriving.insert(*place, Arrival::new(SlotSource::replica_holder(from), epoch));
+            }
+        }
+        let since = Instant::now();
+        filling.extend(difference.filling.iter().map(|(place, from)| (*place, (*from, since))));
+    }
+
+    /// Discards waiting messages of dead nodes. Their successors repeat these messages in order; some of them may have
+    /// been sent to other nodes and lost. Earlier stays of a slot no longer wait for a dead sender.
+    pub(super) fn discard_messages_of_dead_nodes(&self, dead: &HashSet<u64>) {
+        let mut gone_on = vec![];
+        for (place, arrival) in lock(&self.handovers.arriving).iter_mut() {
+            arrival.discard_messages_from(dead);
+            while dead.iter().any(|node| arrival.ends_earlier_period(*node)) {
+                gone_on.push(*place);
+            }
+        }
+        for place in gone_on {
+            self.handovers.leaving.arrived(place, self);
+        }
+    }
+
+    /// The previous owner of these slots is dead.
+    pub(super) fn note_orphans(&self, orphans: &HashSet<SlotKey>) {
+        let (epoch, since) = (self.epoch(), Instant::now());
+        for (place, arrival) in lock(&self.handovers.arriving).iter_mut() {
+            if orphans.contains(place) {
+                arrival.orphaned = Some(OrphanedSlot { epoch, since });
+            }
+        }
+    }
+
+    /// Starts slots that have arrived completely and waited only for other nodes.
+    pub(super) fn start_arrived_slots(self: &Arc<Self>) {
+        if self.handovers.arriving_count() == 0 {
+            return;
+        }
+        let lowest_applied_epoch = self.lowest_applied_epoch();
+        let is_here = |arrival: &Arrival| {
+            arrival.is_here
+                && !arrival
+                    .orphaned
+                    .as_ref()
+                    .is_some_and(|orphaned| orphaned.may_receive_more(lowest_applied_epoch))
+        };
+        let arriving = lock(&self.handovers.arriving);
+        let here: Vec<SlotKey> =
+            arriving.iter().filter(|(_, arrival)| is_here(arrival)).map(|(place, _)| *place).collect();
+        drop(arriving);
+        here.into_iter().for_each(|place| self.handovers.arrived(self, place));
+    }
+
+    /// Slots of dead senders are expected from their backups. Slots without a backup are removed from the list.
+    pub(super) fn expect_from_backups(self: &Arc<Self>, orphans: &mut HashSet<SlotKey>) {
+        let me = self.me();
+        let mut arriving = lock(&self.handovers.arriving);
+        orphans.retain(|place| {
+            let Some(arrival) = arriving.get_mut(place) else { return false };
+            let Some(then) = arrival.then.take().filter(|then| *then != me && !self.is_dead(*then)) else {
+                return true;
+            };
+            arrival.turn_to(then);
+            false
+        });
+    }
+
+    /// Requests slots that no node hands over by itself.
+    pub(super) fn await_orphans(&self) {
+        self.ask_for(|arrival| arrival.then.is_none());
+    }
+
+    /// Requests slots that have moved for a long time.
+    pub(super) fn request_late_slots(&self) {
+        let now = Instant::now();
+        self.ask_for(|arrival| arrival.time(now) > ASK_AFTER);
+    }
+
+    fn ask_for(&self, wanted: impl Fn(&Arrival) -> bool) {
+        let mut questions: HashMap<(Role, u64), Vec<u16>> = HashMap::default();
+        if self.handovers.arriving_count() == 0 {
+            return;
+        }
+        for ((role, slot), arrival) in
+            lock(&self.handovers.arriving).iter().filter(|(_, arrival)| !arrival.is_here && wanted(arrival))
+        {
+            questions.entry((*role, arrival.from())).or_default().push(*slot);
+        }
+        let epoch = self.epoch();
+        for ((role, from), slots) in questions {
+            let question = NodeMessage::Awaited { epoch, role, slots };
+            if self.send(from, question).is_err() {
+                self.count_dropped("awaited"); // and asked again
+            }
+        }
+    }
+
+    /// Another node requests these slots. This node hands over what it has. Slots that are already moving there are
+    /// reported when they have left.
+    pub fn awaited(self: &Arc<Self>, heir: u64, role: Role, slots: Vec<u16>) {
+        let mut slots: HashSet<u16> = slots.into_iter().collect();
+        let failed = self.send_orphans(heir, role, &slots);
+        // The order matters: slots go from the first list to the second.
+        let leaving = self.handovers.leaving.slots(role);
+        let departed = self.handovers.acting.departed(role);
+        slots.retain(|slot| !failed.contains(slot) && !leaving.contains(slot) && !departed.contains(slot));
+        let slots: Vec<u16> = slots.into_iter().collect();
+        let epoch = self.epoch();
+        if !slots.is_empty()
+            && self.send(heir, NodeMessage::SlotsMoved { epoch, role, slots, asked: true }).is_err()
+        {
+            self.count_dropped("slots_moved"); // it asks again
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Tracks which view each node acts by. A slot that has left is reported as moved only when all nodes act by the new
+//! view: until then a node may still send messages here, and this node forwards them. Links keep messages in order, so
+//! no forwarded message can come after the report.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use jid::BareJid;
+use muster_cluster::map::{HashMap, HashSet};
+use muster_cluster::{Member, Role, Slot, State};
+use tokio::time::Instant;
+
+use super::{SlotKey, lock};
+use crate::context::NodeContext;
+use crate::entity::Call;
+use crate::entity::registry::EntityRegistry;
+use crate::transport::message::NodeMessage;
+
+/// How long a moved slot waits for nodes that do not report their view. Silent nodes are removed from the view before
+/// that.
+pub(super) const ACTING_TIME_MAX: Duration = Duration::from_secs(4);
+
+/// The view that each node has applied, and the slots that wait for these acknowledgements.
+#[derive(Default)]
+pub(super) struct ViewAcks {
+    /// The highest epoch that each node acts by, by incarnation.
+    nodes: Mutex<HashMap<u64, u64>>,
+    departed: Mutex<Vec<DepartedSlots>>,
+}
+
+struct DepartedSlots {
+    role: Role,
+    to: u64,
+    slots: Vec<u16>,
+    epoch: u64,
+    since: Instant,
+}
+
+impl ViewAcks {
+    /// Whether that node acts by the view of that epoch or a later one.
+    pub(super) fn acts(&self, node: u64, epoch: u64) -> bool {
+        lock(&self.nodes).get(&node).is_some_and(|acts| *acts >= epoch)
+    }
+
+    pub(super) fn forget(&self) {
+        lock(&self.departed).clear();
+    }
+
+    /// The lowest epoch that any of these nodes acts by.
+    fn lowest_applied_epoch(&self, nodes: &[u64]) -> u64 {
+        let acting = lock(&self.nodes);
+        let acts = nodes.iter().map(|node| acting.get(node).copied().unwrap_or_default());
+        acts.min().unwrap_or(u64::MAX)
+    }
+
+    /// The new owner of a slot that has left and was not reported as moved.
+    pub(super) fn goes_to(&self, (role, slot): SlotKey) -> Option<u64> {
+        let departed = lock(&self.departed);
+        departed.iter().rfind(|it| it.role == role && it.slots.contains(&slot)).map(|it| it.to)
+    }
+
+    /// The slots of a role that have left and were not reported as moved.
+    pub(super) fn departed(&self, role: Role) -> HashSet<u16> {
+        let departed = lock(&self.departed);
+        departed.iter().filter(|it| it.role == role).flat_map(|it| it.slots.iter().copied()).collect()
+    }
+
+    /// The number of slots that have left and were not reported as moved.
+    pub(super) fn departed_count(&self) -> usize {
+        lock(&self.departed).iter().map(|departed| departed.slots.len()).sum()
+    }
+}
+
+/// The origin of a message from another node.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct MessageSource {
+    /// The sender.
+    pub(super) node: u64,
+    /// The epoch of the sender's view.
+    pub(super) epoch: u64,
+    /// The message is repeated; its first receiver is dead.
+    pub(super) again: bool,
+    /// The sender forwarded it for others, which took the sender for the owner.
+    pub(super) is_sent_on: bool,
+}
+
+thread_local! {
+    static HEARD: Cell<Option<MessageSource>> = const { Cell::new(None) };
+}
+
+/// While it exists, messages that this thread handles have that origin.
+pub struct MessageOrigin(Option<MessageSource>);
+
+impl MessageOrigin {
+    /// A message of that node, sent by the view of that epoch.
+    pub fn from(node: u64, epoch: u64) -> Self {
+        Self(HEARD.replace(Some(MessageSource { node, epoch, ..MessageSource::default() })))
+    }
+
+    /// A message that the node sent or forwarded to an owner that is dead, and now repeats.
+    pub fn again(node: u64, is_sent_on: bool) -> Self {
+        Self(HEARD.replace(Some(MessageSource { node, epoch: u64::MAX, again: true, is_sent_on })))
+    }
+}
+
+impl Drop for MessageOrigin {
+    fn drop(&mut self) {
+        HEARD.set(self.0);
+    }
+}
+
+/// The origin of the message that this thread handles now, if it came from another node.
+pub(super) fn current_source() -> Option<MessageSource> {
+    HEARD.get()
+}
+
+impl NodeContext {
+    /// Whether this node owns a slot by its current table.
+    pub fn owns(&self, role: Role, slot: Slot) -> bool {
+        self.table().owner(role, slot).is_some_and(|owner| owner.incarnation.0 == self.me())
+    }
+
+    /// The other members that are up.
+    pub fn others(&self) -> Vec<u64> {
+        let is_there = |member: &&Member| member.state != State::Down && member.incarnation.0 != self.me();
+        self.table().view().members.iter().filter(is_there).map(|member| member.incarnation.0).collect()
+    }
+
+    /// Reports to all nodes that this one acts by a view, after every arbiter has finished its work under the previous
+    /// one.
+    pub(super) fn send_view_ack(self: &Arc<Self>, epoch: u64) {
+        let waits = Arc::new(AtomicUsize::new(self.executors.len()));
+        for executor in &self.executors {
+            let (context, waits) = (self.clone(), waits.clone());
+            executor.run(move || {
+                if waits.fetch_sub(1, Ordering::AcqRel) == 1 {
+                    for node in context.others() {
+                        #[cfg(feature = "next-version")]
+                        drop(context.send(node, NodeMessage::Steps(epoch)));
+                        if context.send(node, NodeMessage::Acting { epoch }).is_err() {
+                            context.count_dropped("acting");
+                        }
+                    }
+                }
+            });
+        }
+    }
+
+    /// Another node reports that it acts by the view of that epoch.
+    pub fn handle_view_ack(self: &Arc<Self>, node: u64, epoch: u64) {
+        {
+            let mut nodes = lock(&self.handovers.acting.nodes);
+            let acts = nodes.entry(node).or_default();
+            *acts = epoch.max(*acts);
+        }
+        self.report_departed_slots();
+        self.start_arrived_slots();
+    }
+
+    /// The lowest epoch that any other node acts by.
+    pub(super) fn lowest_applied_epoch(&self) -> u64 {
+        self.handovers.acting.lowest_applied_epoch(&self.others())
+    }
+
+    /// Slots have left. Reports this to their new owner now, or when all nodes act by the view of the move.
+    pub(super) fn departed(&self, role: Role, to: u64, mut slots: Vec<u16>) {
+        let (epoch, since) = (self.epoch(), Instant::now());
+        let acting = &self.handovers.acting;
+        let others = self.others();
+        // The lock keeps the reports in order.
+        let mut departed = lock(&acting.departed);
+        let is_said = acting.lowest_applied_epoch(&others) >= epoch && self.say_moved(role, to, &slots);
+        if is_said || !others.contains(&to) {
+            return;
+        }
+        // Thousands of slots leave one after the other, so their entries are merged.
+        match departed.last_mut() {
+            Some(last) if (last.role, last.to, last.epoch) == (role, to, epoch) => {
+                last.slots.append(&mut slots)
+            }
+            _ => departed.push(DepartedSlots { role, to, slots, epoch, since }),
+        }
+    }
+
+    /// Reports slots as moved if all nodes act by the new view, or if the time limit has passed.
+    pub fn report_departed_slots(&self) {
+        let acting = &self.handovers.acting;
+        let mut departed = lock(&acting.departed);
+        if departed.is_empty() {
+            return;
+        }
+        let others = self.others();
+        lock(&acting.nodes).retain(|node, _| others.contains(node));
+        let lowest_applied_epoch = acting.lowest_applied_epoch(&others);
+        departed.retain(|it| {
+            let waits = lowest_applied_epoch < it.epoch && it.since.elapsed() <= ACTING_TIME_MAX;
+            waits || !self.say_moved(it.role, it.to, &it.slots) && others.contains(&it.to)
+        });
+    }
+
+    /// Sends the report. False: it must be repeated later, as long as the node is a member.
+    fn say_moved(&self, role: Role, to: u64, slots: &[u16]) -> bool {
+        let (epoch, slots) = (self.epoch(), slots.to_vec());
+        let said = self.send(to, NodeMessage::SlotsMoved { epoch, role, slots, asked: false }).is_ok();
+        if !said {
+            self.count_dropped("slots_moved");
+        }
+        said
+    }
+
+    /// A machine was received whose slot moves on: so does the machine.
+    pub fn pass_on(&self, registry: &EntityRegistry, slot: u16, address: &BareJid) {
+        let to =
+            self.handovers.leaving.tell((registry.kind.role, slot), &(registry.kind.id, address.clone()));
+        if let Some(to) = to {
+            registry.call_if_there(slot, address, Call::Leave(to));
+        }
+    }
+
+    /// A slot was received by an older view, and the current one gives it to another node.
+    pub(super) fn send_on(self: &Arc<Self>, (role, slot): SlotKey) {
+        let Some(to) = self.table().owner(role, Slot(slot)).map(|owner| owner.incarnation.0) else { return };
+        self.handovers.leaving.begin_or_extend((role, slot), to);
+        let leaving = HashMap::from_iter([((role, slot), to)]);
+        self.tell_to_leave(&leaving);
+        self.handovers.leaving.all_are_notified([(role, slot)].into_iter(), |_| false, self);
+    }
+}

@@ -1,0 +1,48 @@
+//! The sessions of this node whose clients do not take their messages, for administrators.
+
+use std::time::Duration;
+
+use muster_proto::session::{QueuedMessages, Session};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
+
+use crate::context::now;
+use crate::system::System;
+
+/// The time limit for all sessions to answer. A busy one is left out.
+const LOOK_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Removes all but those with the most messages.
+pub fn keep_longest(found: &mut Vec<QueuedMessages>, limit: usize) {
+    found.sort_by(|one, other| other.messages.cmp(&one.messages).then_with(|| one.jid.cmp(&other.jid)));
+    found.truncate(limit);
+}
+
+impl System {
+    /// The sessions that this node owns and that have the most waiting messages, at most `limit`. It asks every session
+    /// once, which takes about a microsecond for each.
+    pub async fn waiting(&self, limit: usize) -> Vec<QueuedMessages> {
+        let (found, mut reports) = mpsc::unbounded_channel();
+        let now = now();
+        // The channel closes when the last session has answered.
+        self.context().look_at(
+            |address| address.node().is_some(),
+            move |session: &Session| {
+                if let Some(waiting) = session.waiting(now) {
+                    // The receiver may have gone after the time limit.
+                    let _ = found.send(waiting);
+                }
+            },
+        );
+        let deadline = Instant::now() + LOOK_TIME_MAX;
+        let mut longest = Vec::new();
+        while let Ok(Some(waiting)) = timeout_at(deadline, reports.recv()).await {
+            longest.push(waiting);
+            if longest.len() >= 2 * limit.max(1) {
+                keep_longest(&mut longest, limit);
+            }
+        }
+        keep_longest(&mut longest, limit);
+        longest
+    }
+}

@@ -1,0 +1,50 @@
+//! Classifies the errors of PostgreSQL.
+
+use std::error::Error as _;
+
+use tokio_postgres::Error;
+use tokio_postgres::error::SqlState;
+
+/// The reaction to an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RetryAction {
+    /// Repeat the transaction on the same connection. Another transaction was in its way.
+    Repeat,
+    /// Connect again, perhaps to another server, and repeat.
+    Reconnect,
+    /// Nothing. The request itself is wrong.
+    None,
+}
+
+/// The reaction to this error.
+pub(super) fn retry_action(error: &Error) -> RetryAction {
+    let Some(code) = error.code() else { return RetryAction::Reconnect };
+    if [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED].contains(code) {
+        return RetryAction::Repeat;
+    }
+    // A transaction that an earlier error ended. That error decides.
+    if *code == SqlState::IN_FAILED_SQL_TRANSACTION {
+        return RetryAction::None;
+    }
+    let is_blocked = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::LOCK_NOT_AVAILABLE].contains(code);
+    // Connection, lack of resources (a full disk, too many connections), shutdown, input or output of the server.
+    let is_of_server = ["08", "53", "57", "58", "XX"].iter().any(|class| code.code().starts_with(class));
+    if is_blocked || is_of_server { RetryAction::Reconnect } else { RetryAction::None }
+}
+
+/// Whether the server refuses the user, the password or the database.
+pub(super) fn is_refusal(error: &Error) -> bool {
+    error.code().is_some_and(|code| {
+        code.code().starts_with("28")
+            || [SqlState::INVALID_CATALOG_NAME, SqlState::INSUFFICIENT_PRIVILEGE].contains(code)
+    })
+}
+
+/// The error with its cause, which the library's own text leaves out.
+pub(super) fn text(error: &Error) -> String {
+    match (error.as_db_error(), error.source()) {
+        (Some(error), _) => error.message().to_owned(),
+        (None, Some(cause)) => format!("{error}: {cause}"),
+        (None, None) => error.to_string(),
+    }
+}

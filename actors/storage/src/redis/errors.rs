@@ -1,0 +1,70 @@
+//! Classifies the errors of Redis.
+
+use muster_store::StoreError;
+use redis::{ErrorKind, RedisError, ServerErrorKind, Value};
+
+/// The reaction to an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RetryAction {
+    /// Send the texts of the scripts.
+    SendScripts,
+    /// Connect again, perhaps to another server, and repeat.
+    Reconnect,
+    /// Repeat a little later.
+    Wait,
+    /// Nothing. Report the error.
+    None,
+}
+
+/// The reaction to this answer.
+pub(super) fn retry_action(value: &Value) -> RetryAction {
+    let Value::ServerError(error) = value else { return RetryAction::None };
+    match error.kind() {
+        Some(ServerErrorKind::NoScript) => RetryAction::SendScripts,
+        // The server is no longer the master, or the slot is no longer there.
+        Some(ServerErrorKind::ReadOnly | ServerErrorKind::MasterDown | ServerErrorKind::Moved) => {
+            RetryAction::Reconnect
+        }
+        Some(
+            ServerErrorKind::BusyLoading
+            | ServerErrorKind::ClusterDown
+            | ServerErrorKind::TryAgain
+            | ServerErrorKind::Ask,
+        ) => RetryAction::Wait,
+        // A replica answers with the first error. A script answers with the second one.
+        _ if error.to_string().contains("READONLY") => RetryAction::Reconnect,
+        _ => RetryAction::None,
+    }
+}
+
+/// The error in an answer, or an error for an answer of the wrong type.
+pub(super) fn refusal(value: &Value) -> StoreError {
+    let Value::ServerError(error) = value else { return unexpected() };
+    let text = error.to_string();
+    if text.contains("OOM ") || error.code() == "OOM" {
+        StoreError::Away("Redis is out of memory; raise its maxmemory".to_owned())
+    } else if text.contains("MISCONF") {
+        StoreError::Away(format!("Redis cannot write to its disk; free some space ({text})"))
+    } else if text.contains("NOREPLICAS") {
+        StoreError::Away("Redis has too few replicas to write to".to_owned())
+    } else if ["BUSY", "NOAUTH", "NOPERM"].contains(&error.code()) {
+        StoreError::Away(text)
+    } else {
+        StoreError::Failed(text)
+    }
+}
+
+/// The error for an answer that its command cannot have.
+pub(super) fn unexpected() -> StoreError {
+    StoreError::Failed("Redis gave an answer that its command does not have".to_owned())
+}
+
+/// Whether the same command may succeed later, perhaps on another connection.
+pub(super) fn is_temporary(error: &RedisError) -> bool {
+    !matches!(
+        error.kind(),
+        ErrorKind::AuthenticationFailed
+            | ErrorKind::InvalidClientConfig
+            | ErrorKind::Server(ServerErrorKind::NoPerm | ServerErrorKind::CrossSlot)
+    )
+}

@@ -1,0 +1,101 @@
+//! Chooses the thread for a request. Two threads serve requests, but those of one slot keep their order.
+//!
+//! A query goes to the reader. If a write of its slot waits at the writer, the query follows it there. A write
+//! goes to the writer. If a query of its slot waits at the reader, the write queues behind it, and the reader passes
+//! it on.
+
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+
+use super::super::slots::SLOTS;
+
+/// The number of waiting requests of each slot at each thread.
+pub(super) struct ThreadLoads {
+    reader: Box<[AtomicU32]>,
+    writer: Box<[AtomicU32]>,
+}
+
+impl Default for ThreadLoads {
+    fn default() -> Self {
+        let zeros = || (0..SLOTS).map(|_| AtomicU32::new(0)).collect();
+        Self { reader: zeros(), writer: zeros() }
+    }
+}
+
+impl ThreadLoads {
+    /// Counts a query. Returns whether it goes to the reader.
+    pub(super) fn query(&self, slot: u16) -> bool {
+        let slot = usize::from(slot);
+        let to_reader = self.reader[slot].load(SeqCst) > 0 || self.writer[slot].load(SeqCst) == 0;
+        let worker = if to_reader { &self.reader } else { &self.writer };
+        worker[slot].fetch_add(1, SeqCst);
+        to_reader
+    }
+
+    /// Counts a batch. Returns whether it goes to the reader first.
+    pub(super) fn write(&self, slots: &[u16]) -> bool {
+        let to_reader = slots.iter().any(|slot| self.reader[usize::from(*slot)].load(SeqCst) > 0);
+        let worker = if to_reader { &self.reader } else { &self.writer };
+        for slot in slots {
+            worker[usize::from(*slot)].fetch_add(1, SeqCst);
+        }
+        to_reader
+    }
+
+    /// Whether a request of this slot waits at the writer.
+    pub(super) fn follows_a_write(&self, slot: u16) -> bool {
+        self.writer[usize::from(slot)].load(SeqCst) > 0
+    }
+
+    /// The reader passes a request on. From now on it counts at the writer; at the reader it counts until
+    /// [`ThreadLoads::read`].
+    pub(super) fn passed(&self, slots: &[u16]) {
+        for slot in slots {
+            self.writer[usize::from(*slot)].fetch_add(1, SeqCst);
+        }
+    }
+
+    /// The reader has finished a request.
+    pub(super) fn read(&self, slots: &[u16]) {
+        for slot in slots {
+            self.reader[usize::from(*slot)].fetch_sub(1, SeqCst);
+        }
+    }
+
+    /// The writer has answered a request.
+    pub(super) fn written(&self, slots: &[u16]) {
+        for slot in slots {
+            self.writer[usize::from(*slot)].fetch_sub(1, SeqCst);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_question_after_a_write_follows_it() {
+        let workers = ThreadLoads::default();
+        assert!(!workers.write(&[7]));
+        assert!(!workers.query(7));
+        assert!(workers.query(8), "another slot does not wait");
+        workers.written(&[7]);
+        workers.written(&[7]);
+        assert!(workers.query(7));
+    }
+
+    #[test]
+    fn a_write_after_a_question_queues_behind_it_and_so_does_what_follows() {
+        let workers = ThreadLoads::default();
+        assert!(workers.query(7));
+        assert!(workers.write(&[3, 7]));
+        assert!(workers.query(7));
+        workers.read(&[7]);
+        workers.passed(&[3, 7]);
+        workers.read(&[3, 7]);
+        assert!(workers.follows_a_write(7), "so the reader passes the second question on");
+        workers.passed(&[7]);
+        workers.read(&[7]);
+        assert!(!workers.query(7));
+    }
+}

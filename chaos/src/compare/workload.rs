@@ -1,0 +1,148 @@
+//! Runs one case once on one server.
+
+use anyhow::Context;
+
+use crate::client::{ClientSettings, Engine, Mechanism, Purpose, Targets};
+use crate::load::{
+    Archive, ArchiveQuery, Chat, Failover, Groups, Idle, LoadParameters, LoginStorm, Offline, Pace, Relay,
+    Report, Rooms,
+};
+
+use super::case::{Case, Workload};
+use super::server::{Kind, RELAY, Server, ServerEnvironment, archives, conference};
+
+/// Bytes of a message.
+const MESSAGE_BYTES: usize = 260;
+/// Bytes of a message where archives are measured.
+const ARCHIVED_BYTES: usize = 450;
+/// Messages that a client has missed before it catches up.
+const MISSED: u32 = 2_000;
+/// Stanzas after which a client asks for an acknowledgement.
+const ASK_EVERY: u32 = 5;
+const CONCURRENCY: usize = 20;
+/// How long messages flow before a node is killed and after it.
+const FAILOVER_SECONDS: f64 = 8.0;
+
+impl Case {
+    /// Runs it once.
+    pub(super) fn run(
+        &self,
+        server: &Server,
+        testbed: &ServerEnvironment,
+        idle: usize,
+        seconds: f64,
+    ) -> anyhow::Result<Report> {
+        let settings = ClientSettings {
+            accounts: server.accounts(testbed),
+            security: self.security,
+            mechanism: Mechanism::ScramSha1,
+            managed: self.managed,
+            resumes: self.managed,
+            ask_every: ASK_EVERY,
+            purpose: if server.kind == Kind::Floor { Purpose::Bare } else { Purpose::Session },
+            eager: false,
+        };
+        let scene = LoadParameters {
+            settings: settings.clone(),
+            server: server.processes.clone(),
+            warm_up_seconds: (seconds / 3.0).max(0.7),
+            seconds,
+            concurrency: CONCURRENCY,
+        };
+        let targets = Targets { distance: self.distance, ..Targets::of(server.targets(self.security)) };
+        if let Workload::Failover { clients, rate } = self.work {
+            let scene = LoadParameters { seconds: FAILOVER_SECONDS, concurrency: clients, ..scene };
+            let victim = server.pids().last().copied();
+            return Failover { clients, rate, bytes: MESSAGE_BYTES, victim }.run(&scene, &targets);
+        }
+        if let Workload::Conversation { clients } | Workload::CatchUp { clients } = self.work {
+            let settings = ClientSettings { accounts: testbed.history.readers.clone(), ..settings };
+            let mut engine = Engine::new(&targets, settings, clients)?;
+            let mut load = Archive::new(scene, clients, self.reading(testbed)?);
+            engine.run(&mut load)?;
+            engine.close();
+            return Ok(load.report());
+        }
+        let mut engine = Engine::new(&targets, settings, self.accounts(idle))?;
+        let folder = testbed.folder.join(server.kind.name());
+        let report = self.load(&mut engine, server, scene, idle, &|| archives::stored(server.kind, &folder));
+        engine.close();
+        report
+    }
+
+    fn reading(&self, testbed: &ServerEnvironment) -> anyhow::Result<ArchiveQuery> {
+        if matches!(self.work, Workload::CatchUp { .. }) {
+            let start = testbed.history.before_newest(MISSED)?;
+            return Ok(ArchiveQuery::Since { start, page: 100, messages: MISSED });
+        }
+        let contacts = (0..archives::CONTACTS).map(|number| testbed.history.contact(number)).collect();
+        Ok(ArchiveQuery::Conversation { contacts, messages: 50 })
+    }
+
+    fn load(
+        &self,
+        engine: &mut Engine,
+        server: &Server,
+        scene: LoadParameters,
+        idle: usize,
+        stored: &dyn Fn() -> Option<u64>,
+    ) -> anyhow::Result<Report> {
+        Ok(match self.work {
+            Workload::Archived { clients } => {
+                let before = stored();
+                let mut load = Chat::new(scene, clients, Pace::Closed(1), ARCHIVED_BYTES);
+                engine.run(&mut load)?;
+                let bytes = before.zip(stored()).map(|(before, after)| after.saturating_sub(before) as f64);
+                let entries = (2 * load.arrived()).max(1) as f64;
+                Report { stored_bytes: bytes.map(|bytes| bytes / entries), ..load.report() }
+            }
+            Workload::Chat { clients } => {
+                let mut load = Chat::new(scene, clients, Pace::Closed(1), MESSAGE_BYTES);
+                engine.run(&mut load)?;
+                load.report()
+            }
+            Workload::Relay { clients } => {
+                let (address, secret) = server.component.as_ref().context("this server has no component")?;
+                let relay = Relay::connect(*address, RELAY, secret, &scene.settings.accounts)?;
+                let chat = Chat::new(scene, clients, Pace::Closed(1), MESSAGE_BYTES);
+                let mut load = chat.through(RELAY, MESSAGE_BYTES);
+                engine.run(&mut load)?;
+                drop(relay);
+                load.report()
+            }
+            Workload::Rate { clients, rate } => {
+                let mut load = Chat::new(scene, clients, Pace::Open(rate), MESSAGE_BYTES);
+                engine.run(&mut load)?;
+                load.report()
+            }
+            Workload::Room { rooms, occupants } => {
+                let mut load = Rooms::new(scene, &conference(), rooms, occupants, 1, MESSAGE_BYTES);
+                engine.run(&mut load)?;
+                load.report()
+            }
+            Workload::Presence { groups, members } => {
+                let mut load = Groups::new(scene, groups, members);
+                engine.run(&mut load)?;
+                load.report()
+            }
+            Workload::Login { clients } => {
+                let mut load = LoginStorm::new(scene, clients);
+                engine.run(&mut load)?;
+                load.report()
+            }
+            Workload::Offline { pairs, each } => {
+                let mut load = Offline::new(scene, pairs, each, MESSAGE_BYTES);
+                engine.run(&mut load)?;
+                load.report()
+            }
+            Workload::Idle
+            | Workload::Failover { .. }
+            | Workload::Conversation { .. }
+            | Workload::CatchUp { .. } => {
+                let mut load = Idle::new(scene, idle);
+                engine.run(&mut load)?;
+                load.report()
+            }
+        })
+    }
+}

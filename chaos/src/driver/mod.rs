@@ -1,0 +1,240 @@
+//! Traffic on a cluster with faults. Sessions are resumed at any node, and all messages are recorded.
+
+mod connect;
+mod context;
+mod session;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+pub(crate) use context::TrafficContext;
+use session::{Session, SessionState};
+
+use crate::client::{ClientId, Clients, Load};
+use crate::history::{Kind, SharedHistory};
+use crate::load::body::StampReader;
+use crate::traffic::Traffic;
+
+const LOOK: Duration = Duration::from_millis(10);
+/// A client leaves a server that does not answer a request for an acknowledgement within this time.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Interval between requests for an acknowledgement.
+const ASK_EVERY: Duration = Duration::from_millis(500);
+const ASK_IDLE: Duration = Duration::from_secs(3);
+/// Time limit for all clients to log in for the first time.
+const ENTER_MAX: Duration = Duration::from_secs(90);
+/// How long messages are composed after all faults were removed.
+const SERVICE: Duration = Duration::from_secs(4);
+/// Time limit for the last messages to arrive after that.
+const REST_MAX: Duration = Duration::from_secs(40);
+
+/// Signals between the clients and the thread that injects faults.
+#[derive(Debug, Default)]
+pub struct Signals {
+    /// All clients are in.
+    pub began: AtomicBool,
+    /// All faults are healed, and none follows.
+    pub healed: AtomicBool,
+    /// The run cannot go on.
+    pub broken: AtomicBool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Entering,
+    Running,
+    Serving { until: Duration },
+    Resting { until: Duration },
+    Asking { until: Duration },
+    Done,
+}
+
+/// All traffic of a run.
+pub struct TrafficDriver {
+    shared_history: SharedHistory,
+    signals: Arc<Signals>,
+    chance: StdRng,
+    sessions: Vec<Session>,
+    reader: StampReader,
+    traffic: Vec<Box<dyn Traffic>>,
+    /// The traffic to which each client belongs.
+    owner: Vec<usize>,
+    phase: Phase,
+    /// Targets that run from the beginning.
+    nodes: usize,
+    /// The first target of the second cluster, which has as many nodes.
+    far_first: usize,
+}
+
+impl TrafficDriver {
+    /// Traffic on `nodes` nodes; client ids are given out in the order of the list.
+    #[must_use]
+    pub fn new(
+        traffic: Vec<Box<dyn Traffic>>,
+        nodes: usize,
+        seed: u64,
+        shared_history: SharedHistory,
+        signals: Arc<Signals>,
+    ) -> Self {
+        let owner: Vec<_> = traffic
+            .iter()
+            .enumerate()
+            .flat_map(|(index, traffic)| std::iter::repeat_n(index, traffic.clients()))
+            .collect();
+        Self {
+            shared_history,
+            signals,
+            chance: StdRng::seed_from_u64(seed),
+            sessions: owner.iter().map(|_| Session::new()).collect(),
+            reader: StampReader::default(),
+            traffic,
+            owner,
+            phase: Phase::Entering,
+            nodes,
+            far_first: 0,
+        }
+    }
+
+    /// How many clients there are.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.owner.len()
+    }
+
+    /// Clients that have their accounts at the second cluster.
+    #[must_use]
+    pub fn far(&self) -> std::ops::Range<ClientId> {
+        let far = self.traffic.iter().map(|traffic| traffic.far()).find(|far| !far.is_empty());
+        far.unwrap_or_default()
+    }
+
+    /// Names the first target of the second cluster.
+    pub fn set_far(&mut self, first: usize) {
+        self.far_first = first;
+    }
+
+    /// Lets one traffic act, with everything it may act on.
+    fn with<T>(
+        &mut self,
+        index: usize,
+        clients: &mut Clients,
+        act: impl FnOnce(&mut dyn Traffic, &mut TrafficContext<'_>) -> T,
+    ) -> T {
+        let mut stage = TrafficContext {
+            clients,
+            sessions: &mut self.sessions,
+            shared_history: &self.shared_history,
+            reader: &self.reader,
+            now: self.shared_history.now(),
+            composing: matches!(self.phase, Phase::Running | Phase::Serving { .. }),
+        };
+        act(&mut *self.traffic[index], &mut stage)
+    }
+
+    /// Moves on to the next phase when it is time.
+    fn advance(&mut self, clients: &mut Clients) {
+        let now = self.shared_history.now();
+        if self.signals.broken.load(Ordering::Relaxed) {
+            self.phase = Phase::Done;
+        }
+        self.phase = match self.phase {
+            Phase::Entering if self.is_in_or_closed() || now > ENTER_MAX => {
+                self.signals.began.store(true, Ordering::Relaxed);
+                Phase::Running
+            }
+            Phase::Running if self.signals.healed.load(Ordering::Relaxed) => {
+                self.shared_history.write().rest.healed_at = now;
+                Phase::Serving { until: now + SERVICE }
+            }
+            Phase::Serving { until } if now > until => {
+                for index in 0..self.traffic.len() {
+                    self.with(index, clients, |traffic, stage| traffic.rest(stage));
+                }
+                Phase::Resting { until: now + REST_MAX }
+            }
+            Phase::Resting { until } if now > until || self.is_quiet() => {
+                for index in 0..self.traffic.len() {
+                    self.with(index, clients, |traffic, stage| traffic.ask(stage));
+                }
+                Phase::Asking { until: now + PATIENCE * 2 }
+            }
+            Phase::Asking { until } if now > until || self.is_answered() => {
+                self.count_up();
+                Phase::Done
+            }
+            phase => phase,
+        };
+    }
+
+    fn is_in_or_closed(&self) -> bool {
+        self.sessions.iter().all(|session| matches!(session.place, SessionState::In | SessionState::Closed))
+    }
+
+    /// Whether no message or answer is outstanding.
+    fn is_quiet(&self) -> bool {
+        let owed = self
+            .sessions
+            .iter()
+            .any(|session| session.place != SessionState::Closed && (session.is_owed() || !session.is_in()));
+        let history = self.shared_history.write();
+        let missing = history.messages.iter().any(|message| {
+            let awaited = message.kind != Kind::Room && message.refused_at.is_none();
+            awaited
+                && message.acked_at.is_some()
+                && message.arrived_at.is_none()
+                && !history.needs_catch_up(message)
+        });
+        !owed && !missing
+    }
+
+    fn is_answered(&self) -> bool {
+        let owed = self.sessions.iter().any(|session| session.is_in() && session.is_owed());
+        !owed && self.traffic.iter().all(|traffic| traffic.is_answered())
+    }
+
+    /// Counts the stanzas that each live session has sent, and those that the server has handled.
+    fn count_up(&self) {
+        let of = |session: &Session| Some((session.life?, session.sent(), session.acked()));
+        let counts = self.sessions.iter().filter(|session| session.is_in()).filter_map(of).collect();
+        let mut history = self.shared_history.write();
+        history.rest.counts = counts;
+        self.traffic.iter().for_each(|traffic| traffic.conclude(&mut history));
+    }
+}
+
+impl Load for TrafficDriver {
+    fn ready(&mut self, id: ClientId, clients: &mut Clients) {
+        self.enter(id, clients);
+    }
+
+    fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
+        self.with(self.owner[id], clients, |traffic, stage| traffic.heard(id, stanza, stage));
+    }
+
+    fn handle_sm_element(&mut self, id: ClientId, word: &[u8], _: &mut Clients) {
+        if !word.starts_with(b"<a") {
+            return;
+        }
+        self.sessions[id].asked_at = None;
+        if let Some(h) = crate::client::attribute(word, "h").and_then(|h| h.parse().ok()) {
+            self.handled(id, h);
+        }
+    }
+
+    fn lost(&mut self, id: ClientId, why: &str, _: &mut Clients) {
+        self.lose(id, why);
+    }
+
+    fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
+        self.keep_in_touch(clients);
+        for index in 0..self.traffic.len() {
+            self.with(index, clients, |traffic, stage| traffic.tick(stage));
+        }
+        self.advance(clients);
+        (self.phase != Phase::Done).then_some(LOOK)
+    }
+}

@@ -1,0 +1,22 @@
+//! The two clusters do not reach each other. Connections between them are black holes.
+
+use super::{Fault, Injection};
+use crate::testbed::network::LinkState;
+
+pub(super) const APART: Fault = Fault {
+    name: "apart",
+    what: "two clusters that federate do not reach each other for some seconds",
+    nodes_min: 1,
+    stores: &[],
+    injection,
+};
+
+fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    injection.step(format!("nothing passes to {}", injection.testbed.order.domain));
+    injection.testbed.gate.iter().for_each(|gate| gate.set(LinkState::Held));
+    injection.last()?;
+    injection.step("it does again");
+    injection.testbed.gate.iter().for_each(|gate| gate.set(LinkState::Open));
+    injection.healed();
+    Ok(())
+}

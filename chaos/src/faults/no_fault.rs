@@ -1,0 +1,18 @@
+//! Injects no fault, so that a run shows the effects of its clients alone.
+
+use super::{Fault, Injection};
+
+pub(super) const CALM: Fault = Fault {
+    name: "calm",
+    what: "nothing breaks for a while; for loads that are hostile themselves",
+    nodes_min: 1,
+    stores: &[],
+    injection,
+};
+
+fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
+    injection.step("nothing breaks");
+    injection.last()?;
+    injection.healed();
+    Ok(())
+}

@@ -1,0 +1,61 @@
+//! Sessions, from their binding to their end. A session may have many connections.
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::client::ClientId;
+
+/// The index of a session in the history.
+pub type SessionId = usize;
+
+/// A session, which may have had many connections.
+#[derive(Clone, Debug, Serialize)]
+pub struct SessionRecord {
+    /// The client.
+    pub client: ClientId,
+    /// When it was bound.
+    pub from: Duration,
+    /// When it was lost, or closed by its client.
+    pub to: Option<Duration>,
+    /// The room it is in, and since when.
+    pub room: Option<(usize, Duration)>,
+}
+
+/// A period without a connection, after which the session was resumed.
+#[derive(Clone, Debug, Serialize)]
+pub struct Disconnection {
+    /// Of which session.
+    pub life: SessionId,
+    /// When the client noticed that its connection was gone.
+    pub from: Duration,
+    /// When the session went on.
+    pub to: Duration,
+    /// At which node it had been.
+    pub left: usize,
+    /// Why it was gone.
+    pub why: String,
+    /// The nodes that the client has tried without success, with the duration and the reason.
+    pub tried: Vec<String>,
+    /// At which node it went on.
+    pub found: usize,
+    /// The number of stanzas that the server reported as handled.
+    pub h: u32,
+}
+
+/// A session that could not be resumed.
+#[derive(Clone, Debug, Serialize)]
+pub struct FailedResumption {
+    /// Which.
+    pub life: SessionId,
+    /// When.
+    pub at: Duration,
+    /// At which node it had been.
+    pub left: usize,
+    /// When and why its connection there was lost.
+    pub lost: Option<(Duration, String)>,
+    /// Which node refused.
+    pub node: usize,
+    /// The server's message.
+    pub why: String,
+}

@@ -1,0 +1,334 @@
+//! A cluster of real processes on this machine. The harness controls every connection between them.
+
+mod balancer;
+mod layout;
+pub mod network;
+mod node;
+mod postgres;
+mod process;
+mod redis;
+mod sentinels;
+mod status;
+mod writes;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+
+pub use balancer::Balancer;
+pub use layout::{Layout, Store};
+use network::{LinkState, Network};
+pub use node::{Node, ProcessState};
+pub use redis::Redis;
+pub use sentinels::Sentinels;
+pub use status::{Member, StatusClient};
+pub use writes::Commit;
+
+use crate::client::Accounts;
+
+/// The domain of a run.
+pub const DOMAIN: &str = "chaos.localhost";
+/// The domain of a second cluster that federates with the first.
+pub const FAR_DOMAIN: &str = "far.localhost";
+/// How long a node may take until clients may be sent to it.
+const READY_TIME_MAX: Duration = Duration::from_secs(90);
+
+/// The configuration of a [`Testbed`].
+#[derive(Clone, Debug)]
+pub struct TestbedConfig {
+    /// The program.
+    pub muster: PathBuf,
+    /// Another build of it, for upgrades.
+    pub other: Option<PathBuf>,
+    /// Everything is made in it.
+    pub folder: PathBuf,
+    /// Nodes that run from the beginning.
+    pub nodes: usize,
+    /// Nodes that may be added later.
+    pub spare: usize,
+    /// Where things are kept.
+    pub store: Store,
+    /// Environment of every node.
+    pub environment: Vec<(String, String)>,
+    /// Its domain.
+    pub domain: &'static str,
+    /// The cluster that it federates with, if there is one.
+    pub peer: Option<Peer>,
+}
+
+/// Another cluster.
+#[derive(Clone, Debug)]
+pub struct Peer {
+    /// Its domain.
+    pub domain: &'static str,
+    /// Its gate.
+    pub address: std::net::SocketAddr,
+    /// The directory of a cluster whose certificate authority this one uses as well.
+    pub authority: Option<PathBuf>,
+}
+
+/// The server of a store. Its data survives its process.
+pub trait StoreServer: Send {
+    /// Kills the process.
+    ///
+    /// # Errors
+    /// The system refuses.
+    fn kill(&mut self) -> anyhow::Result<()>;
+
+    /// Suspends the process.
+    ///
+    /// # Errors
+    /// The system refuses.
+    fn pause(&mut self) -> anyhow::Result<()>;
+
+    /// Continues or starts the process, and waits until it answers.
+    ///
+    /// # Errors
+    /// It does not answer.
+    fn heal(&mut self) -> anyhow::Result<()>;
+
+    /// Makes the standby the primary. The former primary must be dead.
+    ///
+    /// # Errors
+    /// There is no standby, or it does not take over.
+    fn promote(&mut self) -> anyhow::Result<()> {
+        bail!("this store has no standby")
+    }
+
+    /// Makes a new standby in the place of the former primary.
+    ///
+    /// # Errors
+    /// It does not start.
+    fn add_standby(&mut self) -> anyhow::Result<()> {
+        bail!("this store has no standby")
+    }
+}
+
+/// A cluster under test.
+pub struct Testbed {
+    /// The configuration of the testbed.
+    pub order: TestbedConfig,
+    /// All its nodes, those that do not run included.
+    pub nodes: Vec<Node>,
+    /// The connections between the nodes.
+    pub network: Network,
+    /// The server of its store, if there is one.
+    pub server: Option<Box<dyn StoreServer>>,
+    /// Its own store, if that is several.
+    pub sentinels: Option<Sentinels>,
+    /// Where the other cluster connects, if there is one.
+    pub gate: Option<Balancer>,
+    layout: Layout,
+}
+
+impl Testbed {
+    /// Writes everything, makes the accounts and starts the first nodes.
+    ///
+    /// # Errors
+    /// A program is missing or does not start.
+    pub fn start(order: TestbedConfig, accounts: &Accounts, count: usize) -> anyhow::Result<Self> {
+        let layout = Layout::write(&order)?;
+        let mut server: Option<Box<dyn StoreServer>> = None;
+        let mut sentinels = None;
+        let storage = match order.store {
+            Store::Sqlite => None,
+            Store::Redis => {
+                let redis = Redis::start(&layout.folder, "redis", "")?;
+                let storage = redis.storage();
+                server = Some(Box::new(redis));
+                Some(storage)
+            }
+            Store::Postgres => {
+                let postgres = postgres::Postgres::start(&layout.folder)?;
+                let storage = postgres.storage();
+                server = Some(Box::new(postgres));
+                Some(storage)
+            }
+            Store::Sentinel => Some(sentinels.insert(Sentinels::start(&layout.folder)?).storage()),
+        };
+        layout.configure(storage.as_ref())?;
+        let pids = Arc::new(Mutex::new(vec![None; layout.nodes()]));
+        let network = Network::lay(&layout.ends(), pids.clone())?;
+        let nodes = (0..layout.nodes()).map(|number| layout.node(number, &order, &pids)).collect();
+        let mut testbed = Self { order, nodes, network, server, sentinels, gate: None, layout };
+        testbed.import(accounts, count)?;
+        for number in 0..testbed.order.nodes {
+            testbed.start_node(number)?;
+        }
+        let all: Vec<_> = (0..testbed.order.nodes).collect();
+        testbed.wait_until_ready(&all)?;
+        Ok(testbed)
+    }
+
+    fn import(&self, accounts: &Accounts, count: usize) -> anyhow::Result<()> {
+        let file = self.layout.folder.join("chaos-accounts");
+        std::fs::write(&file, accounts.file(0..count, self.order.domain))?;
+        let mut import = process::Command::new(&self.order.muster);
+        import.args(["user", "import"]).arg(&file).arg("--config").arg(&self.nodes[0].config);
+        let done = import.output().context("muster cannot be run")?;
+        if !done.status.success() {
+            bail!("the accounts could not be created: {}", String::from_utf8_lossy(&done.stderr));
+        }
+        Ok(())
+    }
+
+    /// Starts a node that does not run.
+    ///
+    /// # Errors
+    /// The program does not start.
+    pub fn start_node(&mut self, number: usize) -> anyhow::Result<()> {
+        let pid = self.nodes[number].start()?;
+        self.network.process(number, Some(pid));
+        Ok(())
+    }
+
+    /// Ends a node as a crash does.
+    ///
+    /// # Errors
+    /// The system does not do it.
+    pub fn kill_node(&mut self, number: usize) -> anyhow::Result<()> {
+        self.network.process(number, None);
+        self.nodes[number].kill()
+    }
+
+    /// Asks a node to end, and waits for that.
+    ///
+    /// # Errors
+    /// It does not end in time.
+    pub fn stop_node(&mut self, number: usize, most: Duration) -> anyhow::Result<()> {
+        let stopped = self.nodes[number].stop(most);
+        self.network.process(number, None);
+        stopped
+    }
+
+    /// Sets both directions between two nodes.
+    pub fn between(&self, one: usize, other: usize, flow: LinkState) {
+        self.network.set(one, other, flow);
+        self.network.set(other, one, flow);
+    }
+
+    /// Sets all wires between a node and the others.
+    pub fn around(&self, node: usize, flow: LinkState) {
+        for other in (0..self.nodes.len()).filter(|other| *other != node) {
+            self.between(node, other, flow);
+        }
+    }
+
+    /// The nodes whose process runs and is not stopped.
+    #[must_use]
+    pub fn running(&self) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|number| self.nodes[*number].run() == ProcessState::Running).collect()
+    }
+
+    /// Waits until nodes say that clients may be sent to them.
+    ///
+    /// # Errors
+    /// One does not, or has ended.
+    pub fn wait_until_ready(&mut self, which: &[usize]) -> anyhow::Result<()> {
+        let deadline = Instant::now() + READY_TIME_MAX;
+        for number in which {
+            loop {
+                let node = &mut self.nodes[*number];
+                let why = match node.observer.readiness() {
+                    Ok(()) => break,
+                    Err(why) => why,
+                };
+                if let Some(status) = node.ended() {
+                    bail!("{} ended ({status}): see {}", node.name, node.log().display());
+                }
+                if Instant::now() > deadline {
+                    bail!("{} is not ready ({why}): see {}", node.name, node.log().display());
+                }
+                std::thread::sleep(Duration::from_millis(50));
+            }
+        }
+        Ok(())
+    }
+
+    /// Where the nodes listen for other servers.
+    #[must_use]
+    pub fn servers(&self) -> Vec<std::net::SocketAddr> {
+        (0..self.nodes.len()).map(|number| self.layout.server(number)).collect()
+    }
+
+    /// Withdraws everything that was done to it: wires are open, processes run.
+    ///
+    /// # Errors
+    /// Something does not start.
+    pub fn heal(&mut self) -> anyhow::Result<()> {
+        self.network.heal();
+        self.gate.iter().for_each(|gate| gate.set(LinkState::Open));
+        if let Some(server) = &mut self.server {
+            server.heal()?;
+        }
+        if let Some(sentinels) = &mut self.sentinels {
+            sentinels.heal()?;
+        }
+        for number in 0..self.nodes.len() {
+            self.nodes[number].resume()?;
+            if self.nodes[number].run() == ProcessState::Ended && self.nodes[number].wanted {
+                self.start_node(number)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Why the cluster has not recovered, if it has not. A recovered cluster has only ready nodes that agree, and moves
+    /// no slots.
+    pub fn not_whole(&mut self) -> Option<String> {
+        let wanted: Vec<_> = (0..self.nodes.len()).filter(|number| self.nodes[*number].wanted).collect();
+        let names: Vec<_> = wanted.iter().map(|number| self.nodes[*number].name.clone()).collect();
+        let mut views = Vec::new();
+        for number in wanted {
+            let node = &mut self.nodes[number];
+            if let Some(status) = node.ended() {
+                return Some(format!("{} ended ({status})", node.name));
+            }
+            if let Err(why) = node.observer.readiness() {
+                return Some(format!("{} is not ready: {why}", node.name));
+            }
+            let status = match node.observer.status() {
+                Ok(status) => status,
+                Err(error) => return Some(format!("{} does not answer: {error}", node.name)),
+            };
+            let moving = status.slots_arriving + status.slots_leaving;
+            if moving > 0 {
+                return Some(format!("{moving} slots are moving to it at {}", node.name));
+            }
+            let bare =
+                node.observer.metrics().ok().and_then(|metrics| metrics.sum("muster_under_replicated_slots"));
+            if bare.is_some_and(|bare| bare > 0.0) {
+                return Some(format!("{} has slots with one copy", node.name));
+            }
+            let is_up = |name: &&String| {
+                status.nodes.iter().any(|seen| seen.member.node == **name && seen.member.state == "up")
+            };
+            if let Some(name) = names.iter().find(|name| !is_up(name)) {
+                return Some(format!("{name} is not up, as {} sees it", node.name));
+            }
+            views.push((status.epoch, status.view_epoch, status.nodes));
+        }
+        views.windows(2).any(|pair| pair[0] != pair[1]).then(|| "nodes act by different views".to_owned())
+    }
+
+    /// All that nodes say they wrote, by their logs, in the order in which they did.
+    #[must_use]
+    pub fn written(&self) -> Vec<Commit> {
+        let logs = self.nodes.iter().map(|node| std::fs::read_to_string(node.log()).unwrap_or_default());
+        writes::read(logs.enumerate())
+    }
+
+    /// A look at each node, for other threads.
+    #[must_use]
+    pub fn observers(&self) -> Vec<StatusClient> {
+        self.nodes.iter().map(|node| node.observer.clone()).collect()
+    }
+
+    /// The directory of everything.
+    #[must_use]
+    pub fn folder(&self) -> &Path {
+        &self.layout.folder
+    }
+}

@@ -1,0 +1,129 @@
+//! All connections between nodes. Each direction of each pair can be open, delayed or held. A held connection is a
+//! black hole: nothing is refused, and nothing arrives.
+
+mod dialer;
+mod gossip;
+mod links;
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use anyhow::Context;
+use tokio::sync::watch;
+
+/// The state of one direction between two nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LinkState {
+    /// As it should be.
+    #[default]
+    Open,
+    /// Nothing passes. Bytes of a link are delivered later, datagrams never.
+    Held,
+    /// All that passes is late by this much.
+    Slow(Duration),
+}
+
+/// The real addresses of a node, and the proxy addresses that other nodes use.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeAddresses {
+    /// Its link listener.
+    pub link: SocketAddr,
+    /// The public address of the node's links.
+    pub link_shown: SocketAddr,
+    /// Its gossip socket.
+    pub gossip: SocketAddr,
+    /// The public address of the node's gossip.
+    pub gossip_shown: SocketAddr,
+}
+
+/// The current state of all links.
+#[derive(Clone, Debug)]
+pub(super) struct State {
+    /// From the first to the second.
+    flows: Vec<Vec<LinkState>>,
+    /// Whether there is a process that could accept a link.
+    listening: Vec<bool>,
+}
+
+impl State {
+    fn flow(&self, from: usize, to: usize) -> LinkState {
+        self.flows[from][to]
+    }
+}
+
+/// The process ids of all nodes, to identify the dialling node.
+pub(in crate::testbed) type Pids = Arc<Mutex<Vec<Option<u32>>>>;
+
+/// The proxies between all nodes. They run on their own thread.
+pub struct Network {
+    state: Arc<watch::Sender<State>>,
+    pids: Pids,
+    thread: Option<JoinHandle<()>>,
+    end: Option<tokio::sync::oneshot::Sender<()>>,
+}
+
+impl Network {
+    /// Lays wires between nodes.
+    ///
+    /// # Errors
+    /// An address cannot be used.
+    pub(super) fn lay(ends: &[NodeAddresses], pids: Pids) -> anyhow::Result<Self> {
+        let count = ends.len();
+        let state = State { flows: vec![vec![LinkState::Open; count]; count], listening: vec![false; count] };
+        let (state, _) = watch::channel(state);
+        let state = Arc::new(state);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let (end, ended) = tokio::sync::oneshot::channel();
+        {
+            let _inside = runtime.enter();
+            let exchange = gossip::GossipProxy::bind(ends).context("the gossip wires")?;
+            for (node, ends) in ends.iter().enumerate() {
+                runtime.spawn(exchange.clone().serve(node, state.subscribe()));
+                let front = links::LinkProxy { node, ends: *ends, pids: pids.clone() };
+                runtime.spawn(front.serve(state.subscribe()));
+            }
+        }
+        let thread = std::thread::Builder::new().name("wires".into()).spawn(move || {
+            // An end that is dropped is an end, too.
+            let _ = runtime.block_on(ended);
+        })?;
+        Ok(Self { state, pids, thread: Some(thread), end: Some(end) })
+    }
+
+    /// Changes one direction.
+    pub fn set(&self, from: usize, to: usize, flow: LinkState) {
+        self.state.send_modify(|state| state.flows[from][to] = flow);
+    }
+
+    /// Opens everything.
+    pub fn heal(&self) {
+        self.state
+            .send_modify(|state| state.flows.iter_mut().flatten().for_each(|flow| *flow = LinkState::Open));
+    }
+
+    /// A node's process began or ended. Without one its link address refuses connections, as that of a dead process does.
+    pub fn process(&self, node: usize, pid: Option<u32>) {
+        self.pids.lock().expect("nobody panics with it")[node] = pid;
+        self.state.send_modify(|state| state.listening[node] = pid.is_some());
+    }
+}
+
+impl Drop for Network {
+    fn drop(&mut self) {
+        drop(self.end.take());
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Waits until a direction is not held, and says by how much it is late.
+async fn passage(state: &mut watch::Receiver<State>, from: usize, to: usize) -> Option<Duration> {
+    let state = state.wait_for(|state| state.flow(from, to) != LinkState::Held).await.ok()?;
+    match state.flow(from, to) {
+        LinkState::Slow(late) => Some(late),
+        LinkState::Open | LinkState::Held => Some(Duration::ZERO),
+    }
+}

@@ -1,0 +1,98 @@
+//! The thread that injects faults. After each fault it waits until the cluster has recovered. In the end it removes all
+//! faults.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::Plan;
+use crate::driver::Signals;
+use crate::faults::{self, Fault, Injection};
+use crate::history::SharedHistory;
+use crate::interrupt;
+use crate::testbed::{Testbed, TestbedConfig};
+
+/// Calm before the first fault and between any two.
+const CALM: std::ops::Range<f64> = 3.0..8.0;
+const LOOK: Duration = Duration::from_millis(100);
+
+/// Starts the faults. The cluster is returned without faults.
+pub(super) fn begin(
+    testbeds: Vec<Testbed>,
+    plan: Plan,
+    shared_history: SharedHistory,
+    signals: Arc<Signals>,
+) -> anyhow::Result<JoinHandle<anyhow::Result<Vec<Testbed>>>> {
+    let faults = chosen(&plan, &testbeds[0].order)?;
+    let thread = std::thread::Builder::new().name("faults".into()).spawn(move || {
+        let done = work(testbeds, &plan, &faults, &shared_history, &signals);
+        signals.broken.fetch_or(done.is_err(), Ordering::Relaxed);
+        signals.healed.store(true, Ordering::Relaxed);
+        done
+    })?;
+    Ok(thread)
+}
+
+fn chosen(plan: &Plan, order: &TestbedConfig) -> anyhow::Result<Vec<&'static Fault>> {
+    let mut chosen = Vec::new();
+    for name in &plan.faults {
+        if name == "mix" {
+            chosen.extend(faults::mixed(order));
+            continue;
+        }
+        let fault = faults::named(name)
+            .with_context(|| format!("there is no fault {name:?}: see `muster-chaos list`"))?;
+        if !fault.fits(order) {
+            bail!("{name} needs other nodes, another store or another build: see `muster-chaos list`");
+        }
+        chosen.push(fault);
+    }
+    Ok(chosen)
+}
+
+fn work(
+    mut testbeds: Vec<Testbed>,
+    plan: &Plan,
+    faults: &[&'static Fault],
+    shared_history: &SharedHistory,
+    signals: &Signals,
+) -> anyhow::Result<Vec<Testbed>> {
+    // The faults have their own random numbers, so that the timing of traffic does not change them.
+    let mut chance = StdRng::seed_from_u64(plan.seed ^ 0x6661_756c_7473);
+    while !signals.began.load(Ordering::Relaxed) {
+        interrupt::rest(LOOK)?;
+        if signals.broken.load(Ordering::Relaxed) {
+            return Ok(testbeds);
+        }
+    }
+    let end = Instant::now() + Duration::from_secs_f64(plan.minutes * 60.0);
+    let mut bag: Vec<&Fault> = Vec::new();
+    // Each named fault happens once, even if the time is over.
+    let mut required = if plan.faults.iter().any(|name| name == "mix") { 0 } else { faults.len() };
+    while !faults.is_empty()
+        && (required > 0 || Instant::now() < end)
+        && !signals.broken.load(Ordering::Relaxed)
+    {
+        required = required.saturating_sub(1);
+        interrupt::rest(Duration::from_secs_f64(chance.random_range(CALM)))?;
+        // Each fault comes once before any is repeated.
+        if bag.is_empty() {
+            bag = faults.to_vec();
+        }
+        let fault = bag.swap_remove(chance.random_range(0..bag.len()));
+        let at = if testbeds.len() > 1 { chance.random_range(0..testbeds.len()) } else { 0 };
+        let mut injection =
+            Injection::begin(fault.name, &mut testbeds[at], &mut chance, shared_history, plan.outage_seconds);
+        (fault.injection)(&mut injection).with_context(|| format!("the fault {}", fault.name))?;
+        injection.wait_until_whole()?;
+        injection.whole();
+    }
+    interrupt::rest(Duration::from_secs_f64(CALM.start))?;
+    testbeds.iter_mut().try_for_each(Testbed::heal)?;
+    Ok(testbeds)
+}

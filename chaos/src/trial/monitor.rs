@@ -1,0 +1,93 @@
+//! Observes every node several times a second. Each node has its own thread, so a suspended node delays no other
+//! observation.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use crate::history::{NodeSample, Sample, SharedHistory};
+use crate::testbed::{StatusClient, Testbed};
+
+const EVERY: Duration = Duration::from_millis(250);
+/// Of so many looks, one looks at metrics, too.
+const METRICS_EVERY: u32 = 4;
+
+type LatestSamples = Arc<Mutex<Vec<Option<NodeSample>>>>;
+
+/// The threads that sample the nodes. Dropping it ends them.
+pub(super) struct Monitor {
+    over: Arc<AtomicBool>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Monitor {
+    pub(super) fn begin(testbed: &Testbed, shared_history: SharedHistory) -> anyhow::Result<Self> {
+        let over = Arc::<AtomicBool>::default();
+        let last: LatestSamples = Arc::new(Mutex::new(vec![None; testbed.nodes.len()]));
+        let mut threads = Vec::new();
+        for (number, observer) in testbed.observers().into_iter().enumerate() {
+            let (over, last) = (over.clone(), last.clone());
+            threads.push(thread("look", move || {
+                let mut looks = 0u32;
+                let mut bare = None;
+                while !over.load(Ordering::Relaxed) {
+                    // Metrics cost more than the rest, and change slower.
+                    if looks.is_multiple_of(METRICS_EVERY) {
+                        bare =
+                            observer.metrics().ok().and_then(|all| all.sum("muster_under_replicated_slots"));
+                    }
+                    looks += 1;
+                    let seen = look(&observer, bare);
+                    last.lock().expect("nobody panics with it")[number] = seen;
+                    std::thread::sleep(EVERY);
+                }
+            })?);
+        }
+        let ended = over.clone();
+        threads.push(thread("samples", move || {
+            while !ended.load(Ordering::Relaxed) {
+                let nodes = last.lock().expect("nobody panics with it").clone();
+                let sample = Sample { at: shared_history.now(), nodes };
+                shared_history.write().samples.push(sample);
+                std::thread::sleep(EVERY);
+            }
+        })?);
+        Ok(Self { over, threads })
+    }
+}
+
+fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<JoinHandle<()>> {
+    std::thread::Builder::new().name(name.into()).spawn(work)
+}
+
+fn look(observer: &StatusClient, bare: Option<f64>) -> Option<NodeSample> {
+    let pid = observer.pid()?;
+    let status = observer.status().ok()?;
+    Some(NodeSample {
+        pid,
+        ready: observer.readiness().is_ok(),
+        epoch: status.epoch,
+        view_epoch: status.view_epoch,
+        moving: status.slots_arriving + status.slots_leaving,
+        members: status.nodes.into_iter().map(|seen| seen.member).collect(),
+        under_replicated: bare.map(|slots| slots as u64),
+        rss_kib: resident_kib(pid).unwrap_or_default(),
+    })
+}
+
+/// Resident memory of one process (proc(5), `/proc/pid/statm`, in pages).
+fn resident_kib(pid: u32) -> Option<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/statm")).ok()?;
+    let pages: u64 = text.split_whitespace().nth(1)?.parse().ok()?;
+    Some(pages * rustix::param::page_size() as u64 / 1024)
+}
+
+impl Drop for Monitor {
+    fn drop(&mut self) {
+        self.over.store(true, Ordering::Relaxed);
+        for thread in self.threads.drain(..) {
+            let _ = thread.join();
+        }
+    }
+}

@@ -1,0 +1,469 @@
+//! One incarnation of a node: performs what [`Membership`] decides and reports events to it.
+
+mod gossiping;
+mod register_calls;
+mod reporting;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::net::{TcpListener, UdpSocket};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+
+use crate::gossip::DatagramCipher;
+use crate::link::{self, Event, LinkContext, Receivers, Remote};
+use crate::log_throttle::LogThrottle;
+use crate::map::HashMap;
+use crate::membership::{DesiredState, Effect, GossipEntry, Input, Membership};
+use crate::shared::Shared;
+use crate::simulation::Environment;
+use crate::wire::Control;
+use crate::{
+    Config, Identity, Incarnation, Liveness, Member, NodeId, Peer, Roles, State, Table, View, ViewRegister,
+    metrics as names,
+};
+use gossiping::{gossip, gossip_entries};
+use register_calls::{claim, load, propose};
+use reporting::report;
+
+/// Interval at which time-outs are checked.
+const TICK: Duration = Duration::from_millis(100);
+/// The same interval for a node without a network.
+const TICK_ALONE: Duration = Duration::from_millis(500);
+/// How long a leaving node waits for its peers to confirm its messages.
+const FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Commands of the [`Cluster`](crate::Cluster) handle.
+#[derive(Debug)]
+pub(crate) enum Command {
+    DesiredState(DesiredState),
+    Forget(NodeId),
+    Rejoin(oneshot::Sender<Incarnation>),
+    Stop,
+}
+
+/// Why an incarnation ended.
+pub(crate) enum ExitReason {
+    /// The node stops.
+    Stop,
+    /// The node begins again as a new incarnation with the same desired state.
+    Rejoin(oneshot::Sender<Incarnation>, DesiredState),
+}
+
+/// Sockets that were bound at the start and outlive incarnations.
+pub(crate) struct BoundSockets {
+    pub(crate) links: Arc<TcpListener>,
+    pub(crate) gossip: Arc<UdpSocket>,
+    pub(crate) link_address: SocketAddr,
+    pub(crate) gossip_address: SocketAddr,
+    pub(crate) seal: DatagramCipher,
+}
+
+/// Everything that outlives incarnations.
+pub(crate) struct NodeResources {
+    pub(crate) config: Config,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) register: Arc<dyn ViewRegister>,
+    pub(crate) ends: Receivers,
+    pub(crate) bound: Option<BoundSockets>,
+    /// The network of a simulation, in place of bound sockets.
+    pub(crate) environment: Option<Arc<dyn Environment>>,
+    pub(crate) quiet: Arc<LogThrottle>,
+}
+
+/// Runs the [`Membership`] of one incarnation.
+pub(crate) struct MembershipDriver<'a> {
+    resources: &'a NodeResources,
+    membership: Membership,
+    context: Arc<LinkContext>,
+    events: mpsc::UnboundedReceiver<Event>,
+    /// Calls to the register, listeners and gossip. They end with the incarnation.
+    calls: JoinSet<Input>,
+    tasks: JoinSet<()>,
+    dials: HashMap<Incarnation, AbortHandle>,
+    wish: DesiredState,
+    leaving: Option<Instant>,
+    /// Whether the lease held at the last check.
+    held: bool,
+    /// Number of ticks so far.
+    ticks: u32,
+    /// Number of ticks since the lease last held.
+    ticks_without_lease: u32,
+}
+
+impl NodeResources {
+    fn is_alone(&self) -> bool {
+        self.bound.is_none() && self.environment.is_none()
+    }
+
+    fn member(&self, incarnation: Incarnation) -> Member {
+        Member {
+            node: self.config.node.clone(),
+            incarnation,
+            started: Some(self.shared.started),
+            zone: self.config.zone.clone(),
+            weight: self.config.weight,
+            roles: self.config.roles & Roles::all(),
+            state: State::Joining,
+            voter: false,
+            link: self
+                .bound
+                .as_ref()
+                .map(|b| b.link_address)
+                .or(self.environment.as_ref().map(|e| e.address())),
+            gossip: self.bound.as_ref().map(|b| b.gossip_address),
+            messages: self.config.messages,
+        }
+    }
+}
+
+impl<'a> MembershipDriver<'a> {
+    /// Begins an incarnation: listens, gossips, and reads the register.
+    pub(crate) fn begin(
+        resources: &'a NodeResources,
+        me: Incarnation,
+        wish: DesiredState,
+    ) -> MembershipDriver<'a> {
+        let shared = &resources.shared;
+        let me = resources.member(me);
+        let (sender, events) = mpsc::unbounded_channel();
+        let network = resources.config.network.as_ref();
+        let context = Arc::new(LinkContext {
+            me: Peer { node: me.node.clone(), incarnation: me.incarnation },
+            cluster: network.map(|n| n.cluster_id.clone()).unwrap_or_default(),
+            limits: resources.config.limits.clone(),
+            tls: shared.tls.clone(),
+            remotes: shared.remotes.clone(),
+            epoch: Arc::new(AtomicU64::new(0)),
+            events: sender,
+            ends: resources.ends.clone(),
+            awaited: Arc::default(),
+            quiet: resources.quiet.clone(),
+            environment: resources.environment.clone(),
+        });
+        if !resources.is_alone() {
+            shared.set_lease(Duration::ZERO);
+        }
+        let mut tasks = JoinSet::new();
+        if !resources.is_alone() {
+            tasks.spawn_local(link::beat(context.clone()));
+        }
+        if let Some(bound) = &resources.bound {
+            tasks.spawn_local(link::listen(context.clone(), bound.links.clone()));
+            tasks.spawn_local(gossip(resources, bound, &me, context.clone()));
+        }
+        if let Some(environment) = &resources.environment {
+            tasks.spawn_local(link::listen_to(context.clone(), environment.clone()));
+            tasks.spawn_local(gossip_entries(
+                environment.clone(),
+                shared.clone(),
+                me.clone(),
+                context.clone(),
+            ));
+        }
+        let identity = resources.environment.is_none().then(|| Identity::of(&resources.config));
+        MembershipDriver {
+            membership: Membership::new(me, wish, resources.is_alone(), &resources.config.limits)
+                .with_identity(identity),
+            resources,
+            context,
+            events,
+            calls: JoinSet::new(),
+            tasks,
+            dials: HashMap::default(),
+            wish,
+            leaving: None,
+            held: false,
+            ticks: 0,
+            ticks_without_lease: 0,
+        }
+    }
+
+    /// Runs until a command or a new view ends the incarnation.
+    pub(crate) async fn run(mut self, commands: &mut mpsc::UnboundedReceiver<Command>) -> ExitReason {
+        let mut tick = interval(if self.resources.is_alone() { TICK_ALONE } else { TICK });
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let input = tokio::select! {
+                // A fixed order lets a simulation repeat the run. Links bound the number of events.
+                biased;
+                Some(event) = self.events.recv() => {
+                    self.sign(&event);
+                    self.translate(event)
+                }
+                Some(answer) = self.calls.join_next() => Some(answer.unwrap_or(Input::Away)),
+                _ = tick.tick() => {
+                    self.bury();
+                    self.signs();
+                    self.step(Input::Tick);
+                    self.tell_operator();
+                    None
+                }
+                command = commands.recv() => match command {
+                    Some(Command::DesiredState(DesiredState::Gone)) => {
+                        self.leaving.get_or_insert_with(Instant::now);
+                        None
+                    }
+                    Some(Command::DesiredState(wish)) => {
+                        self.wish = wish;
+                        Some(Input::DesiredState(wish))
+                    }
+                    Some(Command::Forget(node)) => Some(Input::Forget(node)),
+                    Some(Command::Rejoin(reply)) => return self.end(ExitReason::Rejoin(reply, self.wish)),
+                    Some(Command::Stop) | None => return self.end(ExitReason::Stop),
+                },
+            };
+            if let Some(input) = input {
+                self.step(input);
+            }
+            if self.leaving.is_some_and(|since| since.elapsed() >= FLUSH_TIME_MAX || self.is_flushed()) {
+                self.leaving = None;
+                self.step(Input::DesiredState(DesiredState::Gone));
+            }
+            if self.membership.left() {
+                self.part().await;
+                return self.end(ExitReason::Stop);
+            }
+        }
+    }
+
+    fn end(&self, end: ExitReason) -> ExitReason {
+        self.part_from_all();
+        end
+    }
+
+    fn step(&mut self, input: Input) {
+        let mut effects = Vec::new();
+        self.membership.handle(input, self.context.now(), &mut effects);
+        // Readiness is updated before the table is published, because a waiting caller may check it at once.
+        self.resources.shared.ready.store(self.membership.is_ready(), Ordering::Relaxed);
+        self.resources.shared.set_lease(self.membership.lease());
+        for (peer, remote) in self.context.remotes.load().iter() {
+            remote.promises(self.membership.promises(*peer, self.context.now()));
+        }
+        for effect in effects {
+            self.perform(effect);
+        }
+        let register = self.membership.register();
+        if self.resources.shared.register.swap(register, Ordering::Relaxed) != register {
+            tracing::info!(reached = register, "the view register");
+            metrics::gauge!(names::REGISTER_UP).set(f64::from(u8::from(register)));
+        }
+    }
+
+    fn perform(&mut self, effect: Effect) {
+        match effect {
+            Effect::Load => {
+                let register = self.resources.register.clone();
+                self.calls.spawn_local(load(register, self.context.me.incarnation));
+            }
+            Effect::Propose { expected, view } => {
+                let register = self.resources.register.clone();
+                self.calls.spawn_local(async move { propose(&*register, expected, view).await });
+            }
+            Effect::ProposeBy { to, view } => self.tell(to, &Control::Propose { bytes: view.to_bytes() }),
+            Effect::Adopt { view, tell } => self.adopt(view, tell),
+            Effect::Ask { suspect } => {
+                let epoch = self.membership.view().epoch;
+                self.tell_all(&Control::Ask { epoch, suspect });
+            }
+            Effect::Claim { epoch, asked } => {
+                let (register, me) = (self.resources.register.clone(), self.context.me.incarnation);
+                self.calls.spawn_local(async move { claim(&*register, me, epoch, asked).await });
+            }
+            Effect::Answer { to, epoch, suspect, agree } => {
+                self.tell(to, &Control::Vote { epoch, suspect, agree });
+            }
+            Effect::Reset(peer) => {
+                if let Some(remote) = self.context.remotes.load().get(&peer) {
+                    tracing::info!(peer = %remote.who.node, "a link is silent and is opened again");
+                    remote.reset();
+                }
+            }
+            Effect::Ousted => {
+                tracing::warn!(incarnation = %self.context.me.incarnation, "this node was removed from the cluster");
+                self.part_from_all();
+                self.resources.shared.liveness.send_replace(Liveness::Ousted);
+            }
+            Effect::Replaced => {
+                let view = self.membership.view();
+                let address = view.member(&self.context.me.node).and_then(|other| other.link);
+                tracing::error!(?address, "another process, which started later, has this node's name");
+                self.part_from_all();
+                self.resources.shared.liveness.send_replace(Liveness::Replaced);
+            }
+            Effect::Refused(conflict) => {
+                self.part_from_all();
+                self.resources.shared.conflict.get_or_init(|| conflict);
+                self.resources.shared.liveness.send_replace(Liveness::Refused);
+            }
+        }
+    }
+
+    fn adopt(&mut self, view: View, tell: bool) {
+        let shared = &self.resources.shared;
+        let before = shared.table.load_full();
+        for member in &view.members {
+            let was = before.member(&member.node).map(|m| (m.incarnation, m.state));
+            if was != Some((member.incarnation, member.state)) {
+                tracing::info!(epoch = view.epoch, member = %member.node, state = ?member.state, "the view changed");
+            }
+        }
+        self.context.epoch.store(view.epoch, Ordering::Relaxed);
+        self.link_with(&view);
+        if tell {
+            self.tell_all(&Control::View { bytes: view.to_bytes() });
+        }
+        self.tell_all(&Control::Known { epoch: self.context.epoch.load(Ordering::Relaxed) });
+        let table = Arc::new(if before.epoch() == 0 { Table::new(view) } else { before.next(view) });
+        report(&table, self.context.me.incarnation);
+        shared.table.store(table.clone());
+        shared.watch.send_replace(table);
+    }
+
+    /// Keeps links with all members that are not down, and with no other node.
+    fn link_with(&mut self, view: &View) {
+        let mine = self.context.me.incarnation;
+        let me = self.resources.member(mine);
+        let own_end = view.member_of(mine).is_some_and(|m| m.state == State::Down) && !self.membership.left();
+        let mut remotes = HashMap::clone(&self.context.remotes.load());
+        let wanted = |m: &Member| m.state != State::Down && m.node != self.context.me.node && !own_end;
+        remotes.retain(|incarnation, remote| {
+            let keep = view.member_of(*incarnation).is_some_and(wanted);
+            if !keep {
+                remote.end();
+                self.dials.remove(incarnation).inspect(AbortHandle::abort);
+            }
+            keep
+        });
+        let mut fresh = Vec::new();
+        for member in view.members.iter().filter(|m| wanted(m)) {
+            let Some(address) = member.link else { continue };
+            remotes.entry(member.incarnation).or_insert_with(|| {
+                let who = Peer { node: member.node.clone(), incarnation: member.incarnation };
+                let version = me.common_version(member);
+                if version.is_none() {
+                    let (theirs, ours) = (member.messages, me.messages);
+                    tracing::error!(member = %member.node, theirs, ours, "the versions of two nodes are too far apart for a link; stop all nodes of the older version");
+                }
+                let remote = Arc::new(Remote::new(who, address, version, &self.context.limits));
+                fresh.push(remote.clone());
+                remote
+            });
+        }
+        self.context.remotes.store(Arc::new(remotes));
+        if !self.resources.is_alone() {
+            for remote in fresh {
+                let incarnation = remote.who.incarnation;
+                let task = self.tasks.spawn_local(link::keep(self.context.clone(), remote));
+                self.dials.insert(incarnation, task);
+            }
+        }
+    }
+
+    fn part_from_all(&self) {
+        for remote in self.context.remotes.swap(Arc::default()).values() {
+            remote.end();
+        }
+        self.resources.shared.ready.store(false, Ordering::Relaxed);
+        if !self.resources.is_alone() {
+            self.resources.shared.set_lease(Duration::ZERO);
+        }
+    }
+
+    /// Waits until the last view has reached the peers.
+    async fn part(&self) {
+        let told = async {
+            while self.context.remotes.load().values().any(|r| r.is_up() && r.words.has_control()) {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        let _ = timeout(FLUSH_TIME_MAX, told).await;
+    }
+
+    fn is_flushed(&self) -> bool {
+        self.context.remotes.load().values().all(|r| r.outbox.bytes() == 0)
+    }
+
+    fn tell(&self, to: Incarnation, control: &Control) {
+        if let Some(remote) = self.context.remotes.load().get(&to) {
+            remote.say(control);
+        }
+    }
+
+    fn tell_all(&self, control: &Control) {
+        for remote in self.context.remotes.load().values() {
+            remote.say(control);
+        }
+    }
+
+    /// Translates an event of a link into an input of [`Membership`].
+    fn translate(&self, event: Event) -> Option<Input> {
+        match event {
+            Event::Up(peer) => {
+                let view = self.membership.view();
+                if view.epoch > 0 {
+                    self.tell(peer, &Control::View { bytes: view.to_bytes() });
+                }
+                Some(Input::Up(peer))
+            }
+            Event::Lost(peer) => Some(Input::Lost(peer)),
+            Event::Gone(peer) => Some(Input::Gone(peer)),
+            Event::Epoch(epoch) => Some(Input::Epoch(epoch)),
+            Event::Stranger => Some(Input::Stranger),
+            Event::Said(_, Control::View { bytes }) => View::from_bytes(&bytes).ok().map(Input::Heard),
+            Event::Said(_, Control::Propose { bytes }) => {
+                View::from_bytes(&bytes).ok().map(Input::ProposedTo)
+            }
+            Event::Said(by, Control::Ask { suspect, .. }) => Some(Input::Asked { by, suspect }),
+            Event::Said(by, Control::Vote { epoch, suspect, agree }) => {
+                Some(Input::Voted { by, epoch, suspect, agree })
+            }
+            Event::Said(by, Control::Known { epoch }) => Some(Input::Knows(by, epoch)),
+            Event::Said(..) => None,
+        }
+    }
+
+    /// Removes finished tasks and logs those that panicked.
+    fn bury(&mut self) {
+        while let Some(ended) = self.tasks.try_join_next() {
+            if let Err(error) = ended
+                && error.is_panic()
+            {
+                tracing::error!(%error, "a task of the cluster panicked");
+            }
+        }
+    }
+
+    /// Reports to [`Membership`] when each peer was last heard, and what gossip says of it.
+    fn signs(&mut self) {
+        for (peer, remote) in self.context.remotes.load_full().iter() {
+            self.sign_of(*peer, remote);
+        }
+        self.resources.shared.missing.store(self.membership.missing(self.context.now()), Ordering::Relaxed);
+    }
+
+    /// Refreshes the last sign of life of the peer that an event concerns, before the event is handled.
+    fn sign(&mut self, event: &Event) {
+        if let Event::Lost(peer) | Event::Said(_, Control::Ask { suspect: peer, .. }) = event
+            && let Some(remote) = self.context.remotes.load().get(peer)
+        {
+            self.sign_of(*peer, remote);
+        }
+    }
+
+    /// The input only stores the sign. The next input decides with it.
+    fn sign_of(&mut self, peer: Incarnation, remote: &Remote) {
+        let facts = self.resources.shared.facts.load();
+        let fact = facts.get(&remote.who.node).filter(|f| f.incarnation == peer);
+        let gossiped = fact.map(|f| GossipEntry { alive: f.alive, missing: f.missing, register: f.register });
+        let signs = Input::Signs { peer, heard: remote.heard(), answered: remote.answered(), gossiped };
+        let mut effects = Vec::new();
+        self.membership.handle(signs, self.context.now(), &mut effects);
+        effects.into_iter().for_each(|effect| self.perform(effect));
+    }
+}

@@ -1,0 +1,148 @@
+//! The gossip task of one incarnation, and its replacement in a simulation.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::net::lookup_host;
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::{BoundSockets, NodeResources};
+use crate::gossip::{Gossip, GossipConfig, NodeReports};
+use crate::link::{Event, LinkContext};
+use crate::log_throttle::LogThrottle;
+use crate::shared::Shared;
+use crate::simulation::Environment;
+use crate::{GossipFacts, Member, State, metrics as names};
+
+/// Interval between two exchanges with the gossip library.
+const GOSSIP_EVERY: Duration = Duration::from_millis(250);
+/// Nodes that are not heard are greeted this often.
+const GREET_EVERY: Duration = Duration::from_secs(1);
+
+/// Gossips until the incarnation ends.
+pub(super) fn gossip(
+    resources: &NodeResources,
+    bound: &BoundSockets,
+    me: &Member,
+    context: Arc<LinkContext>,
+) -> impl Future<Output = ()> + use<> {
+    let network = resources.config.network.clone().expect("what is bound is a network");
+    let (shared, quiet, me) = (resources.shared.clone(), resources.quiet.clone(), me.clone());
+    let (version, advertise) = (resources.config.version.clone(), bound.gossip_address);
+    let (socket, seal) = (bound.gossip.clone(), bound.seal.clone());
+    async move {
+        let setting = GossipConfig {
+            me: &me,
+            version: &version,
+            cluster: &network.cluster_id,
+            advertise,
+            socket,
+            seal,
+            quiet: quiet.clone(),
+        };
+        let gossip = match Gossip::start(setting).await {
+            Ok(gossip) => gossip,
+            Err(error) => return tracing::error!(%error, "gossip does not start"),
+        };
+        let greet = |address| {
+            if address != advertise {
+                gossip.greet(address);
+            }
+        };
+        tokio::join!(
+            talk(&gossip, &shared, &context),
+            greet_members(&shared, &me, greet),
+            greet_seeds(&shared, &me, &network.seeds, &quiet, greet),
+        );
+    }
+}
+
+/// Tells and asks.
+async fn talk(gossip: &Gossip, shared: &Shared, context: &LinkContext) {
+    let mut turn = interval(GOSSIP_EVERY);
+    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        turn.tick().await;
+        let known = context.epoch.load(Ordering::Relaxed);
+        let load = *shared.load.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let missing = shared.missing.load(Ordering::Relaxed);
+        gossip.tell(known, load, missing, shared.register.load(Ordering::Relaxed)).await;
+        handle_received(gossip.facts().await, known, shared, context);
+    }
+}
+
+/// Greets the members of the view that gossip does not hear, at the addresses that the view has.
+async fn greet_members(shared: &Shared, me: &Member, greet: impl Fn(SocketAddr)) {
+    let mut turn = interval(GREET_EVERY);
+    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        turn.tick().await;
+        let (table, facts) = (shared.table.load(), shared.facts.load());
+        let is_heard = |member: &Member| {
+            facts.get(&member.node).is_some_and(|f| f.alive && f.incarnation == member.incarnation)
+        };
+        let others = table.view().members.iter().filter(|m| m.state != State::Down && m.node != me.node);
+        others.filter(|m| !is_heard(m)).filter_map(|m| m.gossip).for_each(&greet);
+    }
+}
+
+/// Greets all addresses of the seeds until another node is heard. DNS may not know the first nodes of a cluster when they start,
+/// so their names are resolved each time.
+async fn greet_seeds(
+    shared: &Shared,
+    me: &Member,
+    seeds: &[String],
+    quiet: &LogThrottle,
+    greet: impl Fn(SocketAddr),
+) {
+    let mut turn = interval(GREET_EVERY);
+    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        turn.tick().await;
+        if shared.facts.load().iter().any(|(node, fact)| *node != me.node && fact.alive) {
+            continue;
+        }
+        for seed in seeds {
+            match lookup_host(seed).await {
+                Ok(addresses) => addresses.for_each(&greet),
+                Err(error) => {
+                    if let Some(times) = quiet.due("seed") {
+                        tracing::info!(seed, %error, times, "a seed has no address yet; it is resolved again each second");
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Evaluates the reports of other nodes.
+fn handle_received(facts: NodeReports, known: u64, shared: &Shared, context: &LinkContext) {
+    if let Some(highest) = facts.values().map(|f| f.epoch).max().filter(|e| *e > known) {
+        context.tell(Event::Epoch(highest));
+    }
+    metrics::gauge!(names::ALIVE).set(facts.values().filter(|f| f.alive).count() as f64);
+    shared.facts.store(Arc::new(facts));
+}
+
+/// The gossip of a simulation.
+pub(super) async fn gossip_entries(
+    environment: Arc<dyn Environment>,
+    shared: Arc<Shared>,
+    me: Member,
+    context: Arc<LinkContext>,
+) {
+    let mut turn = interval(GOSSIP_EVERY);
+    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        turn.tick().await;
+        let epoch = context.epoch.load(Ordering::Relaxed);
+        let load = *shared.load.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let (incarnation, link, version) = (me.incarnation, me.link, String::new());
+        let missing = shared.missing.load(Ordering::Relaxed);
+        let register = Some(shared.register.load(Ordering::Relaxed));
+        let mine = GossipFacts { alive: true, incarnation, version, epoch, link, load, missing, register };
+        handle_received(environment.gossip(mine).into_iter().collect(), epoch, &shared, &context);
+    }
+}

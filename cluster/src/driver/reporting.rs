@@ -1,0 +1,74 @@
+//! Metrics and log lines about the view, the lease and the links.
+
+use super::MembershipDriver;
+use crate::{Incarnation, Role, State, Table, metrics as names};
+
+/// Metrics of links are updated once in so many ticks.
+const TICKS_PER_LOOK: u32 = 10;
+/// A missing majority is logged after so many ticks without a lease: 5 s.
+const TICKS_WITHOUT_LEASE: u32 = 50;
+
+impl MembershipDriver<'_> {
+    /// Updates the metrics of the lease and, less often, of the links.
+    pub(super) fn tell_operator(&mut self) {
+        self.look_at_lease();
+        self.ticks = self.ticks.wrapping_add(1);
+        if !self.ticks.is_multiple_of(TICKS_PER_LOOK) {
+            return;
+        }
+        if self.ticks_without_lease >= TICKS_WITHOUT_LEASE {
+            self.log_missing_majority();
+        }
+        for remote in self.context.remotes.load().values() {
+            let node = remote.who.node.to_string();
+            metrics::gauge!(names::OUTBOX, "node" => node.clone()).set(remote.outbox.bytes() as f64);
+            if let Some(rtt) = remote.rtt() {
+                metrics::gauge!(names::RTT, "node" => node).set(rtt.as_secs_f64());
+            }
+        }
+    }
+
+    /// Logs when the lease is lost or regained.
+    fn look_at_lease(&mut self) {
+        let holds = self.resources.shared.holds_lease();
+        self.ticks_without_lease = if holds { 0 } else { self.ticks_without_lease.saturating_add(1) };
+        if holds != self.held {
+            self.held = holds;
+            match holds {
+                true => tracing::info!("this node has a lease and can serve its slots"),
+                false => {
+                    metrics::counter!(names::FENCED).increment(1);
+                    tracing::warn!("the lease is lost; this node waits until a majority answers again");
+                }
+            }
+        }
+        metrics::gauge!(names::LEASE).set(f64::from(u8::from(holds)));
+    }
+
+    fn log_missing_majority(&self) {
+        let missing = self.resources.shared.status().missing_majority();
+        if !missing.is_empty() && self.resources.quiet.due("majority").is_some() {
+            tracing::error!(
+                ?missing,
+                "most members of the stored view do not answer; start them, or check the network. If they are gone \
+                 permanently, as after a restore onto other or fewer nodes, run `muster cluster recover`"
+            );
+        }
+    }
+}
+
+/// Sets the gauges of a new table.
+pub(super) fn report(table: &Table, me: Incarnation) {
+    metrics::gauge!(names::EPOCH).set(table.epoch() as f64);
+    for (label, state) in
+        [("joining", State::Joining), ("up", State::Up), ("draining", State::Draining), ("down", State::Down)]
+    {
+        let count = table.view().members.iter().filter(|m| m.state == state).count();
+        metrics::gauge!(names::MEMBERS, "state" => label).set(count as f64);
+    }
+    for (label, role) in [("sessions", Role::Sessions), ("rooms", Role::Rooms)] {
+        let share = table.share(role, me);
+        metrics::gauge!(names::SLOTS, "role" => label, "copy" => "owner").set(f64::from(share.owned));
+        metrics::gauge!(names::SLOTS, "role" => label, "copy" => "backup").set(f64::from(share.backed));
+    }
+}

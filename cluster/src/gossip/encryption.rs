@@ -1,0 +1,242 @@
+//! Encrypted gossip datagrams: version (1 byte), salt (16), nonce (12), ciphertext, tag (16). The cipher is AES-256-GCM
+//! with the cluster's name as associated data. The key is HMAC-SHA-256(cluster key, label ‖ salt). Each process has its
+//! own random salt, so random nonces stay far below their birthday bound. Datagrams that cannot be decrypted are
+//! dropped.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use chitchat::transport::{Socket, Transport};
+use chitchat::{ChitchatMessage, Deserializable, Serializable};
+use openssl::error::ErrorStack;
+use openssl::hash::MessageDigest;
+use openssl::pkey::PKey;
+use openssl::rand::rand_bytes;
+use openssl::sign::Signer;
+use openssl::symm::{Cipher, decrypt_aead, encrypt_aead};
+use tokio::net::UdpSocket;
+
+use crate::log_throttle::LogThrottle;
+use crate::map::HashMap;
+use crate::{Secret, StartError, metrics as names};
+
+const VERSION: u8 = 1;
+const SALT: usize = 16;
+const NONCE: usize = 12;
+const TAG: usize = 16;
+const HEAD: usize = 1 + SALT + NONCE;
+/// Shortest cluster key.
+const KEY_MIN: usize = 32;
+/// Number of derived keys of other processes that are kept. Deriving a key costs more than decrypting a datagram.
+const KEYS_MAX: usize = 1024;
+const LABEL: &[u8] = b"muster gossip 1";
+/// Largest UDP payload.
+const DATAGRAM_MAX: usize = 65_507;
+/// The timeout for the answer to a single request.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Encrypts and decrypts datagrams with the cluster's key.
+#[derive(Clone)]
+pub(crate) struct DatagramCipher {
+    secret: Secret,
+    cluster: String,
+    salt: [u8; SALT],
+    key: [u8; 32],
+    /// Derived keys of other processes, by salt.
+    keys: HashMap<[u8; SALT], [u8; 32]>,
+}
+
+impl DatagramCipher {
+    /// Takes the cluster's key and a fresh salt.
+    ///
+    /// # Errors
+    /// The key is too short.
+    pub(crate) fn new(secret: &Secret, cluster: &str) -> Result<DatagramCipher, StartError> {
+        if secret.0.len() < KEY_MIN {
+            return Err(StartError::KeyTooShort(secret.0.len()));
+        }
+        let fresh = || -> Result<DatagramCipher, ErrorStack> {
+            let mut salt = [0; SALT];
+            rand_bytes(&mut salt)?;
+            Ok(DatagramCipher {
+                secret: secret.clone(),
+                cluster: cluster.to_owned(),
+                key: derive(secret, &salt)?,
+                salt,
+                keys: HashMap::default(),
+            })
+        };
+        fresh().map_err(|error| StartError::Tls { what: "gossip key", reason: error.to_string() })
+    }
+
+    fn seal(&self, plain: &[u8]) -> Result<Vec<u8>, ErrorStack> {
+        let mut nonce = [0; NONCE];
+        rand_bytes(&mut nonce)?;
+        let mut tag = [0; TAG];
+        let cipher = encrypt_aead(
+            Cipher::aes_256_gcm(),
+            &self.key,
+            Some(&nonce),
+            self.cluster.as_bytes(),
+            plain,
+            &mut tag,
+        )?;
+        Ok([&[VERSION][..], &self.salt, &nonce, &cipher, &tag].concat())
+    }
+
+    fn open(&mut self, datagram: &[u8]) -> Result<Vec<u8>, &'static str> {
+        if datagram.len() < HEAD + TAG {
+            return Err("short");
+        }
+        if datagram[0] != VERSION {
+            return Err("version");
+        }
+        let (head, rest) = datagram.split_at(HEAD);
+        let (salt, nonce) = head[1..].split_first_chunk::<SALT>().ok_or("short")?;
+        let (cipher, tag) = rest.split_at(rest.len() - TAG);
+        let known = self.keys.get(salt).copied();
+        let key = known.map_or_else(|| derive(&self.secret, salt), Ok).map_err(|_| "seal")?;
+        let plain =
+            decrypt_aead(Cipher::aes_256_gcm(), &key, Some(nonce), self.cluster.as_bytes(), cipher, tag)
+                .map_err(|_| "seal")?;
+        // The key is kept only after it has decrypted a datagram. So a stranger's salts cost no memory.
+        if known.is_none() {
+            if self.keys.len() == KEYS_MAX {
+                self.keys.clear();
+            }
+            self.keys.insert(*salt, key);
+        }
+        Ok(plain)
+    }
+}
+
+fn derive(secret: &Secret, salt: &[u8]) -> Result<[u8; 32], ErrorStack> {
+    let key = PKey::hmac(&secret.0)?;
+    let mut signer = Signer::new(MessageDigest::sha256(), &key)?;
+    signer.update(LABEL)?;
+    signer.update(salt)?;
+    let mut derived = [0; 32];
+    signer.sign(&mut derived)?;
+    Ok(derived)
+}
+
+/// Whether any of these nodes answers a request with this key and cluster name. The request announces no node.
+///
+/// # Errors
+/// No socket can be bound at the address `from`.
+pub(crate) async fn is_answered(
+    seal: &DatagramCipher,
+    from: IpAddr,
+    nodes: &[SocketAddr],
+) -> Result<bool, StartError> {
+    let address = SocketAddr::new(from, 0);
+    let socket = UdpSocket::bind(address).await.map_err(|error| StartError::Bind {
+        purpose: "gossip",
+        address,
+        error,
+    })?;
+    let mut socket = EncryptedSocket::new(Arc::new(socket), seal.clone(), Arc::default());
+    socket.buffer = vec![0; DATAGRAM_MAX];
+    for node in nodes {
+        let request = ChitchatMessage::Syn { cluster_id: seal.cluster.clone(), digest: Default::default() };
+        socket.send(*node, request).await.map_err(std::io::Error::other)?;
+    }
+    Ok(matches!(tokio::time::timeout(ANSWER_TIME_MAX, socket.recv()).await, Ok(Ok(_))))
+}
+
+/// A bound socket whose datagrams are encrypted.
+#[derive(Clone)]
+pub(super) struct EncryptedSocket {
+    socket: Arc<UdpSocket>,
+    seal: DatagramCipher,
+    quiet: Arc<LogThrottle>,
+    buffer: Vec<u8>,
+}
+
+impl EncryptedSocket {
+    pub(super) fn new(
+        socket: Arc<UdpSocket>,
+        seal: DatagramCipher,
+        quiet: Arc<LogThrottle>,
+    ) -> EncryptedSocket {
+        EncryptedSocket { socket, seal, quiet, buffer: Vec::new() }
+    }
+
+    fn dropped(&self, reason: &'static str, peer: SocketAddr) {
+        metrics::counter!(names::DROPPED, "reason" => reason).increment(1);
+        if let Some(times) = self.quiet.due(reason) {
+            tracing::warn!(%peer, reason, times, "dropped gossip");
+        }
+    }
+}
+
+#[async_trait]
+impl Transport for EncryptedSocket {
+    async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
+        Ok(Box::new(EncryptedSocket { buffer: vec![0; DATAGRAM_MAX], ..self.clone() }))
+    }
+}
+
+#[async_trait]
+impl Socket for EncryptedSocket {
+    /// Never fails. A datagram that cannot be sent is lost, as UDP permits.
+    async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
+        let mut plain = Vec::new();
+        message.serialize(&mut plain);
+        match self.seal.seal(&plain) {
+            Ok(datagram) => match self.socket.send_to(&datagram, to).await {
+                Ok(_) => metrics::counter!(names::DATAGRAMS, "direction" => "out").increment(1),
+                Err(_) => self.dropped("unsent", to),
+            },
+            Err(_) => self.dropped("unsealed", to),
+        }
+        Ok(())
+    }
+
+    async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
+        loop {
+            let received = self.socket.recv_from(&mut self.buffer).await;
+            let Ok((length, from)) = received else {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            };
+            metrics::counter!(names::DATAGRAMS, "direction" => "in").increment(1);
+            let opened = self.seal.open(&self.buffer[..length]);
+            match opened.map(|plain| ChitchatMessage::deserialize(&mut &plain[..])) {
+                Ok(Ok(message)) => return Ok((from, message)),
+                Ok(Err(_)) => self.dropped("unreadable", from),
+                Err(reason) => self.dropped(reason, from),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn seal(key: u8, cluster: &str) -> DatagramCipher {
+        DatagramCipher::new(&Secret(vec![key; 32]), cluster).unwrap()
+    }
+
+    #[test]
+    fn nodes_of_a_cluster_can_decrypt_each_others_gossip() {
+        let sealed = seal(1, "c").seal(b"hello").unwrap();
+        assert_eq!(seal(1, "c").open(&sealed).unwrap(), b"hello");
+    }
+
+    #[test]
+    fn without_the_key_or_the_clusters_name_nothing_opens() {
+        let mut sealed = seal(1, "c").seal(b"hello").unwrap();
+        assert_eq!(seal(2, "c").open(&sealed), Err("seal"));
+        assert_eq!(seal(1, "d").open(&sealed), Err("seal"));
+        assert_eq!(seal(1, "c").open(&sealed[..44]), Err("short"));
+        *sealed.last_mut().unwrap() ^= 1;
+        assert_eq!(seal(1, "c").open(&sealed), Err("seal"));
+        sealed[0] = 0;
+        assert_eq!(seal(1, "c").open(&sealed), Err("version"));
+        assert!(matches!(DatagramCipher::new(&Secret(vec![1; 31]), "c"), Err(StartError::KeyTooShort(31))));
+    }
+}

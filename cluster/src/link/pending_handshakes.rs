@@ -1,0 +1,139 @@
+//! Limits the connections to the link listener whose peers have not authenticated yet.
+//!
+//! A connection that has said nothing makes way for a new one, and so does one that makes no progress: strangers who hold all
+//! places do not keep a member out. An address of no member has a few places only.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+/// Places for each address of no member.
+const STRANGER_PLACES: usize = 4;
+/// How long a greeting may take before it must make way. Between members it takes some milliseconds.
+const PROGRESS_TIME: Duration = Duration::from_secs(1);
+
+/// All handshakes in progress.
+#[derive(Debug)]
+pub(super) struct PendingHandshakes {
+    places: Mutex<Vec<PendingHandshake>>,
+    places_max: usize,
+}
+
+#[derive(Debug)]
+struct PendingHandshake {
+    source: IpAddr,
+    since: Duration,
+    has_sent_data: bool,
+    /// Tells the connection to make way. Its address identifies the place.
+    displaced: Arc<Notify>,
+}
+
+/// The permit for one handshake. Dropping it releases it.
+pub(super) struct Permit {
+    handshakes: Arc<PendingHandshakes>,
+    displaced: Arc<Notify>,
+    /// Whether it comes from an address of a member.
+    pub(super) is_member: bool,
+}
+
+impl PendingHandshakes {
+    pub(super) fn new(places_max: usize) -> Arc<PendingHandshakes> {
+        Arc::new(PendingHandshakes { places: Mutex::default(), places_max })
+    }
+
+    /// A place for a connection from there, if need be that of another connection.
+    pub(super) fn enter(self: &Arc<Self>, source: IpAddr, is_member: bool, now: Duration) -> Option<Permit> {
+        let mut places = self.lock();
+        let of_source = places.iter().filter(|place| place.source == source).count();
+        if !is_member && of_source >= STRANGER_PLACES {
+            make_way(&mut places, now, |place| place.source == source)?;
+        } else if places.len() >= self.places_max {
+            make_way(&mut places, now, |_| true)?;
+        }
+        let displaced = Arc::<Notify>::default();
+        places.push(PendingHandshake {
+            source,
+            since: now,
+            has_sent_data: false,
+            displaced: displaced.clone(),
+        });
+        Some(Permit { handshakes: self.clone(), displaced, is_member })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<PendingHandshake>> {
+        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Takes the place of the oldest connection that has said nothing, or else of the oldest if that makes no progress.
+fn make_way(
+    places: &mut Vec<PendingHandshake>,
+    now: Duration,
+    may: impl Fn(&PendingHandshake) -> bool,
+) -> Option<()> {
+    // In the order in which the connections came.
+    let silent = places.iter().position(|place| may(place) && !place.has_sent_data);
+    let is_late = |place: &PendingHandshake| now.saturating_sub(place.since) >= PROGRESS_TIME;
+    let index = silent.or_else(|| places.iter().position(|place| may(place) && is_late(place)))?;
+    places.remove(index).displaced.notify_one();
+    Some(())
+}
+
+impl Permit {
+    /// The peer has said something.
+    pub(super) fn has_sent_data(&self) {
+        let mut places = self.handshakes.lock();
+        if let Some(place) = places.iter_mut().find(|place| Arc::ptr_eq(&place.displaced, &self.displaced)) {
+            place.has_sent_data = true;
+        }
+    }
+
+    /// Waits until the connection has to make way.
+    pub(super) async fn displaced(&self) {
+        self.displaced.notified().await;
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.handshakes.lock().retain(|place| !Arc::ptr_eq(&place.displaced, &self.displaced));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MEMBER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
+    const NOW: Duration = Duration::from_secs(100);
+
+    fn stranger(host: u8) -> IpAddr {
+        IpAddr::from([192, 0, 2, host])
+    }
+
+    #[test]
+    fn silent_strangers_keep_no_member_out() {
+        let handshakes = PendingHandshakes::new(8);
+        let silent: Vec<_> =
+            (0..8).map(|host| handshakes.enter(stranger(host), false, NOW).unwrap()).collect();
+        let members: Vec<_> = (0..8).map(|_| handshakes.enter(MEMBER, true, NOW).unwrap()).collect();
+        members.iter().for_each(Permit::has_sent_data);
+        assert_eq!(handshakes.lock().len(), 8);
+        assert!(handshakes.enter(stranger(9), false, NOW).is_none(), "those who greet are not disturbed");
+        assert!(handshakes.enter(stranger(9), false, NOW + PROGRESS_TIME).is_some(), "unless they take long");
+        drop((silent, members));
+        assert!(handshakes.lock().is_empty());
+    }
+
+    #[test]
+    fn an_address_of_no_member_has_few_places() {
+        let handshakes = PendingHandshakes::new(64);
+        let all: Vec<_> = (0..9).filter_map(|_| handshakes.enter(stranger(1), false, NOW)).collect();
+        assert_eq!((all.len(), handshakes.lock().len()), (9, STRANGER_PLACES));
+        all.iter().for_each(Permit::has_sent_data);
+        assert!(handshakes.enter(stranger(1), false, NOW).is_none());
+        assert!(handshakes.enter(stranger(2), false, NOW).is_some());
+    }
+}

@@ -1,0 +1,179 @@
+//! Clusters of integers in one process, over loopback. Every wait is for an event, and bounded.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use muster_cluster::{
+    Addresses, Cluster, Config, Endpoint, Inbox, MemoryRegister, Network, NodeId, Peer, RegisterError,
+    Secret, State, Table, ViewRegister,
+};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::authority::Authority;
+use crate::proxy::Proxy;
+
+/// The longest that anything may take.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Received messages, in order.
+#[derive(Default)]
+pub(crate) struct TestInbox {
+    held: Mutex<Vec<(NodeId, u64)>>,
+    count: watch::Sender<usize>,
+}
+
+impl Inbox<u64> for TestInbox {
+    fn receive(&self, from: &Peer, message: u64) {
+        let mut held = self.held.lock().unwrap();
+        held.push((from.node.clone(), message));
+        self.count.send_replace(held.len());
+    }
+}
+
+impl TestInbox {
+    /// Waits for that many messages and returns all.
+    pub(crate) async fn of(&self, count: usize) -> Vec<u64> {
+        let mut counts = self.count.subscribe();
+        timeout(PATIENCE, counts.wait_for(|n| *n >= count)).await.expect("messages in time").unwrap();
+        self.held.lock().unwrap().iter().map(|(_, n)| *n).collect()
+    }
+}
+
+pub(crate) struct Node {
+    pub(crate) cluster: Cluster<u64>,
+    pub(crate) inbox: Arc<TestInbox>,
+}
+
+/// The register behind a network.
+struct RemoteRegister {
+    register: Arc<MemoryRegister>,
+    latency_ms: Arc<AtomicU64>,
+}
+
+#[async_trait::async_trait]
+impl ViewRegister for RemoteRegister {
+    async fn load(&self) -> Result<Option<Vec<u8>>, RegisterError> {
+        self.register.load().await
+    }
+
+    async fn compare_and_set(&self, expected: u64, epoch: u64, view: Vec<u8>) -> Result<bool, RegisterError> {
+        tokio::time::sleep(Duration::from_millis(self.latency_ms.load(Ordering::Relaxed))).await;
+        self.register.compare_and_set(expected, epoch, view).await
+    }
+
+    async fn claim(&self, holder: u64, epoch: u64, time: Duration) -> Result<bool, RegisterError> {
+        self.register.claim(holder, epoch, time).await
+    }
+}
+
+/// Resources that all nodes of a test share.
+pub(crate) struct Fixture {
+    pub(crate) authority: Authority,
+    pub(crate) register: Arc<MemoryRegister>,
+    /// How many milliseconds the register takes to replace a view.
+    pub(crate) latency_ms: Arc<AtomicU64>,
+    seeds: Mutex<Vec<String>>,
+}
+
+impl Fixture {
+    pub(crate) fn new() -> Fixture {
+        Fixture {
+            authority: Authority::new(),
+            register: Arc::default(),
+            latency_ms: Arc::default(),
+            seeds: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn config(&self, name: &str) -> Config {
+        let node = NodeId::new(name).unwrap();
+        let any = Endpoint::at("127.0.0.1:0".parse().unwrap());
+        let network = Network {
+            cluster_id: "test".into(),
+            gossip: any,
+            link: any,
+            seeds: self.seeds.lock().unwrap().clone(),
+            gossip_key: Secret(vec![7; 32]),
+            tls: self.authority.issue(name),
+        };
+        Config { network: Some(network), ..Config::alone(node) }
+    }
+
+    /// Nodes that start from now on know this one.
+    pub(crate) fn add_seed(&self, addresses: Option<Addresses>) {
+        self.seeds.lock().unwrap().extend(addresses.map(|a| a.gossip.to_string()));
+    }
+
+    pub(crate) async fn start(&self, name: &str) -> Node {
+        self.start_with(self.config(name)).await
+    }
+
+    pub(crate) async fn start_with(&self, config: Config) -> Node {
+        let inbox = Arc::<TestInbox>::default();
+        let register =
+            Arc::new(RemoteRegister { register: self.register.clone(), latency_ms: self.latency_ms.clone() });
+        let cluster = Cluster::start(config, register, inbox.clone(), vec![Handle::current()]).await.unwrap();
+        self.add_seed(cluster.addresses());
+        Node { cluster, inbox }
+    }
+
+    /// Starts a node to which others link through a wire that can be cut, and waits until it is up.
+    pub(crate) async fn behind_a_wire(&self, name: &str) -> (Node, Proxy) {
+        let mut config = self.config(name);
+        let proxy = Proxy::before(&mut config).await;
+        let node = self.start_with(config).await;
+        node.join().await;
+        (node, proxy)
+    }
+
+    /// Starts nodes one after the other and waits until all are up in everyone's view.
+    pub(crate) async fn form<const N: usize>(&self, names: [&str; N]) -> [Node; N] {
+        let mut nodes = Vec::new();
+        for name in names {
+            let node = self.start(name).await;
+            node.join().await;
+            nodes.push(node);
+        }
+        for node in &nodes {
+            for name in names {
+                node.sees(name, State::Up).await;
+            }
+        }
+        nodes.try_into().unwrap_or_else(|_| unreachable!("as many nodes as names"))
+    }
+}
+
+impl Node {
+    pub(crate) async fn join(&self) {
+        timeout(PATIENCE, self.cluster.join()).await.expect("up in time").unwrap();
+    }
+
+    /// Waits until the view has that node in that state.
+    pub(crate) async fn sees(&self, name: &str, state: State) {
+        let name = NodeId::new(name).unwrap();
+        self.until(&format!("{name} {state:?}"), |table| {
+            table.member(&name).is_some_and(|m| m.state == state)
+        })
+        .await;
+    }
+
+    pub(crate) async fn until(&self, what: &str, is_so: impl Fn(&Table) -> bool) {
+        let mut watch = self.cluster.watch();
+        if timeout(PATIENCE, watch.wait_for(|table| is_so(table))).await.is_err() {
+            panic!("{} waited in vain for {what}: {:#?}", self.cluster.me(), self.cluster.status());
+        }
+    }
+
+    /// Sends as soon as there is room.
+    pub(crate) async fn send(&self, to: &Node, message: u64) {
+        let patient = async {
+            while self.cluster.send(to.cluster.incarnation(), message).is_err() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(PATIENCE, patient).await.expect("room in time");
+    }
+}

@@ -1,0 +1,120 @@
+//! The directory of a development cluster: authorities, certificates, keys and configuration of each node.
+
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use data_encoding::HEXLOWER;
+
+use super::plan::{NodePlan, Plan};
+use super::{Failure, certificates, components, refused};
+
+/// Makes directories, certificates and keys.
+pub(super) fn lay_out(plan: &Plan) -> Result<(), Failure> {
+    for folder in plan.nodes.iter().map(|node| node.folder.join("data")) {
+        std::fs::create_dir_all(&folder)
+            .map_err(|error| refused(format!("{}: {error}", folder.display())))?;
+    }
+    certificates::make(plan)?;
+    components::make(plan)?;
+    let key = plan.dir.join("cluster.key");
+    if !key.is_file() {
+        write_secret(&key, random_hex().as_bytes())?;
+    }
+    Ok(())
+}
+
+/// 256 random bits.
+pub(super) fn random_hex() -> String {
+    HEXLOWER.encode(&rand::random::<[u8; 32]>())
+}
+
+/// A free port on loopback. Another program can take it before it is used.
+pub(super) fn free_address() -> Result<SocketAddr, Failure> {
+    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr()).map_err(refused)
+}
+
+/// Writes a file that only this user can read.
+pub(super) fn write_secret(path: &Path, content: &[u8]) -> Result<(), Failure> {
+    write(path, content, 0o600)
+}
+
+/// Writes a file that everybody can read.
+pub(super) fn write_public(path: &Path, content: &[u8]) -> Result<(), Failure> {
+    write(path, content, 0o644)
+}
+
+fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), Failure> {
+    // A file keeps the mode it was made with, so it is made again.
+    let _ = std::fs::remove_file(path);
+    let opened = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
+    opened
+        .and_then(|mut file| file.write_all(content))
+        .map_err(|error| refused(format!("{} cannot be written: {error}", path.display())))
+}
+
+/// Writes a node's configuration and returns its path.
+pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<std::path::PathBuf, Failure> {
+    let seeds: Vec<_> = plan.nodes.iter().map(|node| format!("\"{}\"", node.gossip)).collect();
+    let (domain, rate_limited) = (&plan.domain, !plan.plaintext);
+    let mut text = format!(
+        "# Written by `muster up` at each start: changes are lost. muster.toml at the root of the sources shows every key.\n\
+         [node]\nid = \"{}\"\ndata = \"data\"\ndrain_seconds_max = 10\n\n\
+         [[domain]]\nname = \"{domain}\"\nadmins = [\"admin@{domain}\"]\n\
+         invitations = \"users\"\nweb_url = \"http://localhost:{}\"\n",
+        node.id,
+        node.http.port()
+    );
+    if plan.plaintext {
+        // A cluster for tests has no rate limits and accepts short passwords.
+        text.push_str("password_chars_min = 1\n");
+    }
+    for name in &plan.components {
+        let _ = write!(
+            text,
+            "\n[[component]]\nname = \"{name}\"\nsecret_file = \"../{}\"\n",
+            components::file(name)
+        );
+    }
+    for (name, address) in &plan.peers {
+        let _ = write!(text, "\n[[peer]]\nname = \"{name}\"\naddress = \"{address}\"\n");
+    }
+    let mut listener = |kind: &str, address, more: &str| {
+        let _ = write!(text, "\n[[listener]]\nkind = \"{kind}\"\naddress = \"{address}\"\n{more}");
+    };
+    listener("client", node.starttls, &format!("tls = \"starttls\"\nrate_limited = {rate_limited}\n"));
+    listener("client", node.direct, &format!("tls = \"direct\"\nrate_limited = {rate_limited}\n"));
+    if plan.plaintext {
+        listener("client", node.plain, "tls = \"none\"\nrate_limited = false\n");
+    }
+    listener("component", node.component, "rate_limited = false\n");
+    listener("server", node.server, "rate_limited = false\n");
+    // Each node has an address of its own, so the chat must know the others.
+    let others = plan.nodes.iter().filter(|other| other.id != node.id);
+    let others: Vec<_> =
+        others.map(|other| format!("\"ws://localhost:{}/xmpp-websocket\"", other.http.port())).collect();
+    let serves =
+        "[\"chat\", \"websocket\", \"bosh\", \"manual\", \"admin\", \"dashboard\", \"metrics\", \"health\"]";
+    let http =
+        format!("serves = {serves}\nrate_limited = {rate_limited}\nwebsockets = [{}]\n", others.join(", "));
+    listener("http", node.http, &http);
+    listener("upload", plan.upload, "");
+    listener("link", node.link, "");
+    listener("gossip", node.gossip, "");
+    let _ = write!(
+        text,
+        "\n[upload]\nstore = \"directory\"\ndirectory = \"../files\"\nurl = \"https://localhost:{}\"\n\n\
+         [admin]\nadmins = [\"admin@{domain}\"]\ncluster_directory = \"..\"\n\n\
+         [tls]\ncertificate = \"../server.pem\"\nkey = \"../server.key\"\n\n\
+         [cluster]\nname = \"{domain}\"\nkey_file = \"../cluster.key\"\nca = \"../cluster-ca.pem\"\n\
+         certificate = \"link.pem\"\nkey = \"link.key\"\nseeds = [{}]\n\n{storage}\n{}",
+        plan.upload.port(),
+        seeds.join(", "),
+        plan.settings,
+    );
+    let path = node.folder.join("muster.toml");
+    write_public(&path, text.as_bytes())?;
+    Ok(path)
+}

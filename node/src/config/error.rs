@@ -1,0 +1,111 @@
+//! Errors in a configuration, each with its location and a solution.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::path::Path;
+
+use super::origin::Origin;
+
+/// One error in a configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfigIssue {
+    /// File and line, or the environment variable.
+    pub place: String,
+    /// The description of the fault.
+    pub what: String,
+    /// The solution.
+    pub fix: String,
+}
+
+/// All errors of a configuration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub struct ConfigError {
+    /// At least one fault, ordered by place.
+    pub faults: Vec<ConfigIssue>,
+}
+
+impl ConfigError {
+    /// An error with a single fault.
+    pub fn one(fault: ConfigIssue) -> Self {
+        Self { faults: vec![fault] }
+    }
+}
+
+impl fmt::Display for ConfigError {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, fault) in self.faults.iter().enumerate() {
+            let end = if index == 0 { "" } else { "\n" };
+            write!(out, "{end}{}: {}\n    fix: {}", fault.place, fault.what, fault.fix)?;
+        }
+        Ok(())
+    }
+}
+
+/// Collects errors while a configuration is read.
+pub(super) struct ConfigErrors {
+    file: String,
+    origins: HashMap<String, Origin>,
+    found: Vec<(usize, ConfigIssue)>,
+}
+
+impl ConfigErrors {
+    pub(super) fn new(file: &Path) -> Self {
+        Self { file: file.display().to_string(), origins: HashMap::new(), found: Vec::new() }
+    }
+
+    /// Stores where a key was written.
+    pub(super) fn came_from(&mut self, path: &str, origin: Origin) {
+        self.origins.insert(path.to_owned(), origin);
+    }
+
+    /// Where a key was written. `None`: neither the file nor the environment contains it.
+    pub(super) fn origin(&self, path: &str) -> Option<&Origin> {
+        self.origins.get(path)
+    }
+
+    /// Whether the file or the environment contains this key.
+    pub(super) fn is_written(&self, path: &str) -> bool {
+        self.origins.contains_key(path)
+    }
+
+    /// Adds a fault of this key, or of the nearest enclosing section that was written.
+    pub(super) fn at(&mut self, path: &str, what: impl Into<String>, fix: impl Into<String>) {
+        let mut around = path;
+        let origin = loop {
+            if let Some(origin) = self.origins.get(around) {
+                break Some(origin.clone());
+            }
+            match around.rsplit_once('.') {
+                Some((parent, _)) => around = parent,
+                None => break None,
+            }
+        };
+        let (order, place) = match origin {
+            Some(Origin::Line(line)) => (line, format!("{}:{line}", self.file)),
+            Some(Origin::Variable(name)) => (usize::MAX, format!("environment variable {name}")),
+            None => (usize::MAX - 1, self.file.clone()),
+        };
+        let what = format!("{path}: {}", what.into());
+        self.found.push((order, ConfigIssue { place, what, fix: fix.into() }));
+    }
+
+    /// Adds a fault of the file itself.
+    pub(super) fn at_line(&mut self, line: usize, what: impl Into<String>, fix: impl Into<String>) {
+        let place = format!("{}:{line}", self.file);
+        self.found.push((line, ConfigIssue { place, what: what.into(), fix: fix.into() }));
+    }
+
+    /// Adds a fault of a variable.
+    pub(super) fn at_variable(&mut self, name: &str, what: impl Into<String>, fix: impl Into<String>) {
+        let place = format!("environment variable {name}");
+        self.found.push((usize::MAX, ConfigIssue { place, what: what.into(), fix: fix.into() }));
+    }
+
+    pub(super) fn into_result(mut self) -> Result<(), ConfigError> {
+        if self.found.is_empty() {
+            return Ok(());
+        }
+        self.found.sort_by_key(|(order, _)| *order);
+        Err(ConfigError { faults: self.found.into_iter().map(|(_, fault)| fault).collect() })
+    }
+}

@@ -1,0 +1,111 @@
+//! Errors of the API: an HTTP status and a text for people.
+
+use std::fmt;
+
+use actix_web::http::StatusCode;
+use actix_web::{HttpResponse, ResponseError};
+use muster_actors::AskError;
+use muster_proto::ns;
+use muster_proto::stanza::Stanza;
+use muster_proto::store::StoreError;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::admin::users::UserError;
+
+/// The body of an error: a readable description.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Refusal {
+    /// The problem and its solution.
+    pub error: String,
+}
+
+/// A refused request.
+#[derive(Debug)]
+pub(super) struct ApiError {
+    status: StatusCode,
+    error: String,
+}
+
+impl ApiError {
+    pub(super) fn new(status: StatusCode, error: impl Into<String>) -> Self {
+        Self { status, error: error.into() }
+    }
+
+    pub(super) fn bad(error: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, error)
+    }
+
+    pub(super) fn not_found(error: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, error)
+    }
+
+    pub(super) fn starting() -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "the node is still starting")
+    }
+}
+
+/// The error for a malformed body, path or query.
+pub(super) fn malformed(error: &impl fmt::Display) -> ApiError {
+    ApiError::bad(error.to_string())
+}
+
+impl fmt::Display for ApiError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.error)
+    }
+}
+
+impl ResponseError for ApiError {
+    fn status_code(&self) -> StatusCode {
+        self.status
+    }
+
+    fn error_response(&self) -> HttpResponse {
+        HttpResponse::build(self.status).json(Refusal { error: self.error.clone() })
+    }
+}
+
+impl From<UserError> for ApiError {
+    fn from(error: UserError) -> Self {
+        let status = match &error {
+            UserError::Jid(..) | UserError::Domain(_) | UserError::Line(_) | UserError::Password(..) => {
+                StatusCode::BAD_REQUEST
+            }
+            UserError::Keys(_) | UserError::WhichDomain | UserError::TooMany(..) => StatusCode::BAD_REQUEST,
+            UserError::Exists(_) | UserError::ReadOnly(_) => StatusCode::CONFLICT,
+            UserError::Unknown(_) => StatusCode::NOT_FOUND,
+            UserError::Store(_) | UserError::Unavailable(..) => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+impl From<StoreError> for ApiError {
+    fn from(error: StoreError) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+    }
+}
+
+impl From<AskError> for ApiError {
+    fn from(error: AskError) -> Self {
+        Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string())
+    }
+}
+
+/// The payload of an answer.
+///
+/// # Errors
+/// The answer is an error (RFC 6120 §8.3).
+pub(super) fn accepted(answer: Stanza) -> Result<Stanza, ApiError> {
+    let Some(error) = answer.child("error", ns::CLIENT) else { return Ok(answer) };
+    let condition = error.children().find(|child| child.name() != "text").map_or("", |child| child.name());
+    let status = match condition {
+        "item-not-found" => StatusCode::NOT_FOUND,
+        "conflict" => StatusCode::CONFLICT,
+        "resource-constraint" | "internal-server-error" => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::BAD_REQUEST,
+    };
+    let text = error.children().find(|child| child.name() == "text").map(|text| text.text());
+    Err(ApiError::new(status, text.unwrap_or_else(|| condition.to_owned())))
+}

@@ -1,0 +1,181 @@
+//! Commands that report on accounts in use (XEP-0133 §4.9, §4.10). They ask the session of each account.
+
+use jid::BareJid;
+use minidom::Element;
+use muster_proto::authorization::Scope;
+use muster_proto::datetime;
+use muster_proto::form::{Field, FieldKind, Form, FormKind};
+use muster_proto::hooks::{Answer, Cx};
+use muster_proto::machine::{Env, Out};
+use muster_proto::ns;
+use muster_proto::options::Domain;
+use muster_proto::session::Session;
+use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
+use muster_proto::store::{Key, Query, Reply, collection};
+use muster_proto::xml::{Build, el};
+
+use super::call::Call;
+use super::{Command, accounts, bad};
+use crate::account::last_activity;
+
+/// Accounts whose last login is told at once.
+const ACCOUNTS_MAX: usize = 25;
+
+/// Reports the last login of accounts.
+pub(super) struct LastLogin;
+
+/// Tells about one account.
+pub(super) struct Statistics;
+
+/// An account's answer to a session of its server (see [`ns::ACCOUNT`]): last login, clients.
+pub(super) fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+    let domain = cx.env.options.domain(cx.session.address.domain().as_str());
+    let asks = iq.from.as_ref().map(jid::Jid::to_bare).zip(domain);
+    if !asks.is_some_and(|(from, domain)| cx.env.options.administers(&from, &domain.name)) {
+        return Answer::Error(Condition::ServiceUnavailable.into());
+    }
+    if !cx.session.exists {
+        return Answer::Error(Condition::ItemNotFound.into());
+    }
+    let clients = cx.session.resources.iter();
+    let clients = clients.map(|client| el("client", ns::ACCOUNT).text_of(client.jid.resource().as_str()));
+    let at = last_activity::last_login(cx.session).map(datetime::stamp);
+    Answer::Result(Some(el("account", ns::ACCOUNT).with_some("log-in", at).children_of(clients)))
+}
+
+/// The answer of an account.
+struct AccountReport {
+    log_in: Option<String>,
+    clients: Vec<String>,
+}
+
+/// Asks an account, and continues with the answer. `None`: the account does not exist, or does not answer.
+fn ask(
+    account: &BareJid,
+    session: &mut Session,
+    env: &Env<'_>,
+    out: &mut Out<Session>,
+    then: impl FnOnce(Option<AccountReport>, &mut Session, &Env<'_>, &mut Out<Session>) + Send + 'static,
+) {
+    let question = Element::bare("account", ns::ACCOUNT);
+    session.request(IqType::Get, account.clone().into(), &question, env, out, |session, answer, env, out| {
+        let account = answer.and_then(|answer| answer.child("account", ns::ACCOUNT));
+        // An error repeats the question, which has no attribute and no child either.
+        let account =
+            account.filter(|_| answer.is_some_and(|answer| answer.kind == Kind::Iq(IqType::Result)));
+        let told = account.map(|account| AccountReport {
+            log_in: account.attr("log-in").map(ToOwned::to_owned),
+            clients: account.children().map(Element::text).collect(),
+        });
+        then(told, session, env, out);
+    });
+}
+
+impl Command for LastLogin {
+    fn node(&self) -> &'static str {
+        "http://jabber.org/protocol/admin#get-user-lastlogin"
+    }
+
+    fn name(&self) -> &'static str {
+        "Get User Last Login Time"
+    }
+
+    fn scope(&self) -> Scope {
+        Scope::Read
+    }
+
+    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+        let field = Field::new(FieldKind::JidMulti, "accountjids").label("The accounts").required();
+        let form = Form::new(FormKind::Form, ns::ADMIN).title("Getting a User's Last Login Time");
+        Some(form.instructions("Fill out this form to get a user's last login time.").field(field))
+    }
+
+    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+        let accounts = accounts::accounts_in(&call, form)?;
+        if accounts.len() > ACCOUNTS_MAX {
+            return Err(bad("bad-payload").text(format!("{ACCOUNTS_MAX} accounts at a time.")));
+        }
+        let found = CollectedReports { waiting: accounts, accounts: vec![], times: vec![], call };
+        found.go_on(cx.session, cx.env, cx.out);
+        Ok(())
+    }
+}
+
+/// The accounts that are still to be asked, and the reports of the others.
+struct CollectedReports {
+    waiting: Vec<BareJid>,
+    accounts: Vec<String>,
+    times: Vec<String>,
+    call: Call,
+}
+
+impl CollectedReports {
+    fn go_on(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+        let Some(account) = self.waiting.pop() else {
+            let field = |var, values: Vec<String>| Field::new(FieldKind::TextMulti, var).values(values);
+            let result = Form::new(FormKind::Result, ns::ADMIN);
+            let result =
+                result.field(field("accountjids", self.accounts)).field(field("lastlogin", self.times));
+            return self.call.report(result.to_element(), out);
+        };
+        ask(&account.clone(), session, env, out, move |told, session, env, out| {
+            let Some(told) = told else {
+                return self.call.failed(&format!("{account} does not exist."), out);
+            };
+            self.accounts.push(account.to_string());
+            self.times.push(told.log_in.unwrap_or_else(|| "never".to_owned()));
+            self.go_on(session, env, out);
+        });
+    }
+}
+
+impl Command for Statistics {
+    fn node(&self) -> &'static str {
+        "http://jabber.org/protocol/admin#user-stats"
+    }
+
+    fn name(&self) -> &'static str {
+        "Get User Statistics"
+    }
+
+    fn scope(&self) -> Scope {
+        Scope::Read
+    }
+
+    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+        let form = Form::new(FormKind::Form, ns::ADMIN).title("Getting User Statistics");
+        let account = Field::new(FieldKind::JidSingle, "accountjid").label("The Jabber ID for statistics");
+        Some(form.instructions("Fill out this form to gather user statistics.").field(account.required()))
+    }
+
+    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+        let account = accounts::account_in(&call, form)?;
+        let count = |name| Query::Count(Key::new(name, account.as_str()));
+        let (contacts, waiting) = (count(collection::ROSTER), count(collection::OFFLINE));
+        ask(&account.clone(), cx.session, cx.env, cx.out, move |told, _, _, out| {
+            let Some(told) = told else { return call.failed(&format!("{account} does not exist."), out) };
+            out.ask(contacts, move |_, contacts, _, out| {
+                out.ask(waiting, move |_, waiting, _, out| match (contacts, waiting) {
+                    (Ok(Reply::Count(contacts)), Ok(Reply::Count(waiting))) => {
+                        call.report(report(contacts, waiting, told), out);
+                    }
+                    (Err(error), _) | (_, Err(error)) => call.away(&error, out),
+                    _ => call.failed("The store is unavailable.", out),
+                });
+            });
+        });
+        Ok(())
+    }
+}
+
+fn report(contacts: u64, waiting: u64, told: AccountReport) -> Element {
+    let number = |var, label, number: u64| Field::text(var).label(label).value(number.to_string());
+    let clients = Field::new(FieldKind::TextMulti, "onlineresources").label("Clients that are online");
+    let log_in = Field::text("lastlogin").label("Last login").values(told.log_in);
+    Form::new(FormKind::Result, ns::ADMIN)
+        .field(number("rostersize", "The number of contacts", contacts))
+        .field(number("offlinemessages", "The number of offline messages", waiting))
+        .field(clients.values(told.clients))
+        .field(log_in)
+        .to_element()
+}

@@ -1,0 +1,316 @@
+//! Entering, presence and changes of nickname (XEP-0045 §7.2, §7.6, §7.7).
+
+use jid::nickname::Nickname;
+use jid::{BareJid, FullJid};
+use minidom::Element;
+
+use super::affiliations::{Affiliation, Entry, Role};
+use super::anonymity::{hide_sender, hide_stamps};
+use super::broadcast::{Audience, Notice, status, unavailable};
+use super::config::{Config, Whois};
+use super::errors::no_room;
+use super::history::{HistoryRequest, delay};
+use super::occupants::{Occupant, OccupantSession};
+use super::{Change, Room};
+use crate::hooks::RoomEvent;
+use crate::machine::{Env, Machine, Out};
+use crate::ns;
+use crate::stanza::{Condition, ErrorType, Facts, MessageType, PresenceType, Stanza, StanzaError};
+use crate::xml::{Build, el};
+
+/// From this number of connections on, the room keeps no large presences: a copy of the room must stay small.
+const CROWD: usize = 100;
+/// A larger presence is shown without its content in such a room. Presences of ordinary clients have some hundred bytes.
+const CROWD_PRESENCE_BYTES_MAX: usize = 4 * 1024;
+
+impl Room {
+    pub(super) fn presence(
+        &mut self,
+        kind: PresenceType,
+        stanza: Stanza,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        let Some(Ok(from)) = stanza.from.clone().map(FullJid::try_from) else {
+            return self.presence_of_account(kind, &stanza, env, out);
+        };
+        match kind {
+            PresenceType::Available => self.available(&from, stanza, env, out),
+            PresenceType::Unavailable => self.leave(&from, &stanza, env, out),
+            PresenceType::Error => self.bounced(&from, &stanza, env, out),
+            // These types neither enter nor leave (§17.3), and a room subscribes to nobody.
+            PresenceType::Subscribe
+            | PresenceType::Subscribed
+            | PresenceType::Unsubscribe
+            | PresenceType::Unsubscribed
+            | PresenceType::Probe => {}
+        }
+    }
+
+    /// Presence that an account sends for itself, without a client (RFC 6121 §3.1.2).
+    fn presence_of_account(
+        &mut self,
+        kind: PresenceType,
+        stanza: &Stanza,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        match kind {
+            PresenceType::Subscribe => {
+                let text = "A room has no presence of its own. Enter it instead.";
+                out.refuse(stanza, Condition::NotAllowed.text(text));
+            }
+            PresenceType::Unsubscribed => self.forget_account(stanza, env, out),
+            _ => {}
+        }
+    }
+
+    fn available(&mut self, from: &FullJid, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(Ok(jid)) = stanza.to.clone().map(FullJid::try_from) else {
+            return out.refuse(&stanza, no_nickname());
+        };
+        match self.occupants.at(from) {
+            Some(occupant) if occupant.jid == jid => self.update(from, &stanza, env, out),
+            Some(_) => self.rename(from, &jid, &stanza, env, out),
+            None if !stanza.facts.contains(Facts::MUC) => self.not_inside(jid, &stanza, out),
+            None => self.enter(from, jid, &stanza, env, out),
+        }
+    }
+
+    /// Tells a client that it is not in the room, although the client assumes it is (§7.2.18).
+    fn not_inside(&self, jid: FullJid, stanza: &Stanza, out: &mut Out<Self>) {
+        let item = el("item", ns::MUC_USER).with("affiliation", "none").with("role", "none");
+        let reason = el("reason", ns::MUC_USER).text_of("You are not in the room.");
+        let x = el("x", ns::MUC_USER).child(item.child(reason));
+        let x = x.children_of([110, 307, 333].map(status));
+        let mut kick = Stanza::presence(PresenceType::Unavailable).with_from(jid).with(&x);
+        (kick.to, kick.id, kick.trace) = (stanza.from.clone(), stanza.id.clone(), stanza.trace);
+        out.route(kick);
+    }
+
+    fn enter(&mut self, from: &FullJid, jid: FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let x = stanza.facts.contains(Facts::MUC).then(|| stanza.child("x", ns::MUC)).flatten();
+        let may_enter =
+            self.may_enter(from, &jid, x.as_ref(), env).and_then(|()| self.charge_presence(from, env, out));
+        if let Err(error) = may_enter {
+            return out.refuse(stanza, error);
+        }
+        let user = from.to_bare();
+        let mut notice = Notice { id: stanza.id.clone(), own_codes: self.room_codes(), ..Notice::default() };
+        if !self.exists {
+            let config = Config::initial(env.options);
+            self.commit(Change::Created { config, locked: true }, out);
+            let owner = Entry { affiliation: Affiliation::Owner, ..Entry::default() };
+            self.set_affiliation(&user, Some(owner), env, out);
+            self.await_configuration(env, out);
+            self.look_up_quota(&user, env, out);
+            notice.own_codes.push(201);
+            self.create_key(env, out);
+        }
+        self.tell_features(&RoomEvent::Joining(&user, stanza), env, out);
+        let presence = self.shown_to_others(from, stanza, env);
+        let affiliation = self.affiliation(&user, env);
+        let before =
+            self.occupants.named(jid.resource().as_str()).map(|other| other.shown().presence.clone());
+        let role = affiliation.default_role(&self.config);
+        let seats = vec![OccupantSession { jid: from.clone(), presence: presence.clone() }];
+        self.commit(Change::Entered(Occupant { jid, user, affiliation, role, seats }), out);
+        let Some(occupant) = self.occupants.at(from).cloned() else { return };
+        if before.as_ref().is_none_or(|before| differs(before, &presence)) {
+            self.tell(&occupant, &presence, &Notice::default(), Audience::Others, env, out);
+            self.tell(&occupant, &presence, &Notice::default(), Audience::OwnBut(from), env, out);
+        }
+        notice.versions = self.send_affiliations(x.as_ref(), &occupant, from, env, out);
+        self.greet(&occupant, from, &notice, HistoryRequest::parse(x.as_ref(), env.now), env, out);
+        self.tell_features(&RoomEvent::Joined(&occupant), env, out);
+    }
+
+    /// Sends a new occupant everything that it gets on entering, in the order of §7.1.
+    fn greet(
+        &self,
+        who: &Occupant,
+        seat: &FullJid,
+        notice: &Notice,
+        wanted: HistoryRequest,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        self.send_occupant_list(who, seat, env, out);
+        self.tell(who, &who.shown().presence, notice, Audience::Seat(seat), env, out);
+        self.send_history(seat, wanted, out);
+        out.route(self.subject_message().with_to(seat.clone()));
+    }
+
+    /// The subject for new occupants. The room always sends it, also if it is empty (§7.2.15).
+    fn subject_message(&self) -> Stanza {
+        let none = || Stanza::message(MessageType::Groupchat).with(&el("subject", ns::CLIENT));
+        let mut message = self.subject.message.clone().unwrap_or_else(none);
+        if !self.sees_jids(Role::None) {
+            hide_stamps(&mut message);
+        }
+        let message = if message.from.is_some() { message } else { message.with_from(self.address.clone()) };
+        match self.subject.at {
+            Some(at) => message.with(&delay(&self.address, at)),
+            None => message,
+        }
+    }
+
+    /// The status codes that describe the room to a new occupant.
+    fn room_codes(&self) -> Vec<u16> {
+        if self.config.whois == Whois::Anyone { vec![100] } else { vec![] }
+    }
+
+    fn may_enter(
+        &self,
+        from: &FullJid,
+        jid: &FullJid,
+        x: Option<&Element>,
+        env: &Env<'_>,
+    ) -> Result<(), StanzaError> {
+        let nick = nickname(jid)?;
+        let user = from.to_bare();
+        if !self.exists {
+            return self.may_create(&user, x, env);
+        }
+        let affiliation = self.affiliation(&user, env);
+        if self.locked && affiliation < Affiliation::Owner {
+            return Err(no_room());
+        }
+        if affiliation == Affiliation::Outcast {
+            return Err(Condition::Forbidden.text("You are banned from this room."));
+        }
+        if self.config.members_only && affiliation < Affiliation::Member {
+            return Err(Condition::RegistrationRequired.text("Only members may enter this room."));
+        }
+        if let Some(password) = &self.config.password {
+            let given = x.and_then(|x| x.get_child("password", ns::MUC)).map(Element::text);
+            if given.as_ref() != Some(password) {
+                let text =
+                    if given.is_some() { "The password is wrong." } else { "This room needs a password." };
+                return Err(Condition::NotAuthorized.text(text));
+            }
+        }
+        self.nick_is_free(&nick, &user)?;
+        if !self.has_place_for(&user, env) {
+            return Err(room_full());
+        }
+        // Administrators can always enter (§7.2.9), up to the limit of the service.
+        let is_new = self.occupants.named(jid.resource().as_str()).is_none();
+        let is_full = self.config.occupants_max.is_some_and(|max| self.occupants.len() >= max);
+        if is_new && is_full && affiliation < Affiliation::Admin {
+            return Err(room_full());
+        }
+        Ok(())
+    }
+
+    /// A nickname belongs to one user, who can use it with several connections (§7.2.8). A nickname that looks the same
+    /// as that of another user is refused too.
+    pub(super) fn nick_is_free(&self, nick: &Nickname, user: &BareJid) -> Result<(), StanzaError> {
+        if self.occupants.is_taken(nick, user) || self.is_reserved(nick, user) {
+            return Err(nickname_taken());
+        }
+        Ok(())
+    }
+
+    /// Presence of an occupant: a change of availability (§7.7), or with `<x/>` a request to get everything again
+    /// (§17.3).
+    fn update(&mut self, from: &FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let presence = self.shown_to_others(from, stanza, env);
+        let again = stanza.facts.contains(Facts::MUC);
+        let Some(occupant) = self.occupants.at(from) else { return };
+        let changes = differs(&occupant.shown().presence, &presence);
+        // An error would tell the client that it is not in the room any more.
+        if self.charge_presence(from, env, out).is_err() {
+            return;
+        }
+        self.commit(Change::Presence(from.clone(), presence.clone()), out);
+        let Some(occupant) = self.occupants.at(from).cloned() else { return };
+        let plain = Notice { id: stanza.id.clone(), ..Notice::default() };
+        if !again {
+            // The room answers also if nothing changed, because the client may wait for the answer.
+            self.tell(&occupant, &presence, &plain, Audience::Others, env, out);
+            return self.tell(&occupant, &presence, &plain, Audience::Own, env, out);
+        }
+        if changes {
+            self.tell(&occupant, &presence, &Notice::default(), Audience::Others, env, out);
+            self.tell(&occupant, &presence, &Notice::default(), Audience::OwnBut(from), env, out);
+        }
+        let x = stanza.child("x", ns::MUC);
+        let versions = self.send_affiliations(x.as_ref(), &occupant, from, env, out);
+        let notice = Notice { own_codes: self.room_codes(), versions, ..plain };
+        self.greet(&occupant, from, &notice, HistoryRequest::parse(x.as_ref(), env.now), env, out);
+    }
+
+    /// The presence of a client as the room stores it, with the occupant id. The id is computed once and not for each
+    /// new occupant.
+    fn shown_to_others(&self, from: &FullJid, stanza: &Stanza, env: &Env<'_>) -> Stanza {
+        let mut presence = reflected(stanza);
+        let is_crowded = self.occupants.seats_len() >= CROWD;
+        if is_crowded && presence.content_bytes() > CROWD_PRESENCE_BYTES_MAX {
+            presence.set_children([]);
+        }
+        self.add_author(&from.to_bare(), &mut presence, env);
+        presence
+    }
+
+    /// Changes the nickname for all connections of the occupant (§7.6).
+    fn rename(&mut self, from: &FullJid, jid: &FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let nick = jid.resource().as_str();
+        let Some(old) = self.occupants.at(from).cloned() else { return };
+        if let Err(error) = nickname(jid).and_then(|nick| self.nick_is_free(&nick, &old.user)) {
+            return out.refuse(stanza, error);
+        }
+        // Two occupants of one user are not merged.
+        if self.occupants.named(nick).is_some() {
+            return out.refuse(stanza, nickname_taken());
+        }
+        if let Err(error) = self.charge_presence(from, env, out) {
+            return out.refuse(stanza, error);
+        }
+        let notice = Notice { codes: vec![303], nick: Some(nick.to_owned()), ..Notice::default() };
+        self.tell(&old, &unavailable(), &notice, Audience::Others, env, out);
+        self.tell(&old, &unavailable(), &notice, Audience::Own, env, out);
+        self.commit(Change::Renamed(old.nick().to_owned(), jid.clone()), out);
+        self.commit(Change::Presence(from.clone(), self.shown_to_others(from, stanza, env)), out);
+        let Some(new) = self.occupants.at(from).cloned() else { return };
+        let notice = Notice { id: stanza.id.clone(), ..Notice::default() };
+        self.tell(&new, &new.shown().presence, &notice, Audience::Others, env, out);
+        self.tell(&new, &new.shown().presence, &notice, Audience::Own, env, out);
+    }
+}
+
+/// The nickname in an occupant JID. It must contain visible characters.
+pub(super) fn nickname(jid: &FullJid) -> Result<Nickname, StanzaError> {
+    let nick = Nickname::new(jid.resource().as_str());
+    if nick.is_empty() { Err(no_nickname()) } else { Ok(nick) }
+}
+
+fn no_nickname() -> StanzaError {
+    Condition::JidMalformed.text("You need a nickname to enter this room.")
+}
+
+pub(super) fn nickname_taken() -> StanzaError {
+    Condition::Conflict.text("Another user has this nickname, or one that looks the same.")
+}
+
+fn room_full() -> StanzaError {
+    Condition::ServiceUnavailable.text("This room is full.").of_type(ErrorType::Wait)
+}
+
+/// The presence of a client as others see it, without elements that only the room can add (§17.3).
+pub(super) fn reflected(stanza: &Stanza) -> Stanza {
+    let mut presence = stanza.clone();
+    (presence.to, presence.from, presence.id) = (None, None, None);
+    presence
+        .remove(Facts::MUC | Facts::MUC_USER, |child| child.is("x", ns::MUC) || child.is("x", ns::MUC_USER));
+    super::remove_forged(&mut presence);
+    // The room keeps the presence, and may become anonymous later.
+    if let (Some(from), Some(to)) = (&stanza.from, &stanza.to) {
+        hide_sender(&mut presence, &from.to_bare(), to);
+    }
+    presence
+}
+
+fn differs(one: &Stanza, other: &Stanza) -> bool {
+    one.inner != other.inner || one.extra != other.extra || one.lang != other.lang
+}

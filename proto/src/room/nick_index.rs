@@ -1,0 +1,63 @@
+//! An index of nicknames that people would confuse. The rules of RFC 8266 are costly to apply, so a room must not compare a
+//! nickname with each of thousands.
+
+use std::collections::HashMap;
+use std::sync::OnceLock;
+
+use jid::BareJid;
+use jid::nickname::Nickname;
+
+/// Nicknames and their users. The index follows from other state of the room, so it is not replicated. The first look-up builds it.
+#[derive(Debug, Default)]
+pub(super) struct NickIndex(OnceLock<HashMap<Nickname, Vec<BareJid>>>);
+
+impl NickIndex {
+    /// The users of a nickname. `all` yields all nicknames with their users.
+    pub(super) fn users<'a, I>(&self, nick: &Nickname, all: impl FnOnce() -> I) -> &[BareJid]
+    where
+        I: Iterator<Item = (&'a str, &'a BareJid)>,
+    {
+        let index = self.0.get_or_init(|| {
+            let mut index: HashMap<_, Vec<_>> = HashMap::new();
+            all().for_each(|(nick, user)| index.entry(Nickname::new(nick)).or_default().push(user.clone()));
+            index
+        });
+        index.get(nick).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// A user has a nickname from now on.
+    pub(super) fn add(&mut self, nick: &str, user: &BareJid) {
+        if let Some(index) = self.0.get_mut() {
+            index.entry(Nickname::new(nick)).or_default().push(user.clone());
+        }
+    }
+
+    /// A user no longer has a nickname.
+    pub(super) fn remove(&mut self, nick: &str, user: &BareJid) {
+        let Some(index) = self.0.get_mut() else { return };
+        let nick = Nickname::new(nick);
+        let Some(users) = index.get_mut(&nick) else { return };
+        if let Some(place) = users.iter().position(|other| other == user) {
+            users.swap_remove(place);
+        }
+        if users.is_empty() {
+            index.remove(&nick);
+        }
+    }
+}
+
+/// A copy builds its own index.
+impl Clone for NickIndex {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+impl PartialEq for NickIndex {
+    /// All values are equal, because the index says nothing new.
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for NickIndex {}

@@ -1,0 +1,146 @@
+//! Permissions to change affiliations and roles (XEP-0045 §8.2–8.5, §9, §10.3–10.8).
+
+use std::collections::BTreeSet;
+
+use jid::BareJid;
+use jid::nickname::Nickname;
+
+use super::Room;
+use super::admin::Item;
+use super::affiliations::{Affiliation, Role};
+use super::errors::{lists_full, no_occupant, owners_only};
+use crate::machine::Env;
+use crate::stanza::{Condition, Stanza, StanzaError};
+
+impl Room {
+    /// Checks whether this user can make this change.
+    pub(super) fn check_permission(
+        &self,
+        item: &Item,
+        iq: &Stanza,
+        user: &BareJid,
+        env: &Env<'_>,
+    ) -> Result<(), StanzaError> {
+        match item {
+            Item::Role { nick, role, .. } => self.judge_role(nick, *role, iq, user, env),
+            Item::Affiliation { user: target, affiliation, nick, .. } => {
+                let wish = nick.as_ref().map(|nick| Nickname::new(nick)).filter(|wish| !wish.is_empty());
+                if wish.is_some_and(|wish| self.is_reserved(&wish, target)) {
+                    return Err(Condition::Conflict.text("This nickname belongs to another user."));
+                }
+                self.judge_affiliation(target, *affiliation, user, env)
+            }
+        }
+    }
+
+    fn judge_role(
+        &self,
+        nick: &str,
+        role: Role,
+        iq: &Stanza,
+        user: &BareJid,
+        env: &Env<'_>,
+    ) -> Result<(), StanzaError> {
+        if !self.is_moderator(iq, user, env) {
+            return Err(Condition::Forbidden.text("Only moderators may do that."));
+        }
+        let target = self.occupants.named(nick).ok_or_else(no_occupant)?;
+        let (own, theirs) = (self.affiliation(user, env), self.affiliation(&target.user, env));
+        let is_admin = own >= Affiliation::Admin;
+        let itself = target.user == *user;
+        let allowed = match (target.role, role) {
+            (old, new) if old == new => true,
+            // Only administrators can remove moderators (§8.2, §5.1.3).
+            (Role::Moderator, Role::None) => itself || (is_admin && theirs <= own),
+            (_, Role::None) => theirs <= own,
+            // Only administrators can make moderators (§9.6).
+            (_, Role::Moderator) => return if is_admin { Ok(()) } else { Err(admins_only()) },
+            // Administrators cannot lose the moderator role (§9.7).
+            (Role::Moderator, _) if theirs >= Affiliation::Admin => false,
+            (Role::Moderator, _) => return if is_admin { Ok(()) } else { Err(admins_only()) },
+            // Voice cannot be taken from users with the same or a higher affiliation (§8.4).
+            (_, Role::Visitor) => {
+                theirs < Affiliation::Admin && (theirs < own || theirs == Affiliation::None)
+            }
+            (_, Role::Participant) => true,
+        };
+        if allowed { Ok(()) } else { Err(higher_rank()) }
+    }
+
+    fn judge_affiliation(
+        &self,
+        target: &BareJid,
+        new: Affiliation,
+        user: &BareJid,
+        env: &Env<'_>,
+    ) -> Result<(), StanzaError> {
+        let own = self.affiliation(user, env);
+        let old = self.affiliation(target, env);
+        if own < Affiliation::Admin {
+            return Err(admins_only());
+        }
+        // Users cannot ban themselves (§9.1).
+        if new == Affiliation::Outcast && (target == user || is_domain_of(target, user)) {
+            return Err(Condition::Conflict.text("You cannot ban yourself."));
+        }
+        if own < Affiliation::Owner {
+            if old >= Affiliation::Admin {
+                return Err(higher_rank());
+            }
+            if new >= Affiliation::Admin {
+                return Err(owners_only());
+            }
+        }
+        // Administrators of the service own the room, also if no list names them.
+        if self.is_service_admin(target, env) && new < Affiliation::Owner && target != user {
+            return Err(Condition::NotAllowed.text("This user administers the server and owns every room."));
+        }
+        Ok(())
+    }
+
+    /// A room keeps at least one owner (§10.4).
+    pub(super) fn keeps_an_owner(&self, items: &[Item]) -> Result<(), StanzaError> {
+        let owners = self.affiliations.iter().filter(|(_, entry)| entry.affiliation == Affiliation::Owner);
+        let before: BTreeSet<_> = owners.map(|(user, _)| user).collect();
+        let mut after = before.clone();
+        for item in items {
+            match item {
+                Item::Affiliation { user, affiliation: Affiliation::Owner, .. } => after.insert(user),
+                Item::Affiliation { user, .. } => after.remove(user),
+                Item::Role { .. } => false,
+            };
+        }
+        if after.is_empty() && !before.is_empty() {
+            return Err(Condition::Conflict.text("A room needs at least one owner."));
+        }
+        Ok(())
+    }
+
+    pub(super) fn fits(&self, items: &[Item], env: &Env<'_>) -> Result<(), StanzaError> {
+        let new = |item: &&Item| match item {
+            Item::Affiliation { user, affiliation, .. } => {
+                *affiliation != Affiliation::None
+                    && self.affiliations.get(user).is_none_or(|entry| entry.self_registered)
+            }
+            Item::Role { .. } => false,
+        };
+        let count = self.granted_len() + items.iter().filter(new).count();
+        if count > env.options.limits.room_affiliations_max && items.iter().any(|item| new(&item)) {
+            return Err(lists_full());
+        }
+        Ok(())
+    }
+}
+
+fn admins_only() -> StanzaError {
+    Condition::Forbidden.text("Only administrators and owners of this room may do that.")
+}
+
+fn higher_rank() -> StanzaError {
+    Condition::NotAllowed.text("You may not do that to a user of this rank.")
+}
+
+/// Whether the JID is the domain of the user.
+pub(super) fn is_domain_of(domain: &BareJid, user: &BareJid) -> bool {
+    domain.node().is_none() && domain.domain() == user.domain()
+}

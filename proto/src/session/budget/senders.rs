@@ -1,0 +1,208 @@
+//! Budgets of other users at an account. The account does not pay for what they cause.
+
+use std::time::Duration;
+
+use jid::{BareJid, Jid};
+
+use super::{MINUTE, Session, points, sent, work};
+use crate::machine::{Env, Out};
+use crate::ns;
+use crate::pubsub::quota::event_rate;
+use crate::session::strangers::Relation;
+use crate::stanza::{Condition, IqType, Kind, MessageType, Stanza, StanzaError};
+use crate::token_bucket::{Rate, TokenBucket};
+
+/// Reads of the archive because contacts retract messages. The user does not pay for them.
+const RETRACTIONS: Rate = Rate { tokens: 120, period: MINUTE };
+/// Other users with their own budget at an account.
+const USERS_MAX: usize = 10_000;
+/// Bytes of last items that an account sends to one contact who comes online again and again. Fewer bytes at once are not counted.
+const ITEMS: Rate = Rate { tokens: 4 * 1024 * 1024, period: MINUTE };
+const ITEMS_FREE: usize = 8 * 1024;
+
+/// Notifications of one account to servers of apps, for each [`Relation`]. More would not wake a phone faster.
+const NOTIFICATIONS: Rate = Rate { tokens: 120, period: MINUTE };
+
+/// Logins at which the account does not pay for the subscription requests that wait for its answer.
+const FREE_LOGINS: Rate = Rate { tokens: 6, period: MINUTE };
+
+/// The remaining budget of all senders with one [`Relation`] to the user.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SenderBudget {
+    /// Notifications to servers of apps.
+    notifications: TokenBucket,
+    /// Copies of messages for the many clients of an account.
+    copies: TokenBucket,
+    /// Events for subscribers, in points.
+    events: TokenBucket,
+    /// Bytes of the answers that clients of the account must give (RFC 6120 §8.2.3).
+    answers: TokenBucket,
+    /// Logins that repeat subscription requests.
+    logins: TokenBucket,
+    /// The number of requests that no client has answered.
+    unanswered: u16,
+}
+
+impl Session {
+    fn budget_of(&mut self, relation: Relation) -> &mut SenderBudget {
+        &mut self.transient.budget.rare.get_or_insert_default().senders[relation as usize]
+    }
+
+    /// Whether such a sender may cause one more notification to the server of an app (XEP-0357).
+    pub fn may_notify(&mut self, sender: Relation, env: &Env<'_>) -> bool {
+        self.budget_of(sender).notifications.take(1, &NOTIFICATIONS, Duration::from_millis(env.now.0))
+    }
+
+    /// Whether strangers who have subscribed to nodes of the account may get so many bytes of events now.
+    pub(crate) fn may_notify_strangers(&mut self, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool {
+        let (points, now) = (bytes as u64 / points::SENT_BYTES, Duration::from_millis(env.now.0));
+        let may = points == 0
+            || self.budget_of(Relation::Stranger).events.take(points, &work(&env.options.limits), now);
+        if !may {
+            out.excess =
+                Some(self.transient.budget.excess(self.address.clone(), "work_per_minute_max", true, env));
+        }
+        may
+    }
+
+    /// Whether a client gets the waiting subscription requests without charge once more.
+    pub(super) fn takes_free_login(&mut self, env: &Env<'_>) -> bool {
+        self.budget_of(Relation::Stranger).logins.take(1, &FREE_LOGINS, Duration::from_millis(env.now.0))
+    }
+
+    /// Does work that another user has paid for. The account is not charged.
+    pub(crate) fn without_charge(&mut self, work: impl FnOnce(&mut Self)) {
+        let before = self.transient.budget.work;
+        work(self);
+        self.transient.budget.work = before;
+    }
+
+    /// Charges the answer of a client to those who have sent requests. `None`: the account pays for this stanza.
+    pub(super) fn charge_requester(
+        &mut self,
+        answer: &Stanza,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) -> Option<Result<(), StanzaError>> {
+        if !matches!(answer.kind, Kind::Iq(IqType::Result | IqType::Error))
+            || self.transient.budget.rare.is_none()
+        {
+            return None;
+        }
+        let (now, rate) = (Duration::from_millis(env.now.0), sent(&env.options.limits));
+        let budget = self.budget_of(self.relation(answer.to.as_ref()));
+        budget.unanswered = budget.unanswered.checked_sub(1)?;
+        if budget.answers.wait(0, &rate, now) > MINUTE {
+            out.excess = Some(self.transient.budget.excess(
+                answer.to.as_ref()?.to_bare(),
+                "sent_bytes_per_minute_max",
+                true,
+                env,
+            ));
+            return Some(Err(Condition::ResourceConstraint.into()));
+        }
+        budget.answers.charge(answer.content_bytes() as u64, &rate, now);
+        Some(Ok(()))
+    }
+
+    /// Whether the archive may be read once more because a contact retracts a message (XEP-0424).
+    pub fn may_search_for_contact(&mut self, env: &Env<'_>) -> bool {
+        let rare = self.transient.budget.rare.get_or_insert_default();
+        rare.retractions.take(1, &RETRACTIONS, Duration::from_millis(env.now.0))
+    }
+
+    /// Whether a user may send so many bytes to the subscribers of a node here. The limit is that of messages to a room.
+    pub(crate) fn may_publish(
+        &mut self,
+        by: &BareJid,
+        bytes: usize,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) -> bool {
+        let now = Duration::from_millis(env.now.0);
+        let rate = event_rate(&env.options.limits);
+        if self
+            .user_bucket(env.options.origin(by), now)
+            .is_some_and(|bucket| bucket.take(bytes as u64, &rate, now))
+        {
+            return true;
+        }
+        out.excess =
+            Some(self.transient.budget.excess(by.clone(), "room_sent_bytes_per_minute_max", true, env));
+        false
+    }
+
+    /// Whether the budget of the sender allows this stanza to the account now.
+    pub(in crate::session) fn may_receive(
+        &mut self,
+        stanza: &Stanza,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) -> bool {
+        let copies = match stanza.kind {
+            Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline) => {
+                self.copies(stanza)
+            }
+            // No client gets this stanza.
+            Kind::Iq(_) if !self.resources.iter().any(|client| stanza.to.as_ref() == Some(&client.jid)) => {
+                return true;
+            }
+            _ => 0,
+        };
+        // An answer cannot be refused with an error, and a connected client may wait for it.
+        let is_awaited = || {
+            stanza.is_answer()
+                && self
+                    .resources
+                    .iter()
+                    .any(|client| client.is_attached() && stanza.to.as_ref() == Some(&client.jid))
+        };
+        let is_full = self.has_full_queue(env) && !is_awaited();
+        // The account itself asks its user to approve the subscription of a stranger (XEP-0060 §8.6).
+        let is_form =
+            || stanza.kind == Kind::Message(MessageType::Normal) && stanza.child("x", ns::DATA).is_some();
+        let is_counted = |from: &Jid| match self.is_own(from) {
+            true => is_full && from.is_bare() && is_form(),
+            false => !env.features.hides_presence(self, &from.to_bare()),
+        };
+        if (copies == 0 && !is_full && !stanza.is_request()) || !stanza.from.as_ref().is_some_and(is_counted)
+        {
+            return true;
+        }
+        let (relation, now) = (self.relation(stanza.from.as_ref()), Duration::from_millis(env.now.0));
+        let is_request = stanza.is_request() && relation != Relation::Contact;
+        let (limits, budget) = (&env.options.limits, self.budget_of(relation));
+        let limit = match () {
+            () if is_full && relation == Relation::Stranger => "resume_queue_max",
+            () if is_request && !budget.answers.wait(1, &sent(limits), now).is_zero() => {
+                "sent_bytes_per_minute_max"
+            }
+            () if copies > 0 && !budget.copies.take(copies, &work(limits), now) => "work_per_minute_max",
+            () => {
+                budget.unanswered = budget.unanswered.saturating_add(is_request.into());
+                return true;
+            }
+        };
+        out.excess = Some(self.transient.budget.excess(self.address.clone(), limit, true, env));
+        false
+    }
+
+    /// Whether a contact may get the last items of the account once more. Then it is charged for them.
+    pub(crate) fn may_get_items(&mut self, contact: &BareJid, bytes: usize, env: &Env<'_>) -> bool {
+        let now = Duration::from_millis(env.now.0);
+        bytes < ITEMS_FREE
+            || self
+                .user_bucket(contact.as_str(), now)
+                .is_some_and(|bucket| bucket.take(bytes as u64, &ITEMS, now))
+    }
+
+    /// The bucket of another user. `None`: too many users have used theirs lately.
+    fn user_bucket(&mut self, user: &str, now: Duration) -> Option<&mut TokenBucket> {
+        let users = &mut self.transient.budget.rare.get_or_insert_default().users;
+        if users.len() >= USERS_MAX {
+            users.retain(|_, bucket| !bucket.is_full(now));
+        }
+        let is_known = users.len() < USERS_MAX || users.contains_key(user);
+        is_known.then(|| users.entry(user.to_owned()).or_default())
+    }
+}

@@ -1,0 +1,48 @@
+//! Messages that wait for the clients of an account, for administrators.
+
+use serde::{Deserialize, Serialize};
+
+use super::Session;
+use crate::machine::Timestamp;
+use crate::stanza::Kind;
+
+/// Messages that a connected client has had for less than this time do not count, in milliseconds.
+const ON_THE_WAY_MILLIS: u64 = 10_000;
+
+/// The messages that the clients of an account have not confirmed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueuedMessages {
+    /// The account.
+    pub jid: String,
+    /// The number of messages that no client has confirmed.
+    pub messages: u64,
+    /// When the oldest was sent, in seconds since 1970.
+    pub since: u64,
+    /// Whether a client of the account is connected.
+    pub connected: bool,
+}
+
+impl Session {
+    /// The unacknowledged messages (XEP-0198) of clients that are away or do not confirm what they get. `None`: there are
+    /// none.
+    pub fn waiting(&self, now: Timestamp) -> Option<QueuedMessages> {
+        let (mut messages, mut since) = (0, now);
+        for managed in self.resources.iter().filter_map(|resource| resource.managed.as_ref()) {
+            let is_late = |at: Timestamp| at.0 + ON_THE_WAY_MILLIS <= now.0;
+            let late = managed.queue.iter().take_while(|queued| !managed.is_attached() || is_late(queued.at));
+            for queued in late.filter(|queued| matches!(queued.stanza.kind, Kind::Message(_))) {
+                messages += 1;
+                since = since.min(queued.at);
+            }
+        }
+        (messages > 0).then(|| QueuedMessages {
+            jid: self.address.to_string(),
+            messages,
+            since: since.0 / 1_000,
+            connected: self
+                .resources
+                .iter()
+                .any(|resource| resource.managed.as_ref().is_none_or(|managed| managed.is_attached())),
+        })
+    }
+}

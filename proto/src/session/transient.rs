@@ -1,0 +1,165 @@
+//! The state of a session that is not replicated, and the end of each step: it counts pending queries and delivers answers to the
+//! account's clients.
+
+use super::Session;
+use super::budget::Budget;
+use super::daily_quota::UnstoredUsage;
+use super::offline_delivery::Delivery;
+use super::request::Requests;
+use super::unacked::SharedDelivery;
+use crate::archive;
+use crate::hooks::Transient;
+use crate::machine::{Effect, Env, Out, Timestamp};
+use crate::stanza::Stanza;
+use crate::token_bucket::TokenBucket;
+
+/// Operations in progress. They are not part of the account's state, so replicas do not have them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TransientState {
+    /// The number of open queries to the store.
+    pub(super) questions: usize,
+    /// The number of writes of a former owner that are being repeated. They can contain stored messages.
+    pub(super) writes_again: usize,
+    /// The remaining budget of the account for messages.
+    pub(super) budget: Budget,
+    /// The bytes that are missing in the stored budget for a day.
+    pub(super) unstored: UnstoredUsage,
+    /// The delivery of stored messages.
+    pub(super) delivery: Delivery,
+    /// The message that is being delivered to several clients.
+    pub(super) share: Option<SharedDelivery>,
+    /// Sessions whose queue exceeds its limit. They end with this step.
+    pub(super) overflowing: Vec<u64>,
+    /// The id of the current message in the account's archive.
+    pub(super) archived: Option<u64>,
+    /// The state of features that is not replicated.
+    features: Transient,
+    /// Unanswered requests of the server.
+    pub(super) requests: Requests,
+    /// Only for the session of a hosted domain.
+    pub(super) remote: Option<Box<Remote>>,
+    /// The last number of an event for programs, in microseconds since 1970.
+    event_last: u64,
+}
+
+/// The reports of abuse that a hosted domain exchanges with other servers.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Remote {
+    /// The domain has used a part of its budget. The session stays until the budget has recovered, also without a connection.
+    pub(super) is_charged: bool,
+    /// The remaining reports of abuse of the domain.
+    pub(super) reports: TokenBucket,
+    /// The remaining reports that users of a hosted domain send to other servers.
+    pub(super) own_reports: TokenBucket,
+}
+
+impl Session {
+    /// A number for an event or an upload that is higher than those before.
+    pub fn next_event(&mut self, now: Timestamp) -> u64 {
+        self.transient.event_last = archive::next_id(self.transient.event_last, now);
+        self.transient.event_last
+    }
+}
+
+impl TransientState {
+    /// The budgets for reports of this hosted domain.
+    pub(super) fn remote(&mut self) -> &mut Remote {
+        self.remote.get_or_insert_default()
+    }
+}
+
+/// The continuation of an answer: [`crate::machine::OnReply`] or [`crate::machine::OnDerived`].
+type Continuation<A> = Box<dyn FnOnce(&mut Session, A, &Env<'_>, &mut Out<Session>) + Send>;
+
+impl TransientState {
+    /// Whether messages may be in the process of being stored.
+    pub(super) fn is_storing(&self) -> bool {
+        !self.delivery.unwritten.is_empty() || self.writes_again > 0
+    }
+}
+
+impl PartialEq for TransientState {
+    /// All values are equal, so that operations in progress make no difference between two sessions.
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Session {
+    /// The state of features that is not replicated.
+    pub fn transient(&mut self) -> &mut Transient {
+        &mut self.transient.features
+    }
+
+    /// The id of the current message in the account's archive, if it was archived.
+    pub fn just_archived(&self) -> Option<u64> {
+        self.transient.archived
+    }
+
+    /// Stores the id of the current message in the archive.
+    pub fn note_archived(&mut self, id: u64) {
+        self.transient.archived = Some(id);
+    }
+
+    /// Examines the effects of this step, starting with number `first`.
+    pub(super) fn settle(&mut self, first: usize, env: &Env<'_>, out: &mut Out<Self>) {
+        self.deliver_unwritten(env, out);
+        self.end_overflowing(env, out);
+        self.charge_fanout(&out.effects[first..], env);
+        let is_plain = |effect: &Effect<Self>| match effect {
+            Effect::Route(stanza) => self.sid_of_answered(stanza).is_none(),
+            Effect::Fanout { .. } | Effect::Socket(..) | Effect::Order(..) | Effect::Connect(_) => true,
+            Effect::Persist(_, then) => then.is_none(),
+            Effect::Ask(..)
+            | Effect::Store(..)
+            | Effect::Derive(..)
+            | Effect::Tell(..)
+            | Effect::Operate(..)
+            | Effect::Census(..) => false,
+        };
+        if out.effects[first..].iter().all(is_plain) {
+            return;
+        }
+        for effect in out.effects.split_off(first) {
+            let effect = match effect {
+                Effect::Route(stanza) => match self.sid_of_answered(&stanza) {
+                    Some(sid) => {
+                        self.deliver(sid, stanza, env, out);
+                        continue;
+                    }
+                    None => Effect::Route(stanza),
+                },
+                Effect::Ask(query, then) => Effect::Ask(query, self.counted(then)),
+                Effect::Store(writes, then) => Effect::Store(writes, self.counted(then)),
+                Effect::Persist(writes, then) => Effect::Persist(writes, then.map(|then| self.counted(then))),
+                Effect::Derive(password, then) => Effect::Derive(password, self.counted(then)),
+                Effect::Tell(what, then) => Effect::Tell(what, self.counted(then)),
+                Effect::Operate(account, what, then) => Effect::Operate(account, what, self.counted(then)),
+                Effect::Census(domain, then) => Effect::Census(domain, self.counted(then)),
+                effect @ (Effect::Fanout { .. }
+                | Effect::Socket(..)
+                | Effect::Order(..)
+                | Effect::Connect(_)) => effect,
+            };
+            out.effects.push(effect);
+        }
+        self.end_overflowing(env, out);
+    }
+
+    /// An answer to a client of this account is delivered directly. So it stays in order with roster pushes.
+    fn sid_of_answered(&self, stanza: &Stanza) -> Option<u64> {
+        let to = stanza.to.as_ref().filter(|_| stanza.is_answer())?;
+        self.resources.iter().find(|resource| resource.jid == *to).map(|resource| resource.sid)
+    }
+
+    /// Counts a question until it is answered, and ends the step that the answer causes.
+    fn counted<A: 'static>(&mut self, then: Continuation<A>) -> Continuation<A> {
+        self.transient.questions += 1;
+        Box::new(move |session, answer, env, out| {
+            session.transient.questions = session.transient.questions.saturating_sub(1);
+            let first = out.effects.len();
+            then(session, answer, env, out);
+            session.settle(first, env, out);
+        })
+    }
+}

@@ -1,0 +1,159 @@
+//! Stanzas over a limit, in both directions. The sender gets an error and the stream continues (XEP-0478 §4).
+
+use std::collections::VecDeque;
+
+use jid::{FullJid, Jid};
+use minidom::Element;
+
+use super::framing::Output;
+use super::{Profile, State, Stream, StreamError, WriteOutcome};
+use crate::machine::Env;
+use crate::ns;
+use crate::sm_queue::is_ahead;
+use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
+use crate::xml::limits::{Outbound, server_bytes_max};
+use crate::xml::{Build, el};
+
+/// Every server accepts stanzas of this size in bytes (RFC 6120 §13.12).
+const STANZA_BYTES_MIN: usize = 10_000;
+
+/// The outgoing direction of a stream that many users share.
+#[derive(Debug)]
+pub(super) struct Egress {
+    limits: Outbound,
+    profile: Profile,
+    /// The other server reads no stanzas on this stream.
+    is_receive_only: bool,
+    /// The numbers of unacknowledged stanzas that were not written. The session counts them, but the other side does not.
+    /// The queue of the session bounds the length.
+    pub(super) skipped: VecDeque<u32>,
+}
+
+impl Egress {
+    /// Writes a stanza that is within the limits. Otherwise writes an error in place of an answer, or nothing.
+    pub(super) fn write(&self, stanza: &Stanza, bytes: &mut Vec<u8>) -> WriteOutcome {
+        // An owner of version 4 sends errors to the connection on which the stanza arrived.
+        if self.is_receive_only {
+            return WriteOutcome::Refused(None);
+        }
+        let Err(excess) = self.write_checked(stanza, bytes) else { return WriteOutcome::Now };
+        let error = refusal("The receiving server or service", &excess);
+        if stanza.is_answer() && self.write_checked(&failed_answer(stanza, &error), bytes).is_err() {
+            tracing::debug!(trace = stanza.trace.0, "the head of an answer exceeds the limit of the peer");
+        }
+        WriteOutcome::Refused(without_content(stanza).error(error))
+    }
+
+    fn write_checked(&self, stanza: &Stanza, bytes: &mut Vec<u8>) -> Result<(), StreamError> {
+        // A component announces no limit, and can request a roster that is larger than any stanza.
+        let is_requested = self.profile == Profile::Component && stanza.kind == Kind::Iq(IqType::Result);
+        let limits = if is_requested { self.limits.of_any_size() } else { self.limits };
+        let start = bytes.len();
+        stanza.write(bytes);
+        limits.check(&bytes[start..]).inspect_err(|_| bytes.truncate(start))
+    }
+
+    /// The other side has acknowledged `number`. Removes and counts the skipped stanzas before its next stanza.
+    pub(super) fn acknowledge(&mut self, number: u32) -> u32 {
+        let mut count = 0;
+        while self
+            .skipped
+            .pop_front_if(|skipped| !is_ahead(*skipped, number.wrapping_add(count + 1)))
+            .is_some()
+        {
+            count += 1;
+        }
+        count
+    }
+}
+
+impl Stream {
+    /// The outgoing direction of this stream. A server that announces no limit is assumed to have the configured one.
+    pub(super) fn egress(&self, env: &Env<'_>) -> Egress {
+        let limits = &env.options.limits;
+        let bytes_max = match &self.server {
+            Some(server) => server.bytes_max.unwrap_or(limits.stanza_bytes_max),
+            None => server_bytes_max(&limits.xml()),
+        };
+        Egress {
+            limits: Outbound::new(&limits.xml(), bytes_max),
+            profile: self.profile,
+            is_receive_only: self.profile == Profile::Server && !self.is_outgoing() && !self.is_two_way(),
+            skipped: VecDeque::new(),
+        }
+    }
+
+    /// The other side sent a stanza over a limit. The reader has skipped its content.
+    pub(super) fn too_large(
+        &mut self,
+        jid: FullJid,
+        stanza: Stanza,
+        excess: &StreamError,
+        env: &Env<'_>,
+        out: &mut Output<'_>,
+    ) -> Result<State, StreamError> {
+        let error = refusal("The server", excess);
+        match (stanza.is_answer(), self.is_client()) {
+            (true, true) => self.stanza(jid, failed_answer(&stanza, &error), out),
+            (true, false) if stanza.to.is_some() => {
+                self.remote_stanza(jid, failed_answer(&stanza, &error), env, out)
+            }
+            _ => self.refuse_stanza(jid, stanza, error, env, out),
+        }
+    }
+
+    /// Answers a stanza of the other side with an error.
+    pub(super) fn refuse_stanza(
+        &mut self,
+        jid: FullJid,
+        mut stanza: Stanza,
+        error: StanzaError,
+        env: &Env<'_>,
+        out: &mut Output<'_>,
+    ) -> Result<State, StreamError> {
+        self.check_from(&jid, &stanza)?;
+        let is_server = self.profile == Profile::Server;
+        if is_server && stanza.to.is_none() {
+            // The other server would end its stream for an error without a valid sender (RFC 6120 §4.9.3.7).
+            stanza = without_content(&stanza);
+            stanza.to = self.domain.as_deref().and_then(|domain| Jid::stored(domain).ok());
+        }
+        let is_addressed = !is_server || self.check_server_stanza(&jid, &stanza, env).is_ok();
+        self.answer(stanza.error(error).filter(|_| is_addressed), &jid, out);
+        Ok(State::Open(jid))
+    }
+}
+
+/// The limit that this server announces to another one (XEP-0478 §3).
+pub(super) fn announcement(env: &Env<'_>) -> Element {
+    let bytes =
+        el("max-bytes", ns::STREAM_LIMITS).text_of(server_bytes_max(&env.options.limits.xml()).to_string());
+    el("limits", ns::STREAM_LIMITS).child(bytes)
+}
+
+/// The limit in bytes that another server announces in its features or in `<bidi/>`.
+pub(super) fn announced(parent: &Element) -> Option<usize> {
+    let bytes = parent.get_child("limits", ns::STREAM_LIMITS)?.get_child("max-bytes", ns::STREAM_LIMITS)?;
+    Some(STANZA_BYTES_MIN.max(bytes.text().trim().parse().ok()?))
+}
+
+fn refusal(subject: &str, excess: &StreamError) -> StanzaError {
+    let reason = excess.text.as_deref().unwrap_or(excess.condition.name());
+    Condition::PolicyViolation.text(format!("{subject} does not accept this content: {reason}."))
+}
+
+fn without_content(stanza: &Stanza) -> Stanza {
+    let mut head = stanza.clone();
+    head.set_children([]);
+    head.lang = None;
+    head
+}
+
+/// The error that replaces an answer. An answer must not be answered (RFC 6120 §8.3.1), and its receiver waits for it.
+fn failed_answer(answer: &Stanza, error: &StanzaError) -> Stanza {
+    let mut failed = without_content(answer);
+    if failed.kind == Kind::Iq(IqType::Result) {
+        failed.kind = Kind::Iq(IqType::Error);
+    }
+    failed.with(&error.to_element())
+}

@@ -1,0 +1,357 @@
+//! Runs one history from its seed: nodes start, clients exchange messages, faults happen and are removed, and then
+//! service must return.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::task::Poll;
+use std::time::Duration;
+
+use muster_actors::KindSpec;
+use muster_actors::storage::{self, Batch};
+use muster_cluster::Limits;
+use muster_proto::BareJid;
+use muster_proto::options::{Domain, Options};
+use muster_proto::sasl::Credentials;
+use muster_proto::store::{Key, Write, collection};
+use muster_proto::wire::VERSION;
+use tokio::task::LocalSet;
+use tokio::time::{Instant, sleep};
+
+use crate::archives;
+use crate::client::connection::{DOMAIN, PASSWORD};
+use crate::client::{Client, Role};
+use crate::commits::Commits;
+use crate::environment::{Clock, GossipBoard, NodeEnvironment};
+use crate::external::{self, COMPONENT, SERVER};
+use crate::fault::{self, FaultTargets, ScheduledFault};
+use crate::history::History;
+use crate::invariant::{FaultTolerance, Invariant};
+use crate::log;
+use crate::network::{Network, OUTSIDE};
+use crate::nodes::{self, NodeConfig, Nodes, SETTLE, SETTLE_LONG};
+use crate::note;
+use crate::oracle::{Oracle, Phase};
+use crate::rng::Rng;
+use crate::store::Store;
+
+/// The time limit for the last messages.
+const SERVICE_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// After this time without messages no delivery may be in progress. It is shorter than the time after which failed
+/// deliveries are dropped.
+const REST: Duration = Duration::from_secs(14);
+/// The time limit for the orderly stop of a node without other faults.
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// The result of a history.
+pub struct Outcome {
+    /// Violations of invariants that must hold under the faults of the history.
+    pub violations: Vec<(Invariant, String)>,
+    /// Violations of invariants that need not hold under these faults.
+    pub tolerated: Vec<Invariant>,
+    /// The epoch of the last view.
+    pub epoch: u64,
+    /// All events.
+    pub history: String,
+    /// The hash of all events.
+    pub sum: u64,
+}
+
+/// Parameters of a history that its seed does not determine.
+#[derive(Clone, Debug, Default)]
+pub struct Script {
+    /// The number of nodes.
+    pub nodes: Option<usize>,
+    /// The number of nodes, counted from the last, that own no slots.
+    pub edges: usize,
+    /// The faults.
+    pub acts: Option<Vec<ScheduledFault>>,
+    /// Without given faults: one fault during a planned operation.
+    pub paired: bool,
+    /// The number of clients, all of which enter one room at once.
+    pub crowd: Option<usize>,
+    /// The delay of small messages between nodes until all faults are removed.
+    pub slow: Duration,
+    /// The limits of the queue of writes.
+    pub storage: storage::Config,
+    /// The mean interval between the messages of a client, in milliseconds.
+    pub pace: Option<u64>,
+    /// The limits between nodes.
+    pub limits: Limits,
+    /// Nodes have two versions, and each changes its version with a restart.
+    pub two_versions: bool,
+    /// A component and the server of another domain exchange messages with the clients.
+    pub external: bool,
+    /// Kinds of entities besides the built-in ones.
+    pub more_kinds: Vec<KindSpec>,
+}
+
+/// Runs the history of a seed. One history in four has a fault during a planned operation. A verbose history is printed
+/// as it happens.
+///
+/// # Panics A node panics.
+pub fn play(seed: u64, loud: bool) -> Outcome {
+    play_script(seed, Script { paired: seed % 4 == 3, ..Script::default() }, loud)
+}
+
+/// Runs the history of a seed with given parameters.
+///
+/// # Panics A node panics.
+pub fn play_script(seed: u64, script: Script, loud: bool) -> Outcome {
+    simulate(seed, script, loud, direct)
+}
+
+/// Runs a function beside simulated nodes, which it must start.
+pub(crate) fn simulate<F: Future + 'static>(
+    seed: u64,
+    script: Script,
+    loud: bool,
+    direct: impl FnOnce(FaultTargets, Script, Rng) -> F,
+) -> F::Output {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = runtime.expect("a runtime without input and output");
+    runtime.block_on(async {
+        let mut rng = Rng::new(seed);
+        let history = History::new(loud);
+        log::begin();
+        note!(history, "seed {seed}");
+        let network = Network::new(rng.fork());
+        // Clients and the store have an accurate clock.
+        let world = Arc::new(NodeEnvironment {
+            place: OUTSIDE,
+            version: VERSION,
+            clock: Clock::new(Instant::now(), 1_000, Duration::ZERO),
+            rng: Mutex::new(rng.fork()),
+            network: network.clone(),
+            gossip_board: GossipBoard::default(),
+            commits: Commits::default(),
+        });
+        let inside = nodes::enter(&world);
+        let store = Store::default();
+        let drawn = *rng.pick(&[2, 3, 3, 3, 3, 3, 4, 5]);
+        let count = script.nodes.unwrap_or(drawn);
+        let nodes = Nodes::new(
+            count,
+            NodeConfig {
+                options: options(),
+                more_kinds: script.more_kinds.clone(),
+                limits: script.limits.clone(),
+                storage: script.storage.clone(),
+                owners: count - script.edges,
+                two_versions: script.two_versions,
+            },
+            network.clone(),
+            store.clone(),
+            history.clone(),
+            rng.fork(),
+        );
+        let scene = FaultTargets { nodes: nodes.clone(), network, store, history: history.clone() };
+        let mut outside = LocalSet::new();
+        let directed = outside.spawn_local(direct(scene, script, rng));
+        let mut directed = pin!(directed);
+        let outcome = poll_fn(|cx| {
+            nodes.poll(cx);
+            let _: Poll<()> = Pin::new(&mut outside).poll(cx);
+            directed.as_mut().poll(cx)
+        });
+        let outcome = outcome.await.expect("the director does not panic");
+        (0..nodes.count()).for_each(|place| nodes.kill(place, true));
+        drop(outside);
+        drop(inside);
+        outcome
+    })
+}
+
+fn options() -> Options {
+    let conference = format!("conference.{DOMAIN}");
+    let pubsub = format!("pubsub.{DOMAIN}");
+    let admins = BareJid::new(&format!("u0@{DOMAIN}")).into_iter().collect();
+    let domain = Domain { name: DOMAIN.into(), conference, pubsub, admins, ..Domain::default() };
+    let mut options = Options { domains: vec![domain], ..Options::default() };
+    external::configure(&mut options);
+    options
+}
+
+/// The clients: pairs of accounts, members of a few rooms, and some that log in at the end.
+fn choose_roles(rng: &mut Rng) -> Vec<Role> {
+    let (pairs, rooms, sleepers) = (1 + rng.below(3), 1 + rng.below(2), rng.below(2));
+    let awake = 2 * pairs;
+    let mut roles: Vec<Role> = (0..awake + sleepers)
+        .map(|number| Role {
+            number,
+            peers: vec![],
+            rooms: vec![],
+            pace: 150 + rng.draw() % 500,
+            asks_again: false,
+            ends: rng.one_in(4),
+        })
+        .collect();
+    for role in roles.iter_mut().take(awake) {
+        role.peers.push(role.number ^ 1);
+        role.peers.extend(awake..awake + sleepers);
+        role.rooms = (0..rooms).filter(|room| *room == 0 || rng.one_in(2)).collect();
+    }
+    roles
+}
+
+/// Many clients in one room. Each also writes to one neighbour.
+fn crowd(count: usize) -> Vec<Role> {
+    let role = |number| Role {
+        number,
+        peers: vec![number ^ 1],
+        rooms: vec![0],
+        pace: 1_000,
+        asks_again: false,
+        ends: false,
+    };
+    (0..count).map(role).collect()
+}
+
+/// Creates the accounts `u0`, `u1` and so on, starts all nodes, and then delays their links.
+pub(crate) async fn start(scene: &FaultTargets, accounts: usize, slow: Duration, rng: &mut Rng) {
+    let FaultTargets { nodes, network, store, .. } = scene;
+    let credentials = Credentials::derive(PASSWORD, [7; 32], 1).expect("a simple password");
+    let json = serde_json::to_vec(&credentials).expect("credentials are written as JSON");
+    for number in 0..accounts {
+        let account = BareJid::new(&format!("u{number}@{DOMAIN}")).expect("a simple name");
+        let write = Write::Put(Key::new(collection::CREDENTIALS, account.as_str()), json.clone());
+        store.put(Batch::unfenced(vec![write])).await;
+    }
+    for place in 0..nodes.count() {
+        nodes.start(place);
+        sleep(rng.millis(0, 300)).await;
+    }
+    for place in 0..nodes.count() {
+        fault::wait_ready(nodes, place).await;
+    }
+    for (from, to) in (0..nodes.count()).flat_map(|from| (0..nodes.count()).map(move |to| (from, to))) {
+        network.slow(from, to, slow);
+    }
+}
+
+async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
+    let FaultTargets { nodes, network, store, history } = scene.clone();
+    let oracle = Rc::new(Oracle::new(history.clone(), store.clone()));
+    let mut roles = match script.crowd {
+        Some(count) => crowd(count),
+        None => choose_roles(&mut rng),
+    };
+    let drawn = match script.paired {
+        true => fault::pair(nodes.count(), &mut rng),
+        false => fault::plan(nodes.count(), &mut rng),
+    };
+    let acts = script.acts.unwrap_or(drawn);
+    let borne = fault::are_borne(nodes.count(), &acts);
+    let single = borne && acts.len() < 2;
+    note!(history, "{} nodes, {} clients, {acts:?}", nodes.count(), roles.len());
+    for role in &mut roles {
+        (role.asks_again, role.pace) = (!single, script.pace.unwrap_or(role.pace));
+    }
+    start(&scene, roles.len(), script.slow, &mut rng).await;
+    if script.external {
+        let awake = roles.iter_mut().filter(|role| !role.peers.is_empty());
+        awake.for_each(|role| role.peers.extend([COMPONENT, SERVER]));
+        external::start(&scene, &oracle, roles.len(), &mut rng);
+        // Stanzas for a component are refused until it has connected once.
+        sleep(Duration::from_secs(1)).await;
+    }
+    let begin = |role: &Role, rng: &mut Rng| {
+        let client = Client::new(role.clone(), rng.fork(), network.clone(), nodes.clone(), oracle.clone());
+        tokio::task::spawn_local(client.run());
+    };
+    let (awake, sleepers): (Vec<_>, Vec<_>) = roles.iter().partition(|role| !role.peers.is_empty());
+    awake.iter().for_each(|role| begin(role, &mut rng));
+    sleep(Duration::from_secs(2)).await;
+    let is_well = acts.iter().all(|act| act.fault.is_wanted());
+    inject_faults(acts, &scene, &mut rng).await;
+    if is_well && nodes.longest_drain() > DRAIN_TIME_MAX {
+        oracle.fault(Invariant::LeavesInTime, &format!("a node takes {:?}", nodes.longest_drain()));
+    }
+    sleep(rng.millis(500, 2_000)).await;
+
+    heal(&scene);
+    oracle.set_phase(Phase::Rest);
+    let settle = if single { SETTLE } else { SETTLE_LONG };
+    sleep(settle.min(REST)).await;
+    look_under_way(&scene, &oracle);
+    sleep(settle.saturating_sub(REST)).await;
+    sleepers.iter().for_each(|role| begin(role, &mut rng));
+    oracle.set_phase(Phase::Last);
+    let last = Instant::now();
+    sleep(Duration::from_secs(2)).await;
+    while !oracle.is_served(&roles) && last.elapsed() < SERVICE_TIME_MAX {
+        sleep(Duration::from_millis(200)).await;
+    }
+    // Late and repeated messages arrive now.
+    sleep(Duration::from_secs(1)).await;
+    let epoch = converged(&scene, &oracle);
+    oracle.judge(&roles);
+    archives::compare(&scene.store, &roles, &oracle).await;
+    nodes.commits().faults().iter().for_each(|fault| oracle.fault(Invariant::OneOwner, fault));
+    store.faults().iter().for_each(|fault| oracle.fault(Invariant::OneWriter, fault));
+    verdict(&oracle, borne, epoch, &history)
+}
+
+async fn inject_faults(acts: Vec<ScheduledFault>, scene: &FaultTargets, rng: &mut Rng) {
+    let end = acts.iter().map(ScheduledFault::end).max().unwrap_or(Duration::from_secs(1));
+    let playing: Vec<_> =
+        acts.into_iter().map(|act| tokio::task::spawn_local(act.play(scene.clone(), rng.fork()))).collect();
+    sleep(end).await;
+    for play in playing {
+        play.await.expect("faults do not panic");
+    }
+}
+
+/// Removes all faults.
+fn heal(scene: &FaultTargets) {
+    note!(scene.history, "everything is healed");
+    scene.network.heal();
+    scene.store.heal();
+    for place in 0..scene.nodes.count() {
+        scene.nodes.pause(place, false);
+        if !scene.nodes.exists(place) {
+            scene.nodes.start(place);
+        }
+    }
+}
+
+/// Checks that no delivery is in progress after a long time without messages.
+fn look_under_way(scene: &FaultTargets, oracle: &Oracle) {
+    for place in 0..scene.nodes.count() {
+        let Some(status) = scene.nodes.status(place) else { continue };
+        let (slots, owed) = (status.slots_arriving + status.slots_leaving, status.deliveries_unconfirmed);
+        if slots + owed > 0 {
+            let what = format!("n{place} has {slots} slots and {owed} deliveries under way");
+            oracle.fault(Invariant::NothingUnderWay, &what);
+        }
+    }
+}
+
+fn converged(scene: &FaultTargets, oracle: &Oracle) -> u64 {
+    let nodes = &scene.nodes;
+    let all: Vec<_> = (0..nodes.count()).filter_map(|place| nodes.status(place)).collect();
+    let epochs: Vec<u64> = all.iter().map(|status| status.epoch).collect();
+    note!(scene.history, "epochs {epochs:?}");
+    if epochs.windows(2).any(|two| two[0] != two[1]) {
+        oracle.fault(Invariant::ViewConverges, &format!("epochs {epochs:?}"));
+    }
+    for place in 0..nodes.count() {
+        if let Some(why) = nodes.why_not_ready(place) {
+            oracle.fault(Invariant::ViewConverges, &format!("n{place} is not ready: {why}"));
+        }
+    }
+    epochs.into_iter().max().unwrap_or_default()
+}
+
+fn verdict(oracle: &Oracle, borne: bool, epoch: u64, history: &History) -> Outcome {
+    let demanded = |invariant: &Invariant| match invariant.demand() {
+        FaultTolerance::Always => true,
+        FaultTolerance::SingleFault => borne,
+    };
+    let (violations, tolerated): (Vec<_>, Vec<_>) =
+        oracle.faults().into_iter().partition(|(invariant, _)| demanded(invariant));
+    let tolerated = tolerated.into_iter().map(|(invariant, _)| invariant).collect();
+    Outcome { violations, tolerated, epoch, history: history.text(), sum: history.sum() }
+}
