@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use jid::BareJid;
 use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::session::{self, Session};
 use muster_proto::store::{Key, Query, Reply, collection};
@@ -42,10 +41,6 @@ impl Drop for SessionCounter {
     }
 }
 
-fn is_account_of(address: &BareJid, domain: &str) -> bool {
-    address.node().is_some() && address.domain().as_str() == domain
-}
-
 impl NodeContext {
     /// Sends a message to this node and all others. The future gives the number of nodes that have not confirmed it in time.
     pub fn tell_nodes(self: &Arc<Self>, what: NodeBroadcast) -> impl Future<Output = usize> + use<> {
@@ -66,7 +61,7 @@ impl NodeContext {
         match what {
             NodeBroadcast::Announce(domain, message) => self.kinds.of::<Session>().call_each(|address| {
                 let message = || message.clone().with_to(address.clone());
-                is_account_of(address, &domain)
+                (address.domain().as_str() == &*domain)
                     .then(|| Call::Input(session::Input::Stanza(message()), DeliveryContext::default()))
             }),
             NodeBroadcast::Changed(domain, name, json) => {
@@ -97,7 +92,7 @@ impl NodeContext {
         let context = self.clone();
         let counting = SessionCounter { census: Mutex::default(), report: Mutex::new(Some(report)) };
         self.look_at(
-            |address| is_account_of(address, domain),
+            |address| address.domain().as_str() == domain,
             move |session: &Session| {
                 if session.sessions() > 0 {
                     let mut census = counting.census.lock().unwrap_or_else(PoisonError::into_inner);

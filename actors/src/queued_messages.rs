@@ -26,7 +26,7 @@ impl System {
         let now = now();
         // The channel closes when the last session has answered.
         self.context().look_at(
-            |address| address.node().is_some(),
+            |_| true,
             move |session: &Session| {
                 if let Some(waiting) = session.waiting(now) {
                     // The receiver may have gone after the time limit.

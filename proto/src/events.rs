@@ -157,12 +157,7 @@ impl Feature for Events {
         for moment in moments {
             let receivers = self.0.clone();
             hooks.on(moment, move |cx, event| {
-                // Sessions of hosted services and remote domains have no events for programs.
-                let Some((kind, details)) =
-                    of_account(cx, event).filter(|_| cx.session.address.node().is_some())
-                else {
-                    return;
-                };
+                let Some((kind, details)) = of_account(cx, event) else { return };
                 let id = cx.session.next_event(cx.env.now);
                 let address = cx.session.address.clone();
                 write(&receivers, kind, (&address, id), || details, cx.out);

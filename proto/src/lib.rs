@@ -14,6 +14,7 @@ pub mod export;
 pub mod external;
 pub mod federation;
 pub mod hooks;
+pub mod host;
 pub mod invitations;
 pub mod machine;
 #[cfg(feature = "next-version")]

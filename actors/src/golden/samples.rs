@@ -4,6 +4,7 @@ use jid::{BareJid, FullJid, Jid};
 use muster_proto::component::{self, Component, ComponentConnection, RequestChange};
 use muster_proto::external::{self, Protocol};
 use muster_proto::hooks::{FeatureChange, States};
+use muster_proto::host::Host;
 use muster_proto::machine::{Machine, Resumption, SocketId, Timestamp, ToSocket};
 use muster_proto::pubsub::{Nodes, PubsubNode};
 use muster_proto::remote_domain::{Direction, RemoteDomain};
@@ -413,6 +414,7 @@ pub(super) fn all() -> Vec<Record> {
     ));
     let node = PubsubNode::address_of("pubsub.capulet.lit", "news").unwrap();
     all.extend(of_kind::<PubsubNode>(node.as_str(), vec![created]));
+    all.extend(of_kind::<Host>("capulet.lit", vec![]));
     all
 }
 

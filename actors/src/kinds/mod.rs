@@ -4,6 +4,7 @@
 //! work for every kind in the table.
 
 mod component;
+mod host;
 mod pubsub_node;
 mod remote_domain;
 mod room;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use jid::{BareJid, Jid};
 use muster_cluster::{Body, BodyError, Role};
 use muster_proto::component::Component;
+use muster_proto::host::Host;
 use muster_proto::machine::{Machine, Out};
 use muster_proto::options::Options;
 use muster_proto::pubsub::PubsubNode;
@@ -34,10 +36,11 @@ use crate::transport::message::NodeMessage;
 /// The kinds that every node has. The router asks them in this order.
 fn built_in() -> Vec<KindSpec> {
     vec![
-        // A session would take all stanzas to the address of a service.
-        KindSpec::of::<PubsubNode>(),
         KindSpec::of::<Session>(),
         KindSpec::of::<Room>(),
+        // A host would take all stanzas to the address of a service.
+        KindSpec::of::<PubsubNode>(),
+        KindSpec::of::<Host>(),
         KindSpec::of::<Component>(),
         KindSpec::of::<RemoteDomain>(),
     ]

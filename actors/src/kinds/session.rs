@@ -13,7 +13,7 @@ impl EntityKind for Session {
     const NAME: &'static str = "session";
 
     fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
-        (options.domain(to.domain().as_str()).is_some() || options.is_server(to)).then(|| to.to_bare())
+        (to.node().is_some() && options.domain(to.domain().as_str()).is_some()).then(|| to.to_bare())
     }
 
     fn records(&self) -> usize {

@@ -2,6 +2,7 @@
 //! that it answers, its hooks, and its replicated state.
 
 mod registry;
+mod responder;
 mod room;
 pub mod state;
 mod transient;
@@ -15,6 +16,7 @@ use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Write, collection};
 
 pub use registry::{Event, Features, Filter, HookPoint, Hooks, NodeHooks, Verdict};
+pub use responder::{AccountOrService, Handler, Requests, Responder};
 pub use room::{RoomCx, RoomEvent, RoomFilter, RoomHookPoint};
 pub use state::{FeatureChange, State, States};
 pub use transient::Transient;
@@ -40,6 +42,8 @@ impl AddressKind {
     /// All of them.
     pub const ALL: [Self; 6] =
         [Self::Host, Self::Rooms, Self::PubSub, Self::Upload, Self::Account, Self::Room];
+    /// The kinds of hosts: a domain and its services.
+    pub const HOSTS: [Self; 4] = [Self::Host, Self::Rooms, Self::PubSub, Self::Upload];
 }
 
 impl From<HostKind> for AddressKind {
@@ -97,7 +101,7 @@ impl<E: Into<StanzaError>> From<Result<Self, E>> for Answer {
     }
 }
 
-/// The access of a feature to an account. The rules of publish-subscribe also use it for a node of a service.
+/// The access of a feature to an account. With another `M` it gives access to a host, or to a node of a service.
 pub struct Cx<'a, 'e, M: Machine = Session> {
     /// Where the stanza was sent to.
     pub place: AddressKind,
@@ -199,6 +203,21 @@ impl Cx<'_, '_> {
 
 /// The error for a request that no feature answers.
 pub(crate) const UNANSWERED: Condition = Condition::ServiceUnavailable;
+
+/// Whether a request has an `id` and one child (RFC 6120 §8.2.3).
+pub(crate) fn is_well_formed(iq: &Stanza) -> bool {
+    iq.id.is_some() && iq.payload.is_some() && iq.children().len() == 1
+}
+
+/// Sends the answer to a request. `None`: no feature answers it.
+pub(crate) fn respond(answer: Option<Answer>, iq: &Stanza, out: &mut Out<impl Machine>) {
+    match answer {
+        Some(Answer::Result(payload)) => out.route(iq.result(payload.as_ref())),
+        Some(Answer::Error(error)) => out.refuse(iq, error),
+        Some(Answer::Later) => {}
+        None => out.refuse(iq, UNANSWERED),
+    }
+}
 
 #[cfg(test)]
 mod tests;

@@ -7,9 +7,10 @@ use jid::BareJid;
 use minidom::Element;
 
 use super::room::RoomHooks;
-use super::{AddressKind, Answer, Cx, Feature, Spec, State, state};
+use super::{AddressKind, Answer, Cx, Feature, Handler, Spec, State, state};
 use crate::accounts::Revocation;
 use crate::form::Form;
+use crate::host::Host;
 use crate::machine::{Env, Out};
 use crate::options::Domain;
 use crate::session::{Resource, Session};
@@ -25,8 +26,6 @@ pub enum Filter {
     ToAccount,
     /// The stanza leaves for one local client.
     ToClient,
-    /// A message or presence has arrived at a local domain or service. [`Cx::session`] is that address.
-    ToHost,
 }
 
 /// The decision about a stanza.
@@ -113,6 +112,8 @@ impl Event<'_> {
 
 type OnIq = Box<dyn Fn(&mut Cx<'_, '_>, &Stanza) -> Answer + Send + Sync>;
 type OnStanza = Box<dyn Fn(&mut Cx<'_, '_>, &mut Stanza) -> Verdict + Send + Sync>;
+type OnHostIq = fn(&mut Cx<'_, '_, Host>, &Stanza) -> Answer;
+type OnHostStanza = Box<dyn Fn(&mut Cx<'_, '_, Host>, &mut Stanza) -> Verdict + Send + Sync>;
 type OnEvent = Box<dyn Fn(&mut Cx<'_, '_>, &Event<'_>) + Send + Sync>;
 type HidesPresence = Box<dyn Fn(&Session, &BareJid) -> bool + Send + Sync>;
 type DiscoForm = Box<dyn Fn(&Domain) -> Option<Form> + Send + Sync>;
@@ -148,8 +149,10 @@ pub struct Hooks {
     stream_features: Vec<StreamFeature>,
     with_bind: Vec<((&'static str, &'static str), OnBind)>,
     requests: Vec<(Request, OnIq)>,
-    interceptors: Vec<Interceptor>,
-    filters: [Vec<OnStanza>; 4],
+    host_requests: Vec<(Request, OnHostIq)>,
+    interceptors: Vec<Handler<Option<Answer>>>,
+    filters: [Vec<OnStanza>; 3],
+    host_filters: Vec<OnHostStanza>,
     events: [Vec<OnEvent>; 13],
     hides: Vec<HidesPresence>,
     inactive: Vec<fn(&Resource) -> bool>,
@@ -190,7 +193,8 @@ impl Hooks {
         self.with_bind.push(((ns, name), Box::new(answer)));
     }
 
-    /// Answers a request of type `get`. `iq.from` and `iq.to` are set.
+    /// Answers a request of type `get` at a session. `iq.from` and `iq.to` are set. If `place` is a host, only local clients
+    /// get this answer; see [`Hooks::host_iq`].
     pub fn iq_get<F>(&mut self, place: AddressKind, ns: &'static str, name: &'static str, answer: F)
     where
         F: Fn(&mut Cx<'_, '_>, &Stanza) -> Answer + Send + Sync + 'static,
@@ -198,12 +202,33 @@ impl Hooks {
         self.requests.push(((place, IqType::Get, ns, name), Box::new(answer)));
     }
 
-    /// Answers a request of type `set`. `iq.from` and `iq.to` are set.
+    /// Answers a request of type `set`, as [`Hooks::iq_get`] does.
     pub fn iq_set<F>(&mut self, place: AddressKind, ns: &'static str, name: &'static str, answer: F)
     where
         F: Fn(&mut Cx<'_, '_>, &Stanza) -> Answer + Send + Sync + 'static,
     {
         self.requests.push(((place, IqType::Set, ns, name), Box::new(answer)));
+    }
+
+    /// Answers a request to one of [`AddressKind::HOSTS`] from any sender: a local client, another server or a component.
+    pub fn host_iq(
+        &mut self,
+        place: AddressKind,
+        kind: IqType,
+        ns: &'static str,
+        name: &'static str,
+        answer: Handler<Answer>,
+    ) {
+        self.requests.push(((place, kind, ns, name), Box::new(answer.at_session)));
+        self.host_requests.push(((place, kind, ns, name), answer.at_host));
+    }
+
+    /// Looks at each message and presence that arrives at a [`Host`], and may change, drop or refuse it.
+    pub fn host_filter<F>(&mut self, hook: F)
+    where
+        F: Fn(&mut Cx<'_, '_, Host>, &mut Stanza) -> Verdict + Send + Sync + 'static,
+    {
+        self.host_filters.push(Box::new(hook));
     }
 
     /// Looks at each stanza there, and may change, drop or refuse it.
@@ -233,7 +258,7 @@ impl Hooks {
     }
 
     /// Sees each request before the server answers it. `None`: the request continues.
-    pub fn intercept_iq(&mut self, answer: Interceptor) {
+    pub fn intercept_iq(&mut self, answer: Handler<Option<Answer>>) {
         self.interceptors.push(answer);
     }
 
@@ -319,7 +344,7 @@ impl Features {
 
     /// The answer of a feature that intercepts this request.
     pub fn intercept(&self, cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<Answer> {
-        self.hooks.interceptors.iter().find_map(|answer| answer(cx, iq))
+        self.hooks.interceptors.iter().find_map(|answer| (answer.at_session)(cx, iq))
     }
 
     /// The stanzas for a new connection of the component with this domain.
@@ -350,6 +375,20 @@ impl Features {
     pub fn answer(&self, cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<Answer> {
         let (_, answer) = self.hooks.requests.iter().find(|(request, _)| is_asked(request, cx.place, iq))?;
         Some(answer(cx, iq))
+    }
+
+    /// Intercepts or answers a request at a host; `None` if no feature does.
+    pub(crate) fn answer_at_host(&self, cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Option<Answer> {
+        let Hooks { interceptors, host_requests, .. } = &self.hooks;
+        interceptors.iter().find_map(|answer| (answer.at_host)(cx, iq)).or_else(|| {
+            let (_, answer) = host_requests.iter().find(|(request, _)| is_asked(request, cx.place, iq))?;
+            Some(answer(cx, iq))
+        })
+    }
+
+    /// Runs the filters of hosts.
+    pub(crate) fn filter_at_host(&self, cx: &mut Cx<'_, '_, Host>, stanza: &mut Stanza) -> Verdict {
+        first_decision(self.hooks.host_filters.iter().map(|hook| hook(cx, stanza)))
     }
 
     /// Takes a stanza past a filter.

@@ -54,13 +54,18 @@ impl Feature for RecordingFeature {
             let note = note(format!("{moment:?}"));
             hooks.on(moment, move |_, _| note());
         }
-        for filter in [Filter::FromClient, Filter::ToAccount, Filter::ToClient, Filter::ToHost] {
+        for filter in [Filter::FromClient, Filter::ToAccount, Filter::ToClient] {
             let note = note(format!("{filter:?}"));
             hooks.filter(filter, move |_, _| {
                 note();
                 Verdict::Pass
             });
         }
+        let at_host = note("host_filter".into());
+        hooks.host_filter(move |_, _| {
+            at_host();
+            Verdict::Pass
+        });
         for filter in [RoomFilter::Into, RoomFilter::OutOf] {
             let note = note(format!("{filter:?}"));
             hooks.room_filter(filter, move |_, _| {

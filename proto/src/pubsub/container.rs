@@ -5,16 +5,13 @@ use jid::{BareJid, Jid};
 use super::index::Usage;
 use super::nodes::{Change, Nodes};
 use super::removal::{named_accounts, reference};
-use crate::hooks::FeatureChange;
+use crate::hooks::{AccountOrService, FeatureChange};
 use crate::machine::{Env, Machine, Out};
 use crate::session::{self, Item, Session};
 use crate::store::Write;
 
 /// A machine that holds nodes: the [`Session`] of an account, or a [`PubsubNode`](super::PubsubNode).
-pub trait NodeContainer: Machine {
-    /// The address that clients use: the account or the service.
-    fn address(&self) -> &BareJid;
-
+pub trait NodeContainer: AccountOrService {
     /// The owner of the keys under which the store has the nodes.
     fn key_owner(&self) -> &BareJid {
         self.address()
@@ -31,19 +28,6 @@ pub trait NodeContainer: Machine {
 
     /// The storage that the creator's nodes in other machines take.
     fn usage_elsewhere(&self) -> Option<&Usage> {
-        None
-    }
-
-    /// The account, if the nodes belong to one.
-    fn account(&self) -> Option<&Session> {
-        None
-    }
-
-    /// As [`NodeContainer::account`], with the output of the step.
-    fn account_mut<'a>(
-        &'a mut self,
-        _out: &'a mut Out<Self>,
-    ) -> Option<(&'a mut Session, &'a mut Out<Session>)> {
         None
     }
 
@@ -64,10 +48,6 @@ pub trait NodeContainer: Machine {
 }
 
 impl NodeContainer for Session {
-    fn address(&self) -> &BareJid {
-        &self.address
-    }
-
     fn nodes(&self) -> Option<&Nodes> {
         self.features.get()
     }
@@ -82,16 +62,5 @@ impl NodeContainer for Session {
 
     fn charge_events(&mut self, by: &BareJid, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool {
         self.may_publish(by, bytes, env, out)
-    }
-
-    fn account(&self) -> Option<&Session> {
-        Some(self)
-    }
-
-    fn account_mut<'a>(
-        &'a mut self,
-        out: &'a mut Out<Self>,
-    ) -> Option<(&'a mut Session, &'a mut Out<Session>)> {
-        Some((self, out))
     }
 }

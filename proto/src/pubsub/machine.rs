@@ -13,7 +13,7 @@ use super::nodes::{Change, Nodes};
 use super::quota::event_rate;
 use super::{approval, removal, service};
 use crate::accounts::references;
-use crate::hooks::{AddressKind, Answer, Cx, FeatureChange, States};
+use crate::hooks::{AccountOrService, AddressKind, Answer, Cx, FeatureChange, States};
 use crate::machine::{BudgetExcess, Env, Machine, Out, Timestamp, store_error};
 use crate::ns;
 use crate::options::{HostKind, Options};
@@ -257,11 +257,13 @@ impl Machine for PubsubNode {
     }
 }
 
-impl NodeContainer for PubsubNode {
+impl AccountOrService for PubsubNode {
     fn address(&self) -> &BareJid {
         &self.service
     }
+}
 
+impl NodeContainer for PubsubNode {
     fn key_owner(&self) -> &BareJid {
         &self.entity
     }

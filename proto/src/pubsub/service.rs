@@ -1,6 +1,6 @@
 //! Requests to a service that name no node: lists (XEP-0060 §5.2, §5.6, §5.7), instant nodes (§8.1.2) and defaults (§8.3).
 //!
-//! The session that gets such a request answers it from the indexes in the store. So no entity holds a whole service.
+//! The session or host that gets such a request answers it from the indexes in the store. So no entity holds a whole service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use crate::hooks::{Answer, Cx, FeatureChange, UNANSWERED};
 use crate::machine::{Effect, Env, Machine, Out, store_error};
 use crate::ns;
 use crate::sasl::Hash;
-use crate::session::{Order, Session};
+use crate::session::Order;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
 use crate::store::{FieldRange, Key, Query, Reply, collection};
 use crate::xml::{Build, el};
@@ -37,7 +37,7 @@ type Fields = Vec<(String, Vec<u8>)>;
 ///
 /// # Errors
 /// The request is malformed, or needs the name of a node.
-pub fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let payload = iq.children().into_iter().next().ok_or(Condition::BadRequest)?;
     let (service, user) = (iq.to.as_ref().ok_or(Condition::BadRequest)?.to_domain(), sender(iq)?.to_bare());
     let request = payload.children().next().filter(|_| payload.is("pubsub", ns::PUBSUB)).map(Element::name);
@@ -109,7 +109,7 @@ pub(super) fn upgrading() -> StanzaError {
 }
 
 /// Removes the sender of a presence of type `unsubscribed` from all nodes of the service. Its server has removed the account.
-pub(crate) fn forget_sender(presence: &Stanza, out: &mut Out<Session>) {
+pub(crate) fn forget_sender(presence: &Stanza, out: &mut Out<impl Machine>) {
     let (Some(from), Some(to)) = (&presence.from, &presence.to) else { return };
     let (user, service) = (from.to_bare(), to.to_domain());
     out.ask(Query::Map(Key::new(collection::PUBSUB_MEMBERSHIPS, user.as_str())), move |_, reply, _, out| {
@@ -140,11 +140,11 @@ impl List {
         Key::new(collection::PUBSUB_MEMBERSHIPS, self.user.as_str())
     }
 
-    fn ask(
+    fn ask<M: Machine>(
         self,
         query: Query,
-        out: &mut Out<Session>,
-        then: impl FnOnce(Self, Fields, &Env<'_>, &mut Out<Session>) + Send + 'static,
+        out: &mut Out<M>,
+        then: impl FnOnce(Self, Fields, &Env<'_>, &mut Out<M>) + Send + 'static,
     ) {
         out.ask(query, move |_, reply, env, out| match reply {
             Ok(Reply::Map(fields)) => then(self, fields, env, out),
@@ -154,7 +154,7 @@ impl List {
     }
 
     /// Reads the names that `page` selects, and then their listings and the user's memberships.
-    fn read(self, page: Query, out: &mut Out<Session>) {
+    fn read(self, page: Query, out: &mut Out<impl Machine>) {
         let earlier = index::earlier_layout(self.service.as_str());
         self.ask(earlier, out, move |list, earlier, _, out| {
             if !earlier.is_empty() {
@@ -166,7 +166,7 @@ impl List {
         });
     }
 
-    fn read_entries(self, names: BTreeSet<String>, env: &Env<'_>, out: &mut Out<Session>) {
+    fn read_entries(self, names: BTreeSet<String>, env: &Env<'_>, out: &mut Out<impl Machine>) {
         if names.is_empty() {
             return self.finish(&names, vec![], vec![], env, out);
         }
@@ -186,7 +186,7 @@ impl List {
         listings: Fields,
         memberships: Fields,
         env: &Env<'_>,
-        out: &mut Out<Session>,
+        out: &mut Out<impl Machine>,
     ) {
         let (listings, memberships) = (BTreeMap::from_iter(listings), BTreeMap::from_iter(memberships));
         let mut view = PubsubNode::new(self.service.clone(), vec![]);

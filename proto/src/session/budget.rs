@@ -12,9 +12,8 @@ use jid::{BareJid, Jid};
 
 use super::Session;
 use crate::archive::LongSearch;
-use crate::federation::OF_DOMAIN;
 use crate::hooks::AddressKind;
-use crate::machine::{BudgetExcess, Effect, Env, Machine, Out, SocketId, Timestamp, ToSocket};
+use crate::machine::{BudgetExcess, Effect, Env, Machine, Out, SocketId, ToSocket};
 use crate::ns;
 use crate::options::Limits;
 use crate::stanza::{
@@ -243,39 +242,6 @@ impl Session {
         self.exceeds(sid, limit, wait.max(wait_for_work), env, out)
     }
 
-    /// Whether this domain may send or get one more report of abuse now. Reports of its own users are counted apart.
-    pub fn takes_report(&mut self, is_own: bool, env: &Env<'_>) -> bool {
-        let remote = self.transient.remote();
-        remote.is_charged = true;
-        let reports = if is_own { &mut remote.own_reports } else { &mut remote.reports };
-        reports.take(1, &OF_DOMAIN, Duration::from_millis(env.now.0))
-    }
-
-    /// Whether the session must stay because of the budget of its domain.
-    pub(super) fn is_charged(&self) -> bool {
-        self.transient.remote.as_ref().is_some_and(|remote| remote.is_charged)
-    }
-
-    /// The time at which the budget of a domain without a connection has recovered.
-    pub(super) fn charged_until(&self) -> Option<Timestamp> {
-        let reports = self
-            .transient
-            .remote
-            .as_ref()
-            .map(|remote| remote.reports.full_at().max(remote.own_reports.full_at()))
-            .unwrap_or_default();
-        let full_at = self.transient.budget.full_at().max(reports).as_millis();
-        let until = Timestamp(u64::try_from(full_at).unwrap_or(u64::MAX).saturating_add(1));
-        (self.is_charged() && self.resources.is_empty()).then_some(until)
-    }
-
-    /// Lets a session go whose domain has its whole budget again.
-    pub(super) fn forget_charges(&mut self, env: &Env<'_>) {
-        if self.charged_until().is_some_and(|until| until <= env.now) {
-            self.transient.remote().is_charged = false;
-        }
-    }
-
     /// The account exceeds its budget, and will be within it after this time.
     fn exceeds(
         &mut self,
@@ -335,7 +301,7 @@ impl Session {
     /// Charges what the server writes to the store because of a change, which can be more than the client sent.
     pub(crate) fn charge_writing(&mut self, bytes: usize, env: &Env<'_>) {
         let points = (bytes / points::WRITTEN_BYTES) as u64;
-        if points > 0 && self.address.node().is_some() {
+        if points > 0 {
             self.charge_work(points, env);
         }
     }
@@ -358,8 +324,7 @@ impl Session {
     /// Charges bytes that the server sends to others for the account.
     pub(crate) fn charge_sending(&mut self, bytes: usize, env: &Env<'_>) {
         let points = bytes as u64 / points::SENT_BYTES;
-        // A service has no budget: its users send what they publish there.
-        if points > 0 && self.address.node().is_some() {
+        if points > 0 {
             self.charge_work(points, env);
         }
     }
@@ -377,7 +342,7 @@ impl Session {
         let (count, bytes) =
             told.fold((0, 0), |(count, bytes), stanza| (count + 1, bytes + stanza.content_bytes() as u64));
         let points = count / points::STANZAS + bytes / points::SENT_BYTES;
-        if points > 0 && self.address.node().is_some() {
+        if points > 0 {
             self.charge_work(points, env);
         }
     }

@@ -2,10 +2,9 @@
 
 use super::{Change, Resource, Session};
 use crate::accounts::{AccountQuery, records};
-use crate::hooks::{AddressKind, Cx, Event, Filter, Verdict};
+use crate::hooks::{AddressKind, Cx, Event, Filter, Responder, Verdict};
 use crate::machine::{Env, Machine, Out, store_error};
 use crate::ns;
-use crate::pubsub;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::write_queue::{self, QueueState};
 
@@ -107,9 +106,6 @@ pub(super) fn recipient_unavailable() -> StanzaError {
 impl Session {
     /// Handles a stanza from another address.
     pub(super) fn receive(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        if self.address.node().is_none() {
-            return self.receive_for_host(stanza, env, out);
-        }
         if self.exists || stanza.is_answer() {
             return self.arrive(stanza, env, out);
         }
@@ -123,28 +119,6 @@ impl Session {
             }
             Err(error) => out.refuse(&stanza, store_error(&error)),
         });
-    }
-
-    /// Handles a stanza from another address to a hosted domain. Local clients get their answers at their own session.
-    fn receive_for_host(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let Some(host) = env.options.host(self.address.domain().as_str()) else {
-            return out.refuse(&stanza, env.options.refusal(self.address.as_str()));
-        };
-        let place = host.into();
-        match stanza.kind {
-            Kind::Iq(_) if stanza.is_answer() => return self.answered(&stanza, env, out),
-            Kind::Iq(_) => return self.answer(place, &stanza, env, out),
-            Kind::Message(_) | Kind::Presence(_) => {}
-        }
-        let mut cx = Cx { place, session: self, sid: None, env, out };
-        match (env.features.filter(Filter::ToHost, &mut cx, &mut stanza), stanza.kind) {
-            (Verdict::Refuse(error), _) => out.refuse(&stanza, error),
-            (Verdict::Pass, Kind::Presence(PresenceType::Unsubscribed)) if place == AddressKind::PubSub => {
-                pubsub::service::forget_sender(&stanza, out);
-            }
-            (Verdict::Drop, _) | (_, Kind::Message(MessageType::Headline) | Kind::Presence(_)) => {}
-            (Verdict::Pass, _) => out.refuse(&stanza, Condition::ServiceUnavailable),
-        }
     }
 
     /// Handles a stanza to this account: first the filters, then the delivery rules.

@@ -1,7 +1,9 @@
 //! Requests to the server, to the account and to the conference service, and the features that answer them.
 
+use jid::BareJid;
+
 use super::Session;
-use crate::hooks::{AddressKind, Answer, Cx, Event, UNANSWERED};
+use crate::hooks::{self, AccountOrService, AddressKind, Cx, Event, Requests, Responder};
 use crate::machine::{Env, Out};
 use crate::ns;
 use crate::stanza::{Condition, Stanza};
@@ -23,11 +25,9 @@ impl Session {
         if !iq.is_request() {
             return;
         }
-        let Some(payload) = &iq.payload else { return out.refuse(iq, Condition::BadRequest) };
-        // An IQ has an `id` and one child (RFC 6120 §8.2.3).
-        if iq.id.is_none() || iq.children().len() != 1 {
+        let Some(payload) = iq.payload.as_ref().filter(|_| hooks::is_well_formed(iq)) else {
             return out.refuse(iq, Condition::BadRequest);
-        }
+        };
         let sid = self.sid_of_sender(iq);
         let mut cx = Cx { place, session: self, sid, env, out };
         let intercepted = env.features.intercept(&mut cx, iq);
@@ -36,11 +36,38 @@ impl Session {
         if is_roster && intercepted.is_none() {
             return self.roster_iq(iq, env, out);
         }
-        match intercepted.or_else(|| env.features.answer(&mut cx, iq)) {
-            Some(Answer::Result(payload)) => out.route(iq.result(payload.as_ref())),
-            Some(Answer::Error(error)) => out.refuse(iq, error),
-            Some(Answer::Later) => {}
-            None => out.refuse(iq, UNANSWERED),
+        hooks::respond(intercepted.or_else(|| env.features.answer(&mut cx, iq)), iq, out);
+    }
+}
+
+impl AccountOrService for Session {
+    fn address(&self) -> &BareJid {
+        &self.address
+    }
+
+    fn account(&self) -> Option<&Session> {
+        Some(self)
+    }
+
+    fn account_mut<'a>(
+        &'a mut self,
+        out: &'a mut Out<Self>,
+    ) -> Option<(&'a mut Session, &'a mut Out<Session>)> {
+        Some((self, out))
+    }
+}
+
+impl Responder for Session {
+    fn requests(&mut self) -> &mut Requests<Self> {
+        &mut self.transient.requests
+    }
+
+    /// A request to a client of the account is delivered directly.
+    fn send_request(&mut self, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let own = self.resources.iter().find(|client| iq.to.as_ref().is_some_and(|to| client.jid == *to));
+        match own.map(|client| client.sid) {
+            Some(sid) => self.deliver(sid, iq, env, out),
+            None => out.route(iq),
         }
     }
 }

@@ -16,7 +16,6 @@ mod offline_delivery;
 mod presence;
 mod queued_messages;
 mod removal;
-mod request;
 pub mod resources;
 mod resume;
 pub mod roster;
@@ -374,7 +373,6 @@ impl Machine for Session {
         self.resources.is_empty()
             && self.ended.is_empty()
             && self.transient.questions == 0
-            && !self.is_charged()
             && self.transient.unstored.due().is_none()
     }
 

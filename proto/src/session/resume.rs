@@ -2,7 +2,7 @@
 
 use super::managed::{self, ExpiredResource, SmEvent};
 use super::{Change, Session};
-use crate::hooks::Event;
+use crate::hooks::{Event, Responder};
 use crate::machine::{Env, Machine, Out, SocketId, Timestamp, ToSocket};
 use crate::sm_queue::{self, AckTooHigh, Detached, SmQueue, UnackedStanza};
 use crate::stanza::{Facts, Kind, Stanza};
@@ -226,7 +226,6 @@ impl Session {
         if self.ended.iter().any(|ended| ended.until <= env.now) {
             self.commit(Change::EndedForgotten(env.now), out);
         }
-        self.forget_charges(env);
     }
 
     /// The time of the next timer.
@@ -236,12 +235,11 @@ impl Session {
         let features = self.resources.iter().filter_map(|resource| resource.features.next_timer());
         let features = features.chain(self.features.next_timer());
         let ended = self.ended.iter().map(|ended| ended.until);
-        let budgets = self.charged_until().into_iter().chain(self.transient.unstored.due());
         detached
             .chain(ended)
             .chain(requests)
             .chain(features)
-            .chain(budgets)
+            .chain(self.transient.unstored.due())
             .chain(self.transient.delivery.timer())
             .min()
     }

@@ -5,13 +5,11 @@ use super::Session;
 use super::budget::Budget;
 use super::daily_quota::UnstoredUsage;
 use super::offline_delivery::Delivery;
-use super::request::Requests;
 use super::unacked::SharedDelivery;
 use crate::archive;
-use crate::hooks::Transient;
+use crate::hooks::{Requests, Transient};
 use crate::machine::{Effect, Env, Out, Timestamp};
 use crate::stanza::Stanza;
-use crate::token_bucket::TokenBucket;
 
 /// Operations in progress. They are not part of the account's state, so replicas do not have them.
 #[derive(Clone, Debug, Default)]
@@ -35,22 +33,9 @@ pub(crate) struct TransientState {
     /// The state of features that is not replicated.
     features: Transient,
     /// Unanswered requests of the server.
-    pub(super) requests: Requests,
-    /// Only for the session of a hosted domain.
-    pub(super) remote: Option<Box<Remote>>,
+    pub(super) requests: Requests<Session>,
     /// The last number of an event for programs, in microseconds since 1970.
     event_last: u64,
-}
-
-/// The reports of abuse that a hosted domain exchanges with other servers.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Remote {
-    /// The domain has used a part of its budget. The session stays until the budget has recovered, also without a connection.
-    pub(super) is_charged: bool,
-    /// The remaining reports of abuse of the domain.
-    pub(super) reports: TokenBucket,
-    /// The remaining reports that users of a hosted domain send to other servers.
-    pub(super) own_reports: TokenBucket,
 }
 
 impl Session {
@@ -58,13 +43,6 @@ impl Session {
     pub fn next_event(&mut self, now: Timestamp) -> u64 {
         self.transient.event_last = archive::next_id(self.transient.event_last, now);
         self.transient.event_last
-    }
-}
-
-impl TransientState {
-    /// The budgets for reports of this hosted domain.
-    pub(super) fn remote(&mut self) -> &mut Remote {
-        self.remote.get_or_insert_default()
     }
 }
 

@@ -122,8 +122,12 @@ impl World {
             let sessions =
                 self.sessions.iter().map(|(address, copies)| (copies.machine().next_timer(), address));
             let rooms = self.rooms.iter().map(|(address, copies)| (copies.machine().next_timer(), address));
-            let alarms =
-                sessions.chain(self.external.timers()).zip(repeat(false)).chain(rooms.zip(repeat(true)));
+            let hosts = self.hosts.iter().map(|(address, copies)| (copies.machine().next_timer(), address));
+            let alarms = sessions
+                .chain(hosts)
+                .chain(self.external.timers())
+                .zip(repeat(false))
+                .chain(rooms.zip(repeat(true)));
             let alarms =
                 alarms.filter_map(|((alarm, address), is_room)| Some((alarm?, address.clone(), is_room)));
             let Some((alarm, address, is_room)) = alarms.min().filter(|(alarm, ..)| *alarm <= until) else {

@@ -8,8 +8,8 @@ mod external;
 mod fixtures;
 mod managed;
 mod nodes;
-mod pubsub;
 mod replicated;
+mod services;
 mod steps;
 mod store;
 
@@ -22,6 +22,7 @@ pub use self::managed::SmCounts;
 use self::replicated::Replicated;
 pub use self::store::MemoryStore;
 use crate::hooks::{Feature, Features};
+use crate::host::Host;
 use crate::machine::{
     Connect, Effect, Env, Machine, OnDerived, OnPersisted, OnReply, Out, Resumption, SocketId, Timestamp,
     ToSocket,
@@ -59,6 +60,7 @@ pub struct World {
     sessions: BTreeMap<BareJid, Replicated<Session>>,
     rooms: BTreeMap<BareJid, Replicated<Room>>,
     external: external::ExternalDomains,
+    hosts: BTreeMap<BareJid, Replicated<Host>>,
     pubsub_nodes: BTreeMap<BareJid, Replicated<PubsubNode>>,
     sockets: Vec<Socket>,
     events: VecDeque<Event>,
@@ -88,7 +90,7 @@ struct Socket {
 enum Event {
     Session(BareJid, session::Input),
     Room(BareJid, room::Input),
-    PubsubNode(BareJid, pubsub::Step),
+    Service(Box<dyn FnOnce(&mut World) + Send>),
     SessionAlarm(BareJid),
     RoomAlarm(BareJid),
     SessionThen(BareJid, OnReply<Session>, Result<Reply, StoreError>),
@@ -135,6 +137,7 @@ impl World {
             sessions: BTreeMap::new(),
             rooms: BTreeMap::new(),
             external: Default::default(),
+            hosts: BTreeMap::new(),
             pubsub_nodes: BTreeMap::new(),
             sockets: vec![],
             events: VecDeque::new(),
@@ -331,11 +334,21 @@ impl World {
         self.sessions.retain(|_, copies| !copies.machine().is_idle());
         self.rooms.retain(|_, copies| !copies.machine().is_idle());
         self.external.remove_idle();
+        self.hosts.retain(|_, copies| !copies.machine().is_idle());
         self.pubsub_nodes.retain(|_, copies| !copies.machine().is_idle());
     }
 
     fn answer(&mut self, event: Event) {
         self.answers.as_mut().unwrap_or(&mut self.events).push_back(event);
+    }
+
+    fn pubsub_input(&mut self, node: BareJid, input: session::Input) {
+        self.events.push_back(services::event(
+            |world| &mut world.pubsub_nodes,
+            &node,
+            PubsubNode::handle,
+            input,
+        ));
     }
 
     fn order(&mut self, account: BareJid, order: Order) {
@@ -359,9 +372,14 @@ impl World {
             return self.pubsub_input(node, session::Input::Stanza(stanza));
         }
         let domain = to.domain().as_str();
-        if self.options.domain(domain).is_some()
-            || (to.node().is_none() && self.options.host(domain).is_some())
-        {
+        if self.options.is_server(&to) {
+            self.events.push_back(services::event(
+                |world| &mut world.hosts,
+                &to.to_bare(),
+                Host::handle,
+                stanza,
+            ));
+        } else if self.options.domain(domain).is_some() {
             self.events.push_back(Event::Session(to.to_bare(), session::Input::Stanza(stanza)));
         } else if to.node().is_some() && self.options.conference(domain).is_some() {
             self.events.push_back(Event::Room(to.to_bare(), room::Input::Stanza(stanza)));

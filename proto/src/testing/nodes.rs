@@ -26,7 +26,7 @@ impl World {
         match what {
             NodeBroadcast::Announce(domain, message) => {
                 let sessions = self.sessions.keys();
-                let here = sessions.filter(|jid| jid.node().is_some() && jid.domain().as_str() == &*domain);
+                let here = sessions.filter(|jid| jid.domain().as_str() == &*domain);
                 for account in here.cloned().collect::<Vec<_>>() {
                     self.route(message.clone().with_to(account));
                 }
@@ -40,8 +40,7 @@ impl World {
     pub(super) fn census(&self, domain: &str) -> OnlineUsers {
         let mut census = OnlineUsers::default();
         let sessions = self.sessions.values().map(Replicated::machine);
-        let online =
-            sessions.filter(|session| session.address.node().is_some() && !session.resources.is_empty());
+        let online = sessions.filter(|session| !session.resources.is_empty());
         for session in online.filter(|session| session.address.domain().as_str() == domain) {
             census.add(session.address.as_str(), self.features.is_in_use(session));
         }

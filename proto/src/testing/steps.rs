@@ -17,7 +17,10 @@ impl World {
                     counted.into_iter().for_each(|(sid, number)| machine.count(sid, number, out));
                 });
             }
-            Event::PubsubNode(address, step) => self.pubsub_step(&address, step),
+            Event::Service(step) => step(self),
+            Event::SessionAlarm(address) if self.options.is_server(&address) => {
+                self.service_step(|world| &mut world.hosts, &address, Box::new(Host::on_timer));
+            }
             Event::SessionAlarm(address) => {
                 self.session_step(address, |machine, env, out| machine.on_timer(env, out));
             }

@@ -1,11 +1,14 @@
 //! Last Activity (XEP-0012): the time since a user was last available, for contacts that may see the user's presence,
 //! and the uptime of the server.
 
-use muster_proto::hooks::{AddressKind, Answer, Cx, Event, Feature, HookPoint, Hooks, Spec, State};
+use muster_proto::handler;
+use muster_proto::hooks::{
+    AddressKind, Answer, Cx, Event, Feature, HookPoint, Hooks, Responder, Spec, State,
+};
 use muster_proto::machine::Timestamp;
 use muster_proto::ns;
 use muster_proto::session::Session;
-use muster_proto::stanza::{Condition, Stanza};
+use muster_proto::stanza::{Condition, IqType, Stanza};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
@@ -51,19 +54,19 @@ impl Feature for LastActivity {
         hooks.announce(AddressKind::Host, &[ns::LAST]);
         hooks.announce(AddressKind::Account, &[ns::LAST]);
         hooks.state::<LastLogout>();
-        hooks.iq_get(AddressKind::Host, ns::LAST, "query", uptime);
+        hooks.host_iq(AddressKind::Host, IqType::Get, ns::LAST, "query", handler!(uptime));
         hooks.iq_get(AddressKind::Account, ns::LAST, "query", last);
         hooks.on(HookPoint::Unavailable, left);
     }
 }
 
-fn seconds(cx: &Cx<'_, '_>, since: u64, status: &str) -> Answer {
+fn seconds(cx: &Cx<'_, '_, impl Responder>, since: u64, status: &str) -> Answer {
     let seconds = (cx.env.now.0 / 1_000).saturating_sub(since);
     Answer::Result(Some(el("query", ns::LAST).with("seconds", seconds.to_string()).text_of(status)))
 }
 
 /// §5: the time since this node started.
-fn uptime(cx: &mut Cx<'_, '_>, _: &Stanza) -> Answer {
+fn uptime(cx: &mut Cx<'_, '_, impl Responder>, _: &Stanza) -> Answer {
     seconds(cx, cx.env.options.started.0 / 1_000, "")
 }
 

@@ -3,11 +3,11 @@
 
 use jid::{BareJid, Jid};
 use minidom::Element;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Filter, Hooks, Spec, Verdict};
-use muster_proto::machine::{Env, Out};
+use muster_proto::handler;
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Filter, Hooks, Responder, Spec, Verdict};
+use muster_proto::machine::Env;
 use muster_proto::ns;
 use muster_proto::options::{Access, Component, Rights};
-use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, IqType, Kind, MessageType, Stanza, StanzaError};
 use muster_proto::xml::{Build, el, writer};
 
@@ -38,10 +38,10 @@ impl Feature for Delegation {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::DELEGATION]);
-        hooks.intercept_iq(|cx, iq| {
-            hand_over(cx.session, delegate(cx.env, cx.place, iq)?, iq, cx.env, cx.out);
+        hooks.intercept_iq(handler!(|cx, iq| {
+            hand_over(cx, delegate(cx.env, cx.place, iq)?, iq);
             Some(Answer::Later)
-        });
+        }));
     }
 }
 
@@ -153,12 +153,12 @@ fn delegate<'a>(env: &Env<'a>, place: AddressKind, iq: &Stanza) -> Option<&'a Co
 }
 
 /// Has a component answer a request.
-fn hand_over(session: &mut Session, to: &Component, iq: &Stanza, env: &Env<'_>, out: &mut Out<Session>) {
-    let Ok(component) = Jid::new(&to.name) else { return out.refuse(iq, Condition::ServiceUnavailable) };
+fn hand_over(cx: &mut Cx<'_, '_, impl Responder>, to: &Component, iq: &Stanza) {
+    let Ok(component) = Jid::new(&to.name) else { return cx.out.refuse(iq, Condition::ServiceUnavailable) };
     let forwarded = el("forwarded", ns::FORWARD).child(iq.to_element());
     let wrapped = el("delegation", ns::DELEGATION).child(forwarded);
     let iq = iq.clone();
-    session.request(IqType::Set, component, &wrapped, env, out, move |_, answer, _, out| {
+    cx.session.request(IqType::Set, component, &wrapped, cx.env, cx.out, move |_, answer, _, out| {
         let answer = answer.and_then(|answer| answer.child("delegation", ns::DELEGATION));
         let inner = answer.as_ref().and_then(|answer| answer.get_child("forwarded", ns::FORWARD));
         let inner = inner.and_then(|forwarded| self::inner(forwarded, "iq")?.ok());

@@ -8,7 +8,8 @@ use jid::Jid;
 use minidom::Element;
 use muster_proto::federation::report_in;
 use muster_proto::form::Form;
-use muster_proto::hooks::{AddressKind, Feature, FeatureChange, Filter, Hooks, Spec, State, Verdict};
+use muster_proto::hooks::{AddressKind, Feature, FeatureChange, Hooks, Responder, Spec, State, Verdict};
+use muster_proto::host::Host;
 use muster_proto::machine::{Env, Machine, Out};
 use muster_proto::ns;
 use muster_proto::options::Options;
@@ -52,7 +53,7 @@ impl Feature for Reports {
         hooks.announce(AddressKind::Host, &[ns::REPORTING]);
         hooks.announce(AddressKind::Account, &[ns::REPORTING]);
         hooks.state::<ReportCount>();
-        hooks.filter(Filter::ToHost, |cx, message| {
+        hooks.host_filter(|cx, message| {
             let is_read =
                 cx.place == AddressKind::Host && message.kind != Kind::Message(MessageType::Headline);
             let Some(report) = report_in(message).filter(|_| is_read) else { return Verdict::Pass };
@@ -96,7 +97,7 @@ pub(crate) fn tell_admins(session: &mut Session, block: &Element, env: &Env<'_>,
 
 /// A report has arrived at a local domain: from a local account about a remote address, or from another server about a
 /// local account.
-fn arrived(domain: &mut Session, message: &Stanza, report: Element, env: &Env<'_>, out: &mut Out<Session>) {
+fn arrived(domain: &mut Host, message: &Stanza, report: Element, env: &Env<'_>, out: &mut Out<Host>) {
     let reported = message.child("jid", ns::JID).and_then(|jid| Jid::new(jid.text().trim()).ok());
     let (Some(from), Some(reported)) = (&message.from, reported) else {
         let text = "A report names an address in a <jid/> element of the namespace urn:xmpp:jid:0.";
@@ -120,7 +121,7 @@ fn arrived(domain: &mut Session, message: &Stanza, report: Element, env: &Env<'_
 }
 
 /// Sends a report to the domain of the reported address, if its server says where.
-fn send_on(domain: &mut Session, reported: Jid, report: Element, env: &Env<'_>, out: &mut Out<Session>) {
+fn send_on(domain: &mut Host, reported: Jid, report: Element, env: &Env<'_>, out: &mut Out<Host>) {
     let id = format!("report-{:x}", env.random);
     let begin = format!("A user of {} has blocked {reported} and reports this address", domain.address);
     let message = message(domain, &id, &begin, reported.as_str(), &report);
@@ -146,8 +147,8 @@ fn contact(info: &Element, options: &Options) -> Option<Jid> {
     jids.find(|jid| options.host(jid.domain().as_str()).is_none())
 }
 
-fn to_admins(session: &Session, message: &Stanza, env: &Env<'_>, out: &mut Out<Session>) {
-    let domain = env.options.domain(session.address.domain().as_str());
+fn to_admins<M: Responder>(sender: &M, message: &Stanza, env: &Env<'_>, out: &mut Out<M>) {
+    let domain = env.options.domain(sender.address().domain().as_str());
     let admins = domain.into_iter().flat_map(|domain| &domain.admins);
     admins.for_each(|admin| out.route(message.clone().with_to(admin.clone())));
 }
@@ -157,9 +158,9 @@ fn address(jid: &str) -> Element {
 }
 
 /// A message of the domain with a report, for people and for programs.
-fn message(session: &Session, id: &str, begin: &str, reported: &str, report: &Element) -> Stanza {
+fn message(sender: &impl Responder, id: &str, begin: &str, reported: &str, report: &Element) -> Stanza {
     let body = Element::builder("body", ns::CLIENT).append(text(begin, report)).build();
-    let message = Stanza::message(MessageType::Normal).with_from(session.address.to_domain()).with_id(id);
+    let message = Stanza::message(MessageType::Normal).with_from(sender.address().to_domain()).with_id(id);
     message.with(&body).with(report).with(&address(reported))
 }
 

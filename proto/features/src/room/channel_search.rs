@@ -3,12 +3,12 @@
 
 use minidom::Element;
 use muster_proto::form::{Field, Form, FormKind, wrong};
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
-use muster_proto::machine::{Out, store_error};
+use muster_proto::handler;
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
+use muster_proto::machine::store_error;
 use muster_proto::ns;
 use muster_proto::room::Listing;
-use muster_proto::session::Session;
-use muster_proto::stanza::{Condition, Stanza, StanzaError};
+use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 use muster_proto::store::{Key, Query, Reply, collection};
 use muster_proto::xml::{Build, el};
 
@@ -49,7 +49,8 @@ impl Feature for ChannelSearch {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Rooms, &[ns::CHANNEL_SEARCH, ns::RSM]);
-        hooks.iq_get(AddressKind::Rooms, ns::CHANNEL_SEARCH, "search", |cx, iq| search(cx, iq).into());
+        let answer = handler!(|cx, iq| search(cx, iq).into());
+        hooks.host_iq(AddressKind::Rooms, IqType::Get, ns::CHANNEL_SEARCH, "search", answer);
     }
 }
 
@@ -105,15 +106,17 @@ fn set((start, page): (usize, &[PublicRoom]), all: usize) -> Element {
 
 /// Reads the directory, and answers with what `write` makes of it.
 fn answer(
-    cx: &mut Cx<'_, '_>,
+    cx: &mut Cx<'_, '_, impl Responder>,
     iq: &Stanza,
     write: impl FnOnce(Vec<PublicRoom>) -> Element + Send + 'static,
 ) -> Answer {
     let service = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
     let (directory, iq) = (Key::new(collection::ROOMS, service), iq.clone());
-    cx.out.ask(Query::Map(directory), move |session, reply, env, out: &mut Out<Session>| match reply {
+    cx.out.ask(Query::Map(directory), move |responder, reply, env, out| match reply {
         Ok(Reply::Map(rooms)) => {
-            session.charge_work((rooms.len() / ROOMS_PER_POINT) as u64, env);
+            if let Some((session, _)) = responder.account_mut(out) {
+                session.charge_work((rooms.len() / ROOMS_PER_POINT) as u64, env);
+            }
             let rooms = rooms
                 .into_iter()
                 .map(|(address, json)| PublicRoom { address, listing: Listing::from_json(&json) });
@@ -126,7 +129,7 @@ fn answer(
 }
 
 /// The list of rooms as disco#items has it. A client that does not ask for pages gets the first.
-pub fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+pub fn list(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let query = iq.child("query", ns::DISCO_ITEMS);
     let asked = query.as_ref().and_then(|query| query.get_child("set", ns::RSM));
     let (page, is_paged) = (Page::parse(asked)?, asked.is_some());
@@ -156,7 +159,7 @@ fn form() -> Form {
         .field(Field::choice("key", &ORDERS).label("Sort results by").value(ORDERS[0].0))
 }
 
-fn search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let element = iq.child("search", ns::CHANNEL_SEARCH).ok_or(Condition::BadRequest)?;
     let Some(asked) = Form::inside(&element)? else {
         let form = el("search", ns::CHANNEL_SEARCH).child(form().to_element());

@@ -2,10 +2,11 @@
 
 use minidom::Element;
 use muster_proto::disco::{Identity, Info, Item, items};
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::handler;
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
 use muster_proto::ns;
 use muster_proto::pubsub;
-use muster_proto::stanza::{Condition, Stanza, StanzaError};
+use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 
 use super::{caps, upload};
 use crate::admin::adhoc;
@@ -25,38 +26,42 @@ impl Feature for Disco {
             hooks.announce(place, &[ns::DISCO_INFO, ns::DISCO_ITEMS]);
         }
         // A room answers for itself, and so does a node of a publish-subscribe service.
-        for place in AddressKind::ALL.into_iter().filter(|place| *place != AddressKind::Room) {
-            hooks.iq_get(place, ns::DISCO_INFO, "query", info);
-            hooks.iq_get(place, ns::DISCO_ITEMS, "query", items_of);
+        for place in AddressKind::HOSTS {
+            hooks.host_iq(place, IqType::Get, ns::DISCO_INFO, "query", handler!(info));
+            hooks.host_iq(place, IqType::Get, ns::DISCO_ITEMS, "query", handler!(items_of));
         }
+        hooks.iq_get(AddressKind::Account, ns::DISCO_INFO, "query", |cx, iq| {
+            let query = iq.child("query", ns::DISCO_INFO);
+            account_info(cx, iq, node_of(query.as_ref())).map(|query| Answer::Result(Some(query))).into()
+        });
+        hooks.iq_get(AddressKind::Account, ns::DISCO_ITEMS, "query", |cx, iq| {
+            let query = iq.child("query", ns::DISCO_ITEMS);
+            Answer::Result(Some(account_items(cx, iq, node_of(query.as_ref()))))
+        });
     }
 }
 
-fn info(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+fn info(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Answer {
     let query = iq.child("query", ns::DISCO_INFO);
     let node = node_of(query.as_ref());
     let info = match cx.place {
-        AddressKind::Host => host_info(cx, iq, node),
-        AddressKind::Account => account_info(cx, iq, node),
         AddressKind::PubSub => Ok(service_info(cx)),
-        AddressKind::Rooms | AddressKind::Room => rooms_info(cx, node),
+        AddressKind::Rooms => rooms_info(cx, node),
         AddressKind::Upload => upload::info(cx, node),
+        _ => host_info(cx, iq, node),
     };
     info.map(|query| Answer::Result(Some(query))).into()
 }
 
-fn items_of(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+fn items_of(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Answer {
     let query = iq.child("query", ns::DISCO_ITEMS);
     let node = node_of(query.as_ref());
     match cx.place {
-        AddressKind::Host => host_items(cx, iq, node).map(|query| Answer::Result(Some(query))).into(),
-        AddressKind::Account => Answer::Result(Some(account_items(cx, iq, node))),
         AddressKind::PubSub => pubsub::service::answer(cx, iq).into(),
         AddressKind::Upload => Answer::Result(Some(items(node, []))),
-        AddressKind::Rooms | AddressKind::Room if node.is_some() => {
-            Answer::Error(Condition::ItemNotFound.into())
-        }
-        AddressKind::Rooms | AddressKind::Room => channel_search::list(cx, iq).into(),
+        AddressKind::Rooms if node.is_some() => Answer::Error(Condition::ItemNotFound.into()),
+        AddressKind::Rooms => channel_search::list(cx, iq).into(),
+        _ => host_items(cx, iq, node).map(|query| Answer::Result(Some(query))).into(),
     }
 }
 
@@ -64,7 +69,11 @@ fn node_of(query: Option<&Element>) -> Option<&str> {
     query?.attr("node").filter(|node| !node.is_empty())
 }
 
-fn host_info(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Element, StanzaError> {
+fn host_info(
+    cx: &Cx<'_, '_, impl Responder>,
+    iq: &Stanza,
+    node: Option<&str>,
+) -> Result<Element, StanzaError> {
     let name = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
     let domain = cx.env.options.domain(name).ok_or(Condition::ItemNotFound)?;
     match node {
@@ -83,7 +92,11 @@ fn host_info(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Element
     }
 }
 
-fn host_items(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Element, StanzaError> {
+fn host_items(
+    cx: &Cx<'_, '_, impl Responder>,
+    iq: &Stanza,
+    node: Option<&str>,
+) -> Result<Element, StanzaError> {
     let name = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
     match node {
         None => {
@@ -153,12 +166,12 @@ fn nodes<'a>(cx: &'a Cx<'_, '_>, iq: &Stanza, mut others: Vec<Item<'a>>) -> Elem
     items(None, others)
 }
 
-fn service_info(cx: &Cx<'_, '_>) -> Element {
+fn service_info(cx: &Cx<'_, '_, impl Responder>) -> Element {
     let features = cx.env.features.announced(AddressKind::PubSub);
     Info::new("pubsub", "service", "Publish-subscribe").with(features).to_element(None)
 }
 
-fn rooms_info(cx: &Cx<'_, '_>, node: Option<&str>) -> Result<Element, StanzaError> {
+fn rooms_info(cx: &Cx<'_, '_, impl Responder>, node: Option<&str>) -> Result<Element, StanzaError> {
     match node {
         None => {
             let features = cx.env.features.announced(AddressKind::Rooms);

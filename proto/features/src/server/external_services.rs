@@ -8,7 +8,8 @@ use data_encoding::HEXLOWER;
 use minidom::Element;
 use muster_proto::calls::{CallServer, CallServers};
 use muster_proto::datetime;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, HookPoint, Hooks, Spec, State};
+use muster_proto::handler;
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, HookPoint, Hooks, Responder, Spec, State};
 use muster_proto::machine::{Env, Timestamp};
 use muster_proto::ns;
 use muster_proto::sasl::Hash;
@@ -16,8 +17,6 @@ use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
-
-use crate::is_own;
 
 /// The lifetime of TURN credentials: one day, as the draft recommends.
 const CREDENTIAL_SECONDS: u64 = 86_400;
@@ -50,25 +49,27 @@ impl Feature for ExternalServices {
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::EXTERNAL_SERVICES]);
         hooks.state::<Renewal>();
-        hooks.iq_get(AddressKind::Host, ns::EXTERNAL_SERVICES, "services", |cx, iq| services(cx, iq).into());
-        hooks.iq_get(AddressKind::Host, ns::EXTERNAL_SERVICES, "credentials", |cx, iq| {
-            credentials(cx, iq).into()
-        });
+        let answer = handler!(|cx, iq| services(cx, iq).into());
+        hooks.host_iq(AddressKind::Host, IqType::Get, ns::EXTERNAL_SERVICES, "services", answer);
+        let answer = handler!(|cx, iq| credentials(cx, iq).into());
+        hooks.host_iq(AddressKind::Host, IqType::Get, ns::EXTERNAL_SERVICES, "credentials", answer);
         hooks.on(HookPoint::Timer, |cx, _| renew(cx));
     }
 }
 
 /// §3.1, §3.2.
-fn services(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
-    let request = requested(cx, iq, "services")?;
+fn services(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    let cx = &mut cx.as_account().ok_or_else(not_local)?;
+    let request = iq.child("services", ns::EXTERNAL_SERVICES).ok_or(Condition::BadRequest)?;
     let kind = request.attr("type");
     let found = offered(cx, |server| kind.is_none_or(|kind| server.kind == kind));
     Ok(Answer::Result(Some(el("services", ns::EXTERNAL_SERVICES).with_some("type", kind).children_of(found))))
 }
 
 /// §3.3.
-fn credentials(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
-    let request = requested(cx, iq, "credentials")?;
+fn credentials(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    let cx = &mut cx.as_account().ok_or_else(not_local)?;
+    let request = iq.child("credentials", ns::EXTERNAL_SERVICES).ok_or(Condition::BadRequest)?;
     let wanted = request.get_child("service", ns::EXTERNAL_SERVICES).ok_or(Condition::BadRequest)?;
     let found = offered(cx, |server| {
         let port = wanted.attr("port").is_none_or(|port| port == server.port.to_string());
@@ -80,11 +81,8 @@ fn credentials(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> 
     }
 }
 
-fn requested(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<Element, StanzaError> {
-    if !is_own(cx, iq) {
-        return Err(Condition::Forbidden.text("These services are for the users of this server."));
-    }
-    Ok(iq.child(name, ns::EXTERNAL_SERVICES).ok_or(Condition::BadRequest)?)
+fn not_local() -> StanzaError {
+    Condition::Forbidden.text("These services are for the users of this server.")
 }
 
 /// Some of the servers, for a client that gets new credentials before these expire.

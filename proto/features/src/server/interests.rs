@@ -3,7 +3,7 @@
 //! The server asks a client once for capabilities that the account has not seen before, and holds events for it until it answers.
 
 use minidom::Element;
-use muster_proto::hooks::{AddressKind, Cx, Event, Filter, HookPoint, Hooks, State, Verdict};
+use muster_proto::hooks::{AddressKind, Cx, Event, Filter, HookPoint, Hooks, Responder, State, Verdict};
 use muster_proto::machine::{Effect, Env, Out};
 use muster_proto::ns;
 use muster_proto::session::Session;

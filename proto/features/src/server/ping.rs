@@ -1,8 +1,9 @@
 //! XMPP Ping (XEP-0199): answers pings to the server, its services and accounts. Pings between clients pass by.
 
+use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
 use muster_proto::ns;
-use muster_proto::stanza::{Condition, Stanza};
+use muster_proto::stanza::{Condition, IqType, Stanza};
 
 use crate::trusts;
 
@@ -15,18 +16,20 @@ impl Feature for Ping {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        for place in AddressKind::ALL.into_iter().filter(|place| *place != AddressKind::Room) {
+        for place in AddressKind::HOSTS {
             hooks.announce(place, &[ns::PING]);
-            hooks.iq_get(place, ns::PING, "ping", answer);
+            hooks.host_iq(place, IqType::Get, ns::PING, "ping", handler!(|_, _| Answer::Result(None)));
         }
+        hooks.announce(AddressKind::Account, &[ns::PING]);
+        hooks.iq_get(AddressKind::Account, ns::PING, "ping", answer);
     }
 }
 
 /// An answer would tell a stranger that the account exists (§5).
 fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
-    match cx.place {
-        AddressKind::Account if !trusts(cx, iq) => Answer::Error(Condition::ServiceUnavailable.into()),
-        _ => Answer::Result(None),
+    match trusts(cx, iq) {
+        true => Answer::Result(None),
+        false => Answer::Error(Condition::ServiceUnavailable.into()),
     }
 }
 

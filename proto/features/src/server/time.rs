@@ -1,9 +1,10 @@
 //! Entity Time (XEP-0202): what time it is at the server, in UTC.
 
 use muster_proto::datetime;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::handler;
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
 use muster_proto::ns;
-use muster_proto::stanza::Stanza;
+use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::xml::{Build, el};
 
 /// XEP-0202.
@@ -16,11 +17,11 @@ impl Feature for Time {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::TIME]);
-        hooks.iq_get(AddressKind::Host, ns::TIME, "time", now);
+        hooks.host_iq(AddressKind::Host, IqType::Get, ns::TIME, "time", handler!(now));
     }
 }
 
-fn now(cx: &mut Cx<'_, '_>, _: &Stanza) -> Answer {
+fn now(cx: &mut Cx<'_, '_, impl Responder>, _: &Stanza) -> Answer {
     let offset = el("tzo", ns::TIME).text_of("+00:00");
     let utc = el("utc", ns::TIME).text_of(datetime::stamp(cx.env.now));
     Answer::Result(Some(el("time", ns::TIME).child(offset).child(utc)))

@@ -7,15 +7,14 @@ use muster_proto::accounts::files;
 use muster_proto::datetime;
 use muster_proto::disco::Info;
 use muster_proto::form::{Field, Form, FormKind};
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec, State};
+use muster_proto::handler;
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec, State};
 use muster_proto::machine::Timestamp;
 use muster_proto::ns;
-use muster_proto::stanza::{Condition, Stanza, StanzaError};
+use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 use muster_proto::upload::{Slot, Upload, UploadRequest, day};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
-
-use crate::is_own;
 
 /// Each slot counts at least as this fraction of the quota, which limits the index of the files of an account.
 const SLOTS_MAX: u64 = 100_000;
@@ -58,12 +57,13 @@ impl Feature for FileUpload {
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Upload, &[ns::HTTP_UPLOAD, ns::UPLOAD_FOR_MESSAGES]);
         hooks.state::<UploadUsage>();
-        hooks.iq_get(AddressKind::Upload, ns::HTTP_UPLOAD, "request", |cx, iq| request(cx, iq).into());
+        let answer = handler!(|cx, iq| request(cx, iq).into());
+        hooks.host_iq(AddressKind::Upload, IqType::Get, ns::HTTP_UPLOAD, "request", answer);
     }
 }
 
 /// The answer of the file service to disco#info (§3).
-pub(crate) fn info(cx: &Cx<'_, '_>, node: Option<&str>) -> Result<Element, StanzaError> {
+pub(crate) fn info(cx: &Cx<'_, '_, impl Responder>, node: Option<&str>) -> Result<Element, StanzaError> {
     let Some(upload) = cx.env.options.upload.as_ref().filter(|_| node.is_none()) else {
         return Err(Condition::ItemNotFound.into());
     };
@@ -74,11 +74,11 @@ pub(crate) fn info(cx: &Cx<'_, '_>, node: Option<&str>) -> Result<Element, Stanz
 }
 
 /// §4.
-fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn request(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let upload = cx.env.options.upload.clone().ok_or(Condition::ServiceUnavailable)?;
-    if !is_own(cx, iq) || cx.session.anonymous {
+    let Some(cx) = &mut cx.as_account().filter(|cx| !cx.session.anonymous) else {
         return Err(Condition::Forbidden.text("Only users of this server can send files."));
-    }
+    };
     let request = iq.child("request", ns::HTTP_UPLOAD).ok_or(Condition::BadRequest)?;
     let bytes = request.attr("size").and_then(|size| size.parse::<u64>().ok()).filter(|bytes| *bytes > 0);
     let (Some(name), Some(bytes)) = (request.attr("filename"), bytes) else {

@@ -1,8 +1,9 @@
 //! Software Version (XEP-0092). The operating system is not said: it would only help an attacker (§5).
 
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::handler;
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
 use muster_proto::ns;
-use muster_proto::stanza::Stanza;
+use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::xml::{Build, el};
 
 /// XEP-0092.
@@ -16,12 +17,12 @@ impl Feature for Version {
     fn register(&self, hooks: &mut Hooks) {
         for place in [AddressKind::Host, AddressKind::Rooms] {
             hooks.announce(place, &[ns::VERSION]);
-            hooks.iq_get(place, ns::VERSION, "query", answer);
+            hooks.host_iq(place, IqType::Get, ns::VERSION, "query", handler!(answer));
         }
     }
 }
 
-fn answer(_: &mut Cx<'_, '_>, _: &Stanza) -> Answer {
+fn answer(_: &mut Cx<'_, '_, impl Responder>, _: &Stanza) -> Answer {
     let name = el("name", ns::VERSION).text_of("Muster");
     let version = el("version", ns::VERSION).text_of(env!("CARGO_PKG_VERSION"));
     Answer::Result(Some(el("query", ns::VERSION).child(name).child(version)))

@@ -3,6 +3,7 @@
 mod accounts;
 mod export;
 mod golden;
+mod host;
 mod list;
 mod retention;
 mod room;

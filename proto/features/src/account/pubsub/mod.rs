@@ -1,5 +1,6 @@
 //! Personal Eventing Protocol (XEP-0163) and Publish-Subscribe (XEP-0060). [`muster_proto::pubsub`] has the rules of nodes.
 
+use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, HookPoint, Hooks, Spec, Verdict};
 use muster_proto::ns;
 use muster_proto::pubsub::{approval, notify, owner, requests, service};
@@ -63,8 +64,10 @@ impl Feature for PublishSubscribe {
         hooks.iq_set(place, ns::PUBSUB_OWNER, "pubsub", |cx, iq| owner::write(cx, iq).into());
         // A node of a service answers the requests that name it.
         for ns in [ns::PUBSUB, ns::PUBSUB_OWNER] {
-            hooks.iq_get(AddressKind::PubSub, ns, "pubsub", |cx, iq| service::answer(cx, iq).into());
-            hooks.iq_set(AddressKind::PubSub, ns, "pubsub", |cx, iq| service::answer(cx, iq).into());
+            for kind in [IqType::Get, IqType::Set] {
+                let answer = handler!(|cx, iq| service::answer(cx, iq).into());
+                hooks.host_iq(AddressKind::PubSub, kind, ns, "pubsub", answer);
+            }
         }
         hooks.filter(Filter::ToAccount, notify::refuse_forged);
         hooks.filter(Filter::ToAccount, approval::at_account);

@@ -4,7 +4,7 @@ use jid::{BareJid, Jid};
 use muster_proto::accounts::Operation;
 use muster_proto::accounts::registration;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
-use muster_proto::hooks::Cx;
+use muster_proto::hooks::{Cx, Responder};
 use muster_proto::machine::{Effect, Env};
 use muster_proto::ns;
 use muster_proto::options::Domain;
@@ -75,7 +75,7 @@ fn password_in(form: &Form) -> Result<Box<str>, StanzaError> {
     Ok(password.into())
 }
 
-impl Command for AddUser {
+impl<M: Responder> Command<M> for AddUser {
     fn node(&self) -> &'static str {
         "http://jabber.org/protocol/admin#add-user"
     }
@@ -93,7 +93,7 @@ impl Command for AddUser {
         )
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let (address, password) = (account_in(&call, form)?, password_in(form)?);
         cx.out.derive(password, move |_, credentials, _, out| {
             let operation = Operation::Create(Box::new(credentials));
@@ -103,7 +103,7 @@ impl Command for AddUser {
     }
 }
 
-impl Command for DeleteUser {
+impl<M: Responder> Command<M> for DeleteUser {
     fn node(&self) -> &'static str {
         "http://jabber.org/protocol/admin#delete-user"
     }
@@ -117,9 +117,9 @@ impl Command for DeleteUser {
         Some(form.field(many_accounts("The Jabber ID(s) to delete")))
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let accounts = accounts_in(&call, form)?;
-        if accounts.contains(&cx.session.address) {
+        if accounts.contains(cx.session.address()) {
             let text =
                 "You cannot delete the account that you are using; your client can cancel its registration.";
             return Err(bad("bad-payload").text(text));
@@ -129,7 +129,7 @@ impl Command for DeleteUser {
     }
 }
 
-impl Command for ChangePassword {
+impl<M: Responder> Command<M> for ChangePassword {
     fn node(&self) -> &'static str {
         "http://jabber.org/protocol/admin#change-user-password"
     }
@@ -146,22 +146,22 @@ impl Command for ChangePassword {
         )
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let (address, password) = (account_in(&call, form)?, password_in(form)?);
         let sid = cx.sid;
         cx.out.derive(password, move |session, credentials, _, out| {
-            if sid.is_some_and(|sid| session.resource(sid).is_none()) {
+            if sid.zip(session.account()).is_some_and(|(sid, session)| session.resource(sid).is_none()) {
                 return call.failed("Your session has ended. Please log in again.", out);
             }
             let operation =
-                Operation::SetPassword(Box::new(credentials), sid.filter(|_| session.address == address));
+                Operation::SetPassword(Box::new(credentials), sid.filter(|_| *session.address() == address));
             sequence::run(operation, vec![address], "The password was changed.", call, out);
         });
         Ok(())
     }
 }
 
-impl Command for EndSession {
+impl<M: Responder> Command<M> for EndSession {
     fn node(&self) -> &'static str {
         "http://jabber.org/protocol/admin#end-user-session"
     }
@@ -175,7 +175,7 @@ impl Command for EndSession {
         Some(form.field(many_accounts("The Jabber ID(s) for which to end sessions")))
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         // A full JID names one session, a bare one all of that account.
         let jids = jids_in(form)?;
         let accounts = jids.iter().map(|jid| call.account(jid)).collect::<Result<Vec<_>, _>>()?;

@@ -4,11 +4,10 @@ use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use minidom::Element;
 use muster_proto::form::Form;
-use muster_proto::hooks::{Cx, State};
-use muster_proto::machine::{Env, Out, Timestamp, store_error};
+use muster_proto::hooks::{Cx, Responder, State};
+use muster_proto::machine::{Env, Machine, Out, Timestamp, store_error};
 use muster_proto::ns;
 use muster_proto::sasl::Hash;
-use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
 use muster_proto::store::StoreError;
 use muster_proto::xml::{Build, el};
@@ -74,13 +73,13 @@ impl Call {
 
     /// The second step: this client was asked for the form of this command lately, and has not completed it.
     pub(super) fn resume(
-        cx: &Cx<'_, '_>,
+        cx: &Cx<'_, '_, impl Responder>,
         iq: &Stanza,
         node: &'static str,
         domain: &str,
         id: &str,
     ) -> Result<Self, StanzaError> {
-        let client = cx.sid.and_then(|sid| cx.session.resource(sid));
+        let client = cx.sid.and_then(|sid| cx.session.account()?.resource(sid));
         let open = client.and_then(|client| client.features.get::<OpenCommands>());
         let command = open.and_then(|open| open.0.iter().find(|it| it.session == id && it.node == node));
         let command = command.ok_or_else(|| bad("bad-sessionid").text("This form is not open any more."))?;
@@ -107,10 +106,10 @@ impl Call {
     }
 
     /// Asks for a form.
-    pub(super) fn ask(&self, form: &Form, cx: &mut Cx<'_, '_>) {
+    pub(super) fn ask(&self, form: &Form, cx: &mut Cx<'_, '_, impl Responder>) {
         let until = Timestamp(cx.env.now.0 + LIFETIME_MS);
         let command = OpenCommand { session: self.session.clone(), node: self.node.to_owned(), until };
-        if let Some(sid) = cx.sid {
+        if let (Some(sid), Some(mut cx)) = (cx.sid, cx.as_account()) {
             cx.change_client::<OpenCommands>(sid, &OpenChange::Asked(command));
         }
         let actions =
@@ -119,32 +118,32 @@ impl Call {
     }
 
     /// Gives up.
-    pub(super) fn cancel(&self, out: &mut Out<Session>) {
+    pub(super) fn cancel(&self, out: &mut Out<impl Machine>) {
         self.answer("canceled", [], out);
     }
 
     /// Done, with a word for people.
-    pub(super) fn done(&self, text: &str, out: &mut Out<Session>) {
+    pub(super) fn done(&self, text: &str, out: &mut Out<impl Machine>) {
         self.answer("completed", [note("info", text)], out);
     }
 
     /// Completed, with a warning (§3.6).
-    pub(super) fn warn(&self, text: &str, out: &mut Out<Session>) {
+    pub(super) fn warn(&self, text: &str, out: &mut Out<impl Machine>) {
         self.answer("completed", [note("warn", text)], out);
     }
 
     /// Completed, with the requested report.
-    pub(super) fn report(&self, result: Element, out: &mut Out<Session>) {
+    pub(super) fn report(&self, result: Element, out: &mut Out<impl Machine>) {
         self.answer("completed", [result], out);
     }
 
     /// The command failed (§3.6).
-    pub(super) fn failed(&self, text: &str, out: &mut Out<Session>) {
+    pub(super) fn failed(&self, text: &str, out: &mut Out<impl Machine>) {
         self.answer("completed", [note("error", text)], out);
     }
 
     /// The store did not do as it was asked.
-    pub(super) fn away(&self, error: &StoreError, out: &mut Out<Session>) {
+    pub(super) fn away(&self, error: &StoreError, out: &mut Out<impl Machine>) {
         out.refuse(&self.iq, store_error(error));
     }
 
@@ -153,7 +152,7 @@ impl Call {
         Some(self.iq.from.as_ref()?.resource()?.as_str())
     }
 
-    fn answer(&self, status: &str, payload: impl IntoIterator<Item = Element>, out: &mut Out<Session>) {
+    fn answer(&self, status: &str, payload: impl IntoIterator<Item = Element>, out: &mut Out<impl Machine>) {
         let command = el("command", ns::COMMANDS)
             .with("node", self.node)
             .with("sessionid", &self.session)
@@ -176,8 +175,8 @@ fn session_id(env: &Env<'_>, iq: &Stanza) -> String {
 }
 
 /// The command of this session is over: its id cannot be used again.
-pub(super) fn end(cx: &mut Cx<'_, '_>, session: &str) {
-    if let Some(sid) = cx.sid {
+pub(super) fn end(cx: &mut Cx<'_, '_, impl Responder>, session: &str) {
+    if let (Some(sid), Some(mut cx)) = (cx.sid, cx.as_account()) {
         cx.change_client::<OpenCommands>(sid, &OpenChange::Ended(session.to_owned()));
     }
 }

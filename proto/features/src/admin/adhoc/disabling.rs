@@ -3,7 +3,7 @@
 
 use muster_proto::accounts::Operation;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
-use muster_proto::hooks::Cx;
+use muster_proto::hooks::{Cx, Responder};
 use muster_proto::machine::Env;
 use muster_proto::ns;
 use muster_proto::options::Domain;
@@ -23,7 +23,7 @@ fn form(title: &str, instructions: &str, label: &str) -> Option<Form> {
     Some(form.field(Field::new(FieldKind::JidMulti, "accountjids").label(label).required()))
 }
 
-impl Command for DisableUser {
+impl<M: Responder> Command<M> for DisableUser {
     fn node(&self) -> &'static str {
         "http://jabber.org/protocol/admin#disable-user"
     }
@@ -37,9 +37,9 @@ impl Command for DisableUser {
         form("Disabling a User", instructions, "The Jabber ID(s) to disable")
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let accounts = accounts::accounts_in(&call, form)?;
-        if accounts.contains(&cx.session.address) {
+        if accounts.contains(cx.session.address()) {
             return Err(bad("bad-payload").text("You cannot disable the account that you are using."));
         }
         sequence::run(Operation::SetEnabled(false), accounts, "The accounts were disabled.", call, cx.out);
@@ -47,7 +47,7 @@ impl Command for DisableUser {
     }
 }
 
-impl Command for EnableUser {
+impl<M: Responder> Command<M> for EnableUser {
     fn node(&self) -> &'static str {
         "http://jabber.org/protocol/admin#reenable-user"
     }
@@ -61,7 +61,7 @@ impl Command for EnableUser {
         form("Re-enabling a User", instructions, "The Jabber ID(s) to re-enable")
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let accounts = accounts::accounts_in(&call, form)?;
         sequence::run(Operation::SetEnabled(true), accounts, "The accounts were enabled.", call, cx.out);
         Ok(())

@@ -4,14 +4,13 @@ use jid::BareJid;
 use muster_proto::accounts::AccountQuery;
 use muster_proto::datetime;
 use muster_proto::form::{Field, Form, FormKind};
-use muster_proto::hooks::Cx;
+use muster_proto::hooks::{Cx, Responder};
 use muster_proto::invitations::{
     self, Invitation, LIFETIME, OPEN_MAX, OPEN_OF_ADMIN_MAX, Reservation, Token,
 };
 use muster_proto::machine::{Env, Out, Timestamp};
 use muster_proto::options::{Domain, Inviters};
 use muster_proto::sasl::Hash;
-use muster_proto::session::Session;
 use muster_proto::stanza::StanzaError;
 use muster_proto::store::{Query, Reply, Write};
 
@@ -36,7 +35,7 @@ fn may_give_accounts(domain: &Domain, account: &BareJid, env: &Env<'_>) -> bool 
     }
 }
 
-impl Command for Invite {
+impl<M: Responder> Command<M> for Invite {
     fn node(&self) -> &'static str {
         "urn:xmpp:invite#invite"
     }
@@ -53,15 +52,21 @@ impl Command for Invite {
         None
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, _: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, _: &Form) -> Result<(), StanzaError> {
         let domain = cx.env.options.domain(call.domain());
-        let account = domain.is_some_and(|domain| may_give_accounts(domain, &cx.session.address, cx.env));
-        make(cx, call, Invitation { account, contact: true, ..Invitation::default() });
+        let account = domain.is_some_and(|domain| may_give_accounts(domain, cx.session.address(), cx.env));
+        make(
+            cx.session.address(),
+            cx.env,
+            cx.out,
+            call,
+            Invitation { account, contact: true, ..Invitation::default() },
+        );
         Ok(())
     }
 }
 
-impl Command for CreateAccount {
+impl<M: Responder> Command<M> for CreateAccount {
     fn node(&self) -> &'static str {
         "urn:xmpp:invite#create-account"
     }
@@ -75,18 +80,19 @@ impl Command for CreateAccount {
     }
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let form = Form::new(FormKind::Form, self.node()).title("Inviting a User to Create an Account");
+        let form =
+            Form::new(FormKind::Form, Command::<M>::node(self)).title("Inviting a User to Create an Account");
         let form = form
             .instructions("The invited user chooses the password, and the user name if you leave it empty.");
         let contact = Field::boolean("roster-subscription", true).label("Become contacts");
         Some(form.field(Field::text("username").label("User name")).field(contact))
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let contact = form.boolean("roster-subscription").map_err(|_| bad("bad-payload"))?.unwrap_or(false);
         let invitation = Invitation { account: true, contact, ..Invitation::default() };
         let Some(username) = form.value("username").map(str::trim).filter(|name| !name.is_empty()) else {
-            make(cx, call, invitation);
+            make(cx.session.address(), cx.env, cx.out, call, invitation);
             return Ok(());
         };
         let refusal = |error| bad("bad-payload").text(format!("This cannot be a user name: {error}."));
@@ -104,7 +110,7 @@ impl Command for CreateAccount {
                     (_, Ok(Reply::Document(Some(json)))) if is_reserved(&json) => {
                         call.failed(&format!("{name} is reserved by another invitation."), out);
                     }
-                    _ => make(&mut Cx::of_account(session, env, out), call, invitation),
+                    _ => make(session.address(), env, out, call, invitation),
                 }
             });
         });
@@ -120,25 +126,25 @@ fn random(env: &Env<'_>, account: &BareJid) -> [u8; 12] {
 }
 
 /// Stores an invitation of this account and answers with its links.
-fn make(cx: &mut Cx<'_, '_>, call: Call, invitation: Invitation) {
-    let token = Token::new(cx.session.address.clone(), random(cx.env, &cx.session.address));
+fn make(owner: &BareJid, env: &Env<'_>, out: &mut Out<impl Responder>, call: Call, invitation: Invitation) {
+    let token = Token::new(owner.clone(), random(env, owner));
     let resource = call.resource().map(str::to_owned);
-    let invitation = Invitation { expires: Timestamp(cx.env.now.0 + LIFETIME), resource, ..invitation };
-    cx.out.ask(Query::Map(token.key()), move |session, reply, env, out| {
+    let invitation = Invitation { expires: Timestamp(env.now.0 + LIFETIME), resource, ..invitation };
+    out.ask(Query::Map(token.key()), move |session, reply, env, out| {
         let fields = match reply {
             Ok(Reply::Map(fields)) => fields,
             Ok(_) => vec![],
             Err(error) => return call.away(&error, out),
         };
         // The access of the client may have been revoked during the query.
-        if call.resource().and_then(|name| session.resource_named(name)).is_none() {
+        if call.resource().and_then(|name| session.account()?.resource_named(name)).is_none() {
             return call.failed("Your session has ended. Please log in again.", out);
         }
         let has_ended =
             |json: &[u8]| Invitation::read(json).is_none_or(|invitation| invitation.expires <= env.now);
         let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, json)| has_ended(json));
         let domain = env.options.domain(call.domain());
-        let is_admin = domain.is_some_and(|domain| env.options.administers(&session.address, &domain.name));
+        let is_admin = domain.is_some_and(|domain| env.options.administers(session.address(), &domain.name));
         let most = if is_admin { OPEN_OF_ADMIN_MAX } else { OPEN_MAX };
         if open.len() >= most {
             let text =
@@ -151,7 +157,13 @@ fn make(cx: &mut Cx<'_, '_>, call: Call, invitation: Invitation) {
     });
 }
 
-fn store(call: Call, token: Token, invitation: Invitation, writes: Vec<Write>, out: &mut Out<Session>) {
+fn store(
+    call: Call,
+    token: Token,
+    invitation: Invitation,
+    writes: Vec<Write>,
+    out: &mut Out<impl Responder>,
+) {
     out.store(writes, move |_, reply, env, out| {
         if let Err(error) = reply {
             return call.away(&error, out);

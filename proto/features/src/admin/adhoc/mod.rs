@@ -19,17 +19,18 @@ use std::collections::BTreeSet;
 use jid::BareJid;
 use muster_proto::authorization::{Principal, Scope, Target};
 use muster_proto::form::{Form, FormKind};
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::handler;
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
 use muster_proto::machine::Env;
 use muster_proto::ns;
 use muster_proto::options::Domain;
-use muster_proto::stanza::{Condition, Stanza, StanzaError};
+use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 
 use self::call::{Call, OpenCommands};
 use crate::is_own;
 
-/// A command that the server offers.
-pub trait Command: Sync {
+/// A command that the server offers. It runs at the session of a local requester, and at the host for all others.
+pub trait Command<M: Responder> {
     /// The node of the command in service discovery.
     fn node(&self) -> &'static str;
 
@@ -52,42 +53,44 @@ pub trait Command: Sync {
     /// Runs the command, which answers through `call`.
     ///
     /// # Errors A fault of the form. The requester may try again.
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError>;
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError>;
 }
 
 /// Every command, in the order in which they are listed.
-static COMMANDS: &[&dyn Command] = &[
-    &accounts::AddUser,
-    &accounts::DeleteUser,
-    &disabling::DisableUser,
-    &disabling::EnableUser,
-    &accounts::ChangePassword,
-    &accounts::EndSession,
-    &reports::REGISTERED_COUNT,
-    &reports::REGISTERED_LIST,
-    &reports::DISABLED_COUNT,
-    &reports::DISABLED_LIST,
-    &online::ONLINE_COUNT,
-    &online::ONLINE_LIST,
-    &online::ACTIVE_COUNT,
-    &online::ACTIVE_LIST,
-    &online::IDLE_COUNT,
-    &online::IDLE_LIST,
-    &user_info::Statistics,
-    &user_info::LastLogin,
-    &reports::ShowRoster,
-    &notices::Announce,
-    &notices::SET_MOTD,
-    &notices::EDIT_MOTD,
-    &notices::DELETE_MOTD,
-    &notices::SET_WELCOME,
-    &notices::DELETE_WELCOME,
-    &settings::BLACKLIST,
-    &settings::WHITELIST,
-    &settings::ADMINS,
-    &invitations::Invite,
-    &invitations::CreateAccount,
-];
+fn commands<M: Responder>() -> Vec<&'static dyn Command<M>> {
+    vec![
+        &accounts::AddUser,
+        &accounts::DeleteUser,
+        &disabling::DisableUser,
+        &disabling::EnableUser,
+        &accounts::ChangePassword,
+        &accounts::EndSession,
+        &reports::REGISTERED_COUNT,
+        &reports::REGISTERED_LIST,
+        &reports::DISABLED_COUNT,
+        &reports::DISABLED_LIST,
+        &online::ONLINE_COUNT,
+        &online::ONLINE_LIST,
+        &online::ACTIVE_COUNT,
+        &online::ACTIVE_LIST,
+        &online::IDLE_COUNT,
+        &online::IDLE_LIST,
+        &user_info::Statistics,
+        &user_info::LastLogin,
+        &reports::ShowRoster,
+        &notices::Announce,
+        &notices::SET_MOTD,
+        &notices::EDIT_MOTD,
+        &notices::DELETE_MOTD,
+        &notices::SET_WELCOME,
+        &notices::DELETE_WELCOME,
+        &settings::BLACKLIST,
+        &settings::WHITELIST,
+        &settings::ADMINS,
+        &invitations::Invite,
+        &invitations::CreateAccount,
+    ]
+}
 
 /// Commands that would end all nodes at once (XEP-0133 §4.30, §4.31).
 const STOPPING: [&str; 2] =
@@ -103,7 +106,7 @@ const AUDITED_FIELDS: [&str; 4] = ["adminjids", "blacklistjids", "whitelistjids"
 /// XEP-0050.
 pub struct AdHoc;
 
-/// XEP-0133: its commands are in `COMMANDS`.
+/// XEP-0133: its commands are in `commands`.
 pub struct Administration;
 
 impl Feature for AdHoc {
@@ -114,9 +117,8 @@ impl Feature for AdHoc {
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::COMMANDS]);
         hooks.state::<OpenCommands>();
-        hooks.iq_set(AddressKind::Host, ns::COMMANDS, "command", |cx, iq| {
-            execute(cx, iq).map(|()| Answer::Later).into()
-        });
+        let answer = handler!(|cx, iq| execute(cx, iq).map(|()| Answer::Later).into());
+        hooks.host_iq(AddressKind::Host, IqType::Set, ns::COMMANDS, "command", answer);
         // Some clients look for the commands at the administrator's own address.
         hooks.iq_set(AddressKind::Account, ns::COMMANDS, "command", |cx, iq| match is_own(cx, iq) {
             true => execute(cx, iq).map(|()| Answer::Later).into(),
@@ -138,34 +140,42 @@ impl Feature for Administration {
 }
 
 /// The domain that the stanza is sent to, and the account that sends it.
-fn asked<'a>(cx: &Cx<'a, '_>, iq: &Stanza) -> Option<(&'a Domain, BareJid)> {
+fn asked<'a>(cx: &Cx<'a, '_, impl Responder>, iq: &Stanza) -> Option<(&'a Domain, BareJid)> {
     let domain = cx.env.options.domain(iq.to.as_ref()?.domain().as_str())?;
     let account = iq.from.as_ref()?.to_bare();
-    (!cx.session.anonymous).then_some((domain, account))
+    cx.session.account().is_none_or(|session| !session.anonymous).then_some((domain, account))
 }
 
 /// The commands that the sender may run.
-pub fn commands_for(cx: &Cx<'_, '_>, iq: &Stanza) -> impl Iterator<Item = &'static dyn Command> {
+pub fn commands_for<M: Responder>(
+    cx: &Cx<'_, '_, M>,
+    iq: &Stanza,
+) -> impl Iterator<Item = &'static dyn Command<M>> {
     let (asked, env) = (asked(cx, iq), cx.env);
-    let may = move |command: &&dyn Command| {
+    let may = move |command: &&dyn Command<M>| {
         asked.as_ref().is_some_and(|(domain, account)| command.is_for(account, domain, env))
     };
-    COMMANDS.iter().copied().filter(may)
+    commands().into_iter().filter(may)
 }
 
 /// The command of this node.
 ///
 /// # Errors
 /// `item-not-found` if there is none; `forbidden` if the sender may not run it.
-pub fn find(cx: &Cx<'_, '_>, iq: &Stanza, node: &str) -> Result<&'static dyn Command, StanzaError> {
+pub fn find<M: Responder>(
+    cx: &Cx<'_, '_, M>,
+    iq: &Stanza,
+    node: &str,
+) -> Result<&'static dyn Command<M>, StanzaError> {
     if STOPPING.contains(&node) {
         let text = "Nodes are restarted and stopped one after the other, so that users notice nothing: see `muster node drain`.";
         return Err(Condition::FeatureNotImplemented.text(text));
     }
-    let command = COMMANDS.iter().find(|command| command.node() == node).ok_or(Condition::ItemNotFound)?;
+    let command =
+        commands::<M>().into_iter().find(|command| command.node() == node).ok_or(Condition::ItemNotFound)?;
     let (domain, account) = asked(cx, iq).ok_or(Condition::Forbidden)?;
     match command.is_for(&account, domain, cx.env) {
-        true => Ok(*command),
+        true => Ok(command),
         false => Err(Condition::Forbidden.into()),
     }
 }
@@ -207,7 +217,7 @@ fn audit(who: &BareJid, command: &str, domain: &str, forms: &[&Form], refused: b
     }
 }
 
-fn execute(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
+fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), StanzaError> {
     let command_element = iq.child("command", ns::COMMANDS).ok_or(Condition::BadRequest)?;
     let node = command_element.attr("node").ok_or(Condition::BadRequest)?;
     let command = find(cx, iq, node)?;
@@ -231,7 +241,7 @@ fn execute(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
         _ => return Err(bad("malformed-action")),
     }
     let submitted = Form::inside(&command_element).map_err(|_| bad("bad-payload"))?;
-    let run = |cx: &mut Cx<'_, '_>, call: Call, offered: &Form, form: &Form| {
+    let run = |cx: &mut Cx<'_, '_, M>, call: Call, offered: &Form, form: &Form| {
         let is_admin = cx.env.options.administers(&who, &domain.name);
         let done =
             authorize(&who, command.scope(), &call, form, cx.env).and_then(|()| command.run(cx, call, form));

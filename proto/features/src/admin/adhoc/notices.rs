@@ -1,7 +1,7 @@
 //! Commands that tell users something (XEP-0133 §4.23 to §4.28): announcements, the message of the day, the welcome message.
 
 use muster_proto::form::{Field, FieldKind, Form};
-use muster_proto::hooks::Cx;
+use muster_proto::hooks::{Cx, Responder};
 use muster_proto::machine::Env;
 use muster_proto::options::Domain;
 use muster_proto::runtime_settings::{NOTICE_BYTES_MAX, NodeBroadcast, Notice};
@@ -80,7 +80,7 @@ fn text(form: &Form, var: &str) -> Result<String, StanzaError> {
     }
 }
 
-impl Command for Announce {
+impl<M: Responder> Command<M> for Announce {
     fn node(&self) -> &'static str {
         "http://jabber.org/protocol/admin#announce"
     }
@@ -95,7 +95,7 @@ impl Command for Announce {
         Some(form("Making an Announcement", instructions).field(field))
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let domain = call.domain();
         let message = notices::message(domain, "Announcement", &text(form, "announcement")?);
         cx.out.tell_nodes(NodeBroadcast::Announce(domain.into(), message), move |_, silent, _, out| {
@@ -109,7 +109,7 @@ impl Command for Announce {
     }
 }
 
-impl Command for Set {
+impl<M: Responder> Command<M> for Set {
     fn node(&self) -> &'static str {
         self.node
     }
@@ -129,7 +129,7 @@ impl Command for Set {
         Some(form(self.name, "Fill out this form to set the text.").field(field))
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let text = text(form, self.var)?;
         let json = match self.var {
             "motd" => serde_json::to_string(&Notice { text, since: cx.env.now }),
@@ -140,7 +140,7 @@ impl Command for Set {
     }
 }
 
-impl Command for Delete {
+impl<M: Responder> Command<M> for Delete {
     fn node(&self) -> &'static str {
         self.node
     }
@@ -153,7 +153,7 @@ impl Command for Delete {
         None
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, _: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, _: &Form) -> Result<(), StanzaError> {
         change(call, self.var, None, None, cx.out);
         Ok(())
     }

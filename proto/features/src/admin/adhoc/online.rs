@@ -1,12 +1,11 @@
 //! Commands that list connected users (XEP-0133 §4.15 to §4.17, §4.20 to §4.22). Every node is asked.
 
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
-use muster_proto::hooks::Cx;
+use muster_proto::hooks::{Cx, Responder};
 use muster_proto::machine::{Effect, Env, Out};
 use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::runtime_settings::{LIST_MAX, OnlineUsers};
-use muster_proto::session::Session;
 use muster_proto::stanza::StanzaError;
 
 use super::call::Call;
@@ -76,7 +75,7 @@ impl Online {
     }
 }
 
-impl Command for Online {
+impl<M: Responder> Command<M> for Online {
     fn node(&self) -> &'static str {
         self.node
     }
@@ -89,7 +88,7 @@ impl Command for Online {
         self.lists.then(|| super::reports::list_form(self.name))
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let most = match form.value("max_items") {
             None | Some("" | "none") => LIST_MAX,
             Some(number) => {
@@ -98,12 +97,10 @@ impl Command for Online {
         };
         let this = *self;
         let domain = call.domain().into();
-        let then =
-            Box::new(move |_: &mut Session, census: OnlineUsers, _: &Env<'_>, out: &mut Out<Session>| {
-                let result =
-                    Form::new(FormKind::Result, ns::ADMIN).field(this.field(census, most.min(LIST_MAX)));
-                call.report(result.to_element(), out);
-            });
+        let then = Box::new(move |_: &mut M, census: OnlineUsers, _: &Env<'_>, out: &mut Out<M>| {
+            let result = Form::new(FormKind::Result, ns::ADMIN).field(this.field(census, most.min(LIST_MAX)));
+            call.report(result.to_element(), out);
+        });
         cx.out.effects.push(Effect::Census(domain, then));
         Ok(())
     }

@@ -4,7 +4,7 @@ use minidom::Element;
 use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::authorization::Scope;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
-use muster_proto::hooks::Cx;
+use muster_proto::hooks::{Cx, Responder};
 use muster_proto::machine::{Env, Read};
 use muster_proto::ns;
 use muster_proto::options::Domain;
@@ -90,7 +90,7 @@ fn result() -> Form {
 
 /// Completes the command with what `show` makes of the store's reply. `show` returns `None` for a reply of another shape.
 fn report(
-    cx: &mut Cx<'_, '_>,
+    cx: &mut Cx<'_, '_, impl Responder>,
     call: Call,
     query: impl Into<Read>,
     show: impl FnOnce(Reply) -> Option<Element> + Send + 'static,
@@ -104,7 +104,7 @@ fn report(
     });
 }
 
-impl Command for Count {
+impl<M: Responder> Command<M> for Count {
     fn node(&self) -> &'static str {
         self.node
     }
@@ -117,7 +117,7 @@ impl Command for Count {
         None
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, _: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, _: &Form) -> Result<(), StanzaError> {
         let field = Field::text(self.var).label(self.label);
         let query = AccountQuery::Count(call.domain().to_owned(), self.selection);
         report(cx, call, query, move |reply| {
@@ -128,7 +128,7 @@ impl Command for Count {
     }
 }
 
-impl Command for List {
+impl<M: Responder> Command<M> for List {
     fn node(&self) -> &'static str {
         self.node
     }
@@ -141,7 +141,7 @@ impl Command for List {
         Some(list_form(self.name))
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let most = match form.value("max_items") {
             None | Some("" | "none") => LIST_MAX,
             Some(number) => {
@@ -160,7 +160,7 @@ impl Command for List {
     }
 }
 
-impl Command for ShowRoster {
+impl<M: Responder> Command<M> for ShowRoster {
     fn node(&self) -> &'static str {
         "http://jabber.org/protocol/admin#get-user-roster"
     }
@@ -180,7 +180,7 @@ impl Command for ShowRoster {
         Some(form.field(field.label("The Jabber ID for which to retrieve the roster").required()))
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let accounts = accounts::accounts_in(&call, form)?;
         let [account] = &accounts[..] else { return Err(bad("bad-payload").text("One roster at a time.")) };
         let (roster, account) = (Key::new(collection::ROSTER, account.as_str()), account.clone());

@@ -2,8 +2,7 @@
 
 use jid::BareJid;
 use muster_proto::accounts::{AccountError, Operation};
-use muster_proto::machine::Out;
-use muster_proto::session::Session;
+use muster_proto::machine::{Machine, Out};
 
 use super::call::Call;
 
@@ -22,13 +21,13 @@ pub(super) fn run(
     accounts: Vec<BareJid>,
     success: &'static str,
     call: Call,
-    out: &mut Out<Session>,
+    out: &mut Out<impl Machine>,
 ) {
     Sequence { operation, waiting: accounts, failures: vec![], success, call }.advance(out);
 }
 
 impl Sequence {
-    fn advance(mut self, out: &mut Out<Session>) {
+    fn advance(mut self, out: &mut Out<impl Machine>) {
         let Some(account) = self.waiting.pop() else {
             return match self.failures.is_empty() {
                 true => self.call.done(self.success, out),

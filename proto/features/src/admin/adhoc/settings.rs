@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 
 use minidom::Element;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
-use muster_proto::hooks::Cx;
+use muster_proto::hooks::{Cx, Responder};
 use muster_proto::machine::{Env, Out};
 use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::runtime_settings::{LIST_MAX, NodeBroadcast, Settings};
-use muster_proto::session::Session;
 use muster_proto::stanza::StanzaError;
 use muster_proto::store::{Key, Write, collection};
 
@@ -75,7 +74,7 @@ pub(super) fn change(
     field: &'static str,
     json: Option<String>,
     result: Option<Element>,
-    out: &mut Out<Session>,
+    out: &mut Out<impl Responder>,
 ) {
     let key = Key::new(collection::SETTINGS, call.domain());
     let write = match &json {
@@ -98,7 +97,7 @@ pub(super) fn change(
     });
 }
 
-impl Command for EditList {
+impl<M: Responder> Command<M> for EditList {
     fn node(&self) -> &'static str {
         self.node
     }
@@ -117,7 +116,7 @@ impl Command for EditList {
         Some(form(self.name, self.instructions).field(field))
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let jids =
             form.jids(self.var).map_err(|_| bad("bad-payload").text("One entry is not a valid address."))?;
         if jids.len() > LIST_MAX {

@@ -5,11 +5,10 @@ use minidom::Element;
 use muster_proto::authorization::Scope;
 use muster_proto::datetime;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
-use muster_proto::hooks::{Answer, Cx};
+use muster_proto::hooks::{Answer, Cx, Responder};
 use muster_proto::machine::{Env, Out};
 use muster_proto::ns;
 use muster_proto::options::Domain;
-use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use muster_proto::store::{Key, Query, Reply, collection};
 use muster_proto::xml::{Build, el};
@@ -50,12 +49,12 @@ struct AccountReport {
 }
 
 /// Asks an account, and continues with the answer. `None`: the account does not exist, or does not answer.
-fn ask(
+fn ask<M: Responder>(
     account: &BareJid,
-    session: &mut Session,
+    session: &mut M,
     env: &Env<'_>,
-    out: &mut Out<Session>,
-    then: impl FnOnce(Option<AccountReport>, &mut Session, &Env<'_>, &mut Out<Session>) + Send + 'static,
+    out: &mut Out<M>,
+    then: impl FnOnce(Option<AccountReport>, &mut M, &Env<'_>, &mut Out<M>) + Send + 'static,
 ) {
     let question = Element::bare("account", ns::ACCOUNT);
     session.request(IqType::Get, account.clone().into(), &question, env, out, |session, answer, env, out| {
@@ -71,7 +70,7 @@ fn ask(
     });
 }
 
-impl Command for LastLogin {
+impl<M: Responder> Command<M> for LastLogin {
     fn node(&self) -> &'static str {
         "http://jabber.org/protocol/admin#get-user-lastlogin"
     }
@@ -90,7 +89,7 @@ impl Command for LastLogin {
         Some(form.instructions("Fill out this form to get a user's last login time.").field(field))
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let accounts = accounts::accounts_in(&call, form)?;
         if accounts.len() > ACCOUNTS_MAX {
             return Err(bad("bad-payload").text(format!("{ACCOUNTS_MAX} accounts at a time.")));
@@ -110,7 +109,7 @@ struct CollectedReports {
 }
 
 impl CollectedReports {
-    fn go_on(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+    fn go_on<M: Responder>(mut self, session: &mut M, env: &Env<'_>, out: &mut Out<M>) {
         let Some(account) = self.waiting.pop() else {
             let field = |var, values: Vec<String>| Field::new(FieldKind::TextMulti, var).values(values);
             let result = Form::new(FormKind::Result, ns::ADMIN);
@@ -129,7 +128,7 @@ impl CollectedReports {
     }
 }
 
-impl Command for Statistics {
+impl<M: Responder> Command<M> for Statistics {
     fn node(&self) -> &'static str {
         "http://jabber.org/protocol/admin#user-stats"
     }
@@ -148,7 +147,7 @@ impl Command for Statistics {
         Some(form.instructions("Fill out this form to gather user statistics.").field(account.required()))
     }
 
-    fn run(&self, cx: &mut Cx<'_, '_>, call: Call, form: &Form) -> Result<(), StanzaError> {
+    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let account = accounts::account_in(&call, form)?;
         let count = |name| Query::Count(Key::new(name, account.as_str()));
         let (contacts, waiting) = (count(collection::ROSTER), count(collection::OFFLINE));

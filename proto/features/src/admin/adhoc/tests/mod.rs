@@ -5,6 +5,7 @@ mod service;
 
 use minidom::Element;
 use muster_proto::machine::Timestamp;
+use muster_proto::session::Session;
 use muster_proto::store::{Key, Query, Reply, Write, collection};
 
 use super::*;
@@ -214,8 +215,8 @@ fn others_may_not() {
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
     let montague = office.world.enter("admin@montague.lit/desk");
     for client in [juliet, montague] {
-        let is_for_admins = |command: &&&dyn Command| !command.node().starts_with("urn:xmpp:invite");
-        for command in COMMANDS.iter().filter(is_for_admins) {
+        let is_for_admins = |command: &&dyn Command<Session>| !command.node().starts_with("urn:xmpp:invite");
+        for command in commands().into_iter().filter(is_for_admins) {
             let node = format!("node='{}'", command.node());
             assert_eq!(conditions(&office.says(client, &node, "")), ["forbidden"]);
         }

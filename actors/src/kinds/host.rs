@@ -1,0 +1,17 @@
+//! Hosted domains and their services as a kind of entity.
+
+use jid::{BareJid, Jid};
+use muster_proto::host::Host;
+use muster_proto::options::Options;
+use muster_proto::stanza::Stanza;
+
+use super::{EntityKind, KindId};
+
+impl EntityKind for Host {
+    const ID: KindId = KindId(4);
+    const NAME: &'static str = "host";
+
+    fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
+        options.is_server(to).then(|| to.to_bare())
+    }
+}

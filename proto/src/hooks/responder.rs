@@ -1,0 +1,148 @@
+//! The two machines that answer requests to a host, and the requests that these machines send themselves.
+//!
+//! A local client gets its answer from its own [`Session`], so it passes no singleton. All other senders reach the [`Host`].
+
+use std::fmt::{self, Debug, Formatter};
+
+use jid::{BareJid, Jid};
+use minidom::Element;
+
+use super::Cx;
+use crate::host::Host;
+use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::session::Session;
+use crate::stanza::{IqType, Kind, Stanza};
+
+/// The time limit for an answer, in milliseconds.
+const TIMEOUT: u64 = 30_000;
+/// The number of open requests of one account or host. Further requests fail at once.
+const OPEN_MAX: usize = 256;
+
+/// A machine for code that serves both accounts and services.
+pub trait AccountOrService: Machine {
+    /// The address that clients use: the account or the service.
+    fn address(&self) -> &BareJid;
+
+    /// The account, if the machine is its session.
+    fn account(&self) -> Option<&Session> {
+        None
+    }
+
+    /// As [`AccountOrService::account`], with the output of the step.
+    fn account_mut<'a>(
+        &'a mut self,
+        _out: &'a mut Out<Self>,
+    ) -> Option<(&'a mut Session, &'a mut Out<Session>)> {
+        None
+    }
+}
+
+/// A machine that answers requests to a host: the [`Session`] of a local sender, or the [`Host`].
+pub trait Responder: AccountOrService {
+    /// The open requests of the machine.
+    fn requests(&mut self) -> &mut Requests<Self>;
+
+    /// Sends the stanza of a request.
+    fn send_request(&mut self, iq: Stanza, _env: &Env<'_>, out: &mut Out<Self>) {
+        out.route(iq);
+    }
+
+    /// Sends a request from the address of the machine, and continues with the answer. `None`: no answer came in 30 s, or
+    /// 256 requests are open.
+    fn request(
+        &mut self,
+        kind: IqType,
+        to: Jid,
+        payload: &Element,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+        then: impl FnOnce(&mut Self, Option<&Stanza>, &Env<'_>, &mut Out<Self>) + Send + 'static,
+    ) {
+        let open = self.requests().0.len();
+        if open >= OPEN_MAX {
+            return then(self, None, env, out);
+        }
+        let id = format!("{:016x}-{open}", env.random);
+        let iq = Stanza::iq(kind, &id, Some(payload)).with_from(self.address().clone()).with_to(to.clone());
+        let until = Timestamp(env.now.0 + TIMEOUT);
+        self.requests().0.push(Request { id: id.into(), to, until, then: Box::new(then) });
+        self.send_request(iq, env, out);
+    }
+
+    /// Handles an answer to the machine itself. Only the receiver of the request can answer it.
+    fn answered(&mut self, answer: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let (Kind::Iq(_), Some(from), Some(id)) = (answer.kind, &answer.from, &answer.id) else { return };
+        let requests = &mut self.requests().0;
+        if let Some(place) = requests.iter().position(|request| *request.id == **id && request.to == *from) {
+            (requests.remove(place).then)(self, Some(answer), env, out);
+        }
+    }
+
+    /// Continues without an answer for requests whose time is over.
+    fn expire_requests(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        while self.requests().next_timeout().is_some_and(|until| until <= env.now) {
+            (self.requests().0.remove(0).then)(self, None, env, out);
+        }
+    }
+}
+
+/// One function for both kinds of [`Responder`]. [`handler!`](crate::handler) builds it.
+pub struct Handler<R> {
+    /// Runs at the session of an account.
+    pub at_session: fn(&mut Cx<'_, '_>, &Stanza) -> R,
+    /// Runs at a host.
+    pub at_host: fn(&mut Cx<'_, '_, Host>, &Stanza) -> R,
+}
+
+/// Builds a [`Handler`] from a function that is generic over [`Responder`], or from a closure that calls one.
+#[macro_export]
+macro_rules! handler {
+    ($function:expr) => {
+        $crate::hooks::Handler { at_session: $function, at_host: $function }
+    };
+}
+
+impl<'e, M: AccountOrService> Cx<'_, 'e, M> {
+    /// The same context with access to the account. `None`: the machine is no session.
+    pub fn as_account(&mut self) -> Option<Cx<'_, 'e>> {
+        let (session, out) = self.session.account_mut(self.out)?;
+        Some(Cx { place: self.place, session, sid: self.sid, env: self.env, out })
+    }
+}
+
+type OnAnswer<M> = Box<dyn FnOnce(&mut M, Option<&Stanza>, &Env<'_>, &mut Out<M>) + Send>;
+
+struct Request<M: Machine> {
+    id: Box<str>,
+    to: Jid,
+    until: Timestamp,
+    then: OnAnswer<M>,
+}
+
+/// Open requests. They are not replicated. If the owner dies, the next owner repeats them where it needs the answer.
+pub struct Requests<M: Machine>(Vec<Request<M>>);
+
+impl<M: Machine> Requests<M> {
+    pub(crate) fn next_timeout(&self) -> Option<Timestamp> {
+        self.0.first().map(|request| request.until)
+    }
+}
+
+impl<M: Machine> Default for Requests<M> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
+
+/// A copy of a machine has no open requests.
+impl<M: Machine> Clone for Requests<M> {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+impl<M: Machine> Debug for Requests<M> {
+    fn fmt(&self, formatter: &mut Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} requests", self.0.len())
+    }
+}

@@ -1,0 +1,115 @@
+//! A hosted domain or one of its services, as a state machine. It serves other servers and components, and forwards reports of
+//! abuse. Local clients get their answers at their own session.
+
+use std::time::Duration;
+
+use jid::BareJid;
+use serde::{Deserialize, Serialize};
+
+use crate::federation::OF_DOMAIN;
+use crate::hooks::{self, AccountOrService, AddressKind, Cx, Requests, Responder, Verdict};
+use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::pubsub;
+use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
+use crate::store::{Query, Reply};
+use crate::token_bucket::TokenBucket;
+
+/// A hosted domain or service. Only its address is replicated, so a new owner starts with full budgets.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Host {
+    /// The address, which has no local part.
+    pub address: BareJid,
+    #[serde(skip)]
+    transient: TransientState,
+}
+
+#[derive(Clone, Debug, Default)]
+struct TransientState {
+    requests: Requests<Host>,
+    /// The budget for reports of abuse from other servers.
+    reports: TokenBucket,
+    /// The budget for reports of local users to other servers.
+    own_reports: TokenBucket,
+    /// The machine stays in memory until its budgets have recovered at this time.
+    charged_until: Option<Timestamp>,
+}
+
+/// A host has no log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Change {}
+
+impl Host {
+    /// Whether this domain may send or get one more report of abuse now. Reports of its own users are counted apart.
+    pub fn takes_report(&mut self, is_own: bool, env: &Env<'_>) -> bool {
+        let TransientState { reports, own_reports, charged_until, .. } = &mut self.transient;
+        let budget = if is_own { own_reports } else { reports };
+        let is_taken = budget.take(1, &OF_DOMAIN, Duration::from_millis(env.now.0));
+        let full_at = u64::try_from(budget.full_at().as_millis()).unwrap_or(u64::MAX);
+        *charged_until = (*charged_until).max(Some(Timestamp(full_at.saturating_add(1))));
+        is_taken
+    }
+}
+
+impl Machine for Host {
+    type Input = Stanza;
+    type Change = Change;
+
+    fn load(_: &BareJid) -> Vec<Query> {
+        vec![]
+    }
+
+    fn new(address: BareJid, _: Vec<Reply>) -> Self {
+        Self { address, transient: TransientState::default() }
+    }
+
+    fn handle(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(place) = env.options.host(self.address.as_str()).map(AddressKind::from) else {
+            return out.refuse(&stanza, env.options.refusal(self.address.as_str()));
+        };
+        let mut cx = Cx { place, session: self, sid: None, env, out };
+        match stanza.kind {
+            Kind::Iq(_) if stanza.is_answer() => self.answered(&stanza, env, out),
+            Kind::Iq(_) if !hooks::is_well_formed(&stanza) => out.refuse(&stanza, Condition::BadRequest),
+            Kind::Iq(_) => hooks::respond(env.features.answer_at_host(&mut cx, &stanza), &stanza, out),
+            kind => match (env.features.filter_at_host(&mut cx, &mut stanza), kind) {
+                (Verdict::Refuse(error), _) => out.refuse(&stanza, error),
+                (Verdict::Pass, Kind::Presence(PresenceType::Unsubscribed))
+                    if place == AddressKind::PubSub =>
+                {
+                    pubsub::service::forget_sender(&stanza, out);
+                }
+                (Verdict::Drop, _) | (_, Kind::Message(MessageType::Headline) | Kind::Presence(_)) => {}
+                (Verdict::Pass, _) => out.refuse(&stanza, Condition::ServiceUnavailable),
+            },
+        }
+    }
+
+    fn apply(&mut self, change: Change) {
+        match change {}
+    }
+
+    fn next_timer(&self) -> Option<Timestamp> {
+        self.transient.requests.next_timeout().into_iter().chain(self.transient.charged_until).min()
+    }
+
+    fn on_timer(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        self.expire_requests(env, out);
+        self.transient.charged_until.take_if(|until| *until <= env.now);
+    }
+
+    fn is_idle(&self) -> bool {
+        self.next_timer().is_none()
+    }
+}
+
+impl AccountOrService for Host {
+    fn address(&self) -> &BareJid {
+        &self.address
+    }
+}
+
+impl Responder for Host {
+    fn requests(&mut self) -> &mut Requests<Self> {
+        &mut self.transient.requests
+    }
+}

@@ -1,0 +1,61 @@
+//! Runs hosts and the nodes of publish-subscribe services in a [`World`].
+
+use std::collections::BTreeMap;
+
+use jid::BareJid;
+
+use super::{Event, Replicated, World, derive, env, load};
+use crate::machine::{Effect, Env, Machine, Out};
+
+/// Selects the machines of one kind.
+type Table<M> = fn(&mut World) -> &mut BTreeMap<BareJid, Replicated<M>>;
+type Step<M> = Box<dyn FnOnce(&mut M, &Env<'_>, &mut Out<M>) + Send>;
+
+/// The event that calls `then` with the machine at that address and `value`.
+pub(super) fn event<M: Machine, A: Send + 'static>(
+    table: Table<M>,
+    address: &BareJid,
+    then: impl FnOnce(&mut M, A, &Env<'_>, &mut Out<M>) + Send + 'static,
+    value: A,
+) -> Event {
+    let step: Step<M> = Box::new(|machine, env, out| then(machine, value, env, out));
+    let address = address.clone();
+    Event::Service(Box::new(move |world| world.service_step(table, &address, step)))
+}
+
+impl World {
+    pub(super) fn service_step<M: Machine>(&mut self, table: Table<M>, address: &BareJid, step: Step<M>) {
+        let mut copies = table(self).remove(address).unwrap_or_else(|| load(&self.store, address));
+        let out = copies.step(&env(&mut self.random, self.now, &self.options, &self.features), step);
+        table(self).insert(address.clone(), copies);
+        for effect in out.effects {
+            match effect {
+                Effect::Route(stanza) => self.route(stanza),
+                Effect::Fanout { stanza, to } => self.fanout(&stanza, to),
+                Effect::Order(account, order) => self.order(account, order),
+                Effect::Ask(query, then) => self.answer(event(table, address, then, self.store.read(query))),
+                Effect::Store(writes, then) => {
+                    let reply = self.store.write(&writes);
+                    self.answer(event(table, address, then, reply));
+                }
+                Effect::Persist(writes, then) => {
+                    self.store.persist(&writes);
+                    then.into_iter().for_each(|then| self.answer(event(table, address, then, ())));
+                }
+                Effect::Derive(password, then) => self.answer(event(table, address, then, derive(&password))),
+                Effect::Operate(account, operation, then) => {
+                    let outcome = self.operate(&account, *operation);
+                    self.answer(event(table, address, then, outcome));
+                }
+                Effect::Tell(what, then) => {
+                    self.tell_nodes(what);
+                    self.answer(event(table, address, then, 0));
+                }
+                Effect::Census(domain, then) => {
+                    self.answer(event(table, address, then, self.census(&domain)))
+                }
+                Effect::Socket(..) | Effect::Connect(_) => panic!("a service has no connections"),
+            }
+        }
+    }
+}
