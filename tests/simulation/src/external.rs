@@ -137,6 +137,10 @@ impl Sender {
                 biased;
                 received = connection.receive() => {
                     let received = received?;
+                    let is_refused = (received.attr("id"), received.attr("type")) == (Some("ping"), Some("error"));
+                    if is_refused && self.oracle.phase() == Phase::Last {
+                        self.oracle.fault(Invariant::ServiceReturns, "the hosted domain refuses a ping");
+                    }
                     let count = match (received.name.as_str(), received.attr("id")) {
                         ("a", _) => received.attr("h").and_then(|h| h.parse().ok()).map(|h: usize| h.wrapping_sub(confirmed)),
                         // The answer to a ping promises nothing during faults. Afterwards it shows that the connection has survived.
