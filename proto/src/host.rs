@@ -14,6 +14,9 @@ use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
 use crate::store::{Query, Reply};
 use crate::token_bucket::TokenBucket;
 
+/// How often the removal of a remote account repeats its query while the store is unavailable.
+const QUERY_RETRIES_MAX: u32 = 20;
+
 /// A hosted domain or service. Only its address is replicated, so a new owner starts with full budgets.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Host {
@@ -76,7 +79,7 @@ impl Machine for Host {
                 (Verdict::Pass, Kind::Presence(PresenceType::Unsubscribed))
                     if place == AddressKind::PubSub =>
                 {
-                    pubsub::service::forget_sender(&stanza, out);
+                    pubsub::service::forget_sender(stanza, QUERY_RETRIES_MAX, out);
                 }
                 (Verdict::Drop, _) | (_, Kind::Message(MessageType::Headline) | Kind::Presence(_)) => {}
                 (Verdict::Pass, _) => out.refuse(&stanza, Condition::ServiceUnavailable),

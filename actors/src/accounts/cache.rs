@@ -92,6 +92,7 @@ impl CredentialCache {
             Ok(Some(found)) if is_complete(found) && revision == self.revision() => {
                 generations.insert(account, found, self.limits.accounts_max);
             }
+            Ok(Some(found)) if is_complete(found) => generations.remove(account),
             Ok(None) => generations.remove(account),
             Err(StoreError::Away(_)) => {
                 let cached = generations.young.get(account).or_else(|| generations.old.get(account));

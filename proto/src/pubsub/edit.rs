@@ -151,7 +151,12 @@ pub(super) fn save<C: NodeContainer>(
         let Err(error) = reply else { return then(session, Ok(()), env, out) };
         // A later change of the node has taken this one into account, so it stays.
         if version(session, &name) == after {
-            session.change_node(&undo, env, out);
+            let indexes = session.change_node(&undo, env, out);
+            // A Redis Cluster can have stored the node without its indexes. The removal of an account would miss such a right.
+            let rights = Change { removed: vec![], added: vec![], last: None, ..undo };
+            if !indexes.is_empty() && !rights.is_empty() {
+                out.persist([rights.writes(session.key_owner()), indexes].concat());
+            }
         }
         then(session, Err(store_error(&error)), env, out);
     });

@@ -104,11 +104,13 @@ impl PubsubNode {
     }
 
     /// The account whose quota a request can use: the creator of the node, or the sender if there is no node yet.
+    /// An event whose item is not stored has no payer. So it needs no query, and its idempotency keys are the same at each owner.
     fn payer(&self, stanza: &Stanza) -> Option<BareJid> {
         if stanza.kind != Kind::Iq(IqType::Set) {
             return None;
         }
         match self.nodes().and_then(|nodes| nodes.iter().next()) {
+            Some((_, node)) if !node.config.persist && is_publication(stanza) => None,
             Some((_, node)) => node.config.creator.clone(),
             None => stanza.from.as_ref().map(Jid::to_bare),
         }
@@ -204,6 +206,14 @@ impl PubsubNode {
             out.persist(vec![references::confirmation(account, &self.entity)]);
         }
     }
+}
+
+fn is_publication(iq: &Stanza) -> bool {
+    let children = iq.children();
+    children
+        .first()
+        .and_then(|pubsub| pubsub.children().next())
+        .is_some_and(|it| it.is("publish", ns::PUBSUB))
 }
 
 impl Machine for PubsubNode {

@@ -23,7 +23,7 @@ use crate::ns;
 use crate::sasl::Hash;
 use crate::session::Order;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
-use crate::store::{FieldRange, Key, Query, Reply, collection};
+use crate::store::{FieldRange, Key, Query, Reply, StoreError, collection};
 use crate::xml::{Build, el};
 
 /// The number of nodes that one answer considers. The next page has the following nodes (XEP-0059).
@@ -109,11 +109,17 @@ pub(super) fn upgrading() -> StanzaError {
 }
 
 /// Removes the sender of a presence of type `unsubscribed` from all nodes of the service. Its server has removed the account.
-pub(crate) fn forget_sender(presence: &Stanza, out: &mut Out<impl Machine>) {
+/// While the store is unavailable, the query is repeated at most `retries` times. Then the sender gets an error.
+pub(crate) fn forget_sender(presence: Stanza, retries: u32, out: &mut Out<impl Machine>) {
     let (Some(from), Some(to)) = (&presence.from, &presence.to) else { return };
     let (user, service) = (from.to_bare(), to.to_domain());
     out.ask(Query::Map(Key::new(collection::PUBSUB_MEMBERSHIPS, user.as_str())), move |_, reply, _, out| {
-        let Ok(Reply::Map(nodes)) = reply else { return };
+        let nodes = match reply {
+            Ok(Reply::Map(nodes)) => nodes,
+            Ok(_) => return,
+            Err(StoreError::Away(_)) if retries > 0 => return forget_sender(presence, retries - 1, out),
+            Err(error) => return out.refuse(&presence, store_error(&error)),
+        };
         let nodes = nodes.iter().filter_map(|(node, _)| BareJid::stored(node).ok());
         let here = nodes.filter(|node| node.domain() == service.domain());
         out.effects.extend(here.map(|node| Effect::Order(node, Order::Forget(user.clone()))));

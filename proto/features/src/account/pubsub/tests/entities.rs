@@ -42,6 +42,43 @@ fn is_stored(world: &World, text: &str) -> bool {
     })
 }
 
+/// Creates a node that stays in memory, because its rate limit for events is in use.
+fn world_with_busy_node(fields: &[(&str, &str)]) -> (World, Client) {
+    let mut world = new_world();
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    for request in
+        [create(NODE, fields), format!("<subscribe node='{NODE}' jid='{JULIET}'/>"), publish("a", "1")]
+    {
+        assert!(succeeds(&mut world, juliet, &request));
+    }
+    (world, juliet)
+}
+
+#[test]
+fn events_without_items_need_no_store() {
+    let (mut world, juliet) = world_with_busy_node(&[("persist_items", "0")]);
+    world.now.0 += 1_500;
+    world.store.away = true;
+    assert!(succeeds(&mut world, juliet, &publish("a", "1")));
+}
+
+#[test]
+fn a_right_that_was_stored_without_its_index_is_removed() {
+    let grant = format!(
+        "<affiliations node='{NODE}'><affiliation jid='{ROMEO}' affiliation='owner'/></affiliations>"
+    );
+    let [(mut whole, first), (mut world, second)] = [(); 2].map(|()| world_with_busy_node(&[]));
+    assert!(owns(&mut whole, first, "set", SERVICE, &grant).contains("type='result'"));
+    let mut of_node = whole.store.writes();
+    of_node.retain(|write| write.key().collection == muster_proto::store::collection::FEATURES);
+    world.store.persist(&of_node);
+    let right = format!("\nm{ROMEO}");
+    assert!(is_stored(&world, &right));
+    world.store.away = true;
+    assert!(owns(&mut world, second, "set", SERVICE, &grant).contains("type='wait'"));
+    assert!(!is_stored(&world, &right));
+}
+
 #[test]
 fn lists_follow_the_nodes_and_hide_closed_ones() {
     let mut world = new_world();
