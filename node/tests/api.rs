@@ -226,7 +226,8 @@ fn a_refused_message_is_an_error_each_time() {
         let headers = [("authorization", &*api.token), ("idempotency-key", key)];
         api.call("POST", "/messages", &headers, &json!({ "to": to, "from": from, "body": "Hist!" }))
     };
-    assert_eq!(send("first", "juliet@capulet.lit", None).0, 200);
+    // The server, like a contact, may add as many messages again.
+    assert_eq!(["one", "two"].map(|key| send(key, "juliet@capulet.lit", None).0), [200, 200]);
     for (to, from, status, text) in [
         ("juliet@capulet.lit", None, 400, "too many offline messages"),
         ("juliet@capulet.lit", Some("nurse@capulet.lit"), 400, "too many offline messages"),
@@ -234,7 +235,7 @@ fn a_refused_message_is_an_error_each_time() {
         ("romeo@montague.lit", None, 400, ""),
     ] {
         for _ in 0..2 {
-            let Answer(got, body, _) = send("second", to, from);
+            let Answer(got, body, _) = send("three", to, from);
             assert!(got == status && body["error"].as_str().unwrap().contains(text), "{to}: {got} {body}");
         }
     }
