@@ -46,11 +46,15 @@ fn is_stored(world: &World, text: &str) -> bool {
 fn world_with_busy_node(fields: &[(&str, &str)]) -> (World, Client) {
     let mut world = new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");
-    for request in
-        [create(NODE, fields), format!("<subscribe node='{NODE}' jid='{JULIET}'/>"), publish("a", "1")]
-    {
-        assert!(succeeds(&mut world, juliet, &request));
+    assert!(succeeds(&mut world, juliet, &create(NODE, fields)));
+    for resource in 0..4 {
+        assert!(succeeds(
+            &mut world,
+            juliet,
+            &format!("<subscribe node='{NODE}' jid='{JULIET}/{resource}'/>")
+        ));
     }
+    assert!(succeeds(&mut world, juliet, &publish("a", &"x".repeat(40_000))));
     (world, juliet)
 }
 
