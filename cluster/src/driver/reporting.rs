@@ -51,7 +51,8 @@ impl MembershipDriver<'_> {
             tracing::error!(
                 ?missing,
                 "most members of the stored view do not answer; start them, or check the network. If they are gone \
-                 permanently, as after a restore onto other or fewer nodes, run `muster cluster recover`"
+                 permanently, as after a restore onto other or fewer nodes, run `muster cluster recover`. \
+                 If an earlier error names their versions, only upgrade the older nodes"
             );
         }
     }

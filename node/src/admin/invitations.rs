@@ -20,9 +20,9 @@ const DAYS_MAX: u16 = 365;
 /// The request for an invitation.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct NewInvitation {
-    /// The user name that the newcomer gets.
+    /// The user name that the new user gets.
     pub name: Option<String>,
-    /// The account that becomes a contact of the newcomer.
+    /// The account that becomes a contact of the new user.
     pub from: Option<String>,
     /// The domain, if there are several.
     pub domain: Option<String>,

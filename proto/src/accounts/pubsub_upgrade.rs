@@ -46,9 +46,15 @@ async fn move_nodes(host: &impl Host, service: &str, lock: &Lock) -> Outcome {
             nodes.entry(name).or_default().push((field, json));
         }
     }
+    tracing::info!(
+        service,
+        nodes = nodes.len(),
+        "upgrading a publish-subscribe service; it is unavailable meanwhile"
+    );
     for (name, entries) in nodes {
         move_node(host, service, &name, entries, lock).await?;
     }
+    tracing::info!(service, "the publish-subscribe service is upgraded");
     Ok(())
 }
 

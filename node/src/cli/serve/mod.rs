@@ -64,7 +64,7 @@ pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
         }
         checked => checked?,
     }
-    say!("{}: no faults", file.config.display());
+    say!("{}: no errors", file.config.display());
     Ok(())
 }
 
