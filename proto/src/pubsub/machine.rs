@@ -20,7 +20,7 @@ use crate::options::{HostKind, Options};
 use crate::sasl::Hash;
 use crate::session::{Input, Order};
 use crate::stanza::{IqType, Kind, MessageType, Stanza};
-use crate::store::{Key, Query, Reply, Write, collection};
+use crate::store::{Key, Query, Reply, StoreError, Write, collection};
 use crate::token_bucket::TokenBucket;
 
 /// A node reads the usage of its creator again after this time, in milliseconds.
@@ -145,6 +145,13 @@ impl PubsubNode {
                 match reply {
                     Ok(reply) => {
                         node.transient.usage = Some((payer, env.now, Usage::without(&node.entity, reply)))
+                    }
+                    // A write waits longer for the store than a query does. So an existing node continues with the usage
+                    // that it knows, and a short outage refuses nothing.
+                    Err(StoreError::Away(_)) if node.nodes().is_some() => {
+                        if node.transient.usage.as_ref().is_none_or(|(creator, ..)| *creator != payer) {
+                            node.transient.usage = Some((payer, Timestamp(0), Usage::default()));
+                        }
                     }
                     Err(error) => return out.refuse(&stanza, store_error(&error)),
                 }
