@@ -1,4 +1,4 @@
-//! What a node needs to run its actors: sockets, certificates, files, logs, metrics and the delivery of events.
+//! The runtime provides what the actors of a node need: sockets, certificates, files, logs, metrics and the delivery of events.
 
 pub(crate) mod data_dir;
 pub(crate) mod drain;

@@ -63,7 +63,9 @@ fn events_without_items_need_no_store() {
     let (mut world, juliet) = world_with_busy_node(&[("persist_items", "0")]);
     world.now.0 += 1_500;
     world.store.away = true;
+    world.store_waits();
     assert!(succeeds(&mut world, juliet, &publish("a", "1")));
+    assert_eq!(world.store_answers(), 0);
 }
 
 #[test]
