@@ -33,7 +33,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::Error};
 
 /// The version that comes next. The build feature `next-version` has it, with a field and a variant more in each kind of record,
 /// so that tests can run clusters of two versions.
-pub const NEXT: u8 = 8;
+pub const NEXT: u8 = 9;
 
 /// The oldest version that any node of this code supports. The records of version 5 and earlier have another layout.
 /// No version 6 exists, so nodes of version 5 are two versions away and both sides refuse the link.
