@@ -94,10 +94,10 @@ up: quick $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) ## Start a clus
 down: ## Stop what `make up DETACH=1` started in DIR
 	@exec $(QUICK) down --dir $(DIR)
 
-# Parts that are joined by + mostly wait, and run at the same time.
+# Parts that are joined by + run at the same time. Chaos and clients mostly wait, and the simulation uses the idle processors.
 .PHONY: test
 test: ## Run every test
-	@tests/run needs-all needs-clients+check test-programs test-code test-simulation test-chaos+test-clients
+	@tests/run needs-all needs-clients+check test-programs test-code test-chaos+test-clients+test-simulation
 
 .PHONY: test-fast
 test-fast: ## Run every test but long simulations, chaos, and other people's clients
@@ -133,8 +133,8 @@ test-code: quick needs-redis needs-postgres
 
 .PHONY: test-simulation
 test-simulation: needs web
-	FIRST=100 SEEDS=900 $(TEST) --profile dev --test seeds every_history
-	$(TEST) --profile dev $(FOR_TESTS) --test broken --test upgrades
+	FIRST=100 SEEDS=900 nice -n 19 $(TEST) --profile dev --test seeds every_history
+	nice -n 19 $(TEST) --profile dev $(FOR_TESTS) --test broken --test upgrades
 
 EACH_ONCE := --seed 1 --minutes 0.01 --factor 0.4
 # Time limits only detect hangs here. `make chaos` and `make abuse` check the real ones.
