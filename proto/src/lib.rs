@@ -6,6 +6,7 @@ pub mod accounts;
 pub mod archive;
 pub mod authorization;
 pub mod calls;
+pub mod classify;
 pub mod component;
 pub mod datetime;
 pub mod disco;

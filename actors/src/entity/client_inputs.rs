@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use actix::{AsyncContext, Context};
-use muster_proto::archive::{self, Preference};
+use muster_proto::archive::Preference;
+use muster_proto::classify::classify;
 use muster_proto::machine::{Out, SocketId, ToSocket};
 use muster_proto::session::Input;
 use muster_proto::sm_queue::is_ahead;
@@ -132,7 +133,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn can_wait(&self, input: &Input) -> bool {
         let is_archived = self.context.options.archive != Preference::Never || self.writes.is_some();
         input::is_groupchat(input)
-            || is_archived && input::stanza(input).is_some_and(archive::is_conversation_message)
+            || is_archived && input::stanza(input).is_some_and(|it| classify(it).is_for_account_archive())
     }
 
     /// During an outage of the store no input becomes safe. The socket may read more inputs all the same.

@@ -14,8 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::{Env, Machine, Out, Timestamp};
 use crate::ns;
-use crate::room::is_mediated;
-use crate::stanza::{Facts, Kind, MessageType, Stanza};
+use crate::stanza::{Facts, Stanza};
 use crate::store::{Query, Reply, StoreError};
 
 pub use owners::reading_points;
@@ -80,16 +79,6 @@ fn is_possible_id(id: u64, now: Timestamp) -> bool {
 /// When the entry of this id was archived.
 pub fn time_of(id: u64) -> Timestamp {
     Timestamp(id / 1_000)
-}
-
-/// Whether a message is part of a conversation (§5.1, XEP-0334 §4): bodies (also encrypted ones), receipts, markers and
-/// reactions are. Chat states, and what a room tells its occupants about others, are not.
-pub fn is_conversation_message(message: &Stanza) -> bool {
-    let facts = message.facts;
-    let is_talk = matches!(message.kind, Kind::Message(MessageType::Normal | MessageType::Chat));
-    let is_refused = !facts.may_be_archived() || facts.contains(Facts::RESULT);
-    let is_notice = || facts.difference(Facts::STANZA_ID) == Facts::MUC_USER && !is_mediated(message);
-    is_talk && !is_refused && !facts.is_empty() && !facts.only_chat_state() && !is_notice()
 }
 
 /// Adds the id of the message in this archive (XEP-0359), and removes forged ids.

@@ -11,6 +11,7 @@ use super::anonymity::hide_stamps;
 use super::message::changes_subject;
 use super::{Change, Room};
 use crate::archive::{self, Preference};
+use crate::classify::classify;
 use crate::machine::{Env, Machine, Out, Timestamp};
 use crate::stanza::{Facts, Stanza};
 use crate::store::{Key, Query, Reply, Write, collection};
@@ -239,9 +240,7 @@ impl Room {
 
     /// Whether the message is remembered and archived. Changes of the subject are (XEP-0313 §5.1.2).
     pub(super) fn is_worth_keeping(&self, said: &Stanza) -> bool {
-        (said.facts.intersects(Facts::BODY | Facts::STORE | Facts::RETRACT | Facts::OTHER)
-            || changes_subject(said))
-            && said.facts.may_be_archived()
+        classify(said).is_for_room_archive()
     }
 
     /// Deletes removed messages from the store, several at a time.

@@ -14,7 +14,7 @@ use super::occupants::Occupant;
 use super::{Change, Room};
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
-use crate::stanza::{Condition, Facts, MessageType, Stanza, StanzaError};
+use crate::stanza::{Condition, MessageType, Stanza, StanzaError};
 use crate::xml::{Build, el};
 
 /// The maximum number of invitations in one message.
@@ -54,12 +54,6 @@ impl Invitations {
     pub(super) fn accepted(&mut self, user: &BareJid) {
         self.0.retain(|invitation| invitation.invitee != *user);
     }
-}
-
-/// Whether a message of a room contains an invitation or a refusal, and not only a notice for occupants.
-pub fn is_mediated(message: &Stanza) -> bool {
-    let x = message.facts.contains(Facts::MUC_USER).then(|| message.child("x", ns::MUC_USER)).flatten();
-    x.is_some_and(|x| x.has_child("invite", ns::MUC_USER) || x.has_child("decline", ns::MUC_USER))
 }
 
 impl Room {

@@ -40,7 +40,6 @@ use serde::{Deserialize, Serialize};
 pub use broadcast::deliver;
 pub use creation::payload;
 pub use features::remove_forged;
-pub use invite::is_mediated;
 pub(crate) use leave::lost;
 pub use persist::Listing;
 

@@ -2,6 +2,7 @@
 
 use super::{Change, Resource, Session};
 use crate::accounts::{AccountQuery, records};
+use crate::classify::classify;
 use crate::hooks::{AddressKind, Cx, Event, Filter, Responder, Verdict};
 use crate::machine::{Env, Machine, Out, store_error};
 use crate::ns;
@@ -134,7 +135,7 @@ impl Session {
             return;
         }
         // The session of the sender refuses messages earlier. A message that it has accepted still fits into a full queue.
-        if env.queue == QueueState::Overfull && self.is_worth_keeping(&stanza) {
+        if env.queue == QueueState::Overfull && classify(&stanza).is_for_offline_store() {
             return self.refuse_message(&stanza, write_queue::refusal(), out);
         }
         if stanza.from.as_ref().is_some_and(|from| self.is_isolated_from(from, env)) {
@@ -220,7 +221,8 @@ impl Session {
         // While older messages are being written to the store or read from it, newer ones wait behind them (RFC 6120
         // §10.1). Stored messages go to all readers, so only a message for all readers can wait.
         let is_for_readers = || sids == self.readers();
-        let queues = self.has_older_messages(env) && self.is_worth_keeping(stanza) && is_for_readers();
+        let queues =
+            self.has_older_messages(env) && classify(stanza).is_for_offline_store() && is_for_readers();
         if queues && self.has_room(stanza, env) {
             self.keep(stanza.clone(), env, out);
             return vec![];

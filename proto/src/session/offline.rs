@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::delivery::recipient_unavailable;
 use super::{Change, Session};
+use crate::classify::classify;
 use crate::hooks::Event;
 use crate::machine::{Env, Machine, Out, Timestamp};
-use crate::stanza::{Condition, Facts, Kind, MessageType, Stanza};
+use crate::stanza::{Condition, Facts, Stanza};
 use crate::store::{Key, Reply, Write, collection};
 use crate::xml::{Build, el};
 use crate::{datetime, ns};
@@ -83,18 +84,12 @@ pub(super) fn newest(page: &Reply) -> u64 {
 }
 
 impl Session {
-    /// Whether a message should be stored for an absent user (XEP-0160 §3, XEP-0334 §4.2).
-    pub(super) fn is_worth_keeping(&self, stanza: &Stanza) -> bool {
-        let kind = matches!(stanza.kind, Kind::Message(MessageType::Normal | MessageType::Chat));
-        let facts = stanza.facts;
-        kind && !facts.contains(Facts::NO_STORE) && !facts.is_empty() && !facts.only_chat_state()
-    }
-
     /// Stores a message for an absent user.
     pub(super) fn keep(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        if !self.is_worth_keeping(&stanza) {
+        let class = classify(&stanza);
+        if !class.is_for_offline_store() {
             // A lost chat state needs no error. The sender of any other message is told (RFC 6121 §8.5.2.2.1).
-            if !stanza.facts.is_empty() && !stanza.facts.only_chat_state() {
+            if !class.is_dispensable() {
                 self.refuse_message(&stanza, recipient_unavailable(), out);
             }
             return;

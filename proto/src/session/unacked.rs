@@ -57,6 +57,14 @@ impl Session {
         }
     }
 
+    /// Like [`Session::write`], for a stanza that was held back. Its acknowledgement does not confirm the message that is
+    /// being delivered in this step.
+    pub fn write_held(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let current = (self.transient.share.take(), std::mem::take(&mut self.transient.delivery.id));
+        self.write(sid, stanza, env, out);
+        (self.transient.share, self.transient.delivery.id) = current;
+    }
+
     /// The bytes that a client may leave unacknowledged while it is away.
     fn unacked_bytes_max(&self, env: &Env<'_>) -> usize {
         let clients = self.resources.iter().filter(|resource| resource.managed.is_some()).count();

@@ -60,6 +60,8 @@ pub(super) struct ElementParser {
     pub(super) borrowed: u64,
     /// Facts about the children.
     pub(super) facts: Facts,
+    /// Facts about the newest child.
+    child: Facts,
     /// The first child of an IQ that is no error.
     pub(super) payload: Option<Payload>,
     /// The number of children.
@@ -294,7 +296,7 @@ impl ElementParser {
                 (self.root.is_client, self.root.ns, self.root.default) = (is_client, other, default);
             }
             2 => {
-                self.facts |= facts;
+                (self.facts, self.child) = (self.facts | facts, facts);
                 self.children += 1;
                 self.payload = self.payload.take().or(payload);
                 if let Some(default) = self.root.default.as_ref().filter(|_| self.root.is_client)
@@ -304,6 +306,7 @@ impl ElementParser {
                     self.undeclared.push(tag.name.local.end);
                 }
             }
+            3 => self.facts.note_grandchild(self.child, tag.name.local.of(bytes)),
             _ => {}
         }
         self.attributes = attributes;

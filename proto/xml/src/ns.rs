@@ -219,6 +219,8 @@ pub const CAPS: &str = "http://jabber.org/protocol/caps";
 pub const ADMIN: &str = "http://jabber.org/protocol/admin";
 /// Offline messages, as advertised by XEP-0160.
 pub const MSG_OFFLINE: &str = "msgoffline";
+/// Jingle sessions, such as calls (XEP-0166).
+pub const JINGLE: &str = "urn:xmpp:jingle:1";
 /// Delivery receipts (XEP-0184).
 pub const RECEIPTS: &str = "urn:xmpp:receipts";
 /// Stream management (XEP-0198).

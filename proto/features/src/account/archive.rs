@@ -5,6 +5,7 @@
 use jid::Jid;
 use minidom::Element;
 use muster_proto::archive::{self, Preference, Search};
+use muster_proto::classify::classify;
 use muster_proto::hooks::{
     AddressKind, Answer, Cx, Event, Feature, Filter, HookPoint, Hooks, RoomCx, Spec, State, Verdict,
 };
@@ -139,7 +140,7 @@ fn arrived(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
             DeliveryDecision::Keep => cx.session.has_room(message, cx.env),
             DeliveryDecision::Refuse(_) | DeliveryDecision::Drop | DeliveryDecision::Server => false,
         };
-    let is_archived = archive::is_conversation_message(message) && wants(cx, peer) && is_accepted();
+    let is_archived = classify(message).is_for_account_archive() && wants(cx, peer) && is_accepted();
     let id = is_archived.then(|| archive::next_id(cx.session.archived, cx.env.now));
     archive::stamp(message, &cx.session.address, id);
     if let Some(id) = id {
@@ -152,7 +153,7 @@ fn arrived(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
 fn sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Sent(message) = event else { return };
     let is_to_self = message.to.as_ref().is_none_or(|to| cx.session.is_own(to));
-    if !is_to_self && archive::is_conversation_message(message) && wants(cx, message.to.as_ref()) {
+    if !is_to_self && classify(message).is_for_account_archive() && wants(cx, message.to.as_ref()) {
         let id = archive::next_id(cx.session.archived, cx.env.now);
         store(cx, id, message);
     }

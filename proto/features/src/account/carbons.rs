@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 use muster_proto::archive;
+use muster_proto::classify::{Content, classify};
 use muster_proto::hooks::{AddressKind, Answer, Cx, Event, Feature, HookPoint, Hooks, Spec, State};
 use muster_proto::ns;
 use muster_proto::options::Options;
-use muster_proto::room::is_mediated;
 use muster_proto::session::Resource;
 use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 use serde::{Deserialize, Serialize};
@@ -98,14 +98,13 @@ fn is_eligible(message: &Stanza, side: Side, options: &Options) -> bool {
     if side == Side::Received && is_from_occupant(message, options) {
         return false;
     }
-    let is_im = facts.intersects(Facts::CHAT_STATE | Facts::RECEIPT | Facts::MARKER);
-    // Mediated invitations carry the same element as private messages, which were sorted out above.
-    let is_invitation = || facts.contains(Facts::INVITE) || is_mediated(message);
+    let is_im = facts.intersects(Facts::CHAT_STATE | Facts::RECEIPT | Facts::RECEIPT_REQUEST | Facts::MARKER);
+    let content = classify(message).content;
     match kind {
         MessageType::Groupchat => false,
         MessageType::Chat => true,
-        MessageType::Normal => facts.contains(Facts::BODY) || is_im || is_invitation(),
-        MessageType::Headline => is_im || is_invitation(),
+        MessageType::Normal => is_im || content.is_conversation(),
+        MessageType::Headline => is_im || content == Content::Invitation,
         // Whether the message was eligible shows in what the error repeats of it.
         MessageType::Error => facts.contains(Facts::BODY) || is_im,
     }

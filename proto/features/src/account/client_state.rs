@@ -1,21 +1,49 @@
 //! Client State Indication (XEP-0352): an inactive phone is only woken for important stanzas.
 //!
-//! While a client is inactive, the newest presence of each sender waits, and chat states are dropped. The waiting
-//! presence is sent with the next message or request, which wakes the phone anyway.
+//! While a client is inactive, stanzas that can wait are held back in order, and chat states are dropped. The next urgent
+//! stanza wakes the phone anyway, so the held stanzas precede it. They are replicated state of the client.
 
 use minidom::Element;
-use muster_proto::hooks::{Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, State, Verdict};
+use muster_proto::classify::{Urgency, classify};
+use muster_proto::hooks::{
+    Cx, Event, Feature, FeatureChange, Filter, HookPoint, Hooks, Spec, State, Verdict,
+};
 use muster_proto::ns;
-use muster_proto::session::Resource;
-use muster_proto::stanza::{Kind, PresenceType, Stanza};
+use muster_proto::session::{Change, Resource};
+use muster_proto::stanza::{Facts, Kind, PresenceType, Stanza};
 use serde::{Deserialize, Serialize};
 
-/// The number of presences that are held back for the clients of one account.
-const DELAYED_MAX: usize = 512;
+/// The number of stanzas that are held back for one client. One more stanza causes the delivery of all.
+const DELAYED_MAX: usize = 256;
+/// The same limit for their size, in bytes.
+const DELAYED_BYTES_MAX: usize = 256 * 1024;
 
-/// Presence that is held back for inactive clients, by session.
-#[derive(Clone, Debug, Default)]
-struct DelayedPresence(Vec<(u64, Stanza)>);
+/// The stanzas that are held back for an inactive client, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Delayed(Vec<Stanza>);
+
+impl State for Delayed {
+    /// One more stanza; `None` removes all.
+    type Change = Option<Stanza>;
+    const NAME: &'static str = "delayed";
+
+    fn apply(&mut self, change: Option<Stanza>) {
+        let Some(stanza) = change else { return self.0.clear() };
+        self.0.retain(|older| !replaces(&stanza, older));
+        self.0.push(stanza);
+    }
+}
+
+/// Whether a newer presence makes an older one unnecessary. Unavailable presence of an occupant stays, because it reports
+/// a new nickname or a removal (XEP-0045 §7.6, §8.2).
+fn replaces(newer: &Stanza, older: &Stanza) -> bool {
+    let is_replaceable = match older.kind {
+        Kind::Presence(PresenceType::Available) => true,
+        Kind::Presence(_) => !older.facts.contains(Facts::MUC_USER),
+        Kind::Message(_) | Kind::Iq(_) => false,
+    };
+    is_replaceable && matches!(newer.kind, Kind::Presence(_)) && older.from == newer.from
+}
 
 /// XEP-0352.
 pub struct ClientState;
@@ -40,6 +68,7 @@ impl Feature for ClientState {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.state::<Inactive>();
+        hooks.state::<Delayed>();
         hooks.inactive_clients(is_inactive);
         hooks.stream_feature(|_, _| Some(Element::bare("csi", ns::CSI)));
         hooks.with_bind(ns::CSI, "inactive", |cx, _| {
@@ -71,22 +100,32 @@ pub(crate) fn is_inactive(client: &Resource) -> bool {
     client.features.get::<Inactive>().is_some()
 }
 
-/// Holds a presence back. It replaces an older one of the same sender. Returns `false` if the limit is reached.
-fn delay(cx: &mut Cx<'_, '_>, sid: u64, presence: &Stanza) -> bool {
-    let DelayedPresence(delayed) = cx.session.transient().value();
-    delayed.retain(|(of, older)| *of != sid || older.from != presence.from);
-    let has_room = delayed.len() < DELAYED_MAX;
-    if has_room {
-        delayed.push((sid, presence.clone()));
-    }
-    has_room
+fn delayed<'a>(cx: &'a Cx<'_, '_>, sid: u64) -> &'a [Stanza] {
+    let delayed = cx.session.resource(sid).and_then(|client| client.features.get::<Delayed>());
+    delayed.map_or(&[], |delayed| &delayed.0)
 }
 
-/// Delivers the presence that was held back for a client.
+/// Whether one more stanza can be held back for a client.
+fn can_delay(cx: &Cx<'_, '_>, sid: u64, stanza: &Stanza) -> bool {
+    let staying = delayed(cx, sid).iter().filter(|older| !replaces(stanza, older));
+    let (count, bytes) =
+        staying.fold((1, stanza.bytes()), |(count, bytes), it| (count + 1, bytes + it.bytes()));
+    count <= DELAYED_MAX && bytes <= DELAYED_BYTES_MAX
+}
+
+/// Commits the change directly, because [`Cx::change_client`] would copy all held stanzas.
+fn change_delayed(cx: &mut Cx<'_, '_>, sid: u64, change: Option<Stanza>) {
+    cx.commit(Change::ClientFeature(sid, FeatureChange::new::<Delayed>(&change)));
+}
+
+/// Delivers the stanzas that were held back for a client.
 fn flush(cx: &mut Cx<'_, '_>, sid: u64) {
-    let Some(DelayedPresence(delayed)) = cx.session.transient().existing() else { return };
-    for (_, presence) in delayed.extract_if(.., |(of, _)| *of == sid).collect::<Vec<_>>() {
-        cx.session.write(sid, presence, cx.env, cx.out);
+    let delayed = delayed(cx, sid).to_vec();
+    if !delayed.is_empty() {
+        change_delayed(cx, sid, None);
+    }
+    for stanza in delayed {
+        cx.session.write_held(sid, stanza, cx.env, cx.out);
     }
 }
 
@@ -94,12 +133,13 @@ fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let Some(sid) = cx.sid.filter(|sid| cx.session.resource(*sid).is_some_and(is_inactive)) else {
         return Verdict::Pass;
     };
-    match stanza.kind {
-        Kind::Presence(PresenceType::Available | PresenceType::Unavailable) if delay(cx, sid, stanza) => {
+    match classify(stanza).urgency(cx.session) {
+        Urgency::Never => Verdict::Drop,
+        Urgency::Later if can_delay(cx, sid, stanza) => {
+            change_delayed(cx, sid, Some(stanza.clone()));
             Verdict::Drop
         }
-        Kind::Message(_) if stanza.facts.only_chat_state() => Verdict::Drop,
-        Kind::Message(_) | Kind::Iq(_) | Kind::Presence(_) => {
+        Urgency::Later | Urgency::Now => {
             flush(cx, sid);
             Verdict::Pass
         }
@@ -109,6 +149,8 @@ fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 #[cfg(test)]
 mod tests {
     use muster_proto::session::SmEvent;
+
+    use super::DELAYED_MAX;
 
     #[test]
     fn an_inactive_phone_is_woken_only_for_what_matters() {
@@ -134,5 +176,32 @@ mod tests {
         assert_eq!(world.hears(phone).len(), 1);
         world.says(desk, "<presence/>");
         assert_eq!(world.hears(phone).len(), 1);
+    }
+
+    #[test]
+    fn held_stanzas_keep_their_meaning_and_order_beyond_the_limit() {
+        let mut world = crate::testing::new_world();
+        let phone = world.enter("juliet@capulet.lit/phone");
+        world.says(phone, "<presence to='hall@rooms.example/Juliet'/>");
+        world.hears(phone);
+        world.handle_sm_event(phone, SmEvent::Active(false));
+        let presence = |nick: &str, id: usize, kind: &str| {
+            format!(
+                "<presence from='hall@rooms.example/{nick}' to='juliet@capulet.lit/phone' id='{id}' {kind}>\
+                 <x xmlns='http://jabber.org/protocol/muc#user'/></presence>"
+            )
+        };
+        // The first presence is replaced. The second one reports that an occupant has left, so it stays.
+        world.arrives(&presence("Romeo", 0, ""));
+        world.arrives(&presence("Romeo", 1, "type='unavailable'"));
+        world.arrives(&presence("Romeo", 2, ""));
+        (3..=DELAYED_MAX).for_each(|id| world.arrives(&presence(&id.to_string(), id, "")));
+        assert!(world.hears(phone).is_empty());
+        let last = 2 * DELAYED_MAX + 10;
+        (DELAYED_MAX + 1..=last).for_each(|id| world.arrives(&presence(&id.to_string(), id, "")));
+        world.handle_sm_event(phone, SmEvent::Active(true));
+        let ids: Vec<usize> =
+            world.hears(phone).iter().map(|it| it.id.as_ref().unwrap().parse().unwrap()).collect();
+        assert_eq!(ids, (1..=last).collect::<Vec<_>>());
     }
 }

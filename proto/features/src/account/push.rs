@@ -7,16 +7,15 @@
 use jid::Jid;
 use minidom::Element;
 use muster_proto::accounts::Revocation;
+use muster_proto::classify::{Wake, classify};
 use muster_proto::form::{Field, Form, FormKind};
 use muster_proto::hooks::{
     AddressKind, Answer, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, State, Verdict,
 };
 use muster_proto::ns;
-use muster_proto::room::is_mediated;
-use muster_proto::session::delivery::carbon_original;
 use muster_proto::session::strangers::Relation;
 use muster_proto::session::{Resource, Session};
-use muster_proto::stanza::{Condition, Facts, IqType, Kind, MessageType, Stanza, StanzaError};
+use muster_proto::stanza::{Condition, IqType, Kind, MessageType, Stanza, StanzaError};
 use muster_proto::xml::{self, Build, el};
 use serde::{Deserialize, Serialize};
 
@@ -225,27 +224,15 @@ fn detached(cx: &mut Cx<'_, '_>) {
     let (Some(app), Some(managed), false) = (app, &client.managed, client_state::is_inactive(client)) else {
         return;
     };
-    let is_lost = |message: &Stanza| match message.facts.contains(Facts::CARBON) {
-        true => carbon_original(message, &cx.session.address).is_some_and(|it| is_news(&it, cx.session)),
-        false => is_news(message, cx.session),
-    };
-    let lost = managed.queue.iter().filter(|queued| is_lost(&queued.stanza)).count();
+    let lost = managed.queue.iter().filter(|queued| is_news(&queued.stanza, cx.session)).count();
     if lost > 0 {
         notify(cx, &app, lost, Relation::Contact);
     }
 }
 
-/// Whether the user should see the message at once: text of another person, an invitation or a call.
-fn is_news(message: &Stanza, session: &Session) -> bool {
-    let Kind::Message(MessageType::Normal | MessageType::Chat | MessageType::Groupchat) = message.kind else {
-        return false;
-    };
-    let facts = message.facts;
-    // Calls (XEP-0353) and encrypted messages without a body ask to be stored; so do receipts and markers.
-    let is_call =
-        facts.contains(Facts::STORE) && !facts.intersects(Facts::RECEIPT | Facts::MARKER | Facts::CHAT_STATE);
-    (facts.intersects(Facts::BODY | Facts::INVITE) || is_call || is_mediated(message))
-        && message.from.as_ref().is_some_and(|from| !session.is_own(from))
+/// Whether the stanza needs a notification.
+fn is_news(stanza: &Stanza, session: &Session) -> bool {
+    classify(stanza).wake(session) != Wake::No
 }
 
 fn client_of(session: &Session, number: u64) -> Option<&Resource> {

@@ -1,7 +1,9 @@
 //! Facts about the children of a stanza that routing needs. The reader collects them while it parses the stanza.
 
-use serde::{Deserialize, Serialize};
+use minidom::Element;
+use serde::{Deserialize, Deserializer, Serialize};
 
+use super::{Kind, Parts, Stanza};
 use crate::ns;
 
 bitflags::bitflags! {
@@ -16,7 +18,7 @@ bitflags::bitflags! {
         const THREAD = 1 << 2;
         /// A chat state (XEP-0085).
         const CHAT_STATE = 1 << 3;
-        /// A delivery receipt or a request for one (XEP-0184).
+        /// A delivery receipt (XEP-0184).
         const RECEIPT = 1 << 4;
         /// A chat marker (XEP-0333).
         const MARKER = 1 << 5;
@@ -34,7 +36,7 @@ bitflags::bitflags! {
         const MUC = 1 << 11;
         /// `<x/>` of XEP-0045 for users: invitations, statuses.
         const MUC_USER = 1 << 12;
-        /// A direct invitation (XEP-0249).
+        /// An invitation to a room or its refusal, direct (XEP-0249) or mediated (XEP-0045 §7.8.2).
         const INVITE = 1 << 13;
         /// A delay stamp (XEP-0203).
         const DELAY = 1 << 14;
@@ -42,6 +44,20 @@ bitflags::bitflags! {
         const ERROR = 1 << 15;
         /// `<no-permanent-store/>` of XEP-0334: the message can wait for its receiver, but is not archived.
         const NO_PERMANENT_STORE = 1 << 16;
+        /// An element that only describes the message or its processing, such as `<origin-id/>` of XEP-0359.
+        const METADATA = 1 << 17;
+        /// A request for a receipt or a marker (XEP-0184, XEP-0333).
+        const RECEIPT_REQUEST = 1 << 18;
+        /// An element of end-to-end encryption (XEP-0027, XEP-0373, XEP-0380, XEP-0384).
+        const ENCRYPTED = 1 << 19;
+        /// An OMEMO element without `<payload/>`.
+        const KEY_TRANSPORT = 1 << 20;
+        /// A step of a call (XEP-0353, XEP-0482).
+        const CALL = 1 << 21;
+        /// Content that a client shows although it is not a body, such as a file.
+        const VISIBLE = 1 << 22;
+        /// An addition to an earlier message, such as a reaction (XEP-0444).
+        const AMENDMENT = 1 << 23;
         /// `<stanza-id/>` of XEP-0359.
         const STANZA_ID = 1 << 24;
         /// A result of an archive query (XEP-0313). Only the requesting client can use it.
@@ -54,7 +70,7 @@ bitflags::bitflags! {
         const OCCUPANT = 1 << 28;
         /// `<retract/>` of XEP-0424.
         const RETRACT = 1 << 29;
-        /// A child of another kind.
+        /// A child of another kind. The children of the facts from `ENCRYPTED` to `AMENDMENT` have this fact, too.
         const OTHER = 1 << 31;
     }
 }
@@ -68,7 +84,39 @@ pub struct Payload {
     pub name: Box<str>,
 }
 
+impl<'de> Deserialize<'de> for Stanza {
+    /// A node of version 7 does not know the facts that classify a message without a body. They are collected again.
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut stanza = Self::from(Parts::deserialize(deserializer)?);
+        if muster_wire::version() < 8
+            && matches!(stanza.kind, Kind::Message(_))
+            && !stanza.facts.intersects(Facts::BODY | Facts::CARBON | Facts::RESULT | Facts::PUBSUB_EVENT)
+        {
+            let mut facts = Facts::empty();
+            stanza.children().iter().for_each(|child| facts.note(child, &child.ns()));
+            stanza.facts = facts;
+        }
+        Ok(stanza)
+    }
+}
+
 impl Facts {
+    /// The children that are no payload. They accompany a payload of any kind.
+    pub const INCIDENTAL: Self = Self::THREAD
+        .union(Self::CHAT_STATE)
+        .union(Self::PRIVATE)
+        .union(Self::NO_COPY)
+        .union(Self::NO_STORE)
+        .union(Self::NO_PERMANENT_STORE)
+        .union(Self::STORE)
+        .union(Self::MUC_USER)
+        .union(Self::DELAY)
+        .union(Self::METADATA)
+        .union(Self::RECEIPT_REQUEST)
+        .union(Self::STANZA_ID)
+        .union(Self::CAPS)
+        .union(Self::OCCUPANT);
+
     /// The facts about one child.
     pub fn of(name: &str, child_ns: &str) -> Self {
         match (name, child_ns) {
@@ -77,6 +125,7 @@ impl Facts {
             ("thread", ns::CLIENT | ns::SERVER) => Self::THREAD,
             ("error", ns::CLIENT | ns::SERVER) => Self::ERROR,
             (_, ns::CHAT_STATES) => Self::CHAT_STATE,
+            ("request", ns::RECEIPTS) | ("markable", ns::MARKERS) => Self::RECEIPT_REQUEST,
             (_, ns::RECEIPTS) => Self::RECEIPT,
             (_, ns::MARKERS) => Self::MARKER,
             ("private", ns::CARBONS) => Self::PRIVATE,
@@ -95,7 +144,52 @@ impl Facts {
             ("result", ns::MAM) => Self::RESULT,
             ("occupant-id", ns::OCCUPANT_ID) | ("hats", ns::HATS) => Self::OCCUPANT,
             ("retract", ns::RETRACT) => Self::RETRACT,
-            _ => Self::OTHER,
+            _ => Self::of_namespace(child_ns),
+        }
+    }
+
+    /// The facts about a child whose name does not matter. All versions of a namespace have the same facts.
+    fn of_namespace(child_ns: &str) -> Self {
+        let content = match child_ns.trim_end_matches(|last: char| last.is_ascii_digit() || last == ':') {
+            ns::HINTS
+            | ns::NICK
+            | ns::SHIM
+            | "urn:xmpp:sid"
+            | "urn:xmpp:fallback"
+            | "urn:xmpp:reply"
+            | "jabber:x:delay"
+            | "http://jabber.org/protocol/amp"
+            | "http://jabber.org/protocol/address" => return Self::METADATA,
+            "urn:xmpp:omemo" | "eu.siacs.conversations.axolotl" => Self::ENCRYPTED | Self::KEY_TRANSPORT,
+            "urn:xmpp:openpgp" | "jabber:x:encrypted" | "urn:xmpp:eme" => Self::ENCRYPTED,
+            "urn:xmpp:jingle-message" | "urn:xmpp:call-invites" | "urn:xmpp:call-message" => Self::CALL,
+            "jabber:x:oob"
+            | "urn:xmpp:sfs"
+            | "urn:xmpp:mmn"
+            | "urn:xmpp:attention"
+            | "http://jabber.org/protocol/geoloc"
+            | "http://jabber.org/protocol/xhtml-im" => Self::VISIBLE,
+            "urn:xmpp:reactions" | "urn:xmpp:fasten" | "urn:xmpp:message-correct" => Self::AMENDMENT,
+            _ => Self::empty(),
+        };
+        content | Self::OTHER
+    }
+
+    /// Adds the facts about a child in this namespace.
+    pub(super) fn note(&mut self, child: &Element, child_ns: &str) {
+        let facts = Self::of(child.name(), child_ns);
+        self.insert(facts);
+        child.children().for_each(|grandchild| self.note_grandchild(facts, grandchild.name()));
+    }
+
+    /// Adds the facts about an element with this name inside a child. `child` are the facts about that child.
+    pub(crate) fn note_grandchild(&mut self, child: Self, name: &str) {
+        match name {
+            "payload" if child.contains(Self::KEY_TRANSPORT) => self.remove(Self::KEY_TRANSPORT),
+            "invite" | "decline" if child == Self::MUC_USER => self.insert(Self::INVITE),
+            // XEP-0385 puts a file inside a reference.
+            "media-sharing" => self.insert(Self::VISIBLE),
+            _ => {}
         }
     }
 
@@ -105,11 +199,9 @@ impl Facts {
         !self.intersects(Self::NO_STORE | Self::NO_PERMANENT_STORE)
     }
 
-    /// Whether the stanza contains only a chat state, perhaps with a thread or hints. Absent users do not need it.
+    /// Whether the stanza contains a chat state and no payload. Absent users do not need it.
     #[inline]
     pub fn only_chat_state(self) -> bool {
-        let hints = Self::NO_STORE | Self::NO_PERMANENT_STORE | Self::NO_COPY | Self::PRIVATE;
-        let company = Self::THREAD | hints;
-        self.contains(Self::CHAT_STATE) && (Self::CHAT_STATE | company).contains(self)
+        self.contains(Self::CHAT_STATE) && Self::INCIDENTAL.contains(self)
     }
 }

@@ -23,7 +23,7 @@ use crate::Build;
 use crate::{ns, tree, writer};
 
 /// A message, presence or IQ. Clones share their content until one of them is changed, so cloning is cheap.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Stanza(Arc<Parts>);
 
 impl Deref for Stanza {
@@ -329,7 +329,7 @@ impl Stanza {
 
     fn note(&mut self, child: &Element) {
         let child_ns = child.ns();
-        self.facts |= Facts::of(child.name(), &child_ns);
+        self.facts.note(child, &child_ns);
         if matches!(self.kind, Kind::Iq(_)) && self.payload.is_none() && child.name() != "error" {
             self.payload = Some(Payload { ns: child_ns.into(), name: child.name().into() });
         }

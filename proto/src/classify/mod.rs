@@ -1,0 +1,263 @@
+//! The classification of stanzas for push, client state, archives, offline storage and carbons.
+//!
+//! [`classify`] looks at the content of a stanza. Ids, threads, hints, chat states and requests for receipts do not change
+//! the class of that content. Text, encrypted messages, receipts and typing are classified by their [`Facts`], without parsing.
+
+use jid::Jid;
+use minidom::Element;
+
+use crate::ns;
+use crate::session::Session;
+use crate::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
+
+/// What a stanza contains. A stanza with several payloads has the class of the most important one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Content {
+    /// Content that a client shows: a body, an encrypted payload, a file or a mention. A correction has a body, too.
+    Text,
+    /// The start of a call (XEP-0166, XEP-0353, XEP-0482).
+    Call,
+    /// A later step of a call. It can stop the ringing.
+    CallUpdate,
+    /// An invitation to a room, or its refusal (XEP-0045 §7.8.2, XEP-0249).
+    Invitation,
+    /// A request for a presence subscription (RFC 6121 §3.1).
+    ContactRequest,
+    /// A reaction to an earlier message, or its retraction (XEP-0444, XEP-0424).
+    Amendment,
+    /// An OMEMO message without a payload (XEP-0384 §5.5.3).
+    KeyTransport,
+    /// The subject of a room (XEP-0045 §8.1).
+    Subject,
+    /// A delivery receipt or a chat marker (XEP-0184, XEP-0333).
+    Receipt,
+    /// Only a chat state (XEP-0085).
+    Typing,
+    /// A notification of a publish-subscribe node (XEP-0060, XEP-0163).
+    Event,
+    /// Available or unavailable presence.
+    Presence,
+    /// A status message of a room (XEP-0045 §10.2.1).
+    Notice,
+    /// A carbon copy (XEP-0280).
+    Carbon,
+    /// A result of an archive query (XEP-0313).
+    ArchiveResult,
+    /// A stanza of type `error`.
+    Error,
+    /// A message without a payload.
+    Empty,
+    /// Any other payload.
+    Other,
+}
+
+impl Content {
+    /// Whether the content belongs to a conversation between users, so that all devices of a user need it.
+    pub fn is_conversation(self) -> bool {
+        let is_call = matches!(self, Self::Call | Self::CallUpdate);
+        is_call
+            || matches!(
+                self,
+                Self::Text | Self::Invitation | Self::Amendment | Self::KeyTransport | Self::Receipt
+            )
+    }
+}
+
+/// The push notification that a stanza needs (XEP-0357).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Wake {
+    /// No notification.
+    No,
+    /// A notification without a text. The app updates what it shows, for example to stop ringing.
+    Silent,
+    /// A notification that the user sees.
+    Alert,
+}
+
+/// When an inactive client gets a stanza (XEP-0352 §3).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// The client does not get the stanza.
+    Never,
+    /// The stanza can wait until an urgent one follows.
+    Later,
+    /// The client gets the stanza at once.
+    Now,
+}
+
+/// A stanza with the class of its content.
+#[derive(Clone, Copy, Debug)]
+pub struct Class<'a> {
+    /// What the stanza contains.
+    pub content: Content,
+    stanza: &'a Stanza,
+}
+
+/// Classifies a stanza.
+pub fn classify(stanza: &Stanza) -> Class<'_> {
+    let content = match stanza.kind {
+        Kind::Message(MessageType::Error) | Kind::Presence(PresenceType::Error) | Kind::Iq(IqType::Error) => {
+            Content::Error
+        }
+        Kind::Message(kind) => message_content(stanza, kind),
+        Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => Content::Presence,
+        Kind::Presence(PresenceType::Subscribe) => Content::ContactRequest,
+        Kind::Iq(IqType::Set) => jingle_content(stanza),
+        Kind::Presence(_) | Kind::Iq(_) => Content::Other,
+    };
+    Class { content, stanza }
+}
+
+fn message_content(message: &Stanza, kind: MessageType) -> Content {
+    let has = |facts| message.facts.intersects(facts);
+    match kind {
+        _ if has(Facts::RESULT) => Content::ArchiveResult,
+        _ if has(Facts::CARBON) => Content::Carbon,
+        _ if has(Facts::CALL) && message.children().iter().any(starts_call) => Content::Call,
+        _ if has(Facts::INVITE) => Content::Invitation,
+        // The body of a retraction is only for clients that do not know retractions (XEP-0424 §3).
+        _ if has(Facts::RETRACT) => Content::Amendment,
+        _ if has(Facts::BODY | Facts::VISIBLE) => Content::Text,
+        _ if has(Facts::CALL) => Content::CallUpdate,
+        _ if has(Facts::ENCRYPTED) && !has(Facts::KEY_TRANSPORT) => Content::Text,
+        MessageType::Groupchat if has(Facts::SUBJECT) => Content::Subject,
+        _ if has(Facts::AMENDMENT) => Content::Amendment,
+        _ if has(Facts::KEY_TRANSPORT) => Content::KeyTransport,
+        _ if has(Facts::PUBSUB_EVENT) => Content::Event,
+        _ if has(Facts::RECEIPT | Facts::MARKER) => Content::Receipt,
+        _ if message.facts.only_chat_state() => Content::Typing,
+        _ if !Facts::INCIDENTAL.contains(message.facts) => Content::Other,
+        _ if has(Facts::MUC_USER) => Content::Notice,
+        _ => Content::Empty,
+    }
+}
+
+fn starts_call(child: &Element) -> bool {
+    matches!(child.name(), "propose" | "invite") && Facts::of(child.name(), &child.ns()).contains(Facts::CALL)
+}
+
+/// XEP-0166 §7.2.
+fn jingle_content(iq: &Stanza) -> Content {
+    let is_jingle = iq.payload.as_ref().is_some_and(|payload| *payload.ns == *ns::JINGLE);
+    let jingle = is_jingle.then(|| iq.child("jingle", ns::JINGLE)).flatten();
+    match jingle.as_ref().and_then(|jingle| jingle.attr("action")) {
+        Some("session-initiate") => Content::Call,
+        Some("session-terminate") => Content::CallUpdate,
+        _ => Content::Other,
+    }
+}
+
+impl Class<'_> {
+    /// The push notification that the stanza needs at this account. A carbon copy counts as its original.
+    /// The user's own messages, headlines and the history of a room need none.
+    pub fn wake(self, account: &Session) -> Wake {
+        let wake = match self.content {
+            Content::Text | Content::Call | Content::Invitation | Content::ContactRequest => Wake::Alert,
+            Content::CallUpdate | Content::Amendment => Wake::Silent,
+            Content::Carbon => {
+                return self.original(account).map_or(Wake::No, |original| classify(&original).wake(account));
+            }
+            _ => return Wake::No,
+        };
+        let is_headline = self.stanza.kind == Kind::Message(MessageType::Headline);
+        if is_headline || self.is_own(account) || self.is_room_history() { Wake::No } else { wake }
+    }
+
+    /// When an inactive client of this account gets the stanza. The offline store takes no stanza that can wait.
+    pub fn urgency(self, account: &Session) -> Urgency {
+        let can_wait = match (self.content, self.stanza.kind) {
+            (Content::Typing, _) => return Urgency::Never,
+            (Content::Carbon, _) if self.copies_typing(account) => return Urgency::Never,
+            (Content::Presence, _) => !self.is_self_presence(),
+            // The user's own markers and events remove notifications from the phone (XEP-0333, XEP-0490).
+            (Content::Event, Kind::Message(MessageType::Headline))
+            | (Content::Receipt, Kind::Message(MessageType::Groupchat)) => !self.is_own(account),
+            _ => false,
+        };
+        if can_wait { Urgency::Later } else { Urgency::Now }
+    }
+
+    /// Whether the archive of an account takes the stanza (XEP-0313 §6.1.1, XEP-0334 §4).
+    pub fn is_for_account_archive(self) -> bool {
+        self.is_for_account() && self.is_for_archive()
+    }
+
+    /// Whether the history and the archive of a room take the stanza (XEP-0313 §6.1.2). Each occupant sends receipts for
+    /// each message, so a room keeps only those that ask for it.
+    pub fn is_for_room_archive(self) -> bool {
+        self.is_for_archive()
+            && (self.content != Content::Receipt || self.stanza.facts.contains(Facts::STORE))
+    }
+
+    /// Whether the stanza waits in the store for an absent user (XEP-0160 §3, XEP-0334 §4.2).
+    pub fn is_for_offline_store(self) -> bool {
+        self.is_for_account() && !self.is_dispensable() && !self.stanza.facts.contains(Facts::NO_STORE)
+    }
+
+    /// Whether the message can be discarded without an error if no client takes it.
+    pub fn is_dispensable(self) -> bool {
+        self.content == Content::Typing
+            || self.content == Content::Empty && !self.stanza.facts.contains(Facts::STORE)
+    }
+
+    fn is_for_account(self) -> bool {
+        matches!(self.stanza.kind, Kind::Message(MessageType::Normal | MessageType::Chat))
+    }
+
+    fn is_for_archive(self) -> bool {
+        !matches!(self.content, Content::Notice | Content::ArchiveResult | Content::Error)
+            && !self.is_dispensable()
+            && self.stanza.facts.may_be_archived()
+    }
+
+    /// Whether the user has sent the stanza: from any client, or under the nickname that any client has in a room.
+    pub fn is_own(self, account: &Session) -> bool {
+        let Some(from) = &self.stanza.from else { return true };
+        let is_from_room = self.stanza.kind == Kind::Message(MessageType::Groupchat)
+            || self.stanza.facts.contains(Facts::MUC_USER);
+        account.is_own(from)
+            || is_from_room && account.resources.iter().any(|client| client.directed.contains(from))
+    }
+
+    /// Whether a room repeats the message for a new occupant (XEP-0045 §7.2.13). A time stamp of the author does not count.
+    fn is_room_history(self) -> bool {
+        let Some(from) = &self.stanza.from else { return false };
+        let is_stamp_of_room = |child: &Element| {
+            let by = child.attr("from").and_then(|by| Jid::new(by).ok());
+            child.is("delay", ns::DELAY) && by.is_some_and(|by| by == from.to_bare())
+        };
+        self.stanza.kind == Kind::Message(MessageType::Groupchat)
+            && self.stanza.facts.contains(Facts::DELAY)
+            && self.stanza.children().iter().any(is_stamp_of_room)
+    }
+
+    /// Whether a room tells a client about its own occupant (XEP-0045 §7.2.2).
+    fn is_self_presence(self) -> bool {
+        let is_self = |child: &Element| child.name() == "status" && child.attr("code") == Some("110");
+        self.stanza.facts.contains(Facts::MUC_USER)
+            && self.mentions("110")
+            && self.stanza.child("x", ns::MUC_USER).is_some_and(|x| x.children().any(is_self))
+    }
+
+    fn copies_typing(self, account: &Session) -> bool {
+        self.mentions(ns::CHAT_STATES)
+            && self.original(account).is_some_and(|original| classify(&original).content == Content::Typing)
+    }
+
+    /// Whether the unparsed children contain this text. The search avoids parsing most stanzas.
+    fn mentions(self, text: &str) -> bool {
+        std::str::from_utf8(&self.stanza.inner).is_ok_and(|children| children.contains(text))
+    }
+
+    /// The message in a carbon copy, sent or received. Only the account itself can make copies (XEP-0280 §11).
+    pub fn original(self, account: &Session) -> Option<Stanza> {
+        if self.content != Content::Carbon || *self.stanza.from.as_ref()? != account.address {
+            return None;
+        }
+        let copy = self.stanza.children().into_iter().find(|child| child.has_ns(ns::CARBONS))?;
+        Stanza::from_element(copy.get_child("forwarded", ns::FORWARD)?.get_child("message", ns::CLIENT)?).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests;
