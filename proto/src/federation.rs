@@ -5,26 +5,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 pub use ipnet::IpNet;
-use minidom::Element;
 
-use crate::ns;
 use crate::options::is_at_or_below;
-use crate::stanza::{Condition, Kind, MessageType, Stanza, StanzaError};
+use crate::stanza::{Condition, StanzaError};
 use crate::token_bucket::Rate;
 
 const MINUTE: Duration = Duration::from_secs(60);
-/// Reports of abuse that one remote domain may send.
-pub const FROM_DOMAIN: Rate = Rate { tokens: 20, period: HOUR };
-/// Reports of abuse that one domain of ours exchanges with all other servers, in each direction.
-pub(crate) const OF_DOMAIN: Rate = Rate { tokens: 200, period: HOUR };
-const HOUR: Duration = Duration::from_secs(3_600);
-
-/// The report of abuse (XEP-0377) in a message to a domain, if it has one.
-pub fn report_in(message: &Stanza) -> Option<Element> {
-    let is_for_domain = message.to.as_ref().is_some_and(|to| to.node().is_none());
-    let is_message = matches!(message.kind, Kind::Message(kind) if kind != MessageType::Error);
-    (is_for_domain && is_message).then(|| message.child("report", ns::REPORTING)).flatten()
-}
 
 /// The rules of this node. Clones share them, because they can change while the node runs.
 #[derive(Clone, Debug, Default)]

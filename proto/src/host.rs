@@ -1,18 +1,14 @@
-//! A hosted domain or one of its services, as a state machine. It serves other servers and components, and forwards reports of
-//! abuse. Local clients get their answers at their own session.
-
-use std::time::Duration;
+//! A hosted domain or one of its services, as a state machine. It serves other servers and components.
+//! Local clients get their answers at their own session.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use crate::federation::OF_DOMAIN;
-use crate::hooks::{self, AccountOrService, AddressKind, Cx, Requests, Responder, Verdict};
+use crate::hooks::{self, AccountOrService, AddressKind, Budgets, Cx, Requests, Responder, Verdict};
 use crate::machine::{Env, Machine, Out, Timestamp};
 use crate::pubsub;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
 use crate::store::{Query, Reply};
-use crate::token_bucket::TokenBucket;
 
 /// How often the removal of a remote account repeats its query while the store is unavailable.
 const QUERY_RETRIES_MAX: u32 = 20;
@@ -22,36 +18,16 @@ const QUERY_RETRIES_MAX: u32 = 20;
 pub struct Host {
     /// The address, which has no local part.
     pub address: BareJid,
+    /// The rate limits of features.
     #[serde(skip)]
-    transient: TransientState,
-}
-
-#[derive(Clone, Debug, Default)]
-struct TransientState {
+    pub budgets: Budgets,
+    #[serde(skip)]
     requests: Requests<Host>,
-    /// The budget for reports of abuse from other servers.
-    reports: TokenBucket,
-    /// The budget for reports of local users to other servers.
-    own_reports: TokenBucket,
-    /// The machine stays in memory until its budgets have recovered at this time.
-    charged_until: Option<Timestamp>,
 }
 
 /// A host has no log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Change {}
-
-impl Host {
-    /// Whether this domain may send or get one more report of abuse now. Reports of its own users are counted apart.
-    pub fn takes_report(&mut self, is_own: bool, env: &Env<'_>) -> bool {
-        let TransientState { reports, own_reports, charged_until, .. } = &mut self.transient;
-        let budget = if is_own { own_reports } else { reports };
-        let is_taken = budget.take(1, &OF_DOMAIN, Duration::from_millis(env.now.0));
-        let full_at = u64::try_from(budget.full_at().as_millis()).unwrap_or(u64::MAX);
-        *charged_until = (*charged_until).max(Some(Timestamp(full_at.saturating_add(1))));
-        is_taken
-    }
-}
 
 impl Machine for Host {
     type Input = Stanza;
@@ -62,7 +38,7 @@ impl Machine for Host {
     }
 
     fn new(address: BareJid, _: Vec<Reply>) -> Self {
-        Self { address, transient: TransientState::default() }
+        Self { address, budgets: Budgets::default(), requests: Requests::default() }
     }
 
     fn handle(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
@@ -92,12 +68,12 @@ impl Machine for Host {
     }
 
     fn next_timer(&self) -> Option<Timestamp> {
-        self.transient.requests.next_timeout().into_iter().chain(self.transient.charged_until).min()
+        self.requests.next_timeout().into_iter().chain(self.budgets.until).min()
     }
 
     fn on_timer(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         self.expire_requests(env, out);
-        self.transient.charged_until.take_if(|until| *until <= env.now);
+        self.budgets.until.take_if(|until| *until <= env.now);
     }
 
     fn is_idle(&self) -> bool {
@@ -113,6 +89,6 @@ impl AccountOrService for Host {
 
 impl Responder for Host {
     fn requests(&mut self) -> &mut Requests<Self> {
-        &mut self.transient.requests
+        &mut self.requests
     }
 }

@@ -12,8 +12,6 @@ use crate::store::{Key, Write, collection};
 pub(crate) const CONTACT: &str = "contact";
 /// A temporary room has an affiliation of the account.
 pub(crate) const AFFILIATION: &str = "affiliation";
-/// A room has given the account a hat.
-pub const HAT: &str = "hat";
 
 pub(super) fn key(account: &BareJid) -> Key {
     Key::new(collection::REFERENCES, account.as_str())

@@ -1,14 +1,11 @@
 //! Stanzas and acknowledgements that come from an external domain.
 
-use std::time::Duration;
-
 use super::{Change, ExternalDomain, Protocol};
-use crate::federation::{FROM_DOMAIN, report_in};
 use crate::hooks::Verdict;
-use crate::machine::{Env, Machine, Out, SocketId, Timestamp, ToSocket};
+use crate::machine::{Env, Machine, Out, SocketId, ToSocket};
 use crate::session::SmEvent;
 use crate::sm_queue::AckTooHigh;
-use crate::stanza::{Condition, ErrorType, Stanza};
+use crate::stanza::Stanza;
 use crate::stream::error::StreamError;
 use crate::write_queue;
 
@@ -75,27 +72,10 @@ impl<P: Protocol> ExternalDomain<P> {
         if let Err(error) = write_queue::check(&stanza, env.queue, || self.commit(Change::Refused, out)) {
             return out.refuse(&stanza, error);
         }
-        if report_in(&stanza).is_some() && !self.takes_report(env) {
-            let text = "Your server has sent too many reports. Please try again in an hour.";
-            return out.refuse(&stanza, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
-        }
-        match env.features.filter_external(env, &mut stanza) {
+        match env.features.filter_external(env, &mut self.budgets, &mut stanza) {
             Verdict::Pass => out.route(stanza),
             Verdict::Drop => {}
             Verdict::Refuse(error) => out.refuse(&stanza, error),
         }
-    }
-
-    /// Whether the domain may send one more report of abuse now.
-    fn takes_report(&mut self, env: &Env<'_>) -> bool {
-        let is_taken = self.reports.take(1, &FROM_DOMAIN, Duration::from_millis(env.now.0));
-        self.stay_until(self.reports.full_at());
-        is_taken
-    }
-
-    /// Keeps the machine in memory until a budget has recovered at this time since 1970.
-    pub(crate) fn stay_until(&mut self, full_at: Duration) {
-        let until = Timestamp(u64::try_from(full_at.as_millis()).unwrap_or(u64::MAX).saturating_add(1));
-        self.charged_until = self.charged_until.max(Some(until));
     }
 }

@@ -10,12 +10,12 @@ use jid::BareJid;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::hooks::Budgets;
 use crate::machine::{Env, Machine, Out, SocketId, Timestamp};
 use crate::session::{Input, Order, SessionRequest};
 use crate::sm_queue::{self, Detached, PendingInbound, SmQueue, UnackedStanza};
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Query, Reply};
-use crate::token_bucket::TokenBucket;
 
 pub(crate) use connections::refuse;
 
@@ -92,12 +92,9 @@ pub struct ExternalDomain<P: Protocol> {
     sid_last: u64,
     #[serde(skip)]
     pub(crate) transient: P::Transient,
-    /// The remaining reports of abuse of the domain.
-    #[serde(skip)]
-    reports: TokenBucket,
     /// The machine stays in memory until its budgets have recovered, so that a new connection gets no new budget.
     #[serde(skip)]
-    charged_until: Option<Timestamp>,
+    pub(crate) budgets: Budgets,
     /// Connections whose queue exceeds its limit. They end with this step.
     #[serde(skip)]
     overflowing: Vec<u64>,
@@ -154,8 +151,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
             connections: vec![],
             sid_last: 0,
             transient: P::Transient::default(),
-            reports: TokenBucket::default(),
-            charged_until: None,
+            budgets: Budgets::default(),
             overflowing: vec![],
         }
     }
@@ -217,7 +213,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
 
     fn next_timer(&self) -> Option<Timestamp> {
         match self.connections.is_empty() {
-            true => self.charged_until,
+            true => self.budgets.until,
             false => {
                 self.connections.iter().filter_map(|connection| Some(connection.queue.detached?.until)).min()
             }
@@ -230,7 +226,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
         for sid in self.sids(is_due) {
             self.expire(sid, env, out);
         }
-        self.charged_until.take_if(|until| *until <= env.now);
+        self.budgets.until.take_if(|until| *until <= env.now);
     }
 
     fn on_takeover(&mut self, _: usize, _: &Env<'_>, out: &mut Out<Self>) {
@@ -238,7 +234,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
     }
 
     fn is_idle(&self) -> bool {
-        self.connections.is_empty() && self.charged_until.is_none()
+        self.connections.is_empty() && self.budgets.until.is_none()
     }
 }
 

@@ -1,6 +1,7 @@
 //! The interface of features. A feature is one specification in one file. It declares its announcements, the requests
 //! that it answers, its hooks, and its replicated state.
 
+mod budgets;
 mod registry;
 mod responder;
 mod room;
@@ -15,9 +16,10 @@ use crate::session::{Change, Session};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Write, collection};
 
+pub use budgets::Budgets;
 pub use registry::{Event, Features, Filter, HookPoint, Hooks, NodeHooks, Verdict};
 pub use responder::{AccountOrService, Handler, Requests, Responder};
-pub use room::{RoomCx, RoomEvent, RoomFilter, RoomHookPoint};
+pub use room::{RelayRule, RoomCx, RoomEvent, RoomFilter, RoomHookPoint};
 pub use state::{FeatureChange, State, States};
 pub use transient::Transient;
 

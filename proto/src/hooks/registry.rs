@@ -7,7 +7,7 @@ use jid::BareJid;
 use minidom::Element;
 
 use super::room::RoomHooks;
-use super::{AddressKind, Answer, Cx, Feature, Handler, Spec, State, state};
+use super::{AddressKind, Answer, Budgets, Cx, Feature, Handler, Spec, State, state};
 use crate::accounts::Revocation;
 use crate::form::Form;
 use crate::host::Host;
@@ -120,7 +120,7 @@ type DiscoForm = Box<dyn Fn(&Domain) -> Option<Form> + Send + Sync>;
 type OnBind = Box<dyn Fn(&mut Cx<'_, '_>, &Element) -> Option<Element> + Send + Sync>;
 type StreamFeature = Box<dyn Fn(&Domain, &Env<'_>) -> Option<Element> + Send + Sync>;
 type Interceptor = fn(&mut Cx<'_, '_>, &Stanza) -> Option<Answer>;
-type OnExternal = fn(&Env<'_>, &mut Stanza) -> Verdict;
+type OnExternal = fn(&Env<'_>, &mut Budgets, &mut Stanza) -> Verdict;
 type OnComponentOpened = fn(&Env<'_>, &str) -> Vec<Stanza>;
 type IndexItem = fn(&Session, &Element, &Env<'_>) -> Option<Write>;
 type OnPublish = fn(&mut Cx<'_, '_>, &Stanza, &Element) -> Result<Answer, StanzaError>;
@@ -240,6 +240,7 @@ impl Hooks {
     }
 
     /// Looks at each stanza from another server or a component, and may change, drop or refuse it. `from` and `to` are set.
+    /// The hook gets the budgets of the sender's domain.
     pub fn filter_external(&mut self, hook: OnExternal) {
         self.external_filters.push(hook);
     }
@@ -398,8 +399,8 @@ impl Features {
     }
 
     /// Takes a stanza from another server or a component past its filters.
-    pub fn filter_external(&self, env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
-        first_decision(self.hooks.external_filters.iter().map(|hook| hook(env, stanza)))
+    pub fn filter_external(&self, env: &Env<'_>, budgets: &mut Budgets, stanza: &mut Stanza) -> Verdict {
+        first_decision(self.hooks.external_filters.iter().map(|hook| hook(env, budgets, stanza)))
     }
 
     /// Tells of an event.

@@ -1,14 +1,16 @@
 //! The hooks of rooms: requests, filters, events, presence, the configuration form and service discovery.
 
 use jid::BareJid;
+use minidom::Element;
 
 use super::registry::{Request, first_decision, is_asked};
 use super::{AddressKind, Answer, Features, Hooks, Verdict};
 use crate::form::Field;
 use crate::machine::{Env, Out};
 use crate::room::Room;
+use crate::room::config::Config;
 use crate::room::occupants::Occupant;
-use crate::stanza::{IqType, Stanza};
+use crate::stanza::{Facts, IqType, Stanza};
 
 /// The access of a feature to a room.
 pub struct RoomCx<'a, 'e> {
@@ -61,8 +63,8 @@ pub enum RoomEvent<'a> {
     },
     /// The affiliation of this user or domain was set or removed.
     AffiliationChanged(&'a BareJid),
-    /// The room has a new configuration.
-    Configured,
+    /// The room has a new configuration in place of this one.
+    Configured(&'a Config),
     /// This account was removed. A later account with the same address must inherit nothing.
     AccountRemoved(&'a BareJid),
     /// The room ends. Its state is cleared after this event.
@@ -77,11 +79,20 @@ impl RoomEvent<'_> {
             Self::Left(_) => RoomHookPoint::Left,
             Self::MessageSent { .. } => RoomHookPoint::MessageSent,
             Self::AffiliationChanged(_) => RoomHookPoint::AffiliationChanged,
-            Self::Configured => RoomHookPoint::Configured,
+            Self::Configured(_) => RoomHookPoint::Configured,
             Self::AccountRemoved(_) => RoomHookPoint::AccountRemoved,
             Self::Destroying => RoomHookPoint::Destroying,
         }
     }
+}
+
+/// How a room relays one kind of IQ between its occupants (XEP-0045 §17.4).
+#[derive(Clone, Copy)]
+pub struct RelayRule {
+    /// Whether a request of type `get` goes to the account of the occupant instead of its client.
+    pub is_for_account: bool,
+    /// Reduces the payload of a result for a requester who may not see real addresses.
+    pub anonymous: fn(&Element) -> Element,
 }
 
 type OnRoomIq = Box<dyn Fn(&mut RoomCx<'_, '_>, &Stanza) -> Answer + Send + Sync>;
@@ -100,6 +111,23 @@ pub(crate) struct RoomHooks {
     pub(crate) settings: Vec<Setting>,
     pub(crate) info: Vec<fn(&Room, bool) -> Option<Field>>,
     pub(crate) commands: Vec<(&'static str, &'static str)>,
+    reserved: Vec<(&'static str, &'static str)>,
+    /// The facts of the reserved elements.
+    reserved_facts: Facts,
+    relayed: Vec<((&'static str, &'static str), RelayRule)>,
+}
+
+impl RoomHooks {
+    /// Removes the elements that only the room may add.
+    pub(crate) fn remove_reserved(&self, stanza: &mut Stanza) {
+        stanza
+            .remove(self.reserved_facts, |child| self.reserved.iter().any(|(name, ns)| child.is(name, *ns)));
+    }
+
+    /// The rule for IQs with this payload.
+    pub(crate) fn relayed(&self, name: &str, ns: &str) -> Option<RelayRule> {
+        self.relayed.iter().find(|(payload, _)| *payload == (name, ns)).map(|(_, rule)| *rule)
+    }
 }
 
 impl Hooks {
@@ -130,6 +158,17 @@ impl Hooks {
     /// Sets the element, as XML, that identifies a user in messages and presence. The first registration wins.
     pub fn room_author(&mut self, element: fn(&Room, &BareJid) -> String) {
         self.room.author.get_or_insert(element);
+    }
+
+    /// Reserves an element for the room, which removes it from the messages and the presence of occupants.
+    pub fn room_reserve(&mut self, ns: &'static str, name: &'static str) {
+        self.room.reserved.push((name, ns));
+        self.room.reserved_facts |= Facts::of(name, ns);
+    }
+
+    /// Sets how the room relays IQs with this payload between occupants.
+    pub fn room_relay(&mut self, ns: &'static str, name: &'static str, rule: RelayRule) {
+        self.room.relayed.push(((name, ns), rule));
     }
 
     /// Changes each presence of an occupant that the room sends. A client that enters causes one call for each occupant.

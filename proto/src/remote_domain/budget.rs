@@ -26,7 +26,7 @@ impl RemoteDomain {
         let (rule, budget) = (rules.of(self.address.as_str()), &mut self.transient.budget);
         let bytes = budget.charge(true, stanza.content_bytes() as u64, &rule.bytes(), now);
         let stanzas = budget.charge(false, 1, &rule.stanzas(), now);
-        self.stay_until(self.transient.budget.full_at());
+        self.budgets.stay_until(self.transient.budget.full_at());
         let wait = bytes.max(stanzas);
         let Some(socket) =
             self.connection(sid).map(|connection| connection.socket).filter(|_| !wait.is_zero())

@@ -6,6 +6,7 @@
 use jid::{BareJid, Jid};
 use minidom::Element;
 
+use crate::machine::Env;
 use crate::ns;
 use crate::stanza::{Condition, Facts, IqType, Kind, Stanza};
 use crate::xml::{Build, el};
@@ -28,15 +29,15 @@ pub(super) fn hide_sender(stanza: &mut Stanza, user: &BareJid, alias: &Jid) {
     }
 }
 
-/// The same for the answer to an IQ. An error keeps only its condition, and a vCard only its picture. A vCard4 keeps nothing.
-pub(super) fn hide_answerer(answer: &mut Stanza, user: &BareJid, alias: &Jid) {
+/// The same for the answer to an IQ. An error keeps only its condition, and features reduce the payloads that they know.
+pub(super) fn hide_answerer(answer: &mut Stanza, user: &BareJid, alias: &Jid, env: &Env<'_>) {
+    let reduce =
+        |child: &Element| Some((env.features.room().relayed(child.name(), &child.ns())?.anonymous)(child));
     if answer.kind == Kind::Iq(IqType::Error) {
         let error = condition_only(answer.child("error", ns::CLIENT).as_ref());
         answer.set_children([&error]);
-    } else if let Some(vcard) = answer.child("vCard", ns::VCARD) {
-        answer.set_children([&picture_only(&vcard)]);
-    } else if answer.child("vcard", ns::VCARD4).is_some() {
-        answer.set_children([&el("vcard", ns::VCARD4)]);
+    } else if let Some(reduced) = answer.children().iter().find_map(reduce) {
+        answer.set_children([&reduced]);
     } else {
         hide_sender(answer, user, alias);
     }
@@ -82,13 +83,4 @@ fn condition_only(error: Option<&Element>) -> Element {
         .with("type", error.and_then(|error| error.attr("type")).unwrap_or("cancel"))
         .child(el(condition.unwrap_or(Condition::ServiceUnavailable).name(), ns::STANZAS))
         .child(el("text", ns::STANZAS).text_of("This occupant did not accept the request."))
-}
-
-/// Clients read the avatars of occupants from their vCards (XEP-0153).
-fn picture_only(vcard: &Element) -> Element {
-    let picture = vcard.get_child("PHOTO", ns::VCARD).map(|photo| {
-        let parts = photo.children().filter(|part| matches!(part.name(), "TYPE" | "BINVAL"));
-        el("PHOTO", ns::VCARD).children_of(parts.cloned())
-    });
-    el("vCard", ns::VCARD).children_of(picture)
 }

@@ -116,7 +116,7 @@ impl Room {
         self.tell(&hidden, &unavailable(), &Notice::default(), Audience::Others, env, out);
     }
 
-    /// Sends the presence of some users again, for example after a change of their hats.
+    /// Sends the presence of some users again, after a feature has changed what it adds.
     pub fn rebroadcast_presence(&mut self, users: &[BareJid], env: &Env<'_>, out: &mut Out<Self>) {
         let mut news = Vec::new();
         for who in users.iter().flat_map(|user| self.occupants.of_user(user)) {

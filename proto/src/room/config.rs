@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::affiliations::Role;
 use super::errors::malformed;
+use super::settings::Settings;
 use crate::form::{Field, FieldKind, Form, FormKind, wrong};
 use crate::ns;
 use crate::options::{Limits, Options};
@@ -12,12 +13,9 @@ use crate::stanza::{Condition, StanzaError};
 /// The maximum length of a name, description, language or password, in bytes.
 pub(super) const TEXT_BYTES_MAX: usize = 4_096;
 
-/// The maximum time between two messages, in seconds: one day.
-const SLOW_MODE_SECONDS_MAX: u32 = 86_400;
-
-/// The configuration of a room. It is stored as JSON, so fields can only be added.
+/// The configuration of a room. It is stored as JSON, so fields can only be added. `compat.rs` completes its serialisation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Config {
     /// The display name.
     pub name: String,
@@ -49,12 +47,9 @@ pub struct Config {
     pub history_max: usize,
     /// The roles whose presence other occupants see, in rising order.
     pub presence_broadcast: Vec<Role>,
-    /// The time between two messages of one person, in seconds (XEP-0500); 0: no limit.
-    #[serde(default)]
-    pub slow_mode_seconds: u32,
-    /// Whether absent members get messages that mention them (XEP-0452).
-    #[serde(default)]
-    pub forward_mentions: bool,
+    /// The settings of features that older versions expect in the configuration.
+    #[serde(skip)]
+    pub settings: Settings,
 }
 
 /// The occupants who see real JIDs.
@@ -97,8 +92,7 @@ impl Default for Config {
             private_messages: PrivateMessages::Anyone,
             history_max: 50,
             presence_broadcast: Role::OF_OCCUPANTS.to_vec(),
-            slow_mode_seconds: 0,
-            forward_mentions: false,
+            settings: Settings::default(),
         }
     }
 }
@@ -249,16 +243,6 @@ impl Config {
                     .value(self.history_max.to_string()),
             )
             .field(
-                Field::text(field("slow_mode_duration"))
-                    .label("Seconds between two messages of a user (0: no limit)")
-                    .value(self.slow_mode_seconds.to_string()),
-            )
-            .field(flag(
-                "forwardmentions",
-                "Forward messages to members who are mentioned and absent?",
-                self.forward_mentions,
-            ))
-            .field(
                 Field::choices(
                     field("presencebroadcast"),
                     &[("moderator", "Moderators"), ("participant", "Participants"), ("visitor", "Visitors")],
@@ -308,8 +292,7 @@ impl Config {
             private_messages: self.private_messages_in(form),
             history_max: self.history_max_in(form, limits)?,
             presence_broadcast: self.presence_broadcast_in(form),
-            slow_mode_seconds: self.slow_mode_in(form)?,
-            forward_mentions: flag("forwardmentions", self.forward_mentions)?,
+            settings: self.settings.clone(),
         })
     }
 
@@ -345,13 +328,6 @@ impl Config {
                 Err(_) => Err(wrong("muc#roomconfig_maxusers", number)),
             },
         }
-    }
-
-    fn slow_mode_in(&self, form: &Form) -> Result<u32, StanzaError> {
-        const NAME: &str = "muc#roomconfig_slow_mode_duration";
-        let Some(value) = form.value(NAME) else { return Ok(self.slow_mode_seconds) };
-        let seconds = value.trim().parse::<u32>().map_err(|_| wrong(NAME, value))?;
-        Ok(seconds.min(SLOW_MODE_SECONDS_MAX))
     }
 
     fn history_max_in(&self, form: &Form, limits: &Limits) -> Result<usize, StanzaError> {

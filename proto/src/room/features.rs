@@ -6,16 +6,8 @@ use super::affiliations::Entry;
 use super::{Change, Room};
 use crate::hooks::{FeatureChange, RoomCx, RoomEvent, State};
 use crate::machine::{Env, Machine, Out};
-use crate::ns;
 use crate::stanza::{Facts, Stanza};
 use crate::store::Write;
-
-/// Removes the elements about an occupant that only a room may add (XEP-0421 §4, XEP-0317).
-pub fn remove_forged(stanza: &mut Stanza) {
-    stanza.remove(Facts::OCCUPANT, |child| {
-        child.is("occupant-id", ns::OCCUPANT_ID) || child.is("hats", ns::HATS)
-    });
-}
 
 impl Room {
     /// Runs the hooks for an event.

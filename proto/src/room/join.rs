@@ -241,10 +241,10 @@ impl Room {
         self.greet(&occupant, from, &notice, HistoryRequest::parse(x.as_ref(), env.now), env, out);
     }
 
-    /// The presence of a client as the room stores it, with the occupant id. The id is computed once and not for each
-    /// new occupant.
+    /// The presence of a client as the room stores it, with the element that identifies the user. The element is computed
+    /// once and not for each new occupant.
     fn shown_to_others(&self, from: &FullJid, stanza: &Stanza, env: &Env<'_>) -> Stanza {
-        let mut presence = reflected(stanza);
+        let mut presence = reflected(stanza, env);
         let is_crowded = self.occupants.seats_len() >= CROWD;
         if is_crowded && presence.content_bytes() > CROWD_PRESENCE_BYTES_MAX {
             presence.set_children([]);
@@ -298,12 +298,12 @@ fn room_full() -> StanzaError {
 }
 
 /// The presence of a client as others see it, without elements that only the room can add (§17.3).
-pub(super) fn reflected(stanza: &Stanza) -> Stanza {
+pub(super) fn reflected(stanza: &Stanza, env: &Env<'_>) -> Stanza {
     let mut presence = stanza.clone();
     (presence.to, presence.from, presence.id) = (None, None, None);
     presence
         .remove(Facts::MUC | Facts::MUC_USER, |child| child.is("x", ns::MUC) || child.is("x", ns::MUC_USER));
-    super::remove_forged(&mut presence);
+    env.features.room().remove_reserved(&mut presence);
     // The room keeps the presence, and may become anonymous later.
     if let (Some(from), Some(to)) = (&stanza.from, &stanza.to) {
         hide_sender(&mut presence, &from.to_bare(), to);

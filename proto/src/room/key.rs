@@ -25,7 +25,7 @@ impl Debug for RoomKey {
 
 impl State for RoomKey {
     type Change = Self;
-    const NAME: &'static str = "occupant-id";
+    const NAME: &'static str = super::compat::KEY_STATE;
 
     fn apply(&mut self, key: Self) {
         *self = key;
@@ -36,7 +36,7 @@ impl Room {
     /// Gives the room its key, if it has none.
     pub(super) fn create_key(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         if self.features.get::<RoomKey>().is_none() {
-            let what = format!("key of occupant ids {} {} {}", self.address, env.now.0, env.random);
+            let what = format!("key of a room {} {} {}", self.address, env.now.0, env.random);
             let key = Hash::Sha256.hmac(&env.options.sasl_secret, what.as_bytes());
             self.remember_state::<RoomKey>(&RoomKey(URL_SAFE_NO_PAD.encode(key)), out);
         }

@@ -29,7 +29,7 @@ impl Room {
         // client that did not request the form wanted an instant room, which ends like any other temporary room.
         let destroy = self.is_being_configured().then(|| el("destroy", ns::MUC_USER));
         let notice = Notice { id: stanza.id.clone(), destroy, ..Notice::default() };
-        self.depart(from, &reflected(stanza), &notice, env, out);
+        self.depart(from, &reflected(stanza, env), &notice, env, out);
     }
 
     /// Handles an error from a connection. If the error says that the client is gone, the connection leaves the room

@@ -108,7 +108,7 @@ impl Room {
         if is_subject {
             let id = self.next_message_id(env.now);
             let is_kept = self.is_worth_keeping(&said);
-            self.mark(&mut said, author, is_kept.then_some(id));
+            self.mark(&mut said, author, is_kept.then_some(id), env);
             deliver(said.clone(), self.occupants.receivers(), out);
             self.remember(&said, id, env, out);
             self.commit(Change::Subject(Subject { message: Some(said), at: Some(env.now) }), out);
@@ -133,7 +133,7 @@ impl Room {
     pub fn publish(&mut self, mut said: Stanza, author: Option<String>, env: &Env<'_>, out: &mut Out<Self>) {
         let id = archive::next_id(self.history.last_id(), env.now);
         let is_kept = self.is_worth_keeping(&said);
-        self.mark(&mut said, author, is_kept.then_some(id));
+        self.mark(&mut said, author, is_kept.then_some(id), env);
         deliver(said.clone(), self.occupants.receivers(), out);
         self.remember(&said, id, env, out);
         self.tell_features(&RoomEvent::MessageSent { message: &said, is_kept }, env, out);
@@ -141,9 +141,9 @@ impl Room {
 
     /// Adds the element that identifies the author, and the id in the history (XEP-0359). Ids that the sender added
     /// are removed.
-    fn mark(&self, said: &mut Stanza, author: Option<String>, id: Option<u64>) {
+    fn mark(&self, said: &mut Stanza, author: Option<String>, id: Option<u64>, env: &Env<'_>) {
         archive::remove_forged(said, &self.address);
-        super::remove_forged(said);
+        env.features.room().remove_reserved(said);
         let mut facts = if author.is_some() { Facts::OCCUPANT } else { Facts::empty() };
         let mut marks = author.unwrap_or_default();
         if let Some(id) = id {
@@ -197,7 +197,7 @@ impl Room {
         let mut private = self.reflection(stanza.clone());
         private.from = Some(sender.jid.clone().into());
         private.push(&el("x", ns::MUC_USER));
-        self.mark(&mut private, self.author(&sender.user, env), None);
+        self.mark(&mut private, self.author(&sender.user, env), None, env);
         deliver(private, target.receivers().collect(), out);
     }
 }

@@ -4,8 +4,10 @@ mod access;
 pub mod admin;
 pub mod affiliations;
 mod anonymity;
+pub mod archived;
 mod broadcast;
 mod budget;
+mod compat;
 pub mod config;
 mod creation;
 mod disco;
@@ -28,7 +30,6 @@ pub(crate) mod quota;
 mod register;
 mod relay;
 mod removal;
-pub mod retract;
 mod settings;
 mod unaffiliated;
 mod versions;
@@ -39,7 +40,6 @@ use serde::{Deserialize, Serialize};
 
 pub use broadcast::deliver;
 pub use creation::payload;
-pub use features::remove_forged;
 pub(crate) use leave::lost;
 pub use persist::Listing;
 
@@ -294,7 +294,7 @@ impl Room {
             Kind::Presence(kind) => self.presence(kind, stanza, env, out),
             Kind::Message(kind) => self.message(kind, stanza, env, out),
             Kind::Iq(kind) if stanza.to.as_ref().is_some_and(|to| to.is_full()) => {
-                self.relay(kind, stanza, out);
+                self.relay(kind, stanza, env, out);
             }
             Kind::Iq(kind) => self.iq(kind, stanza, env, out),
         }

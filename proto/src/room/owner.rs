@@ -81,8 +81,8 @@ impl Room {
 
     fn configure(&mut self, iq: Stanza, form: &Form, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
         self.form_requested(out);
-        let charged = self.offered_config(env).changed(form, &env.options.limits).and_then(|config| {
-            let (settings, items) = (self.changed_settings(form, env)?, self.people(form, env)?);
+        let charged = self.offered_config(env).changed(form, &env.options.limits).and_then(|mut config| {
+            let (settings, items) = (self.changed_settings(form, &mut config, env)?, self.people(form, env)?);
             let affected = affected(&self.occupants, &self.config, &config);
             let remain = affected.iter().filter(|(_, role)| *role != Role::None).count();
             self.charge_changes(remain + self.changed_by(&items), user, env, out)?;
@@ -183,7 +183,7 @@ impl Room {
         let (was_locked, was_listed) = (self.locked, self.is_listed());
         self.commit(Change::Configured(config), out);
         settings.iter().for_each(|settings| self.change_state::<Settings>(settings, out));
-        self.tell_features(&RoomEvent::Configured, env, out);
+        self.tell_features(&RoomEvent::Configured(&old), env, out);
         self.trim(env, out);
         let says_the_same = was_listed && self.is_listed() && Listing::of(&old) == Listing::of(&self.config);
         // The directory entry of a persistent room was written with the other data.

@@ -352,7 +352,6 @@ impl Room {
             Write::Remove(key(collection::HISTORY)),
             Write::Remove(key(collection::ARCHIVE_SIZE)),
             Write::Remove(key(collection::FEATURES)),
-            Write::Remove(key(collection::VCARD)),
             self.unlisting(),
         ];
         writes.extend(self.quota_release_write());

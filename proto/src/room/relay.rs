@@ -9,20 +9,20 @@ use super::Room;
 use super::anonymity::{hide_answerer, hide_sender};
 use super::errors::{no_occupant, not_inside};
 use super::occupants::Occupant;
-use crate::machine::Out;
+use crate::machine::{Env, Out};
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza};
 
 impl Room {
     /// An IQ to one of the occupants.
-    pub(super) fn relay(&mut self, kind: IqType, iq: Stanza, out: &mut Out<Self>) {
+    pub(super) fn relay(&mut self, kind: IqType, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         match kind {
-            IqType::Get | IqType::Set => self.relay_request(iq, out),
-            IqType::Result | IqType::Error => self.relay_answer(iq, out),
+            IqType::Get | IqType::Set => self.relay_request(iq, env, out),
+            IqType::Result | IqType::Error => self.relay_answer(iq, env, out),
         }
     }
 
-    fn relay_request(&mut self, mut iq: Stanza, out: &mut Out<Self>) {
+    fn relay_request(&mut self, mut iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let asks = |name: &str, ns: &str| {
             iq.payload.as_ref().is_some_and(|payload| &*payload.name == name && &*payload.ns == ns)
         };
@@ -43,9 +43,10 @@ impl Room {
             return out.route(iq.result(None));
         }
         let mut id = iq.id.as_deref().unwrap_or_default().to_owned();
-        // A vCard belongs to the account and not to a connection (XEP-0054). The account can have several nicknames in
-        // the room.
-        let to = if asks("vCard", ns::VCARD) && iq.kind == Kind::Iq(IqType::Get) {
+        let rule =
+            iq.payload.as_ref().and_then(|payload| env.features.room().relayed(&payload.name, &payload.ns));
+        let to = if rule.is_some_and(|rule| rule.is_for_account) && iq.kind == Kind::Iq(IqType::Get) {
+            // The account can have several nicknames in the room.
             id.insert_str(0, &self.id_prefix(target.jid.as_str()));
             Jid::from(target.user.clone())
         } else {
@@ -63,7 +64,7 @@ impl Room {
         out.route(iq);
     }
 
-    fn relay_answer(&mut self, mut iq: Stanza, out: &mut Out<Self>) {
+    fn relay_answer(&mut self, mut iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(asker) = Self::addressee(&iq).and_then(|nick| self.occupants.named(nick)) else { return };
         let id = iq.id.clone().unwrap_or_default();
         let (seat, id) = self.seat_of(asker, &id);
@@ -80,7 +81,7 @@ impl Room {
         let Some((answerer, id)) = answerer else { return };
         (iq.from, iq.to, iq.id) = (Some(answerer.jid.clone().into()), Some(seat.into()), Some(id.into()));
         if !self.sees_jids(asker.role) && asker.user != answerer.user {
-            hide_answerer(&mut iq, &answerer.user, &answerer.jid);
+            hide_answerer(&mut iq, &answerer.user, &answerer.jid, env);
         }
         out.route(iq);
     }

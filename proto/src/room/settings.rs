@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Room;
-use super::config::TEXT_BYTES_MAX;
+use super::compat::IN_CONFIG;
+use super::config::{Config, TEXT_BYTES_MAX};
 use crate::form::{Field, FieldKind, Form, wrong};
 use crate::hooks::State;
 use crate::machine::Env;
@@ -13,7 +14,13 @@ use crate::stanza::StanzaError;
 
 /// The values that differ from their defaults, by the name of the field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Settings(BTreeMap<String, String>);
+pub struct Settings(pub(super) BTreeMap<String, String>);
+
+impl Settings {
+    pub(super) fn get(&self, var: &str) -> Option<&str> {
+        self.0.get(var).map(String::as_str)
+    }
+}
 
 impl State for Settings {
     type Change = Self;
@@ -27,7 +34,7 @@ impl State for Settings {
 impl Room {
     /// The value of a configuration field of a feature. `None`: the default. A boolean is `1` or `0`.
     pub fn setting(&self, var: &str) -> Option<&str> {
-        self.features.get::<Settings>()?.0.get(var).map(String::as_str)
+        self.config.settings.get(var).or_else(|| self.features.get::<Settings>()?.get(var))
     }
 
     /// The fields of features with their current values.
@@ -39,13 +46,15 @@ impl Room {
         env.features.room().settings.iter().map(|(field, _)| current(field)).collect()
     }
 
-    /// The settings after a submitted form; `None` if none changes. Absent fields keep their values.
+    /// The settings after a submitted form; `None` if none changes. Absent fields keep their values. The
+    /// settings that belong into `config` are changed there.
     ///
     /// # Errors
     /// `bad-request` for a value that the field does not allow.
     pub(super) fn changed_settings(
         &self,
         form: &Form,
+        config: &mut Config,
         env: &Env<'_>,
     ) -> Result<Option<Settings>, StanzaError> {
         let old = self.features.get::<Settings>().cloned().unwrap_or_default();
@@ -58,10 +67,11 @@ impl Room {
             };
             let Some(value) = value else { continue };
             let is_offered = field.options.is_empty() || field.options.iter().any(|(it, _)| it == value);
+            let values = if IN_CONFIG.contains(&var.as_str()) { &mut config.settings.0 } else { &mut new.0 };
             if value == field.values.first().map_or("", String::as_str) {
-                new.0.remove(var);
+                values.remove(var);
             } else if value.len() <= TEXT_BYTES_MAX && is_offered && is_valid(value) {
-                new.0.insert(var.clone(), value.to_owned());
+                values.insert(var.clone(), value.to_owned());
             } else {
                 return Err(wrong(var, value));
             }

@@ -98,8 +98,6 @@ pub(crate) struct Budget {
 struct ExtraBudgets {
     /// The budgets of other senders, by their relation to the user.
     senders: [senders::SenderBudget; 3],
-    /// Searches in the archive for messages that contacts retract.
-    retractions: TokenBucket,
     search: LongSearch,
     replayed: TokenBucket,
     /// What other users may still cause: publishers at nodes of the account, and contacts who get its last items.
@@ -396,10 +394,9 @@ impl Session {
                 let payload = stanza.payload.as_ref().map(|payload| &*payload.ns);
                 match (kind, payload.unwrap_or_default()) {
                     (IqType::Set, ns::MAM) => points::ARCHIVE,
-                    (_, ns::DISCO_ITEMS | ns::CHANNEL_SEARCH) if place == AddressKind::Rooms => {
+                    (_, ns::DISCO_ITEMS) if matches!(place, AddressKind::Rooms | AddressKind::PubSub) => {
                         points::DIRECTORY
                     }
-                    (_, ns::DISCO_ITEMS) if place == AddressKind::PubSub => points::DIRECTORY,
                     (IqType::Get, ns::ROSTER) => 1 + contacts,
                     (IqType::Set, ns::MUC_OWNER) => points::ROOM,
                     (IqType::Set, ns::REGISTER) => points::PASSWORD,

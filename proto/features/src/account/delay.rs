@@ -18,7 +18,7 @@ impl Feature for Delay {
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::DELAY]);
         hooks.filter(Filter::FromClient, |cx, stanza| remove_forged(cx.env, stanza));
-        hooks.filter_external(remove_forged);
+        hooks.filter_external(|env, _, stanza| remove_forged(env, stanza));
     }
 }
 

@@ -24,7 +24,7 @@ impl Feature for PrivilegedEntity {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.greet_component(advertisements);
-        hooks.filter_external(message_of_component);
+        hooks.filter_external(|env, _, message| message_of_component(env, message));
         hooks.filter(Filter::ToAccount, message_for_account);
         hooks.iq_get(AddressKind::Account, ns::PRIVILEGE, "privileged_iq", |cx, iq| request(cx, iq).into());
         hooks.iq_set(AddressKind::Account, ns::PRIVILEGE, "privileged_iq", |cx, iq| request(cx, iq).into());

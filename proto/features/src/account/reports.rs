@@ -4,9 +4,10 @@
 //! message from this domain to the contact address for abuse (XEP-0157). Reports from other servers are such messages, too. Sent to a
 //! domain of ours, they reach its administrators.
 
+use std::time::Duration;
+
 use jid::Jid;
 use minidom::Element;
-use muster_proto::federation::report_in;
 use muster_proto::form::Form;
 use muster_proto::hooks::{AddressKind, Feature, FeatureChange, Hooks, Responder, Spec, State, Verdict};
 use muster_proto::host::Host;
@@ -15,6 +16,7 @@ use muster_proto::ns;
 use muster_proto::options::Options;
 use muster_proto::session::{Change, Session};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, MessageType, Stanza};
+use muster_proto::token_bucket::Rate;
 use muster_proto::upload::day;
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
@@ -23,6 +25,10 @@ use serde::{Deserialize, Serialize};
 const REPORTS_MAX: u32 = 20;
 /// Characters of a report's text that administrators get.
 const TEXT_CHARS_MAX: usize = 2_000;
+/// Reports that one remote domain may send.
+const FROM_DOMAIN: Rate = Rate { tokens: 20, period: Duration::from_secs(3_600) };
+/// Reports that one local domain exchanges with all other servers, in each direction.
+const OF_DOMAIN: Rate = Rate { tokens: 200, ..FROM_DOMAIN };
 
 /// XEP-0377.
 pub struct Reports;
@@ -53,6 +59,13 @@ impl Feature for Reports {
         hooks.announce(AddressKind::Host, &[ns::REPORTING]);
         hooks.announce(AddressKind::Account, &[ns::REPORTING]);
         hooks.state::<ReportCount>();
+        hooks.filter_external(|env, budgets, message| {
+            if report_in(message).is_none() || budgets.take("reports", &FROM_DOMAIN, env.now) {
+                return Verdict::Pass;
+            }
+            let text = "Your server has sent too many reports. Please try again in an hour.";
+            Verdict::Refuse(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
+        });
         hooks.host_filter(|cx, message| {
             let is_read =
                 cx.place == AddressKind::Host && message.kind != Kind::Message(MessageType::Headline);
@@ -61,6 +74,13 @@ impl Feature for Reports {
             Verdict::Drop
         });
     }
+}
+
+/// The report in a message to a domain, if it has one.
+fn report_in(message: &Stanza) -> Option<Element> {
+    let is_for_domain = message.to.as_ref().is_some_and(|to| to.node().is_none());
+    let is_message = matches!(message.kind, Kind::Message(kind) if kind != MessageType::Error);
+    (is_for_domain && is_message).then(|| message.child("report", ns::REPORTING)).flatten()
 }
 
 /// Sends the reports of a `<block/>` to the administrators of the user's domain.
@@ -104,8 +124,9 @@ fn arrived(domain: &mut Host, message: &Stanza, report: Element, env: &Env<'_>, 
         return out.refuse(message, Condition::BadRequest.text(text));
     };
     let is_ours = |jid: &Jid| jid.domain() == domain.address.domain();
+    let budget = if is_ours(from) { "own-reports" } else { "reports" };
     match (is_ours(from), is_ours(&reported)) {
-        (is_own, _) if !domain.takes_report(is_own, env) => {
+        _ if !domain.budgets.take(budget, &OF_DOMAIN, env.now) => {
             let text = "This server has got too many reports. Please try again in an hour.";
             out.refuse(message, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
         }
@@ -180,8 +201,9 @@ fn text(begin: &str, report: &Element) -> String {
 
 #[cfg(test)]
 mod tests {
-    use muster_proto::federation::{FROM_DOMAIN, Federation, Rules};
+    use muster_proto::federation::{Federation, Rules};
 
+    use super::FROM_DOMAIN;
     use super::REPORTS_MAX;
     use crate::testing::World;
 

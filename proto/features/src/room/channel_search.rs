@@ -18,6 +18,8 @@ const PAGE_MAX: usize = 1_000;
 const PAGE_BYTES_MAX: usize = 128 * 1024;
 /// Rooms in the directory that are read for one point of `limits.work_per_minute_max`.
 const ROOMS_PER_POINT: usize = 20;
+/// The cost of a search before the directory is read, in the same points.
+const SEARCH_POINTS: u64 = 50;
 /// Characters of a name or description in a list.
 const TEXT_CHARS_MAX: usize = 200;
 /// The sort keys of a page. The directory does not know the number of occupants, so both keys give the same order.
@@ -188,6 +190,9 @@ fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, St
     let address = flag("sinaddress")? && flag("sinaddr")?;
     let types = asked.values("types");
     let has_rooms = types.is_empty() || types.iter().any(|kind| kind == "xep-0045");
+    if let Some((session, _)) = cx.session.account_mut(cx.out) {
+        session.charge_work(SEARCH_POINTS, cx.env);
+    }
     Ok(answer(cx, iq, move |mut rooms| {
         rooms.retain(|room| {
             let texts = [

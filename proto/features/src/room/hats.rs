@@ -27,6 +27,8 @@ const HATS_MAX: usize = 50;
 const WEARERS_MAX: usize = 1_000;
 /// Longest title, URI or hue, in bytes.
 const TEXT_BYTES_MAX: usize = 256;
+/// The reason in the index by which the removal of an account finds its hats.
+const REFERENCE: &str = "hat";
 
 /// XEP-0317.
 pub struct Hats;
@@ -130,6 +132,7 @@ impl Feature for Hats {
         hooks.announce(AddressKind::Room, &[ns::HATS, ns::COMMANDS]);
         hooks.room_iq(IqType::Set, ns::COMMANDS, "command", |cx, iq| command(cx, iq).into());
         hooks.room_commands(&COMMANDS);
+        hooks.room_reserve(ns::HATS, "hats");
         hooks.room_presence(show);
         hooks.room_info(details);
         hooks.on_room(RoomHookPoint::AccountRemoved, forget);
@@ -163,7 +166,7 @@ fn index(cx: &RoomCx<'_, '_>, mut room_hats: RoomHats, change: &HatChange) -> Ve
     let users = room_hats.concerned(change);
     room_hats.apply(change.clone());
     let write =
-        |user| references::write(user, &cx.room.address, references::HAT, room_hats.worn.contains_key(user));
+        |user| references::write(user, &cx.room.address, REFERENCE, room_hats.worn.contains_key(user));
     users.iter().filter(|user| references::is_local(user, cx.env.options)).map(write).collect()
 }
 
@@ -171,7 +174,7 @@ fn index(cx: &RoomCx<'_, '_>, mut room_hats: RoomHats, change: &HatChange) -> Ve
 fn unindex(cx: &mut RoomCx<'_, '_>, _: &RoomEvent<'_>) {
     if let Some(room_hats) = cx.room.features.get::<RoomHats>().filter(|room_hats| !room_hats.worn.is_empty())
     {
-        let write = |user| references::write(user, &cx.room.address, references::HAT, false);
+        let write = |user| references::write(user, &cx.room.address, REFERENCE, false);
         cx.out.persist(room_hats.worn.keys().map(write).collect());
     }
 }

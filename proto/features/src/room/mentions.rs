@@ -3,6 +3,7 @@
 
 use jid::BareJid;
 use minidom::Element;
+use muster_proto::form::Field;
 use muster_proto::hooks::{Feature, Hooks, RoomEvent, RoomHookPoint, Spec};
 use muster_proto::machine::{Env, Out};
 use muster_proto::room::Room;
@@ -10,6 +11,8 @@ use muster_proto::stanza::{MessageType, Stanza};
 use muster_proto::xml::{Build, el, parse};
 use muster_proto::{datetime, ns};
 
+/// The field in the configuration form of a room.
+const ENABLED: &str = "muc#roomconfig_forwardmentions";
 /// The limit of notified members for each message.
 const TOLD_MAX: usize = 20;
 /// The limit of bytes that these notifications have together. Each is stored for a member who is away.
@@ -26,9 +29,11 @@ impl Feature for Mentions {
     }
 
     fn register(&self, hooks: &mut Hooks) {
+        let label = "Forward messages to members who are mentioned and absent?";
+        hooks.room_setting(Field::boolean(ENABLED, false).label(label), |_| true);
         hooks.on_room(RoomHookPoint::MessageSent, |cx, event| {
             if let RoomEvent::MessageSent { message, .. } = event
-                && cx.room.config().forward_mentions
+                && cx.room.setting(ENABLED).is_some()
             {
                 forward(cx.room, message, cx.env, cx.out);
             }

@@ -6,7 +6,7 @@ use muster_proto::machine::{Env, Out};
 use muster_proto::ns;
 use muster_proto::room::Room;
 use muster_proto::room::admin::REASON_BYTES_MAX;
-use muster_proto::room::retract::forgotten;
+use muster_proto::room::archived::forgotten;
 use muster_proto::stanza::{Condition, IqType, MessageType, Stanza, StanzaError};
 use muster_proto::xml::{Build, el};
 

@@ -14,7 +14,7 @@ use muster_proto::hooks::{
     AddressKind, Cx, Feature, Filter, Hooks, RoomCx, RoomEvent, RoomHookPoint, Spec, State, Verdict,
 };
 use muster_proto::ns;
-use muster_proto::room::{Room, remove_forged};
+use muster_proto::room::Room;
 use muster_proto::session::Generation;
 use muster_proto::stanza::{Facts, Kind, PresenceType, Stanza};
 use serde::{Deserialize, Serialize};
@@ -48,6 +48,7 @@ impl Feature for OccupantIds {
         hooks.state::<Generations>();
         hooks.filter(Filter::FromClient, add_generation);
         hooks.on_room(RoomHookPoint::Joining, joining);
+        hooks.room_reserve(ns::OCCUPANT_ID, "occupant-id");
         hooks.room_author(|room, user| to_xml(&of(room, user)));
         // All rooms have them (§3).
         hooks.announce(AddressKind::Rooms, &[ns::OCCUPANT_ID]);
@@ -58,7 +59,7 @@ impl Feature for OccupantIds {
 /// Rooms of all versions remove an `<occupant-id/>` from presence, so that element carries the generation.
 fn add_generation(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if stanza.kind == Kind::Presence(PresenceType::Available) && cx.place == AddressKind::Room {
-        remove_forged(stanza);
+        stanza.remove(Facts::OCCUPANT, |child| child.is("occupant-id", ns::OCCUPANT_ID));
         if let Some(Generation(generation)) = cx.session.features.get() {
             stanza.splice(to_xml(&generation.to_string()).as_bytes(), Facts::OCCUPANT);
         }

@@ -1,6 +1,8 @@
 //! Message Retraction (XEP-0424): the author of a message retracts it. The retraction is delivered like any message. In
 //! archives and in the history of rooms a tombstone replaces the retracted message.
 
+use std::time::Duration;
+
 use jid::{BareJid, Jid};
 use minidom::Element;
 use muster_proto::archive::{attribute, conversation};
@@ -11,6 +13,7 @@ use muster_proto::machine::{Env, Out, Timestamp};
 use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 use muster_proto::store::{Key, Page, Query, Reply, Write, collection};
+use muster_proto::token_bucket::{Rate, TokenBucket};
 use muster_proto::xml::{Build, el};
 use muster_proto::{datetime, ns};
 
@@ -26,6 +29,12 @@ const SEARCHED_FOR_CONTACTS_MAX: usize = 500;
 const CHUNK: usize = 250;
 /// How often a failed query of an archive is repeated.
 const RETRIES_MAX: u8 = 8;
+/// Reads of an account's archive because contacts retract messages. The user does not pay for them.
+const CONTACT_READS: Rate = Rate { tokens: 120, period: Duration::from_secs(60) };
+
+/// The remaining budget for [`CONTACT_READS`].
+#[derive(Clone, Debug, Default)]
+struct ContactReads(TokenBucket);
 
 /// XEP-0424.
 pub struct Retraction;
@@ -167,7 +176,11 @@ impl Search {
     /// Without enough budget the message stays in the archive. Clients hide it all the same, because the retraction is archived, too.
     fn run(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
         let may_read = match self.is_of_contact {
-            true => session.may_search_for_contact(env),
+            true => session.transient().value::<ContactReads>().0.take(
+                1,
+                &CONTACT_READS,
+                Duration::from_millis(env.now.0),
+            ),
             false => session.takes_work(muster_proto::archive::reading_points(0), env),
         };
         if !may_read {

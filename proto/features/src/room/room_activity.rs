@@ -137,7 +137,9 @@ fn on_event(RoomCx { room, env, out }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_
         RoomEvent::MessageSent { is_kept: true, .. } => tell(room, env, out),
         RoomEvent::Left(user) => left(room, user, out),
         // The store has nothing of a room that is not persistent any more.
-        RoomEvent::Configured if !room.is_persistent() => room.change_state::<Watchers>(&Change::Reset, out),
+        RoomEvent::Configured(_) if !room.is_persistent() => {
+            room.change_state::<Watchers>(&Change::Reset, out)
+        }
         RoomEvent::AccountRemoved(user) if watchers.0.contains_key(user) => {
             set(room, user.clone(), None, out)
         }

@@ -1,17 +1,20 @@
-//! MUC Avatars (XEP-0486): an owner gives a room a vCard with a picture, and disco#info has the hash of the picture.
+//! MUC Avatars (XEP-0486): an owner gives a room a vCard with a picture, and disco#info has the hash of the picture. In an
+//! anonymous room, occupants get only the picture from the vCards of other occupants.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use data_encoding::HEXLOWER;
 use minidom::Element;
 use muster_proto::form::{Field, FieldKind};
-use muster_proto::hooks::{AddressKind, Answer, Feature, Hooks, RoomCx, Spec, State};
+use muster_proto::hooks::{
+    AddressKind, Answer, Feature, Hooks, RelayRule, RoomCx, RoomEvent, RoomHookPoint, Spec, State,
+};
 use muster_proto::machine::store_error;
 use muster_proto::ns;
 use muster_proto::room::Room;
 use muster_proto::room::affiliations::Affiliation;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 use muster_proto::store::{Key, Query, Reply, Write, collection};
-use muster_proto::xml::writer;
+use muster_proto::xml::{Build, el, writer};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
@@ -48,6 +51,31 @@ impl Feature for RoomAvatar {
         hooks.room_info(details);
         hooks.room_iq(IqType::Get, ns::VCARD, "vCard", read);
         hooks.room_iq(IqType::Set, ns::VCARD, "vCard", |cx, iq| write(cx, iq).into());
+        hooks.on_room(RoomHookPoint::Configured, remove_stored);
+        hooks.on_room(RoomHookPoint::Destroying, remove_stored);
+        hooks.room_relay(ns::VCARD, "vCard", RelayRule { is_for_account: true, anonymous: picture_only });
+        let anonymous = |_: &Element| el("vcard", ns::VCARD4);
+        hooks.room_relay(ns::VCARD4, "vcard", RelayRule { is_for_account: false, anonymous });
+    }
+}
+
+/// Clients read the avatars of occupants from their vCards (XEP-0153).
+fn picture_only(vcard: &Element) -> Element {
+    let picture = vcard.get_child("PHOTO", ns::VCARD).map(|photo| {
+        let parts = photo.children().filter(|part| matches!(part.name(), "TYPE" | "BINVAL"));
+        el("PHOTO", ns::VCARD).children_of(parts.cloned())
+    });
+    el("vCard", ns::VCARD).children_of(picture)
+}
+
+/// Removes the vCard from the store when a persistent room ends or becomes temporary.
+fn remove_stored(cx: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
+    let is_unstored = match event {
+        RoomEvent::Configured(old) => old.persistent && !cx.room.is_persistent(),
+        _ => cx.room.is_persistent(),
+    };
+    if is_unstored {
+        cx.out.persist(vec![Write::Remove(key(cx.room))]);
     }
 }
 

@@ -6,9 +6,15 @@ use jid::BareJid;
 use muster_proto::form::Field;
 use muster_proto::hooks::{Feature, Hooks, RoomCx, RoomFilter, Spec, State, Verdict};
 use muster_proto::machine::Timestamp;
+use muster_proto::room::Room;
 use muster_proto::room::affiliations::Affiliation;
 use muster_proto::stanza::{Condition, ErrorType, Facts, Stanza};
 use serde::{Deserialize, Serialize};
+
+/// The field in the configuration form of a room.
+const DURATION: &str = "muc#roomconfig_slow_mode_duration";
+/// The maximum time between two messages, in seconds: one day.
+const SECONDS_MAX: u32 = 86_400;
 
 /// XEP-0500.
 pub struct SlowMode;
@@ -42,18 +48,25 @@ impl Feature for SlowMode {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.state::<RecentSenders>();
+        let field = Field::text(DURATION).label("Seconds between two messages of a user (0: no limit)");
+        hooks.room_setting(field.value("0"), |value| value.trim().parse::<u32>().is_ok());
         hooks.room_filter(RoomFilter::OutOf, writes);
         hooks.room_info(|room, _| {
-            let seconds = Some(room.config().slow_mode_seconds).filter(|seconds| *seconds > 0)?;
+            let seconds = Some(duration(room)).filter(|seconds| *seconds > 0)?;
             let field = Field::text("muc#roominfo_slow_mode_duration").label("Seconds between two messages");
             Some(field.value(seconds.to_string()))
         });
     }
 }
 
-/// All connections and nicknames of a person count together (§9).
+/// The seconds between two messages; 0 means no limit.
+fn duration(room: &Room) -> u32 {
+    room.setting(DURATION).and_then(|value| value.trim().parse().ok()).unwrap_or(0).min(SECONDS_MAX)
+}
+
+/// All connections and nicknames of a user count together (§9).
 fn writes(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
-    let seconds = cx.room.config().slow_mode_seconds;
+    let seconds = duration(cx.room);
     if seconds == 0 || !message.facts.contains(Facts::BODY) {
         return Verdict::Pass;
     }

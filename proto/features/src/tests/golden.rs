@@ -152,6 +152,27 @@ fn with_more(value: serde_json::Value) -> serde_json::Value {
 }
 
 #[test]
+fn settings_keep_their_place_in_the_stored_configuration() {
+    let stored = std::fs::read_to_string(file(7)).unwrap();
+    let fields =
+        |seconds: u32, flag: bool| format!(r#""slow_mode_seconds":{seconds},"forward_mentions":{flag}}}"#);
+    let mut world = read(&stored.replace(&fields(0, false), &fields(20, true)));
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    world.says(juliet, &format!("<presence to='{ROOM}/witch'><x xmlns='{}'/></presence>", ns::MUC));
+    let vars = ["muc#roomconfig_slow_mode_duration", "muc#roomconfig_forwardmentions"];
+    assert_eq!(vars.map(|var| world.room(ROOM).unwrap().setting(var)), [Some("20"), Some("1")]);
+    let form = format!(
+        "<x xmlns='jabber:x:data' type='submit'><field var='{}'><value>5</value></field></x>",
+        vars[0]
+    );
+    world.says(
+        juliet,
+        &format!("<iq to='{ROOM}' type='set' id='c'><query xmlns='{}'>{form}</query></iq>", ns::MUC_OWNER),
+    );
+    assert!(lines(world.store.writes()).contains(&fields(5, true)));
+}
+
+#[test]
 fn stores_of_earlier_versions_and_of_a_later_one_are_read() {
     let mut now = lines(world().store.writes());
     if std::env::var("GOLDEN").is_ok_and(|what| what == "write") {

@@ -12,8 +12,6 @@ use crate::session::strangers::Relation;
 use crate::stanza::{Condition, IqType, Kind, MessageType, Stanza, StanzaError};
 use crate::token_bucket::{Rate, TokenBucket};
 
-/// Reads of the archive because contacts retract messages. The user does not pay for them.
-const RETRACTIONS: Rate = Rate { tokens: 120, period: MINUTE };
 /// Other users with their own budget at an account.
 const USERS_MAX: usize = 10_000;
 /// Bytes of last items that an account sends to one contact who comes online again and again. Fewer bytes at once are not counted.
@@ -103,12 +101,6 @@ impl Session {
         }
         budget.answers.charge(answer.content_bytes() as u64, &rate, now);
         Some(Ok(()))
-    }
-
-    /// Whether the archive may be read once more because a contact retracts a message (XEP-0424).
-    pub fn may_search_for_contact(&mut self, env: &Env<'_>) -> bool {
-        let rare = self.transient.budget.rare.get_or_insert_default();
-        rare.retractions.take(1, &RETRACTIONS, Duration::from_millis(env.now.0))
     }
 
     /// Whether a user may send so many bytes to the subscribers of a node here. The limit is that of messages to a room.

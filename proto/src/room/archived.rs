@@ -1,4 +1,4 @@
-//! Finds messages of a room by id (XEP-0359) and replaces them with tombstones.
+//! Finds messages of a room by id (XEP-0359) and replaces them.
 
 use super::history::HistoryEntry;
 use super::{Change, Room};

@@ -1,0 +1,64 @@
+//! The parts of stored rooms and of records on links that have the name of a feature. Version 7 defined them.
+//!
+//! Two settings follow the other fields of [`Config`], and nodes of version 7 read and change them there. In memory they are
+//! ordinary settings.
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::config::Config;
+use super::settings::Settings;
+
+/// The name of the state that holds the key of a room.
+pub(super) const KEY_STATE: &str = "occupant-id";
+
+/// The form fields whose values are in [`Config::settings`].
+pub(super) const IN_CONFIG: [&str; 2] =
+    ["muc#roomconfig_slow_mode_duration", "muc#roomconfig_forwardmentions"];
+
+/// The values of [`IN_CONFIG`].
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Values {
+    slow_mode_seconds: u32,
+    forward_mentions: bool,
+}
+
+/// The other fields of a configuration.
+#[derive(Serialize, Deserialize)]
+struct Rest(#[serde(with = "Config")] Config);
+
+/// A configuration in JSON.
+#[derive(Serialize, Deserialize)]
+struct Flat {
+    #[serde(flatten)]
+    config: Rest,
+    #[serde(flatten)]
+    values: Values,
+}
+
+impl Serialize for Config {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let [seconds, flag] =
+            IN_CONFIG.map(|var| self.settings.get(var).and_then(|it| it.trim().parse().ok()).unwrap_or(0));
+        let (config, values) =
+            (Rest(self.clone()), Values { slow_mode_seconds: seconds, forward_mentions: flag > 0 });
+        match serializer.is_human_readable() {
+            true => Flat { config, values }.serialize(serializer),
+            false => (config, values).serialize(serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Config {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (Rest(config), values) = match deserializer.is_human_readable() {
+            true => Flat::deserialize(deserializer).map(|flat| (flat.config, flat.values))?,
+            false => Deserialize::deserialize(deserializer)?,
+        };
+        let numbers = IN_CONFIG.into_iter().zip([values.slow_mode_seconds, values.forward_mentions.into()]);
+        let set = numbers
+            .filter(|(_, number)| *number > 0)
+            .map(|(var, number)| (var.to_owned(), number.to_string()));
+        Ok(Self { settings: Settings(set.collect()), ..config })
+    }
+}
