@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+mod core_names;
+
 use std::path::{Path, PathBuf};
 
 const FILE_LINES_MAX: usize = 500;
@@ -335,20 +337,6 @@ fn every_feature_is_in_the_list() {
     }
     assert!(found > 30, "the features are not where this test looks");
     assert_none(faults);
-}
-
-/// The arrows keep the features out of the dependencies of the core. This rule keeps their code out of its files.
-#[test]
-fn no_core_file_names_a_feature() {
-    let names_one = |(name, text): (String, String)| {
-        let is_core = ["proto/src/", "actors/src/"].iter().any(|core| name.starts_with(core));
-        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-        // `Events` is not in the list: a node builds it from its configuration.
-        let is_exempt = name.contains("test") || name.contains("golden") || name == "proto/src/events.rs";
-        let has_feature = code.contains("muster_features") || code.contains("impl Feature for");
-        (is_core && !is_exempt && has_feature).then(|| format!("{name}: features belong in proto/features"))
-    };
-    assert_none(sources().into_iter().filter_map(names_one).collect());
 }
 
 /// Type names that do not say what the type holds: pronouns and prepositions, then names that were replaced.
