@@ -26,6 +26,7 @@ use crate::overload::login_admission::{LoginAdmission, WAITING_MAX};
 use crate::overload::pacer::Pacer;
 use crate::overload::rate_limits::RateLimits;
 use crate::poison::Quarantine;
+use crate::push_failures::PushFailures;
 use crate::redacted::Redacted;
 use crate::replication::repair::ReplicaRepair;
 use crate::sabotage;
@@ -66,6 +67,8 @@ pub struct NodeContext {
     pub quarantine: Quarantine,
     /// Limits for connections and login attempts.
     pub rate_limits: RateLimits,
+    /// App servers to which push notifications fail.
+    pub push_failures: PushFailures,
     /// Administrative requests.
     pub requests: Requests,
     /// Limits for concurrent logins.
@@ -141,6 +144,7 @@ impl NodeContext {
             quarantine: Quarantine::default(),
             login_admission,
             rate_limits,
+            push_failures: PushFailures::default(),
             requests: Requests::default(),
             leaving: AtomicBool::new(false),
             draining: AtomicBool::new(false),

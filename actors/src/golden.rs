@@ -184,7 +184,7 @@ fn every_variant_has_a_sample() {
     covers(&samples::to_socket());
     covers(&samples::words());
     covers(&samples::asks());
-    covers(&samples::orders());
+    covers(&[samples::orders(), samples::newer_orders()].concat());
     covers(&samples::items());
     covers(&samples::writes());
     covers(&samples::routed());

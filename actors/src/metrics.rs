@@ -15,6 +15,7 @@ use crate::context::NodeContext;
 pub fn describe() {
     crate::storage::measured::describe();
     crate::federation::peer_metrics::describe();
+    crate::push_failures::describe();
     describe_gauge!("muster_connections", Unit::Count, "Client connections of this node.");
     describe_gauge!("muster_accounts", Unit::Count, "Accounts in use whose owner is this node.");
     describe_gauge!(

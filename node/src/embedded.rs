@@ -23,6 +23,7 @@ const PAGES: &[Page] = pages![
     "dashboard" "Dashboard" "docs/dashboard.md",
     "api" "HTTP API" "docs/api.md",
     "events" "Webhooks and events" "docs/events.md",
+    "push" "Push notifications" "docs/push.md",
     "security" "Security" "docs/security.md",
     "metrics" "Metrics" "docs/metrics.md",
     "addresses" "Addresses" "docs/addresses.md",

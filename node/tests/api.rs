@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+#[path = "api/push.rs"]
+mod push;
 #[path = "api/roles.rs"]
 mod roles;
 

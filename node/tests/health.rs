@@ -27,6 +27,7 @@ fn a_store_that_nobody_has_used_is_reachable() {
     let mut heard = String::new();
     scrape.read_to_string(&mut heard).unwrap();
     assert!(heard.contains("\nmuster_storage_reachable 1\n"), "{heard}");
+    assert!(heard.contains("\nmuster_push_failures_total{reason=\"no_route\"} 0\n"), "{heard}");
     running.stop().unwrap();
 }
 

@@ -35,6 +35,8 @@ pub enum EventKind {
     Unavailable,
     /// The subscriptions between an account and a contact have changed.
     Subscription,
+    /// An important stanza has arrived for a user or a client that is offline, inactive or does not confirm it.
+    PushNeeded,
 }
 
 /// The events that one receiver gets.
@@ -98,6 +100,17 @@ fn write<M: Machine>(
     out.persist(wanting.iter().map(put).collect());
 }
 
+/// Whether a program gets this kind of event of the account.
+pub fn is_wanted(cx: &Cx<'_, '_>, kind: EventKind) -> bool {
+    cx.env.features.receivers().iter().any(|receiver| receiver.wants(kind, &cx.session.address))
+}
+
+/// Writes an event of the account for all receivers that want it.
+pub fn emit(cx: &mut Cx<'_, '_>, kind: EventKind, details: impl FnOnce() -> Value) {
+    let id = cx.session.next_event(cx.env.now);
+    write(cx.env.features.receivers(), kind, (&cx.session.address, id), details, cx.out);
+}
+
 fn message(stanza: &Stanza) -> Value {
     json!({
         "from": stanza.from.as_ref().map(Jid::as_str),
@@ -154,13 +167,11 @@ impl Feature for Events {
             HookPoint::Unavailable,
             HookPoint::Subscription,
         ];
+        hooks.receivers.clone_from(&self.0);
         for moment in moments {
-            let receivers = self.0.clone();
-            hooks.on(moment, move |cx, event| {
+            hooks.on(moment, |cx, event| {
                 let Some((kind, details)) = of_account(cx, event) else { return };
-                let id = cx.session.next_event(cx.env.now);
-                let address = cx.session.address.clone();
-                write(&receivers, kind, (&address, id), || details, cx.out);
+                emit(cx, kind, || details);
             });
         }
         let receivers = self.0.clone();

@@ -22,6 +22,7 @@ pub mod machine;
 pub mod next;
 pub mod options;
 pub mod pubsub;
+pub mod push;
 pub mod remote_domain;
 pub mod room;
 pub mod runtime_settings;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::accounts::{AccountQuery, Operation, Outcome};
 use crate::hooks::Features;
 use crate::options::Options;
+use crate::push::PushReport;
 use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
 use crate::sasl::Credentials;
 use crate::session::Order;
@@ -134,6 +135,8 @@ pub struct Out<M: Machine> {
     pub excess: Option<BudgetExcess>,
     /// An archive has lost entries because of its limits.
     pub expired: Option<ExpiredEntries>,
+    /// What has happened to push notifications.
+    pub pushes: Vec<PushReport>,
 }
 
 /// Entries were removed from an archive because of its limits, for metrics and the log.
@@ -300,6 +303,7 @@ impl<M: Machine> Default for Out<M> {
             effects: Vec::new(),
             excess: None,
             expired: None,
+            pushes: Vec::new(),
         }
     }
 }

@@ -4,6 +4,7 @@ mod failover;
 mod files;
 mod joining;
 mod leaving;
+mod push;
 mod slow_reader;
 
 use muster_tests::setup::gather;

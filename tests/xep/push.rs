@@ -32,6 +32,13 @@ fn becomes(player: &Player, state: &str) {
     player.reaches(&player.account());
 }
 
+/// Answers the ping that follows a message to an active client without stream management.
+fn confirms(phone: &Player) {
+    let ping = phone.hears("<iq from='capulet.lit' id='{any}' type='get'><ping xmlns='urn:xmpp:ping'/></iq>");
+    phone.says(&format!("<iq to='capulet.lit' id='{}' type='result'/>", ping.attr("id").unwrap()));
+    phone.reaches(&phone.account());
+}
+
 /// Expects one notification with the publish options, and without sender or text (§7). Returns its id.
 fn is_notified(app: &Player, node: &str) -> String {
     let field = |name, value| format!("<field var='{name}' _='{{any}}'><value>{value}</value></field>");
@@ -63,6 +70,7 @@ on_every_stage! {
     fn only_an_inactive_phone_is_notified(stage: &mut Stage) {
         let (app, romeo, phone) = cast(stage);
         chat(&romeo, &phone, "Hist!");
+        confirms(&phone);
         app.hears_nothing_more();
 
         becomes(&phone, "inactive");
@@ -73,6 +81,7 @@ on_every_stage! {
 
         becomes(&phone, "active");
         chat(&romeo, &phone, "There you are");
+        confirms(&phone);
         app.hears_nothing_more();
     }
 
@@ -105,7 +114,9 @@ on_every_stage! {
         let tablet = stage.enter("juliet@capulet.lit/tablet");
         enable(&tablet, "tablet");
         becomes(&tablet, "inactive");
+        phone.forgets();
         chat(&romeo, &tablet, "Hist!");
+        confirms(&phone);
         is_notified(&app, "tablet");
         app.hears_nothing_more();
 
@@ -120,11 +131,49 @@ on_every_stage! {
     fn only_a_permanent_error_disables_the_registration(stage: &mut Stage) {
         let (app, romeo, phone) = cast(stage);
         becomes(&phone, "inactive");
-        for (kind, condition) in [("wait", "internal-server-error"), ("cancel", "item-not-found")] {
+        // The errors answer superseded notifications, so that no retry depends on the clock.
+        let ids = [(); 13].map(|()| {
             chat(&romeo, &phone, "Hist!");
-            refuses(&app, &is_notified(&app, "phone"), kind, condition);
-        }
+            is_notified(&app, "phone")
+        });
+        ids[..12].iter().for_each(|id| refuses(&app, id, "wait", "remote-server-timeout"));
         chat(&romeo, &phone, "Juliet?");
+        refuses(&app, &is_notified(&app, "phone"), "cancel", "item-not-found");
+        chat(&romeo, &phone, "Juliet?");
+        app.hears_nothing_more();
+    }
+
+    fn calls_invitations_and_contact_requests_wake_a_phone_without_a_session(stage: &mut Stage) {
+        let (app, romeo, phone) = cast(stage);
+        phone.leaves();
+        let to_juliet = |content: &str| format!("<message to='juliet@capulet.lit' type='chat'>{content}</message>");
+        let store = "<store xmlns='urn:xmpp:hints'/>";
+        for stanza in [
+            to_juliet(&format!("<propose xmlns='urn:xmpp:jingle-message:0' id='c'/><request xmlns='urn:xmpp:receipts'/>{store}")),
+            to_juliet(&format!(
+                "<encrypted xmlns='urn:xmpp:omemo:2'><header sid='1'/><payload>AA==</payload></encrypted>\
+                 <active xmlns='http://jabber.org/protocol/chatstates'/>{store}"
+            )),
+            to_juliet("<x xmlns='jabber:x:conference' jid='hall@conference.capulet.lit'/>"),
+            "<presence to='juliet@capulet.lit' type='subscribe'/>".to_owned(),
+        ] {
+            romeo.says(&stanza);
+            is_notified(&app, "phone");
+        }
+        romeo.says(&to_juliet(&format!("<displayed xmlns='urn:xmpp:chat-markers:0' id='1'/>{store}")));
+        romeo.reaches("juliet@capulet.lit");
+        app.hears_nothing_more();
+    }
+
+    fn a_revoked_phone_is_not_notified(stage: &mut Stage) {
+        let (app, romeo, phone) = cast(stage);
+        becomes(&phone, "inactive");
+        let desk = stage.enter("juliet@capulet.lit/desk");
+        desk.says("<iq id='r' type='set'><revoke xmlns='urn:xmpp:cam:0' id='session/phone'/></iq>");
+        muster_tests::setup::listen_for(&desk, |heard| heard.attr("id") == Some("r"));
+        phone.hears_the_end("not-authorized");
+        desk.forgets();
+        chat(&romeo, &desk, "Hist!");
         app.hears_nothing_more();
     }
 

@@ -43,6 +43,7 @@ impl Socket {
             Effect::Lookup(account) => self.look_up(account, ctx),
             Effect::FindTokens { account, client } => self.find_tokens(&account, client, ctx),
             Effect::SaveTokens { account, client, tokens } => self.save_tokens(account, client, tokens, ctx),
+            Effect::Order(account, order) => self.context.order(&account, order, Default::default()),
             Effect::SaveKeys { account, keys } => self.save_keys(account, keys, ctx),
             Effect::Derive(derivation) => {
                 let derived = key_derivation::apart(move || derivation.run());

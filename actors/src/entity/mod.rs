@@ -363,6 +363,7 @@ impl<M: EntityKind> EntityActor<M> {
         if let Some(expired) = &out.expired {
             crate::metrics::archive_expired(&context, expired);
         }
+        out.pushes.iter().for_each(|report| context.push_failures.record(report, env.now));
         // A program that is told of a refusal may send its message again with the same key.
         let is_refusal = |effect: &_| matches!(effect, Effect::Route(it) if context.is_awaited_refusal(it));
         if delivery.said.is_none()

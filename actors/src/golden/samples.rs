@@ -121,6 +121,11 @@ pub(super) fn orders() -> Vec<Order> {
     ]
 }
 
+/// The orders that version 7 does not have.
+pub(super) fn newer_orders() -> Vec<Order> {
+    vec![Order::LogOut("phone".into())]
+}
+
 pub(super) fn items() -> Vec<Item> {
     let mut items: Vec<Item> = orders().into_iter().map(|order| Item::Order(bare(JULIET), order)).collect();
     items.extend([
@@ -415,6 +420,11 @@ pub(super) fn all() -> Vec<Record> {
     let node = PubsubNode::address_of("pubsub.capulet.lit", "news").unwrap();
     all.extend(of_kind::<PubsubNode>(node.as_str(), vec![created]));
     all.extend(of_kind::<Host>("capulet.lit", vec![]));
+    all.extend(newer_orders().into_iter().map(|order| {
+        let routed = RoutedMessage::Input(Session::ID, bare(JULIET), Input::Order(order));
+        let attempt = Attempt::First;
+        Record::new(NodeMessage::Delivery { epoch: 12, number: 251, key: key(), attempt, routed }, ())
+    }));
     all
 }
 

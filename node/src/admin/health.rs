@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use muster_actors::{Status, System};
+use muster_actors::{FailingAppServer, Status, System};
 use muster_cluster::State;
+use muster_proto::push::PushFailure;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -23,6 +24,10 @@ pub(crate) struct NodeHealth {
     #[schema(inline)]
     certificates: Vec<Certificate>,
     warnings: Vec<String>,
+    /// The app servers to which push notifications fail, by domain: `reason`, `failures`, and the time `at` of the last failure.
+    #[serde(default)]
+    #[schema(value_type = Object)]
+    push: BTreeMap<String, FailingAppServer>,
     /// A hash of the settings that should be the same at all nodes.
     settings: String,
 }
@@ -69,6 +74,7 @@ pub(crate) fn of_node(system: &System, config: &Config) -> NodeHealth {
         ready: system.is_ready().err().map(str::to_owned),
         certificates: certificates.collect(),
         warnings,
+        push: system.failing_app_servers(),
         settings: settings::fingerprint(config),
     }
 }
@@ -82,6 +88,48 @@ fn settings_differ(nodes: &[&NodeHealth]) -> bool {
     nodes
         .iter()
         .any(|one| nodes.iter().any(|other| one.version == other.version && one.settings != other.settings))
+}
+
+/// One warning for each app server to which push notifications fail.
+fn push_warnings(nodes: &[&NodeHealth]) -> Vec<Warning> {
+    let mut reports: Vec<_> = nodes.iter().flat_map(|node| &node.push).collect();
+    reports.sort_by_key(|(_, server)| server.at);
+    let mut servers = BTreeMap::new();
+    for (domain, server) in reports {
+        let earlier = servers.get(domain).map_or(0, |(_, failures)| *failures);
+        servers.insert(domain, (server.reason, earlier + server.failures));
+    }
+    let describe = |(domain, (reason, failures))| {
+        let (why, fix) = push_advice(reason);
+        let what = format!("Push notifications to {domain} are not delivered: {why}. Failures: {failures}.");
+        warning(Severity::Warning, what, fix)
+    };
+    servers.into_iter().map(describe).collect()
+}
+
+/// The cause of a failure, and the action that resolves it.
+fn push_advice(reason: PushFailure) -> (&'static str, &'static str) {
+    let retried =
+        "Notifications are repeated for a day. If this persists, contact the operator of the app server.";
+    match reason {
+        PushFailure::NoRoute => (
+            "federation is off or excludes this domain",
+            "Phones are not woken for messages and calls. Turn federation on and allow this domain: see docs/push.md.",
+        ),
+        PushFailure::Unreachable => (
+            "the app server cannot be reached",
+            "Check DNS, outgoing connections to port 5269 and the certificate of your domain. Notifications are repeated for a day.",
+        ),
+        PushFailure::Error => ("the app server answers with errors", retried),
+        PushFailure::Timeout => ("the app server does not answer", retried),
+        PushFailure::Abandoned => {
+            ("the app server has failed for a day", "Contact the operator of the app server.")
+        }
+        PushFailure::Refused => (
+            "the app server refuses registrations",
+            "A single refusal is normal after a user has removed the app. If there are many, contact the operator of the app server.",
+        ),
+    }
 }
 
 /// Warnings about the cluster, and those of its nodes.
@@ -112,7 +160,9 @@ pub(crate) fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHeal
         let fix = "Start another node: if this one dies now, its sessions end.";
         warnings.push(warning(Severity::Error, "Only one node is left.".to_owned(), fix));
     }
-    if settings_differ(&nodes.values().flatten().collect::<Vec<_>>()) {
+    let answers: Vec<_> = nodes.values().flatten().collect();
+    warnings.extend(push_warnings(&answers));
+    if settings_differ(&answers) {
         let fix = "Users get different answers from different nodes. The page Settings shows what differs. Change the files, and start \
                    the nodes again, one after the other.";
         warnings.push(warning(Severity::Warning, "The nodes have different settings.".to_owned(), fix));

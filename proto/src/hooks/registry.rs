@@ -9,6 +9,7 @@ use minidom::Element;
 use super::room::RoomHooks;
 use super::{AddressKind, Answer, Budgets, Cx, Feature, Handler, Spec, State, state};
 use crate::accounts::Revocation;
+use crate::events::Receiver;
 use crate::form::Form;
 use crate::host::Host;
 use crate::machine::{Env, Out};
@@ -53,6 +54,7 @@ pub enum HookPoint {
     Resumed,
     Gone,
     Subscription,
+    Requested,
     ClientState,
     Revoked,
     Timer,
@@ -81,9 +83,11 @@ pub enum Event<'a> {
     Gone,
     /// The subscriptions between the account and this contact have changed.
     Subscription(&'a BareJid),
+    /// A new subscription request waits for the user's answer. The available clients got it.
+    Requested(&'a Stanza),
     /// A client says whether its user looks at it (XEP-0352).
     ClientState(bool),
-    /// Clients have lost their access. Their sessions end after this event.
+    /// Clients have lost their access. Their sessions end after this event, unless they have logged out themselves.
     Revoked(&'a Revocation),
     /// A time has come that a state has named ([`State::next_timer`]), or another one.
     Timer,
@@ -103,6 +107,7 @@ impl Event<'_> {
             Self::Resumed => HookPoint::Resumed,
             Self::Gone => HookPoint::Gone,
             Self::Subscription(_) => HookPoint::Subscription,
+            Self::Requested(_) => HookPoint::Requested,
             Self::ClientState(_) => HookPoint::ClientState,
             Self::Revoked(_) => HookPoint::Revoked,
             Self::Timer => HookPoint::Timer,
@@ -153,12 +158,13 @@ pub struct Hooks {
     interceptors: Vec<Handler<Option<Answer>>>,
     filters: [Vec<OnStanza>; 3],
     host_filters: Vec<OnHostStanza>,
-    events: [Vec<OnEvent>; 13],
+    events: [Vec<OnEvent>; HookPoint::Timer as usize + 1],
     hides: Vec<HidesPresence>,
     inactive: Vec<fn(&Resource) -> bool>,
     external_filters: Vec<OnExternal>,
     component_greetings: Vec<OnComponentOpened>,
     nodes: Vec<(&'static str, NodeHooks)>,
+    pub(crate) receivers: Vec<Receiver>,
     pub(super) room: RoomHooks,
 }
 
@@ -303,6 +309,11 @@ impl Features {
     /// The implemented specifications, in order.
     pub fn specs(&self) -> &[Spec] {
         &self.specs
+    }
+
+    /// The programs that get events.
+    pub(crate) fn receivers(&self) -> &[Receiver] {
+        &self.hooks.receivers
     }
 
     /// The features that disco#info announces at a kind of address: sorted, each once.

@@ -11,7 +11,7 @@ use crate::testing::{World, options};
 /// Registers every hook and records its calls.
 struct RecordingFeature(Arc<Mutex<BTreeSet<String>>>);
 
-const MOMENTS: [HookPoint; 13] = [
+const MOMENTS: [HookPoint; 14] = [
     HookPoint::Sent,
     HookPoint::Delivered,
     HookPoint::Kept,
@@ -22,6 +22,7 @@ const MOMENTS: [HookPoint; 13] = [
     HookPoint::Resumed,
     HookPoint::Gone,
     HookPoint::Subscription,
+    HookPoint::Requested,
     HookPoint::ClientState,
     HookPoint::Revoked,
     HookPoint::Timer,
@@ -118,7 +119,7 @@ fn every_hook_is_called() {
     world.closes(romeo);
     let revoke = crate::session::Order::Revoke(Default::default());
     world.session_input("juliet@capulet.lit", crate::session::Input::Order(revoke));
-    let declared = 12 + 4 + 2 + 8 + 2;
+    let declared = 13 + 4 + 2 + 8 + 2;
     let seen = seen.lock().unwrap();
     assert_eq!(seen.len(), declared, "some hooks are never called; these are: {seen:?}");
 }

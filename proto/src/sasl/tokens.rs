@@ -21,6 +21,8 @@ pub const CLIENTS_MAX: usize = 32;
 const ROTATION_TIME: u64 = 24 * 60 * 60 * 1_000;
 /// The maximum length of the stored name of a program or device, in characters.
 const NAME_CHARS_MAX: usize = 64;
+/// Bytes of the id of a device in a resource, before their encoding in Base64.
+const DEVICE_BYTES: usize = 9;
 
 /// The tokens of one client: the token in use, and the new token that the client has not used yet (§5).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,10 +77,13 @@ pub fn client_name(agent: &str) -> String {
 
 /// The part of a resource's name that is the same each time for a client of this name (XEP-0386 §3.2.1).
 pub fn resource_of(account: &str, client: &str, secret: &[u8; 32]) -> String {
-    /// Bytes of that part.
-    const BYTES: usize = 9;
     let id = Hash::Sha256.hmac(secret, format!("resource {account} {client}").as_bytes());
-    URL_SAFE_NO_PAD.encode(&id[..BYTES])
+    URL_SAFE_NO_PAD.encode(&id[..DEVICE_BYTES])
+}
+
+/// The device of a resource: its last part if that has the length of a result of [`resource_of`], or else the whole resource.
+pub fn device_of(resource: &str) -> &str {
+    resource.rsplit('/').next().filter(|id| id.len() == DEVICE_BYTES * 4 / 3).unwrap_or(resource)
 }
 
 /// Whether a resource belongs to a device. `device` is a whole resource, or a result of [`resource_of`].

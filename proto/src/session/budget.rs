@@ -93,7 +93,7 @@ pub(crate) struct Budget {
     rare: Option<Box<ExtraBudgets>>,
 }
 
-/// State that few accounts have: those that have exceeded a budget, and those whose apps are woken.
+/// State that few accounts have: mostly those that have exceeded a budget.
 #[derive(Clone, Debug, Default)]
 struct ExtraBudgets {
     /// The budgets of other senders, by their relation to the user.

@@ -153,6 +153,7 @@ impl Session {
             Verdict::Drop => return,
             Verdict::Refuse(error) => return out.refuse(&stanza, error),
         }
+        self.transient.is_refused = false;
         let resource = stanza.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
         let delivered = match decide_delivery(stanza.kind, self.exists, resource, &self.resources) {
             DeliveryDecision::Deliver(sids) => {
@@ -196,6 +197,7 @@ impl Session {
     /// Refuses a message that no client received. The `by` attribute names the account, so that a room can distinguish
     /// this error from an error of the client.
     pub(super) fn refuse_message(&mut self, message: &Stanza, error: StanzaError, out: &mut Out<Self>) {
+        self.transient.is_refused = true;
         // If this owner dies, the next owner must not deliver the message to a later session.
         if self.exists {
             self.commit(Change::Refused, out);

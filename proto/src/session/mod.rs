@@ -186,6 +186,8 @@ pub enum Order {
     Revoke(Revocation),
     /// This other account was removed: remove it from the roster and from all nodes.
     Forget(BareJid),
+    /// This device has invalidated its token to log out (XEP-0484 §3.6): end its push registrations.
+    LogOut(#[serde(with = "crate::wire::VariantSince::<8>")] String),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
@@ -343,6 +345,7 @@ impl Machine for Session {
             Input::Order(Order::Remove) => self.remove(env, out),
             Input::Order(Order::Revoke(revocation)) => self.revoke(&revocation, env, out),
             Input::Order(Order::Forget(account)) => self.forget_account(&account, env, out),
+            Input::Order(Order::LogOut(device)) => self.log_out(device, env, out),
             Input::Order(Order::EndStreams) => self.end_streams(env, out),
             Input::Order(Order::EndResource(name)) => self.end_resource(&name, env, out),
             Input::Order(Order::Unreachable(_)) => {}
@@ -372,6 +375,7 @@ impl Machine for Session {
     fn is_idle(&self) -> bool {
         self.resources.is_empty()
             && self.ended.is_empty()
+            && self.features.next_timer().is_none()
             && self.transient.questions == 0
             && self.transient.unstored.due().is_none()
     }

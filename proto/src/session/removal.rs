@@ -52,6 +52,12 @@ impl Session {
         out.persist(vec![revocation.confirmation(&self.address)]);
     }
 
+    /// A device has given up its access. The client ends its session itself.
+    pub(super) fn log_out(&mut self, device: String, env: &Env<'_>, out: &mut Out<Self>) {
+        let revocation = Revocation { device: Some(device), ..Revocation::default() };
+        self.tell_features(None, &Event::Revoked(&revocation), env, out);
+    }
+
     fn end_revoked(&mut self, revocation: &Revocation, env: &Env<'_>, out: &mut Out<Self>) {
         let why = StreamError::because(StreamCondition::NotAuthorized, "please log in again");
         for sid in self.sids() {
@@ -78,6 +84,7 @@ impl Session {
 
     /// The account was deleted (XEP-0077 §3.2): contacts and clients are told, and all its data is removed.
     pub(super) fn remove(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        self.tell_features(None, &Event::Revoked(&Revocation::default()), env, out);
         let why =
             StreamError::because(StreamCondition::NotAuthorized, "this account does not exist any more");
         for sid in self.sids() {

@@ -7,6 +7,7 @@ use jid::BareJid;
 
 use super::subscription::{State, Verb};
 use super::{Item, Session};
+use crate::hooks::Event;
 use crate::machine::{Env, Out};
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, PresenceType, Stanza, StanzaError};
@@ -126,6 +127,9 @@ impl Session {
         }
         if step.passes {
             self.tell_subscription(verb, &stanza, env, out);
+        }
+        if is_new_request {
+            self.tell_features(None, &Event::Requested(&stanza), env, out);
         }
         if step.approves {
             self.approve(&contact, out);

@@ -30,6 +30,8 @@ pub(crate) struct TransientState {
     pub(super) overflowing: Vec<u64>,
     /// The id of the current message in the account's archive.
     pub(super) archived: Option<u64>,
+    /// Whether the current message was refused.
+    pub(super) is_refused: bool,
     /// The state of features that is not replicated.
     features: Transient,
     /// Unanswered requests of the server.
@@ -72,6 +74,11 @@ impl Session {
     /// The id of the current message in the account's archive, if it was archived.
     pub fn just_archived(&self) -> Option<u64> {
         self.transient.archived
+    }
+
+    /// Whether the message of [`Event::Delivered`](crate::hooks::Event::Delivered) was returned to its sender.
+    pub fn just_refused(&self) -> bool {
+        self.transient.is_refused
     }
 
     /// Stores the id of the current message in the archive.

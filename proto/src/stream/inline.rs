@@ -12,7 +12,7 @@ use crate::machine::{Env, Resumption};
 use crate::ns;
 use crate::sasl::tokens::{TokenRequest, client_name, resource_of};
 use crate::sasl::{Exchange, Mechanism};
-use crate::session::SessionRequest;
+use crate::session::{Order, SessionRequest};
 use crate::stanza::Condition;
 use crate::store::StoreError;
 use crate::xml::{self, Build, el, writer};
@@ -124,6 +124,12 @@ impl Stream {
     ) -> Result<State, StreamError> {
         let given = requests.given.take();
         match saved {
+            Ok(()) if requests.invalidates && given.is_none() => {
+                let device = self.shown.as_ref().and_then(|shown| shown.device.clone());
+                if let Some((account, device)) = self.account().zip(device) {
+                    out.push(Effect::Order(account.clone(), Order::LogOut(device)));
+                }
+            }
             Ok(()) => requests.answers.extend(given),
             Err(_) if requests.invalidates => {
                 let why = "your token could not be ended; please try again";

@@ -166,6 +166,8 @@ pub enum Effect {
         /// `None`: it has none any more.
         tokens: Option<ClientTokens>,
     },
+    /// Send an order to the session of this account.
+    Order(BareJid, crate::session::Order),
     /// Add keys to what is stored of this account's password, unless that has changed ([`NewKeys::add_to`]), and say
     /// [`Input::KeysSaved`].
     SaveKeys {

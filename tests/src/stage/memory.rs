@@ -176,6 +176,9 @@ impl Machines {
                 let saved = self.world.store.write(&writes).map(drop);
                 self.feed(number, Input::TokensSaved(saved));
             }
+            Effect::Order(account, order) => {
+                self.world.session_input(account.as_str(), muster_proto::session::Input::Order(order));
+            }
             Effect::SaveKeys { .. } | Effect::VerifyPassword(_) => {
                 panic!("all accounts in memory have all keys")
             }

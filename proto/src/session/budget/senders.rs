@@ -18,17 +18,12 @@ const USERS_MAX: usize = 10_000;
 const ITEMS: Rate = Rate { tokens: 4 * 1024 * 1024, period: MINUTE };
 const ITEMS_FREE: usize = 8 * 1024;
 
-/// Notifications of one account to servers of apps, for each [`Relation`]. More would not wake a phone faster.
-const NOTIFICATIONS: Rate = Rate { tokens: 120, period: MINUTE };
-
 /// Logins at which the account does not pay for the subscription requests that wait for its answer.
 const FREE_LOGINS: Rate = Rate { tokens: 6, period: MINUTE };
 
 /// The remaining budget of all senders with one [`Relation`] to the user.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SenderBudget {
-    /// Notifications to servers of apps.
-    notifications: TokenBucket,
     /// Copies of messages for the many clients of an account.
     copies: TokenBucket,
     /// Events for subscribers, in points.
@@ -44,11 +39,6 @@ pub(super) struct SenderBudget {
 impl Session {
     fn budget_of(&mut self, relation: Relation) -> &mut SenderBudget {
         &mut self.transient.budget.rare.get_or_insert_default().senders[relation as usize]
-    }
-
-    /// Whether such a sender may cause one more notification to the server of an app (XEP-0357).
-    pub fn may_notify(&mut self, sender: Relation, env: &Env<'_>) -> bool {
-        self.budget_of(sender).notifications.take(1, &NOTIFICATIONS, Duration::from_millis(env.now.0))
     }
 
     /// Whether strangers who have subscribed to nodes of the account may get so many bytes of events now.

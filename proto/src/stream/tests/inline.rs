@@ -221,6 +221,8 @@ fn a_client_gets_a_token_logs_in_with_it_and_ends_it() {
     let mut scene = uses_token(token, &stored, "invalidate='true'");
     assert!(matches!(scene.next(), Effect::LoggedIn(_)));
     assert!(matches!(scene.next(), Effect::SaveTokens { tokens: None, .. }));
+    scene.answers(Input::TokensSaved(Ok(())));
+    assert!(matches!(scene.next(), Effect::Order(_, crate::session::Order::LogOut(_))));
     let mut scene = uses_token("another", &stored, "");
     assert_eq!(scene.fails_to_log_in().2, "the token is not valid");
 }

@@ -1,0 +1,132 @@
+//! Counts the push notifications of this node's accounts, and remembers the app servers that fail.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use metrics::{Unit, counter, describe_counter};
+use muster_proto::machine::Timestamp;
+use muster_proto::push::{PushFailure, PushOutcome, PushReport};
+use serde::{Deserialize, Serialize};
+
+use crate::System;
+
+/// The number of remembered app servers. Users choose the names, so the one with the fewest failures makes room.
+const SERVERS_MAX: usize = 32;
+/// An app server is forgotten this long after its last failure, in milliseconds.
+const MEMORY_MILLIS: u64 = 3_600_000;
+
+/// An app server that has accepted no notification since its failures.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailingAppServer {
+    /// The reason of the last failure.
+    pub reason: PushFailure,
+    /// The number of failures in a row.
+    pub failures: u64,
+    /// The time of the last failure.
+    pub at: Timestamp,
+}
+
+/// The failing app servers, by domain.
+#[derive(Default)]
+pub struct PushFailures(Mutex<BTreeMap<String, FailingAppServer>>);
+
+/// Registers the metrics. All series exist from the start, so that an alert sees the first failure.
+pub(crate) fn describe() {
+    describe_counter!(
+        "muster_push_notifications_total",
+        Unit::Count,
+        "Push notifications, by outcome (sent, accepted, delayed)."
+    );
+    describe_counter!(
+        "muster_push_failures_total",
+        Unit::Count,
+        "Push notifications that were not delivered, by reason (see docs/push.md)."
+    );
+    let failures = PushFailure::ALL.map(PushOutcome::Failed);
+    for outcome in
+        [PushOutcome::Sent, PushOutcome::Accepted, PushOutcome::Delayed].into_iter().chain(failures)
+    {
+        count(outcome, 0);
+    }
+}
+
+fn count(outcome: PushOutcome, number: u64) {
+    let notifications =
+        |outcome: &'static str| counter!("muster_push_notifications_total", "outcome" => outcome);
+    let counter = match outcome {
+        PushOutcome::Sent => notifications("sent"),
+        PushOutcome::Accepted => notifications("accepted"),
+        PushOutcome::Delayed => notifications("delayed"),
+        PushOutcome::Failed(reason) => counter!("muster_push_failures_total", "reason" => reason.name()),
+    };
+    counter.increment(number);
+}
+
+impl PushFailures {
+    /// Records the report of an account.
+    pub(crate) fn record(&self, PushReport { domain, outcome }: &PushReport, now: Timestamp) {
+        count(*outcome, 1);
+        let servers = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let reason = match *outcome {
+            PushOutcome::Sent | PushOutcome::Delayed => return,
+            PushOutcome::Accepted => {
+                servers().remove(&**domain);
+                return;
+            }
+            PushOutcome::Failed(reason) => reason,
+        };
+        let mut servers = servers();
+        servers.retain(|_, server| server.is_recent(now));
+        let failures = servers.remove(&**domain).map_or(0, |server| server.failures) + 1;
+        if servers.len() >= SERVERS_MAX
+            && let Some(least) =
+                servers.iter().min_by_key(|(_, it)| it.failures).map(|(name, _)| name.clone())
+        {
+            servers.remove(&least);
+        }
+        servers.insert(domain.to_string(), FailingAppServer { reason, failures, at: now });
+    }
+
+    fn recent(&self, now: Timestamp) -> BTreeMap<String, FailingAppServer> {
+        let mut servers = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        servers.retain(|_, server| server.is_recent(now));
+        servers
+    }
+}
+
+impl FailingAppServer {
+    fn is_recent(&self, now: Timestamp) -> bool {
+        now.0 < self.at.0 + MEMORY_MILLIS
+    }
+}
+
+impl System {
+    /// The app servers to which notifications of this node have failed in the last hour, by domain.
+    pub fn failing_app_servers(&self) -> BTreeMap<String, FailingAppServer> {
+        self.context().push_failures.recent(crate::now())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_app_server_is_listed_until_it_accepts_a_notification_or_an_hour_passes() {
+        let (servers, now) = (PushFailures::default(), Timestamp(1));
+        let report =
+            |domain: &str, outcome| servers.record(&PushReport { domain: domain.into(), outcome }, now);
+        let failed = PushOutcome::Failed(PushFailure::Timeout);
+        for outcome in [failed, PushOutcome::Sent, failed] {
+            report("push.example", outcome);
+        }
+        (0..100).for_each(|number| report(&format!("x{number}.example"), failed));
+        assert_eq!(
+            (servers.recent(now).len(), servers.recent(now)["push.example"].failures),
+            (SERVERS_MAX, 2)
+        );
+        assert!(servers.recent(Timestamp(1 + MEMORY_MILLIS)).is_empty());
+        report("push.example", PushOutcome::Accepted);
+        assert!(!servers.recent(now).contains_key("push.example"));
+    }
+}

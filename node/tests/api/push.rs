@@ -1,0 +1,32 @@
+//! Push notifications that cannot be delivered.
+
+use std::time::Instant;
+
+use muster_actors::storage::Batch;
+use muster_proto::store::{Key, Write, collection};
+
+use super::*;
+
+#[test]
+fn the_health_page_advises_to_turn_federation_on() {
+    let api = Api::new();
+    let registration = json!([{ "number": 1, "service": "push.example", "node": "phone", "options": null }]);
+    let key = Key::new(collection::FEATURES, "juliet@capulet.lit");
+    let batch =
+        Batch::unfenced(vec![Write::SetField(key, "push".into(), registration.to_string().into_bytes())]);
+    let storage = api.running.as_ref().unwrap().system().unwrap().storage();
+    actix_rt::Runtime::new().unwrap().block_on(storage.write(batch)).unwrap();
+    api.does("POST", "/accounts", "/accounts", json!({ "jid": "juliet@capulet.lit", "password": "secret" }));
+    api.does("POST", "/messages", "/messages", json!({ "to": "juliet@capulet.lit", "body": "Good morrow" }));
+    let start = Instant::now();
+    let warning = loop {
+        let health = api.does("GET", "/cluster/health", "/cluster/health", Value::Null);
+        let mut warnings = health["warnings"].as_array().unwrap().iter().map(Value::to_string);
+        if let Some(warning) = warnings.find(|warning| warning.contains("push.example")) {
+            break warning;
+        }
+        assert!(start.elapsed() < Duration::from_secs(60), "{health}");
+    };
+    assert!(warning.contains("federation is off") && warning.contains("Turn federation on"), "{warning}");
+    api.running.unwrap().stop().unwrap();
+}

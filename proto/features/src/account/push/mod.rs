@@ -1,0 +1,285 @@
+//! Push Notifications (XEP-0357): the server wakes a device through the server of its app.
+//!
+//! Each important stanza causes at most one notification for each device, and the decision starts when the stanza arrives at the
+//! account. A device without a session, without a connection or with an inactive client is notified at once. Any other device is
+//! notified unless it confirms the stanza in time. Programs get the event `push_needed` by the same rule.
+
+mod outbox;
+mod registrations;
+mod unconfirmed;
+
+use jid::Jid;
+use muster_proto::accounts::Revocation;
+use muster_proto::classify::{Content, Wake, classify};
+use muster_proto::events::{self, EventKind};
+use muster_proto::hooks::{AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, Verdict};
+use muster_proto::ns;
+use muster_proto::session::strangers::Relation;
+use muster_proto::session::{Resource, Session};
+use muster_proto::stanza::{Facts, IqType, Kind, MessageType, Stanza};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::client_state;
+use outbox::Budget;
+
+const DAY_MILLIS: u64 = 86_400_000;
+/// An event does not name a longer stanza id, in bytes.
+const ID_BYTES_MAX: usize = 256;
+
+/// XEP-0357.
+pub struct Push;
+
+/// What a stanza is, in the event for programs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum AlertKind {
+    Message,
+    Call,
+    CallUpdate,
+    Invitation,
+    ContactRequest,
+    Amendment,
+}
+
+/// Why a program should notify a user.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reason {
+    /// No client takes the stanza.
+    Offline,
+    /// The client is inactive or has lost its connection.
+    Asleep,
+    /// The client has not confirmed the stanza.
+    Unacknowledged,
+}
+
+/// The description of a stanza that needs a notification.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Alert {
+    kind: AlertKind,
+    from: Option<Jid>,
+    id: Option<String>,
+    /// The number of stanzas that the user should see; 0 if the app only has to update its display.
+    count: u32,
+}
+
+impl Alert {
+    /// Describes a stanza for this account. `None`: the stanza needs no notification.
+    pub fn of(stanza: &Stanza, session: &Session) -> Option<Self> {
+        let class = classify(stanza);
+        let count = match class.wake(session) {
+            Wake::No => return None,
+            Wake::Silent => 0,
+            Wake::Alert => 1,
+        };
+        let kind = match class.content {
+            Content::Call => AlertKind::Call,
+            Content::CallUpdate => AlertKind::CallUpdate,
+            Content::Invitation => AlertKind::Invitation,
+            Content::ContactRequest => AlertKind::ContactRequest,
+            Content::Amendment => AlertKind::Amendment,
+            _ => AlertKind::Message,
+        };
+        let id = stanza.id.as_deref().filter(|id| id.len() <= ID_BYTES_MAX).map(ToOwned::to_owned);
+        Some(Self { kind, from: stanza.from.clone(), id, count })
+    }
+
+    fn is_call(&self) -> bool {
+        self.kind == AlertKind::Call
+    }
+}
+
+impl Feature for Push {
+    fn spec(&self) -> Spec {
+        Spec::xep("XEP-0357", "0.4.1", "Push Notifications")
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.announce(AddressKind::Account, &[ns::PUSH]);
+        hooks.state::<registrations::Registrations>();
+        hooks.state::<outbox::Outbox>();
+        hooks.state::<unconfirmed::Unconfirmed>();
+        hooks.iq_set(AddressKind::Account, ns::PUSH, "enable", |cx, iq| registrations::enable(cx, iq).into());
+        hooks.iq_set(AddressKind::Account, ns::PUSH, "disable", |cx, iq| {
+            registrations::disable(cx, iq).into()
+        });
+        hooks.filter(Filter::ToAccount, |cx, stanza| match stanza.kind {
+            Kind::Iq(IqType::Result | IqType::Error) => outbox::answered(cx, stanza),
+            Kind::Message(_) => registrations::disabled_remotely(cx, stanza),
+            Kind::Iq(_) | Kind::Presence(_) => Verdict::Pass,
+        });
+        for point in [
+            HookPoint::Delivered,
+            HookPoint::Requested,
+            HookPoint::Sent,
+            HookPoint::Bound,
+            HookPoint::Resumed,
+            HookPoint::ClientState,
+            HookPoint::Detached,
+            HookPoint::Gone,
+            HookPoint::Revoked,
+            HookPoint::Timer,
+        ] {
+            hooks.on(point, handle);
+        }
+    }
+}
+
+fn handle(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+    match (*event, cx.sid) {
+        // A contact repeats its request at each login, so only `Event::Requested` counts.
+        (Event::Delivered(stanza, _), _) if matches!(stanza.kind, Kind::Presence(_)) => {}
+        (Event::Delivered(stanza, served), _) => arrived(cx, stanza, served),
+        (Event::Requested(request), _) => {
+            let served: Vec<_> = cx.session.available().map(|client| client.sid).collect();
+            arrived(cx, request, &served);
+        }
+        (Event::Sent(stanza), _) if matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error)) => {
+            unconfirmed::answered(cx, stanza);
+        }
+        (Event::Bound | Event::Resumed | Event::ClientState(true), Some(sid)) => woke_up(cx, sid),
+        (Event::Detached | Event::Gone, Some(sid)) => notify_client(cx, sid, None),
+        (Event::Revoked(revocation), _) => revoke(cx, revocation),
+        (Event::Timer, _) => on_timer(cx),
+        _ => {}
+    }
+}
+
+/// Whether a device of the account has a registration.
+pub fn has_registrations(session: &Session) -> bool {
+    !registrations::all(session).is_empty()
+}
+
+/// The number of the newest registration of a client's device. It stays the same across logins.
+pub fn registration_of(session: &Session, client: &Resource) -> Option<u64> {
+    registrations::of_client(session, client.sid).last().map(|registration| registration.number)
+}
+
+/// Whether the registration with this number still exists.
+pub fn is_registered(session: &Session, number: u64) -> bool {
+    registrations::find(session, number).is_some()
+}
+
+/// Notifies one registration of a stanza, if the stanza needs a notification.
+pub fn notify(cx: &mut Cx<'_, '_>, number: u64, sender: Relation, stanza: &Stanza) {
+    let Some(alert) = Alert::of(stanza, cx.session) else { return };
+    outbox::send(cx, number, alert.count, Some(Budget { sender, is_call: alert.is_call() }));
+}
+
+/// Writes the event `push_needed`, if a program gets it. `client` is a resource.
+pub fn needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reason, alert: &Alert) {
+    let Alert { kind, from, id, count } = alert;
+    events::emit(
+        cx,
+        EventKind::PushNeeded,
+        || json!({ "client": client, "reason": reason, "kind": kind, "from": from, "id": id, "count": count }),
+    );
+}
+
+/// A new stanza has arrived at the account. The clients in `served` got it.
+fn arrived(cx: &mut Cx<'_, '_>, stanza: &Stanza, served: &[u64]) {
+    let has_receivers = events::is_wanted(cx, EventKind::PushNeeded);
+    if !has_receivers && !has_registrations(cx.session) {
+        return;
+    }
+    let is_for_all = is_for_all_devices(cx.session, stanza, served);
+    if served.is_empty() && !is_for_all {
+        return;
+    }
+    let Some(alert) = Alert::of(stanza, cx.session) else { return };
+    let session = &*cx.session;
+    let budget = Budget { sender: session.relation(stanza.from.as_ref()), is_call: alert.is_call() };
+    // A client that does not take a stored message counts as absent.
+    let is_present = |client: &Resource| !served.is_empty() || client.wants_messages();
+    let concerns = |client: &&Resource| {
+        (served.contains(&client.sid) || is_for_all && is_present(client))
+            && (has_receivers || registration_of(session, client).is_some())
+    };
+    let is_asleep = |client: &Resource| client_state::is_inactive(client) || !client.is_attached();
+    let clients: Vec<_> =
+        session.resources.iter().filter(concerns).map(|it| (it.sid, is_asleep(it))).collect();
+    let absent = registrations::all(session)
+        .iter()
+        .filter(|it| is_for_all && !it.client(session).is_some_and(is_present));
+    let absent: Vec<_> = absent.map(|registration| registration.number).collect();
+    if !session.resources.iter().any(is_present) {
+        needed(cx, None, Reason::Offline, &alert);
+    }
+    absent.into_iter().for_each(|number| outbox::send(cx, number, alert.count, Some(budget)));
+    for (sid, is_asleep) in clients {
+        match is_asleep {
+            true => notify_client(cx, sid, Some((&alert, budget))),
+            false => unconfirmed::add(cx, sid, alert.clone(), served.is_empty()),
+        }
+    }
+}
+
+/// Whether devices that did not get a stanza can get it later: as a carbon copy, from the archive or from the offline store.
+fn is_for_all_devices(session: &Session, stanza: &Stanza, served: &[u64]) -> bool {
+    let facts = stanza.facts;
+    match stanza.kind {
+        Kind::Presence(_) => true,
+        Kind::Message(MessageType::Normal | MessageType::Chat) if served.is_empty() => {
+            !session.just_refused()
+        }
+        Kind::Message(MessageType::Normal | MessageType::Chat) => {
+            // A room sends a private message to each client of the occupant (XEP-0045 §7.5).
+            let is_from_occupant = stanza.from.as_ref().is_some_and(Jid::is_full)
+                && (facts.contains(Facts::MUC_USER)
+                    || session.relation(stanza.from.as_ref()) == Relation::Room);
+            !is_from_occupant
+                && (facts.may_be_archived() || !facts.intersects(Facts::PRIVATE | Facts::NO_COPY))
+        }
+        Kind::Message(_) | Kind::Iq(_) => false,
+    }
+}
+
+/// Sends the device of a client one notification for its unconfirmed stanzas and a new one.
+///
+/// Without a new stanza no budget applies, because deadlines and lost connections are rare enough.
+fn notify_client(cx: &mut Cx<'_, '_>, sid: u64, new: Option<(&Alert, Budget)>) {
+    let earlier = unconfirmed::take(cx, sid);
+    let Some(client) = cx.session.resource(sid).filter(|_| new.is_some() || !earlier.is_empty()) else {
+        return;
+    };
+    let (jid, mut count) = (client.jid.clone(), 0_u32);
+    let earlier = earlier.iter().map(|alert| (alert, Reason::Unacknowledged));
+    for (alert, reason) in earlier.chain(new.map(|(alert, _)| (alert, Reason::Asleep))) {
+        needed(cx, Some(jid.resource().as_str()), reason, alert);
+        count = count.saturating_add(alert.count);
+    }
+    for number in numbers_of(cx.session, sid) {
+        outbox::send(cx, number, count, new.map(|(_, budget)| budget));
+    }
+}
+
+fn numbers_of(session: &Session, sid: u64) -> Vec<u64> {
+    registrations::of_client(session, sid).map(|registration| registration.number).collect()
+}
+
+/// The app is running, so its earlier notifications need not be repeated.
+fn woke_up(cx: &mut Cx<'_, '_>, sid: u64) {
+    numbers_of(cx.session, sid).into_iter().for_each(|number| outbox::cancel(cx, number));
+    registrations::note_login(cx, sid);
+}
+
+fn revoke(cx: &mut Cx<'_, '_>, revocation: &Revocation) {
+    registrations::revoke(cx, revocation);
+    let revoked = cx.session.resources.iter().filter(|client| revocation.ends(client));
+    for sid in revoked.map(|client| client.sid).collect::<Vec<_>>() {
+        unconfirmed::take(cx, sid);
+    }
+}
+
+fn on_timer(cx: &mut Cx<'_, '_>) {
+    for sid in cx.session.resources.iter().map(|client| client.sid).collect::<Vec<_>>() {
+        if unconfirmed::is_overdue(cx, sid) {
+            notify_client(cx, sid, None);
+        }
+    }
+    outbox::retry(cx);
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

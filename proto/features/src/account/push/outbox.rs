@@ -1,0 +1,235 @@
+//! Sends notifications (XEP-0357 §7), and repeats them until the app server accepts them (§7.1).
+//!
+//! The outbox keeps only the newest notification of each registration, because that one wakes the device for all earlier stanzas.
+//! It is replicated and not stored.
+
+use std::time::Duration;
+
+use muster_proto::form::{Field, Form, FormKind};
+use muster_proto::hooks::{Cx, State, Verdict};
+use muster_proto::machine::Timestamp;
+use muster_proto::ns;
+use muster_proto::options::Options;
+use muster_proto::push::{PushFailure, PushOutcome, PushReport};
+use muster_proto::session::Session;
+use muster_proto::session::strangers::Relation;
+use muster_proto::stanza::{Condition, IqType, Kind, Stanza};
+use muster_proto::token_bucket::{Rate, TokenBucket};
+use muster_proto::xml::{self, Build, el};
+use serde::{Deserialize, Serialize};
+
+use super::DAY_MILLIS;
+use super::registrations::{self, Registration};
+
+/// The prefix of the ids of notifications.
+const ID: &str = "push-";
+/// The rate of notifications for each [`Budget`] of an account. More would not wake a phone faster.
+const RATE: Rate = Rate { tokens: 120, period: Duration::from_secs(60) };
+/// The delay of a notification that exceeds [`RATE`], in milliseconds.
+const DELAY_MILLIS: u64 = 10_000;
+/// The first and the longest pause after an error, in milliseconds. Each pause doubles the previous one.
+const AFTER_ERROR_MILLIS: (u64, u64) = (2_000, 300_000);
+/// The first and the longest wait for an answer, in milliseconds. It is long, because the device may have been woken.
+const ANSWER_MILLIS: (u64, u64) = (120_000, 3_600_000);
+/// The conditions by which an app server rejects a registration, unless the error has the type `wait`.
+/// Other conditions, such as `service-unavailable` and `internal-server-error`, also occur during an outage.
+const PERMANENT: [Condition; 10] = [
+    Condition::FeatureNotImplemented,
+    Condition::Forbidden,
+    Condition::Gone,
+    Condition::ItemNotFound,
+    Condition::NotAcceptable,
+    Condition::NotAllowed,
+    Condition::NotAuthorized,
+    Condition::PolicyViolation,
+    Condition::RegistrationRequired,
+    Condition::SubscriptionRequired,
+];
+
+/// The budget that pays for a notification. Each combination has its own, so that no flood delays the call of a contact.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Budget {
+    pub(super) sender: Relation,
+    pub(super) is_call: bool,
+}
+
+/// The token buckets of the budgets.
+#[derive(Clone, Debug, Default)]
+struct Buckets([[TokenBucket; 2]; 3]);
+
+/// A notification that the app server has not accepted yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Notification {
+    /// The number of its registration.
+    registration: u64,
+    /// The number of stanzas that it announces. With 0, it wakes the app without an alert.
+    messages: u32,
+    /// The time of the newest of these stanzas.
+    since: Timestamp,
+    /// The number of times that it was repeated.
+    retries: u32,
+    /// Set while it waits for an answer: the random part of the request's id.
+    request: Option<u64>,
+    /// The time of the next attempt.
+    due: Timestamp,
+}
+
+/// The notifications of an account, at most one for each registration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Outbox(Vec<Notification>);
+
+impl State for Outbox {
+    /// The number of a registration, and its new notification.
+    type Change = (u64, Option<Notification>);
+    const NAME: &'static str = "push-outbox";
+
+    fn apply(&mut self, (registration, new): Self::Change) {
+        self.0.retain(|old| old.registration != registration);
+        self.0.extend(new);
+    }
+
+    fn next_timer(&self) -> Option<Timestamp> {
+        self.0.iter().map(|notification| notification.due).min()
+    }
+}
+
+fn all(session: &Session) -> impl Iterator<Item = Notification> {
+    session.features.get::<Outbox>().into_iter().flat_map(|outbox| &outbox.0).copied()
+}
+
+fn find(session: &Session, registration: u64) -> Option<Notification> {
+    all(session).find(|notification| notification.registration == registration)
+}
+
+fn put(cx: &mut Cx<'_, '_>, notification: Notification) {
+    cx.change::<Outbox>(&(notification.registration, Some(notification)));
+}
+
+/// Removes the notification of a registration.
+pub(super) fn cancel(cx: &mut Cx<'_, '_>, registration: u64) {
+    if find(cx.session, registration).is_some() {
+        cx.change::<Outbox>(&(registration, None));
+    }
+}
+
+/// Removes the notifications of registrations that have ended.
+pub(super) fn remove_orphans(cx: &mut Cx<'_, '_>) {
+    let numbers = all(cx.session).map(|notification| notification.registration);
+    let orphans: Vec<_> =
+        numbers.filter(|number| registrations::find(cx.session, *number).is_none()).collect();
+    orphans.into_iter().for_each(|number| cancel(cx, number));
+}
+
+/// Notifies a registration of this number of new stanzas. The notification replaces one that waits.
+pub(super) fn send(cx: &mut Cx<'_, '_>, registration: u64, messages: u32, budget: Option<Budget>) {
+    let Some(target) = registrations::find(cx.session, registration).cloned() else { return };
+    let (now, waiting) = (cx.env.now, find(cx.session, registration).filter(|old| old.request.is_none()));
+    let messages = messages.saturating_add(waiting.map_or(0, |old| old.messages));
+    let delayed = Timestamp(now.0 + DELAY_MILLIS);
+    let due = waiting.map_or(delayed, |old| old.due.min(delayed));
+    let notification = Notification { registration, messages, since: now, retries: 0, request: None, due };
+    let is_allowed = budget.is_none_or(|Budget { sender, is_call }| {
+        let Buckets(buckets) = cx.session.transient().value();
+        buckets[sender as usize][usize::from(is_call)].take(1, &RATE, Duration::from_millis(now.0))
+    });
+    if is_allowed {
+        return publish(cx, &target, notification);
+    }
+    report(cx, &target, PushOutcome::Delayed);
+    put(cx, notification);
+}
+
+/// Sends the notifications whose time has come.
+pub(super) fn retry(cx: &mut Cx<'_, '_>) {
+    remove_orphans(cx);
+    let now = cx.env.now;
+    for notification in all(cx.session).filter(|it| it.due <= now).collect::<Vec<_>>() {
+        let Some(target) = registrations::find(cx.session, notification.registration).cloned() else {
+            continue;
+        };
+        if notification.request.is_some() {
+            report(cx, &target, PushOutcome::Failed(PushFailure::Timeout));
+        }
+        if notification.since.0 + DAY_MILLIS <= now.0 {
+            report(cx, &target, PushOutcome::Failed(PushFailure::Abandoned));
+            cancel(cx, target.number);
+        } else {
+            publish(cx, &target, Notification { retries: notification.retries + 1, ..notification });
+        }
+    }
+}
+
+/// §7. A notification contains neither the text nor the sender of a stanza.
+fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notification) {
+    let count = Field::text("message-count").value(notification.messages.to_string());
+    let mut summary = Form::new(FormKind::Submit, ns::PUSH_SUMMARY).field(count);
+    if notification.messages > 0 {
+        // App servers give a notification high priority only if it has this field.
+        summary = summary.field(Field::text("last-message-body").value("New message"));
+    }
+    let item = el("item", ns::PUBSUB).child(el("notification", ns::PUSH).child(summary.to_element()));
+    let publish = el("publish", ns::PUBSUB).with_some("node", target.node.as_ref()).child(item);
+    let options = target.options.as_ref().and_then(|options| xml::parse(options.as_bytes()));
+    let options = options.map(|options| el("publish-options", ns::PUBSUB).child(options));
+    let pubsub = el("pubsub", ns::PUBSUB).child(publish).children_of(options);
+    let request = cx.env.random;
+    let iq = Stanza::iq(IqType::Set, &format!("{ID}{:x}-{request:x}", target.number), Some(&pubsub));
+    cx.out.route(iq.with_from(cx.session.address.clone()).with_to(target.service.clone()));
+    let due = backoff(cx.env.now, ANSWER_MILLIS, notification.retries);
+    put(cx, Notification { request: Some(request), due, ..notification });
+    report(cx, target, PushOutcome::Sent);
+}
+
+fn backoff(now: Timestamp, (first, longest): (u64, u64), retries: u32) -> Timestamp {
+    Timestamp(now.0 + first.saturating_mul(2_u64.saturating_pow(retries)).min(longest))
+}
+
+/// §7.1: handles the answer to a notification. Only a permanent error ends the registration.
+pub(super) fn answered(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
+    let hex = |text| u64::from_str_radix(text, 16).ok();
+    let id = answer.id.as_deref().and_then(|id| id.strip_prefix(ID)?.split_once('-'));
+    let Some((number, request)) = id.and_then(|(number, request)| hex(number).zip(hex(request))) else {
+        return Verdict::Pass;
+    };
+    let target =
+        registrations::find(cx.session, number).filter(|it| answer.from.as_ref() == Some(&it.service));
+    let Some(target) = target.cloned() else { return Verdict::Pass };
+    let outcome = match answer.kind {
+        Kind::Iq(IqType::Result) => PushOutcome::Accepted,
+        _ => PushOutcome::Failed(failure(answer, &target, cx.env.options)),
+    };
+    report(cx, &target, outcome);
+    let newest = find(cx.session, number).filter(|notification| notification.request == Some(request));
+    match (outcome, newest) {
+        (PushOutcome::Failed(PushFailure::Refused), _) => registrations::remove(cx, vec![number]),
+        (_, None) => {}
+        (PushOutcome::Accepted | PushOutcome::Failed(PushFailure::NoRoute), Some(_)) => cancel(cx, number),
+        (_, Some(notification)) => {
+            let due = backoff(cx.env.now, AFTER_ERROR_MILLIS, notification.retries);
+            put(cx, Notification { request: None, due, ..notification });
+        }
+    }
+    Verdict::Drop
+}
+
+/// The meaning of an error.
+fn failure(answer: &Stanza, target: &Registration, options: &Options) -> PushFailure {
+    let domain = target.service.domain().as_str();
+    // This server has made the error itself, so it says nothing about the registration.
+    if options.host(domain).is_none() && options.remote(domain).is_none() {
+        return PushFailure::NoRoute;
+    }
+    let Some(error) = answer.child("error", ns::CLIENT) else { return PushFailure::Error };
+    let is = |condition: Condition| error.has_child(condition.name(), ns::STANZAS);
+    if is(Condition::RemoteServerNotFound) || is(Condition::RemoteServerTimeout) {
+        PushFailure::Unreachable
+    } else if error.attr("type") != Some("wait") && PERMANENT.into_iter().any(is) {
+        PushFailure::Refused
+    } else {
+        PushFailure::Error
+    }
+}
+
+fn report(cx: &mut Cx<'_, '_>, target: &Registration, outcome: PushOutcome) {
+    cx.out.pushes.push(PushReport { domain: target.service.domain().as_str().into(), outcome });
+}

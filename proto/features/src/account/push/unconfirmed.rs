@@ -1,0 +1,132 @@
+//! The important stanzas that a connected, active client has not confirmed yet.
+//!
+//! A managed client confirms a stanza by its acknowledgement (XEP-0198). Any other client gets a ping (XEP-0199) after the stanza.
+//! The list is replicated, so its deadlines survive a failover.
+
+use muster_proto::hooks::{Cx, State};
+use muster_proto::machine::{Timestamp, ToSocket};
+use muster_proto::ns;
+use muster_proto::session::Resource;
+use muster_proto::sm_queue::is_ahead;
+use muster_proto::stanza::{IqType, Stanza};
+use muster_proto::xml::el;
+use serde::{Deserialize, Serialize};
+
+use super::Alert;
+
+/// The time in which a client must confirm a stanza, in milliseconds.
+const CONFIRM_MILLIS: u64 = 5_000;
+/// The same for a call.
+const CALL_CONFIRM_MILLIS: u64 = 2_000;
+/// The number of entries of one client. The last entry stands for all further stanzas.
+const ENTRIES_MAX: usize = 32;
+/// The prefix of the ids of pings.
+const PING: &str = "confirm-";
+
+/// What confirms a stanza.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Proof {
+    /// The acknowledgement of this number.
+    Ack(u32),
+    /// The answer to the ping with this number.
+    Ping(u64),
+}
+
+/// An unconfirmed stanza.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Entry {
+    alert: Alert,
+    proof: Proof,
+    due: Timestamp,
+}
+
+/// The entries of a client, oldest first. Acknowledged entries stay until the next entry or timer, so an acknowledgement costs nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Unconfirmed(Vec<Entry>);
+
+impl State for Unconfirmed {
+    /// The number of old entries to remove, and a new entry.
+    type Change = (usize, Option<Entry>);
+    const NAME: &'static str = "push-unconfirmed";
+
+    fn apply(&mut self, (removed, new): Self::Change) {
+        self.0.drain(..removed.min(self.0.len()));
+        let Some(mut new) = new else { return };
+        if self.0.len() >= ENTRIES_MAX
+            && let Some(last) = self.0.pop()
+        {
+            new.alert.count = new.alert.count.saturating_add(last.alert.count);
+            new.due = new.due.min(last.due);
+        }
+        self.0.push(new);
+    }
+
+    fn next_timer(&self) -> Option<Timestamp> {
+        self.0.iter().map(|entry| entry.due).min()
+    }
+}
+
+/// The entries of a client: those that it has acknowledged, and the others.
+fn entries(client: &Resource) -> (&[Entry], &[Entry]) {
+    let all = client.features.get::<Unconfirmed>().map_or(&[][..], |all| &all.0);
+    let is_acked = |entry: &Entry| match (entry.proof, &client.managed) {
+        (Proof::Ack(number), Some(managed)) => managed.queue.is_empty() || !is_ahead(number, managed.acked()),
+        _ => false,
+    };
+    all.split_at(all.iter().rposition(is_acked).map_or(0, |last| last + 1))
+}
+
+/// Waits until a client confirms the stanzas that it was sent. `is_queued`: the new stanza waits behind stored messages.
+pub(super) fn add(cx: &mut Cx<'_, '_>, sid: u64, alert: Alert, is_queued: bool) {
+    let Some(client) = cx.session.resource(sid) else { return };
+    let acked = entries(client).0.len();
+    let proof = match &client.managed {
+        Some(managed) => {
+            if alert.is_call() {
+                // The connection requests an acknowledgement at once, and not after its usual second.
+                cx.out.socket(client.socket, ToSocket::ReportWritten(0));
+            }
+            Proof::Ack(managed.sent.wrapping_add(is_queued.into()))
+        }
+        None => {
+            let (jid, number) = (client.jid.clone(), cx.session.next_event(cx.env.now));
+            let ping = Stanza::iq(IqType::Get, &format!("{PING}{number}"), Some(&el("ping", ns::PING)));
+            cx.deliver(sid, ping.with_from(jid.to_domain()).with_to(jid));
+            Proof::Ping(number)
+        }
+    };
+    let due = Timestamp(cx.env.now.0 + if alert.is_call() { CALL_CONFIRM_MILLIS } else { CONFIRM_MILLIS });
+    cx.change_client::<Unconfirmed>(sid, &(acked, Some(Entry { alert, proof, due })));
+}
+
+/// Handles a client's answer to a ping. An error is an answer too.
+pub(super) fn answered(cx: &mut Cx<'_, '_>, answer: &Stanza) {
+    let number = answer.id.as_deref().and_then(|id| id.strip_prefix(PING)?.parse().ok());
+    let Some((number, sid)) = number.zip(cx.sid) else { return };
+    let Some(Unconfirmed(all)) = cx.session.resource(sid).and_then(|client| client.features.get()) else {
+        return;
+    };
+    if let Some(last) = all.iter().position(|entry| entry.proof == Proof::Ping(number)) {
+        cx.change_client::<Unconfirmed>(sid, &(last + 1, None));
+    }
+}
+
+/// Removes all entries of a client. Returns the alerts of the unconfirmed ones.
+pub(super) fn take(cx: &mut Cx<'_, '_>, sid: u64) -> Vec<Alert> {
+    let Some((acked, open)) = cx.session.resource(sid).map(entries) else { return vec![] };
+    let (count, alerts) = (acked.len() + open.len(), open.iter().map(|entry| entry.alert.clone()).collect());
+    if count > 0 {
+        cx.change_client::<Unconfirmed>(sid, &(count, None));
+    }
+    alerts
+}
+
+/// Removes the acknowledged entries of a client. Returns whether another entry has missed its deadline.
+pub(super) fn is_overdue(cx: &mut Cx<'_, '_>, sid: u64) -> bool {
+    let Some((acked, open)) = cx.session.resource(sid).map(entries) else { return false };
+    let (acked, is_overdue) = (acked.len(), open.iter().any(|entry| entry.due <= cx.env.now));
+    if acked > 0 {
+        cx.change_client::<Unconfirmed>(sid, &(acked, None));
+    }
+    is_overdue
+}
