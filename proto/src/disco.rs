@@ -1,5 +1,7 @@
 //! Answers to disco#info and disco#items (XEP-0030), and the hash of the former (XEP-0115 §5.1).
 
+use std::borrow::Cow;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
 use sha1::{Digest, Sha1};
@@ -68,32 +70,34 @@ impl Info {
 
     /// The verification string (XEP-0115 §5.1), by SHA-1.
     pub fn ver(&self) -> String {
-        let mut text = String::new();
-        let mut push = |part: &str| {
-            text.push_str(part);
-            text.push('<');
-        };
-        for Identity { category, kind, name } in sorted(&self.identities) {
-            push(&format!("{category}/{kind}//{name}"));
-        }
-        for feature in sorted(&self.features) {
-            push(feature);
-        }
-        let mut forms: Vec<&Form> = self.forms.iter().collect();
-        forms.sort_by_key(|form| form.form_type());
-        for form in forms {
-            push(form.form_type().unwrap_or_default());
-            let mut fields: Vec<_> = form.fields.iter().filter(|field| field.var != "FORM_TYPE").collect();
-            fields.sort_by_key(|field| &field.var);
-            for field in fields {
-                push(&field.var);
-                for value in sorted(&field.values) {
-                    push(value);
-                }
-            }
-        }
-        STANDARD.encode(Sha1::digest(text))
+        let identities = self.identities.iter().map(|it| [it.category, it.kind, "", &it.name]).collect();
+        let features = self.features.iter().map(String::as_str).collect();
+        STANDARD.encode(Sha1::digest(hashed_parts(identities, features, &self.forms).join("<") + "<"))
     }
+}
+
+/// The parts of the verification string, in order (XEP-0115 §5.1). An identity is its category, type, language and name.
+pub(crate) fn hashed_parts<'a>(
+    mut identities: Vec<[&str; 4]>,
+    mut features: Vec<&'a str>,
+    forms: &'a [Form],
+) -> Vec<Cow<'a, str>> {
+    identities.sort_unstable();
+    features.sort_unstable();
+    let mut parts: Vec<_> = identities.iter().map(|identity| Cow::from(identity.join("/"))).collect();
+    parts.extend(features.into_iter().map(Cow::from));
+    let mut forms: Vec<&Form> = forms.iter().collect();
+    forms.sort_by_key(|form| form.form_type());
+    for form in forms {
+        parts.push(form.form_type().unwrap_or_default().into());
+        let mut fields: Vec<_> = form.fields.iter().filter(|field| field.var != "FORM_TYPE").collect();
+        fields.sort_by_key(|field| &field.var);
+        for field in fields {
+            parts.push(Cow::from(&field.var));
+            parts.extend(sorted(&field.values).into_iter().map(Cow::from));
+        }
+    }
+    parts
 }
 
 fn sorted<T: Ord>(things: &[T]) -> Vec<&T> {

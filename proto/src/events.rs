@@ -141,7 +141,7 @@ fn of_account(cx: &Cx<'_, '_>, event: &Event<'_>) -> Option<(EventKind, Value)> 
         Event::Gone => (EventKind::Disconnected, client()),
         Event::Available(_) => (EventKind::Available, client()),
         Event::Unavailable(_) => (EventKind::Unavailable, client()),
-        Event::Subscription(contact) => {
+        Event::Subscription(contact, _) => {
             let item = cx.session.roster.item(contact).cloned().unwrap_or_default();
             (
                 EventKind::Subscription,

@@ -57,6 +57,11 @@ impl Machine for Host {
                 {
                     pubsub::service::forget_sender(stanza, QUERY_RETRIES_MAX, out);
                 }
+                (Verdict::Pass, Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
+                    if place == AddressKind::PubSub =>
+                {
+                    pubsub::watch::at_service(&stanza, out);
+                }
                 (Verdict::Drop, _) | (_, Kind::Message(MessageType::Headline) | Kind::Presence(_)) => {}
                 (Verdict::Pass, _) => out.refuse(&stanza, Condition::ServiceUnavailable),
             },

@@ -34,6 +34,11 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("proto/src/session/guests.rs", "PUSH", "guests must not reach other servers through an app server"),
     (
         "proto/src/pubsub/",
+        "CAPS HINTS",
+        "capabilities select the receivers of events, which no server stores",
+    ),
+    (
+        "proto/src/pubsub/",
         "AVATAR_METADATA avatars",
         "this item stays in memory, because each presence needs it",
     ),

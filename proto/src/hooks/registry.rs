@@ -14,7 +14,7 @@ use crate::form::Form;
 use crate::host::Host;
 use crate::machine::{Env, Out};
 use crate::options::Domain;
-use crate::session::{Resource, Session};
+use crate::session::{Item, Resource, Session};
 use crate::stanza::{IqType, Kind, Stanza, StanzaError};
 use crate::store::Write;
 
@@ -27,6 +27,8 @@ pub enum Filter {
     ToAccount,
     /// The stanza leaves for one local client.
     ToClient,
+    /// The server probes the local contacts of a client that has come online. A feature can only add children.
+    Probe,
 }
 
 /// The decision about a stanza.
@@ -81,8 +83,8 @@ pub enum Event<'a> {
     Resumed,
     /// A client's session is over.
     Gone,
-    /// The subscriptions between the account and this contact have changed.
-    Subscription(&'a BareJid),
+    /// The roster item of this contact has changed. The second value is the item before the change.
+    Subscription(&'a BareJid, Option<&'a Item>),
     /// A new subscription request waits for the user's answer. The available clients got it.
     Requested(&'a Stanza),
     /// A client says whether its user looks at it (XEP-0352).
@@ -106,7 +108,7 @@ impl Event<'_> {
             Self::Detached => HookPoint::Detached,
             Self::Resumed => HookPoint::Resumed,
             Self::Gone => HookPoint::Gone,
-            Self::Subscription(_) => HookPoint::Subscription,
+            Self::Subscription(..) => HookPoint::Subscription,
             Self::Requested(_) => HookPoint::Requested,
             Self::ClientState(_) => HookPoint::ClientState,
             Self::Revoked(_) => HookPoint::Revoked,
@@ -156,7 +158,7 @@ pub struct Hooks {
     requests: Vec<(Request, OnIq)>,
     host_requests: Vec<(Request, OnHostIq)>,
     interceptors: Vec<Handler<Option<Answer>>>,
-    filters: [Vec<OnStanza>; 3],
+    filters: [Vec<OnStanza>; 4],
     host_filters: Vec<OnHostStanza>,
     events: [Vec<OnEvent>; HookPoint::Timer as usize + 1],
     hides: Vec<HidesPresence>,

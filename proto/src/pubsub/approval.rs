@@ -2,22 +2,22 @@
 
 use jid::Jid;
 
+use super::config::SendLast;
 use super::container::NodeContainer;
 use super::edit::save;
 use super::nodes::{Change, Subscription};
-use super::rights::require_owner;
-use super::{notify, subscribe};
+use super::rights::{owners, require_owner};
+use super::{last, notify, subscribe, watch};
 use crate::form::{Field, FieldKind, Form, FormKind};
 use crate::hooks::{Cx, Verdict};
-use crate::machine::Out;
+use crate::machine::{Env, Out};
 use crate::ns;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::xml::{Build, el};
 
-/// Asks the owner: the user of the account, or the creator of the node.
+/// Asks the owners of the node.
 pub(super) fn ask<C: NodeContainer>(session: &C, name: &str, subscriber: &Jid, out: &mut Out<C>) {
-    let node = session.nodes().and_then(|nodes| nodes.get(name));
-    let creator = node.and_then(|node| node.config.creator.clone());
+    let Some(node) = session.nodes().and_then(|nodes| nodes.get(name)) else { return };
     let text = |var: &str, kind, value: &str| Field::new(kind, var).value(value);
     let form = Form::new(FormKind::Form, ns::PUBSUB_AUTHORIZATION)
         .title("Subscription request")
@@ -25,9 +25,11 @@ pub(super) fn ask<C: NodeContainer>(session: &C, name: &str, subscriber: &Jid, o
         .field(text("pubsub#node", FieldKind::TextSingle, name).label("Node"))
         .field(text("pubsub#subscriber_jid", FieldKind::JidSingle, subscriber.as_str()).label("Subscriber"))
         .field(Field::boolean("pubsub#allow", false).label("Allow this subscription"));
-    let to = creator.unwrap_or_else(|| session.address().clone());
-    let question = Stanza::message(MessageType::Normal).with_from(session.address().clone()).with_to(to);
-    out.route(question.with(&form.to_element()));
+    let request =
+        Stanza::message(MessageType::Normal).with_from(session.address().clone()).with(&form.to_element());
+    for owner in owners(session, node).take(notify::NOTIFIED_OWNERS_MAX) {
+        out.route(request.clone().with_to(owner.clone()));
+    }
 }
 
 /// An owner's answer, sent to the account itself. Clients do not get it.
@@ -65,8 +67,8 @@ pub(super) fn answered<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, message: &Stanz
     true
 }
 
-/// Changes subscriptions for an owner, and tells the subscribers (§8.8.4).
-fn decide<C: NodeContainer>(
+/// Changes subscriptions without a request of their subscribers, and tells them (§8.8.4).
+pub(super) fn decide<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
     name: &str,
     subscribers: Vec<(Jid, Option<Subscription>)>,
@@ -80,20 +82,41 @@ fn decide<C: NodeContainer>(
     });
 }
 
-/// Tells subscribers what has become of their subscriptions.
+/// Tells subscribers that somebody else has changed their subscriptions (§13.14).
 pub(super) fn tell<C: NodeContainer>(
-    session: &C,
+    session: &mut C,
     name: &str,
     subscribers: &[(Jid, Option<Subscription>)],
-    env: &crate::machine::Env<'_>,
+    env: &Env<'_>,
     out: &mut Out<C>,
 ) {
+    let Some(node) = session.nodes().and_then(|nodes| nodes.get(name)) else { return };
     for (jid, state) in subscribers {
-        let subscription = subscribe::element(ns::PUBSUB_EVENT, name, jid, *state);
-        let event = el("event", ns::PUBSUB_EVENT).child(subscription);
-        out.route(notify::for_subscriber(notify::message(session, &event)).with_to(jid.clone()));
-        if *state == Some(Subscription::Subscribed) {
-            notify::send_last(session, name, jid, env, out);
-        }
+        let event = notify::message(session, &node.config, &event(name, jid, *state));
+        out.route(notify::for_subscriber(event).with_to(jid.clone()));
     }
+    changed(session, name, subscribers, env, out);
+}
+
+/// Acts on stored changes of subscriptions: owners are notified, and new subscribers get the last item.
+pub(super) fn changed<C: NodeContainer>(
+    session: &mut C,
+    name: &str,
+    subscribers: &[(Jid, Option<Subscription>)],
+    env: &Env<'_>,
+    out: &mut Out<C>,
+) {
+    let Some(node) = session.nodes().and_then(|nodes| nodes.get(name)) else { return };
+    if node.config.notifies_subscriptions {
+        let events = subscribers.iter().map(|(jid, state)| event(name, jid, *state));
+        notify::Notifications::for_owners(session, env, node, events).send(session, env, out);
+    }
+    for (jid, _) in subscribers.iter().filter(|(_, state)| *state == Some(Subscription::Subscribed)) {
+        last::to_subscriber(session, name, jid, SendLast::OnSubscription, env, out);
+        watch::start(session, name, Some(jid), env, out);
+    }
+}
+
+fn event(name: &str, jid: &Jid, state: Option<Subscription>) -> minidom::Element {
+    el("event", ns::PUBSUB_EVENT).child(subscribe::element(ns::PUBSUB_EVENT, name, jid, state))
 }

@@ -8,7 +8,7 @@ use super::removal::{named_accounts, reference};
 use crate::hooks::{AccountOrService, FeatureChange};
 use crate::machine::{Env, Machine, Out};
 use crate::session::{self, Item, Session};
-use crate::store::Write;
+use crate::store::{Key, Write};
 
 /// A machine that holds nodes: the [`Session`] of an account, or a [`PubsubNode`](super::PubsubNode).
 pub trait NodeContainer: AccountOrService {
@@ -22,6 +22,9 @@ pub trait NodeContainer: AccountOrService {
 
     /// Commits a change. Returns the writes that update the indexes outside the keys of this machine.
     fn change_node(&mut self, change: &Change, env: &Env<'_>, out: &mut Out<Self>) -> Vec<Write>;
+
+    /// The writes that set the entries of a node under these keys of the indexes to their current values.
+    fn index_entries(&self, name: &str, keys: &[Key], env: &Env<'_>) -> Vec<Write>;
 
     /// Charges a user for so many bytes of events. Returns `false` if the user exceeds the rate limit.
     fn charge_events(&mut self, by: &BareJid, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool;
@@ -58,6 +61,12 @@ impl NodeContainer for Session {
         let after = named_accounts(self, &change.node, env.options);
         let changed = before.symmetric_difference(&after);
         changed.map(|who| reference(self, &change.node, who, after.contains(who))).collect()
+    }
+
+    fn index_entries(&self, name: &str, keys: &[Key], env: &Env<'_>) -> Vec<Write> {
+        let named = named_accounts(self, name, env.options);
+        let accounts = keys.iter().filter_map(|key| BareJid::stored(&key.owner).ok());
+        accounts.map(|who| reference(self, name, &who, named.contains(&who))).collect()
     }
 
     fn charge_events(&mut self, by: &BareJid, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool {

@@ -5,13 +5,27 @@ use minidom::Element;
 use super::container::NodeContainer;
 use super::nodes::{Node, Nodes};
 use super::requests::{not_found, sender};
-use super::rights::may_read;
+use super::rights::{self, may_read};
 use crate::disco::Info;
 use crate::disco::items;
-use crate::form::{Field, Form, FormKind};
+use crate::form::{Field, FieldKind};
 use crate::hooks::Cx;
 use crate::ns;
 use crate::stanza::{Stanza, StanzaError};
+
+/// The options of a node that its metadata shows (§5.4).
+const METADATA: [&str; 10] = [
+    "title",
+    "description",
+    "type",
+    "language",
+    "contact",
+    "access_model",
+    "publish_model",
+    "max_items",
+    "body_xslt",
+    "dataform_xslt",
+];
 
 /// The nodes that the sender may read: names and titles.
 pub fn visible<'a, C: NodeContainer>(cx: &'a Cx<'_, '_, C>, iq: &Stanza) -> Vec<(&'a str, Option<&'a str>)> {
@@ -37,19 +51,10 @@ fn find<'a, C: NodeContainer>(
 pub fn info<C: NodeContainer>(cx: &Cx<'_, '_, C>, iq: &Stanza, name: &str) -> Result<Element, StanzaError> {
     let node = find(cx, iq, name)?;
     let config = &node.config;
-    let owner = config.creator.as_ref().unwrap_or(cx.session.address()).as_str();
-    let metadata = [
-        ("title", config.title.as_str()),
-        ("description", config.description.as_str()),
-        ("type", config.kind.as_str()),
-        ("owner", owner),
-        ("access_model", config.access_name()),
-    ];
-    let metadata = metadata.into_iter().filter(|(_, value)| !value.is_empty());
-    let form = metadata.fold(Form::new(FormKind::Result, ns::PUBSUB_METADATA), |form, (var, value)| {
-        form.field(Field::text(format!("pubsub#{var}")).value(value))
-    });
-    let form = form
+    let owners = Field::new(FieldKind::JidMulti, "pubsub#owner");
+    let form = config
+        .values(ns::PUBSUB_METADATA, |name| METADATA.contains(&name))
+        .field(owners.values(rights::owners(cx.session, node).map(|owner| owner.as_str())))
         .field(Field::text("pubsub#num_subscribers").value(node.subscribers.len().to_string()))
         .field(Field::text("pubsub#num_items").value(node.current(cx.env.now.0).len().to_string()));
     Ok(Info::new("pubsub", "leaf", config.title.clone()).with([ns::PUBSUB]).form(form).to_element(Some(name)))

@@ -4,14 +4,16 @@
 use jid::BareJid;
 use minidom::Element;
 
-use super::config::{Access, Config};
+use super::config::{Access, Config, WhenFull};
 use super::container::NodeContainer;
 use super::nodes::{Change, Item, LAST_BYTES_MAX, Node, Nodes, content};
 use super::notify::{self, Notifications};
 use super::quota::{fits, fits_others};
+use super::rights::error;
+use super::{last, removal, watch};
 use crate::hooks::{Cx, NodeHooks};
 use crate::machine::{Env, Out, store_error};
-use crate::stanza::StanzaError;
+use crate::stanza::{Condition, StanzaError};
 use crate::store::Write;
 use crate::xml::writer;
 
@@ -43,7 +45,12 @@ pub fn edit<C: NodeContainer>(
     let known = nodes.get(&edit.node);
     let new = Node { config: edit.config.clone(), ..Node::default() };
     let node = known.unwrap_or(&new);
-    let mut news = Notifications::of(cx, node, events(&edit, &node.config));
+    let evicted = match evictions(node, &edit, now) {
+        Ok(evicted) => evicted,
+        Err(error) => return then(cx.session, Err(error), cx.env, cx.out),
+    };
+    let events = events(&edit, &evicted, &node.config, cx.session.address());
+    let mut news = Notifications::of(cx, &edit.node, node, events);
     let mut change = Change { node: edit.node.clone(), removed: edit.retracted, ..Change::default() };
     change.config = known.is_none().then(|| node.config.clone());
     let mut writes = vec![];
@@ -54,10 +61,7 @@ pub fn edit<C: NodeContainer>(
         writes.extend(index(account, newest, cx.env));
     }
     if node.config.persist {
-        let ids: Vec<_> = edit.published.iter().map(|(id, _)| id.as_str()).collect();
-        if !ids.is_empty() {
-            change.removed.extend(node.evicted_by(&ids, now));
-        }
+        change.removed.extend(evicted);
         let first = node.items.last().map_or(0, |item| item.at + 1).max(now);
         for (at, (id, payload)) in (first..).zip(edit.published) {
             let mut bytes = vec![];
@@ -74,6 +78,7 @@ pub fn edit<C: NodeContainer>(
         let is_kept = |last: &String| last.len() <= LAST_BYTES_MAX && node.keeps_last(&edit.node);
         change.last = change.last.filter(is_kept);
     }
+    let publisher = edit.by.clone().filter(|_| node.config.purges_offline);
     let fitting = check_quota(cx, node, &change, edit.by.as_ref());
     if let Err(error) = fitting.and_then(|()| edit.by.as_ref().map_or(Ok(()), |by| news.charge(cx, by))) {
         return then(cx.session, Err(error), cx.env, cx.out);
@@ -83,11 +88,25 @@ pub fn edit<C: NodeContainer>(
         then(session, saved, env, out);
         if is_saved {
             news.send(session, env, out);
+            if let Some(publisher) = publisher {
+                watch::start(session, &edit.node, Some(&publisher), env, out);
+            }
             if let (Some(changed), Some((account, out))) = (hooks.changed, session.account_mut(out)) {
                 changed(account, env, out);
             }
         }
     });
+}
+
+/// The ids of the items that a publication removes, because they have expired or the node is full (§7.1.2.5).
+fn evictions(node: &Node, edit: &Edit, now: u64) -> Result<Vec<String>, StanzaError> {
+    let ids: Vec<_> = edit.published.iter().map(|(id, _)| id.as_str()).collect();
+    let evicted = if ids.is_empty() { vec![] } else { node.evicted_by(&ids, now) };
+    let is_lost = |item: &Item| evicted.contains(&item.id) && !edit.retracted.contains(&item.id);
+    if node.config.when_full == WhenFull::Reject && node.current(now).iter().any(is_lost) {
+        return Err(error(Condition::Conflict, "node-full", "This node is full. Remove an item first."));
+    }
+    Ok(evicted)
 }
 
 /// Checks that a new node and new items fit into the quota of their publisher.
@@ -117,14 +136,15 @@ fn check_quota<C: NodeContainer>(
 }
 
 /// The events that readers get.
-fn events(edit: &Edit, config: &Config) -> Vec<Element> {
+fn events(edit: &Edit, evicted: &[String], config: &Config, address: &BareJid) -> Vec<Element> {
     let published = edit.published.iter().filter(|_| config.notifies).map(|(id, content)| {
         let content = content.clone().filter(|_| config.payloads);
-        notify::item(&edit.node, Some(id), edit.by.as_ref(), content)
+        notify::item(&edit.node, Some(id), config.publisher(edit.by.as_ref(), address), content)
     });
     let is_told = edit.notifies_retract || config.notifies_retract;
-    let retracted = edit.retracted.iter().filter(|_| is_told).map(|id| notify::retracted(&edit.node, id));
-    published.chain(retracted).collect()
+    let retract = |id: &String| is_told.then(|| notify::retracted(&edit.node, id));
+    let evicted = evicted.iter().filter(|_| config.when_full == WhenFull::Retract).filter_map(retract);
+    evicted.chain(published).chain(edit.retracted.iter().filter_map(retract)).collect()
 }
 
 /// Makes a change, and continues when it is durable. If the change cannot be stored, it is undone.
@@ -142,21 +162,33 @@ pub(super) fn save<C: NodeContainer>(
     writes.extend(change.writes(cx.session.key_owner()));
     let none = Nodes::default();
     let undo = cx.session.nodes().unwrap_or(&none).undo(&change);
-    writes.extend(cx.session.change_node(&change, cx.env, cx.out));
+    let creator = |change: &Change| change.config.as_ref().and_then(|config| config.creator.clone());
+    let new_creator = creator(&change).filter(|new| creator(&undo).as_ref() != Some(new));
+    let indexes = cx.session.change_node(&change, cx.env, cx.out);
+    let entries: Vec<_> = indexes.iter().map(|write| write.key().clone()).collect();
+    writes.extend(indexes);
     let version =
         |session: &C, name: &str| session.nodes().and_then(|nodes| nodes.get(name)).map(|node| node.version);
     let after = version(cx.session, &change.node);
-    let name = change.node;
     cx.out.store(writes, move |session, reply, env, out| {
+        if let Some(creator) = new_creator {
+            removal::check_creator(creator, last::RETRIES_MAX, out);
+        }
         let Err(error) = reply else { return then(session, Ok(()), env, out) };
-        // A later change of the node has taken this one into account, so it stays.
-        if version(session, &name) == after {
+        let rights = |change: Change| Change { removed: vec![], added: vec![], last: None, ..change };
+        let is_undone = version(session, &change.node) == after;
+        let (rights, indexes) = if is_undone {
             let indexes = session.change_node(&undo, env, out);
-            // A Redis Cluster can have stored the node without its indexes. The removal of an account would miss such a right.
-            let rights = Change { removed: vec![], added: vec![], last: None, ..undo };
-            if !indexes.is_empty() && !rights.is_empty() {
-                out.persist([rights.writes(session.key_owner()), indexes].concat());
-            }
+            (rights(undo), indexes)
+        } else {
+            // A later change of the node has taken this one into account, so it stays. The later write lacks its entries.
+            let current = session.nodes().unwrap_or(&none).undo(&change);
+            (rights(current), session.index_entries(&change.node, &entries, env))
+        };
+        // A Redis Cluster can have stored the node without its indexes. The removal of an account would miss such a right.
+        let is_complete = indexes.is_empty() || (is_undone && rights.is_empty());
+        if !is_complete {
+            out.persist([rights.writes(session.key_owner()), indexes].concat());
         }
         then(session, Err(store_error(&error)), env, out);
     });

@@ -22,6 +22,9 @@ pub(super) struct Listing {
     pub node: String,
     pub title: String,
     pub access: Access,
+    /// An option of the node depends on the presence of its subscribers or publishers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_presence: bool,
 }
 
 /// The relation of a user to a node, in [`collection::PUBSUB_MEMBERSHIPS`]. It is empty if the user has only published items.
@@ -92,7 +95,13 @@ impl Entries {
             return entries;
         };
         let config = &node.config;
-        let listing = Listing { node: name.to_owned(), title: config.title.clone(), access: config.access };
+        let needs_presence = config.watches_subscribers() || config.purges_offline;
+        let listing = Listing {
+            node: name.to_owned(),
+            title: config.title.clone(),
+            access: config.access,
+            needs_presence,
+        };
         entries.add(collection::PUBSUB_NODES, address.domain().as_str(), &listing);
         if let Some(creator) = &config.creator {
             let usage = Usage::of(node, nodes.used_by(Some(creator)), options);
@@ -121,6 +130,15 @@ impl Entries {
     fn add(&mut self, collection: Collection, owner: &str, value: &impl Serialize) {
         let json = serde_json::to_vec(value).expect("an entry is plain data");
         self.0.insert((collection, owner.to_owned()), json);
+    }
+
+    /// The writes that set or remove the entries under these keys.
+    pub(super) fn writes_at(&self, address: &BareJid, keys: &[Key]) -> Vec<Write> {
+        let write = |key: &Key| match self.0.get(&(key.collection, key.owner.to_string())) {
+            Some(json) => Write::SetField(key.clone(), address.to_string(), json.clone()),
+            None => Write::RemoveField(key.clone(), address.to_string()),
+        };
+        keys.iter().map(write).collect()
     }
 
     /// The writes that replace the entries `before` by these entries.

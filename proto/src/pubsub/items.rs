@@ -166,7 +166,12 @@ pub fn contents<C: NodeContainer>(
     }
     let (key, _) = content(cx.session.key_owner(), node, "");
     let field = |item: &Item| content(cx.session.key_owner(), node, &item.id).1;
-    let items: Vec<_> = items.into_iter().map(|item| (field(&item), item)).collect();
+    let config = cx.session.nodes().and_then(|nodes| nodes.get(node)).map(|node| &node.config);
+    let shown = |item: Item| {
+        let by = config.and_then(|config| config.publisher(item.by.as_ref(), cx.session.address())).cloned();
+        Item { by, ..item }
+    };
+    let items: Vec<_> = items.into_iter().map(|item| (field(&item), shown(item))).collect();
     let fields = items.iter().map(|(field, _)| field.clone()).collect();
     cx.out.ask(Query::Fields(key, fields), move |session, reply, env, out| {
         let found = reply.map_err(|error| store_error(&error)).map(|reply| {

@@ -11,15 +11,15 @@ use super::container::NodeContainer;
 use super::index::{self, Entries, Usage};
 use super::nodes::{Change, Nodes};
 use super::quota::event_rate;
-use super::{approval, removal, service};
-use crate::accounts::references;
+use super::{approval, ownership, removal, service, watch};
+use crate::accounts::{AccountQuery, records, references};
 use crate::hooks::{AccountOrService, AddressKind, Answer, Cx, FeatureChange, States};
 use crate::machine::{BudgetExcess, Env, Machine, Out, Timestamp, store_error};
 use crate::ns;
 use crate::options::{HostKind, Options};
 use crate::sasl::Hash;
 use crate::session::{Input, Order};
-use crate::stanza::{IqType, Kind, MessageType, Stanza};
+use crate::stanza::{Condition, IqType, Kind, MessageType, Stanza, StanzaError};
 use crate::store::{Key, Query, Reply, StoreError, Write, collection};
 use crate::token_bucket::TokenBucket;
 
@@ -51,6 +51,8 @@ struct Transient {
     usage: Option<(BareJid, Timestamp, Usage)>,
     /// The rate limits for events, by origin.
     events: BTreeMap<String, TokenBucket>,
+    /// The error for a transfer of the node to an account that does not exist. The next answer of the store takes it.
+    refusal: Option<StanzaError>,
     has_logged: bool,
     has_changed: bool,
     /// The upgrade has stored this node while the machine was loading.
@@ -84,7 +86,10 @@ impl PubsubNode {
             Kind::Message(MessageType::Error)
             | Kind::Presence(_)
             | Kind::Iq(IqType::Result | IqType::Error) => None,
-            Kind::Message(_) => approval::form_in(stanza)?.value("pubsub#node").map(str::to_owned),
+            Kind::Message(_) => match watch::notice_in(stanza) {
+                Some((_, name)) => Some(name),
+                None => approval::form_in(stanza)?.value("pubsub#node").map(str::to_owned),
+            },
             Kind::Iq(_) => match &*stanza.payload.as_ref()?.ns {
                 ns::PUBSUB | ns::PUBSUB_OWNER => {
                     stanza.children().first()?.children().next()?.attr("node").map(str::to_owned)
@@ -103,28 +108,31 @@ impl PubsubNode {
         Cx { place: AddressKind::PubSub, session: self, sid: None, env, out }
     }
 
-    /// The account whose quota a request can use: the creator of the node, or the sender if there is no node yet.
+    /// The account whose quota a request can use: the creator of the node, its successor, or the sender if there is no node yet.
     /// An event whose item is not stored has no payer. So it needs no query, and its idempotency keys are the same at each owner.
-    fn payer(&self, stanza: &Stanza) -> Option<BareJid> {
+    fn payer(&self, stanza: &Stanza, env: &Env<'_>) -> Option<BareJid> {
         if stanza.kind != Kind::Iq(IqType::Set) {
             return None;
         }
         match self.nodes().and_then(|nodes| nodes.iter().next()) {
             Some((_, node)) if !node.config.persist && is_publication(stanza) => None,
-            Some((_, node)) => node.config.creator.clone(),
+            Some((_, node)) => {
+                ownership::successor(self, env, stanza).or_else(|| node.config.creator.clone())
+            }
             None => stanza.from.as_ref().map(Jid::to_bare),
         }
     }
 
     /// The payer of a request, unless the machine has read the usage of that account lately.
-    fn unknown_payer(&self, stanza: &Stanza, now: Timestamp) -> Option<BareJid> {
+    fn unknown_payer(&self, stanza: &Stanza, env: &Env<'_>) -> Option<BareJid> {
+        let now = env.now;
         let known = self.transient.usage.as_ref().filter(|(_, at, _)| now.0.abs_diff(at.0) < USAGE_AGE_MAX);
-        self.payer(stanza).filter(|payer| known.is_none_or(|(creator, ..)| creator != payer))
+        self.payer(stanza, env).filter(|payer| known.is_none_or(|(creator, ..)| creator != payer))
     }
 
     /// Serves a stanza when the usage of its payer is known.
     fn receive(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        match self.unknown_payer(&stanza, env.now) {
+        match self.unknown_payer(&stanza, env) {
             Some(payer) => self.read_usage(payer, stanza, out),
             None => self.in_order(env, out, move |node, env, out| node.serve(&stanza, env, out)),
         }
@@ -137,18 +145,32 @@ impl PubsubNode {
                 node.transient.is_outdated |= matches!(reply, Ok(Reply::Count(1..)));
             });
         }
+        let creator = self.nodes().and_then(|nodes| nodes.iter().next()?.1.config.creator.as_ref());
+        let is_transfer = creator.is_some_and(|creator| *creator != payer);
+        if is_transfer {
+            let unknown = Condition::NotAcceptable.text(format!("{payer} has no account on this server."));
+            out.ask(AccountQuery::Exists(payer.clone()), |node, reply, _, _| {
+                node.transient.refusal = match reply {
+                    Ok(reply) => (!records::exists(&reply)).then_some(unknown),
+                    Err(error) => Some(store_error(&error)),
+                };
+            });
+        }
         self.transient.waiting += 1;
         out.ask(
             Query::Map(Key::new(collection::PUBSUB_USAGE, payer.as_str())),
             move |node, reply, env, out| {
                 node.transient.waiting -= 1;
+                if let Some(error) = node.transient.refusal.take() {
+                    return out.refuse(&stanza, error);
+                }
                 match reply {
                     Ok(reply) => {
                         node.transient.usage = Some((payer, env.now, Usage::without(&node.entity, reply)))
                     }
                     // A write waits longer for the store than a query does. So an existing node continues with the usage
                     // that it knows, and a short outage refuses nothing.
-                    Err(StoreError::Away(_)) if node.nodes().is_some() => {
+                    Err(StoreError::Away(_)) if node.nodes().is_some() && !is_transfer => {
                         if node.transient.usage.as_ref().is_none_or(|(creator, ..)| *creator != payer) {
                             node.transient.usage = Some((payer, Timestamp(0), Usage::default()));
                         }
@@ -192,8 +214,11 @@ impl PubsubNode {
         }
         // An earlier input has created or deleted the node, so another account pays.
         let known = self.transient.usage.as_ref().map(|(creator, ..)| creator);
-        if let Some(payer) = self.payer(stanza).filter(|payer| known != Some(payer)) {
+        if let Some(payer) = self.payer(stanza, env).filter(|payer| known != Some(payer)) {
             return self.read_usage(payer, stanza.clone(), out);
+        }
+        if let (Some((state, name)), Some(from)) = (watch::notice_in(stanza), &stanza.from) {
+            return watch::reported(&mut self.cx(env, out), &state, &name, from);
         }
         if !stanza.is_request() {
             approval::answered(&mut self.cx(env, out), stanza);
@@ -297,6 +322,11 @@ impl NodeContainer for PubsubNode {
         self.commit(FeatureChange::new::<Nodes>(change), out);
         self.transient.has_changed = true;
         entries(self).writes(&self.entity, before)
+    }
+
+    fn index_entries(&self, _: &str, keys: &[Key], env: &Env<'_>) -> Vec<Write> {
+        let is_wanted = |who: &str| keys.iter().any(|key| *key.owner == *who);
+        Entries::of(&self.entity, self.nodes(), is_wanted, env.options).writes_at(&self.entity, keys)
     }
 
     fn charge_events(&mut self, by: &BareJid, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool {

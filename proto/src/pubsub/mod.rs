@@ -7,23 +7,28 @@
 //! all others must subscribe.
 
 pub mod approval;
+pub mod caps;
 mod config;
 mod container;
 mod discovery;
 mod edit;
 pub(crate) mod index;
 mod items;
+pub mod last;
 mod machine;
 mod nodes;
 pub mod notify;
 mod options;
 pub mod owner;
+mod ownership;
 pub mod quota;
+pub mod remote;
 mod removal;
 pub mod requests;
 mod rights;
 pub mod service;
 mod subscribe;
+pub mod watch;
 
 use jid::Jid;
 

@@ -15,7 +15,7 @@ use crate::store::{Key, Write, collection};
 
 /// Items of one node.
 pub const ITEMS_MAX: usize = 1_000;
-/// The last item of a node is kept in memory up to this size, and sent to readers who come online. Readers request a larger one.
+/// The last item of a node is kept in memory up to this size. A larger one is read from the store for each reader.
 pub const LAST_BYTES_MAX: usize = 4 * 1024;
 
 /// The affiliation with a node (XEP-0060 §4.1), in rising order of permissions.
@@ -460,7 +460,7 @@ impl Node {
     }
 }
 
-fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
+pub(super) fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
     match value {
         Some(value) => map.insert(key, value),
         None => map.remove(&key),

@@ -1,26 +1,33 @@
 //! Notifications (XEP-0060 §7.1.2, XEP-0163 §4.3).
 //!
-//! An account notifies the user's clients, and contacts by bare address: the server of each client passes on the events that the
-//! client's capabilities ask for. Subscribers get all events of their node; a header tells that they asked for them.
+//! An account notifies the user's clients, and local contacts by bare address: the session of each client passes on the events that the
+//! client's capabilities ask for. For remote contacts the account filters (`remote.rs`). Subscribers get all events of their node; a header tells that they asked for them.
 
 use jid::{BareJid, Jid};
 use minidom::Element;
 
-use super::config::SendLast;
+use super::config::Config;
 use super::container::NodeContainer;
-use super::nodes::{Item, Node, Nodes, Subscription};
+use super::nodes::{Node, Subscription};
 use super::quota::{EVENT_BYTES_FREE, is_stranger};
-use super::rights::may_read;
-use crate::hooks::{Cx, Event, Verdict};
+use super::remote;
+use super::rights::{may_be_notified, owners};
+use crate::hooks::{Cx, Verdict};
 use crate::machine::{Effect, Env, Out};
 use crate::ns;
 use crate::session::Session;
 use crate::session::strangers::Relation;
-use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, PresenceType, Stanza, StanzaError};
-use crate::xml::{self, Build, el};
+use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, Stanza, StanzaError};
+use crate::xml::{Build, el};
 
 /// An address has at most one subscription to a node, so all subscriptions have the same id.
 pub(super) const SUBSCRIPTION_ID: &str = "1";
+
+/// The element that marks an event for a remote contact whose capabilities are unknown. A receiving Muster filters such an event.
+pub const UNFILTERED: &str = "unfiltered";
+
+/// The number of owners who are told about subscriptions. An owner can name any addresses as further owners.
+pub(super) const NOTIFIED_OWNERS_MAX: usize = 8;
 
 /// `<event/>` with something that happened to items of a node.
 fn items(node: &str, child: Option<Element>) -> Element {
@@ -52,8 +59,27 @@ pub(super) fn deleted(node: &str, request: &Element) -> Element {
     el("event", ns::PUBSUB_EVENT).child(delete)
 }
 
-pub(super) fn message<C: NodeContainer>(session: &C, event: &Element) -> Stanza {
-    Stanza::message(MessageType::Headline).with_from(session.address().clone()).with(event)
+/// An event about a new configuration (§8.2.5.3). The names of roster groups are private.
+pub(super) fn configured(node: &str, config: &Config) -> Element {
+    let form =
+        config.payloads.then(|| config.values(ns::PUBSUB_CONFIG, |name| name != "roster_groups_allowed"));
+    let configuration = el("configuration", ns::PUBSUB_EVENT).with("node", node);
+    el("event", ns::PUBSUB_EVENT).child(configuration.children_of(form.map(|form| form.to_element())))
+}
+
+/// An event of a node with this configuration, as a message without a receiver.
+pub(super) fn message<C: NodeContainer>(session: &C, config: &Config, event: &Element) -> Stanza {
+    let kind = if config.normal_messages { MessageType::Normal } else { MessageType::Headline };
+    let message = Stanza::message(kind).with_from(session.address().clone()).with(event);
+    if config.only_to_available { for_interested(message) } else { message }
+}
+
+/// The same event for clients that are online and want it. No server stores it for later.
+pub(super) fn for_interested(event: Stanza) -> Stanza {
+    match event.kind == Kind::Message(MessageType::Headline) || event.facts.contains(Facts::NO_STORE) {
+        true => event,
+        false => event.with(&el("no-store", ns::HINTS)),
+    }
 }
 
 /// The same event for a subscriber. It is delivered whatever the capabilities of the client request.
@@ -67,6 +93,8 @@ pub(super) fn for_subscriber(event: Stanza) -> Stanza {
 pub(super) struct Notifications {
     events: Vec<Stanza>,
     contacts: Vec<Jid>,
+    /// Remote contacts whose capabilities are unknown.
+    unfiltered: Vec<Jid>,
     subscribers: Vec<Jid>,
     /// Subscribers of an account whom its user does not know. Their events have a budget of their own.
     strangers: Vec<Jid>,
@@ -74,39 +102,65 @@ pub(super) struct Notifications {
     is_paid: bool,
     /// That user is a stranger to the account.
     is_from_stranger: bool,
+    /// The user's clients get the events whatever their capabilities request.
+    is_for_all_clients: bool,
 }
 
 impl Notifications {
     /// Events of a node, for all receivers that may read it now.
-    pub(super) fn of<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, events: Vec<Element>) -> Self {
+    pub(super) fn of<C: NodeContainer>(
+        cx: &Cx<'_, '_, C>,
+        name: &str,
+        node: &Node,
+        events: Vec<Element>,
+    ) -> Self {
         if events.is_empty() {
             return Self::default();
         }
         let (session, env) = (&*cx.session, cx.env);
-        let sees = |reader: &Jid| {
-            may_read(session, env, node, reader).is_ok()
-                && session
-                    .account()
-                    .is_none_or(|account| !env.features.hides_presence(account, &reader.to_bare()))
-        };
+        let sees = |reader: &Jid| may_be_notified(session, env, node, reader);
         // The node may be closed to those who subscribed before.
         let subscribers = node.subscribers.iter().filter(|(jid, state)| {
             **state == Subscription::Subscribed && !node.silent.contains(*jid) && sees(jid)
         });
-        let roster = session.account().into_iter().flat_map(|account| account.roster.iter());
-        let contacts = roster.filter(|(contact, item)| {
-            item.from && !node.subscribers.contains_key::<Jid>(contact) && sees(contact)
-        });
         let (strangers, subscribers) = subscribers
             .map(|(jid, _)| jid.clone())
             .partition(|jid| !session.is_service() && is_stranger(cx, node, jid));
+        let events = events.iter().map(|event| message(session, &node.config, event)).collect();
+        let mut news = Self { events, subscribers, strangers, ..Self::default() };
+        let Some(account) = session.account() else { return news };
+        let contacts = account.roster.iter().filter(|(contact, item)| {
+            item.from && !node.subscribers.contains_key::<Jid>(contact) && sees(contact)
+        });
+        for (contact, _) in contacts {
+            if !remote::is_remote(contact, env) {
+                news.contacts.push(contact.clone().into());
+            } else if let Some(clients) = remote::interested(account, contact, name) {
+                news.contacts.extend(clients.into_iter().filter(|it| !node.subscribers.contains_key(it)));
+            } else {
+                news.unfiltered.push(contact.clone().into());
+            }
+        }
+        news
+    }
+
+    /// Events about changed subscriptions, for the owners of a node (`pubsub#notify_sub`).
+    pub(super) fn for_owners<C: NodeContainer>(
+        session: &C,
+        env: &Env<'_>,
+        node: &Node,
+        events: impl Iterator<Item = Element>,
+    ) -> Self {
+        let others = owners(session, node)
+            .take(NOTIFIED_OWNERS_MAX)
+            .filter(|it| !session.is_user(it) && may_be_notified(session, env, node, it));
         Self {
-            events: events.iter().map(|event| message(session, event)).collect(),
-            contacts: contacts.map(|(contact, _)| contact.clone().into()).collect(),
-            subscribers,
-            strangers,
-            is_paid: false,
-            is_from_stranger: false,
+            events: events.map(|event| message(session, &node.config, &event)).collect(),
+            subscribers: others.map(|owner| owner.clone().into()).collect(),
+            is_paid: true,
+            is_from_stranger: true,
+            is_for_all_clients: true,
+            ..Self::default()
         }
     }
 
@@ -119,7 +173,8 @@ impl Notifications {
         cx: &mut Cx<'_, '_, C>,
         by: &Jid,
     ) -> Result<(), StanzaError> {
-        let receivers = self.subscribers.len() + self.strangers.len() + self.contacts.len();
+        let receivers =
+            self.subscribers.len() + self.strangers.len() + self.contacts.len() + self.unfiltered.len();
         let account = cx.session.account();
         let bytes = self.bytes() * (receivers + account.map_or(0, |account| account.resources.len()));
         self.is_paid = !cx.session.is_user(by);
@@ -144,10 +199,14 @@ impl Notifications {
         let Some((session, out)) = session.account_mut(out) else {
             return self.events.iter().for_each(|event| self.fan_out(event, out));
         };
+        if !self.events.is_empty() {
+            remote::repeat_queries(&mut Cx::of_account(session, env, out));
+        }
         if self.is_paid {
             return session.without_charge(|session| self.deliver(session, env, out));
         }
-        session.charge_sending(self.bytes() * (self.contacts.len() + self.subscribers.len()), env);
+        let receivers = self.contacts.len() + self.unfiltered.len() + self.subscribers.len();
+        session.charge_sending(self.bytes() * receivers, env);
         if !session.may_notify_strangers(self.bytes() * self.strangers.len(), env, out) {
             self.strangers.clear();
         }
@@ -167,18 +226,23 @@ impl Notifications {
                 .filter(|client| !is_full || client.managed.as_ref().is_none_or(|it| it.is_attached()))
                 .map(|client| (client.sid, client.jid.clone()))
                 .collect();
+            let convert = if self.is_for_all_clients { for_subscriber } else { for_interested };
             for (sid, jid) in own {
-                session.deliver(sid, event.clone().with_to(jid), env, out);
+                session.deliver(sid, convert(event.clone()).with_to(jid), env, out);
             }
             self.fan_out(&event, out);
         }
     }
 
     fn fan_out<C: NodeContainer>(&self, event: &Stanza, out: &mut Out<C>) {
-        let groups = [(event.clone(), &self.contacts), (for_subscriber(event.clone()), &self.subscribers)];
-        for (stanza, to) in groups.into_iter().filter(|(_, to)| !to.is_empty()) {
-            out.effects.push(Effect::Fanout { stanza, to: to.clone() });
-        }
+        let mut send = |to: &[Jid], convert: fn(Stanza) -> Stanza| {
+            if !to.is_empty() {
+                out.effects.push(Effect::Fanout { stanza: convert(event.clone()), to: to.to_vec() });
+            }
+        };
+        send(&self.contacts, for_interested);
+        send(&self.unfiltered, |event| for_interested(event).with(&el(UNFILTERED, ns::INTERESTS)));
+        send(&self.subscribers, for_subscriber);
     }
 }
 
@@ -191,105 +255,8 @@ pub fn tell_own_clients(
     env: &Env<'_>,
     out: &mut Out<Session>,
 ) {
-    let event = message(session, &item(node, Some(id), None, Some(content)));
+    let event = message(session, &Config::default(), &item(node, Some(id), None, Some(content)));
     Notifications { events: vec![event], ..Notifications::default() }.send(session, env, out);
-}
-
-/// The last item of a node as a notification, if it is in memory.
-fn last_item<C: NodeContainer>(session: &C, env: &Env<'_>, name: &str, node: &Node) -> Option<Stanza> {
-    let Item { id, by, .. } = node.newest(env.now.0)?;
-    let content = xml::parse(node.last.as_ref()?.as_bytes())?;
-    Some(message(session, &item(name, Some(id), by.as_ref(), Some(content))))
-}
-
-/// Sends the last item to a new subscriber (§6.1.7).
-pub(super) fn send_last<C: NodeContainer>(
-    session: &C,
-    name: &str,
-    to: &Jid,
-    env: &Env<'_>,
-    out: &mut Out<C>,
-) {
-    let node = session.nodes().and_then(|nodes| nodes.get(name));
-    let is_sent = |node: &&Node| node.config.send_last != SendLast::Never && !node.silent.contains(to);
-    let Some(node) = node.filter(is_sent) else { return };
-    if let Some(last) = last_item(session, env, name, node) {
-        out.route(for_subscriber(last).with_to(to.clone()));
-    }
-}
-
-/// The size of all last items that are in memory.
-fn last_bytes(session: &Session) -> usize {
-    let nodes = session.nodes().into_iter().flat_map(Nodes::iter);
-    nodes.filter_map(|(_, node)| node.last.as_ref()).map(String::len).sum()
-}
-
-/// The last items of these nodes, for a client that has become available.
-fn last_items(
-    session: &Session,
-    env: &Env<'_>,
-    reader: &Jid,
-    is_wanted: impl Fn(&str) -> bool,
-) -> Vec<Stanza> {
-    let Some(nodes) = session.nodes() else { return vec![] };
-    let sent = nodes.iter().filter(|(name, node)| {
-        node.config.send_last == SendLast::OnPresence
-            && is_wanted(name)
-            && may_read(session, env, node, reader).is_ok()
-    });
-    sent.filter_map(|(name, node)| last_item(session, env, name, node)).collect()
-}
-
-/// A client of the user has come online.
-pub fn own_last_items(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
-    let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return };
-    let (sid, jid) = (client.sid, client.jid.clone());
-    for item in last_items(cx.session, cx.env, &jid, |_| true) {
-        cx.deliver(sid, item.with_to(jid.clone()));
-    }
-}
-
-/// A contact has become available: its server probes all accounts whose presence the contact receives.
-pub fn answer_probe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
-    let Event::Delivered(probe, _) = event else { return };
-    if probe.kind != Kind::Presence(PresenceType::Probe) {
-        return;
-    }
-    let Some(from) = probe.from.as_ref().filter(|from| from.resource().is_some()) else { return };
-    if cx.session.roster.is_from(&from.to_bare()) {
-        let bytes = last_bytes(cx.session);
-        if !cx.session.may_get_items(&from.to_bare(), bytes, cx.env) {
-            return;
-        }
-        for item in last_items(cx.session, cx.env, from, |_| true) {
-            cx.out.route(item.with_to(from.clone()));
-        }
-    }
-}
-
-/// A client of the user or of a contact wants more events than before.
-pub fn answer_interests(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    if stanza.kind != Kind::Presence(PresenceType::Probe) || stanza.inner.is_empty() {
-        return Verdict::Pass;
-    }
-    let (Some(interests), Some(from)) = (stanza.child("interests", ns::INTERESTS), stanza.from.clone())
-    else {
-        return Verdict::Pass;
-    };
-    let wanted: Vec<_> = interests.children().map(Element::text).collect();
-    let own = cx.session.resources.iter().find(|client| client.jid == from).map(|client| client.sid);
-    let (contact, bytes) = (from.to_bare(), last_bytes(cx.session));
-    if own.is_some()
-        || cx.session.roster.is_from(&contact) && cx.session.may_get_items(&contact, bytes, cx.env)
-    {
-        for item in last_items(cx.session, cx.env, &from, |node| wanted.iter().any(|wanted| wanted == node)) {
-            match own {
-                Some(sid) => cx.deliver(sid, item.with_to(from.clone())),
-                None => cx.out.route(item.with_to(from.clone())),
-            }
-        }
-    }
-    Verdict::Drop
 }
 
 /// Drops an event that claims to come from the account itself but comes from a client.

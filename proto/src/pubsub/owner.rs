@@ -4,15 +4,15 @@
 use jid::{BareJid, Jid};
 use minidom::Element;
 
-use super::config::Config;
+use super::config::{Config, require_leaf};
 use super::container::NodeContainer;
 use super::edit::save;
 use super::nodes::{Affiliation, Change, Node, Subscription};
 use super::notify::{self, Notifications};
 use super::quota::{fits, fits_others};
 use super::requests::{named, not_found, sender};
-use super::rights::{is_implicit_owner, require_owner};
-use super::{approval, subscribe};
+use super::rights::require_owner;
+use super::{approval, ownership, subscribe, watch};
 use crate::form::{Form, FormKind, wrong};
 use crate::hooks::{Answer, Cx};
 use crate::ns;
@@ -40,16 +40,17 @@ fn owned<'a, C: NodeContainer>(
 pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let request = request(iq)?;
     let answer = if request.name() == "default" {
+        require_leaf(request.attr("type"))?;
         let config = match cx.session.is_service() {
             true => Config::of_service(sender(iq)?.to_bare()),
             false => Config::default(),
         };
-        el("default", ns::PUBSUB_OWNER).child(config.form().to_element())
+        el("default", ns::PUBSUB_OWNER).child(form(cx, iq, &config)?)
     } else {
         let name = named(&request, "node")?;
         let node = owned(cx, iq, &name)?;
         match request.name() {
-            "configure" => el("configure", ns::PUBSUB_OWNER).child(node.config.form().to_element()),
+            "configure" => el("configure", ns::PUBSUB_OWNER).child(form(cx, iq, &node.config)?),
             "affiliations" => el("affiliations", ns::PUBSUB_OWNER).children_of(affiliations(cx, node)),
             "subscriptions" => {
                 let subscribers = node.subscribers.iter();
@@ -62,6 +63,13 @@ pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Ans
         .with("node", name)
     };
     Ok(Answer::Result(Some(el("pubsub", ns::PUBSUB_OWNER).child(answer))))
+}
+
+/// The configuration form. It offers the roster groups of an account only to its user.
+fn form<C: NodeContainer>(cx: &Cx<'_, '_, C>, iq: &Stanza, config: &Config) -> Result<Element, StanzaError> {
+    let is_user = cx.session.is_user(sender(iq)?);
+    let contacts = cx.session.account().filter(|_| is_user).into_iter().flat_map(|it| it.roster.iter());
+    Ok(config.form_with(contacts.flat_map(|(_, item)| &item.groups)).to_element())
 }
 
 fn affiliations<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node) -> Vec<Element> {
@@ -82,18 +90,24 @@ pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<An
     let request = request(iq)?;
     let name = named(&request, "node")?;
     let node = owned(cx, iq, &name)?;
-    let mut told = vec![];
     let (change, event) = match request.name() {
         "configure" => {
-            (configure(node, &name, &request)?, node.config.notifies_config.then_some("configuration"))
+            let change = configure(node, &name, &request)?;
+            let config =
+                change.config.as_ref().filter(|new| new.notifies_config || node.config.notifies_config);
+            let event = config.map(|config| notify::configured(&name, config));
+            (change, event)
         }
         "purge" => {
             let removed = node.items.iter().map(|item| item.id.clone()).collect();
             let change = Change { node: name.clone(), removed, ..Change::default() };
-            (change, node.config.notifies_retract.then_some("purge"))
+            (change, node.config.notifies_retract.then(|| notify::of_node("purge", &name)))
         }
-        "delete" => (Change::deletion(&name, node), node.config.notifies_delete.then_some("delete")),
-        "affiliations" => (affiliate(cx, node, &name, &request)?, None),
+        "delete" => (
+            Change::deletion(&name, node),
+            node.config.notifies_delete.then(|| notify::deleted(&name, &request)),
+        ),
+        "affiliations" => (ownership::affiliate(cx.session, cx.env, node, &name, &request)?, None),
         "subscriptions" => {
             let change = subscriptions(cx, iq, node, &name, &request)?;
             let new = change.subscribers.iter().filter(|(jid, _)| !node.subscribers.contains_key(jid));
@@ -101,20 +115,23 @@ pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<An
             if more > 0 {
                 fits_others(cx, node, sender(iq)?, more, 0)?;
             }
-            told.clone_from(&change.subscribers);
             (change, None)
         }
         _ => return Err(Condition::FeatureNotImplemented.into()),
     };
     let more = change.more_memory(&node.config);
-    if more > 0 {
-        fits(cx, node.config.creator.as_ref(), 0, more, 0)?;
+    match change.config.as_ref().and_then(|config| config.creator.as_ref()) {
+        Some(new) if node.config.creator.as_ref() != Some(new) => {
+            ownership::fits_successor(cx, &change, new)?
+        }
+        _ if more > 0 => fits(cx, node.config.creator.as_ref(), 0, more, 0)?,
+        _ => {}
     }
-    let event_of = |event| match event {
-        "delete" => notify::deleted(&name, &request),
-        _ => notify::of_node(event, &name),
-    };
-    let mut news = Notifications::of(cx, node, event.map(event_of).into_iter().collect());
+    let told = if change.is_deleted { vec![] } else { change.subscribers.clone() };
+    let presence_options = |config: &Config| (config.watches_subscribers(), config.purges_offline);
+    let watches =
+        change.config.as_ref().is_some_and(|new| presence_options(new) != presence_options(&node.config));
+    let mut news = Notifications::of(cx, &name, node, event.into_iter().collect());
     news.charge(cx, sender(iq)?)?;
     let iq = iq.clone();
     save(cx, change, vec![], move |session, saved, env, out| match saved {
@@ -122,6 +139,9 @@ pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<An
             out.route(iq.result(None));
             news.send(session, env, out);
             approval::tell(session, &name, &told, env, out);
+            if watches {
+                watch::start(session, &name, None, env, out);
+            }
         }
         Err(error) => out.refuse(&iq, error),
     });
@@ -139,30 +159,6 @@ fn configure(node: &Node, name: &str, request: &Element) -> Result<Change, Stanz
     let removed: Vec<_> = node.items.iter().take(surplus).map(|item| item.id.clone()).collect();
     let last = node.last.clone().filter(|_| surplus < node.items.len());
     Ok(Change { node: name.to_owned(), config: Some(config), removed, last, ..Change::default() })
-}
-
-/// §8.9.2.
-fn affiliate<C: NodeContainer>(
-    cx: &Cx<'_, '_, C>,
-    node: &Node,
-    name: &str,
-    request: &Element,
-) -> Result<Change, StanzaError> {
-    let mut change = Change { node: name.to_owned(), ..Change::default() };
-    for item in request.children() {
-        let jid = Jid::new(item.attr("jid").ok_or(Condition::BadRequest)?)?.into_bare();
-        let text = item.attr("affiliation").unwrap_or_default();
-        let affiliation = Affiliation::parse(text).ok_or_else(|| wrong("affiliation", text))?;
-        if is_implicit_owner(cx.session, cx.env, node, &jid) {
-            return Err(Condition::NotAcceptable.text(format!("{jid} stays an owner of this node.")));
-        }
-        if affiliation == Affiliation::Outcast {
-            let banned = node.subscribers.keys().filter(|subscriber| subscriber.to_bare() == jid);
-            change.subscribers.extend(banned.map(|subscriber| (subscriber.clone(), None)));
-        }
-        change.members.push((jid, Some(affiliation).filter(|affiliation| *affiliation != Affiliation::None)));
-    }
-    Ok(change)
 }
 
 /// §8.8.2. Only administrators subscribe people who have not asked for it. Otherwise one item could go to thousands of strangers.

@@ -5,25 +5,25 @@ use std::collections::BTreeSet;
 use jid::{BareJid, Jid};
 
 use super::container::NodeContainer;
+use super::last::RETRIES_MAX;
 use super::nodes::{Change, Item, Node, Nodes};
 use super::notify::{self, Notifications};
-use crate::accounts::references;
-use crate::hooks::Cx;
+use super::ownership;
+use crate::accounts::{AccountQuery, records, references};
+use crate::hooks::{AddressKind, Cx};
+use crate::machine::Out;
 use crate::options::Options;
 use crate::session::Session;
 use crate::store::Write;
 
 /// Removes an account from all nodes. Its items in the nodes of others stay, with its domain as their publisher.
+/// A node of a service that it has created passes to another local owner, or is deleted.
 pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, who: &BareJid) {
     let Some(nodes) = cx.session.nodes() else { return };
     let change = |(name, node): (&str, &Node)| {
-        if node.config.creator.as_ref() == Some(who) {
-            let event = node.config.notifies_delete.then(|| notify::of_node("delete", name));
-            return (Change::deletion(name, node), Notifications::of(cx, node, event.into_iter().collect()));
-        }
         let subscribers = node.subscribers.keys().filter(|jid| jid.to_bare() == *who);
         let published = node.items.iter().filter(|item| item.by.as_ref() == Some(who));
-        let change = Change {
+        let mut change = Change {
             node: name.to_owned(),
             members: node.members.get(who).map(|_| (who.clone(), None)).into_iter().collect(),
             subscribers: subscribers.map(|jid| (jid.clone(), None)).collect(),
@@ -31,14 +31,38 @@ pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, who: &BareJid) {
             last: node.last.clone(),
             ..Change::default()
         };
+        if node.config.creator.as_ref() == Some(who) && !ownership::transfer(node, &mut change, cx.env) {
+            let event = node.config.notifies_delete.then(|| notify::of_node("delete", name));
+            return (
+                Change::deletion(name, node),
+                Notifications::of(cx, name, node, event.into_iter().collect()),
+            );
+        }
         (change, Notifications::default())
     };
     let changes: Vec<_> = nodes.iter().map(change).filter(|(change, _)| !change.is_empty()).collect();
     for (change, news) in changes {
         let mut writes = change.writes(cx.session.key_owner());
         writes.extend(cx.session.change_node(&change, cx.env, cx.out));
-        cx.out.persist_then(writes, move |session, env, out| news.send(session, env, out));
+        cx.out.persist_then(writes, move |session, env, out| {
+            news.send(session, env, out);
+            if let Some(successor) = change.config.and_then(|config| config.creator) {
+                check_creator(successor, RETRIES_MAX, out);
+            }
+        });
     }
+}
+
+/// Removes the new creator of a node if its account does not exist. The caller has written the indexes before.
+///
+/// A removal closes the account first and reads the indexes afterwards. So either the removal finds the node, or this check fails.
+pub(super) fn check_creator<C: NodeContainer>(creator: BareJid, retries: u32, out: &mut Out<C>) {
+    out.ask(AccountQuery::Exists(creator.clone()), move |session, reply, env, out| match reply {
+        Ok(reply) if records::exists(&reply) => {}
+        Ok(_) => forget(&mut Cx { place: AddressKind::PubSub, session, sid: None, env, out }, &creator),
+        Err(_) if retries > 0 => check_creator(creator, retries - 1, out),
+        Err(error) => tracing::warn!(%error, "the account of the creator of a node cannot be read"),
+    });
 }
 
 /// The other local accounts that a node of this account names.

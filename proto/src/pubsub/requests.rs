@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jid::Jid;
 use minidom::Element;
 
-use super::config::Config;
+use super::config::{Config, require_leaf};
 use super::container::NodeContainer;
 use super::edit::{Edit, edit, save};
 use super::nodes::{Affiliation, Change};
@@ -16,7 +16,7 @@ use crate::form::Form;
 use crate::hooks::{Answer, Cx};
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
-use crate::xml::{Build, el};
+use crate::xml::{Build, el, writer};
 
 /// Characters of the name of a node or an item.
 const NAME_CHARS_MAX: usize = 1_023;
@@ -103,6 +103,7 @@ fn create<C: NodeContainer>(
         (format!("{:016x}", cx.env.random), request.attr("node").is_none_or(str::is_empty));
     let node = if is_unnamed { random.clone() } else { named(request, "node")? };
     let is_instant = is_unnamed || request.attr(service::INSTANT).is_some();
+    require_leaf(request.attr("type"))?;
     let config = new_config(cx, iq, form_in(pubsub, "configure")?.as_ref())?;
     if cx.session.nodes().is_some_and(|nodes| nodes.get(&node).is_some()) {
         if is_instant && cx.session.is_service() {
@@ -190,8 +191,21 @@ fn payload(item: &Element, config: &Config) -> Result<Option<Element>, StanzaErr
     match (payloads.next(), payloads.next()) {
         (_, Some(_)) => Err(invalid("invalid-payload", "An item has one payload.")),
         (None, None) if config.payloads => Err(invalid("payload-required", "An item needs a payload here.")),
+        (Some(payload), None) if is_too_big(payload, config) => {
+            let text = format!("An item can have {} bytes here.", config.payload_bytes_max);
+            Err(error(Condition::NotAcceptable, "payload-too-big", text))
+        }
         (payload, None) => Ok(payload.cloned()),
     }
+}
+
+/// §7.1.3.5.
+fn is_too_big(payload: &Element, config: &Config) -> bool {
+    let mut bytes = vec![];
+    if config.payload_bytes_max > 0 {
+        writer::element(payload, "", &mut bytes);
+    }
+    bytes.len() > config.payload_bytes_max
 }
 
 /// §7.2. Publishers may remove their own items, and owners all items.

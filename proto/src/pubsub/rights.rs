@@ -8,11 +8,20 @@ use super::nodes::{Affiliation, Node, Subscription};
 use crate::hooks::Cx;
 use crate::machine::Env;
 use crate::ns;
+use crate::session::Item;
 use crate::stanza::{Condition, Stanza, StanzaError};
 
 /// `condition` with a condition of XEP-0060.
 pub(super) fn error(condition: Condition, detail: &str, text: impl Into<String>) -> StanzaError {
     StanzaError::from(condition).detail(detail, ns::PUBSUB_ERRORS).text(text)
+}
+
+/// `feature-not-implemented`, with the feature that is missing (§11).
+pub(super) fn unsupported(feature: &'static str, text: &str) -> StanzaError {
+    StanzaError {
+        attribute: Some(("feature", feature)),
+        ..error(Condition::FeatureNotImplemented, "unsupported", text)
+    }
 }
 
 /// Whether an address always owns a node: users own the nodes of their accounts; creators and administrators own those
@@ -46,10 +55,19 @@ pub(super) fn affiliation<C: NodeContainer>(
     }
 }
 
+/// The owners of a node without the administrators: first the account or the creator, then those that an owner has added.
+pub(super) fn owners<'a, C: NodeContainer>(
+    session: &'a C,
+    node: &'a Node,
+) -> impl Iterator<Item = &'a BareJid> {
+    let added = node.members.iter().filter(|(_, affiliation)| **affiliation == Affiliation::Owner);
+    [node.config.creator.as_ref().unwrap_or(session.address())].into_iter().chain(added.map(|(jid, _)| jid))
+}
+
 /// Whether the address has a subscription that needs no further approval.
-fn is_subscribed(node: &Node, who: &Jid) -> bool {
+pub(super) fn is_subscribed(node: &Node, who: &Jid) -> bool {
     let state = |jid: &Jid| node.subscribers.get(jid) == Some(&Subscription::Subscribed);
-    state(who) || state(&who.to_bare())
+    !node.subscribers.is_empty() && (state(who) || state(&who.to_bare()))
 }
 
 /// Whether an address may read and subscribe (§4.5).
@@ -59,6 +77,23 @@ pub(super) fn may_read<C: NodeContainer>(
     node: &Node,
     who: &Jid,
 ) -> Result<(), StanzaError> {
+    may_read_as(session, env, node, who, session.contact(who))
+}
+
+/// Whether an address may get events: it may read the node, and the account does not block it (XEP-0163 §4.3.3).
+pub(super) fn may_be_notified<C: NodeContainer>(session: &C, env: &Env<'_>, node: &Node, who: &Jid) -> bool {
+    may_read(session, env, node, who).is_ok()
+        && session.account().is_none_or(|account| !env.features.hides_presence(account, &who.to_bare()))
+}
+
+/// As [`may_read`], for an address with this roster item.
+pub(super) fn may_read_as<C: NodeContainer>(
+    session: &C,
+    env: &Env<'_>,
+    node: &Node,
+    who: &Jid,
+    item: Option<&Item>,
+) -> Result<(), StanzaError> {
     match affiliation(session, env, node, who) {
         Affiliation::Outcast | Affiliation::PublishOnly => {
             return Err(Condition::Forbidden.text("You may not read this."));
@@ -66,7 +101,6 @@ pub(super) fn may_read<C: NodeContainer>(
         Affiliation::None => {}
         Affiliation::Member | Affiliation::Publisher | Affiliation::Owner => return Ok(()),
     }
-    let item = session.contact(who);
     let is_in_group = |groups: &[String]| {
         item.is_some_and(|item| groups.is_empty() || groups.iter().any(|group| item.groups.contains(group)))
     };

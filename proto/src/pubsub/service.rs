@@ -95,7 +95,8 @@ pub(super) fn apply_rules(cx: &mut Cx<'_, '_, PubsubNode>, iq: &Stanza) -> Resul
 
 /// The request `iq` for an instant node, with the name that the server has chosen. `pubsub` is its payload.
 pub(super) fn create_instant(iq: &Stanza, pubsub: &Element, name: &str) -> Stanza {
-    let create = el("create", ns::PUBSUB).with("node", name).with(INSTANT, "true");
+    let kind = pubsub.children().next().and_then(|create| create.attr("type"));
+    let create = el("create", ns::PUBSUB).with("node", name).with(INSTANT, "true").with_some("type", kind);
     let pubsub = el("pubsub", ns::PUBSUB).child(create).children_of(pubsub.children().skip(1).cloned());
     let mut named = Stanza::iq(IqType::Set, iq.id.as_deref().unwrap_or_default(), Some(&pubsub));
     (named.from, named.to, named.trace) = (iq.from.clone(), iq.to.clone(), iq.trace);
@@ -223,7 +224,7 @@ impl List {
     }
 
     fn partial_node(&self, listing: &[u8], membership: Option<&Vec<u8>>) -> Option<Change> {
-        let Listing { node, title, access } = serde_json::from_slice(listing).ok()?;
+        let Listing { node, title, access, .. } = serde_json::from_slice(listing).ok()?;
         let Membership { affiliation, subscriptions } =
             membership.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default();
         Some(Change {

@@ -4,14 +4,14 @@
 use jid::Jid;
 use minidom::Element;
 
-use super::config::Access;
+use super::config::{Access, SendLast};
 use super::container::NodeContainer;
 use super::edit::save;
 use super::nodes::{Affiliation, Change, Node, Nodes, Subscription};
 use super::quota::fits_others;
 use super::requests::{named, not_found, sender};
-use super::rights::{affiliation, error, may_read};
-use super::{approval, notify, options};
+use super::rights::{affiliation, error, may_read, unsupported};
+use super::{approval, last, notify, options};
 use crate::form::Form;
 use crate::hooks::{Answer, Cx};
 use crate::ns;
@@ -38,16 +38,19 @@ pub(super) fn element(ns: &'static str, node: &str, jid: &Jid, state: Option<Sub
         .with("subscription", state_name(state))
 }
 
-/// The subscriber that a request names. Everybody speaks for their own addresses only.
+/// The subscriber that a request names.
+///
+/// # Errors
+/// `forbidden`: the address belongs to somebody else (§6.2.3.3, §6.3.4.1).
 pub(super) fn subscriber(iq: &Stanza, request: &Element) -> Result<Jid, StanzaError> {
+    const TEXT: &str = "You can only do this for your own address.";
     let required = || error(Condition::BadRequest, "jid-required", "The request names no subscriber.");
-    let jid = request.attr("jid").ok_or_else(required)?;
-    let jid = Jid::new(jid)?;
-    match jid.to_bare() == sender(iq)?.to_bare() {
-        true => Ok(jid),
-        false => {
-            Err(error(Condition::BadRequest, "invalid-jid", "You can only do this for your own address."))
-        }
+    let jid = Jid::new(request.attr("jid").ok_or_else(required)?)?;
+    match (jid.to_bare() == sender(iq)?.to_bare(), request.name()) {
+        (true, _) => Ok(jid),
+        // §6.1.3.1.
+        (false, "subscribe") => Err(error(Condition::BadRequest, "invalid-jid", TEXT)),
+        (false, _) => Err(Condition::Forbidden.text(TEXT)),
     }
 }
 
@@ -63,7 +66,14 @@ pub(super) fn subscribe<C: NodeContainer>(
     let answer = |state| el("pubsub", ns::PUBSUB).child(element(ns::PUBSUB, &name, &jid, Some(state)));
     // Users are notified of their own nodes without a subscription (XEP-0163 §4.3).
     if cx.session.is_user(&jid) {
-        return Ok(Answer::Result(Some(answer(Subscription::Subscribed))));
+        // The session would deliver a routed answer after the last item.
+        let result = iq.result(Some(&answer(Subscription::Subscribed)));
+        match (cx.sid, cx.session.account_mut(cx.out)) {
+            (Some(sid), Some((account, out))) => account.deliver(sid, result, cx.env, out),
+            _ => cx.out.route(result),
+        }
+        last::to_subscriber(cx.session, &name, &jid, SendLast::OnSubscription, cx.env, cx.out);
+        return Ok(Answer::Later);
     }
     let nodes = cx.session.nodes().ok_or_else(|| not_found(&name))?;
     let node = nodes.get(&name).ok_or_else(|| not_found(&name))?;
@@ -78,6 +88,9 @@ pub(super) fn subscribe<C: NodeContainer>(
         }
         (_, Err(refusal)) => return Err(refusal),
     };
+    if node.config.refuses_subscriptions {
+        return Err(unsupported("subscribe", "The owner of this node allows no subscriptions."));
+    }
     let is_same = |subscriber: &&Jid| subscriber.to_bare() == jid.to_bare();
     if !node.subscribers.contains_key(&jid) && node.subscribers.keys().filter(is_same).count() >= OF_ONE_MAX {
         let text = format!("You have {OF_ONE_MAX} subscriptions to this node. End one of them first.");
@@ -88,18 +101,19 @@ pub(super) fn subscribe<C: NodeContainer>(
     }
     let answer = iq.result(Some(&answer(state)));
     let subscribers = vec![(jid.clone(), Some(state))];
+    let is_new = !node.subscribers.contains_key(&jid);
     let silent = delivers.map(|delivers| (jid.clone(), !delivers)).into_iter().collect();
     let change = Change { node: name.clone(), subscribers, silent, ..Change::default() };
     let iq = iq.clone();
-    save(cx, change, vec![], move |session, saved, env, out| match (saved, state) {
-        (Err(error), _) => out.refuse(&iq, error),
-        (Ok(()), Subscription::Subscribed) => {
-            out.route(answer);
-            notify::send_last(session, &name, &jid, env, out);
+    save(cx, change, vec![], move |session, saved, env, out| {
+        if let Err(error) = saved {
+            return out.refuse(&iq, error);
         }
-        (Ok(()), Subscription::Pending) => {
-            out.route(answer);
-            approval::ask(session, &name, &jid, out);
+        out.route(answer);
+        match (state, is_new) {
+            (Subscription::Pending, _) => approval::ask(session, &name, &jid, out),
+            (_, true) => approval::changed(session, &name, &[(jid, Some(state))], env, out),
+            (_, false) => last::to_subscriber(session, &name, &jid, SendLast::OnSubscription, env, out),
         }
     });
     Ok(Answer::Later)
@@ -123,10 +137,13 @@ pub(super) fn unsubscribe<C: NodeContainer>(
     if !node.ok_or_else(|| not_found(&name))?.subscribers.contains_key(&jid) {
         return Err(options::not_subscribed().of_type(ErrorType::Cancel));
     }
-    let change = Change { node: name, subscribers: vec![(jid, None)], ..Change::default() };
-    let iq = iq.clone();
-    save(cx, change, vec![], move |_, saved, _, out| match saved {
-        Ok(()) => out.route(iq.result(None)),
+    let (ended, iq) = (vec![(jid, None)], iq.clone());
+    let change = Change { node: name.clone(), subscribers: ended.clone(), ..Change::default() };
+    save(cx, change, vec![], move |session, saved, env, out| match saved {
+        Ok(()) => {
+            out.route(iq.result(None));
+            approval::changed(session, &name, &ended, env, out);
+        }
         Err(error) => out.refuse(&iq, error),
     });
     Ok(Answer::Later)

@@ -377,6 +377,7 @@ impl Machine for Session {
             && self.ended.is_empty()
             && self.features.next_timer().is_none()
             && self.transient.questions == 0
+            && self.transient.requests.next_timeout().is_none()
             && self.transient.unstored.due().is_none()
     }
 

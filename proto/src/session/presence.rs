@@ -4,7 +4,7 @@ use jid::Jid;
 
 use super::subscription::Verb;
 use super::{Change, Item, Resource, Session};
-use crate::hooks::Event;
+use crate::hooks::{Cx, Event, Filter};
 use crate::machine::{Effect, Env, Machine, Out};
 use crate::stanza::{Condition, Facts, Kind, PresenceType, Stanza};
 
@@ -190,9 +190,15 @@ impl Session {
         };
         let mut probe = Stanza::presence(PresenceType::Probe);
         probe.from.clone_from(&presence.from);
-        fanout(&probe, contacts(|item| item.to), out);
+        let (probed, asked) = (contacts(|item| item.to), contacts(|item| item.ask));
+        let (local, remote) =
+            probed.into_iter().partition(|jid| env.options.host(jid.domain().as_str()).is_some());
+        fanout(&probe, remote, out);
+        let sid = self.sid_of_sender(&probe);
+        env.features.filter(Filter::Probe, &mut Cx { sid, ..Cx::of_account(self, env, out) }, &mut probe);
+        fanout(&probe, local, out);
         let request = Stanza::presence(PresenceType::Subscribe).with_from(self.address.clone());
-        fanout(&request, contacts(|item| item.ask), out);
+        fanout(&request, asked, out);
     }
 
     /// Delivers a presence to the available resources of the account.

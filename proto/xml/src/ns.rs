@@ -119,7 +119,7 @@ pub const PUBSUB_AUTHORIZATION: &str = "http://jabber.org/protocol/pubsub#subscr
 pub const PUBSUB_METADATA: &str = "http://jabber.org/protocol/pubsub#meta-data";
 /// Headers of stanzas (XEP-0131).
 pub const SHIM: &str = "http://jabber.org/protocol/shim";
-/// Which events a client wants from now on, between accounts of this cluster.
+/// Internal elements of publish-subscribe: the nodes that a client wants, and reports of its presence.
 pub const INTERESTS: &str = "urn:muster:interests";
 /// Tells a local room that an entering user has no account.
 pub const GUEST: &str = "urn:muster:guest";

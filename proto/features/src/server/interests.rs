@@ -1,250 +1,338 @@
 //! Finds the events that a client wants. Its capabilities name the nodes with `+notify` (XEP-0115, XEP-0163 §4.3.2).
 //!
-//! The server asks a client once for capabilities that the account has not seen before, and holds events for it until it answers.
+//! The account caches only answers that match their hash. Any other answer applies to the client that gave it. A client without
+//! an answer is asked again at its next presence, resumption or event, and gets the last items when it answers.
 
-use minidom::Element;
-use muster_proto::hooks::{AddressKind, Cx, Event, Filter, HookPoint, Hooks, Responder, State, Verdict};
-use muster_proto::machine::{Effect, Env, Out};
+use std::collections::BTreeMap;
+
+use jid::Jid;
+use muster_proto::hooks::{Cx, Event, Filter, HookPoint, Hooks, Responder, State, Verdict};
+use muster_proto::machine::Effect;
 use muster_proto::ns;
-use muster_proto::session::Session;
+use muster_proto::pubsub::caps::{Caps, is_verifiable};
+use muster_proto::pubsub::{SendLast, last, notify, remote};
+use muster_proto::session::{Resource, Session};
 use muster_proto::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
-use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
-/// Capabilities that are remembered for one account.
-const KNOWN_MAX: usize = 16;
-/// The number of nodes for which a client can request notifications.
-const WANTED_MAX: usize = 256;
-/// The maximum length of their names together, and of the name of the capabilities, in bytes.
-const WANTED_BYTES_MAX: usize = 16 * 1024;
-const VER_BYTES_MAX: usize = 1_024;
-/// The number of events that are held back for the clients of one account.
-const HELD_MAX: usize = 512;
+/// Capabilities that are cached for one account.
+const CACHED_MAX: usize = 16;
+/// The size of the events that wait for the answer of one client, in bytes. Above it, the client gets them unfiltered.
+const HELD_BYTES_MAX: usize = 1024 * 1024;
 
-/// Events for clients that have not announced their interests yet, by session.
+/// The clients with open queries, by session.
 #[derive(Clone, Debug, Default)]
-struct HeldEvents(Vec<(u64, Stanza)>);
+struct Queries(BTreeMap<u64, Asked>);
 
-/// Capabilities of the user's clients: what `<c/>` said, and the nodes that such a client wants. The newest is last.
+#[derive(Clone, Debug, Default)]
+struct Asked {
+    /// The number of open queries.
+    open: usize,
+    /// The events that wait for the answer.
+    events: Vec<Stanza>,
+    bytes: usize,
+}
+
+/// Verified capabilities of the user's clients: their [`Caps::id`], and the nodes that such a client wants. The newest is last.
+///
+/// Nodes with version 7 of the records use the same state, but verify nothing. Their ids are not [verifiable](is_verifiable).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CapsCache(Vec<(String, Vec<String>)>);
 
 impl State for CapsCache {
+    /// A new entry. An empty id removes all entries that are not verified.
     type Change = (String, Vec<String>);
     const NAME: &'static str = "capabilities";
 
-    fn apply(&mut self, seen: Self::Change) {
-        self.0.retain(|(ver, _)| *ver != seen.0);
-        self.0.push(seen);
-        self.0.drain(..self.0.len().saturating_sub(KNOWN_MAX));
+    fn apply(&mut self, entry: Self::Change) {
+        if entry.0.is_empty() {
+            return self.0.retain(|(id, _)| is_verifiable(id));
+        }
+        self.0.retain(|(id, _)| *id != entry.0);
+        self.0.push(entry);
+        self.0.drain(..self.0.len().saturating_sub(CACHED_MAX));
     }
 }
 
-/// The hash in the `<c/>` element of a client.
+/// The [`Caps::id`] that a client has announced.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CapsHash(String);
+pub struct CapsId(String);
 
-impl State for CapsHash {
+impl State for CapsId {
     type Change = String;
     const NAME: &'static str = "client-capabilities";
 
-    fn apply(&mut self, ver: String) {
-        self.0 = ver;
+    fn apply(&mut self, id: String) {
+        self.0 = id;
+    }
+}
+
+/// The nodes of a client whose capabilities are not in the cache.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OwnInterests {
+    /// The [`Caps::id`] for which the client has answered. Empty until it answers.
+    caps: String,
+    /// The answer was an error.
+    has_failed: bool,
+    /// The nodes in the answer. Without one, the nodes that the client wanted before.
+    nodes: Vec<String>,
+}
+
+impl State for OwnInterests {
+    type Change = Self;
+    const NAME: &'static str = "client-interests";
+
+    fn apply(&mut self, new: Self) {
+        *self = new;
     }
 }
 
 /// The part of [`super::caps::Caps`] that concerns clients.
 pub(crate) fn register(hooks: &mut Hooks) {
     hooks.state::<CapsCache>();
-    hooks.state::<CapsHash>();
+    hooks.state::<CapsId>();
+    hooks.state::<OwnInterests>();
     hooks.on(HookPoint::Sent, presence);
+    hooks.on(HookPoint::Available, own_last_items);
+    hooks.on(HookPoint::Resumed, |cx, _| cx.sid.into_iter().for_each(|sid| ask_again(cx, sid)));
+    hooks.filter(Filter::Probe, request_last_items);
+    hooks.filter(Filter::ToAccount, approved);
     hooks.filter(Filter::ToClient, filter);
+}
+
+fn id_of(client: &Resource) -> Option<&str> {
+    client.features.get::<CapsId>().map(|id| id.0.as_str())
+}
+
+fn cached<'a>(session: &'a Session, id: &str) -> Option<&'a [String]> {
+    let cache = session.features.get::<CapsCache>()?;
+    cache.0.iter().find(|(known, _)| known == id).map(|(_, nodes)| nodes.as_slice())
+}
+
+/// The answer that a client has given for its current capabilities, unless the cache has it.
+fn own_answer(client: &Resource) -> Option<&OwnInterests> {
+    client.features.get::<OwnInterests>().filter(|own| id_of(client) == Some(&own.caps))
+}
+
+/// The nodes that a client wants. `None`: it has announced capabilities, but their meaning is unknown.
+fn wanted<'a>(session: &'a Session, client: &'a Resource) -> Option<&'a [String]> {
+    let Some(id) = id_of(client) else { return Some(&[]) };
+    let own = own_answer(client).filter(|own| !own.has_failed).map(|own| own.nodes.as_slice());
+    own.or_else(|| cached(session, id).filter(|_| is_verifiable(id)))
+}
+
+/// The nodes whose last items a client has got, or gets when it becomes available.
+fn served<'a>(session: &'a Session, client: &'a Resource) -> &'a [String] {
+    let before = || client.features.get::<OwnInterests>().map(|own| own.nodes.as_slice());
+    wanted(session, client).or_else(before).or_else(|| cached(session, id_of(client)?)).unwrap_or_default()
+}
+
+/// Whether a client of the user can want the events of a node.
+pub fn is_wanted(session: &Session, node: &str) -> bool {
+    session
+        .available()
+        .any(|client| wanted(session, client).is_none_or(|all| all.iter().any(|it| it == node)))
 }
 
 /// A client has sent presence to all contacts. It may announce its capabilities for the first time, or changed ones.
 fn presence(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let (Event::Sent(stanza), Some(sid)) = (event, cx.sid) else { return };
-    let is_broadcast = stanza.kind == Kind::Presence(PresenceType::Available) && stanza.to.is_none();
-    if !is_broadcast || !stanza.facts.contains(Facts::CAPS) {
+    if stanza.kind != Kind::Presence(PresenceType::Available) || stanza.to.is_some() {
         return;
     }
-    let Some(caps) = stanza.child("c", ns::CAPS) else { return };
-    let ver = format!("{}#{}", caps.attr("node").unwrap_or_default(), caps.attr("ver").unwrap_or_default());
-    let says = cx.session.resource(sid).and_then(|client| client.features.get::<CapsHash>());
-    if ver.len() > VER_BYTES_MAX || says.is_some_and(|says| says.0 == ver) {
+    let repeated = || Some(Caps { id: id_of(cx.session.resource(sid)?)?.to_owned(), node: None });
+    if let Some(caps) = Caps::of(stanza).or_else(repeated) {
+        announce(cx, sid, caps);
+    }
+}
+
+/// Repeats the query to a connected client, unless it has answered or a query is open.
+fn ask_again(cx: &mut Cx<'_, '_>, sid: u64) {
+    let is_asked = cx.session.transient().existing().is_some_and(|Queries(all)| all.contains_key(&sid));
+    let Some(client) = cx.session.resource(sid).filter(|client| !is_asked && client.is_attached()) else {
+        return;
+    };
+    if let (Some(id), None, None) = (id_of(client), own_answer(client), wanted(cx.session, client)) {
+        let caps = client.presence.as_ref().and_then(Caps::of);
+        let caps = caps.unwrap_or_else(|| Caps { id: id.to_owned(), node: None });
+        announce(cx, sid, caps);
+    }
+}
+
+/// Finds the nodes for the capabilities of a client: in the cache, or by a query.
+fn announce(cx: &mut Cx<'_, '_>, sid: u64, caps: Caps) {
+    let Some(client) = cx.session.resource(sid) else { return };
+    if id_of(client) == Some(&caps.id) && wanted(cx.session, client).is_some() {
         return;
     }
-    // A client that comes online gets the last items anyway.
-    let before = says.map(|says| wanted(cx.session, &says.0).unwrap_or_default().to_vec());
-    cx.change_client::<CapsHash>(sid, &ver);
-    if wanted(cx.session, &ver).is_some() {
-        return ask_for_new(cx, sid, &ver, before);
+    let (before, to) = (served(cx.session, client).to_vec(), client.jid.clone().into());
+    if cx
+        .session
+        .features
+        .get::<CapsCache>()
+        .is_some_and(|all| !all.0.iter().all(|(id, _)| is_verifiable(id)))
+    {
+        cx.persist::<CapsCache>(&Default::default());
     }
-    let Some(client) = cx.session.resource(sid).map(|client| client.jid.clone()) else { return };
-    let query = el("query", ns::DISCO_INFO).with("node", ver.clone());
-    cx.session.request(
-        IqType::Get,
-        client.into(),
-        &query,
-        cx.env,
-        cx.out,
-        move |session, answer, env, out| {
-            answered(session, sid, &ver, answer, env, out);
-            ask_for_new(&mut Cx::of_account(session, env, out), sid, &ver, before);
-        },
-    );
+    cx.change_client::<CapsId>(sid, &caps.id);
+    if cached(cx.session, &caps.id).is_some() {
+        return resolved(cx, sid, &OwnInterests::default(), &before);
+    }
+    cx.change_client::<OwnInterests>(sid, &OwnInterests { nodes: before, ..OwnInterests::default() });
+    cx.session.transient().value::<Queries>().0.entry(sid).or_default().open += 1;
+    let query = caps.query();
+    cx.session.request(IqType::Get, to, &query, cx.env, cx.out, move |session, answer, env, out| {
+        if let Some(answer) = answer {
+            answered(&mut Cx::of_account(session, env, out), sid, caps, answer);
+        }
+        // Events that still wait are replaced by the last items, when the client answers a later query.
+        let Queries(all) = session.transient().value();
+        all.entry(sid).and_modify(|asked| asked.open -= 1);
+        all.retain(|_, asked| asked.open > 0);
+    });
 }
 
-/// The nodes for which clients with these capabilities request notifications, if that is known.
-fn wanted<'a>(session: &'a Session, ver: &str) -> Option<&'a [String]> {
-    let seen = session.features.get::<CapsCache>()?;
-    seen.0.iter().find(|(known, _)| known == ver).map(|(_, wanted)| wanted.as_slice())
+fn answered(cx: &mut Cx<'_, '_>, sid: u64, caps: Caps, answer: &Stanza) {
+    let is_waiting =
+        |client: &&Resource| id_of(client) == Some(&caps.id) && wanted(cx.session, client).is_none();
+    let waiting = cx.session.resources.iter().filter(is_waiting);
+    let mut waiting: BTreeMap<_, _> = waiting.map(|it| (it.sid, served(cx.session, it).to_vec())).collect();
+    match caps.interests(answer) {
+        Some(interests) if interests.is_verified && !waiting.is_empty() => {
+            cx.persist::<CapsCache>(&(caps.id, interests.nodes));
+            waiting.iter().for_each(|(sid, before)| resolved(cx, *sid, &OwnInterests::default(), before));
+        }
+        interests => {
+            let Some(before) = waiting.remove(&sid) else { return };
+            let has_failed = interests.is_none();
+            let nodes = interests.map_or_else(|| before.clone(), |interests| interests.nodes);
+            resolved(cx, sid, &OwnInterests { caps: caps.id, has_failed, nodes }, &before);
+        }
+    }
 }
 
-/// Whether a client of the user requests notifications of a node.
-pub fn is_wanted(session: &Session, node: &str) -> bool {
-    session
-        .available()
-        .filter_map(|client| client.features.get::<CapsHash>())
-        .any(|says| wanted(session, &says.0).is_some_and(|wanted| wanted.iter().any(|wanted| wanted == node)))
-}
-
-/// A client that is online wants more than before: the account itself and contacts send the last items (XEP-0163 §4.3.4). Other
-/// servers see that for themselves in the client's presence.
-fn ask_for_new(cx: &mut Cx<'_, '_>, sid: u64, ver: &str, before: Option<Vec<String>>) {
-    let (Some(before), Some(client)) = (before, cx.session.resource(sid)) else { return };
-    let all = wanted(cx.session, ver).unwrap_or_default().iter();
-    let new: Vec<_> = all.filter(|node| !before.contains(node)).collect();
+/// The nodes of a client are known now. It gets the events that have waited, and the last items of the nodes that are not in
+/// `before` (XEP-0163 §4.3.4). Other servers see the capabilities in its presence.
+fn resolved(cx: &mut Cx<'_, '_>, sid: u64, own: &OwnInterests, before: &[String]) {
+    cx.change_client::<OwnInterests>(sid, own);
+    // The last item of a node is not requested again if it has just been published.
+    let mut published = BTreeMap::<Jid, Vec<String>>::new();
+    for event in take_held(cx.session, sid) {
+        if let (Some(from), Some((node, true))) = (&event.from, filtered_node(cx, &event)) {
+            published.entry(from.clone()).or_default().push(node);
+        }
+        cx.deliver(sid, event);
+    }
+    let Some(client) = cx.session.resource(sid).filter(|client| client.is_available()) else { return };
+    let new: Vec<_> = served(cx.session, client).iter().filter(|it| !before.contains(it)).cloned().collect();
     if new.is_empty() {
         return;
     }
-    let nodes = new.into_iter().map(|node| el("node", ns::INTERESTS).text_of(node));
-    let interests = el("interests", ns::INTERESTS).children_of(nodes);
-    let probe = Stanza::presence(PresenceType::Probe).with_from(client.jid.clone()).with(&interests);
-    let contacts = cx
-        .session
-        .roster
-        .iter()
-        .filter(|(contact, item)| item.to && cx.env.options.domain(contact.domain().as_str()).is_some());
-    let contacts = contacts.map(|(contact, _)| contact.clone().into());
-    let to = contacts.chain([cx.session.address.clone().into()]).collect();
-    cx.out.effects.push(Effect::Fanout { stanza: probe, to });
-}
-
-/// A client that does not answer wants nothing.
-fn answered(
-    session: &mut Session,
-    sid: u64,
-    ver: &str,
-    answer: Option<&Stanza>,
-    env: &Env<'_>,
-    out: &mut Out<Session>,
-) {
-    let query = answer.and_then(|answer| answer.child("query", ns::DISCO_INFO));
-    let features = query.iter().flat_map(Element::children).filter_map(|feature| feature.attr("var"));
-    let wanted = features.filter_map(|var| var.strip_suffix("+notify")).take(WANTED_MAX);
-    let mut bytes = 0;
-    let wanted = wanted.take_while(|node| {
-        bytes += node.len();
-        bytes <= WANTED_BYTES_MAX
+    let new_at = |account: &Jid| -> Vec<String> {
+        let is_published = |node: &String| published.get(account).is_some_and(|all| all.contains(node));
+        new.iter().filter(|node| !is_published(node)).cloned().collect()
+    };
+    let jid: Jid = client.jid.clone().into();
+    let own_nodes = new_at(&cx.session.address);
+    last::to_client(cx, &jid, &own_nodes, SendLast::OnPresence);
+    let contacts = cx.session.roster.iter().filter(|(contact, item)| {
+        item.to && !remote::is_remote(contact, cx.env) && !cx.env.features.hides_presence(cx.session, contact)
     });
-    let wanted = wanted.map(ToOwned::to_owned).collect();
-    let mut cx = Cx { place: AddressKind::Account, session, sid: Some(sid), env, out };
-    cx.persist::<CapsCache>(&(ver.to_owned(), wanted));
-    let Some(HeldEvents(held)) = cx.session.transient().existing() else { return };
-    for (_, event) in held.extract_if(.., |(of, _)| *of == sid).collect::<Vec<_>>() {
-        cx.deliver(sid, event);
+    let contacts = contacts.map(|(contact, _)| Jid::from(contact.clone()));
+    let (publishers, others): (Vec<_>, Vec<_>) = contacts.partition(|it| published.contains_key(it));
+    let probe = |nodes: &[String]| {
+        Stanza::presence(PresenceType::Probe)
+            .with_from(jid.clone())
+            .with(&last::request(last::ADDITIONAL, nodes))
+    };
+    for contact in publishers {
+        cx.out.route(probe(&new_at(&contact)).with_to(contact));
+    }
+    if !others.is_empty() {
+        cx.out.effects.push(Effect::Fanout { stanza: probe(&new), to: others });
     }
 }
 
-/// Holds an event back until the client has answered. Events above the limit are dropped: clients can request them.
-fn hold(session: &mut Session, sid: u64, event: &Stanza) {
-    let is_foreign =
-        session.is_from_stranger(event) && !event.from.as_ref().is_some_and(|from| session.is_own(from));
-    let HeldEvents(held) = session.transient().value();
-    if held.len() < if is_foreign { HELD_MAX / 2 } else { HELD_MAX } {
-        held.push((sid, event.clone()));
+/// A client has come online, and gets the last items of its own account.
+fn own_last_items(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
+    let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return };
+    let (jid, nodes) = (client.jid.clone(), served(cx.session, client).to_vec());
+    last::to_client(cx, &jid, &nodes, SendLast::OnPresence);
+}
+
+/// A client has come online. Its probe tells local contacts which last items it wants.
+fn request_last_items(cx: &mut Cx<'_, '_>, probe: &mut Stanza) -> Verdict {
+    if let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) {
+        probe.push(&last::request(last::AT_LOGIN, served(cx.session, client)));
+    }
+    Verdict::Pass
+}
+
+/// A contact at another server approves a subscription, and does not get the user's presence. A probe tells its server which
+/// clients are online.
+fn approved(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+    if stanza.kind == Kind::Presence(PresenceType::Subscribed)
+        && let Some(contact) =
+            stanza.from.as_ref().filter(|it| remote::is_remote(it, cx.env)).map(Jid::to_bare)
+        && cx.session.roster.item(&contact).is_some_and(|item| item.ask && !item.from)
+        && !cx.env.features.hides_presence(cx.session, &contact)
+    {
+        for client in cx.session.available().filter(|client| id_of(client).is_some()) {
+            let probe = Stanza::presence(PresenceType::Probe).with_from(client.jid.clone());
+            cx.out.route(probe.with_to(contact.clone()));
+        }
+    }
+    Verdict::Pass
+}
+
+/// The node of an event that only interested clients get, and whether the event has an item. `None`: every client gets it.
+fn filtered_node(cx: &Cx<'_, '_>, stanza: &Stanza) -> Option<(String, bool)> {
+    // Events of a service were subscribed to. So were events with the id of a subscription.
+    let from = stanza.from.as_ref().filter(|from| from.node().is_some())?;
+    let message = stanza.to_element();
+    // Another server filters for itself, unless it says otherwise.
+    let is_filtered = match remote::is_remote(from, cx.env) {
+        true => message.has_child(notify::UNFILTERED, ns::INTERESTS),
+        false => !message.has_child("headers", ns::SHIM),
+    };
+    let event = message.get_child("event", ns::PUBSUB_EVENT).filter(|_| is_filtered)?.children().next();
+    let node = event.and_then(|event| event.attr("node")).unwrap_or_default();
+    Some((node.to_owned(), event.is_some_and(|event| event.has_child("item", ns::PUBSUB_EVENT))))
+}
+
+fn take_held(session: &mut Session, sid: u64) -> Vec<Stanza> {
+    let asked = session.transient().existing().and_then(|Queries(all)| all.get_mut(&sid));
+    asked.map_or_else(Vec::new, |asked| {
+        asked.bytes = 0;
+        std::mem::take(&mut asked.events)
+    })
+}
+
+/// Keeps an event until the client has answered. A disconnected client that was not asked gets the last items later.
+fn hold(cx: &mut Cx<'_, '_>, sid: u64, event: &Stanza) {
+    let Some(asked) = cx.session.transient().existing().and_then(|Queries(all)| all.get_mut(&sid)) else {
+        return;
+    };
+    asked.events.push(event.clone());
+    asked.bytes += event.bytes();
+    if asked.bytes > HELD_BYTES_MAX {
+        take_held(cx.session, sid).into_iter().for_each(|event| cx.session.write(sid, event, cx.env, cx.out));
     }
 }
 
 fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    // Events of a service, not of an account, were subscribed to.
-    if !stanza.facts.contains(Facts::PUBSUB_EVENT)
-        || stanza.from.as_ref().is_none_or(|from| from.node().is_none())
-    {
+    let Some(sid) = cx.sid.filter(|_| stanza.facts.contains(Facts::PUBSUB_EVENT)) else {
         return Verdict::Pass;
-    }
-    // So were events with the id of a subscription (XEP-0060 §12.20).
-    if stanza.child("headers", ns::SHIM).is_some() {
-        return Verdict::Pass;
-    }
-    let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return Verdict::Drop };
-    let Some(CapsHash(ver)) = client.features.get() else { return Verdict::Drop };
-    let Some(wanted) = wanted(cx.session, ver) else {
-        let sid = client.sid;
-        hold(cx.session, sid, stanza);
-        return Verdict::Drop;
     };
-    let event = stanza.child("event", ns::PUBSUB_EVENT);
-    let node = event.as_ref().and_then(|event| event.children().next()).and_then(|items| items.attr("node"));
-    match node.is_some_and(|node| wanted.iter().any(|wanted| wanted == node)) {
-        true => Verdict::Pass,
-        false => Verdict::Drop,
+    let Some((node, _)) = filtered_node(cx, stanza) else { return Verdict::Pass };
+    ask_again(cx, sid);
+    let Some(client) = cx.session.resource(sid) else { return Verdict::Drop };
+    if served(cx.session, client).contains(&node) {
+        return Verdict::Pass;
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::{Client, World};
-
-    const PRESENCE: &str = "<presence><c xmlns='http://jabber.org/protocol/caps' hash='sha-1' node='urn:client' ver='x'/></presence>";
-
-    /// The question that the server asked, answered with interest in moods.
-    fn answer(world: &mut World, client: Client) -> bool {
-        let asked = world.hears(client).into_iter().find(|stanza| stanza.kind == Kind::Iq(IqType::Get));
-        let Some(asked) = asked else { return false };
-        assert_eq!(asked.child("query", ns::DISCO_INFO).unwrap().attr("node"), Some("urn:client#x"));
-        let feature = "<feature var='http://jabber.org/protocol/mood+notify'/>";
-        let id = asked.id.as_deref().unwrap();
-        let query = format!("<query xmlns='http://jabber.org/protocol/disco#info'>{feature}</query>");
-        let to = asked.from.clone().unwrap();
-        world.says(client, &format!("<iq id='{id}' type='result' to='{to}'>{query}</iq>"));
-        true
+    if wanted(cx.session, client).is_none() && own_answer(client).is_none() {
+        hold(cx, sid, stanza);
     }
-
-    #[test]
-    fn a_client_is_asked_once_and_gets_what_it_wants() {
-        let mut world = crate::testing::new_world();
-        let juliet = world.bind("juliet@capulet.lit/balcony");
-        let publish = |world: &mut World, node: &str| {
-            let item = "<item id='current'><mood xmlns='urn:mood'/></item>";
-            let publish = format!("<publish node='http://jabber.org/protocol/{node}'>{item}</publish>");
-            let pubsub = format!("<pubsub xmlns='http://jabber.org/protocol/pubsub'>{publish}</pubsub>");
-            world.says(juliet, &format!("<iq id='p' type='set'>{pubsub}</iq>"));
-        };
-        world.says(juliet, PRESENCE);
-        publish(&mut world, "mood");
-        publish(&mut world, "tune");
-        assert!(answer(&mut world, juliet));
-        let events = world.hears_xml(juliet);
-        assert!(
-            events.len() == 1 && events[0].contains("protocol/mood"),
-            "held until it answered: {events:?}"
-        );
-        world.says(juliet, &PRESENCE.replace("'x'", "'y'"));
-        let asked = world.hears(juliet).into_iter().find(Stanza::is_request).unwrap();
-        let features =
-            ["mood", "tune"].map(|node| format!("<feature var='http://jabber.org/protocol/{node}+notify'/>"));
-        let query = format!("<query xmlns='{}'>{}</query>", ns::DISCO_INFO, features.concat());
-        let (id, to) = (asked.id.clone().unwrap(), asked.from.clone().unwrap());
-        world.says(juliet, &format!("<iq id='{id}' type='result' to='{to}'>{query}</iq>"));
-        let heard = world.hears_xml(juliet);
-        assert!(heard.len() == 1 && heard[0].contains("protocol/tune"), "what it wants now: {heard:?}");
-        let phone = world.bind("juliet@capulet.lit/phone");
-        world.says(phone, PRESENCE);
-        let heard = world.hears_xml(phone);
-        assert!(heard.iter().any(|event| event.contains("protocol/mood")), "the last item: {heard:?}");
-        assert!(!heard.iter().any(|heard| heard.contains("disco#info")), "it is not asked again");
-    }
+    Verdict::Drop
 }

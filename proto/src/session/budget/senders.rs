@@ -170,12 +170,21 @@ impl Session {
     }
 
     /// Whether a contact may get the last items of the account once more. Then it is charged for them.
-    pub(crate) fn may_get_items(&mut self, contact: &BareJid, bytes: usize, env: &Env<'_>) -> bool {
-        let now = Duration::from_millis(env.now.0);
-        bytes < ITEMS_FREE
-            || self
-                .user_bucket(contact.as_str(), now)
-                .is_some_and(|bucket| bucket.take(bytes as u64, &ITEMS, now))
+    pub(crate) fn may_get_items(
+        &mut self,
+        contact: &BareJid,
+        bytes: usize,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) -> bool {
+        let (now, cost) = (Duration::from_millis(env.now.0), ITEMS.tokens.min(bytes as u64));
+        let may = bytes < ITEMS_FREE
+            || self.user_bucket(contact.as_str(), now).is_some_and(|bucket| bucket.take(cost, &ITEMS, now));
+        if !may {
+            out.excess =
+                Some(self.transient.budget.excess(contact.clone(), "work_per_minute_max", true, env));
+        }
+        may
     }
 
     /// The bucket of another user. `None`: too many users have used theirs lately.

@@ -73,7 +73,7 @@ impl Session {
                 writes.push(references::write(contact, &self.address, references::CONTACT, new.0.is_some()));
             }
             self.commit(Change::Item(contact.clone(), new.0.clone()), out);
-            self.tell_features(None, &Event::Subscription(contact), env, out);
+            self.tell_features(None, &Event::Subscription(contact, old.0.as_ref()), env, out);
             self.push(contact, env, out);
         }
         if old.1 != new.1 {

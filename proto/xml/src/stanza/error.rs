@@ -19,6 +19,9 @@ pub struct StanzaError {
     pub text: Option<String>,
     /// An application condition: name and namespace (RFC 6120 §8.3.4).
     pub detail: Option<(String, String)>,
+    /// An attribute of the application condition: name and value. Only the node that writes the error has it.
+    #[serde(skip)]
+    pub attribute: Option<(&'static str, &'static str)>,
 }
 
 /// RFC 6120 §8.3.2.
@@ -97,7 +100,7 @@ impl Condition {
 
 impl From<Condition> for StanzaError {
     fn from(condition: Condition) -> Self {
-        Self { condition, kind: condition.usual_type(), text: None, detail: None }
+        Self { condition, kind: condition.usual_type(), text: None, detail: None, attribute: None }
     }
 }
 
@@ -171,6 +174,8 @@ impl StanzaError {
         let lang = NcName::try_from("lang").expect("a literal");
         text.attrs_mut().insert(Namespace::XML, lang, "en".into());
         let detail = self.detail.as_ref().map(|(name, ns)| Element::bare(name.as_str(), ns.as_str()));
+        let detail =
+            detail.map(|it| self.attribute.into_iter().fold(it, |it, (name, value)| it.with(name, value)));
         error.child(text).children_of(detail)
     }
 }

@@ -3,7 +3,7 @@
 use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, HookPoint, Hooks, Spec, Verdict};
 use muster_proto::ns;
-use muster_proto::pubsub::{approval, notify, owner, requests, service};
+use muster_proto::pubsub::{approval, last, notify, owner, remote, requests, service, watch};
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza};
 
 /// XEP-0163.
@@ -17,12 +17,12 @@ macro_rules! abilities {
 }
 
 /// Features that accounts and the service have (XEP-0060 §10).
-const BOTH: [&str; 30] = abilities! {
+const BOTH: [&str; 31] = abilities! {
     "access-authorize" "access-open" "access-whitelist" "auto-create" "config-node" "config-node-max" "create-and-configure"
     "create-nodes" "delete-items" "delete-nodes" "instant-nodes" "item-ids" "last-published" "manage-subscriptions"
     "member-affiliation" "meta-data" "modify-affiliations" "multi-items" "outcast-affiliation" "persistent-items" "publish"
     "publish-options" "publish-only-affiliation" "publisher-affiliation" "purge-nodes" "retract-items" "retrieve-items" "rsm"
-    "subscribe" "subscription-options"
+    "subscribe" "subscription-notifications" "subscription-options"
 };
 const BOTH_LISTS: [&str; 3] =
     abilities! { "retrieve-affiliations" "retrieve-default" "retrieve-subscriptions" };
@@ -40,9 +40,12 @@ impl Feature for Pep {
         for features in [&[ns::PUBSUB][..], &BOTH, &BOTH_LISTS, &ACCOUNT] {
             hooks.announce(AddressKind::Host, features);
         }
-        hooks.on(HookPoint::Available, notify::own_last_items);
-        hooks.on(HookPoint::Delivered, notify::answer_probe);
-        hooks.filter(Filter::ToAccount, notify::answer_interests);
+        hooks.state::<remote::RemoteClients>();
+        hooks.on(HookPoint::Delivered, remote::observe);
+        hooks.on(HookPoint::Subscription, remote::observe);
+        hooks.on(HookPoint::Delivered, last::answer_probe);
+        hooks.on(HookPoint::Subscription, last::welcome_contact);
+        hooks.filter(Filter::ToAccount, last::answer_interests);
     }
 }
 
@@ -69,6 +72,12 @@ impl Feature for PublishSubscribe {
                 hooks.host_iq(AddressKind::PubSub, kind, ns, "pubsub", answer);
             }
         }
+        hooks.state::<watch::Watchers>();
+        for moment in [HookPoint::Bound, HookPoint::Available, HookPoint::Unavailable, HookPoint::Gone] {
+            hooks.on(moment, watch::report);
+        }
+        hooks.on(HookPoint::Delivered, watch::remote_presence);
+        hooks.filter(Filter::ToAccount, watch::at_account);
         hooks.filter(Filter::ToAccount, notify::refuse_forged);
         hooks.filter(Filter::ToAccount, approval::at_account);
         hooks.filter(Filter::FromClient, refuse_anonymous);

@@ -85,6 +85,41 @@ fn a_right_that_was_stored_without_its_index_is_removed() {
     assert!(!is_stored(&world, &right));
 }
 
+/// Sends a request whose first access to the store fails. The failure arrives with [`World::store_answers`].
+fn fails_later(world: &mut World, client: Client, ns: &str, request: &str) {
+    world.hears(client);
+    world.store_waits();
+    world.store.away = true;
+    world.says(
+        client,
+        &format!("<iq id='f' type='set' to='{SERVICE}'><pubsub xmlns='{ns}'>{request}</pubsub></iq>"),
+    );
+    world.store.away = false;
+}
+
+#[test]
+fn an_existing_node_uses_its_last_known_quota_during_an_outage() {
+    let (mut world, juliet) = world_with_busy_node(&[]);
+    world.now.0 += 1_500;
+    fails_later(&mut world, juliet, ns::PUBSUB, &publish("b", "1"));
+    assert_eq!(world.store_answers(), 1, "the query for the usage has failed");
+    assert!(world.hears_xml(juliet).concat().contains("type='result'"));
+}
+
+#[test]
+fn a_failed_change_that_a_later_one_keeps_is_indexed() {
+    let (mut world, juliet) = world_with_busy_node(&[]);
+    let grant = |jid: &str| {
+        format!("<affiliations node='{NODE}'><affiliation jid='{jid}' affiliation='member'/></affiliations>")
+    };
+    fails_later(&mut world, juliet, ns::PUBSUB_OWNER, &grant(ROMEO));
+    let pubsub = format!("<pubsub xmlns='{}'>{}</pubsub>", ns::PUBSUB_OWNER, grant("nurse@capulet.lit"));
+    world.says(juliet, &format!("<iq id='2' type='set' to='{SERVICE}'>{pubsub}</iq>"));
+    world.store_answers();
+    let romeo = world.enter(ROMEO);
+    assert_eq!(names(&asks(&mut world, romeo, "get", SERVICE, "<affiliations/>")), [NODE]);
+}
+
 #[test]
 fn lists_follow_the_nodes_and_hide_closed_ones() {
     let mut world = new_world();

@@ -1,6 +1,8 @@
 //! Nodes of accounts: publications, access, and what contacts hear.
 
 mod entities;
+mod events;
+mod options;
 mod rules;
 mod service;
 mod strangers;
@@ -121,42 +123,4 @@ fn access_is_for_contacts_unless_the_user_says_otherwise() {
     assert!(asks(&mut world, juliet, "set", "", &retract).contains("type='result'"));
     assert!(asks(&mut world, juliet, "set", "", &retract).contains("item-not-found"));
     assert_eq!(asks(&mut world, juliet, "get", "", &items()).matches("<item ").count(), 2);
-}
-
-#[test]
-fn contacts_hear_of_it_and_get_the_last_item_when_they_come() {
-    let mut world = crate::testing::new_world();
-    for (user, contact) in
-        [("juliet@capulet.lit", "romeo@montague.lit"), ("romeo@montague.lit", "juliet@capulet.lit")]
-    {
-        let roster = Key::new(collection::ROSTER, user);
-        let item = br#"{"to":true,"from":true}"#.to_vec();
-        world.store.write(&[Write::SetField(roster, contact.into(), item)]).unwrap();
-    }
-    let caps =
-        "<presence><c xmlns='http://jabber.org/protocol/caps' hash='sha-1' node='n' ver='v'/></presence>";
-    let juliet = world.enter("juliet@capulet.lit/balcony");
-    let romeo = world.bind("romeo@montague.lit/orchard");
-    world.says(romeo, caps);
-    let asked = world.hears(romeo).into_iter().find(|stanza| stanza.is_request()).expect("a question");
-    let (id, to) = (asked.id.clone().unwrap(), asked.from.clone().unwrap());
-    let query = format!(
-        "<query xmlns='http://jabber.org/protocol/disco#info'><feature var='{NODE}+notify'/></query>"
-    );
-    world.says(romeo, &format!("<iq id='{id}' type='result' to='{to}'>{query}</iq>"));
-    asks(&mut world, juliet, "set", "", &publish("current", "1"));
-    let heard = world.hears_xml(romeo);
-    assert!(heard.iter().any(|event| event.contains("<devices xmlns='urn:d'>1")), "{heard:?}");
-    let phone = world.bind("romeo@montague.lit/phone");
-    world.says(phone, caps);
-    let heard = world.hears_xml(phone);
-    assert!(heard.iter().any(|event| event.contains("<devices xmlns='urn:d'>1")), "{heard:?}");
-    asks(
-        &mut world,
-        juliet,
-        "set",
-        "",
-        &(publish("x", "2").replace(NODE, "private") + &options("whitelist", "1")),
-    );
-    assert!(!world.hears_xml(romeo).iter().any(|event| event.contains("private")));
 }

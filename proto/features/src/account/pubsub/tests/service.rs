@@ -212,7 +212,7 @@ fn large_items_for_many_subscribers_are_bounded() {
 fn the_texts_of_a_configuration_use_up_memory() {
     let mut world = crate::testing::new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");
-    let group = format!("<value>{}</value>", "g".repeat(200)).repeat(32);
+    let group = (0..32).map(|number| format!("<value>{number:g>200}</value>")).collect::<String>();
     let group = format!("<field var='pubsub#roster_groups_allowed'>{group}</field>");
     let form = format!("<x xmlns='jabber:x:data' type='submit'>{group}</x>");
     let create = |number| format!("<create node='{number}'/><configure>{form}</configure>");

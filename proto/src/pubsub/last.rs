@@ -1,0 +1,258 @@
+//! Last items (XEP-0163 §4.3.4, XEP-0060 §6.1.7).
+//!
+//! | moment | trigger |
+//! |---|---|
+//! | a local client comes online | its probe names the nodes that it wants, in `<last-items/>` |
+//! | a local client wants more nodes | a probe with `<interests/>`, which gets no presence as an answer |
+//! | the same for a client of another server | its presence; see [`super::remote`] |
+//! | a contact gets access | the change of its roster item |
+//! | an explicit subscription | the request, and later each probe or report of the subscriber ([`super::watch`]) |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jid::Jid;
+use minidom::Element;
+
+use super::config::SendLast;
+use super::container::NodeContainer;
+use super::nodes::{Item, Node, Nodes, content};
+use super::rights::{is_subscribed, may_be_notified, may_read_as};
+use super::{notify, remote};
+use crate::hooks::{Cx, Event, Verdict};
+use crate::machine::{Env, Out, Timestamp};
+use crate::session::Session;
+use crate::stanza::{Kind, PresenceType, Stanza};
+use crate::store::{Query, Reply, StoreError};
+use crate::xml::{self, Build, el};
+use crate::{datetime, ns};
+
+/// The child of the probe of a client that has come online.
+pub const AT_LOGIN: &str = "last-items";
+/// The child of the probe of an available client that wants more nodes than before.
+pub const ADDITIONAL: &str = "interests";
+/// How often a query is repeated while the store is unavailable.
+pub(super) const RETRIES_MAX: u32 = 20;
+
+/// The reason for which a reader gets the events of a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Basis {
+    /// The capabilities of a client request the node. The session of a local reader checks this again.
+    Interest,
+    /// The reader has subscribed.
+    Subscription,
+}
+
+/// The child of a probe that requests the last items of these nodes. `name` is [`AT_LOGIN`] or [`ADDITIONAL`].
+pub fn request<'a>(name: &'static str, nodes: impl IntoIterator<Item = &'a String>) -> Element {
+    el(name, ns::INTERESTS).children_of(nodes.into_iter().map(|node| el("node", ns::INTERESTS).text_of(node)))
+}
+
+fn requested(probe: &Stanza, name: &str) -> Option<Vec<String>> {
+    let is_first_child = probe.inner.get(1..).is_some_and(|xml| xml.starts_with(name.as_bytes()));
+    let request = is_first_child.then(|| probe.child(name, ns::INTERESTS))??;
+    Some(request.children().map(Element::text).collect())
+}
+
+/// Answers the probe of a contact whose client has come online.
+pub fn answer_probe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+    let Event::Delivered(probe, _) = event else { return };
+    if probe.kind != Kind::Presence(PresenceType::Probe) || cx.session.nodes().is_none() {
+        return;
+    }
+    let Some(from) = probe.from.as_ref().filter(|from| cx.session.roster.is_from(&from.to_bare())) else {
+        return;
+    };
+    let subscribed = select(cx.session, SendLast::OnPresence, |_, node| is_subscribed(node, from));
+    send(cx.session, subscribed, from, Basis::Subscription, cx.env, cx.out);
+    if remote::is_remote(from, cx.env) {
+        return remote::probed(cx, from);
+    }
+    match requested(probe, AT_LOGIN) {
+        Some(wanted) => to_client(cx, from, &wanted, SendLast::OnPresence),
+        // The probe comes from a node with version 7 of the records, which filters the items itself.
+        None if from.is_full() => {
+            let is_small = |_: &str, node: &Node| node.last.is_some() && !is_subscribed(node, from);
+            let names = select(cx.session, SendLast::OnPresence, is_small);
+            send(cx.session, names, from, Basis::Interest, cx.env, cx.out);
+        }
+        None => {}
+    }
+}
+
+/// Answers a client of the user or of a contact that wants more nodes than before.
+pub fn answer_interests(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+    if stanza.kind != Kind::Presence(PresenceType::Probe) {
+        return Verdict::Pass;
+    }
+    let (Some(wanted), Some(from)) = (requested(stanza, ADDITIONAL), &stanza.from) else {
+        return Verdict::Pass;
+    };
+    if cx.session.is_own(from) || cx.session.roster.is_from(&from.to_bare()) {
+        to_client(cx, from, &wanted, SendLast::OnPresence);
+    }
+    Verdict::Drop
+}
+
+/// Sends a contact the last items of the nodes to which a change of its roster item has given it access.
+pub fn welcome_contact(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+    let Event::Subscription(contact, before) = *event else { return };
+    if !cx.session.roster.is_from(contact) {
+        return;
+    }
+    let before = before.filter(|item| item.from);
+    let names = select(cx.session, SendLast::OnSubscription, |_, node| {
+        let had_access = before.is_some() && may_read_as(cx.session, cx.env, node, contact, before).is_ok();
+        !had_access && !is_subscribed(node, contact)
+    });
+    match remote::is_remote(contact, cx.env) {
+        true if names.is_empty() => {}
+        true => remote::welcome(cx, contact, &names),
+        false => send(cx.session, names, contact, Basis::Interest, cx.env, cx.out),
+    }
+}
+
+/// Sends a client the last items of the nodes that it wants. `moment` is the least setting with which a node sends them.
+pub fn to_client(cx: &mut Cx<'_, '_>, client: &Jid, wanted: &[String], moment: SendLast) {
+    let wanted: BTreeSet<_> = wanted.iter().map(String::as_str).collect();
+    let is_wanted = |name: &str, node: &Node| wanted.contains(name) && !is_subscribed(node, client);
+    let names = select(cx.session, moment, is_wanted);
+    send(cx.session, names, client, Basis::Interest, cx.env, cx.out);
+}
+
+/// Sends the last item of one node to a subscriber.
+pub(super) fn to_subscriber<C: NodeContainer>(
+    session: &mut C,
+    name: &str,
+    to: &Jid,
+    moment: SendLast,
+    env: &Env<'_>,
+    out: &mut Out<C>,
+) {
+    let is_sent =
+        |known: &str, node: &Node| known == name && (session.is_user(to) || is_subscribed(node, to));
+    let names = select(session, moment, is_sent);
+    send(session, names, to, Basis::Subscription, env, out);
+}
+
+fn select<C: NodeContainer>(
+    session: &C,
+    moment: SendLast,
+    is_selected: impl Fn(&str, &Node) -> bool,
+) -> Vec<String> {
+    let nodes = session.nodes().into_iter().flat_map(Nodes::iter);
+    let selected = nodes.filter(|(name, node)| node.config.send_last >= moment && is_selected(name, node));
+    selected.map(|(name, _)| name.to_owned()).collect()
+}
+
+/// The node and its last item, if the reader may get that item now.
+fn due<'a, C: NodeContainer>(
+    session: &'a C,
+    name: &str,
+    to: &Jid,
+    env: &Env<'_>,
+) -> Option<(&'a Node, &'a Item)> {
+    let node = session.nodes()?.get(name)?;
+    let is_silent = node.silent.contains(to) || node.silent.contains::<Jid>(&to.to_bare());
+    let item = node.newest(env.now.0).filter(|_| !is_silent && may_be_notified(session, env, node, to))?;
+    Some((node, item))
+}
+
+/// Sends the last items of these nodes. Items that are not in memory follow after one query to the store.
+fn send<C: NodeContainer>(
+    session: &mut C,
+    names: Vec<String>,
+    to: &Jid,
+    basis: Basis,
+    env: &Env<'_>,
+    out: &mut Out<C>,
+) {
+    let (mut events, mut stored, mut bytes) = (vec![], vec![], 0);
+    for name in names {
+        let Some((node, item)) = due(session, &name, to, env) else { continue };
+        bytes += item.bytes;
+        match node.last.as_deref().or((!node.config.payloads).then_some("")) {
+            Some(payload) => events.push(event(session, &name, node, item, payload.as_bytes())),
+            None => stored.push((name, item.at)),
+        }
+    }
+    if let Some((account, out)) = session.account_mut(out)
+        && !account.is_own(to)
+        && !account.may_get_items(&to.to_bare(), bytes, env, out)
+    {
+        return;
+    }
+    deliver(session, events, to, basis, env, out);
+    if !stored.is_empty() {
+        send_stored(session, stored, to.clone(), basis, RETRIES_MAX, out);
+    }
+}
+
+/// `stored` has the name of each node, and the time of its last item.
+fn send_stored<C: NodeContainer>(
+    session: &C,
+    stored: Vec<(String, u64)>,
+    to: Jid,
+    basis: Basis,
+    retries: u32,
+    out: &mut Out<C>,
+) {
+    let field = |(name, _): &(String, u64)| {
+        let item = session.nodes()?.get(name)?.items.last()?;
+        Some(content(session.key_owner(), name, &item.id).1)
+    };
+    let query =
+        Query::Fields(content(session.key_owner(), "", "").0, stored.iter().filter_map(field).collect());
+    out.ask(query, move |session, reply, env, out| {
+        let found = match reply {
+            Ok(Reply::Map(found)) => BTreeMap::from_iter(found),
+            Ok(_) => return,
+            Err(StoreError::Away(_)) if retries > 0 => {
+                return send_stored(session, stored, to, basis, retries - 1, out);
+            }
+            Err(error) => return tracing::warn!(%error, "last items cannot be read and are not sent"),
+        };
+        let event_of = |(name, at): &(String, u64)| {
+            // The reader has been notified of an item that was published during the query.
+            let (node, item) = due(session, name, &to, env).filter(|(_, item)| item.at <= *at)?;
+            let payload = found.get(&content(session.key_owner(), name, &item.id).1)?;
+            Some(event(session, name, node, item, payload))
+        };
+        let events = stored.iter().filter_map(event_of).collect();
+        deliver(session, events, &to, basis, env, out);
+    });
+}
+
+fn event<C: NodeContainer>(session: &C, name: &str, node: &Node, item: &Item, payload: &[u8]) -> Stanza {
+    let payload = node.config.payloads.then(|| xml::parse(payload)).flatten();
+    let publisher = node.config.publisher(item.by.as_ref(), session.address());
+    let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(Timestamp(item.at)));
+    notify::message(session, &node.config, &notify::item(name, Some(&item.id), publisher, payload))
+        .with(&delay)
+}
+
+fn deliver<C: NodeContainer>(
+    session: &mut C,
+    events: Vec<Stanza>,
+    to: &Jid,
+    basis: Basis,
+    env: &Env<'_>,
+    out: &mut Out<C>,
+) {
+    for event in events {
+        let event = match basis {
+            Basis::Subscription => notify::for_subscriber(event),
+            Basis::Interest => notify::for_interested(event),
+        };
+        match session.account_mut(out) {
+            Some((account, out)) if account.is_own(to) => deliver_to_own(account, &event, to, env, out),
+            _ => out.route(event.with_to(to.clone())),
+        }
+    }
+}
+
+fn deliver_to_own(session: &mut Session, event: &Stanza, to: &Jid, env: &Env<'_>, out: &mut Out<Session>) {
+    let clients = session.resources.iter().filter(|it| it.jid == *to || (to.is_bare() && it.is_available()));
+    for (sid, jid) in clients.map(|client| (client.sid, client.jid.clone())).collect::<Vec<_>>() {
+        session.deliver(sid, event.clone().with_to(jid), env, out);
+    }
+}
