@@ -32,6 +32,6 @@ fn a_frozen_phone_is_notified_once_after_a_failover_or_a_handover() {
     nodes.take(3).stop().unwrap();
     let mut notified = [(); 2].map(|()| app.hears_something().attr("from").unwrap().to_owned());
     notified.sort();
-    assert_eq!(notified, phones.each_ref().map(|phone| stage.real(&phone.account())));
+    assert_eq!(notified, phones.each_ref().map(|phone| phone.account()));
     app.hears_nothing_more();
 }

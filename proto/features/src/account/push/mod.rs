@@ -135,9 +135,7 @@ fn handle(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
             let served: Vec<_> = cx.session.available().map(|client| client.sid).collect();
             arrived(cx, request, &served);
         }
-        (Event::Sent(stanza), _) if matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error)) => {
-            unconfirmed::answered(cx, stanza);
-        }
+        (Event::Sent(_), Some(sid)) => unconfirmed::heard_from(cx, sid),
         (Event::Bound | Event::Resumed | Event::ClientState(true), Some(sid)) => woke_up(cx, sid),
         (Event::Detached | Event::Gone, Some(sid)) => notify_client(cx, sid, None),
         (Event::Revoked(revocation), _) => revoke(cx, revocation),

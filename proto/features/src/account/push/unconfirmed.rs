@@ -1,6 +1,7 @@
 //! The important stanzas that a connected, active client has not confirmed yet.
 //!
 //! A managed client confirms a stanza by its acknowledgement (XEP-0198). Any other client gets a ping (XEP-0199) after the stanza.
+//! The answer or any other stanza of that client shows that it is awake, and counts as the confirmation.
 //! The list is replicated, so its deadlines survive a failover.
 
 use muster_proto::hooks::{Cx, State};
@@ -20,23 +21,13 @@ const CONFIRM_MILLIS: u64 = 5_000;
 const CALL_CONFIRM_MILLIS: u64 = 2_000;
 /// The number of entries of one client. The last entry stands for all further stanzas.
 const ENTRIES_MAX: usize = 32;
-/// The prefix of the ids of pings.
-const PING: &str = "confirm-";
-
-/// What confirms a stanza.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Proof {
-    /// The acknowledgement of this number.
-    Ack(u32),
-    /// The answer to the ping with this number.
-    Ping(u64),
-}
 
 /// An unconfirmed stanza.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Entry {
     alert: Alert,
-    proof: Proof,
+    /// The number that the client must acknowledge. `None`: its stream is not managed.
+    number: Option<u32>,
     due: Timestamp,
 }
 
@@ -69,8 +60,8 @@ impl State for Unconfirmed {
 /// The entries of a client: those that it has acknowledged, and the others.
 fn entries(client: &Resource) -> (&[Entry], &[Entry]) {
     let all = client.features.get::<Unconfirmed>().map_or(&[][..], |all| &all.0);
-    let is_acked = |entry: &Entry| match (entry.proof, &client.managed) {
-        (Proof::Ack(number), Some(managed)) => managed.queue.is_empty() || !is_ahead(number, managed.acked()),
+    let is_acked = |entry: &Entry| match (entry.number, &client.managed) {
+        (Some(number), Some(managed)) => managed.queue.is_empty() || !is_ahead(number, managed.acked()),
         _ => false,
     };
     all.split_at(all.iter().rposition(is_acked).map_or(0, |last| last + 1))
@@ -79,35 +70,33 @@ fn entries(client: &Resource) -> (&[Entry], &[Entry]) {
 /// Waits until a client confirms the stanzas that it was sent. `is_queued`: the new stanza waits behind stored messages.
 pub(super) fn add(cx: &mut Cx<'_, '_>, sid: u64, alert: Alert, is_queued: bool) {
     let Some(client) = cx.session.resource(sid) else { return };
-    let acked = entries(client).0.len();
-    let proof = match &client.managed {
+    let (acked, open) = entries(client);
+    let (acked, is_pinged) = (acked.len(), !open.is_empty());
+    let number = match &client.managed {
         Some(managed) => {
             if alert.is_call() {
                 // The connection requests an acknowledgement at once, and not after its usual second.
                 cx.out.socket(client.socket, ToSocket::ReportWritten(0));
             }
-            Proof::Ack(managed.sent.wrapping_add(is_queued.into()))
+            Some(managed.sent.wrapping_add(is_queued.into()))
         }
+        None if is_pinged => None,
         None => {
-            let (jid, number) = (client.jid.clone(), cx.session.next_event(cx.env.now));
-            let ping = Stanza::iq(IqType::Get, &format!("{PING}{number}"), Some(&el("ping", ns::PING)));
+            let (jid, id) = (client.jid.clone(), format!("confirm-{:x}", cx.env.random));
+            let ping = Stanza::iq(IqType::Get, &id, Some(&el("ping", ns::PING)));
             cx.deliver(sid, ping.with_from(jid.to_domain()).with_to(jid));
-            Proof::Ping(number)
+            None
         }
     };
     let due = Timestamp(cx.env.now.0 + if alert.is_call() { CALL_CONFIRM_MILLIS } else { CONFIRM_MILLIS });
-    cx.change_client::<Unconfirmed>(sid, &(acked, Some(Entry { alert, proof, due })));
+    cx.change_client::<Unconfirmed>(sid, &(acked, Some(Entry { alert, number, due })));
 }
 
-/// Handles a client's answer to a ping. An error is an answer too.
-pub(super) fn answered(cx: &mut Cx<'_, '_>, answer: &Stanza) {
-    let number = answer.id.as_deref().and_then(|id| id.strip_prefix(PING)?.parse().ok());
-    let Some((number, sid)) = number.zip(cx.sid) else { return };
-    let Some(Unconfirmed(all)) = cx.session.resource(sid).and_then(|client| client.features.get()) else {
-        return;
-    };
-    if let Some(last) = all.iter().position(|entry| entry.proof == Proof::Ping(number)) {
-        cx.change_client::<Unconfirmed>(sid, &(last + 1, None));
+/// A client has sent a stanza, which confirms the entries that no acknowledgement can confirm.
+pub(super) fn heard_from(cx: &mut Cx<'_, '_>, sid: u64) {
+    let Some((acked, open)) = cx.session.resource(sid).map(entries) else { return };
+    if let Some(last) = open.iter().rposition(|entry| entry.number.is_none()) {
+        cx.change_client::<Unconfirmed>(sid, &(acked.len() + last + 1, None));
     }
 }
 
