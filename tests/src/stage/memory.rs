@@ -11,7 +11,7 @@ use muster_proto::hooks::Features;
 use muster_proto::machine::{Env, ToSocket};
 use muster_proto::options::{Domain, Inviters, Limits, Options};
 use muster_proto::sasl::{Credentials, tokens};
-use muster_proto::session::SessionRequest;
+use muster_proto::session::{self, SessionRequest};
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Query, Reply, collection};
 use muster_proto::stream::{Channel, Effect, Input, Registrant, Stream, Timeout, WriteOutcome};
@@ -176,12 +176,8 @@ impl Machines {
                 let saved = self.world.store.write(&writes).map(drop);
                 self.feed(number, Input::TokensSaved(saved));
             }
-            Effect::Order(account, order) => {
-                self.world.session_input(account.as_str(), muster_proto::session::Input::Order(order));
-            }
-            Effect::SaveKeys { .. } | Effect::VerifyPassword(_) => {
-                panic!("all accounts in memory have all keys")
-            }
+            Effect::Order(to, order) => self.world.session_input(to.as_str(), session::Input::Order(order)),
+            Effect::SaveKeys { .. } | Effect::VerifyPassword(_) => panic!("accounts in memory have all keys"),
             Effect::Derive(derivation) => self.feed(number, Input::Derived(derivation.run())),
             Effect::LoggedIn(_) | Effect::LogInFailed { .. } | Effect::TooLarge { .. } => {}
             Effect::CheckInvitation(_) => {
