@@ -1,6 +1,6 @@
 //! The block list (XEP-0191).
 
-use muster_tests::setup::{befriend, chat};
+use muster_tests::setup::{befriend, chat, gather};
 use muster_tests::{Player, on_every_stage};
 
 const DONE: &str = "<iq id='b' type='result'/>";
@@ -73,6 +73,35 @@ on_every_stage! {
         }
         juliet.asks(&request("unblock", &["romeo@montague.lit"]), DONE);
         romeo.hears("<presence from='{juliet}'><status>second</status>{any}</presence>");
+        juliet.hears("<presence from='{romeo}' _='{any}'>{any}</presence>");
+    }
+
+    fn a_room_relays_no_invitation_of_a_blocked_user(stage: &mut Stage) {
+        let romeo = stage.enter("romeo@montague.lit/orchard");
+        let juliet = stage.enter("juliet@capulet.lit/balcony");
+        let hall = "hall@conference.capulet.lit";
+        gather(hall, &[(&romeo, "Romeo")]);
+        juliet.asks(&request("block", &["romeo@montague.lit"]), DONE);
+        romeo.says(&format!(
+            "<message to='{hall}'><x xmlns='http://jabber.org/protocol/muc#user'><invite to='juliet@capulet.lit'/></x></message>"
+        ));
+        romeo.hears_nothing_more_in(hall);
+        juliet.hears_nothing_more_in(hall);
+    }
+
+    fn a_block_ends_directed_presence_and_removes_a_waiting_request(stage: &mut Stage) {
+        let romeo = stage.enter("romeo@montague.lit/orchard");
+        let juliet = stage.enter("juliet@capulet.lit/balcony");
+        romeo.says("<presence to='juliet@capulet.lit' type='subscribe'/>");
+        juliet.hears("<presence from='romeo@montague.lit' type='subscribe'/>");
+        juliet.says("<presence to='{romeo}'/>");
+        romeo.hears("<presence from='{juliet}'>{any}</presence>");
+        juliet.asks(&request("block", &["romeo@montague.lit"]), DONE);
+        romeo.hears("<presence from='{juliet}' type='unavailable'/>");
+        juliet.leaves();
+        let phone = stage.bind("juliet@capulet.lit/phone");
+        phone.asks("<presence/>", "<presence from='{juliet/phone}'>{any}</presence>");
+        phone.hears_nothing_so_far();
     }
 
     fn devices_that_requested_the_list_get_its_changes(stage: &mut Stage) {

@@ -162,6 +162,7 @@ pub struct Hooks {
     host_filters: Vec<OnHostStanza>,
     events: [Vec<OnEvent>; HookPoint::Timer as usize + 1],
     hides: Vec<HidesPresence>,
+    withholds: Vec<fn(&Session, &Stanza, &Env<'_>) -> bool>,
     inactive: Vec<fn(&Resource) -> bool>,
     external_filters: Vec<OnExternal>,
     component_greetings: Vec<OnComponentOpened>,
@@ -264,6 +265,11 @@ impl Hooks {
     /// Says from which contacts the account's presence is hidden, though they are subscribed to it.
     pub fn hide_presence(&mut self, hides: impl Fn(&Session, &BareJid) -> bool + Send + Sync + 'static) {
         self.hides.push(Box::new(hides));
+    }
+
+    /// Says which stanzas no client of the account may get any more. The rule also applies to stanzas that already wait.
+    pub fn withhold(&mut self, withholds: fn(&Session, &Stanza, &Env<'_>) -> bool) {
+        self.withholds.push(withholds);
     }
 
     /// Sees each request before the server answers it. `None`: the request continues.
@@ -419,6 +425,11 @@ impl Features {
     /// Tells of an event.
     pub fn tell(&self, cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         self.hooks.events[event.moment() as usize].iter().for_each(|hook| hook(cx, event));
+    }
+
+    /// Whether no client of the account may get this stanza.
+    pub fn withholds(&self, session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
+        self.hooks.withholds.iter().any(|withholds| withholds(session, stanza, env))
     }
 
     /// Whether the account's presence is hidden from a contact who is subscribed to it.

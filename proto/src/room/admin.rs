@@ -212,7 +212,7 @@ impl Room {
             let version = if are_few { self.version_if_wanted() } else { None };
             // More people are not invited, because one request must not cause thousands of messages.
             if let Some(user) = self.new_member(&item, env).filter(|_| are_few) {
-                self.welcome(user, iq, out);
+                self.welcome(user, iq, env, out);
             }
             let absent = self.do_item(item, (actor.as_ref(), version.clone()), env, &mut news, out);
             if let Some((user, old)) = absent.filter(|_| are_few) {
@@ -310,9 +310,16 @@ impl Room {
     }
 
     /// Invites a new member of a members-only room (§9.5).
-    fn welcome(&mut self, user: &BareJid, iq: &Stanza, out: &mut Out<Self>) {
+    fn welcome(&mut self, user: &BareJid, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         if let Some(from) = iq.from.as_ref().filter(|_| self.config.members_only) {
-            self.send_invitation(user.clone().into(), &from.to_bare().into(), std::iter::empty(), None, out);
+            self.send_invitation(
+                user.clone().into(),
+                &from.to_bare().into(),
+                std::iter::empty(),
+                None,
+                env,
+                out,
+            );
         }
     }
 

@@ -11,7 +11,7 @@ use super::affiliations::{Affiliation, Entry, Role};
 use super::anonymity::replace;
 use super::errors::{lists_full, malformed, not_inside};
 use super::occupants::Occupant;
-use super::{Change, Room};
+use super::{Change, Room, SealedSender};
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
 use crate::stanza::{Condition, MessageType, Stanza, StanzaError};
@@ -145,7 +145,7 @@ impl Room {
             }
             let Some(from) = &stanza.from else { return };
             for (to, invite) in invitees {
-                room.send_invitation(to, from, invite.children(), stanza.id.clone(), out);
+                room.send_invitation(to, from, invite.children(), stanza.id.clone(), env, out);
             }
         });
     }
@@ -157,6 +157,7 @@ impl Room {
         from: &Jid,
         children: impl Iterator<Item = &'a Element>,
         id: Option<Box<str>>,
+        env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
         let invitation = Invitation { invitee: to.to_bare(), inviter: from.to_bare() };
@@ -172,8 +173,11 @@ impl Room {
         let password = password.map(|password| el("password", ns::MUC_USER).text_of(password));
         let x = el("x", ns::MUC_USER).child(invite).children_of(password);
         let mut message =
-            Stanza::message(MessageType::Normal).with_from(self.address.clone()).with_to(to).with(&x);
+            Stanza::message(MessageType::Normal).with_from(self.address.clone()).with_to(to.clone()).with(&x);
         message.id = id;
+        if shown != *from {
+            SealedSender::add(&mut message, from, &to, env);
+        }
         out.route(message);
     }
 

@@ -8,7 +8,7 @@ use super::anonymity::hide_sender;
 use super::broadcast::deliver;
 use super::errors::{malformed, no_occupant, no_room, not_inside};
 use super::join::nickname;
-use super::{Change, Room, Subject};
+use super::{Change, Room, SealedSender, Subject};
 use crate::archive;
 use crate::hooks::{RoomCx, RoomEvent, RoomFilter, Verdict};
 use crate::machine::{Env, Machine, Out};
@@ -197,6 +197,12 @@ impl Room {
         let mut private = self.reflection(stanza.clone());
         private.from = Some(sender.jid.clone().into());
         private.push(&el("x", ns::MUC_USER));
+        // Otherwise the receiver could identify an anonymous sender by blocking addresses until its messages stop.
+        if let Some(from) =
+            stanza.from.as_ref().filter(|_| self.sees_jids(target.role) && target.user != sender.user)
+        {
+            SealedSender::add(&mut private, from, &target.user, env);
+        }
         self.mark(&mut private, self.author(&sender.user, env), None, env);
         deliver(private, target.receivers().collect(), out);
     }

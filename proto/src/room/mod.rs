@@ -30,6 +30,7 @@ pub(crate) mod quota;
 mod register;
 mod relay;
 mod removal;
+mod sealed_sender;
 mod settings;
 mod unaffiliated;
 mod versions;
@@ -42,6 +43,7 @@ pub use broadcast::deliver;
 pub use creation::payload;
 pub(crate) use leave::lost;
 pub use persist::Listing;
+pub use sealed_sender::SealedSender;
 
 use crate::hooks::state::StateKind;
 use crate::hooks::{Answer, FeatureChange, RoomCx, RoomFilter, States, Transient, UNANSWERED, Verdict};

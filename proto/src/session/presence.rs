@@ -156,8 +156,8 @@ impl Session {
     }
 
     /// Sends a contact the presence of all available resources, after a new subscription (§3.1.5).
-    pub fn show_to(&mut self, contact: &jid::BareJid, env: &Env<'_>, out: &mut Out<Self>) {
-        if env.features.hides_presence(self, contact) {
+    pub fn show_to(&mut self, contact: &Jid, env: &Env<'_>, out: &mut Out<Self>) {
+        if env.features.hides_presence(self, &contact.to_bare()) {
             return;
         }
         for presence in self.available().filter_map(|resource| resource.presence.clone()) {
@@ -166,7 +166,7 @@ impl Session {
     }
 
     /// Sends a contact unavailable presence for all resources, after the end of a subscription (§3.2.2).
-    pub fn hide_from(&mut self, contact: &jid::BareJid, out: &mut Out<Self>) {
+    pub fn hide_from(&mut self, contact: &Jid, out: &mut Out<Self>) {
         for resource in self.available() {
             let gone = Stanza::presence(PresenceType::Unavailable).with_from(resource.jid.clone());
             out.route(gone.with_to(contact.clone()));

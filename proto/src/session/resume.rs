@@ -156,6 +156,7 @@ impl Session {
         }
         let confirmed = self.offline.confirmed;
         self.commit(Change::Attached(sid, socket, h), out);
+        self.remove_withheld(sid, env, out);
         self.replay(sid, env, out);
         self.continue_delivery(confirmed, out);
         self.tell_features(Some(sid), &Event::Resumed, env, out);

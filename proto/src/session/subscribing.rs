@@ -138,6 +138,12 @@ impl Session {
         self.persist(contact, item, request, env, out);
     }
 
+    /// Removes a request that waits for the user's answer. The contact is not told.
+    pub fn discard_request(&mut self, contact: BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+        let item = self.roster.item(&contact).cloned();
+        self.persist(contact, item, None, env, out);
+    }
+
     /// The server says `subscribed` for the user.
     pub(super) fn approve(&mut self, contact: &BareJid, out: &mut Out<Self>) {
         let yes = Stanza::presence(PresenceType::Subscribed).with_from(self.address.clone());

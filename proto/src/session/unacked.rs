@@ -1,9 +1,12 @@
 //! Unacknowledged stanzas of managed clients: their limits, and their delivery when the client does not return
 //! (XEP-0198 §4).
 
+use std::collections::VecDeque;
+
 use super::delivery::carbon_original;
 use super::{Change, Session};
 use crate::machine::{Env, Machine, Out, ToSocket};
+use crate::room::SealedSender;
 use crate::session::delivery::{DeliveryDecision, decide_delivery, recipient_unavailable};
 use crate::session::resume::stamped;
 use crate::sm_queue::{self, SmQueue, UnackedStanza};
@@ -39,13 +42,17 @@ impl Session {
 
     /// Sends a stanza to the connection of a client, if there is one, and queues it until it is acknowledged.
     pub fn write(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        if env.features.withholds(self, &stanza, env) {
+            return;
+        }
         let Some(resource) = self.resources.iter().find(|resource| resource.sid == sid) else { return };
+        let shown = SealedSender::removed_from(&stanza);
         let share = self.transient.share.as_mut().filter(|_| matches!(stanza.kind, Kind::Message(_)));
         let Some(managed) = &resource.managed else {
             share.into_iter().for_each(|share| share.read = true);
-            return out.socket(resource.socket, ToSocket::Stanza(stanza));
+            return out.socket(resource.socket, ToSocket::Stanza(shown.unwrap_or(stanza)));
         };
-        managed.send(&stanza, resource.socket, out);
+        managed.send(shown.as_ref().unwrap_or(&stanza), resource.socket, out);
         let share = share.map_or(0, |share| {
             share.queued = true;
             share.number
@@ -63,6 +70,23 @@ impl Session {
         let current = (self.transient.share.take(), std::mem::take(&mut self.transient.delivery.id));
         self.write(sid, stanza, env, out);
         (self.transient.share, self.transient.delivery.id) = current;
+    }
+
+    /// Removes the stanzas that a resuming client may not get any more. The client has received none of its queue, so the
+    /// other stanzas can have new numbers.
+    pub(super) fn remove_withheld(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some((_, managed)) = self.managed(sid) else { return };
+        let is_withheld = |queued: &&UnackedStanza| env.features.withholds(self, &queued.stanza, env);
+        let (withheld, others): (Vec<_>, Vec<_>) = managed.queue.iter().partition(is_withheld);
+        if withheld.is_empty() {
+            return;
+        }
+        for request in withheld.iter().map(|queued| &queued.stanza).filter(|stanza| stanza.is_request()) {
+            out.refuse(request, Condition::ServiceUnavailable);
+        }
+        let mut shorter = SmQueue { sent: managed.acked(), queue: VecDeque::new(), bytes: 0, ..*managed };
+        others.into_iter().for_each(|queued| shorter.push(queued.clone()));
+        self.commit(Change::Managed(sid, shorter), out);
     }
 
     /// The bytes that a client may leave unacknowledged while it is away.
@@ -132,6 +156,7 @@ impl Session {
                 },
             };
             match stanza.kind {
+                Kind::Message(_) if env.features.withholds(self, &stanza, env) => {}
                 Kind::Message(MessageType::Normal | MessageType::Chat) => {
                     let stanza = stamped(stanza, self.address.domain().as_str(), at);
                     self.send_message_on(stanza, env, out);

@@ -123,6 +123,8 @@ pub const SHIM: &str = "http://jabber.org/protocol/shim";
 pub const INTERESTS: &str = "urn:muster:interests";
 /// Tells a local room that an entering user has no account.
 pub const GUEST: &str = "urn:muster:guest";
+/// The real sender of a message that a local room relays to a local account.
+pub const SEALED_SENDER: &str = "urn:muster:sealed-sender";
 /// Avatars, the picture (XEP-0084).
 pub const AVATAR_DATA: &str = "urn:xmpp:avatar:data";
 /// Avatars, which picture is shown (XEP-0084).

@@ -2,15 +2,21 @@
 //!
 //! Subscriptions stay, and to a blocked contact the user looks offline ("polite blocking", §4).
 
+mod indirect;
+
 use std::collections::BTreeSet;
 
-use jid::{BareJid, Jid};
+use jid::Jid;
 use minidom::Element;
+use muster_proto::classify::classify;
 use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Filter, Hooks, Spec, State, Verdict};
-use muster_proto::machine::{Env, Out};
+use muster_proto::machine::{Effect, Env, Machine, Out};
 use muster_proto::ns;
-use muster_proto::session::Session;
-use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
+use muster_proto::session::strangers::Relation;
+use muster_proto::session::{self, Session};
+use muster_proto::stanza::{
+    Condition, ErrorType, Facts, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError,
+};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
@@ -90,11 +96,13 @@ impl Feature for Blocking {
         hooks.announce(AddressKind::Account, &[ns::BLOCKING]);
         hooks.state::<Blocked>();
         hooks.state::<WantsPushes>();
+        hooks.state::<indirect::BlockedOccupants>();
         hooks.iq_get(AddressKind::Account, ns::BLOCKING, "blocklist", list);
         hooks.iq_set(AddressKind::Account, ns::BLOCKING, "block", |cx, iq| block(cx, iq).into());
         hooks.iq_set(AddressKind::Account, ns::BLOCKING, "unblock", |cx, iq| unblock(cx, iq).into());
         hooks.filter(Filter::FromClient, outgoing);
         hooks.filter(Filter::ToAccount, incoming);
+        hooks.withhold(is_withheld);
         hooks.hide_presence(|session, contact| is_blocked(session, contact));
     }
 }
@@ -105,8 +113,8 @@ fn is_blocked(session: &Session, jid: &Jid) -> bool {
 
 /// §3.5: the user learns that the address is blocked.
 fn outgoing(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    match &stanza.to {
-        Some(to) if is_blocked(cx.session, to) => {
+    match stanza.to.as_ref().filter(|_| cx.session.features.get::<Blocked>().is_some()) {
+        Some(to) if is_blocked(cx.session, to) || indirect::invites_blocked(cx.session, stanza) => {
             let error = StanzaError::from(Condition::NotAcceptable).detail("blocked", ns::BLOCKING_ERRORS);
             // XEP-0191 §3.2, the last example.
             let error = error.of_type(ErrorType::Cancel);
@@ -116,14 +124,43 @@ fn outgoing(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     }
 }
 
-/// §3.5: presence ends without an answer; anything else is answered as if the user were offline.
+/// Whether a blocked address has sent the stanza, directly or through a room.
+fn is_from_blocked(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
+    session.features.get::<Blocked>().is_some_and(|blocked| {
+        stanza.from.as_ref().is_some_and(|from| is_blocked(session, from))
+            || indirect::has_blocked_author(session, blocked, stanza, env.options)
+    })
+}
+
+/// Stanzas that arrived before the block are not delivered. Answers are, because the server gives them in the name of the
+/// blocked address.
+fn is_withheld(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
+    if session.features.get::<Blocked>().is_none() || stanza.is_answer() {
+        return false;
+    }
+    let original = stanza.facts.contains(Facts::CARBON).then(|| classify(stanza).original(session)).flatten();
+    is_from_blocked(session, original.as_ref().unwrap_or(stanza), env)
+}
+
+/// §3.3: presence gets no answer. Other stanzas are answered as if the user were offline.
 fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    match (&stanza.from, stanza.kind) {
-        (Some(from), kind) if is_blocked(cx.session, from) => match kind {
-            Kind::Presence(_) => Verdict::Drop,
-            Kind::Message(_) | Kind::Iq(_) => Verdict::Refuse(Condition::ServiceUnavailable.into()),
-        },
-        _ => Verdict::Pass,
+    if !is_from_blocked(cx.session, stanza, cx.env) {
+        if matches!(stanza.kind, Kind::Presence(_)) && cx.session.features.get::<Blocked>().is_some() {
+            indirect::note_occupant(cx, stanza);
+        }
+        return Verdict::Pass;
+    }
+    match stanza.kind {
+        Kind::Presence(_) => Verdict::Drop,
+        // A room removes an occupant who answers a message with an error (XEP-0045 §18.1.2).
+        Kind::Message(kind)
+            if kind == MessageType::Groupchat
+                || stanza.facts.contains(Facts::MUC_USER)
+                || cx.session.relation(stanza.from.as_ref()) == Relation::Room =>
+        {
+            Verdict::Drop
+        }
+        Kind::Message(_) | Kind::Iq(_) => Verdict::Refuse(Condition::ServiceUnavailable.into()),
     }
 }
 
@@ -149,8 +186,9 @@ fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
         return Err(StanzaError::from(Condition::ResourceConstraint).text(text));
     }
     // Contacts that see the user now must see the user go offline.
-    let mut before = contacts(cx, &Blocked(new.iter().cloned().collect()));
-    before.retain(|contact| !is_blocked(cx.session, contact));
+    let mut before = contacts(cx.session, &Blocked(new.iter().cloned().collect()));
+    before
+        .retain(|contact| cx.session.roster.is_from(&contact.to_bare()) && !is_blocked(cx.session, contact));
     let push = payload("block", &new);
     let iq = iq.clone();
     cx.save::<Blocked>(&Change::Block(new), move |session, saved, env, out| {
@@ -158,6 +196,8 @@ fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
             return out.refuse(&iq, error);
         }
         before.iter().for_each(|contact| session.hide_from(contact, out));
+        end_directed_presence(session, out);
+        discard_requests(session, env, out);
         tell_clients(session, &push, env, out);
         out.route(iq.result(None));
         if let Some(block) = iq.child("block", ns::BLOCKING) {
@@ -174,7 +214,7 @@ fn unblock(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     if !old.is_empty() {
         freed.0 = old.iter().filter(|jid| freed.0.contains(*jid)).cloned().collect();
     }
-    let hidden = contacts(cx, &freed);
+    let hidden = contacts(cx.session, &freed);
     let change = if old.is_empty() { Change::UnblockAll } else { Change::Unblock(old) };
     let iq = iq.clone();
     cx.save::<Blocked>(&change, move |session, saved, env, out| {
@@ -183,7 +223,7 @@ fn unblock(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
         }
         tell_clients(session, &push, env, out);
         out.route(iq.result(None));
-        hidden.iter().for_each(|contact| session.show_to(contact, env, out));
+        restore_presence(session, hidden, env, out);
     });
     Ok(Answer::Later)
 }
@@ -205,10 +245,47 @@ fn addresses(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<Vec<Jid>, Stanz
         .collect()
 }
 
-/// The contacts among these addresses that are subscribed to the user's presence.
-fn contacts(cx: &Cx<'_, '_>, addresses: &Blocked) -> Vec<BareJid> {
-    let subscribed = cx.session.roster.iter().filter(|(_, item)| item.from).map(|(contact, _)| contact);
-    subscribed.filter(|contact| addresses.blocks(contact)).cloned().collect()
+/// The addresses of contacts that a list covers: whole contacts, and single resources of other contacts.
+fn contacts(session: &Session, list: &Blocked) -> Vec<Jid> {
+    let whole = session.roster.iter().map(|(contact, _)| Jid::from(contact.clone()));
+    let is_resource = |jid: &&Jid| {
+        let contact = jid.to_bare();
+        session.roster.item(&contact).is_some() && !list.blocks(&contact)
+    };
+    whole.filter(|contact| list.blocks(contact)).chain(list.0.iter().filter(is_resource).cloned()).collect()
+}
+
+/// §3.3: blocked addresses that have received directed presence see the user leave.
+fn end_directed_presence(session: &mut Session, out: &mut Out<Session>) {
+    let directed =
+        session.resources.iter().flat_map(|client| client.directed.iter().map(move |to| (client, to)));
+    let blocked = directed.filter(|(_, to)| is_blocked(session, to));
+    let blocked: Vec<_> = blocked.map(|(client, to)| (client.sid, client.jid.clone(), to.clone())).collect();
+    for (sid, from, to) in blocked {
+        session.commit(session::Change::Directed(sid, to.clone(), false), out);
+        out.route(Stanza::presence(PresenceType::Unavailable).with_from(from).with_to(to));
+    }
+}
+
+/// Removes the waiting subscription requests of blocked addresses.
+fn discard_requests(session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+    let blocked: Vec<_> = session.requests.keys().filter(|from| is_blocked(session, from)).cloned().collect();
+    blocked.into_iter().for_each(|from| session.discard_request(from, env, out));
+}
+
+/// §3.4: unblocked contacts get the user's presence. Probes bring theirs, with their last personal events.
+fn restore_presence(session: &mut Session, mut contacts: Vec<Jid>, env: &Env<'_>, out: &mut Out<Session>) {
+    contacts.retain(|contact| !is_blocked(session, contact));
+    for contact in &contacts {
+        if session.roster.is_from(&contact.to_bare()) {
+            session.show_to(contact, env, out);
+        }
+    }
+    contacts.retain(|contact| session.roster.item(&contact.to_bare()).is_some_and(|item| item.to));
+    for client in session.available().filter(|_| !contacts.is_empty()) {
+        let probe = Stanza::presence(PresenceType::Probe).with_from(client.jid.clone());
+        out.effects.push(Effect::Fanout { stanza: probe, to: contacts.clone() });
+    }
 }
 
 fn payload<'a>(name: &'static str, addresses: impl IntoIterator<Item = &'a Jid>) -> Element {
@@ -227,5 +304,7 @@ fn tell_clients(session: &mut Session, push: &Element, env: &Env<'_>, out: &mut 
     }
 }
 
+#[cfg(test)]
+mod reach_tests;
 #[cfg(test)]
 mod tests;

@@ -154,6 +154,7 @@ impl Facts {
             ns::HINTS
             | ns::NICK
             | ns::SHIM
+            | ns::SEALED_SENDER
             | "urn:xmpp:sid"
             | "urn:xmpp:fallback"
             | "urn:xmpp:reply"

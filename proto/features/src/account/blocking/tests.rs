@@ -6,7 +6,7 @@ use crate::testing::{Client, World};
 const LIST: &str = "<iq id='l' type='get'><blocklist xmlns='urn:xmpp:blocking'/></iq>";
 
 /// Romeo and Juliet see each other.
-fn verona() -> (World, Client, Client) {
+pub(super) fn verona() -> (World, Client, Client) {
     let mut world = crate::testing::new_world();
     for (user, contact) in
         [("juliet@capulet.lit", "romeo@montague.lit"), ("romeo@montague.lit", "juliet@capulet.lit")]
@@ -22,7 +22,7 @@ fn verona() -> (World, Client, Client) {
     (world, juliet, romeo)
 }
 
-fn asks(world: &mut World, client: Client, name: &str, jids: &[&str]) -> Vec<String> {
+pub(super) fn asks(world: &mut World, client: Client, name: &str, jids: &[&str]) -> Vec<String> {
     let items: String = jids.iter().map(|jid| format!("<item jid='{jid}'/>")).collect();
     world.says(
         client,

@@ -1,0 +1,229 @@
+//! Each way by which Romeo reaches Juliet, in each state in which his stanza can wait for her.
+
+use muster_proto::session::SmEvent;
+
+use super::tests::{asks, verona};
+use super::*;
+use crate::testing::{Client, World};
+
+const JULIET: &str = "juliet@capulet.lit";
+const ROMEO: &str = "romeo@montague.lit";
+const HALL: &str = "hall@conference.capulet.lit";
+const FAR: &str = "hall@rooms.example";
+/// Each stanza of the tables contains this text.
+const MARK: &str = "insult";
+
+fn user_x(children: &str) -> String {
+    format!("<x xmlns='{}'>{children}</x>", ns::MUC_USER)
+}
+
+fn join(world: &mut World, client: Client, occupant: &str) {
+    world.says(client, &format!("<presence to='{occupant}'><x xmlns='{}'/></presence>", ns::MUC));
+}
+
+fn is_reached(world: &mut World, client: Client) -> bool {
+    let heard = world.hears_xml(client).concat();
+    assert!(!heard.contains(JULIET) || !heard.contains("type='error'"), "{heard}");
+    heard.contains(MARK)
+}
+
+/// Juliet owns an anonymous, moderated room in which Romeo is a visitor.
+fn hall() -> (World, Client, Client) {
+    let (mut world, juliet, romeo) = verona();
+    join(&mut world, juliet, &format!("{HALL}/Juliet"));
+    let field = "<field var='muc#roomconfig_moderatedroom'><value>1</value></field>";
+    let query =
+        format!("<query xmlns='{}'><x xmlns='{}' type='submit'>{field}</x></query>", ns::MUC_OWNER, ns::DATA);
+    world.says(juliet, &format!("<iq to='{HALL}' type='set' id='c'>{query}</iq>"));
+    join(&mut world, romeo, &format!("{HALL}/{MARK}"));
+    world.hears(juliet);
+    (world, juliet, romeo)
+}
+
+/// Messages that can wait in the offline store.
+fn lasting() -> Vec<String> {
+    vec![
+        format!("<message to='{JULIET}' type='chat'><body>{MARK}</body></message>"),
+        format!(
+            "<message to='{JULIET}' type='chat'><propose xmlns='urn:xmpp:jingle-message:0' id='{MARK}'/></message>"
+        ),
+        format!(
+            "<message to='{JULIET}'><x xmlns='{}' jid='{MARK}@rooms.example'/></message>",
+            ns::CONFERENCE
+        ),
+        format!("<message to='{HALL}'>{}</message>", user_x(&format!("<invite to='{JULIET}'/>"))),
+    ]
+}
+
+fn all_ways() -> Vec<String> {
+    let role = "<field var='muc#role'><value>participant</value></field>";
+    let kind = format!("<field var='FORM_TYPE'><value>{}</value></field>", ns::MUC_REQUEST);
+    let others = [
+        format!("<message to='{HALL}/Juliet' type='chat'><body>Hist!</body></message>"),
+        format!("<message to='{HALL}'><x xmlns='{}' type='submit'>{kind}{role}</x></message>", ns::DATA),
+        format!("<message to='{JULIET}' type='headline'><body>{MARK}</body></message>"),
+        format!("<presence><status>{MARK}</status></presence>"),
+        format!("<presence to='{JULIET}/balcony'><status>{MARK}</status></presence>"),
+        format!("<iq to='{JULIET}/balcony' type='set' id='{MARK}'><jingle xmlns='{}'/></iq>", ns::JINGLE),
+    ];
+    lasting().into_iter().chain(others).collect()
+}
+
+#[test]
+fn no_way_reaches_a_connected_user() {
+    for way in all_ways() {
+        for (blocked, passes) in [
+            ("paris@montague.lit", true),
+            ("romeo@montague.lit/garden", true),
+            ("romeo@montague.lit/orchard", false),
+            (ROMEO, false),
+            ("montague.lit", false),
+        ] {
+            let (mut world, juliet, romeo) = hall();
+            asks(&mut world, juliet, "block", &[blocked]);
+            world.says(romeo, &way);
+            let heard = world.hears_xml(juliet).concat();
+            assert_eq!(heard.contains(MARK), passes, "{blocked}: {way}");
+            assert!(!heard.contains(ns::SEALED_SENDER), "{heard}");
+        }
+    }
+}
+
+#[test]
+fn nothing_that_waits_for_a_disconnected_client_is_delivered() {
+    for (way, blocks) in all_ways().iter().flat_map(|way| [(way, false), (way, true)]) {
+        let (mut world, phone, romeo) = hall();
+        let id = world.enables(phone, true, None).0.unwrap();
+        world.leaves(phone);
+        world.says(romeo, way);
+        world.arrives(&format!("<message from='nurse@far.lit' to='{JULIET}'><body>Madam!</body></message>"));
+        let desk = world.bind("juliet@capulet.lit/desk");
+        asks(&mut world, desk, "block", &[if blocks { ROMEO } else { "paris@montague.lit" }]);
+        let phone = world.resumes(JULIET, &id, 0);
+        let heard = world.hears_xml(phone);
+        assert_eq!(heard.concat().contains(MARK), !blocks, "{way}");
+        assert!(heard.concat().contains("Madam!"));
+        world.acks(phone, u32::try_from(heard.len()).unwrap());
+        let client = world.session(JULIET).unwrap().resource_named("balcony").unwrap();
+        assert!(client.managed.as_ref().unwrap().queue.is_empty(), "both sides count the same stanzas");
+    }
+}
+
+#[test]
+fn no_stored_or_rerouted_message_is_delivered() {
+    for way in lasting() {
+        for (is_rerouted, blocks) in [(false, false), (false, true), (true, false), (true, true)] {
+            let (mut world, phone, romeo) = hall();
+            world.enables(phone, is_rerouted, None);
+            world.leaves(phone);
+            world.says(romeo, &way);
+            let desk = world.bind("juliet@capulet.lit/desk");
+            asks(&mut world, desk, "block", &[if blocks { ROMEO } else { "paris@montague.lit" }]);
+            world.says(desk, "<presence/>");
+            world.wait(700);
+            assert_eq!(is_reached(&mut world, desk), !blocks, "{way}");
+            assert!(!world.store.has(muster_proto::store::collection::OFFLINE, JULIET));
+        }
+    }
+}
+
+#[test]
+fn held_presence_and_waiting_requests_are_not_delivered() {
+    let (mut world, phone, romeo) = verona();
+    world.arrives(&format!("<presence from='{MARK}@montague.lit' to='{JULIET}' type='subscribe'/>"));
+    assert!(is_reached(&mut world, phone));
+    world.handle_sm_event(phone, SmEvent::Active(false));
+    world.says(romeo, &format!("<presence><status>{MARK}</status></presence>"));
+    let desk = world.bind("juliet@capulet.lit/desk");
+    asks(&mut world, desk, "block", &["montague.lit"]);
+    world.handle_sm_event(phone, SmEvent::Active(true));
+    world.says(desk, "<presence/>");
+    assert!(!is_reached(&mut world, phone) && !is_reached(&mut world, desk));
+    assert!(world.session(JULIET).unwrap().requests.is_empty());
+}
+
+#[test]
+fn no_way_through_a_room_of_another_server_reaches_the_user_or_causes_an_error() {
+    let to = format!("to='{JULIET}/balcony' id='{MARK}'");
+    let forwarded = format!("<forwarded xmlns='{}'><message from='{FAR}/Paris'/></forwarded>", ns::FORWARD);
+    for way in [
+        format!("<message from='{FAR}' {to}>{}</message>", user_x(&format!("<invite from='{ROMEO}/a'/>"))),
+        format!("<message from='{FAR}' {to}>{}</message>", user_x(&format!("<decline from='{ROMEO}'/>"))),
+        format!("<message from='{FAR}/Romeo' {to} type='chat'><body>Hist!</body></message>"),
+        format!("<message from='{FAR}/Paris' {to} type='chat'><body>Hist!</body></message>"),
+        format!("<message from='{FAR}/Paris' {to} type='groupchat'><body>Hist!</body></message>"),
+        format!(
+            "<message from='{FAR}' {to}><mentions xmlns='{}'>{forwarded}</mentions></message>",
+            ns::MENTIONS
+        ),
+    ] {
+        let (mut world, juliet, _) = verona();
+        asks(&mut world, juliet, "block", &[ROMEO, &format!("{FAR}/Paris")]);
+        join(&mut world, juliet, &format!("{FAR}/Juliet"));
+        let item = user_x(&format!("<item jid='{ROMEO}/orchard'/>"));
+        world.arrives(&format!("<presence from='{FAR}/Romeo' to='{JULIET}/balcony'>{item}</presence>"));
+        world.outside.clear();
+        world.arrives(&way);
+        assert!(!is_reached(&mut world, juliet) && world.outside.is_empty(), "{way}");
+        asks(&mut world, juliet, "unblock", &[]);
+        world.arrives(&way);
+        assert!(is_reached(&mut world, juliet), "{way}");
+    }
+}
+
+#[test]
+fn a_block_does_not_identify_an_anonymous_occupant() {
+    let (mut world, juliet, romeo) = hall();
+    asks(&mut world, romeo, "block", &[JULIET]);
+    world.says(juliet, &format!("<message to='{HALL}/{MARK}' type='chat'><body>Hist!</body></message>"));
+    assert!(world.hears_xml(romeo).concat().contains("Hist!"));
+}
+
+#[test]
+fn a_blocked_contact_gets_no_answer_from_the_account_and_no_invitation() {
+    let (mut world, juliet, romeo) = hall();
+    asks(&mut world, juliet, "block", &[ROMEO]);
+    world.hears(romeo);
+    for (name, ns) in [
+        ("query", ns::LAST),
+        ("query", ns::DISCO_INFO),
+        ("query", ns::DISCO_ITEMS),
+        ("vCard", ns::VCARD),
+        ("pubsub", ns::PUBSUB),
+    ] {
+        world.says(romeo, &format!("<iq to='{JULIET}' type='get' id='1'><{name} xmlns='{ns}'/></iq>"));
+        assert!(world.hears_xml(romeo)[0].contains("<service-unavailable"), "{ns}");
+    }
+    world.says(
+        juliet,
+        &format!("<message to='{HALL}'>{}</message>", user_x(&format!("<invite to='{ROMEO}'/>"))),
+    );
+    assert!(world.hears_xml(juliet)[0].contains(ns::BLOCKING_ERRORS) && world.hears(romeo).is_empty());
+}
+
+#[test]
+fn unblocking_restores_presence_in_both_directions() {
+    let full = "romeo@montague.lit/orchard";
+    for (blocked, unblocked, is_restored) in [
+        (&[ROMEO][..], &[ROMEO][..], true),
+        (&[full], &[full], true),
+        (&["montague.lit"], &["montague.lit"], true),
+        (&[ROMEO, "montague.lit"], &[ROMEO, "montague.lit"], true),
+        (&[ROMEO, full, "montague.lit"], &[], true),
+        (&[ROMEO, "montague.lit"], &[ROMEO], false),
+    ] {
+        let (mut world, juliet, romeo) = verona();
+        world.hears(romeo);
+        asks(&mut world, juliet, "block", blocked);
+        let heard = world.hears(romeo);
+        assert!(
+            heard.len() == 1 && heard[0].kind == Kind::Presence(PresenceType::Unavailable),
+            "{blocked:?}"
+        );
+        world.says(romeo, "<presence><status>banished</status></presence>");
+        world.hears(romeo);
+        let heard = asks(&mut world, juliet, "unblock", unblocked).concat();
+        assert_eq!(heard.matches("banished").count(), usize::from(is_restored), "{blocked:?}");
+        assert_eq!(world.hears(romeo).len(), usize::from(is_restored), "{blocked:?}");
+    }
+}
