@@ -5,6 +5,7 @@ mod archive;
 mod blocking;
 mod caps;
 mod carbons;
+mod client_state;
 mod disco;
 mod info;
 mod pep;

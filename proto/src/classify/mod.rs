@@ -216,7 +216,9 @@ impl Class<'_> {
         let is_from_room = self.stanza.kind == Kind::Message(MessageType::Groupchat)
             || self.stanza.facts.contains(Facts::MUC_USER);
         account.is_own(from)
-            || is_from_room && account.resources.iter().any(|client| client.directed.contains(from))
+            || is_from_room
+                && from.is_full()
+                && account.resources.iter().any(|client| client.directed.contains(from))
     }
 
     /// Whether a room repeats the message for a new occupant (XEP-0045 §7.2.13). A time stamp of the author does not count.
@@ -232,7 +234,7 @@ impl Class<'_> {
     }
 
     /// Whether a room tells a client about its own occupant (XEP-0045 §7.2.2).
-    fn is_self_presence(self) -> bool {
+    pub fn is_self_presence(self) -> bool {
         let is_self = |child: &Element| child.name() == "status" && child.attr("code") == Some("110");
         self.stanza.facts.contains(Facts::MUC_USER)
             && self.mentions("110")
@@ -246,7 +248,7 @@ impl Class<'_> {
 
     /// Whether the unparsed children contain this text. The search avoids parsing most stanzas.
     fn mentions(self, text: &str) -> bool {
-        std::str::from_utf8(&self.stanza.inner).is_ok_and(|children| children.contains(text))
+        memchr::memmem::find(&self.stanza.inner, text.as_bytes()).is_some()
     }
 
     /// The message in a carbon copy, sent or received. Only the account itself can make copies (XEP-0280 §11).

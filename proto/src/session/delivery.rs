@@ -167,6 +167,7 @@ impl Session {
                 {
                     self.commit(Change::Refused, out);
                 }
+                sids.iter().for_each(|sid| self.follow_room(*sid, &stanza, out));
                 self.deliver_to_sessions(sids, &stanza, env, out)
             }
             DeliveryDecision::Keep => {

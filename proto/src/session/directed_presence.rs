@@ -4,9 +4,10 @@
 use jid::Jid;
 
 use super::{Change, LostAddresses, Resource, Session};
+use crate::classify::classify;
 use crate::machine::{Env, Machine, Out};
-use crate::room;
-use crate::stanza::{Condition, PresenceType, Stanza};
+use crate::stanza::{Condition, Kind, PresenceType, Stanza};
+use crate::{ns, room};
 
 /// The maximum length of all addresses to which a client sends directed presence: a copy of the account must stay small.
 const ADDRESS_BYTES_MAX: usize = 128 * 1024;
@@ -23,9 +24,16 @@ impl Session {
     ) {
         let (Some(to), Some(resource)) = (stanza.to.clone(), self.resource(sid)) else { return };
         let is_tracked = resource.directed.contains(&to);
-        let stale = self.stale(sid, &to, env);
+        let is_local_room = env.options.conference(to.domain().as_str()).is_some();
+        let mut stale = if is_local_room { self.other_nicknames(sid, &to) } else { vec![] };
+        // The current nickname stays until the room confirms a new one.
+        let has_nickname = kind == PresenceType::Available && !is_tracked && !stale.is_empty();
+        if has_nickname {
+            stale.remove(0);
+        }
         if kind == PresenceType::Available {
-            let is_full = resource.directed.len() >= stale.len() + env.options.limits.directed_presence_max;
+            let is_full =
+                !has_nickname && resource.directed.len() >= env.options.limits.directed_presence_max;
             let is_told = resource.is_available() && self.receives_broadcasts(&to);
             if !is_tracked && !is_told {
                 let bytes: usize = resource.directed.iter().map(|to| to.as_str().len()).sum();
@@ -64,13 +72,33 @@ impl Session {
         }
     }
 
-    /// Former nicknames in the same room. A client is in a room once, so the newest address is sufficient to leave it.
-    fn stale(&self, sid: u64, to: &Jid, env: &Env<'_>) -> Vec<Jid> {
-        if env.options.conference(to.domain().as_str()).is_none() {
-            return vec![];
+    /// Keeps the nickname of a client equal to the one that it has in a room. A room can assign another nickname, or refuse
+    /// one (XEP-0045 §7.2.2, §7.6).
+    pub(super) fn follow_room(&mut self, sid: u64, presence: &Stanza, out: &mut Out<Self>) {
+        let is_confirmed = match presence.kind {
+            Kind::Presence(PresenceType::Available) if classify(presence).is_self_presence() => true,
+            Kind::Presence(PresenceType::Error) => false,
+            _ => return,
+        };
+        let Some(occupant) = presence.from.as_ref().filter(|from| from.is_full()) else { return };
+        let others = self.other_nicknames(sid, occupant);
+        let is_tracked = self.resource(sid).is_some_and(|client| client.directed.contains(occupant));
+        let is_conflict =
+            || presence.child("error", ns::CLIENT).is_some_and(|it| it.has_child("conflict", ns::STANZAS));
+        if is_confirmed {
+            if !is_tracked && !others.is_empty() {
+                self.commit(Change::Directed(sid, occupant.clone(), true), out);
+            }
+            others.into_iter().for_each(|other| self.commit(Change::Directed(sid, other, false), out));
+        } else if is_tracked && (!others.is_empty() || is_conflict()) {
+            self.commit(Change::Directed(sid, occupant.clone(), false), out);
         }
-        let room = to.to_bare();
+    }
+
+    /// The other addresses in the same room that have directed presence of a client, oldest first.
+    fn other_nicknames(&self, sid: u64, occupant: &Jid) -> Vec<Jid> {
+        let is_in_room = |jid: &Jid| jid.node() == occupant.node() && jid.domain() == occupant.domain();
         let directed = self.resource(sid).into_iter().flat_map(|resource| &resource.directed);
-        directed.filter(|jid| *jid != to && jid.to_bare() == room).cloned().collect()
+        directed.filter(|jid| *jid != occupant && is_in_room(jid)).cloned().collect()
     }
 }

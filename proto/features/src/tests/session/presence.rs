@@ -156,7 +156,10 @@ fn long_addresses_that_get_directed_presence_are_bounded_in_bytes() {
 fn a_room_is_left_by_the_newest_nickname() {
     let mut world = crate::testing::new_world();
     let romeo = world.enter(ROMEO);
-    world.says(romeo, "<presence to='hall@conference.capulet.lit/a'/>");
+    world.says(
+        romeo,
+        "<presence to='hall@conference.capulet.lit/a'><x xmlns='http://jabber.org/protocol/muc'/></presence>",
+    );
     world.says(romeo, "<presence to='hall@conference.capulet.lit/b'/>");
     let session = world.session("romeo@montague.lit").unwrap();
     assert_eq!(session.resources[0].directed.len(), 1);
