@@ -219,7 +219,9 @@ fn every_answer_is_as_described() {
 
 #[test]
 fn a_refused_message_is_an_error_each_time() {
-    let api = Api::with("[limits]\noffline_messages_max = 1\n[[domain]]\nname = \"capulet.lit\"\n");
+    let api = Api::with(
+        "[archive]\ndefault = \"never\"\n[limits]\noffline_messages_max = 1\n[[domain]]\nname = \"capulet.lit\"\n",
+    );
     for name in ["juliet", "nurse"] {
         let new = json!({ "jid": format!("{name}@capulet.lit"), "password": "correct horse" });
         api.does("POST", "/accounts", "/accounts", new);

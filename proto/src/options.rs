@@ -334,7 +334,7 @@ impl Default for Limits {
             roster_items_max: 5_000,
             roster_bytes_max: 4 * 1024 * 1024,
             vcard_bytes_max: 128 * 1024,
-            offline_messages_max: 1_000,
+            offline_messages_max: 10_000,
             persistent_rooms_max: 1_000,
             sent_bytes_per_minute_max: 4 * 1024 * 1024,
             sent_bytes_per_day_max: 256 * 1024 * 1024,

@@ -130,6 +130,22 @@ on_every_stage! {
         phone.hears("<message from='juliet@capulet.lit' type='chat'><received xmlns='urn:xmpp:carbons:2'>{any}</received></message>");
     }
 
+    fn bind_omits_only_the_offline_messages_that_are_archived(stage: &mut Stage) {
+        let romeo = stage.enter("romeo@montague.lit/orchard");
+        stage.account("juliet@capulet.lit");
+        let foreign = "<stanza-id xmlns='urn:xmpp:sid:0' by='gateway.lit' id='1'/>";
+        for (body, hint) in [("archived", "store"), ("not archived", "no-permanent-store")] {
+            romeo.says(&format!(
+                "<message to='juliet@capulet.lit' type='chat'><body>{body}</body>{foreign}<{hint} xmlns='urn:xmpp:hints'/></message>"
+            ));
+        }
+        romeo.reaches("juliet@capulet.lit");
+        let phone = with_password(stage, PASSWORD, &[PHONE, BIND]);
+        succeeds(&phone, BOUND);
+        phone.asks("<presence/>", "<presence _='{any}'>{any}</presence>");
+        phone.hears("<message from='{romeo}' type='chat'><body>not archived</body>{any}</message>");
+    }
+
     fn a_device_keeps_its_resource_and_replaces_its_old_session(stage: &mut Stage) {
         let [old, tablet, new] = [PHONE, TABLET, PHONE].map(|device| {
             let player = with_password(stage, PASSWORD, &[device, BIND]);

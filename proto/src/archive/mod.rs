@@ -9,6 +9,7 @@ mod retention;
 mod search;
 
 use jid::{BareJid, Jid};
+use minidom::Element;
 pub use muster_store::conversation::{self, attribute};
 use serde::{Deserialize, Serialize};
 
@@ -86,6 +87,22 @@ pub fn stamp(message: &mut Stanza, archive: &BareJid, id: Option<u64>) {
     remove_forged(message, archive);
     if let Some(id) = id {
         message.splice(stanza_id(archive, id).as_bytes(), Facts::STANZA_ID);
+    }
+}
+
+/// The id that this archive has given a message. Parses the message.
+pub(crate) fn id_in(message: &Stanza, archive: &BareJid) -> Option<u64> {
+    let children = message.facts.contains(Facts::STANZA_ID).then(|| message.children())?;
+    let is_ours =
+        |child: &&Element| child.is("stanza-id", ns::SID) && child.attr("by") == Some(archive.as_str());
+    children.iter().find(is_ours)?.attr("id")?.parse().ok()
+}
+
+/// The lowest id that the limit for the age of entries leaves in an archive during the next hour.
+pub(crate) fn oldest_retained(env: &Env<'_>) -> u64 {
+    match env.options.archive_days_max {
+        0 => 0,
+        days => (next_id(0, env.now) + DAY / 24).saturating_sub(days.saturating_mul(DAY)),
     }
 }
 

@@ -17,16 +17,28 @@ use crate::write_queue::QueueState;
 use crate::xml::{self, Build, el, writer};
 use crate::{archive, ns};
 
-/// Whether a client reads the archive, so that it wants no messages from the offline store that are archived too (§3.2).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ReadsArchive(bool);
+/// The part of the archive that a client reads. The client gets no stored message that is in this part (§3.2).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum ReadsArchive {
+    /// The first and the last id.
+    Between(u64, u64),
+    /// A node of version 7 has bound the client, and has recorded no ids. The client gets all stored messages.
+    Unknown(bool),
+}
+
+impl Default for ReadsArchive {
+    fn default() -> Self {
+        Self::Unknown(false)
+    }
+}
 
 impl State for ReadsArchive {
-    type Change = bool;
+    type Change = Self;
     const NAME: &'static str = "reads-archive";
 
-    fn apply(&mut self, reads: bool) {
-        self.0 = reads;
+    fn apply(&mut self, part: Self) {
+        *self = part;
     }
 }
 
@@ -71,9 +83,10 @@ impl Session {
             let mut cx = Cx { place: AddressKind::Account, session: self, sid: Some(sid), env, out };
             bound = bound.children_of(env.features.bind_with(&mut cx, wish));
         }
-        // The client reads the archive instead.
-        let reads = FeatureChange::new::<ReadsArchive>(&true);
-        self.commit(super::Change::ClientFeature(sid, reads), out);
+        if let Some((first, last)) = ends {
+            let part = ReadsArchive::Between(first.max(archive::oldest_retained(env)), last);
+            self.commit(super::Change::ClientFeature(sid, FeatureChange::new::<ReadsArchive>(&part)), out);
+        }
         let mut text = Vec::new();
         writer::element(&bound, ns::CLIENT, &mut text);
         String::from_utf8(text).unwrap_or_default().into()

@@ -12,7 +12,7 @@ use crate::machine::{Env, Machine, Out, Timestamp};
 use crate::stanza::{Condition, Facts, Stanza};
 use crate::store::{Key, Reply, Write, collection};
 use crate::xml::{Build, el};
-use crate::{datetime, ns};
+use crate::{archive, datetime, ns};
 
 /// The state of the stored messages of an account.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,14 +94,12 @@ impl Session {
             }
             return;
         }
-        if !self.has_room(&stanza, env) {
-            let text = "This message was not delivered: the recipient is offline, and has too many offline messages.";
-            let error = Condition::ServiceUnavailable.text(text);
-            return self.refuse_message(&stanza, error, out);
-        }
         let domain = self.address.domain();
         // A message that returns from a disconnected client has a time stamp already.
         let is_new = !says_delay(&stanza, domain.as_str());
+        if !self.has_room(&stanza, env) {
+            return self.overflow(&stanza, is_new, env, out);
+        }
         if is_new {
             stanza.push(&delay(domain.as_str(), env.now, Some("Offline Storage")));
         }
@@ -117,6 +115,17 @@ impl Session {
         }
         self.transient.delivery.unwritten.push_back((id, stanza));
         out.persist_then(writes, move |session, _, out| session.offline_written(id, out));
+    }
+
+    /// The offline store is full. An archived message is accepted, because the user finds it in the archive.
+    fn overflow(&mut self, message: &Stanza, is_new: bool, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(id) = archive::id_in(message, &self.address) else {
+            let text = "This message was not delivered: the recipient is offline, and has too many offline messages.";
+            return self.refuse_message(message, Condition::ServiceUnavailable.text(text), out);
+        };
+        if is_new {
+            self.tell_features(None, &Event::Kept(message, id), env, out);
+        }
     }
 
     pub(super) fn offline_key(&self) -> Key {

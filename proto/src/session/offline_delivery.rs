@@ -8,8 +8,9 @@ use std::collections::VecDeque;
 use super::negotiation::ReadsArchive;
 use super::offline::waiting;
 use super::{Change, Session};
+use crate::archive;
 use crate::machine::{Env, Machine, Out, Timestamp, ToSocket};
-use crate::stanza::{Facts, Stanza};
+use crate::stanza::Stanza;
 use crate::store::{Page, Query, Reply, Write};
 use crate::write_queue::QueueState;
 
@@ -223,10 +224,9 @@ impl Session {
         for (id, text) in messages {
             let Ok(message) = Stanza::parse(text) else { continue };
             self.transient.delivery.id = *id;
-            let is_archived = message.facts.contains(Facts::STANZA_ID);
             self.together(out, |session, out| {
                 for sid in if *id <= until { first } else { &all } {
-                    if !(is_archived && session.has_read(*sid, *id)) {
+                    if !session.finds_in_archive(*sid, &message) {
                         session.deliver(*sid, message.clone(), env, out);
                     }
                 }
@@ -270,6 +270,10 @@ impl Session {
 
     /// Removes confirmed messages from the store, and continues the delivery if a client can read more.
     pub(super) fn continue_delivery(&mut self, confirmed_before: u64, out: &mut Out<Self>) {
+        // The newest messages of a page may have been withheld from all clients, so that no acknowledgement covers them.
+        if self.offline.is_unconfirmed() && self.offline.confirmed > confirmed_before && !self.is_awaited() {
+            self.commit(Change::Confirmed(self.offline.taken), out);
+        }
         let confirmed = self.offline.confirmed;
         if confirmed > confirmed_before {
             let mut writes = vec![Write::Trim(self.offline_key(), confirmed)];
@@ -317,10 +321,11 @@ impl Session {
         self.hand_over(out);
     }
 
-    /// Whether the client reads this message from the archive because it was stored before the client came (XEP-0386 §3.2). Both numbers
-    /// are microseconds. Later messages wait here when older ones are being stored or delivered.
-    fn has_read(&self, sid: u64, id: u64) -> bool {
-        id < sid && self.resource(sid).is_some_and(|client| client.features.get::<ReadsArchive>().is_some())
+    /// Whether the message was in the archive when the client was told to read it there (XEP-0386 §3.2).
+    fn finds_in_archive(&self, sid: u64, message: &Stanza) -> bool {
+        let part = self.resource(sid).and_then(|client| client.features.get::<ReadsArchive>());
+        let Some(&ReadsArchive::Between(first, last)) = part else { return false };
+        archive::id_in(message, &self.address).is_some_and(|id| (first..=last).contains(&id))
     }
 
     /// The clients that get stored messages.

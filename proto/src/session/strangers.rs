@@ -72,7 +72,7 @@ impl Session {
 
     /// Whether the offline store takes this message. Above its limit it has a reserve for contacts, who may use all of it.
     /// Strangers who have not filled the store may use half of the reserve.
-    pub fn has_room(&self, message: &Stanza, env: &Env<'_>) -> bool {
+    pub(super) fn has_room(&self, message: &Stanza, env: &Env<'_>) -> bool {
         let max = env.options.limits.offline_messages_max as u64;
         match self.offline.count.checked_sub(max) {
             _ if self.anonymous => false,

@@ -2,6 +2,8 @@
 //!
 //! The log entry leaves with the step that delivers the message, and the store has it before the message is acknowledged.
 
+mod copies;
+
 use jid::Jid;
 use minidom::Element;
 use muster_proto::archive::{self, Preference, Search};
@@ -134,18 +136,26 @@ fn arrived(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     let peer = message.from.as_ref().filter(|from| !cx.session.is_own(from)).or(message.to.as_ref());
     let resource = message.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
     // A message that the account refuses is not archived (§5.1).
-    let is_accepted =
-        || match decide_delivery(message.kind, cx.session.exists, resource, &cx.session.resources) {
-            DeliveryDecision::Deliver(_) => true,
-            DeliveryDecision::Keep => cx.session.has_room(message, cx.env),
-            DeliveryDecision::Refuse(_) | DeliveryDecision::Drop | DeliveryDecision::Server => false,
-        };
-    let is_archived = classify(message).is_for_account_archive() && wants(cx, peer) && is_accepted();
-    let id = is_archived.then(|| archive::next_id(cx.session.archived, cx.env.now));
-    archive::stamp(message, &cx.session.address, id);
-    if let Some(id) = id {
-        store(cx, id, message);
+    let is_accepted = || {
+        let decision = decide_delivery(message.kind, cx.session.exists, resource, &cx.session.resources);
+        matches!(decision, DeliveryDecision::Deliver(_) | DeliveryDecision::Keep)
+    };
+    let class = classify(message);
+    // A private message to the user's own nickname in a room was archived when it was sent.
+    let is_reflected = || class.is_own(cx.session) && !is_own(cx, message);
+    if !class.is_for_account_archive() || !wants(cx, peer) || !is_accepted() || is_reflected() {
+        archive::stamp(message, &cx.session.address, None);
+        return Verdict::Pass;
     }
+    let new = archive::next_id(cx.session.archived, cx.env.now);
+    let id = copies::id_for(cx.session, message, new);
+    archive::stamp(message, &cx.session.address, Some(id));
+    if id == new {
+        store(cx, id, message);
+        return Verdict::Pass;
+    }
+    // The change replicates the idempotency key of the copy, as the change for a new entry does.
+    cx.commit(Change::Archived(cx.session.archived));
     Verdict::Pass
 }
 
@@ -237,3 +247,5 @@ fn prefer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod waiting_tests;

@@ -97,6 +97,7 @@ fn a_message_waits_unless_its_sender_forbids_that_and_then_the_sender_is_told() 
 fn only_so_many_wait() {
     let mut world = crate::testing::new_world();
     world.options.limits.offline_messages_max = 2;
+    world.options.archive = muster_proto::archive::Preference::Never;
     world.account("juliet@capulet.lit");
     let romeo = world.enter(ROMEO);
     for body in ["one", "two"] {

@@ -20,6 +20,7 @@ fn flood(world: &mut World, count: usize, stanza: impl Fn(&str) -> String) -> us
 fn a_flooded_offline_store_takes_messages_of_others_and_wakes_the_phone() {
     let mut world = crate::testing::new_world();
     world.options.limits.offline_messages_max = 130;
+    world.options.archive = muster_proto::archive::Preference::Never;
     let (romeo, juliet) = lovers(&mut world);
     world.says(juliet, &format!("<iq type='set' id='1'><enable xmlns='{}' jid='push.lit'/></iq>", ns::PUSH));
     world.says(juliet, "<presence type='unavailable'/>");

@@ -1,0 +1,160 @@
+//! The archive together with the offline store, and with several clients.
+
+use muster_proto::session::SessionRequest;
+use muster_proto::store::{Page, Query, Reply};
+
+use super::*;
+use crate::testing::{Client, World, new_world};
+
+const JULIET: &str = "juliet@capulet.lit";
+const HALL: &str = "hall@conference.capulet.lit";
+
+fn chat(world: &mut World, body: &str, more: &str) {
+    let head = format!("from='romeo@far.lit/a' to='{JULIET}' type='chat'");
+    world.arrives(&format!("<message {head}><body>{body}</body>{more}</message>"));
+}
+
+fn bodies(world: &mut World, client: Client) -> Vec<String> {
+    world.hears(client).iter().filter_map(|stanza| stanza.child_text("body")).collect()
+}
+
+fn entries(world: &World, log: muster_proto::store::Collection) -> Vec<(u64, String)> {
+    let query = Query::Page(Key::new(log, JULIET), Page { limit: 100_000, ..Page::default() });
+    let Ok(Reply::Page(entries)) = world.store.ask(&query) else { panic!("no page") };
+    entries
+        .into_iter()
+        .map(|(id, xml)| (id, Stanza::parse(&xml).unwrap().child_text("body").unwrap()))
+        .collect()
+}
+
+fn archived(world: &World) -> Vec<String> {
+    entries(world, collection::ARCHIVE).into_iter().map(|(_, body)| body).collect()
+}
+
+fn bind_2(world: &mut World) -> Client {
+    let inline = Some("<bind xmlns='urn:xmpp:bind:0'/>".into());
+    let bind = SessionRequest::Bind { resource: Some("phone".into()), anonymous: false, inline };
+    world.comes_in(&JULIET.parse().unwrap(), bind)
+}
+
+#[test]
+fn a_full_offline_store_refuses_only_messages_that_the_archive_does_not_take() {
+    let mut world = new_world();
+    world.options.limits.offline_messages_max = 1;
+    world.account(JULIET);
+    for body in ["1", "2", "3"] {
+        chat(&mut world, body, "");
+    }
+    assert!(world.outside.is_empty());
+    chat(&mut world, "4", "<no-permanent-store xmlns='urn:xmpp:hints'/>");
+    world.options.archive = Preference::Never;
+    chat(&mut world, "5", &format!("<stanza-id xmlns='{}' by='{JULIET}' id='1'/>", ns::SID));
+    assert_eq!(world.outside.len(), 2, "the sender gets errors");
+    assert_eq!(archived(&world), ["1", "2", "3"]);
+    assert_eq!(entries(&world, collection::OFFLINE).len(), 1);
+}
+
+#[test]
+fn a_client_without_archive_queries_gets_ten_thousand_messages_of_a_stranger() {
+    let mut world = new_world();
+    let juliet = world.bind("juliet@capulet.lit/old");
+    let all: Vec<_> = (0..10_000).map(|number| number.to_string()).collect();
+    all.iter().for_each(|body| chat(&mut world, body, ""));
+    world.says(juliet, "<presence/>");
+    assert!(bodies(&mut world, juliet) == all && archived(&world) == all);
+}
+
+#[test]
+fn bind_2_omits_only_the_stored_messages_that_the_archive_has() {
+    let foreign = "<stanza-id xmlns='urn:xmpp:sid:0' by='gateway.example' id='1'/>";
+    let fleeting = format!("{foreign}<no-permanent-store xmlns='urn:xmpp:hints'/>");
+    let trim: fn(&mut World) = |world| {
+        let id = entries(world, collection::ARCHIVE)[1].0;
+        world.store.write(&[Write::Trim(Key::new(collection::ARCHIVE, JULIET), id)]).unwrap();
+    };
+    let erase: fn(&mut World) = |world| {
+        world.store.write(&[Write::Remove(Key::new(collection::ARCHIVE, JULIET))]).unwrap();
+    };
+    let expire: fn(&mut World) = |world| {
+        world.options.archive_days_max = 1;
+        world.wait(2 * 86_400);
+    };
+    let nothing: fn(&mut World) = |_| {};
+    let all = &["1", "2", "3", "4"][..];
+    for (preference, then, expected) in [
+        (Preference::Always, nothing, &["3"][..]),
+        (Preference::Always, trim, &["1", "2", "3"]),
+        (Preference::Always, erase, all),
+        (Preference::Always, expire, all),
+        (Preference::Roster, nothing, all),
+        (Preference::Never, nothing, all),
+    ] {
+        let mut world = new_world();
+        world.options.archive = preference;
+        world.account(JULIET);
+        for (body, more) in [("1", ""), ("2", foreign), ("3", &fleeting), ("4", "")] {
+            chat(&mut world, body, more);
+        }
+        then(&mut world);
+        world.wait(1);
+        let phone = bind_2(&mut world);
+        world.enables(phone, true, None);
+        world.says(phone, "<presence/>");
+        assert_eq!(bodies(&mut world, phone), expected);
+        world.acks(phone, world.counted(phone).unwrap().heard);
+        assert!(!world.store.has(collection::OFFLINE, JULIET), "the store is empty after {expected:?}");
+    }
+}
+
+#[test]
+fn a_message_is_archived_once_however_many_clients_get_it() {
+    let chat = |to: &str| format!("<message to='{to}' type='chat'><body>Hist!</body></message>");
+    // The receiver, and whether Juliet is the sender.
+    for (to, is_own) in [
+        (JULIET, false),
+        ("juliet@capulet.lit/phone", false),
+        (&format!("{HALL}/Juliet"), false),
+        (JULIET, true),
+        ("juliet@capulet.lit/phone", true),
+        (&format!("{HALL}/Juliet"), true),
+        (&format!("{HALL}/Romeo"), true),
+    ] {
+        let mut world = new_world();
+        let [desk, phone, romeo] = [
+            ("juliet@capulet.lit/desk", "Juliet"),
+            ("juliet@capulet.lit/phone", "Juliet"),
+            ("romeo@montague.lit/a", "Romeo"),
+        ]
+        .map(|(jid, nick)| {
+            let client = world.enter(jid);
+            world.says(client, &format!("<iq type='set' id='c'><enable xmlns='{}'/></iq>", ns::CARBONS));
+            world.says(client, &format!("<presence to='{HALL}/{nick}'><x xmlns='{}'/></presence>", ns::MUC));
+            world.says(client, &format!("<message to='{HALL}' type='groupchat'><subject/></message>"));
+            client
+        });
+        world.enables(phone, true, None);
+        world.leaves(phone);
+        // The same text again is another message.
+        (0..2).for_each(|_| world.says(if is_own { desk } else { romeo }, &chat(to)));
+        world.wait(700);
+        assert_eq!(archived(&world), ["Hist!"; 2], "{to}, own: {is_own}");
+    }
+}
+
+#[test]
+fn private_messages_of_the_holder_of_a_refused_or_former_nickname_are_archived() {
+    let mut world = new_world();
+    let (juliet, romeo) = (world.enter("juliet@capulet.lit/a"), world.enter("romeo@montague.lit/a"));
+    let join = |nick: &str| format!("<presence to='{HALL}/{nick}'><x xmlns='{}'/></presence>", ns::MUC);
+    world.says(juliet, &join("Rose"));
+    world.says(juliet, &format!("<message to='{HALL}' type='groupchat'><subject/></message>"));
+    world.says(juliet, &format!("<presence to='{HALL}/Juliet'/>"));
+    world.says(romeo, &join("Rose"));
+    world.says(juliet, &format!("<presence to='{HALL}/Rose'/>"));
+    world.says(romeo, &format!("<message to='{HALL}/Juliet' type='chat'><body>Hist!</body></message>"));
+    assert_eq!(archived(&world), ["Hist!"]);
+    assert_eq!(
+        world.session(JULIET).unwrap().resources[0].directed,
+        [Jid::new(&format!("{HALL}/Juliet")).unwrap()]
+    );
+}
