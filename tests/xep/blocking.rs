@@ -85,8 +85,9 @@ on_every_stage! {
         romeo.says(&format!(
             "<message to='{hall}'><x xmlns='http://jabber.org/protocol/muc#user'><invite to='juliet@capulet.lit'/></x></message>"
         ));
-        romeo.hears_nothing_more_in(hall);
-        juliet.hears_nothing_more_in(hall);
+        romeo.reaches(hall);
+        juliet.reaches(hall);
+        juliet.hears_nothing_so_far();
     }
 
     fn a_block_ends_directed_presence_and_removes_a_waiting_request(stage: &mut Stage) {
