@@ -157,6 +157,11 @@ OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sql
 test-outages: harness $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) ## Outages of STORE for OUTAGE_SECONDS (600) each, with and without deaths of nodes
 	$(CHAOS) run --muster $(QUICK) --out var/outages $(EACH_ONCE) --store $(STORE) --fault $(OUTAGES) --outage-seconds $(OUTAGE_SECONDS)
 
+.PHONY: test-limits
+test-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default limits, on one node and on three; CASES="contacts rooms occupants"
+	$(call need,command -v python3,python3)
+	for nodes in 1 3; do tests/limits.py $(QUICK) var/limits $$nodes $(CASES) || exit; done
+
 .PHONY: test-clients
 test-clients: test-interop test-browser
 

@@ -144,7 +144,9 @@ impl NodeContext {
 
     /// Routes a call that waited here for its slot.
     pub fn call_after_waiting(self: &Arc<Self>, kind: KindId, address: &BareJid, call: Call) {
-        let Some(registry) = self.kinds.get(kind) else { return };
+        let Some(registry) = self.kinds.get(kind) else {
+            return self.refuse_call(call, Condition::FeatureNotImplemented);
+        };
         let (table, slot) = (self.table(), Slot::of(address.as_str().as_bytes()));
         let owner = table.owner(registry.kind.role, slot).map(|owner| owner.incarnation.0);
         if let Some(other) = owner.filter(|owner| *owner != self.me()) {
@@ -157,7 +159,9 @@ impl NodeContext {
 
     /// Calls an entity on this node, which is about to own the address.
     pub fn call_here(self: &Arc<Self>, kind: KindId, address: &BareJid, call: Call) {
-        let Some(registry) = self.kinds.get(kind) else { return };
+        let Some(registry) = self.kinds.get(kind) else {
+            return self.refuse_call(call, Condition::FeatureNotImplemented);
+        };
         let slot = Slot::of(address.as_str().as_bytes()).0;
         let call = match self.handovers.park(&registry.kind, slot, address, call) {
             ParkResult::Waits => return,

@@ -258,7 +258,7 @@ pub struct Limits {
     pub directed_presence_max: usize,
     /// Seconds in which a disconnected client may resume its session (XEP-0198), before jitter.
     pub resume_seconds_max: u64,
-    /// Stanzas that wait for a disconnected client. A connected client may have eight times as many unacknowledged.
+    /// Stanzas that wait for a disconnected client. A connected client may have 32 times as many unacknowledged.
     pub resume_queue_max: usize,
     /// Unacknowledged bytes of one client, connected or not.
     pub resume_queue_bytes_max: usize,

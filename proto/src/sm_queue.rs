@@ -18,8 +18,8 @@ const READ: u64 = u64::MAX;
 const FEW: usize = 8;
 
 /// A connected peer can have this many times more unacknowledged stanzas than a disconnected one. It is asked for
-/// acknowledgements, but a room with many occupants sends many stanzas at once.
-const ATTACHED_TIMES: usize = 8;
+/// acknowledgements, but thousands of contacts or occupants can send their presence at once.
+const ATTACHED_TIMES: usize = 32;
 /// The same factor for bytes, if the peer acknowledges stanzas from time to time: the answer to one request can be
 /// large.
 const ATTACHED_BYTES_TIMES: usize = 2;

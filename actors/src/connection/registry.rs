@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use muster_cluster::map::HashMap;
 use muster_proto::machine::{SocketId, ToSocket};
-use muster_proto::stream::StreamError;
+use muster_proto::stream::{StreamCondition, StreamError};
 use tokio::time::Instant;
 
 use crate::connection::{Connection, Socket};
@@ -121,7 +121,13 @@ impl SocketRegistry {
     /// Sends a message to a connection.
     pub fn tell(&self, context: &Arc<NodeContext>, socket: SocketId, message: ToSocket) {
         let told = match self.shard(socket.number).sockets().get(&socket.number) {
-            Some(mailbox) => mailbox.send(SocketCall::Owner(message), MAILBOX_MAX),
+            // A client must not miss a stanza without notice. One more place holds the end of its stream.
+            Some(mailbox) => mailbox.send(SocketCall::Owner(message), MAILBOX_MAX).inspect_err(|_| {
+                drop(
+                    mailbox
+                        .send(SocketCall::End(StreamCondition::ResourceConstraint.into()), MAILBOX_MAX + 1),
+                );
+            }),
             None => Err(SocketCall::Owner(message)),
         };
         if let Err(SocketCall::Owner(message)) = told {

@@ -22,14 +22,15 @@ const POST: u64 = u64::MAX;
 /// Numbers the effects of a step for their idempotency keys. The number depends on the receiver, so it is the same if
 /// the step is repeated.
 #[derive(Default)]
-struct EffectNumbering(Vec<u64>);
+struct EffectNumbering(Vec<(u64, u64)>);
 
 impl EffectNumbering {
     fn next(&mut self, delivery: &DeliveryContext, receiver: Option<&str>) -> u64 {
         let (Some(receiver), true) = (receiver, delivery.key.is_some()) else { return 0 };
         let name = hash64(receiver.as_bytes());
-        let times = self.0.iter().filter(|known| **known == name).count() as u64;
-        self.0.push(name);
+        // A new occupant gets thousands of stanzas in a row, so the search begins at the end.
+        let times = self.0.iter().rev().find(|(known, _)| *known == name).map_or(0, |(_, times)| times + 1);
+        self.0.push((name, times));
         name.wrapping_add(times)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jid::BareJid;
 use muster_proto::machine::ToSocket;
 use muster_proto::session::{Input, SessionRequest, SmEvent};
-use muster_proto::stanza::{Condition, Kind, MessageType, Stanza};
+use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 use muster_proto::stream::{StreamCondition, StreamError};
 
 use crate::context::NodeContext;
@@ -68,6 +68,16 @@ pub fn stanza(input: &Input) -> Option<&Stanza> {
 /// Whether the input is a message to all occupants of a room.
 pub fn is_groupchat(input: &Input) -> bool {
     stanza(input).is_some_and(|stanza| stanza.kind == Kind::Message(MessageType::Groupchat))
+}
+
+/// Whether the server owes this stanza to its receiver, because no sender would repeat it after an error. Such a stanza is a
+/// presence, an answer, a notification, a result from an archive, or a copy that a room sends.
+pub fn is_owed(stanza: &Stanza) -> bool {
+    match stanza.kind {
+        Kind::Message(MessageType::Chat | MessageType::Normal) => stanza.facts.contains(Facts::RESULT),
+        Kind::Message(_) | Kind::Presence(_) => true,
+        Kind::Iq(_) => stanza.is_answer(),
+    }
 }
 
 /// The fingerprint of an input for the entity at `address`. None: the input is never repeated.

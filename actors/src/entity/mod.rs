@@ -327,9 +327,11 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Returns the input, unless this entity must refuse it now.
     fn admit(&self, input: Input, delivery: DeliveryContext) -> Option<(Input, DeliveryContext)> {
+        let is_owed = || matches!(&input, Input::Stanza(stanza) if input::is_owed(stanza));
+        let held_max = || if !M::MULTIPLIES && is_owed() { registry::OWED_MAX } else { HALTED_MAX };
         let condition = if self.context.panic_guard.is_over_budget(self.address.as_str()) {
             Condition::InternalServerError
-        } else if (self.halted && self.held.len() >= HALTED_MAX) || self.replica.is_replica_overdue() {
+        } else if (self.halted && self.held.len() >= held_max()) || self.replica.is_replica_overdue() {
             Condition::ResourceConstraint
         } else {
             return self.check_quarantine(input, delivery);

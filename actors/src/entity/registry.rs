@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jid::BareJid;
 use muster_cluster::map::HashMap;
+use muster_proto::session::Input;
 
 use crate::context::NodeContext;
 use crate::entity::call::Inspector;
@@ -15,9 +16,14 @@ use crate::executor::Executor;
 use crate::kinds::{EntityKind, KindSpec};
 use crate::replication::replicas::Replicas;
 
-/// Messages that may wait for one entity. Further ones are refused with `resource-constraint`.
-const MAILBOX_MAX: usize = 4_096;
-/// The same around an outage of the store. A failover then repeats all messages of the outage at once.
+/// An entity refuses messages and requests with `resource-constraint` while this number of inputs waits. It exceeds what the
+/// windows of some clients can cause, and the presence of all contacts of an account.
+const MAILBOX_MAX: usize = 32_768;
+/// The same for messages to the occupants of a room. A flooded room still hears its moderators, and occupants who leave.
+const GROUPCHAT_MAILBOX_MAX: usize = 4_096;
+/// Further places for stanzas that the server owes, so that no flood of messages displaces them.
+pub(super) const OWED_MAX: usize = 32_768;
+/// Further places around an outage of the store. A failover then repeats all messages of the outage at once.
 const OUTAGE_MAILBOX_MAX: usize = 65_536;
 
 /// The entities and the replicas of one kind on this node.
@@ -76,10 +82,14 @@ impl EntityRegistry {
             return Err((call, false));
         }
         let bound = match &call {
-            Call::Input(input, _) if !has_waited && input::stanza(input).is_some() => {
-                let bound = if context.store_outage.is_recent() { OUTAGE_MAILBOX_MAX } else { MAILBOX_MAX };
-                // A room that is flooded with messages still hears its moderators, and occupants who leave.
-                if self.kind.multiplies && !input::is_groupchat(input) { bound + MAILBOX_MAX } else { bound }
+            // The window of a connection bounds its stanzas.
+            Call::Input(input @ Input::Stanza(stanza), _) if !has_waited => {
+                let bound = match self.kind.multiplies && input::is_groupchat(input) {
+                    true => GROUPCHAT_MAILBOX_MAX,
+                    false if input::is_owed(stanza) => MAILBOX_MAX + OWED_MAX,
+                    false => MAILBOX_MAX,
+                };
+                if context.store_outage.is_recent() { bound + OUTAGE_MAILBOX_MAX } else { bound }
             }
             Call::Input(..)
             | Call::Safe(..)

@@ -8,14 +8,14 @@ use muster_proto::hooks::{Feature, Features, Filter, Hooks, RoomFilter, Spec, Ve
 use muster_proto::machine::SocketId;
 use muster_proto::options::Limits;
 use muster_proto::session::{Input, Session, SessionRequest};
-use muster_proto::stanza::{Condition, Stanza};
+use muster_proto::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
 use muster_proto::store::{Key, Query, Reply, collection};
 use tokio::io::AsyncReadExt;
 
 use super::Call;
 use crate::context::NodeContext;
-use crate::kinds::EntityKind;
-use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
+use crate::kinds::{EntityKind, KindId};
+use crate::replication::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
 use crate::testing;
 
 const ROOM: &str = "hall@conference.capulet.lit";
@@ -212,6 +212,37 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
         context.kinds.of::<Session>().forget_all();
         until(0).await;
         drop(clients);
+    });
+}
+
+#[test]
+fn a_call_for_an_unknown_kind_is_refused_on_every_way() {
+    actix::System::new().block_on(async {
+        let context = clumsy_world(Arc::default()).await;
+        for call in [NodeContext::call, NodeContext::call_here, NodeContext::call_after_waiting] {
+            let (completion, state) = CompletionState::new();
+            let input = Input::Stanza(Stanza::presence(PresenceType::Available));
+            let input = Call::Input(input, DeliveryContext::new(completion, None));
+            call(&context, KindId(200), &"romeo@capulet.lit".parse().unwrap(), input);
+            assert!(state.is_safe(), "its sender does not wait without end");
+        }
+    });
+}
+
+#[test]
+fn a_mailbox_holds_the_presence_of_all_contacts_of_several_logins() {
+    actix::System::new().block_on(async {
+        let context = clumsy_world(Arc::default()).await;
+        let romeo = "romeo@capulet.lit".parse().unwrap();
+        // This test does not yield, so all inputs wait. A message is refused first.
+        let takes = |kind| {
+            let call = Call::Input(Input::Stanza(Stanza::new(kind)), DeliveryContext::default());
+            context.kinds.of::<Session>().call(&context, 0, &romeo, call, false, || true).is_ok()
+        };
+        let (presence, chat) = (Kind::Presence(PresenceType::Available), Kind::Message(MessageType::Chat));
+        assert!((0..4 * Limits::default().roster_items_max).all(|_| takes(presence)));
+        assert!((0..100_000).any(|_| !takes(chat)) && takes(presence));
+        assert!((0..100_000).any(|_| !takes(presence)));
     });
 }
 

@@ -38,7 +38,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn on_timer(&mut self, ctx: &mut Context<Self>) {
         let State::Ready(machine) = &self.state else { return };
-        // A full link would drop the presences that a room sends in steps. The timer is set again.
+        // The presences that a room sends in steps wait for a loaded link. The timer is set again.
         if M::MULTIPLIES && self.context.is_congested() {
             return;
         }

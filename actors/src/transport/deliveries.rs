@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
-use crate::entity::Call;
+use crate::entity::{Call, input};
 use crate::executor::Executor;
 use crate::handover::MessageOrigin;
 use crate::kinds::{EntityKind, KindId, Kinds};
@@ -54,6 +54,8 @@ struct UnconfirmedMessages {
     first: u64,
     parcels: VecDeque<Option<InFlight>>,
     count: usize,
+    /// The numbers of messages that wait for room on the link, in order.
+    unsent: VecDeque<u64>,
 }
 
 struct InFlight {
@@ -81,9 +83,12 @@ impl UnconfirmedMessages {
         self.first + self.parcels.len() as u64 - 1
     }
 
+    fn entry(&mut self, number: u64) -> Option<&mut Option<InFlight>> {
+        self.parcels.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
+    }
+
     fn take(&mut self, number: u64) -> Option<InFlight> {
-        let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
-        let in_flight = self.parcels.get_mut(index)?.take()?;
+        let in_flight = self.entry(number)?.take()?;
         self.count -= 1;
         while let Some(None) = self.parcels.front() {
             self.parcels.pop_front();
@@ -96,6 +101,7 @@ impl UnconfirmedMessages {
     fn clear(&mut self) -> VecDeque<Option<InFlight>> {
         self.first += self.parcels.len() as u64;
         self.count = 0;
+        self.unsent.clear();
         std::mem::take(&mut self.parcels)
     }
 }
@@ -111,9 +117,9 @@ impl Deliveries {
         }
     }
 
-    /// Whether any node has half of its limit of unconfirmed messages.
+    /// Whether any node has half of its limit of unconfirmed messages, or messages that wait for its link.
     pub fn is_any_half_full(&self) -> bool {
-        lock(&self.unconfirmed).values().any(|unconfirmed| unconfirmed.count >= UNCONFIRMED_MAX / 2)
+        lock(&self.unconfirmed).values().any(|it| it.count >= UNCONFIRMED_MAX / 2 || !it.unsent.is_empty())
     }
 
     /// The number of unconfirmed messages.
@@ -149,16 +155,31 @@ impl NodeContext {
                 return Err(DeliveryError::Moved(routed, delivery));
             }
             let unconfirmed = unconfirmed.entry(to).or_default();
-            if unconfirmed.count >= UNCONFIRMED_MAX {
+            let is_link_full = !unconfirmed.unsent.is_empty();
+            if unconfirmed.count >= UNCONFIRMED_MAX || is_link_full && !routed.is_owed() {
                 return Err(DeliveryError::Refused(routed, delivery, Condition::ResourceConstraint));
             }
-            unconfirmed.push(InFlight { routed: routed.clone(), delivery, since: Instant::now() })
+            let number =
+                unconfirmed.push(InFlight { routed: routed.clone(), delivery, since: Instant::now() });
+            if is_link_full {
+                unconfirmed.unsent.push_back(number);
+                return Ok(());
+            }
+            number
         };
         let message = NodeMessage::Delivery { epoch, number, key, attempt: Attempt::First, routed };
         match self.send(to, message) {
             // The node is dead, and its messages go to the new owners with the next table. Or this node was removed
             // from the cluster, and drops them when it joins again.
             Ok(()) | Err((_, Condition::RecipientUnavailable)) => Ok(()),
+            Err((NodeMessage::Delivery { routed, .. }, Condition::ResourceConstraint))
+                if routed.is_owed() =>
+            {
+                if let Some(unconfirmed) = lock(&self.deliveries.unconfirmed).get_mut(&to) {
+                    unconfirmed.unsent.push_back(number);
+                }
+                Ok(())
+            }
             Err((_, condition)) => match self.take_back(to, number) {
                 Some(in_flight) => {
                     Err(DeliveryError::Refused(in_flight.routed, in_flight.delivery, condition))
@@ -168,7 +189,22 @@ impl NodeContext {
         }
     }
 
-    /// Sends a message to another node, or answers it with an error.
+    /// Sends the messages that wait for a link, until it is full again. After another error the message is repeated later.
+    fn send_unsent(&self, to: u64, unconfirmed: &mut UnconfirmedMessages) {
+        while let Some(&number) = unconfirmed.unsent.front() {
+            if let Some(Some(InFlight { routed, delivery, since })) = unconfirmed.entry(number) {
+                let (epoch, key, routed) = (self.epoch(), delivery.key, routed.clone());
+                let message = NodeMessage::Delivery { epoch, number, key, attempt: Attempt::First, routed };
+                if matches!(self.send(to, message), Err((_, Condition::ResourceConstraint))) {
+                    return;
+                }
+                *since = Instant::now();
+            }
+            unconfirmed.unsent.pop_front();
+        }
+    }
+
+    /// Sends a message to another node, or answers it with an error. A message that the server owes waits for a full link.
     pub fn deliver_or_refuse(
         self: &Arc<Self>,
         to: u64,
@@ -198,7 +234,7 @@ impl NodeContext {
     ) {
         match routed {
             RoutedMessage::Input(_, _, input) => self.refuse(input, condition, delivery),
-            // Messages of rooms and presence are dropped, as for a receiver that is too slow.
+            // The other node cannot read the message, or has left the limit of messages unconfirmed.
             RoutedMessage::Fanout(..) => {
                 self.count_dropped("fanout");
                 delivery.completion.settle();
@@ -270,6 +306,7 @@ impl NodeContext {
         let parcels: Vec<InFlight> = {
             let mut unconfirmed = lock(&self.deliveries.unconfirmed);
             let Some(unconfirmed) = unconfirmed.get_mut(&by) else { return };
+            self.send_unsent(by, unconfirmed);
             numbers.iter().filter_map(|number| unconfirmed.take(*number)).collect()
         };
         parcels.into_iter().for_each(|in_flight| in_flight.delivery.completion.settle());
@@ -341,6 +378,9 @@ impl NodeContext {
     /// Repeats messages that have waited too long for a confirmation. The time of an outage of the store does not count,
     /// because a message is confirmed only after it is stored.
     pub fn deliver_again(self: &Arc<Self>) {
+        for (to, unconfirmed) in lock(&self.deliveries.unconfirmed).iter_mut() {
+            self.send_unsent(*to, unconfirmed);
+        }
         let mut last_outage = lock(&self.deliveries.last_outage);
         if self.store_outage.is_ongoing() {
             *last_outage = Some(Instant::now());
@@ -351,7 +391,8 @@ impl NodeContext {
         let late: Vec<InFlight> = {
             let mut unconfirmed = lock(&self.deliveries.unconfirmed);
             let mut late = Vec::new();
-            for unconfirmed in unconfirmed.values_mut() {
+            // A repeated message would wait behind the unsent ones, which are newer.
+            for unconfirmed in unconfirmed.values_mut().filter(|unconfirmed| unconfirmed.unsent.is_empty()) {
                 let is_late = |in_flight: &Option<InFlight>| {
                     in_flight.as_ref().is_some_and(|in_flight| in_flight.since.elapsed() > AGAIN_AFTER)
                 };
@@ -372,6 +413,14 @@ impl NodeContext {
 }
 
 impl RoutedMessage {
+    /// Whether the message waits for a full link. Other messages are refused, and their senders can repeat them.
+    fn is_owed(&self) -> bool {
+        match self {
+            Self::Input(_, _, Input::Stanza(stanza)) => input::is_owed(stanza),
+            Self::Input(..) | Self::Fanout(..) => true,
+        }
+    }
+
     fn stanza(&self) -> Option<&Stanza> {
         match self {
             Self::Input(_, _, Input::Stanza(stanza)) | Self::Fanout(stanza, _) => Some(stanza),

@@ -117,9 +117,10 @@ impl States {
 
     /// Whether anything differs after a change.
     pub(crate) fn would_change(&self, change: &FeatureChange) -> bool {
-        let mut changed = self.clone();
+        let before = Self(self.0.iter().filter(|entry| *entry.name() == *change.name).cloned().collect());
+        let mut changed = before.clone();
         changed.apply(change.clone());
-        changed != *self
+        changed != before
     }
 
     /// Applies a change. State that is as it was at the beginning is not kept.

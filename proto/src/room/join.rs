@@ -21,7 +21,7 @@ use crate::xml::{Build, el};
 /// From this number of connections on, the room keeps no large presences: a copy of the room must stay small.
 const CROWD: usize = 100;
 /// A larger presence is shown without its content in such a room. Presences of ordinary clients have some hundred bytes.
-const CROWD_PRESENCE_BYTES_MAX: usize = 4 * 1024;
+pub(super) const CROWD_PRESENCE_BYTES_MAX: usize = 4 * 1024;
 
 impl Room {
     pub(super) fn presence(
@@ -95,6 +95,7 @@ impl Room {
         if let Err(error) = may_enter {
             return out.refuse(stanza, error);
         }
+        self.cancel_delayed_presence(from, out);
         let user = from.to_bare();
         let mut notice = Notice { id: stanza.id.clone(), own_codes: self.room_codes(), ..Notice::default() };
         if !self.exists {
@@ -215,14 +216,25 @@ impl Room {
     /// Presence of an occupant: a change of availability (§7.7), or with `<x/>` a request to get everything again
     /// (§17.3).
     fn update(&mut self, from: &FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        // An error would tell the client that it is not in the room any more.
+        match self.has_delayed_presence(from) || self.charge_presence(from, env, out).is_err() {
+            true => self.delay_presence(from, stanza, env, out),
+            false => self.show_update(from, stanza, env, out),
+        }
+    }
+
+    /// Handles the presence of an occupant that the budget allows.
+    pub(super) fn show_update(
+        &mut self,
+        from: &FullJid,
+        stanza: &Stanza,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         let presence = self.shown_to_others(from, stanza, env);
         let again = stanza.facts.contains(Facts::MUC);
         let Some(occupant) = self.occupants.at(from) else { return };
         let changes = differs(&occupant.shown().presence, &presence);
-        // An error would tell the client that it is not in the room any more.
-        if self.charge_presence(from, env, out).is_err() {
-            return;
-        }
         self.commit(Change::Presence(from.clone(), presence.clone()), out);
         let Some(occupant) = self.occupants.at(from).cloned() else { return };
         let plain = Notice { id: stanza.id.clone(), ..Notice::default() };
@@ -267,6 +279,7 @@ impl Room {
         if let Err(error) = self.charge_presence(from, env, out) {
             return out.refuse(stanza, error);
         }
+        self.cancel_delayed_presence(from, out);
         let notice = Notice { codes: vec![303], nick: Some(nick.to_owned()), ..Notice::default() };
         self.tell(&old, &unavailable(), &notice, Audience::Others, env, out);
         self.tell(&old, &unavailable(), &notice, Audience::Own, env, out);

@@ -10,6 +10,7 @@ mod budget;
 mod compat;
 pub mod config;
 mod creation;
+mod delayed_presence;
 mod disco;
 mod errors;
 mod features;
@@ -164,6 +165,7 @@ pub enum Change {
 /// The types in [`Room::features`] that the room itself uses.
 pub(crate) fn state_kinds() -> Vec<StateKind> {
     vec![
+        StateKind::of::<delayed_presence::DelayedPresence>(),
         StateKind::of::<key::RoomKey>(),
         StateKind::of::<pending_broadcasts::PendingBroadcasts>(),
         StateKind::of::<quota::QuotaOwner>(),
@@ -263,6 +265,7 @@ impl Machine for Room {
             self.open_with_defaults(env, out);
         }
         self.announce_more(env, out);
+        self.retry_delayed_presence(env, out);
     }
 
     fn is_idle(&self) -> bool {

@@ -116,7 +116,7 @@ impl Room {
         self.change_state::<PendingBroadcasts>(&BroadcastStep { told, added: BTreeMap::new(), next }, out);
     }
 
-    fn people_in_step(&self) -> usize {
+    pub(super) fn people_in_step(&self) -> usize {
         (STEP_PRESENCES / self.occupants.seats_len().max(1)).max(1)
     }
 

@@ -1,8 +1,10 @@
 //! Limits the cost that one account causes for others: bytes of messages, and work. Each has a token bucket.
 //!
 //! An account that exceeds its budget is slowed down first: its connections are read less often. If that is not
-//! sufficient, its stanzas are refused. After thousands of refused stanzas its streams are closed.
+//! sufficient, its messages are refused, and its other stanzas wait in a bounded queue (`pacing.rs`). After thousands of refused
+//! stanzas its streams are closed.
 
+mod reserve;
 mod senders;
 
 use std::collections::BTreeMap;
@@ -100,6 +102,8 @@ struct ExtraBudgets {
     senders: [senders::SenderBudget; 3],
     search: LongSearch,
     replayed: TokenBucket,
+    /// The reserve for entering rooms.
+    reserve: TokenBucket,
     /// What other users may still cause: publishers at nodes of the account, and contacts who get its last items.
     users: BTreeMap<String, TokenBucket>,
     refusals: TokenBucket,
@@ -222,6 +226,9 @@ impl Session {
         };
         if is_message && !self.has_left_today(cost, env) {
             return self.exceeds(sid, PER_DAY, Duration::MAX, env, out);
+        }
+        if !is_message && self.takes_reserve(stanza, place, cost, env) {
+            return Ok(());
         }
         let wait = self.transient.budget.charge(is_message, cost, &rate, now);
         if is_message && wait <= DEBT_MAX {

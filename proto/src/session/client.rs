@@ -26,6 +26,13 @@ enum Destination {
 impl Session {
     /// One of the account's clients has sent a stanza.
     pub(super) fn client(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        if let Some(stanza) = self.pace(sid, stanza, env, out) {
+            self.client_now(sid, stanza, env, out);
+        }
+    }
+
+    /// Handles a stanza of a client that need not wait any longer.
+    pub(super) fn client_now(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let first = out.effects.len();
         self.handle_client(sid, stanza, env, out);
         self.charge_notifications(out.effects.get(first..).unwrap_or_default(), env);
@@ -127,7 +134,7 @@ impl Session {
     }
 
     /// The kind of an address, for features.
-    fn place(&self, to: Option<&Jid>, env: &Env<'_>) -> AddressKind {
+    pub(super) fn place(&self, to: Option<&Jid>, env: &Env<'_>) -> AddressKind {
         match (self.way(to, env), to) {
             (Destination::Host(host), _) => host.into(),
             (Destination::Away, Some(to)) if env.options.conference(to.domain().as_str()).is_some() => {

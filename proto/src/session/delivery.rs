@@ -257,6 +257,7 @@ impl Session {
             return;
         }
         self.charge_answer(&stanza, env);
+        self.transient.windows.note(sid, &stanza, env.now);
         let mut cx = Cx { place: AddressKind::Account, session: self, sid: Some(sid), env, out };
         // This refusal concerns one client only, so the sender is not told.
         if env.features.filter(Filter::ToClient, &mut cx, &mut stanza) == Verdict::Pass {

@@ -13,6 +13,7 @@ pub mod managed;
 mod negotiation;
 pub mod offline;
 mod offline_delivery;
+mod pacing;
 mod presence;
 mod queued_messages;
 mod removal;
@@ -269,6 +270,7 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
     vec![
         StateKind::of::<daily_quota::DailyUsage>(),
         StateKind::of::<negotiation::ReadsArchive>(),
+        StateKind::of::<pacing::DeferredWork>(),
         StateKind::of::<strangers::OfflineSenders>(),
         StateKind::of::<Generation>(),
         StateKind::of::<Nodes>(),
@@ -330,6 +332,8 @@ impl Machine for Session {
         let first = out.effects.len();
         self.transient.share = None;
         self.transient.archived = None;
+        let is_stanza_of_client =
+            matches!(input, Input::Client { .. } | Input::SmEvent { word: SmEvent::Stanza(..), .. });
         match input {
             Input::Enter { socket, ask, instead_of } => self.asked(socket, ask, instead_of, env, out),
             Input::Client { sid, stanza } => self.client(sid, stanza, env, out),
@@ -352,6 +356,9 @@ impl Machine for Session {
             #[cfg(feature = "next-version")]
             Input::Order(Order::Steps(_)) => {}
         }
+        if !is_stanza_of_client {
+            self.release_deferred(env, out);
+        }
         self.settle(first, env, out);
         #[cfg(feature = "next-version")]
         crate::next::session(self, env, out);
@@ -369,6 +376,7 @@ impl Machine for Session {
             false => self.return_unconfirmed(out),
         }
         self.hand_over(out);
+        self.inherit_deferred(env, out);
         self.settle(first, env, out);
     }
 
@@ -379,6 +387,7 @@ impl Machine for Session {
             && self.transient.questions == 0
             && self.transient.requests.next_timeout().is_none()
             && self.transient.unstored.due().is_none()
+            && self.reserve_timer().is_none()
     }
 
     fn next_timer(&self) -> Option<Timestamp> {
@@ -390,6 +399,8 @@ impl Machine for Session {
         self.expire_all(env, out);
         self.store_sent(env, out);
         self.retry_delivery(env, out);
+        self.expire_reserve(env);
+        self.release_deferred(env, out);
         self.tell_features(None, &Event::Timer, env, out);
         self.settle(first, env, out);
     }

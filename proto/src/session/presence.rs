@@ -3,7 +3,7 @@
 use jid::Jid;
 
 use super::subscription::Verb;
-use super::{Change, Item, Resource, Session};
+use super::{Change, ProbeScope, Resource, Session};
 use crate::hooks::{Cx, Event, Filter};
 use crate::machine::{Effect, Env, Machine, Out};
 use crate::stanza::{Condition, Facts, Kind, PresenceType, Stanza};
@@ -50,7 +50,12 @@ impl Session {
         // The user's resources get the presence of each other and their own (§4.2.2).
         self.tell_own(&stanza, None, env, out);
         if is_initial {
-            self.probe_contacts(&stanza, env, out);
+            let mut probe = Stanza::presence(PresenceType::Probe);
+            probe.from.clone_from(&stanza.from);
+            let mut cx = Cx { sid: Some(sid), ..Cx::of_account(self, env, out) };
+            env.features.filter(Filter::Probe, &mut cx, &mut probe);
+            self.probe_contacts(sid, probe, ProbeScope::All, env, out);
+            self.repeat_requests(env, out);
             self.hear_own(sid, env, out);
             let requests: Vec<_> = self.requests.values().cloned().collect();
             for request in requests {
@@ -180,25 +185,12 @@ impl Session {
         seeing.map(|contact| contact.clone().into()).collect()
     }
 
-    /// Probes the contacts that the user is subscribed to (§4.2.2). Repeats unanswered subscription requests, because
-    /// they may have been lost (§3.1.2).
-    fn probe_contacts(&mut self, presence: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let contacts = |is_wanted: fn(&Item) -> bool| -> Vec<Jid> {
-            let wanted = self.roster.iter().filter(|(_, item)| is_wanted(item)).map(|(contact, _)| contact);
-            let seeing = wanted.filter(|contact| !env.features.hides_presence(self, contact));
-            seeing.map(|contact| contact.clone().into()).collect()
-        };
-        let mut probe = Stanza::presence(PresenceType::Probe);
-        probe.from.clone_from(&presence.from);
-        let (probed, asked) = (contacts(|item| item.to), contacts(|item| item.ask));
-        let (local, remote) =
-            probed.into_iter().partition(|jid| env.options.host(jid.domain().as_str()).is_some());
-        fanout(&probe, remote, out);
-        let sid = self.sid_of_sender(&probe);
-        env.features.filter(Filter::Probe, &mut Cx { sid, ..Cx::of_account(self, env, out) }, &mut probe);
-        fanout(&probe, local, out);
+    /// Repeats unanswered subscription requests, because they may have been lost (§3.1.2).
+    fn repeat_requests(&self, env: &Env<'_>, out: &mut Out<Self>) {
+        let asked = self.roster.iter().filter(|(_, item)| item.ask).map(|(contact, _)| contact);
+        let seeing = asked.filter(|contact| !env.features.hides_presence(self, contact));
         let request = Stanza::presence(PresenceType::Subscribe).with_from(self.address.clone());
-        fanout(&request, asked, out);
+        fanout(&request, seeing.map(|contact| contact.clone().into()).collect(), out);
     }
 
     /// Delivers a presence to the available resources of the account.

@@ -1,7 +1,7 @@
 //! Stream management (XEP-0198): the events of managed clients, lost connections, and resumption.
 
 use super::managed::{self, ExpiredResource, SmEvent};
-use super::{Change, Session};
+use super::{Change, Session, pacing};
 use crate::hooks::{Event, Responder};
 use crate::machine::{Env, Machine, Out, SocketId, Timestamp, ToSocket};
 use crate::sm_queue::{self, AckTooHigh, Detached, SmQueue, UnackedStanza};
@@ -31,6 +31,7 @@ impl Session {
             (_, SmEvent::Active(is_active)) => {
                 self.tell_features(Some(sid), &Event::ClientState(is_active), env, out);
             }
+            (_, SmEvent::Written(pacing::REPORT_ID)) => self.transient.windows.written(sid),
             (None, SmEvent::Written(id)) => self.written(sid, id, out),
             // The stream lets a client request management once. If the session is managed already, the answer was lost
             // with a node.
@@ -242,6 +243,8 @@ impl Session {
             .chain(features)
             .chain(self.transient.unstored.due())
             .chain(self.transient.delivery.timer())
+            .chain(self.transient.windows.next_timer())
+            .chain(self.reserve_timer())
             .min()
     }
 

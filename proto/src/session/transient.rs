@@ -5,6 +5,7 @@ use super::Session;
 use super::budget::Budget;
 use super::daily_quota::UnstoredUsage;
 use super::offline_delivery::Delivery;
+use super::pacing::Windows;
 use super::unacked::SharedDelivery;
 use crate::archive;
 use crate::hooks::{Requests, Transient};
@@ -24,6 +25,8 @@ pub(crate) struct TransientState {
     pub(super) unstored: UnstoredUsage,
     /// The delivery of stored messages.
     pub(super) delivery: Delivery,
+    /// The open probes, joins and queries of clients.
+    pub(super) windows: Windows,
     /// The message that is being delivered to several clients.
     pub(super) share: Option<SharedDelivery>,
     /// Sessions whose queue exceeds its limit. They end with this step.

@@ -90,7 +90,7 @@ impl Session {
     }
 
     /// The bytes that a client may leave unacknowledged while it is away.
-    fn unacked_bytes_max(&self, env: &Env<'_>) -> usize {
+    pub(super) fn unacked_bytes_max(&self, env: &Env<'_>) -> usize {
         let clients = self.resources.iter().filter(|resource| resource.managed.is_some()).count();
         sm_queue::bytes_max(clients, &env.options.limits)
     }

@@ -212,12 +212,8 @@ fn crowd(count: usize) -> Vec<Role> {
 /// Creates the accounts `u0`, `u1` and so on, starts all nodes, and then delays their links.
 pub(crate) async fn start(scene: &FaultTargets, accounts: usize, slow: Duration, rng: &mut Rng) {
     let FaultTargets { nodes, network, store, .. } = scene;
-    let credentials = Credentials::derive(PASSWORD, [7; 32], 1).expect("a simple password");
-    let json = serde_json::to_vec(&credentials).expect("credentials are written as JSON");
     for number in 0..accounts {
-        let account = BareJid::new(&format!("u{number}@{DOMAIN}")).expect("a simple name");
-        let write = Write::Put(Key::new(collection::CREDENTIALS, account.as_str()), json.clone());
-        store.put(Batch::unfenced(vec![write])).await;
+        store.put(Batch::unfenced(vec![account(&format!("u{number}@{DOMAIN}"))])).await;
     }
     for place in 0..nodes.count() {
         nodes.start(place);
@@ -229,6 +225,13 @@ pub(crate) async fn start(scene: &FaultTargets, accounts: usize, slow: Duration,
     for (from, to) in (0..nodes.count()).flat_map(|from| (0..nodes.count()).map(move |to| (from, to))) {
         network.slow(from, to, slow);
     }
+}
+
+/// The write that creates an account.
+pub(crate) fn account(address: &str) -> Write {
+    let credentials = Credentials::derive(PASSWORD, [7; 32], 1).expect("a simple password");
+    let json = serde_json::to_vec(&credentials).expect("credentials are written as JSON");
+    Write::Put(Key::new(collection::CREDENTIALS, address), json)
 }
 
 async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {

@@ -9,7 +9,7 @@ use crate::machine::{Env, Out};
 use crate::ns;
 use crate::pubsub::quota::event_rate;
 use crate::session::strangers::Relation;
-use crate::stanza::{Condition, IqType, Kind, MessageType, Stanza, StanzaError};
+use crate::stanza::{Condition, Facts, IqType, Kind, MessageType, Stanza, StanzaError};
 use crate::token_bucket::{Rate, TokenBucket};
 
 /// Other users with their own budget at an account.
@@ -121,7 +121,15 @@ impl Session {
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) -> bool {
+        let is_for_one_client = || stanza.to.as_ref().is_some_and(Jid::is_full);
         let copies = match stanza.kind {
+            // The other clients get no copies of notifications and of results from archives.
+            Kind::Message(MessageType::Headline) if is_for_one_client() => 0,
+            Kind::Message(MessageType::Normal)
+                if stanza.facts & (Facts::RESULT | Facts::BODY) == Facts::RESULT && is_for_one_client() =>
+            {
+                0
+            }
             Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline) => {
                 self.copies(stanza)
             }

@@ -3,7 +3,8 @@
 mod persist;
 mod query;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::ops::Bound;
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
@@ -51,6 +52,11 @@ impl Roster {
     /// All items, in order of their addresses.
     pub fn iter(&self) -> impl Iterator<Item = (&BareJid, &Item)> {
         self.items.iter()
+    }
+
+    /// The items that follow an address, or all items.
+    pub(super) fn after(&self, contact: Option<&BareJid>) -> btree_map::Range<'_, BareJid, Item> {
+        self.items.range::<BareJid, _>((contact.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
     }
 
     /// The number of items.

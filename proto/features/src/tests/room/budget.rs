@@ -34,6 +34,31 @@ fn a_status_that_changes_all_the_time_is_not_sent_to_everybody() {
         scene.hears(HAG).iter().all(|line| !line.contains("error")),
         "a client would believe that it has left"
     );
+    scene.world.wait(60);
+    scene.deliver();
+    assert_eq!(
+        scene.hears_one(CRONE).get_child("status", ns::CLIENT).unwrap().text(),
+        "49",
+        "the last one arrives"
+    );
+}
+
+#[test]
+fn who_enters_again_over_the_limit_is_greeted_later_unless_it_has_left() {
+    for leaves in [false, true] {
+        let mut scene = Scene::open(&[]);
+        scene.world.options.limits.room_presences_per_minute_max = 1;
+        (0..8).for_each(|_| scene.says(HAG, &join("hag")));
+        scene.says(HAG, "<presence to='{room}/hag'><show>dnd</show></presence>");
+        if leaves {
+            scene.says(HAG, "<presence to='{room}/hag' type='unavailable'/>");
+        }
+        scene.forget();
+        scene.world.wait(60);
+        scene.deliver();
+        let counts = [HAG, CRONE].map(|who| scene.hears(who).len());
+        assert_eq!(counts, if leaves { [0, 0] } else { [3, 1] });
+    }
 }
 
 #[test]

@@ -27,16 +27,17 @@ fn asks(world: &mut World, who: Client, what: &str, times: usize) -> (usize, u32
 }
 
 #[test]
-fn searches_are_slowed_down_and_then_refused() {
+fn searches_wait_for_the_budget() {
     let mut world = crate::testing::new_world();
     world.options.limits.work_per_minute_max = 6_000;
     let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
     // Five seconds of work are there at once: 500 points are ten searches.
     assert_eq!(asks(&mut world, romeo, SEARCH, 9), (9, 0));
     let (answered, pause) = asks(&mut world, romeo, SEARCH, 50);
-    assert!((19..=22).contains(&answered) && pause > 5_000, "{answered} {pause}");
+    assert!(answered <= 1 && pause > 0, "{answered} {pause}");
     assert_eq!(asks(&mut world, juliet, SEARCH, 9), (9, 0), "another account has its own budget");
-    world.wait(30);
+    world.wait(40);
+    assert_eq!(world.hears(romeo).len(), 50 - answered);
     assert_eq!(asks(&mut world, romeo, SEARCH, 9), (9, 0));
 }
 
@@ -45,7 +46,7 @@ fn who_goes_on_after_thousands_of_refusals_is_cut() {
     let mut world = crate::testing::new_world();
     world.options.limits.work_per_minute_max = 60;
     let romeo = world.enter(ROMEO);
-    (0..10_010).for_each(|_| world.says(romeo, SEARCH));
+    (0..10_030).for_each(|_| world.says(romeo, SEARCH));
     let ended = world.ended(romeo).map(|error| error.condition);
     assert_eq!(ended, Some(StreamCondition::PolicyViolation));
 }
@@ -136,8 +137,8 @@ fn large_answers_are_paid_by_the_client_that_asks() {
         (20..30).contains(&answered) && pause > 0,
         "each costs 7 points of 50, and 100 more on credit: {answered}"
     );
-    // Debts from such costs end after two minutes, and no flood makes them so large that they are taken for a mistake of the clock.
     world.wait(130);
+    assert_eq!(world.hears(romeo).len(), 100 - answered, "the others have waited");
     assert_eq!(asks(&mut world, romeo, read, 1), (1, 0));
 }
 

@@ -310,7 +310,7 @@ fn a_client_that_never_acknowledges_is_sent_away_and_so_is_one_for_whom_too_many
     let mut world = crate::testing::new_world();
     world.options.limits.resume_queue_max = 1;
     let (romeo, juliet, _) = managed_lovers(&mut world);
-    for _ in 0..8 {
+    for _ in 0..32 {
         write(&mut world, romeo, JULIET, "x");
     }
     assert_eq!(world.ended(juliet), None);

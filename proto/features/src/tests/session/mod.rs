@@ -7,6 +7,7 @@ mod managed;
 mod messages;
 mod negotiation;
 mod offline;
+mod pacing;
 mod presence;
 mod remote_domain;
 mod removal;

@@ -1,0 +1,200 @@
+//! Flow control for probes, joins and queries of archives: everything is delayed, and nothing is lost.
+
+use std::collections::BTreeSet;
+
+use muster_proto::machine::ToSocket;
+use muster_proto::ns;
+use muster_proto::session::SmEvent;
+use muster_proto::stanza::{Facts, Kind, PresenceType, Stanza};
+use muster_proto::store::{Key, Write, collection};
+
+use super::{JULIET, ROMEO, hears};
+use crate::testing::{Client, World};
+
+const CONTACTS: usize = 500;
+
+/// Romeo is bound and subscribed to many contacts on another server.
+fn popular(world: &mut World) -> Client {
+    let roster = Key::new(collection::ROSTER, "romeo@montague.lit");
+    let contact = |number| {
+        Write::SetField(roster.clone(), format!("c{number}@denmark.lit"), br#"{"to":true}"#.to_vec())
+    };
+    world.store.write(&(0..CONTACTS).map(contact).collect::<Vec<_>>()).unwrap();
+    world.bind(ROMEO)
+}
+
+/// The receivers of the stanzas that have left the server since the last call.
+fn receivers(world: &mut World) -> Vec<String> {
+    world.outside.drain(..).map(|stanza| stanza.to.as_ref().unwrap().to_string()).collect()
+}
+
+fn join(room: usize) -> String {
+    format!("<presence to='r{room}@chat.denmark.lit/R'><x xmlns='{}'/></presence>", ns::MUC)
+}
+
+/// A room of another server ends its greeting with a subject of this size.
+fn greet(world: &mut World, room: usize, bytes: usize) {
+    let subject = format!("<subject>{}</subject>", "x".repeat(bytes));
+    world.arrives(&format!(
+        "<message from='r{room}@chat.denmark.lit' to='{ROMEO}' type='groupchat'>{subject}</message>"
+    ));
+}
+
+#[test]
+fn contacts_who_do_not_answer_are_probed_once_in_windows() {
+    let mut world = crate::testing::new_world();
+    let romeo = popular(&mut world);
+    world.says(romeo, "<presence/>");
+    let mut probed = BTreeSet::new();
+    for count in [240, 240, 20, 0] {
+        assert!(world.outside.iter().all(|probe| probe.kind == Kind::Presence(PresenceType::Probe)));
+        let window = receivers(&mut world);
+        assert_eq!(window.len(), count);
+        probed.extend(window);
+        world.wait(1);
+    }
+    assert_eq!(probed.len(), CONTACTS);
+}
+
+#[test]
+fn probes_wait_for_a_client_that_is_busy_and_end_when_it_is_unavailable() {
+    let mut world = crate::testing::new_world();
+    let romeo = popular(&mut world);
+    let (id, _) = world.enables(romeo, true, None);
+    let caps = format!("<c xmlns='{}' hash='sha-1' node='urn:client' ver='x'/>", ns::CAPS);
+    world.says(romeo, &format!("<presence>{caps}</presence>"));
+    world.wait(1);
+    assert_eq!(receivers(&mut world).len(), 0, "the client has not said which events it wants");
+    let asked = world.hears(romeo).into_iter().find(Stanza::is_request).unwrap();
+    world.says_stanza(romeo, asked.result(None));
+    world.leaves(romeo);
+    world.wait(5);
+    assert_eq!(receivers(&mut world).len(), 0, "the answers would end a disconnected session");
+    let romeo = world.resumes("romeo@montague.lit", &id.unwrap(), 0);
+    assert_eq!(receivers(&mut world).len(), 240);
+    world.says(romeo, "<presence type='unavailable'/>");
+    world.wait(5);
+    assert_eq!(receivers(&mut world).len(), 0);
+}
+
+#[test]
+fn joins_wait_until_the_client_has_read_the_earlier_rooms() {
+    for is_managed in [false, true] {
+        let mut world = crate::testing::new_world();
+        world.options.limits.resume_queue_bytes_max = 1024 * 1024;
+        let romeo = world.enter(ROMEO);
+        match is_managed {
+            true => drop(world.enables(romeo, true, None)),
+            false => world.stops_reading(romeo),
+        }
+        (0..20).for_each(|room| world.says(romeo, &join(room)));
+        assert_eq!(receivers(&mut world).len(), 12);
+        greet(&mut world, 0, 140_000);
+        assert_eq!(receivers(&mut world), ["r12@chat.denmark.lit/R"]);
+        greet(&mut world, 1, 140_000);
+        world.wait(10);
+        assert_eq!(receivers(&mut world).len(), 0);
+        match is_managed {
+            true => world.acks(romeo, 2),
+            false => {
+                assert!(world.takes(romeo).contains(&ToSocket::ReportWritten(0)));
+                world.handle_sm_event(romeo, SmEvent::Written(0));
+            }
+        }
+        assert_eq!(receivers(&mut world).len(), 7);
+    }
+}
+
+#[test]
+fn no_stanza_overtakes_the_join_of_its_room() {
+    let (room, seat) = ("r13@chat.denmark.lit", "r13@chat.denmark.lit/R");
+    let (earlier, other) = ("r12@chat.denmark.lit/R", "hamlet@denmark.lit");
+    let ping = |to| format!("<iq type='get' id='p' to='{to}'><ping xmlns='{}'/></iq>", ns::PING);
+    let message = |to, kind| format!("<message to='{to}' type='{kind}'><body>Hist!</body></message>");
+    for (stanza, at_once, later) in [
+        (message(room, "groupchat"), vec![seat, room], vec![earlier]),
+        (message(other, "chat"), vec![other], vec![earlier, seat]),
+        (ping(room), vec![], vec![earlier, seat, room]),
+        (ping(other), vec![other], vec![earlier, seat]),
+        (format!("<presence to='{seat}' type='unavailable'/>"), vec![], vec![earlier, seat, seat]),
+    ] {
+        let mut world = crate::testing::new_world();
+        let romeo = world.enter(ROMEO);
+        (0..14).for_each(|room| world.says(romeo, &join(room)));
+        world.outside.clear();
+        world.says(romeo, &stanza);
+        assert_eq!(receivers(&mut world), at_once, "{stanza}");
+        world.wait(1);
+        assert_eq!(receivers(&mut world), later, "{stanza}");
+    }
+}
+
+#[test]
+fn unavailable_presence_also_leaves_the_rooms_whose_joins_wait() {
+    let mut world = crate::testing::new_world();
+    let romeo = world.enter(ROMEO);
+    (0..14).for_each(|room| world.says(romeo, &join(room)));
+    world.says(romeo, "<presence type='unavailable'/>");
+    world.wait(1);
+    let kinds: Vec<_> = world.outside.iter().map(|stanza| stanza.kind.type_name()).collect();
+    assert_eq!(kinds, [[None; 14], [Some("unavailable"); 14]].concat());
+}
+
+#[test]
+fn the_reserve_pays_for_all_rooms_and_a_new_login_gives_no_new_one() {
+    let mut world = crate::testing::new_world();
+    (world.options.limits.work_per_minute_max, world.options.limits.directed_presence_max) = (1_200, 10);
+    // The reserve has 2,800 points, and a login takes 250.
+    let joins_at_once = |world: &mut World| {
+        let romeo = world.bind(ROMEO);
+        (0..10).for_each(|room| world.says(romeo, &join(room)));
+        let count = receivers(world).len();
+        world.closes(romeo);
+        world.outside.clear();
+        count
+    };
+    let counts: Vec<_> = (0..14).map(|_| joins_at_once(&mut world)).collect();
+    assert_eq!((&counts[..11], counts[13]), (&[10; 11][..], 0), "{counts:?}");
+    world.wait(30 * 60);
+    assert!(world.session("romeo@montague.lit").is_none());
+}
+
+#[test]
+fn requests_far_over_the_rate_limit_are_answered_later_and_in_order() {
+    let search = format!("<query xmlns='{}'/>", ns::MAM);
+    let add = |number| format!("<query xmlns='{}'><item jid='c{number}@denmark.lit'/></query>", ns::ROSTER);
+    for is_search in [true, false] {
+        let mut world = crate::testing::new_world();
+        world.options.limits.work_per_minute_max = 600;
+        let (romeo, juliet) = (world.enter(ROMEO), world.enter(JULIET));
+        for number in 0..40 {
+            let payload = if is_search { search.clone() } else { add(number) };
+            world.says(romeo, &format!("<iq type='set' id='{number}'>{payload}</iq>"));
+        }
+        let mut answers = world.hears(romeo);
+        assert!(answers.len() < 20, "the rate limit holds");
+        world.says(romeo, &format!("<message to='{JULIET}' type='headline'><body>Hist!</body></message>"));
+        assert_eq!(hears(&mut world, juliet).len(), 1, "messages do not wait");
+        world.wait(300);
+        answers.extend(world.hears(romeo));
+        let answers =
+            answers.iter().map(|answer| (answer.kind.type_name(), answer.id.as_deref().unwrap().parse()));
+        assert!(answers.eq((0..40).map(|number| (Some("result"), Ok(number)))));
+    }
+}
+
+#[test]
+fn results_and_notifications_for_one_of_many_clients_are_not_limited_as_copies() {
+    let mut world = crate::testing::new_world();
+    world.options.limits.work_per_minute_max = 600;
+    let romeo = world.bind(ROMEO);
+    (0..8).for_each(|number| _ = world.bind(&format!("romeo@montague.lit/{number}")));
+    for (kind, payload) in
+        [("headline", "<x xmlns='urn:x'/>"), ("normal", "<result xmlns='urn:xmpp:mam:2'/>")]
+    {
+        let message =
+            format!("<message from='r@chat.denmark.lit' to='{ROMEO}' type='{kind}'>{payload}</message>");
+        (0..30).for_each(|_| world.arrives(&message));
+        assert_eq!(world.hears(romeo).iter().filter(|it| !it.facts.contains(Facts::CARBON)).count(), 30);
+    }
+}

@@ -1,0 +1,114 @@
+//! Presence of occupants that exceeds the rate limit of the room. The newest presence of each connection waits, so all occupants
+//! learn its final state.
+
+use std::collections::BTreeMap;
+
+use jid::FullJid;
+use serde::{Deserialize, Serialize};
+
+use super::Room;
+use super::join::CROWD_PRESENCE_BYTES_MAX;
+use crate::hooks::State;
+use crate::machine::{Env, Out, Timestamp};
+use crate::ns;
+use crate::stanza::{Facts, Stanza};
+
+/// The time between two attempts, in milliseconds. The budget of a user allows one more presence by then.
+const RETRY_MS: u64 = 10_000;
+
+/// The waiting presence of each connection, as XML.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DelayedPresence {
+    waiting: BTreeMap<FullJid, String>,
+    next: Timestamp,
+}
+
+/// A change of [`DelayedPresence`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum DelayedChange {
+    /// The waiting presence of a connection is replaced or removed.
+    Set(FullJid, Option<String>),
+    /// The time of the next attempt.
+    Retry(Timestamp),
+}
+
+impl State for DelayedPresence {
+    type Change = DelayedChange;
+    const NAME: &'static str = "delayed-presence";
+
+    fn apply(&mut self, change: DelayedChange) {
+        match change {
+            DelayedChange::Set(from, Some(xml)) => drop(self.waiting.insert(from, xml)),
+            DelayedChange::Set(from, None) => drop(self.waiting.remove(&from)),
+            DelayedChange::Retry(next) => self.next = next,
+        }
+        if self.waiting.is_empty() {
+            self.next = Timestamp::default();
+        }
+    }
+
+    fn next_timer(&self) -> Option<Timestamp> {
+        (!self.waiting.is_empty()).then_some(self.next)
+    }
+}
+
+impl Room {
+    /// Keeps a presence until the budget allows it. It replaces an older one, but keeps its request to enter again.
+    pub(super) fn delay_presence(
+        &mut self,
+        from: &FullJid,
+        stanza: &Stanza,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        let is_first = self.features.get::<DelayedPresence>().is_none();
+        let enters = stanza.child("x", ns::MUC).or_else(|| self.delayed_presence(from)?.child("x", ns::MUC));
+        let mut stanza = stanza.clone();
+        if stanza.content_bytes() > CROWD_PRESENCE_BYTES_MAX {
+            stanza.set_children([]);
+        }
+        stanza.remove(Facts::MUC, |child| child.is("x", ns::MUC));
+        enters.iter().for_each(|x| stanza.push(x));
+        let xml = String::from_utf8_lossy(&stanza.to_xml()).into_owned();
+        self.change_state::<DelayedPresence>(&DelayedChange::Set(from.clone(), Some(xml)), out);
+        if is_first {
+            self.change_state::<DelayedPresence>(&DelayedChange::Retry(Timestamp(env.now.0 + RETRY_MS)), out);
+        }
+    }
+
+    /// Removes the waiting presence of a connection, because the connection has sent a newer one.
+    pub(super) fn cancel_delayed_presence(&mut self, from: &FullJid, out: &mut Out<Self>) {
+        if self.has_delayed_presence(from) {
+            self.change_state::<DelayedPresence>(&DelayedChange::Set(from.clone(), None), out);
+        }
+    }
+
+    /// Broadcasts the waiting presences that the budget allows now.
+    pub(super) fn retry_delayed_presence(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        let due = self.features.get::<DelayedPresence>().filter(|delayed| delayed.next <= env.now);
+        let Some(senders) = due.map(|delayed| delayed.waiting.keys().cloned().collect::<Vec<_>>()) else {
+            return;
+        };
+        self.change_state::<DelayedPresence>(&DelayedChange::Retry(Timestamp(env.now.0 + RETRY_MS)), out);
+        let mut allowed = self.people_in_step();
+        for from in senders {
+            if self.occupants.at(&from).is_none() {
+                self.cancel_delayed_presence(&from, out);
+            } else if allowed > 0 && self.charge_presence(&from, env, out).is_ok() {
+                allowed -= 1;
+                let stanza = self.delayed_presence(&from);
+                self.cancel_delayed_presence(&from, out);
+                stanza.into_iter().for_each(|stanza| self.show_update(&from, &stanza, env, out));
+            }
+        }
+    }
+
+    pub(super) fn has_delayed_presence(&self, from: &FullJid) -> bool {
+        self.features.get::<DelayedPresence>().is_some_and(|delayed| delayed.waiting.contains_key(from))
+    }
+
+    fn delayed_presence(&self, from: &FullJid) -> Option<Stanza> {
+        Stanza::parse(self.features.get::<DelayedPresence>()?.waiting.get(from)?.as_bytes()).ok()
+    }
+}

@@ -1,0 +1,275 @@
+//! Flow control for stanzas that cause many stanzas in return: probes, joins of rooms and queries of archives.
+//!
+//! One login can cause tens of thousands of stanzas, which is more than any queue holds. So a client has a window of such
+//! requests in progress. The others wait in [`DeferredWork`] until answers have arrived and the client has read them. The
+//! connection is read meanwhile, so acknowledgements and messages do not wait.
+//!
+//! Requests and presence also wait there while the account is far over its rate limit for work.
+
+mod deferred;
+mod window;
+
+use jid::{BareJid, Jid};
+
+use super::{Change, Resource, Session};
+use crate::hooks::FeatureChange;
+use crate::machine::{Effect, Env, Machine, Out, Timestamp, ToSocket};
+use crate::ns;
+use crate::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
+pub(super) use deferred::DeferredWork;
+use deferred::{DeferredChange, DeferredProbe, DeferredStanza, Precedes};
+pub(super) use window::Windows;
+use window::{Expected, WINDOW, Window};
+
+/// The id of [`ToSocket::ReportWritten`] for this module. No stored message has it.
+pub(super) const REPORT_ID: u64 = 0;
+/// A client without stream management must have received this number of bytes before it causes more.
+const UNREPORTED_BYTES_MAX: usize = 256 * 1024;
+/// A managed client causes no more stanzas while its unacknowledged bytes exceed their limit divided by this number.
+const UNACKED_SHARES: usize = 4;
+/// The bytes of all deferred stanzas of an account.
+const DEFERRED_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Their number is at most `limits.work_per_minute_max` divided by this number.
+const POINTS_PER_DEFERRED: usize = 4;
+/// The interval at which probes check whether the client has answered the server, in milliseconds.
+const RECHECK_MILLIS: u64 = 200;
+
+/// Whether the stanza enters a room (XEP-0045 §7.2.1).
+pub(super) fn is_join(stanza: &Stanza) -> bool {
+    stanza.kind == Kind::Presence(PresenceType::Available)
+        && stanza.facts.contains(Facts::MUC)
+        && stanza.to.is_some()
+}
+
+/// Whether the stanza queries an archive (XEP-0313 §4).
+pub(super) fn is_archive_query(stanza: &Stanza) -> bool {
+    stanza.kind == Kind::Iq(IqType::Set)
+        && stanza.payload.as_ref().is_some_and(|payload| &*payload.ns == ns::MAM && &*payload.name == "query")
+}
+
+/// Whether the address is this bare address or one of its resources.
+fn belongs_to(jid: &Jid, bare: &BareJid) -> bool {
+    jid.as_str().strip_prefix(bare.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Stanzas of clients.
+impl Session {
+    /// Returns a client's stanza if it can be handled now. Otherwise the stanza waits, or is refused because too many wait.
+    pub(super) fn pace(
+        &mut self,
+        sid: u64,
+        stanza: Stanza,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) -> Option<Stanza> {
+        if matches!(stanza.kind, Kind::Message(_)) {
+            if !self.transient.windows.is_empty() {
+                self.join_before(sid, &stanza, env, out);
+            }
+            return Some(stanza);
+        }
+        if stanza.is_answer() {
+            return Some(stanza);
+        }
+        let is_bulk = is_join(&stanza) || is_archive_query(&stanza);
+        let is_in_debt = self.is_far_over_budget(sid, &stanza, env);
+        let waits = is_in_debt
+            || self.deferred(sid).is_some_and(|deferred| deferred.precedes(&stanza, is_bulk))
+            || is_bulk && !(self.has_window(sid, env, out) && self.work_delay(sid, &stanza, env).is_zero());
+        if waits {
+            self.defer(sid, &stanza, is_in_debt, env, out);
+            return None;
+        }
+        self.expect_answer(sid, &stanza, env);
+        Some(stanza)
+    }
+
+    fn defer(&mut self, sid: u64, stanza: &Stanza, is_in_debt: bool, env: &Env<'_>, out: &mut Out<Self>) {
+        let all = self.resources.iter().filter_map(|client| client.features.get::<DeferredWork>());
+        let (count, bytes) = all.fold((1, stanza.content_bytes()), |(count, bytes), deferred| {
+            (count + deferred.stanzas.len(), bytes + deferred.bytes)
+        });
+        let count_max = env.options.limits.work_per_minute_max / POINTS_PER_DEFERRED;
+        let fits = count <= count_max && bytes <= DEFERRED_BYTES_MAX;
+        if let Err(error) = self.charge_deferral(sid, stanza, fits, env, out) {
+            return self.bounce(sid, stanza, error, env, out);
+        }
+        let precedes = match stanza.to.as_ref().filter(|to| !self.is_own(to)).map(Jid::to_bare) {
+            Some(room) if is_join(stanza) => Precedes::AllTo(room),
+            _ if is_in_debt && !is_archive_query(stanza) => Precedes::Requests,
+            Some(address) => Precedes::RequestsTo(address),
+            None if is_archive_query(stanza) => Precedes::Nothing,
+            None => Precedes::Requests,
+        };
+        let xml = String::from_utf8_lossy(&stanza.to_xml()).into_owned();
+        self.change_deferred(sid, &DeferredChange::Push(DeferredStanza { xml, precedes }), out);
+        self.transient.windows.of(sid).wake_at(env.now);
+    }
+
+    /// A message never waits. So the stanzas that wait for its room are handled first, if the client joins it (RFC 6120 §10.1).
+    fn join_before(&mut self, sid: u64, message: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(to) = &message.to else { return };
+        while let Some(index) = self.deferred(sid).and_then(|deferred| deferred.first_up_to_join(to)) {
+            self.handle_deferred(sid, index, env, out);
+        }
+    }
+
+    fn handle_deferred(&mut self, sid: u64, index: usize, env: &Env<'_>, out: &mut Out<Self>) {
+        let stanza = self.deferred(sid).and_then(|deferred| deferred.stanza(index));
+        self.change_deferred(sid, &DeferredChange::Remove(index), out);
+        if let Some(stanza) = stanza {
+            self.expect_answer(sid, &stanza, env);
+            self.client_now(sid, stanza, env, out);
+        }
+    }
+
+    /// Takes a part of the client's window until a join or a query is answered.
+    fn expect_answer(&mut self, sid: u64, stanza: &Stanza, env: &Env<'_>) {
+        let expected = match &stanza.id {
+            _ if is_join(stanza) => Expected::Greeting,
+            Some(id) if is_archive_query(stanza) => Expected::Answer(id.clone()),
+            _ => return,
+        };
+        let from = stanza.to.as_ref().map_or_else(|| self.address.clone(), Jid::to_bare);
+        self.transient.windows.of(sid).expect(from, expected, env);
+    }
+}
+
+/// Probes.
+impl Session {
+    /// Sends a probe of a client to the contacts that the user is subscribed to (RFC 6121 §4.3.1). A probe with a payload goes
+    /// to contacts in hosted domains only. The contacts of a large roster get it in windows.
+    pub fn probe_contacts(&mut self, sid: u64, probe: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        if self.roster.len() <= WINDOW {
+            let to: Vec<_> =
+                self.probed_after(None, &probe, env).map(|contact| contact.clone().into()).collect();
+            return out.effects.extend((!to.is_empty()).then_some(Effect::Fanout { stanza: probe, to }));
+        }
+        let xml = String::from_utf8_lossy(&probe.to_xml()).into_owned();
+        self.change_deferred(sid, &DeferredChange::Probe(DeferredProbe { xml, after: None }), out);
+        self.transient.windows.of(sid).wake_at(env.now);
+        self.release_probes(sid, env, out);
+    }
+
+    /// The receivers of a probe that follow this contact.
+    fn probed_after<'a>(
+        &'a self,
+        after: Option<&BareJid>,
+        probe: &'a Stanza,
+        env: &'a Env<'_>,
+    ) -> impl Iterator<Item = &'a BareJid> {
+        let contacts = self.roster.after(after).filter(|(_, item)| item.to).map(|(contact, _)| contact);
+        contacts.filter(|contact| {
+            (probe.inner.is_empty() || env.options.domain(contact.domain().as_str()).is_some())
+                && !env.features.hides_presence(self, contact)
+        })
+    }
+
+    /// Sends the next probes when half of the window is free.
+    fn release_probes(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+        while let Some(client) = self.resource(sid)
+            && let Some(next) = client.features.get::<DeferredWork>().and_then(|it| it.probes.first())
+        {
+            let free = WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load));
+            if free < WINDOW / 2 || !client.is_attached() {
+                return;
+            }
+            // The answer of the client can determine which of the stanzas it wants.
+            if self.transient.requests.awaits(&client.jid) {
+                return self.transient.windows.of(sid).wake_at(Timestamp(env.now.0 + RECHECK_MILLIS));
+            }
+            let (next, is_available) = (next.clone(), client.is_available());
+            if !self.has_read_enough(sid, env, out) {
+                return;
+            }
+            let Some(probe) = Stanza::parse(next.xml.as_bytes()).ok().filter(|_| is_available) else {
+                self.change_deferred(sid, &DeferredChange::Probed(None), out);
+                continue;
+            };
+            let to: Vec<_> =
+                self.probed_after(next.after.as_ref(), &probe, env).take(free).cloned().collect();
+            let last = to.last().filter(|_| to.len() == free).cloned();
+            self.change_deferred(sid, &DeferredChange::Probed(last), out);
+            let expected = if probe.inner.is_empty() { Expected::Presence } else { Expected::Optional };
+            let window = self.transient.windows.of(sid);
+            to.iter().for_each(|contact| window.expect(contact.clone(), expected.clone(), env));
+            if !to.is_empty() {
+                out.effects
+                    .push(Effect::Fanout { stanza: probe, to: to.into_iter().map(Into::into).collect() });
+            }
+        }
+    }
+}
+
+/// The progress of all deferred work.
+impl Session {
+    /// Continues the deferred work of all clients as far as possible. No step for a client's stanza may call this, because
+    /// such a step must have the same changes when it is repeated.
+    pub(super) fn release_deferred(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        for sid in self.transient.windows.sids() {
+            self.transient.windows.of(sid).begin_release(env.now);
+            self.release_stanzas(sid, env, out);
+            self.release_probes(sid, env, out);
+            let (is_bound, has_work) = (self.resource(sid).is_some(), self.deferred(sid).is_some());
+            self.transient.windows.end_release(sid, is_bound, has_work);
+        }
+    }
+
+    /// A new owner continues the deferred work with empty windows.
+    pub(super) fn inherit_deferred(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        for client in self.resources.iter().filter(|client| client.features.get::<DeferredWork>().is_some()) {
+            self.transient.windows.of(client.sid);
+        }
+        self.release_deferred(env, out);
+    }
+
+    fn release_stanzas(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+        while self.deferred(sid).is_some_and(|deferred| !deferred.stanzas.is_empty()) {
+            let not_before = self.transient.windows.of(sid).not_before;
+            if not_before > env.now {
+                return self.transient.windows.of(sid).wake_at(not_before);
+            }
+            if !self.has_window(sid, env, out) {
+                return;
+            }
+            let next = self.deferred(sid).and_then(|deferred| deferred.stanza(0));
+            match next.map(|next| self.work_delay(sid, &next, env)).filter(|delay| !delay.is_zero()) {
+                Some(delay) => {
+                    let millis = u64::try_from(delay.as_millis()).unwrap_or_default() + 1;
+                    self.transient.windows.of(sid).not_before = Timestamp(env.now.0 + millis);
+                }
+                None => self.handle_deferred(sid, 0, env, out),
+            }
+        }
+    }
+
+    /// Whether the client may begin another join or query.
+    fn has_window(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) -> bool {
+        self.transient.windows.get(sid).is_none_or(|window| window.load() < WINDOW)
+            && self.has_read_enough(sid, env, out)
+    }
+
+    /// Whether few stanzas wait for the client. If not, its connection reports when that has changed.
+    fn has_read_enough(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) -> bool {
+        let Some(Resource { socket, managed, .. }) = self.resource(sid) else { return false };
+        if let Some(managed) = managed {
+            return managed.bytes <= self.unacked_bytes_max(env) / UNACKED_SHARES;
+        }
+        let socket = *socket;
+        if self.transient.windows.get(sid).is_none_or(|window| window.unreported < UNREPORTED_BYTES_MAX) {
+            return true;
+        }
+        if !std::mem::replace(&mut self.transient.windows.of(sid).awaits_report, true) {
+            out.socket(socket, ToSocket::ReportWritten(REPORT_ID));
+        }
+        false
+    }
+
+    fn deferred(&self, sid: u64) -> Option<&DeferredWork> {
+        self.resource(sid)?.features.get()
+    }
+
+    fn change_deferred(&mut self, sid: u64, change: &DeferredChange, out: &mut Out<Self>) {
+        self.commit(Change::ClientFeature(sid, FeatureChange::new::<DeferredWork>(change)), out);
+    }
+}

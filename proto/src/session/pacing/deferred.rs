@@ -1,0 +1,121 @@
+//! The work that waits for a client. It is replicated, because the client's stanzas count as handled.
+
+use std::collections::VecDeque;
+
+use jid::{BareJid, Jid};
+use serde::{Deserialize, Serialize};
+
+use super::belongs_to;
+use crate::hooks::State;
+use crate::stanza::{Kind, PresenceType, Stanza};
+
+/// The number of different probes of one client that can be in progress. Each change of its capabilities can add one.
+const PROBES_MAX: usize = 8;
+
+/// The stanzas and probes of one client that wait, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::session) struct DeferredWork {
+    pub(super) stanzas: VecDeque<DeferredStanza>,
+    /// The size of the stanzas.
+    pub(super) bytes: usize,
+    pub(super) probes: Vec<DeferredProbe>,
+}
+
+/// A request or a presence, as the client sent it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::session) struct DeferredStanza {
+    pub(super) xml: String,
+    pub(super) precedes: Precedes,
+}
+
+/// The later stanzas of the client that must not overtake a deferred stanza (RFC 6120 §10.1).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Precedes {
+    /// None. This is a query of the account's archive, which is answered later in any case.
+    Nothing,
+    /// Requests and presence to this address.
+    RequestsTo(BareJid),
+    /// All stanzas to this room.
+    AllTo(BareJid),
+    /// All requests and all presence.
+    Requests,
+}
+
+/// A probe that some contacts have not got yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::session) struct DeferredProbe {
+    pub(super) xml: String,
+    /// The last contact that has got it.
+    pub(super) after: Option<BareJid>,
+}
+
+/// A change of [`DeferredWork`].
+#[derive(Serialize, Deserialize)]
+pub(in crate::session) enum DeferredChange {
+    Push(DeferredStanza),
+    /// The stanza at this index is handled.
+    Remove(usize),
+    /// A probe begins. An equal one begins again.
+    Probe(DeferredProbe),
+    /// The first probe was sent up to this contact. `None`: to all contacts.
+    Probed(Option<BareJid>),
+}
+
+impl State for DeferredWork {
+    type Change = DeferredChange;
+    const NAME: &'static str = "deferred-work";
+
+    fn apply(&mut self, change: DeferredChange) {
+        match change {
+            DeferredChange::Push(stanza) => {
+                self.bytes += stanza.xml.len();
+                self.stanzas.push_back(stanza);
+            }
+            DeferredChange::Remove(index) => {
+                self.bytes -= self.stanzas.remove(index).map_or(0, |stanza| stanza.xml.len());
+            }
+            DeferredChange::Probe(probe) => {
+                self.probes.retain(|other| other.xml != probe.xml);
+                self.probes.truncate(PROBES_MAX - 1);
+                self.probes.push(probe);
+            }
+            DeferredChange::Probed(_) if self.probes.is_empty() => {}
+            DeferredChange::Probed(None) => drop(self.probes.remove(0)),
+            DeferredChange::Probed(after) => self.probes[0].after = after,
+        }
+    }
+}
+
+impl DeferredWork {
+    /// The stanza at this index.
+    pub(super) fn stanza(&self, index: usize) -> Option<Stanza> {
+        Stanza::parse(self.stanzas.get(index)?.xml.as_bytes()).ok()
+    }
+
+    /// Whether a request or a presence must wait behind the deferred stanzas.
+    pub(super) fn precedes(&self, stanza: &Stanza, is_bulk: bool) -> bool {
+        // Unavailable presence also leaves all rooms (RFC 6121 §4.6.3).
+        let leaves = stanza.kind == Kind::Presence(PresenceType::Unavailable) && stanza.to.is_none();
+        self.stanzas.iter().any(|deferred| match &deferred.precedes {
+            Precedes::Requests => true,
+            Precedes::Nothing => is_bulk,
+            Precedes::RequestsTo(address) | Precedes::AllTo(address) => {
+                is_bulk || leaves || stanza.to.as_ref().is_some_and(|to| belongs_to(to, address))
+            }
+        })
+    }
+
+    /// The index of the first stanza to a room, if a join of that room waits.
+    pub(super) fn first_up_to_join(&self, to: &Jid) -> Option<usize> {
+        let mut first = None;
+        for (index, deferred) in self.stanzas.iter().enumerate() {
+            match &deferred.precedes {
+                Precedes::AllTo(room) if belongs_to(to, room) => return first.or(Some(index)),
+                Precedes::RequestsTo(room) if belongs_to(to, room) => first = first.or(Some(index)),
+                _ => {}
+            }
+        }
+        None
+    }
+}
