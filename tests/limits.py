@@ -10,6 +10,7 @@ import asyncio
 import base64
 import collections
 import hashlib
+import hmac
 import os
 import re
 import resource
@@ -170,11 +171,11 @@ async def subscribe_all():
                     for node in NOTIFIED)
     await each(others, lambda other: other.ask(items, {"type='result'": len(NOTIFIED)}))
     await user.sync(iq('get', "<query xmlns='jabber:iq:roster'/>"))
-    user.expect({"subscription='both'": CONTACTS})
     # Each side approves the other in advance (RFC 6121 §3.4).
     await each(others, lambda other: other.sync("<presence type='subscribed' to='star@localhost'/>"))
-    for k, other in enumerate(others):
-        user.send(f"<presence type='subscribed' to='c{k}@localhost'/><presence type='subscribe' to='c{k}@localhost'/>")
+    await user.sync(''.join(f"<presence type='{kind}' to='c{k}@localhost'/>" for kind in ('subscribed', 'subscribe') for k in range(CONTACTS)))
+    user.expect({"subscription='both'": CONTACTS})
+    for other in others:
         other.send("<presence type='subscribe' to='star@localhost'/>")
     await user.reached.wait()
     await each(others + [user], Client.close)
@@ -279,8 +280,15 @@ async def watch(case):
     task.result()
 
 
+def keys(bits):
+    """The SCRAM keys of the password (RFC 5803). All users share them, so the import derives none."""
+    digest, salt = f'sha{bits}', b'0123456789abcdef'
+    salted = hashlib.pbkdf2_hmac(digest, b'password', salt, 4096)
+    parts = salt, hashlib.new(digest, hmac.digest(salted, b'Client Key', digest)).digest(), hmac.digest(salted, b'Server Key', digest)
+    return 'SCRAM-SHA-{}$4096:{}${}:{}'.format(bits, *(base64.b64encode(part).decode() for part in parts))
+
+
 def muster(*arguments, **variables):
-    # Fewer iterations only shorten the logins.
     environment = dict(os.environ, MUSTER_AUTH__ITERATIONS='4096', **variables)
     subprocess.run([MUSTER, *map(str, arguments)], env=environment, check=True, stdout=subprocess.DEVNULL)
 
@@ -297,7 +305,8 @@ def main():
         # A real user collects contacts over years. The cases run after a restart with the default limit.
         start(MUSTER_LIMITS__WORK_PER_MINUTE_MAX='100000000')
         users = ['star', 'reader'] + [f'c{k}' for k in range(CONTACTS if contacts in cases else OCCUPANTS)]
-        (DIRECTORY / 'users').write_text(''.join(f'{user}@localhost password\n' for user in users))
+        secret = ' '.join(map(keys, (1, 256, 512)))
+        (DIRECTORY / 'users').write_text(''.join(f'{user}@localhost {secret}\n' for user in users))
         muster('user', 'import', DIRECTORY / 'users', '--config', DIRECTORY / 'node-0/muster.toml')
         if contacts in cases:
             asyncio.run(watch(subscribe_all))

@@ -11,10 +11,11 @@ use crate::machine::{Env, Machine, Out};
 use crate::stanza::Stanza;
 use crate::store::{Key, Write, collection};
 
-/// Bytes of the subscription requests that wait for the user's answer; each login brings them again.
-const REQUESTS_BYTES_MAX: usize = 1024 * 1024;
+/// Bytes of the subscription requests that wait for the user's answer; each login brings them again. Requests for a full
+/// roster fit.
+const REQUESTS_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// One origin may have the subscription requests divided by this number.
-const REQUESTS_SHARES: usize = 4;
+const REQUESTS_SHARES: usize = 8;
 /// In a full offline store, an origin may still have `offline_messages_max` divided by this number.
 const OFFLINE_SHARES: u64 = 100;
 
@@ -114,7 +115,7 @@ impl Session {
             .then_some(origin)
     }
 
-    /// Whether one more subscription request of this sender can wait for the user's answer. Contacts have as much space again.
+    /// Whether one more subscription request of this sender can wait for the user's answer. Contacts have half as much space more.
     pub(super) fn takes_request(&self, from: &Jid, env: &Env<'_>) -> bool {
         let (origin, count_max) = (env.options.origin(from), env.options.limits.roster_items_max);
         let (mut all, mut own) = (0, 0);
@@ -123,7 +124,7 @@ impl Session {
             own += if env.options.origin(sender) == origin { request.bytes() } else { 0 };
         }
         match self.relation(Some(from)) {
-            Relation::Contact => all <= 2 * REQUESTS_BYTES_MAX,
+            Relation::Contact => all <= REQUESTS_BYTES_MAX + REQUESTS_BYTES_MAX / 2,
             Relation::Room | Relation::Stranger => {
                 all <= REQUESTS_BYTES_MAX
                     && own <= REQUESTS_BYTES_MAX / REQUESTS_SHARES
