@@ -123,11 +123,6 @@ struct Request<M: Machine> {
 pub struct Requests<M: Machine>(Vec<Request<M>>);
 
 impl<M: Machine> Requests<M> {
-    /// Whether a request to this address is open.
-    pub(crate) fn awaits(&self, to: &Jid) -> bool {
-        self.0.iter().any(|request| request.to == *to)
-    }
-
     pub(crate) fn next_timeout(&self) -> Option<Timestamp> {
         self.0.first().map(|request| request.until)
     }

@@ -45,6 +45,7 @@ use crate::store::{Key, Page, Query, Reply, collection};
 pub use managed::SmEvent;
 pub use negotiation::manage;
 pub use offline::Offline;
+pub use pacing::ProbeScope;
 pub use queued_messages::QueuedMessages;
 pub use removal::Generation;
 pub use resources::Resource;

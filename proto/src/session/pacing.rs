@@ -7,19 +7,21 @@
 //! Requests and presence also wait there while the account is far over its rate limit for work.
 
 mod deferred;
+mod probes;
 mod window;
 
 use jid::{BareJid, Jid};
 
 use super::{Change, Resource, Session};
 use crate::hooks::FeatureChange;
-use crate::machine::{Effect, Env, Machine, Out, Timestamp, ToSocket};
+use crate::machine::{Env, Machine, Out, Timestamp, ToSocket};
 use crate::ns;
 use crate::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
 pub(super) use deferred::DeferredWork;
-use deferred::{DeferredChange, DeferredProbe, DeferredStanza, Precedes};
+use deferred::{DeferredChange, DeferredStanza, Precedes};
+pub use probes::ProbeScope;
 pub(super) use window::Windows;
-use window::{Expected, WINDOW, Window};
+use window::{Expected, WINDOW};
 
 /// The id of [`ToSocket::ReportWritten`] for this module. No stored message has it.
 pub(super) const REPORT_ID: u64 = 0;
@@ -31,8 +33,6 @@ const UNACKED_SHARES: usize = 4;
 const DEFERRED_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Their number is at most `limits.work_per_minute_max` divided by this number.
 const POINTS_PER_DEFERRED: usize = 4;
-/// The interval at which probes check whether the client has answered the server, in milliseconds.
-const RECHECK_MILLIS: u64 = 200;
 
 /// Whether the stanza enters a room (XEP-0045 §7.2.1).
 pub(super) fn is_join(stanza: &Stanza) -> bool {
@@ -132,72 +132,6 @@ impl Session {
         };
         let from = stanza.to.as_ref().map_or_else(|| self.address.clone(), Jid::to_bare);
         self.transient.windows.of(sid).expect(from, expected, env);
-    }
-}
-
-/// Probes.
-impl Session {
-    /// Sends a probe of a client to the contacts that the user is subscribed to (RFC 6121 §4.3.1). A probe with a payload goes
-    /// to contacts in hosted domains only. The contacts of a large roster get it in windows.
-    pub fn probe_contacts(&mut self, sid: u64, probe: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        if self.roster.len() <= WINDOW {
-            let to: Vec<_> =
-                self.probed_after(None, &probe, env).map(|contact| contact.clone().into()).collect();
-            return out.effects.extend((!to.is_empty()).then_some(Effect::Fanout { stanza: probe, to }));
-        }
-        let xml = String::from_utf8_lossy(&probe.to_xml()).into_owned();
-        self.change_deferred(sid, &DeferredChange::Probe(DeferredProbe { xml, after: None }), out);
-        self.transient.windows.of(sid).wake_at(env.now);
-        self.release_probes(sid, env, out);
-    }
-
-    /// The receivers of a probe that follow this contact.
-    fn probed_after<'a>(
-        &'a self,
-        after: Option<&BareJid>,
-        probe: &'a Stanza,
-        env: &'a Env<'_>,
-    ) -> impl Iterator<Item = &'a BareJid> {
-        let contacts = self.roster.after(after).filter(|(_, item)| item.to).map(|(contact, _)| contact);
-        contacts.filter(|contact| {
-            (probe.inner.is_empty() || env.options.domain(contact.domain().as_str()).is_some())
-                && !env.features.hides_presence(self, contact)
-        })
-    }
-
-    /// Sends the next probes when half of the window is free.
-    fn release_probes(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
-        while let Some(client) = self.resource(sid)
-            && let Some(next) = client.features.get::<DeferredWork>().and_then(|it| it.probes.first())
-        {
-            let free = WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load));
-            if free < WINDOW / 2 || !client.is_attached() {
-                return;
-            }
-            // The answer of the client can determine which of the stanzas it wants.
-            if self.transient.requests.awaits(&client.jid) {
-                return self.transient.windows.of(sid).wake_at(Timestamp(env.now.0 + RECHECK_MILLIS));
-            }
-            let (next, is_available) = (next.clone(), client.is_available());
-            if !self.has_read_enough(sid, env, out) {
-                return;
-            }
-            let Some(probe) = Stanza::parse(next.xml.as_bytes()).ok().filter(|_| is_available) else {
-                self.change_deferred(sid, &DeferredChange::Probed(None), out);
-                continue;
-            };
-            let to: Vec<_> =
-                self.probed_after(next.after.as_ref(), &probe, env).take(free).cloned().collect();
-            let last = to.last().filter(|_| to.len() == free).cloned();
-            self.change_deferred(sid, &DeferredChange::Probed(last), out);
-            let expected = if probe.inner.is_empty() { Expected::Presence } else { Expected::Optional };
-            let window = self.transient.windows.of(sid);
-            to.iter().for_each(|contact| window.expect(contact.clone(), expected.clone(), env));
-            if !to.is_empty() {
-                out.effects
-                    .push(Effect::Fanout { stanza: probe, to: to.into_iter().map(Into::into).collect() });
-            }
-        }
     }
 }
 

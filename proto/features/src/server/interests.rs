@@ -5,13 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use jid::Jid;
+use jid::{BareJid, Jid};
 use muster_proto::hooks::{Cx, Event, Filter, HookPoint, Hooks, Responder, State, Verdict};
-use muster_proto::machine::Effect;
 use muster_proto::ns;
 use muster_proto::pubsub::caps::{Caps, is_verifiable};
 use muster_proto::pubsub::{SendLast, last, notify, remote};
-use muster_proto::session::{Resource, Session};
+use muster_proto::session::{ProbeScope, Resource, Session};
 use muster_proto::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
 use serde::{Deserialize, Serialize};
 
@@ -236,22 +235,19 @@ fn resolved(cx: &mut Cx<'_, '_>, sid: u64, own: &OwnInterests, before: &[String]
     let jid: Jid = client.jid.clone().into();
     let own_nodes = new_at(&cx.session.address);
     last::to_client(cx, &jid, &own_nodes, SendLast::OnPresence);
-    let contacts = cx.session.roster.iter().filter(|(contact, item)| {
-        item.to && !remote::is_remote(contact, cx.env) && !cx.env.features.hides_presence(cx.session, contact)
-    });
-    let contacts = contacts.map(|(contact, _)| Jid::from(contact.clone()));
-    let (publishers, others): (Vec<_>, Vec<_>) = contacts.partition(|it| published.contains_key(it));
     let probe = |nodes: &[String]| {
         Stanza::presence(PresenceType::Probe)
             .with_from(jid.clone())
             .with(&last::request(last::ADDITIONAL, nodes))
     };
-    for contact in publishers {
-        cx.out.route(probe(&new_at(&contact)).with_to(contact));
+    for contact in published.keys().filter_map(|from| BareJid::try_from(from.clone()).ok()) {
+        let is_probed = cx.session.roster.is_to(&contact) && !remote::is_remote(&contact, cx.env);
+        if is_probed && !cx.env.features.hides_presence(cx.session, &contact) {
+            cx.out.route(probe(&new_at(&contact)).with_to(contact));
+        }
     }
-    if !others.is_empty() {
-        cx.out.effects.push(Effect::Fanout { stanza: probe(&new), to: others });
-    }
+    let others = ProbeScope::HostedExcept(published.keys().cloned().collect());
+    cx.session.probe_contacts(sid, probe(&new), others, cx.env, cx.out);
 }
 
 /// A client has come online, and gets the last items of its own account.

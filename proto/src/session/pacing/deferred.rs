@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
-use super::belongs_to;
+use super::{ProbeScope, belongs_to};
 use crate::hooks::State;
 use crate::stanza::{Kind, PresenceType, Stanza};
 
@@ -46,6 +46,7 @@ pub(super) enum Precedes {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::session) struct DeferredProbe {
     pub(super) xml: String,
+    pub(super) scope: ProbeScope,
     /// The last contact that has got it.
     pub(super) after: Option<BareJid>,
 }

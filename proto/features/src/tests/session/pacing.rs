@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use muster_proto::machine::ToSocket;
 use muster_proto::ns;
 use muster_proto::session::SmEvent;
-use muster_proto::stanza::{Facts, Kind, PresenceType, Stanza};
+use muster_proto::stanza::{Facts, Kind, PresenceType};
 use muster_proto::store::{Key, Write, collection};
 
 use super::{JULIET, ROMEO, hears};
@@ -57,16 +57,12 @@ fn contacts_who_do_not_answer_are_probed_once_in_windows() {
 }
 
 #[test]
-fn probes_wait_for_a_client_that_is_busy_and_end_when_it_is_unavailable() {
+fn probes_wait_for_a_disconnected_client_and_end_when_it_is_unavailable() {
     let mut world = crate::testing::new_world();
     let romeo = popular(&mut world);
     let (id, _) = world.enables(romeo, true, None);
-    let caps = format!("<c xmlns='{}' hash='sha-1' node='urn:client' ver='x'/>", ns::CAPS);
-    world.says(romeo, &format!("<presence>{caps}</presence>"));
-    world.wait(1);
-    assert_eq!(receivers(&mut world).len(), 0, "the client has not said which events it wants");
-    let asked = world.hears(romeo).into_iter().find(Stanza::is_request).unwrap();
-    world.says_stanza(romeo, asked.result(None));
+    world.says(romeo, "<presence/>");
+    assert_eq!(receivers(&mut world).len(), 240);
     world.leaves(romeo);
     world.wait(5);
     assert_eq!(receivers(&mut world).len(), 0, "the answers would end a disconnected session");

@@ -1,0 +1,99 @@
+//! Probes of a client to its contacts (RFC 6121 §4.3.1). The contacts of a large roster get a probe in windows.
+
+use std::collections::BTreeSet;
+
+use jid::{BareJid, Jid};
+use serde::{Deserialize, Serialize};
+
+use super::Session;
+use super::deferred::{DeferredChange, DeferredProbe};
+use super::window::{Expected, WINDOW, Window};
+use crate::machine::{Effect, Env, Out};
+use crate::stanza::{PresenceType, Stanza};
+
+/// The receivers of a probe, among the contacts that the user is subscribed to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProbeScope {
+    /// All of them, who answer with their presence. Contacts outside the hosted domains get the probe without its payload.
+    All,
+    /// Those in hosted domains, except these. They may have nothing to answer.
+    HostedExcept(BTreeSet<Jid>),
+}
+
+fn is_hosted(contact: &BareJid, env: &Env<'_>) -> bool {
+    env.options.host(contact.domain().as_str()).is_some()
+}
+
+fn send(probe: Stanza, contacts: Vec<BareJid>, env: &Env<'_>, out: &mut Out<Session>) {
+    let (hosted, others): (Vec<_>, Vec<_>) =
+        contacts.into_iter().partition(|contact| is_hosted(contact, env));
+    let mut plain = Stanza::presence(PresenceType::Probe);
+    plain.from.clone_from(&probe.from);
+    for (stanza, to) in [(plain, others), (probe, hosted)].into_iter().filter(|(_, to)| !to.is_empty()) {
+        out.effects.push(Effect::Fanout { stanza, to: to.into_iter().map(Into::into).collect() });
+    }
+}
+
+impl Session {
+    /// Sends a probe of a client to contacts, as fast as the client reads their answers.
+    pub fn probe_contacts(
+        &mut self,
+        sid: u64,
+        probe: Stanza,
+        scope: ProbeScope,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        if self.roster.len() <= WINDOW {
+            return send(probe, self.next_contacts(None, &scope, WINDOW, env), env, out);
+        }
+        let xml = String::from_utf8_lossy(&probe.to_xml()).into_owned();
+        self.change_deferred(sid, &DeferredChange::Probe(DeferredProbe { xml, scope, after: None }), out);
+        self.transient.windows.of(sid).wake_at(env.now);
+        self.release_probes(sid, env, out);
+    }
+
+    /// Up to `count` receivers of a probe that follow this contact.
+    fn next_contacts(
+        &self,
+        after: Option<&BareJid>,
+        scope: &ProbeScope,
+        count: usize,
+        env: &Env<'_>,
+    ) -> Vec<BareJid> {
+        let is_in_scope = |contact: &BareJid| match scope {
+            ProbeScope::All => true,
+            ProbeScope::HostedExcept(except) => is_hosted(contact, env) && !except.contains::<Jid>(contact),
+        };
+        let contacts = self.roster.after(after).filter(|(contact, item)| {
+            item.to && is_in_scope(contact) && !env.features.hides_presence(self, contact)
+        });
+        contacts.map(|(contact, _)| contact.clone()).take(count).collect()
+    }
+
+    /// Sends the next probes when half of the window is free. The answers would end the session of a disconnected client.
+    pub(super) fn release_probes(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+        while let Some(client) = self.resource(sid).filter(|client| client.is_attached())
+            && let Some(next) = self.deferred(sid).and_then(|deferred| deferred.probes.first())
+            && let free = WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load))
+            && free >= WINDOW / 2
+        {
+            let (next, is_available) = (next.clone(), client.is_available());
+            if !self.has_read_enough(sid, env, out) {
+                return;
+            }
+            let Some(probe) = Stanza::parse(next.xml.as_bytes()).ok().filter(|_| is_available) else {
+                self.change_deferred(sid, &DeferredChange::Probed(None), out);
+                continue;
+            };
+            let contacts = self.next_contacts(next.after.as_ref(), &next.scope, free, env);
+            let last = contacts.last().filter(|_| contacts.len() == free).cloned();
+            self.change_deferred(sid, &DeferredChange::Probed(last), out);
+            let expected =
+                if next.scope == ProbeScope::All { Expected::Presence } else { Expected::Optional };
+            let window = self.transient.windows.of(sid);
+            contacts.iter().for_each(|contact| window.expect(contact.clone(), expected.clone(), env));
+            send(probe, contacts, env, out);
+        }
+    }
+}
