@@ -3,7 +3,7 @@
 use jid::Jid;
 
 use super::subscription::Verb;
-use super::{Change, Resource, Session};
+use super::{Change, ProbeScope, Resource, Session};
 use crate::hooks::{Cx, Event, Filter};
 use crate::machine::{Effect, Env, Machine, Out};
 use crate::stanza::{Condition, Facts, Kind, PresenceType, Stanza};
@@ -54,7 +54,7 @@ impl Session {
             probe.from.clone_from(&stanza.from);
             let mut cx = Cx { sid: Some(sid), ..Cx::of_account(self, env, out) };
             env.features.filter(Filter::Probe, &mut cx, &mut probe);
-            self.probe_contacts(sid, probe, env, out);
+            self.probe_contacts(sid, probe, ProbeScope::All, env, out);
             self.repeat_requests(env, out);
             self.hear_own(sid, env, out);
             let requests: Vec<_> = self.requests.values().cloned().collect();
