@@ -27,6 +27,8 @@ use crate::is_own;
 const BLOCKED_MAX: usize = 1_000;
 /// Bytes of all these addresses: the list is copied with the account, and written with each change.
 const BLOCKED_BYTES_MAX: usize = 128 * 1024;
+/// The unblocked contacts that are probed at once. For more, each client probes all contacts with flow control, as at a login.
+const PROBES_MAX: usize = 100;
 
 /// XEP-0191.
 pub struct Blocking;
@@ -282,9 +284,13 @@ fn restore_presence(session: &mut Session, mut contacts: Vec<Jid>, env: &Env<'_>
         }
     }
     contacts.retain(|contact| session.roster.item(&contact.to_bare()).is_some_and(|item| item.to));
-    for client in session.available().filter(|_| !contacts.is_empty()) {
-        let probe = Stanza::presence(PresenceType::Probe).with_from(client.jid.clone());
-        out.effects.push(Effect::Fanout { stanza: probe, to: contacts.clone() });
+    let clients = session.available().filter(|_| !contacts.is_empty());
+    for (sid, jid) in clients.map(|client| (client.sid, client.jid.clone())).collect::<Vec<_>>() {
+        let probe = Stanza::presence(PresenceType::Probe).with_from(jid);
+        match contacts.len() > PROBES_MAX {
+            true => session.probe_contacts(sid, probe, env, out),
+            false => out.effects.push(Effect::Fanout { stanza: probe, to: contacts.clone() }),
+        }
     }
 }
 

@@ -227,3 +227,22 @@ fn unblocking_restores_presence_in_both_directions() {
         assert_eq!(world.hears(romeo).len(), usize::from(is_restored), "{blocked:?}");
     }
 }
+
+#[test]
+fn unblocking_a_domain_restores_the_presence_of_many_contacts() {
+    use muster_proto::store::{Key, Write, collection};
+
+    let mut world = crate::testing::new_world();
+    world.account(JULIET);
+    for number in 0..=PROBES_MAX {
+        let (roster, item) = (Key::new(collection::ROSTER, JULIET), br#"{"to":true}"#.to_vec());
+        world.store.write(&[Write::SetField(roster, format!("{number}@far.lit"), item)]).unwrap();
+    }
+    let juliet = world.bind("juliet@capulet.lit/balcony");
+    asks(&mut world, juliet, "block", &["far.lit"]);
+    world.says(juliet, "<presence/>");
+    assert!(world.outside.is_empty());
+    asks(&mut world, juliet, "unblock", &[]);
+    world.wait(120);
+    assert_eq!(world.outside.len(), PROBES_MAX + 1);
+}
