@@ -13,7 +13,7 @@ use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Filter, Hooks, Spec,
 use muster_proto::machine::{Effect, Env, Machine, Out};
 use muster_proto::ns;
 use muster_proto::session::strangers::Relation;
-use muster_proto::session::{self, Session};
+use muster_proto::session::{self, ProbeScope, Session};
 use muster_proto::stanza::{
     Condition, ErrorType, Facts, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError,
 };
@@ -288,7 +288,7 @@ fn restore_presence(session: &mut Session, mut contacts: Vec<Jid>, env: &Env<'_>
     for (sid, jid) in clients.map(|client| (client.sid, client.jid.clone())).collect::<Vec<_>>() {
         let probe = Stanza::presence(PresenceType::Probe).with_from(jid);
         match contacts.len() > PROBES_MAX {
-            true => session.probe_contacts(sid, probe, env, out),
+            true => session.probe_contacts(sid, probe, ProbeScope::All, env, out),
             false => out.effects.push(Effect::Fanout { stanza: probe, to: contacts.clone() }),
         }
     }
