@@ -36,6 +36,8 @@ pub(super) fn tcp(listener: TcpListener, site: Arc<Site>, shared: Arc<Shared>) -
         let http = HttpService::build()
             .client_request_timeout(HEAD_TIME_MAX)
             .client_disconnect_timeout(CLOSING_TIME_MAX)
+            // A request ends with its connection, so BOSH notices that a held request can take no answer.
+            .h1_allow_half_closed(false)
             .upgrade(fn_service(move |(request, framed)| {
                 let (site, shared) = for_upgrades.clone();
                 async { Ok::<_, Error>(websocket::upgrade(request, framed, site, shared).await?) }

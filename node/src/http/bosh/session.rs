@@ -1,4 +1,7 @@
 //! A BOSH session: requests in the order of their ids, and answers that wait for data from the stream.
+//!
+//! A held request whose connection is closed takes no data. The data waits until the client repeats that request (XEP-0124 §14.3)
+//! or sends the next one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -23,8 +26,13 @@ const INACTIVITY_SECONDS: u64 = 60;
 const OUTBOX_BYTES_MAX: usize = 256 * 1024;
 /// Bytes that may wait for the stream, which reads busy clients more slowly. Beyond that requests wait.
 const GOING_BYTES_MAX: usize = 256 * 1024;
+/// Answers that are kept for repeated requests, as long as they fit into [`OUTBOX_BYTES_MAX`]. The session always keeps as many as
+/// the client may have requests (§14.3).
+const ANSWERED_MAX: usize = 16;
 /// The highest id of a request (XEP-0124 §14.1).
 const RID_MAX: u64 = (1 << 53) - 1;
+/// The attribute of the answer to a request that the client has repeated meanwhile (§17.3).
+const RECOVERABLE: &str = " type='error'";
 
 /// A request and the way to answer it.
 pub(super) struct Call {
@@ -124,7 +132,7 @@ impl Session {
             self.answer_all();
         }
         for held in self.held.drain(..) {
-            send(held.answer, format!("<body xmlns='{}'/>", ns::HTTP_BIND));
+            send(held.answer, empty(""));
         }
     }
 
@@ -158,7 +166,9 @@ impl Session {
         if rid - self.next > self.hold as u64 + 1 {
             return self.end(call.answer, "item-not-found");
         }
-        self.early.insert(rid, call);
+        if let Some(former) = self.early.insert(rid, call) {
+            send(former.answer, empty(RECOVERABLE));
+        }
         while let Some(Call { body, answer }) = self.early.remove(&self.next) {
             if body.restarts() {
                 self.open();
@@ -180,7 +190,7 @@ impl Session {
             send(answer, text.clone());
         } else if let Some(held) = self.held.iter_mut().find(|held| held.rid == rid) {
             let former = std::mem::replace(&mut held.answer, answer);
-            send(former, format!("<body xmlns='{}' type='error'/>", ns::HTTP_BIND));
+            send(former, empty(RECOVERABLE));
         } else {
             self.end(answer, "item-not-found");
         }
@@ -208,22 +218,32 @@ impl Session {
         }
     }
 
-    /// Answers every request whose time has come.
+    /// Answers the requests that need not wait any longer, in order.
     fn answer_all(&mut self) {
         while let Some(first) = self.held.front() {
-            let has_news = !self.outbox.is_empty() || self.is_closed;
-            if self.is_over || !has_news && self.held.len() <= self.hold && first.until > Instant::now() {
+            let has_data = !self.outbox.is_empty() || self.is_closed;
+            let can_deliver = has_data && self.held.iter().any(|held| !held.answer.is_closed());
+            if self.is_over || !can_deliver && self.held.len() <= self.hold && first.until > Instant::now() {
                 return;
             }
             let Some(HeldRequest { rid, answer, .. }) = self.held.pop_front() else { return };
-            let text = self.answer();
-            self.answered.push_back((rid, text.clone()));
-            if self.answered.len() > self.hold + 1 {
-                self.answered.pop_front();
-            }
+            let is_open = !answer.is_closed();
+            let text = if is_open { self.answer() } else { empty("") };
+            self.remember(rid, text.clone());
             send(answer, text);
             self.idle_since = Instant::now();
-            self.is_over = self.is_closed;
+            self.is_over = self.is_closed && is_open;
+        }
+    }
+
+    /// Keeps an answer for a repeated request.
+    fn remember(&mut self, rid: u64, text: String) {
+        self.answered.push_back((rid, text));
+        while self.answered.len() > self.hold + 1
+            && (self.answered.len() > ANSWERED_MAX
+                || self.answered.iter().map(|(_, text)| text.len()).sum::<usize>() > OUTBOX_BYTES_MAX)
+        {
+            self.answered.pop_front();
         }
     }
 
@@ -241,7 +261,79 @@ impl Session {
     }
 }
 
-/// A client that has left asks again.
+/// An answer without data.
+fn empty(attributes: &str) -> String {
+    format!("<body xmlns='{}'{attributes}/>", ns::HTTP_BIND)
+}
+
+/// Sends an answer. If the connection breaks meanwhile, the client repeats the request.
 fn send(answer: oneshot::Sender<String>, text: String) {
     drop(answer.send(text));
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::options::Limits;
+
+    use super::*;
+
+    const DATA: &str = "<message/><r xmlns='urn:xmpp:sm:3'/>";
+
+    fn body(rid: u64) -> Body {
+        let text = format!("<body xmlns='{}' to='capulet.lit' rid='{rid}'/>", ns::HTTP_BIND);
+        Body::parse(text.as_bytes(), &Limits::default()).unwrap()
+    }
+
+    fn request(session: &mut Session, rid: u64) -> oneshot::Receiver<String> {
+        let (answer, answered) = oneshot::channel();
+        session.take(Call { body: body(rid), answer });
+        session.answer_all();
+        answered
+    }
+
+    fn receive(session: &mut Session) {
+        session.outbox.push_str(DATA);
+        session.answer_all();
+    }
+
+    #[test]
+    fn data_waits_while_the_held_request_is_closed() {
+        // The requests that follow the closed request 1, and the one that gets the data.
+        let table: [(&[u64], u64); 4] = [(&[1, 2], 1), (&[2], 2), (&[2, 1], 2), (&[3, 2], 2)];
+        for (has_expired, (requests, receiver)) in
+            table.into_iter().map(|row| (false, row)).chain([(true, table[2])])
+        {
+            let mut session = Session::new("s".into(), &body(1)).unwrap();
+            drop(request(&mut session, 1));
+            if has_expired {
+                session.held[0].until = Instant::now();
+            }
+            receive(&mut session);
+            let answers: Vec<_> = requests.iter().map(|rid| (*rid, request(&mut session, *rid))).collect();
+            for (rid, mut answer) in answers {
+                let text = answer.try_recv().unwrap_or_default();
+                assert_eq!(text.contains(DATA), rid == receiver, "{requests:?}: {rid} gets {text}");
+                assert!(!text.contains("terminate"), "{requests:?}: {text}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_lost_answer_is_repeated_after_later_requests() {
+        let mut session = Session::new("s".into(), &body(1)).unwrap();
+        let mut lost = request(&mut session, 1);
+        receive(&mut session);
+        let _later: Vec<_> = (2..8).map(|rid| request(&mut session, rid)).collect();
+        assert_eq!(request(&mut session, 1).try_recv().unwrap(), lost.try_recv().unwrap());
+    }
+
+    #[test]
+    fn a_repeated_request_replaces_one_that_came_early() {
+        let mut session = Session::new("s".into(), &body(1)).unwrap();
+        let (mut first, mut second) = (request(&mut session, 2), request(&mut session, 2));
+        assert_eq!(first.try_recv().unwrap(), empty(RECOVERABLE));
+        let _missing = request(&mut session, 1);
+        receive(&mut session);
+        assert!(second.try_recv().unwrap().contains(DATA));
+    }
 }
