@@ -42,10 +42,14 @@ pub(super) const RETIRED: [(&str, Change); 23] = [
     ("upload.folder", Renamed("upload.directory")),
 ];
 
-/// Reports and removes the retired keys below this path, so that they cause no further errors.
+/// All retired values: the setting, the old value and the new one.
+const RETIRED_VALUES: [(&str, &str, &str); 1] = [("upload.store", "folder", "directory")];
+
+/// Reports and removes the retired keys and values below this path, so that they cause no further errors.
 pub(super) fn refuse(table: &mut Table, path: &str, faults: &mut ConfigErrors) {
     table.retain(|key, value| match value {
         _ if report(path, key, faults) => false,
+        Value::String(text) => !report_value(&format!("{path}{key}"), text, faults),
         Value::Table(section) if !section.is_empty() => {
             refuse(section, &format!("{path}{key}."), faults);
             !section.is_empty()
@@ -60,6 +64,19 @@ pub(super) fn refuse(table: &mut Table, path: &str, faults: &mut ConfigErrors) {
         }
         _ => true,
     });
+}
+
+/// Reports the value of a setting if it is retired.
+fn report_value(setting: &str, value: &str, faults: &mut ConfigErrors) -> bool {
+    let found = RETIRED_VALUES.iter().find(|(known, old, _)| (*known, *old) == (setting, value));
+    if let Some((_, old, new)) = found {
+        faults.at(
+            setting,
+            format!("the value \"{old}\" was renamed to \"{new}\""),
+            format!("write \"{new}\""),
+        );
+    }
+    found.is_some()
 }
 
 /// Reports the key if it is retired. `path` is its section with a final dot, such as `listener.0.` or `storage.archive.`.

@@ -124,7 +124,8 @@ fn a_retired_setting_gets_one_error_that_names_its_replacement() {
     let text = format!("{LEAST}[upload]\nstore = \"folder\"\n[storage.archive]\ntail_bytes_max = 1\n");
     let errors = parse(&text, &[]).unwrap_err().to_string();
     assert!(
-        errors.contains("`directory`") && errors.contains("to storage.archive.recent_writes_bytes_max"),
+        errors.contains("upload.store: the value \"folder\" was renamed to \"directory\"")
+            && errors.contains("to storage.archive.recent_writes_bytes_max"),
         "{errors}"
     );
 }
