@@ -4,7 +4,9 @@
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use crate::hooks::{self, AccountOrService, AddressKind, Budgets, Cx, Requests, Responder, Verdict};
+use crate::hooks::{
+    self, AccountOrService, AddressKind, Budgets, Cx, Requests, Responder, Transient, Verdict,
+};
 use crate::machine::{Env, Machine, Out, Timestamp};
 use crate::pubsub;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
@@ -21,6 +23,9 @@ pub struct Host {
     /// The rate limits of features.
     #[serde(skip)]
     pub budgets: Budgets,
+    /// The state of features that is not replicated.
+    #[serde(skip)]
+    pub transient: Transient,
     #[serde(skip)]
     requests: Requests<Host>,
 }
@@ -38,7 +43,12 @@ impl Machine for Host {
     }
 
     fn new(address: BareJid, _: Vec<Reply>) -> Self {
-        Self { address, budgets: Budgets::default(), requests: Requests::default() }
+        Self {
+            address,
+            transient: Transient::default(),
+            budgets: Budgets::default(),
+            requests: Requests::default(),
+        }
     }
 
     fn handle(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {

@@ -25,6 +25,8 @@ pub struct Upload {
     pub file_bytes_max: u64,
     /// Bytes that one account may upload in `days_max` days.
     pub account_bytes_max: u64,
+    /// Bytes that one component may upload in `days_max` days. `None`: the quota of ten accounts.
+    pub component_bytes_max: Option<u64>,
     /// Days that files are kept.
     pub days_max: u64,
     /// The address of the bucket, for [`Store::S3`].
@@ -57,6 +59,7 @@ impl Default for Upload {
             directory: "/var/lib/muster/files".into(),
             file_bytes_max: 100_000_000,
             account_bytes_max: 2_000_000_000,
+            component_bytes_max: None,
             days_max: 30,
             bucket_url: None,
             region: "us-east-1".into(),
@@ -80,6 +83,9 @@ impl Upload {
             secret: [0; 32],
             file_bytes_max: self.file_bytes_max,
             account_bytes_max: self.account_bytes_max,
+            component_bytes_max: self
+                .component_bytes_max
+                .unwrap_or(self.account_bytes_max.saturating_mul(10)),
             days_max: self.days_max,
             bucket: bucket.filter(|_| self.store == Store::S3),
         })
@@ -105,6 +111,10 @@ pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) {
     if upload.file_bytes_max == 0 || upload.account_bytes_max < upload.file_bytes_max {
         let what = "must be at least upload.file_bytes_max, which must not be 0";
         faults.at("upload.account_bytes_max", what, "2000000000 is the default");
+    }
+    if upload.component_bytes_max.is_some_and(|bytes| bytes < upload.file_bytes_max) {
+        let fix = "the default is ten times upload.account_bytes_max";
+        faults.at("upload.component_bytes_max", "must be at least upload.file_bytes_max", fix);
     }
     if upload.store == Store::S3 {
         if !upload.bucket_url.as_deref().is_some_and(is_safe) {

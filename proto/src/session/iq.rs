@@ -6,6 +6,7 @@ use super::Session;
 use crate::hooks::{self, AccountOrService, AddressKind, Cx, Event, Requests, Responder};
 use crate::machine::{Env, Out};
 use crate::ns;
+use crate::options::HostKind;
 use crate::stanza::{Condition, Stanza};
 
 impl Session {
@@ -62,11 +63,14 @@ impl Responder for Session {
         &mut self.transient.requests
     }
 
-    /// A request to a client of the account is delivered directly.
+    /// A request to a client of the account is delivered directly. The session answers requests for upload slots, because it
+    /// has the quota.
     fn send_request(&mut self, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let own = self.resources.iter().find(|client| iq.to.as_ref().is_some_and(|to| client.jid == *to));
+        let host = iq.to.as_ref().and_then(|to| env.options.host(to.as_str()));
         match own.map(|client| client.sid) {
             Some(sid) => self.deliver(sid, iq, env, out),
+            None if host == Some(HostKind::Upload) => self.answer(AddressKind::Upload, &iq, env, out),
             None => out.route(iq),
         }
     }

@@ -60,6 +60,8 @@ pub struct Upload {
     pub file_bytes_max: u64,
     /// Bytes that one account may upload in `days_max` days.
     pub account_bytes_max: u64,
+    /// Bytes that all addresses of one component together may upload in `days_max` days.
+    pub component_bytes_max: u64,
     /// Days that the server keeps a file.
     pub days_max: u64,
     /// The store that has the files. `None`: the nodes have them.

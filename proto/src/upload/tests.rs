@@ -8,6 +8,7 @@ fn upload() -> Upload {
         secret: [7; 32],
         file_bytes_max: 1_000,
         account_bytes_max: 2_000,
+        component_bytes_max: 3_000,
         days_max: 30,
         bucket: None,
     }

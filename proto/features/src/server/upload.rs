@@ -1,17 +1,20 @@
 //! HTTP File Upload (XEP-0363): a client asks where to upload a file, and gets the address that it then sends to others.
+//!
+//! The session of an account has the quota of its user. The [`Host`] of the service has the quotas of components.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use minidom::Element;
 use muster_proto::accounts::files;
 use muster_proto::datetime;
 use muster_proto::disco::Info;
 use muster_proto::form::{Field, Form, FormKind};
-use muster_proto::handler;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec, State};
-use muster_proto::machine::Timestamp;
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Handler, Hooks, Responder, Spec, State};
+use muster_proto::host::Host;
+use muster_proto::machine::{Env, Machine, Out, Timestamp, store_error};
 use muster_proto::ns;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
+use muster_proto::store::{Key, Query, Reply, Write, collection};
 use muster_proto::upload::{Slot, Upload, UploadRequest, day};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
@@ -22,9 +25,13 @@ const SLOTS_MAX: u64 = 100_000;
 /// XEP-0363.
 pub struct FileUpload;
 
-/// How many bytes the account has asked slots for: days since 1970, and the sum of each day. Older days do not count any more.
+/// The bytes of the slots of an account or a component: days since 1970, and the sum of each day. Older days do not count.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UploadUsage(Vec<(u64, u64)>);
+
+/// The usage of each component, including slots whose write to the store is not complete.
+#[derive(Clone, Debug, Default)]
+struct ComponentUsage(BTreeMap<String, UploadUsage>);
 
 /// A slot was given.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -57,7 +64,10 @@ impl Feature for FileUpload {
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Upload, &[ns::HTTP_UPLOAD, ns::UPLOAD_FOR_MESSAGES]);
         hooks.state::<UploadUsage>();
-        let answer = handler!(|cx, iq| request(cx, iq).into());
+        let answer = Handler {
+            at_session: |cx, iq| for_account(cx, iq).into(),
+            at_host: |cx, iq| for_component(cx, iq).into(),
+        };
         hooks.host_iq(AddressKind::Upload, IqType::Get, ns::HTTP_UPLOAD, "request", answer);
     }
 }
@@ -73,34 +83,20 @@ pub(crate) fn info(cx: &Cx<'_, '_, impl Responder>, node: Option<&str>) -> Resul
     Ok(Info::new("store", "file", "Files").with(features).form(form).to_element(None))
 }
 
-/// §4.
-fn request(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, StanzaError> {
-    let upload = cx.env.options.upload.clone().ok_or(Condition::ServiceUnavailable)?;
-    let Some(cx) = &mut cx.as_account().filter(|cx| !cx.session.anonymous) else {
-        return Err(Condition::Forbidden.text("Only users of this server can send files."));
+fn forbidden() -> StanzaError {
+    Condition::Forbidden.text("Only users of this server can send files.")
+}
+
+/// Answers a user of this server.
+fn for_account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    let upload = cx.env.options.upload.as_deref().ok_or(Condition::ServiceUnavailable)?;
+    if cx.session.anonymous {
+        return Err(forbidden());
+    }
+    let usage = cx.session.features.get::<UploadUsage>();
+    let Some((slot, given)) = grant(iq, upload, usage, upload.account_bytes_max, cx.env, cx.out)? else {
+        return Ok(Answer::Later);
     };
-    let request = iq.child("request", ns::HTTP_UPLOAD).ok_or(Condition::BadRequest)?;
-    let bytes = request.attr("size").and_then(|size| size.parse::<u64>().ok()).filter(|bytes| *bytes > 0);
-    let (Some(name), Some(bytes)) = (request.attr("filename"), bytes) else {
-        return Err(Condition::BadRequest.text("The request must name a file and its size."));
-    };
-    // A file for another purpose would have to live longer, or less long, than the others (§5).
-    if request.children().any(|child| child.ns() == ns::UPLOAD_PURPOSE && child.name() != "message") {
-        let text = "This server keeps files for messages only.";
-        return Err(Condition::FeatureNotImplemented.text(text));
-    }
-    if bytes > upload.file_bytes_max {
-        return Ok(refuse(cx, iq, too_large(upload.file_bytes_max)));
-    }
-    let counted = bytes.max(upload.account_bytes_max / SLOTS_MAX);
-    if let Some(again) = wait_for_space(cx, &upload, counted) {
-        return Ok(refuse(cx, iq, no_space(&upload, again)));
-    }
-    let media_type = request.attr("content-type").filter(|kind| !kind.is_empty()).map(ToOwned::to_owned);
-    let unique = format!("{}\n{}\n{}", cx.session.address, cx.env.now.0, cx.env.random);
-    let slot = upload.slot(name, &UploadRequest { bytes, media_type }, &unique, cx.env.now);
-    let today = day(cx.env.now);
-    let given = SlotGranted { day: today, bytes: counted, since: today.saturating_sub(upload.days_max) };
     let iq = iq.clone();
     let id = cx.session.next_event(cx.env.now);
     let writes = files::record(&cx.session.address, id, &slot.place, given.since);
@@ -111,35 +107,90 @@ fn request(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, S
     Ok(Answer::Later)
 }
 
+/// Answers a component. It can invent addresses, so all of them share one quota.
+fn for_component(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    let upload = cx.env.options.upload.clone().ok_or(Condition::ServiceUnavailable)?;
+    let component = iq.from.as_ref().and_then(|from| cx.env.options.component(from.domain().as_str()));
+    let field = format!("{} {}", UploadUsage::NAME, component.ok_or_else(forbidden)?.name);
+    let (key, iq) = (Key::new(collection::FEATURES, cx.session.address.as_str()), iq.clone());
+    cx.out.ask(Query::Field(key.clone(), field.clone()), move |host, reply, env, out| {
+        let stored = match reply {
+            Ok(Reply::Document(Some(json))) => serde_json::from_slice(&json).unwrap_or_default(),
+            Ok(_) => UploadUsage::default(),
+            Err(error) => return out.refuse(&iq, store_error(&error)),
+        };
+        let usage = host.transient.value::<ComponentUsage>().0.entry(field.clone()).or_insert(stored);
+        let (slot, given) = match grant(&iq, &upload, Some(usage), upload.component_bytes_max, env, out) {
+            Ok(Some(granted)) => granted,
+            Ok(None) => return,
+            Err(error) => return out.refuse(&iq, error),
+        };
+        usage.apply(given);
+        let json = serde_json::to_vec(usage).expect("a usage is plain data");
+        out.store(vec![Write::SetField(key, field, json)], move |_, reply, _, out| match reply {
+            Ok(_) => out.route(iq.result(Some(&element(&slot)))),
+            Err(error) => out.refuse(&iq, store_error(&error)),
+        });
+    });
+    Ok(Answer::Later)
+}
+
+/// Makes a slot, which the caller must count (§4). `None`: the request exceeds a limit, and its sender has got the error.
+fn grant(
+    iq: &Stanza,
+    upload: &Upload,
+    usage: Option<&UploadUsage>,
+    quota: u64,
+    env: &Env<'_>,
+    out: &mut Out<impl Machine>,
+) -> Result<Option<(Slot, SlotGranted)>, StanzaError> {
+    let request = iq.child("request", ns::HTTP_UPLOAD).ok_or(Condition::BadRequest)?;
+    let bytes = request.attr("size").and_then(|size| size.parse::<u64>().ok()).filter(|bytes| *bytes > 0);
+    let (Some(name), Some(bytes), Some(from)) = (request.attr("filename"), bytes, &iq.from) else {
+        return Err(Condition::BadRequest.text("The request must name a file and its size."));
+    };
+    // A file for another purpose would have to live longer, or less long, than the others (§5).
+    if request.children().any(|child| child.ns() == ns::UPLOAD_PURPOSE && child.name() != "message") {
+        let text = "This server keeps files for messages only.";
+        return Err(Condition::FeatureNotImplemented.text(text));
+    }
+    let today = day(env.now);
+    let since = today.saturating_sub(upload.days_max);
+    let given = SlotGranted { day: today, bytes: bytes.max(upload.account_bytes_max / SLOTS_MAX), since };
+    let refusal = match bytes > upload.file_bytes_max {
+        true => Some(too_large(upload.file_bytes_max)),
+        false => usage
+            .and_then(|usage| wait_for_space(usage, &given, quota, upload.days_max))
+            .map(|again| no_space(quota, upload.days_max, again)),
+    };
+    if let Some((error, detail)) = refusal {
+        iq.error_with(&error.to_element().child(detail)).into_iter().for_each(|answer| out.route(answer));
+        return Ok(None);
+    }
+    let media_type = request.attr("content-type").filter(|kind| !kind.is_empty()).map(ToOwned::to_owned);
+    let unique = format!("{from}\n{}\n{}", env.now.0, env.random);
+    Ok(Some((upload.slot(name, &UploadRequest { bytes, media_type }, &unique, env.now), given)))
+}
+
 fn element(slot: &Slot) -> Element {
     let url = |name: &'static str, url: &str| el(name, ns::HTTP_UPLOAD).with("url", url);
     el("slot", ns::HTTP_UPLOAD).child(url("put", &slot.put)).child(url("get", &slot.get))
 }
 
-/// When the account may upload so many bytes, if it may not now.
-fn wait_for_space(cx: &Cx<'_, '_>, upload: &Arc<Upload>, bytes: u64) -> Option<Timestamp> {
-    let uploaded = cx.session.features.get::<UploadUsage>()?;
-    let first = day(cx.env.now).saturating_sub(upload.days_max);
-    let mut days: Vec<_> = uploaded.0.iter().filter(|(day, _)| *day >= first).collect();
+/// The time at which the slot fits into the quota. `None`: it fits now.
+fn wait_for_space(usage: &UploadUsage, slot: &SlotGranted, quota: u64, days_max: u64) -> Option<Timestamp> {
+    let mut days: Vec<_> = usage.0.iter().filter(|(day, _)| *day >= slot.since).collect();
     days.sort_unstable();
-    let mut sum = days.iter().map(|(_, sum)| sum).sum::<u64>().saturating_add(bytes);
+    let mut sum = days.iter().map(|(_, sum)| sum).sum::<u64>().saturating_add(slot.bytes);
     let mut again = None;
     for (day, bytes) in days {
-        if sum <= upload.account_bytes_max {
+        if sum <= quota {
             break;
         }
         sum -= bytes;
-        again = Some(Timestamp((day + upload.days_max + 1) * 86_400_000));
+        again = Some(Timestamp((day + days_max + 1) * 86_400_000));
     }
     again
-}
-
-/// Answers with an error that says more than a condition.
-fn refuse(cx: &mut Cx<'_, '_>, iq: &Stanza, (error, detail): (StanzaError, Element)) -> Answer {
-    if let Some(answer) = iq.error_with(&error.to_element().child(detail)) {
-        cx.out.route(answer);
-    }
-    Answer::Later
 }
 
 /// §6: the client learns the limit.
@@ -150,14 +201,13 @@ fn too_large(bytes_max: u64) -> (StanzaError, Element) {
 }
 
 /// §6: the client learns when to try again.
-fn no_space(upload: &Upload, again: Timestamp) -> (StanzaError, Element) {
-    let most = size(upload.account_bytes_max);
-    let text = format!("You have sent too many files. You can send {most} in {} days.", upload.days_max);
+fn no_space(quota: u64, days_max: u64, again: Timestamp) -> (StanzaError, Element) {
+    let text = format!("You have sent too many files. You can send {} in {days_max} days.", size(quota));
     let retry = el("retry", ns::HTTP_UPLOAD).with("stamp", datetime::stamp(again));
     (Condition::ResourceConstraint.text(text), retry)
 }
 
-/// A number of bytes for people.
+/// A number of bytes as text for users.
 fn size(bytes: u64) -> String {
     match bytes {
         0..10_000 => format!("{bytes} bytes"),

@@ -171,6 +171,7 @@ fn world_with_rights() -> World {
         secret: [7; 32],
         file_bytes_max: 9,
         account_bytes_max: 9,
+        component_bytes_max: 9,
         days_max: 1,
         bucket: None,
     };

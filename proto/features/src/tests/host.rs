@@ -30,6 +30,7 @@ fn world() -> (World, Client, Client) {
         secret: [7; 32],
         file_bytes_max: 9,
         account_bytes_max: 9,
+        component_bytes_max: 9,
         days_max: 1,
         bucket: None,
     }));
@@ -74,7 +75,6 @@ fn each_host_gives_a_remote_user_and_a_component_the_same_answers() {
         ("iq", "get", empty("query", ns::LAST), ["seconds=", NO, NO, NO]),
         ("iq", "get", empty("search", ns::CHANNEL_SEARCH), [NO, "sinname", NO, NO]),
         ("iq", "get", subscriptions, [NO, NO, OK, NO]),
-        ("iq", "get", empty("request", ns::HTTP_UPLOAD), [NO, NO, NO, FORBIDDEN]),
         ("iq", "get", empty("services", ns::EXTERNAL_SERVICES), [FORBIDDEN, NO, NO, NO]),
         ("iq", "get", empty("credentials", ns::EXTERNAL_SERVICES), [FORBIDDEN, NO, NO, NO]),
         ("iq", "set", command, [FORBIDDEN, NO, NO, NO]),
@@ -116,6 +116,22 @@ fn an_administrator_at_another_server_runs_commands() {
     let answer = ask(&mut world, (server, REMOTE_USER), HOSTS[0], ("iq", "set", &command));
     assert!(answer.contains("The account was added."), "{answer}");
     assert!(world.store.has(collection::CREDENTIALS, "tybalt@capulet.lit"));
+
+    // Clients ask for the form first, and return it with the session id.
+    for (node, expected) in [("user-stats", "rostersize"), ("get-user-lastlogin", "never")] {
+        let mut run = |attributes: &str, form: &str| {
+            let node = format!("{}#{node}", ns::ADMIN);
+            let command =
+                format!("<command xmlns='{}' node='{node}'{attributes}>{form}</command>", ns::COMMANDS);
+            ask(&mut world, (server, REMOTE_USER), HOSTS[0], ("iq", "set", &command))
+        };
+        let offer = run("", "");
+        let id = offer.split("sessionid='").nth(1).and_then(|rest| rest.split('\'').next()).unwrap();
+        let fields = field("accountjids", "tybalt@capulet.lit");
+        let form = format!("<x xmlns='{}' type='submit'>{fields}</x>", ns::DATA);
+        let answer = run(&format!(" sessionid='{id}'"), &form);
+        assert!(answer.contains(expected), "{node}: {answer}");
+    }
 }
 
 #[test]

@@ -59,11 +59,21 @@ impl Session {
                 if is_full {
                     return out.refuse(iq, roster_full(env));
                 }
-                if is_server && let Some(subscription) = subscription(&query) {
+                let was_from = item.from;
+                // A gateway adds the contacts of another network with their subscriptions (XEP-0356 §4).
+                if (is_server || is_privileged)
+                    && let Some(subscription) = subscription(&query)
+                {
                     (item.to, item.from) = subscription;
                     item.ask &= !item.to;
                 }
-                self.roster_set(contact, item, iq.clone(), env, out);
+                let changed = (is_privileged && item.from != was_from).then_some(item.from);
+                self.roster_set(contact.clone(), item, iq.clone(), env, out);
+                match changed {
+                    Some(true) => self.show_to(&contact, env, out),
+                    Some(false) => self.hide_from(&contact, out),
+                    None => {}
+                }
             }
         }
     }
@@ -97,7 +107,8 @@ impl Session {
         if self.roster.item(&contact) == Some(&item) {
             self.push(&contact, env, out); // §2.3.2: a set is pushed, whatever it changes
         }
-        let request = self.requests.get(&contact).cloned();
+        // A subscription answers the request for it.
+        let request = self.requests.get(&contact).filter(|_| !item.from).cloned();
         self.save(contact, Some(item), request, env, out, move |_, done, _, out| answer(&iq, done, out));
     }
 

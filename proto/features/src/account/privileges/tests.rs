@@ -58,6 +58,22 @@ fn a_component_learns_its_rights_and_uses_rosters() {
 }
 
 #[test]
+fn a_contact_of_a_gateway_has_the_subscription_that_the_gateway_names() {
+    let (mut world, bridge, _) = stage(all());
+    let iq = |kind: &str, item: &str| {
+        let query = format!("<query xmlns='jabber:iq:roster'>{item}</query>");
+        format!("<iq id='r' type='{kind}' from='{BRIDGE}' to='juliet@capulet.lit'>{query}</iq>")
+    };
+    for (subscription, is_unavailable) in [("both", false), ("to", true)] {
+        let item = format!("<item jid='zoe@{BRIDGE}' subscription='{subscription}'/>");
+        world.says(bridge, &iq("set", &item));
+        let heard = world.hears_xml(bridge).concat();
+        assert!(heard.contains("<presence") && heard.contains("unavailable") == is_unavailable, "{heard}");
+        assert!(answer(&mut world, bridge, &iq("get", "")).contains(&item));
+    }
+}
+
+#[test]
 fn a_component_speaks_and_asks_for_an_account() {
     let (mut world, bridge, _) = stage(all());
     let romeo = world.enter("romeo@montague.lit/orchard");

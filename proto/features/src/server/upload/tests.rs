@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use muster_proto::options::{Access, Component};
 use muster_proto::upload::Upload;
 
 use crate::testing::{Client, World};
@@ -13,6 +14,7 @@ fn world() -> World {
         secret: [7; 32],
         file_bytes_max: 1_000,
         account_bytes_max: 2_000,
+        component_bytes_max: 3_000,
         days_max: 30,
         bucket: None,
     }));
@@ -105,4 +107,66 @@ fn guests_and_strangers_cannot_upload() {
          <request xmlns='urn:xmpp:http:upload:0' filename='a' size='5'/></iq>",
     );
     assert!(String::from_utf8(world.outside[0].to_xml()).unwrap().contains("<forbidden"));
+}
+
+const GATEWAY: &str = "gateway.capulet.lit";
+
+fn request(from: &str, size: u64) -> String {
+    format!(
+        "<iq xmlns='jabber:client' id='u' type='get' from='{from}' to='upload.capulet.lit'>\
+         <request xmlns='urn:xmpp:http:upload:0' filename='a.png' size='{size}'/></iq>"
+    )
+}
+
+#[test]
+fn all_addresses_of_a_component_share_one_quota() {
+    let mut world = world();
+    let other = "other.capulet.lit";
+    let component = |name: &str| Component { name: name.into(), ..Component::default() };
+    world.options.components.extend([GATEWAY, other].map(component));
+    let (gateway, second) = (world.connect_component(GATEWAY), world.connect_component(other));
+    let zoe = format!("zoe@{GATEWAY}/phone");
+    let mut asks = |client, from: &str, size| {
+        world.says(client, &request(from, size));
+        world.hears_xml(client).concat()
+    };
+    assert!(asks(gateway, GATEWAY, 1_001).contains("<file-too-large"));
+    for from in [GATEWAY, &zoe, &format!("max@{GATEWAY}")] {
+        assert!(asks(gateway, from, 1_000).contains("<slot"), "{from}");
+    }
+    // The host has left memory after each request, so the sum comes from the store.
+    assert!(asks(gateway, &zoe, 1).contains("<retry"));
+    assert!(asks(second, other, 1_000).contains("<slot"));
+    world.now.0 += 31 * DAY;
+    world.says(gateway, &request(&zoe, 1_000));
+    assert!(world.hears_xml(gateway).concat().contains("<slot"));
+}
+
+#[test]
+fn simultaneous_requests_of_a_component_do_not_exceed_its_quota() {
+    let mut world = world();
+    world.options.components.push(Component { name: GATEWAY.into(), ..Component::default() });
+    let gateway = world.connect_component(GATEWAY);
+    world.store_waits();
+    (0..5).for_each(|_| world.says(gateway, &request(GATEWAY, 1_000)));
+    world.store_answers();
+    let answers = world.hears_xml(gateway).concat();
+    assert_eq!((answers.matches("<slot").count(), answers.matches("<retry").count()), (3, 2));
+}
+
+#[test]
+fn a_privileged_component_uses_the_quota_of_the_user_that_it_acts_for() {
+    let mut world = world();
+    let mut component = Component { name: GATEWAY.into(), ..Component::default() };
+    component.rights.requests.insert("urn:xmpp:http:upload:0".into(), Access::Get);
+    world.options.components.push(component);
+    let (gateway, juliet) = (world.connect_component(GATEWAY), world.enter("juliet@capulet.lit/balcony"));
+    let inner = request("juliet@capulet.lit", 1_000);
+    let privileged = format!(
+        "<iq id='p' type='get' from='{GATEWAY}' to='juliet@capulet.lit'>\
+         <privileged_iq xmlns='urn:xmpp:privilege:2'>{inner}</privileged_iq></iq>"
+    );
+    (0..2).for_each(|_| world.says(gateway, &privileged));
+    assert_eq!(world.hears_xml(gateway).concat().matches("<slot").count(), 2);
+    assert!(asks(&mut world, juliet, "1", "").contains("<retry"));
 }
