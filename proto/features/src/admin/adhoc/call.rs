@@ -71,7 +71,8 @@ impl Call {
         Self { iq: iq.clone(), node, session: session_id(env, iq), domain: domain.to_owned() }
     }
 
-    /// The second step: this client was asked for the form of this command lately, and has not completed it.
+    /// The second step: this client was asked for the form of this command lately, and has not completed it. A host keeps no
+    /// sessions and accepts any id. That grants nothing, because each step checks the permission.
     pub(super) fn resume(
         cx: &Cx<'_, '_, impl Responder>,
         iq: &Stanza,
@@ -79,7 +80,9 @@ impl Call {
         domain: &str,
         id: &str,
     ) -> Result<Self, StanzaError> {
-        let client = cx.sid.and_then(|sid| cx.session.account()?.resource(sid));
+        let call = Self { iq: iq.clone(), node, session: id.to_owned(), domain: domain.to_owned() };
+        let Some(account) = cx.session.account() else { return Ok(call) };
+        let client = cx.sid.and_then(|sid| account.resource(sid));
         let open = client.and_then(|client| client.features.get::<OpenCommands>());
         let command = open.and_then(|open| open.0.iter().find(|it| it.session == id && it.node == node));
         let command = command.ok_or_else(|| bad("bad-sessionid").text("This form is not open any more."))?;
@@ -87,7 +90,7 @@ impl Call {
             let error = Condition::NotAllowed.text("This form was open for too long.");
             return Err(error.detail("session-expired", ns::COMMANDS));
         }
-        Ok(Self { iq: iq.clone(), node, session: id.to_owned(), domain: domain.to_owned() })
+        Ok(call)
     }
 
     /// The domain that is administered.

@@ -1,5 +1,7 @@
 //! Commands that report on accounts in use (XEP-0133 §4.9, §4.10). They ask the session of each account.
 
+use std::collections::BTreeSet;
+
 use jid::BareJid;
 use minidom::Element;
 use muster_proto::authorization::Scope;
@@ -14,7 +16,7 @@ use muster_proto::store::{Key, Query, Reply, collection};
 use muster_proto::xml::{Build, el};
 
 use super::call::Call;
-use super::{Command, accounts, bad};
+use super::{ACCOUNT_FIELDS, Command, accounts, bad};
 use crate::account::last_activity;
 
 /// Accounts whose last login is told at once.
@@ -26,11 +28,12 @@ pub(super) struct LastLogin;
 /// Tells about one account.
 pub(super) struct Statistics;
 
-/// An account's answer to a session of its server (see [`ns::ACCOUNT`]): last login, clients.
+/// Reports the last login and the clients of an account (see [`ns::ACCOUNT`]). The request comes from the session of a local
+/// administrator, or from the host on behalf of an administrator at another server.
 pub(super) fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
-    let domain = cx.env.options.domain(cx.session.address.domain().as_str());
-    let asks = iq.from.as_ref().map(jid::Jid::to_bare).zip(domain);
-    if !asks.is_some_and(|(from, domain)| cx.env.options.administers(&from, &domain.name)) {
+    let (options, domain) = (cx.env.options, cx.session.address.domain().as_str());
+    let may_ask = |from: &jid::Jid| options.is_server(from) || options.administers(&from.to_bare(), domain);
+    if !iq.from.as_ref().is_some_and(may_ask) {
         return Answer::Error(Condition::ServiceUnavailable.into());
     }
     if !cx.session.exists {
@@ -144,11 +147,21 @@ impl<M: Responder> Command<M> for Statistics {
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let form = Form::new(FormKind::Form, ns::ADMIN).title("Getting User Statistics");
         let account = Field::new(FieldKind::JidSingle, "accountjid").label("The Jabber ID for statistics");
-        Some(form.instructions("Fill out this form to gather user statistics.").field(account.required()))
+        // XEP-0133 §4.10 names the first field. Some clients fill in the second one, as in the other commands.
+        let alternative = Field::new(FieldKind::JidMulti, "accountjids").label("Or enter it here");
+        Some(
+            form.instructions("Fill out this form to gather user statistics.")
+                .field(account)
+                .field(alternative),
+        )
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let account = accounts::account_in(&call, form)?;
+        let named = ACCOUNT_FIELDS.into_iter().flat_map(|var| form.values(var)).filter(|jid| !jid.is_empty());
+        let named = named.map(|jid| call.account(&jid::Jid::new(jid).map_err(|_| bad("bad-payload"))?));
+        let mut named = named.collect::<Result<BTreeSet<_>, _>>()?;
+        let account = named.pop_first().filter(|_| named.is_empty());
+        let account = account.ok_or_else(|| bad("bad-payload").text("Please name exactly one account."))?;
         let count = |name| Query::Count(Key::new(name, account.as_str()));
         let (contacts, waiting) = (count(collection::ROSTER), count(collection::OFFLINE));
         ask(&account.clone(), cx.session, cx.env, cx.out, move |told, _, _, out| {

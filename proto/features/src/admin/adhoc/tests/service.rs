@@ -122,7 +122,13 @@ fn the_last_log_in_and_the_clients_of_an_account_are_told() {
         told(&mut office, "get-user-lastlogin", "accountjids", "lastlogin"),
         std::slice::from_ref(&at)
     );
-    assert_eq!(told(&mut office, "user-stats", "accountjid", "onlineresources"), ["balcony"]);
+    for var in ACCOUNT_FIELDS {
+        assert_eq!(told(&mut office, "user-stats", var, "onlineresources"), ["balcony"]);
+    }
+    for accounts in [&[][..], &["juliet@capulet.lit", TYBALT]] {
+        let answer = office.runs(&format!("{ADMIN}user-stats"), &[("accountjids", accounts)]);
+        assert_eq!(conditions(&answer), ["bad-request", "bad-payload"]);
+    }
     office.world.closes(juliet);
     office.world.now = Timestamp(office.world.now.0 + 60_000);
     assert_eq!(told(&mut office, "get-user-lastlogin", "accountjids", "lastlogin"), [at]);
