@@ -33,6 +33,11 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("proto/src/session/", "CARBONS carbons", "an unacknowledged copy is delivered again as its original"),
     ("proto/src/session/guests.rs", "PUSH", "guests must not reach other servers through an app server"),
     (
+        "proto/src/pubsub/private.rs",
+        "BOOKMARKS STORAGE_BOOKMARKS bookmarks",
+        "the rule applies while stored nodes are decoded, where no hook runs",
+    ),
+    (
         "proto/src/pubsub/",
         "CAPS HINTS",
         "capabilities select the receivers of events, which no server stores",

@@ -52,13 +52,14 @@ features! {
         carbons: Carbons;
         pubsub: Pep, PublishSubscribe;
         avatars: AvatarConversion;
-        bookmarks: Bookmarks;
         client_state: ClientState;
         client_access: ClientAccess;
         privileges: PrivilegedEntity, Delegation;
         push: Push;
         last_activity: LastActivity;
         reports: Reports;
+        conversion;
+        bookmarks: Bookmarks;
         vcard: Vcard;
         vcard4: Vcard4;
         private: Private;

@@ -17,7 +17,7 @@ use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Write, collection};
 
 pub use budgets::Budgets;
-pub use registry::{Event, Features, Filter, HookPoint, Hooks, NodeHooks, Verdict};
+pub use registry::{Event, Features, Filter, HookPoint, Hooks, NodeChange, NodeHooks, Verdict};
 pub use responder::{AccountOrService, Handler, Requests, Responder};
 pub use room::{RelayRule, RoomCx, RoomEvent, RoomFilter, RoomHookPoint};
 pub use state::{FeatureChange, State, States};

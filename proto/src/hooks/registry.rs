@@ -12,7 +12,7 @@ use crate::accounts::Revocation;
 use crate::events::Receiver;
 use crate::form::Form;
 use crate::host::Host;
-use crate::machine::{Env, Out};
+use crate::machine::Env;
 use crate::options::Domain;
 use crate::session::{Item, Resource, Session};
 use crate::stanza::{IqType, Kind, Stanza, StanzaError};
@@ -126,23 +126,32 @@ type HidesPresence = Box<dyn Fn(&Session, &BareJid) -> bool + Send + Sync>;
 type DiscoForm = Box<dyn Fn(&Domain) -> Option<Form> + Send + Sync>;
 type OnBind = Box<dyn Fn(&mut Cx<'_, '_>, &Element) -> Option<Element> + Send + Sync>;
 type StreamFeature = Box<dyn Fn(&Domain, &Env<'_>) -> Option<Element> + Send + Sync>;
-type Interceptor = fn(&mut Cx<'_, '_>, &Stanza) -> Option<Answer>;
 type OnExternal = fn(&Env<'_>, &mut Budgets, &mut Stanza) -> Verdict;
 type OnComponentOpened = fn(&Env<'_>, &str) -> Vec<Stanza>;
 type IndexItem = fn(&Session, &Element, &Env<'_>) -> Option<Write>;
-type OnPublish = fn(&mut Cx<'_, '_>, &Stanza, &Element) -> Result<Answer, StanzaError>;
 
 /// The hooks of one personal eventing node (XEP-0163), at every account.
 #[derive(Clone, Copy, Default)]
 pub struct NodeHooks {
-    /// Answers the user's own request for the items. `None`: the node answers.
-    pub read: Option<Interceptor>,
-    /// Handles the user's own `<publish/>` element in place of the node.
-    pub publish: Option<OnPublish>,
     /// Returns a write that is stored together with the newest item, if everybody may read the node.
     pub index: Option<IndexItem>,
-    /// Runs after a change of the items is stored.
-    pub changed: Option<fn(&mut Session, &Env<'_>, &mut Out<Session>)>,
+    /// Returns a write that is stored together with the deletion of the node of this account.
+    pub deleted: Option<fn(&BareJid) -> Write>,
+    /// Sends the last item to a client of the user, in place of the node.
+    pub last_item: Option<fn(&mut Cx<'_, '_>, u64)>,
+    /// Runs after a change is stored.
+    pub changed: Option<fn(&mut Cx<'_, '_>, NodeChange)>,
+}
+
+/// The kind of change of a personal eventing node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeChange {
+    /// The node has new items, which may have replaced others.
+    Published,
+    /// Items were removed, or the node was deleted.
+    Removed,
+    /// The configuration or the affiliations have changed.
+    Configured,
 }
 
 /// A request: where it is sent to, whether it reads or writes, the payload's namespace and name.

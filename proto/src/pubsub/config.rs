@@ -133,6 +133,9 @@ pub struct Config {
     /// At a service: the owner whose quota the node uses. At first this is the user who created the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub creator: Option<BareJid>,
+    /// Only the user of the account can use the node. [`Config::for_node`] derives this from its name.
+    #[serde(skip)]
+    pub is_private: bool,
 }
 
 impl Default for Config {
@@ -167,6 +170,7 @@ impl Default for Config {
             temporary_subscriptions: false,
             refuses_subscriptions: false,
             creator: None,
+            is_private: false,
         }
     }
 }
@@ -326,7 +330,7 @@ impl Config {
             let error = error.detail("unsupported-access-model", ns::PUBSUB_ERRORS);
             return Err(error.text("Contacts can only be let in at an account, not at this service."));
         }
-        Ok(self)
+        Ok(self.restricted())
     }
 
     /// Sets one field; `false` if the server does not know it. A field without a value clears a text or a list.
@@ -389,7 +393,7 @@ impl Config {
         }
         wanted.items_max = self.items_max.max(wanted.items_max);
         // The forms ignore the order of groups, and show defaults as values.
-        if is_known && (wanted == *self || wanted.form() == self.form()) {
+        if self.is_private || is_known && (wanted == *self || wanted.form() == self.form()) {
             return Ok(());
         }
         let error = StanzaError::from(Condition::Conflict).detail("precondition-not-met", ns::PUBSUB_ERRORS);

@@ -11,7 +11,7 @@ use super::notify::{self, Notifications};
 use super::quota::{fits, fits_others};
 use super::rights::error;
 use super::{last, removal, watch};
-use crate::hooks::{Cx, NodeHooks};
+use crate::hooks::{Cx, NodeChange, NodeHooks};
 use crate::machine::{Env, Out, store_error};
 use crate::stanza::{Condition, StanzaError};
 use crate::store::Write;
@@ -54,9 +54,8 @@ pub fn edit<C: NodeContainer>(
     let mut change = Change { node: edit.node.clone(), removed: edit.retracted, ..Change::default() };
     change.config = known.is_none().then(|| node.config.clone());
     let mut writes = vec![];
-    let hooks = if cx.session.is_service() { NodeHooks::default() } else { cx.env.features.node(&edit.node) };
     if let (Some(account), Some(index), Some((_, Some(newest))), Access::Open) =
-        (cx.session.account(), hooks.index, edit.published.last(), &node.config.access)
+        (cx.session.account(), hooks_of(cx, &edit.node).index, edit.published.last(), &node.config.access)
     {
         writes.extend(index(account, newest, cx.env));
     }
@@ -91,9 +90,6 @@ pub fn edit<C: NodeContainer>(
             if let Some(publisher) = publisher {
                 watch::start(session, &edit.node, Some(&publisher), env, out);
             }
-            if let (Some(changed), Some((account, out))) = (hooks.changed, session.account_mut(out)) {
-                changed(account, env, out);
-            }
         }
     });
 }
@@ -101,12 +97,27 @@ pub fn edit<C: NodeContainer>(
 /// The ids of the items that a publication removes, because they have expired or the node is full (§7.1.2.5).
 fn evictions(node: &Node, edit: &Edit, now: u64) -> Result<Vec<String>, StanzaError> {
     let ids: Vec<_> = edit.published.iter().map(|(id, _)| id.as_str()).collect();
-    let evicted = if ids.is_empty() { vec![] } else { node.evicted_by(&ids, now) };
-    let is_lost = |item: &Item| evicted.contains(&item.id) && !edit.retracted.contains(&item.id);
-    if node.config.when_full == WhenFull::Reject && node.current(now).iter().any(is_lost) {
+    let evicted = if ids.is_empty() { vec![] } else { node.evicted_by(&ids, &edit.retracted, now) };
+    let is_lost = |item: &Item| evicted.contains(&item.id);
+    let is_full = || ids.len() > node.config.items_max || node.current(now).iter().any(is_lost);
+    if node.config.when_full == WhenFull::Reject && is_full() {
         return Err(error(Condition::Conflict, "node-full", "This node is full. Remove an item first."));
     }
     Ok(evicted)
+}
+
+/// The hooks of a node. Only nodes of accounts have any.
+fn hooks_of<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &str) -> NodeHooks {
+    if cx.session.is_service() { NodeHooks::default() } else { cx.env.features.node(node) }
+}
+
+/// The kind of a change for [`NodeHooks::changed`]. `None`: it concerns only subscriptions.
+fn kind_of(change: &Change) -> Option<NodeChange> {
+    match () {
+        () if !change.added.is_empty() => Some(NodeChange::Published),
+        () if change.is_deleted || !change.removed.is_empty() => Some(NodeChange::Removed),
+        () => (change.config.is_some() || !change.members.is_empty()).then_some(NodeChange::Configured),
+    }
 }
 
 /// Checks that a new node and new items fit into the quota of their publisher.
@@ -160,6 +171,9 @@ pub(super) fn save<C: NodeContainer>(
     }
     // The content is written first, because an index entry without content would be an unreadable item.
     writes.extend(change.writes(cx.session.key_owner()));
+    let hooks = hooks_of(cx, &change.node);
+    writes.extend(hooks.deleted.filter(|_| change.is_deleted).map(|write| write(cx.session.address())));
+    let changed = hooks.changed.zip(kind_of(&change));
     let none = Nodes::default();
     let undo = cx.session.nodes().unwrap_or(&none).undo(&change);
     let creator = |change: &Change| change.config.as_ref().and_then(|config| config.creator.clone());
@@ -174,7 +188,13 @@ pub(super) fn save<C: NodeContainer>(
         if let Some(creator) = new_creator {
             removal::check_creator(creator, last::RETRIES_MAX, out);
         }
-        let Err(error) = reply else { return then(session, Ok(()), env, out) };
+        let Err(error) = reply else {
+            then(session, Ok(()), env, out);
+            if let (Some((changed, kind)), Some((account, out))) = (changed, session.account_mut(out)) {
+                changed(&mut Cx::of_account(account, env, out), kind);
+            }
+            return;
+        };
         let rights = |change: Change| Change { removed: vec![], added: vec![], last: None, ..change };
         let is_undone = version(session, &change.node) == after;
         let (rights, indexes) = if is_undone {

@@ -6,7 +6,7 @@ use jid::Jid;
 use minidom::Element;
 
 use super::container::NodeContainer;
-use super::nodes::{Item, Node, content};
+use super::nodes::{Item, content};
 use super::requests::{not_found, sender};
 use super::rights::may_read;
 use crate::form::wrong;
@@ -14,7 +14,6 @@ use crate::hooks::{Answer, Cx};
 use crate::machine::{Env, Out, store_error};
 use crate::ns;
 use crate::options::RemoteKind;
-use crate::session::Session;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Query, Reply};
 use crate::xml::{self, Build, el, writer};
@@ -39,13 +38,6 @@ pub(super) fn read<C: NodeContainer>(
     request: &Element,
 ) -> Result<Answer, StanzaError> {
     let name = super::requests::named(request, "node")?;
-    if let Some(read) = cx.env.features.node(&name).read
-        && cx.session.is_user(sender(iq)?)
-        && let Some((session, out)) = cx.session.account_mut(cx.out)
-        && let Some(answer) = read(&mut Cx { sid: cx.sid, ..Cx::of_account(session, cx.env, out) }, iq)
-    {
-        return Ok(answer);
-    }
     let node = cx.session.nodes().and_then(|nodes| nodes.get(&name));
     let node = node.ok_or_else(|| not_found(&name))?;
     may_read(cx.session, cx.env, node, sender(iq)?)?;
@@ -142,16 +134,6 @@ impl Contents {
     pub fn elements(&self) -> impl Iterator<Item = Element> {
         self.0.iter().map(|(item, content)| element(item, content))
     }
-
-    /// The ids of the items.
-    pub fn ids(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(|(item, _)| item.id.as_str())
-    }
-
-    /// The payload of the item with this id.
-    pub fn payload(&self, id: &str) -> Option<Element> {
-        xml::parse(&self.0.iter().find(|(item, _)| item.id == id)?.1)
-    }
 }
 
 /// Reads the content of items, and continues with it.
@@ -190,10 +172,4 @@ fn element(item: &Item, content: &[u8]) -> Element {
         .with("id", item.id.clone())
         .with_some("publisher", item.by.as_ref().map(|by| by.as_str()))
         .children_of(xml::parse(content))
-}
-
-/// All current items of a node of this account, for a conversion.
-pub fn all(session: &Session, env: &Env<'_>, node: &str) -> Option<Vec<Item>> {
-    let node: &Node = session.nodes()?.get(node)?;
-    Some(node.current(env.now.0).to_vec())
 }

@@ -114,6 +114,10 @@ pub fn welcome_contact(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 /// Sends a client the last items of the nodes that it wants. `moment` is the least setting with which a node sends them.
 pub fn to_client(cx: &mut Cx<'_, '_>, client: &Jid, wanted: &[String], moment: SendLast) {
     let wanted: BTreeSet<_> = wanted.iter().map(String::as_str).collect();
+    if let Some(sid) = cx.session.resources.iter().find(|it| it.jid == *client).map(|it| it.sid) {
+        let features = cx.env.features;
+        wanted.iter().filter_map(|name| features.node(name).last_item).for_each(|send| send(cx, sid));
+    }
     let is_wanted = |name: &str, node: &Node| wanted.contains(name) && !is_subscribed(node, client);
     let names = select(cx.session, moment, is_wanted);
     send(cx.session, names, client, Basis::Interest, cx.env, cx.out);

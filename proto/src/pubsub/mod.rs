@@ -21,6 +21,7 @@ pub mod notify;
 mod options;
 pub mod owner;
 mod ownership;
+mod private;
 pub mod quota;
 pub mod remote;
 mod removal;
@@ -32,27 +33,16 @@ pub mod watch;
 
 use jid::Jid;
 
-use crate::hooks::{Answer, Cx};
-use crate::stanza::Stanza;
+use crate::hooks::Cx;
 
 pub use self::config::{Access, Config, SendLast};
 pub use self::container::NodeContainer;
 pub use self::discovery::{info, items_of, visible};
 pub use self::edit::{Edit, edit};
-pub use self::items::{all, contents};
 pub use self::machine::PubsubNode;
-pub use self::nodes::{ITEMS_MAX, Nodes, content};
+pub use self::nodes::{ITEMS_MAX, Node, Nodes, content};
 pub use self::notify::tell_own_clients;
 pub(crate) use self::removal::{forget, unindex};
-
-/// Answers a request again, after a conversion has made the node.
-pub fn answer_again(cx: &mut Cx<'_, '_>, iq: &Stanza) {
-    match requests::read(cx, iq) {
-        Ok(Answer::Result(result)) => cx.out.route(iq.result(result.as_ref())),
-        Ok(Answer::Error(error)) | Err(error) => cx.out.refuse(iq, error),
-        Ok(Answer::Later) => {}
-    }
-}
 
 /// Whether an address may read a node of this account.
 pub fn is_readable(cx: &Cx<'_, '_>, node: &str, who: &Jid) -> bool {

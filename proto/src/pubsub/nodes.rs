@@ -67,6 +67,7 @@ pub enum Subscription {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Nodes {
+    #[serde(deserialize_with = "super::private::nodes")]
     nodes: BTreeMap<String, Node>,
     /// By creator; an account's own nodes have none.
     used: BTreeMap<String, StorageUsage>,
@@ -192,6 +193,7 @@ impl State for Nodes {
         let mut all = Self::default();
         for (name, mut node) in nodes {
             node.items.sort_by_key(|item| item.at);
+            node.config = node.config.for_node(&name);
             all.count(&name, &node, true);
             all.nodes.insert(name, node);
         }
@@ -400,7 +402,7 @@ impl Node {
     fn apply(&mut self, change: Change) {
         self.version += 1;
         if let Some(config) = change.config {
-            self.config = config;
+            self.config = config.for_node(&change.node);
         }
         for (jid, affiliation) in change.members {
             set(&mut self.members, jid, affiliation);
@@ -443,11 +445,11 @@ impl Node {
         self.current(now).last()
     }
 
-    /// The ids of the items that go when these are published.
-    pub fn evicted_by(&self, published: &[&str], now: u64) -> Vec<String> {
+    /// The ids of the further items that are removed when these are published and retracted.
+    pub fn evicted_by(&self, published: &[&str], retracted: &[String], now: u64) -> Vec<String> {
         let old = self.items.len() - self.current(now).len();
         let published: BTreeSet<&str> = published.iter().copied().collect();
-        let stays = |item: &&Item| !published.contains(item.id.as_str());
+        let stays = |item: &&Item| !published.contains(item.id.as_str()) && !retracted.contains(&item.id);
         let surplus = (self.items.iter().filter(stays).count() + published.len())
             .saturating_sub(self.config.items_max)
             .max(self.items[..old].iter().filter(stays).count());

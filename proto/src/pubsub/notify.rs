@@ -246,17 +246,13 @@ impl Notifications {
     }
 }
 
-/// Notifies the user's clients of an item that is a conversion of others.
-pub fn tell_own_clients(
-    session: &mut Session,
-    node: &str,
-    id: &str,
-    content: Element,
-    env: &Env<'_>,
-    out: &mut Out<Session>,
-) {
-    let event = message(session, &Config::default(), &item(node, Some(id), None, Some(content)));
-    Notifications { events: vec![event], ..Notifications::default() }.send(session, env, out);
+/// Notifies clients of the user of an item that is a conversion of others: the client `sid`, or all.
+pub fn tell_own_clients(cx: &mut Cx<'_, '_>, sid: Option<u64>, node: &str, id: &str, content: Element) {
+    let event = message(cx.session, &Config::default(), &item(node, Some(id), None, Some(content)));
+    let clients = cx.session.available().filter(|client| sid.is_none_or(|sid| sid == client.sid));
+    for (sid, jid) in clients.map(|client| (client.sid, client.jid.clone())).collect::<Vec<_>>() {
+        cx.deliver(sid, event.clone().with_to(jid));
+    }
 }
 
 /// Drops an event that claims to come from the account itself but comes from a client.

@@ -104,7 +104,7 @@ fn create<C: NodeContainer>(
     let node = if is_unnamed { random.clone() } else { named(request, "node")? };
     let is_instant = is_unnamed || request.attr(service::INSTANT).is_some();
     require_leaf(request.attr("type"))?;
-    let config = new_config(cx, iq, form_in(pubsub, "configure")?.as_ref())?;
+    let config = new_config(cx, iq, form_in(pubsub, "configure")?.as_ref())?.for_node(&node);
     if cx.session.nodes().is_some_and(|nodes| nodes.get(&node).is_some()) {
         if is_instant && cx.session.is_service() {
             cx.out.route(service::create_instant(iq, pubsub, &random));
@@ -130,12 +130,6 @@ fn publish<C: NodeContainer>(
     request: &Element,
 ) -> Result<Answer, StanzaError> {
     let node = named(request, "node")?;
-    if let Some(publish) = cx.env.features.node(&node).publish
-        && cx.session.is_user(sender(iq)?)
-        && let Some((session, out)) = cx.session.account_mut(cx.out)
-    {
-        return publish(&mut Cx { sid: cx.sid, ..Cx::of_account(session, cx.env, out) }, iq, request);
-    }
     let options = form_in(pubsub, "publish-options")?;
     let config = match cx.session.nodes().and_then(|nodes| nodes.get(&node)) {
         Some(known) => {
@@ -144,7 +138,7 @@ fn publish<C: NodeContainer>(
             known.config.clone()
         }
         None => {
-            let config = new_config(cx, iq, options.as_ref())?;
+            let config = new_config(cx, iq, options.as_ref())?.for_node(&node);
             // Unknown options are refused here as well.
             options.map_or(Ok(()), |options| config.meets(&options))?;
             config

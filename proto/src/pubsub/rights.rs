@@ -51,6 +51,7 @@ pub(super) fn affiliation<C: NodeContainer>(
     let who = who.to_bare();
     match is_implicit_owner(session, env, node, &who) {
         true => Affiliation::Owner,
+        false if node.config.is_private => Affiliation::None,
         false => node.members.get(&who).copied().unwrap_or_default(),
     }
 }

@@ -1,25 +1,34 @@
 //! Bookmarks (XEP-0402): each is an item of a private node. Older clients keep them as one element, in private XML (XEP-0049) or in a
-//! node of its own (XEP-0048 §3.1). They read and change the same items.
+//! node of its own (XEP-0048 §3.1). That element is a view of the same items: see [`super::conversion`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use jid::{BareJid, Jid};
 use minidom::Element;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, NodeHooks, Spec};
-use muster_proto::machine::{Env, Out, store_error};
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Handler, Hooks, NodeChange, NodeHooks, Spec};
 use muster_proto::ns;
-use muster_proto::pubsub::{self, Access, Config, Edit, ITEMS_MAX, Nodes, SendLast};
-use muster_proto::session::Session;
-use muster_proto::stanza::{Condition, Stanza, StanzaError};
-use muster_proto::store::{Query, Reply};
-use muster_proto::xml::{self, Build, el};
+use muster_proto::pubsub::{self, Config, Edit, requests};
+use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
+use muster_proto::store::{Query, Write};
+use muster_proto::xml::{Build, el};
 
+use super::conversion::{self, Snapshot, Source, node, to_xml, with_children};
 use super::private;
+use crate::is_own;
 use crate::server::interests;
 
 /// The id of the item that has all bookmarks of older clients (XEP-0223 §3).
 const OLDER_ITEM: &str = "current";
-/// The maximum bytes of extensions in the bookmarks that an older client changes at once. All exist as trees meanwhile.
-const EXTENSIONS_BYTES_MAX: usize = 64 * 1024;
+/// The attributes and the children of a bookmark that both formats have.
+const ATTRIBUTES: [&str; 2] = ["name", "autojoin"];
+const CHILDREN: [&str; 2] = ["nick", "password"];
+/// Bytes of bookmarks that are read for one point of `limits.work_per_minute_max`.
+const BYTES_PER_POINT: usize = 64 * 1024;
+
+const SOURCE: Source = Source {
+    document: |account| Query::Field(private::key(account.as_str()), private::field(&empty())),
+    nodes: &[ns::BOOKMARKS],
+};
 
 /// XEP-0402.
 pub struct Bookmarks;
@@ -37,211 +46,273 @@ impl Feature for Bookmarks {
             "urn:xmpp:bookmarks-conversion:0",
         ];
         hooks.announce(AddressKind::Account, &conversions);
+        hooks.intercept_iq(Handler { at_session: intercept, at_host: |_, _| None });
+        let deleted: fn(&BareJid) -> Write = |account| document(account, &empty());
         let none = NodeHooks::default();
-        hooks.node(ns::BOOKMARKS, NodeHooks { read: Some(convert_stored), changed: Some(changed), ..none });
-        hooks.node(
-            ns::STORAGE_BOOKMARKS,
-            NodeHooks { read: Some(answer_older), publish: Some(publish_older), ..none },
-        );
+        hooks.node(ns::BOOKMARKS, NodeHooks { deleted: Some(deleted), changed: Some(changed), ..none });
+        hooks.node(ns::STORAGE_BOOKMARKS, NodeHooks { last_item: Some(send_last_item), ..none });
     }
+}
+
+fn empty() -> Element {
+    el("storage", ns::STORAGE_BOOKMARKS)
 }
 
 /// Whether this is the element that older clients keep bookmarks in.
-pub fn is_storage(element: &Element) -> bool {
+pub(super) fn is_storage(element: &Element) -> bool {
     element.is("storage", ns::STORAGE_BOOKMARKS)
 }
 
-/// Whether two bookmarks say the same, whatever their order of attributes.
-fn is_same(one: &Element, other: &Element) -> bool {
-    let says = |bookmark: &Element| {
-        let attributes = ["name", "autojoin"].map(|name| bookmark.attr(name).unwrap_or_default().to_owned());
-        let children = ["nick", "password"].map(|name| {
-            bookmark.children().find(|child| child.name() == name).map(Element::text).unwrap_or_default()
-        });
-        (attributes, children)
-    };
-    says(one) == says(other)
-}
-
-/// A bookmark in the other namespace. Only the new form has extensions.
-fn convert(bookmark: &Element, to: &'static str, extensions: Option<&Element>) -> Element {
-    let text = |name: &'static str| {
-        let child = bookmark.children().find(|child| child.name() == name);
-        child.map(|child| el(name, to).text_of(child.text()))
-    };
-    el("conference", to)
-        .with_some("name", bookmark.attr("name"))
-        .with_some("autojoin", bookmark.attr("autojoin"))
-        .children_of(text("nick"))
-        .children_of(text("password"))
-        .children_of(extensions.cloned())
-}
-
-/// Goes on with the bookmarks of the node as the element of older clients, and with what else the stored element has.
-fn collect<F>(cx: &mut Cx<'_, '_>, stored: Element, then: F)
-where
-    F: FnOnce(&mut Session, Result<Element, StanzaError>, &Env<'_>, &mut Out<Session>) + Send + 'static,
-{
-    let Some(items) = pubsub::all(cx.session, cx.env, ns::BOOKMARKS) else {
-        return then(cx.session, Ok(stored), cx.env, cx.out);
-    };
-    pubsub::contents(cx, ns::BOOKMARKS, items, move |session, found, env, out| {
-        let bookmark = |item: Element| {
-            let bookmark = convert(item.children().next()?, ns::STORAGE_BOOKMARKS, None);
-            Some(bookmark.with_some("jid", item.attr("id")))
-        };
-        let others = stored.children().filter(|child| child.name() != "conference").cloned();
-        let storage = found.map(|found| {
-            el("storage", ns::STORAGE_BOOKMARKS)
-                .children_of(found.elements().filter_map(bookmark))
-                .children_of(others)
-        });
-        then(session, storage, env, out);
-    });
-}
-
-/// Answers a request for private XML.
-pub fn answer_private(cx: &mut Cx<'_, '_>, iq: Stanza, stored: Element) {
-    collect(cx, stored, move |_, storage, _, out| match storage {
-        Ok(storage) => out.route(iq.result(Some(&el("query", ns::PRIVATE).child(storage)))),
-        Err(error) => out.refuse(&iq, error),
-    });
-}
-
-/// Goes on with the whole element of older clients.
-fn collect_all<F>(cx: &mut Cx<'_, '_>, then: F)
-where
-    F: FnOnce(&mut Session, Result<Element, StanzaError>, &Env<'_>, &mut Out<Session>) + Send + 'static,
-{
-    let storage = el("storage", ns::STORAGE_BOOKMARKS);
-    let query = Query::Field(private::key(cx.session.address.as_str()), private::field(&storage));
-    cx.out.ask(query, move |session, reply, env, out| match reply {
-        Ok(reply) => {
-            let stored = match reply {
-                Reply::Document(Some(stored)) => xml::parse(&stored),
-                _ => None,
-            };
-            collect(&mut Cx::of_account(session, env, out), stored.unwrap_or(storage), then);
-        }
-        Err(error) => then(session, Err(store_error(&error)), env, out),
-    });
-}
-
-/// Answers a request for the node of older clients, which has one item (XEP-0048 §3.1).
-fn answer_older(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<Answer> {
-    let iq = iq.clone();
-    collect_all(cx, move |_, storage, _, out| match storage {
-        Ok(storage) => {
-            let item = el("item", ns::PUBSUB).with("id", OLDER_ITEM).child(storage);
-            let items = el("items", ns::PUBSUB).with("node", ns::STORAGE_BOOKMARKS).child(item);
-            out.route(iq.result(Some(&el("pubsub", ns::PUBSUB).child(items))));
-        }
-        Err(error) => out.refuse(&iq, error),
-    });
-    Some(Answer::Later)
-}
-
-/// An older client publishes its element.
-///
-/// # Errors
-/// `bad-request` if there is no such element.
-fn publish_older(cx: &mut Cx<'_, '_>, iq: &Stanza, request: &Element) -> Result<Answer, StanzaError> {
-    let storage = request.children().flat_map(Element::children).find(|child| is_storage(child));
-    let storage = storage.ok_or_else(|| Condition::BadRequest.text("The item has no bookmarks."))?;
-    private::keep_bookmarks(cx, storage.clone(), iq.clone());
-    Ok(Answer::Later)
-}
-
-/// The bookmarks have changed: the user's older clients are told.
-fn changed(session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
-    if !interests::is_wanted(session, ns::STORAGE_BOOKMARKS) {
-        return;
+/// The write that stores the element of older clients.
+fn document(account: &BareJid, storage: &Element) -> Write {
+    let (key, field) = (private::key(account.as_str()), private::field(storage));
+    match storage.children().next() {
+        Some(_) => Write::SetField(key, field, to_xml(storage)),
+        None => Write::RemoveField(key, field),
     }
-    collect_all(&mut Cx::of_account(session, env, out), |session, storage, env, out| {
-        if let Ok(storage) = storage {
-            pubsub::tell_own_clients(session, ns::STORAGE_BOOKMARKS, OLDER_ITEM, storage, env, out);
-        }
-    });
 }
 
-/// Replaces the items of the node by those of an older client's element. Only differences are written.
-pub fn replace(
+/// The room of a child of that element. `None`: the child is something else, for example the bookmark of a web page.
+fn room_of(child: &Element) -> Option<Jid> {
+    Jid::new(child.attr("jid").filter(|_| child.is("conference", ns::STORAGE_BOOKMARKS))?).ok()
+}
+
+/// The rooms that the node has, with the ids of their items.
+fn rooms<'a>(cx: &'a Cx<'_, '_>) -> impl Iterator<Item = (Jid, &'a str)> {
+    let items = node(cx.session, ns::BOOKMARKS).into_iter().flat_map(|node| &node.items);
+    items.filter_map(|item| Some((Jid::new(&item.id).ok()?, item.id.as_str())))
+}
+
+/// Whether two bookmarks agree in all that both formats can express.
+fn is_same(one: &Element, other: &Element) -> bool {
+    let shared = |bookmark: &Element| {
+        let text = |name| bookmark.get_child(name, &*bookmark.ns()).map(Element::text).unwrap_or_default();
+        let autojoin = matches!(bookmark.attr("autojoin"), Some("1" | "true"));
+        (bookmark.attr("name").unwrap_or_default().to_owned(), autojoin, CHILDREN.map(text))
+    };
+    shared(one) == shared(other)
+}
+
+/// A bookmark in the other format. It keeps what only its previous version in that format can express.
+fn convert(bookmark: &Element, to: &'static str, previous: Option<&Element>) -> Element {
+    let mut new = el("conference", to);
+    let is_shared = |child: &&Element| CHILDREN.iter().any(|name| child.is(*name, to));
+    for ((namespace, name), value) in previous.into_iter().flat_map(|previous| previous.attrs().iter()) {
+        if !ATTRIBUTES.contains(&name.as_str()) {
+            new.attrs_mut().insert(namespace.clone(), name.clone(), value.clone());
+        }
+    }
+    let text =
+        |name| bookmark.get_child(name, &*bookmark.ns()).map(|child| el(name, to).text_of(child.text()));
+    let others = previous.into_iter().flat_map(Element::children).filter(|child| !is_shared(child));
+    let new = ATTRIBUTES.into_iter().fold(new, |new, name| new.with_some(name, bookmark.attr(name)));
+    new.children_of(CHILDREN.into_iter().filter_map(text)).children_of(others.cloned())
+}
+
+/// The element of older clients: the bookmarks of the node, in the order and with the additions that such a client has stored.
+fn view(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Element {
+    let none = empty();
+    let stored = snapshot.document.as_ref().unwrap_or(&none);
+    if node(cx.session, ns::BOOKMARKS).is_none() {
+        return stored.clone();
+    }
+    let mut remaining: BTreeMap<_, _> = rooms(cx).collect();
+    let mut bookmark = |room: Jid, previous: Option<&Element>| {
+        let published = snapshot.payload(ns::BOOKMARKS, remaining.remove(&room)?)?;
+        Some(match previous.filter(|previous| is_same(previous, &published)) {
+            Some(previous) => previous.clone(),
+            None => convert(&published, ns::STORAGE_BOOKMARKS, previous).with("jid", room.as_str()),
+        })
+    };
+    let known = stored.children().filter_map(|child| match room_of(child) {
+        Some(room) => bookmark(room, Some(child)),
+        None => Some(child.clone()),
+    });
+    let known: Vec<_> = known.collect();
+    with_children(stored, known.into_iter().chain(rooms(cx).filter_map(|(room, _)| bookmark(room, None))))
+}
+
+/// Reads all bookmarks at the user's expense.
+fn load(
     cx: &mut Cx<'_, '_>,
-    storage: Element,
+    then: impl FnOnce(&mut Cx<'_, '_>, Result<Snapshot, StanzaError>) + Send + 'static,
+) {
+    let items = node(cx.session, ns::BOOKMARKS).into_iter().flat_map(|node| &node.items);
+    let points = items.map(|item| item.bytes).sum::<usize>() / BYTES_PER_POINT;
+    cx.session.charge_work(points as u64, cx.env);
+    let select = |cx: &Cx<'_, '_>| rooms(cx).map(|(_, id)| (ns::BOOKMARKS, id.to_owned())).collect();
+    conversion::read(cx, SOURCE, select, then);
+}
+
+/// Answers a request of an older client. `wrap` builds the payload of the result around its element.
+pub(super) fn read(cx: &mut Cx<'_, '_>, iq: &Stanza, wrap: fn(Element) -> Element) -> Answer {
+    let iq = iq.clone();
+    load(cx, move |cx, snapshot| match snapshot {
+        Ok(snapshot) => {
+            let payload = wrap(view(cx, &snapshot));
+            cx.out.route(iq.result(Some(&payload)));
+        }
+        Err(error) => cx.out.refuse(&iq, error),
+    });
+    Answer::Later
+}
+
+/// Replaces all bookmarks by the element of an older client, and answers its request with `result`.
+pub(super) fn write(cx: &mut Cx<'_, '_>, iq: &Stanza, storage: Element, result: Option<Element>) -> Answer {
+    let iq = iq.clone();
+    load(cx, move |cx, snapshot| match snapshot {
+        Ok(snapshot) => replace(cx, &snapshot, &storage, move |cx, saved| match saved {
+            Ok(()) => cx.out.route(iq.result(result.as_ref())),
+            Err(error) => cx.out.refuse(&iq, error),
+        }),
+        Err(error) => cx.out.refuse(&iq, error),
+    });
+    Answer::Later
+}
+
+/// Publishes and retracts the differences, and stores the element (XEP-0402 §5.3.2).
+fn replace(
+    cx: &mut Cx<'_, '_>,
+    snapshot: &Snapshot,
+    storage: &Element,
     then: impl FnOnce(&mut Cx<'_, '_>, Result<(), StanzaError>) + Send + 'static,
 ) {
-    let items = pubsub::all(cx.session, cx.env, ns::BOOKMARKS).unwrap_or_default();
-    pubsub::contents(cx, ns::BOOKMARKS, items, move |session, found, env, out| {
-        let mut cx = Cx::of_account(session, env, out);
-        let found = match found {
-            Ok(found) => found,
-            Err(error) => return then(&mut cx, Err(error)),
-        };
-        let wanted: Vec<_> = storage
-            .children()
-            .filter(|child| child.name() == "conference")
-            .filter_map(|child| Some((jid::Jid::new(child.attr("jid")?).ok()?.to_string(), child)))
-            .collect();
-        let mut edit = Edit { node: ns::BOOKMARKS.to_owned(), config: config(), ..Edit::default() };
-        edit.notifies_retract = true;
-        let (mut seen, mut kept) = (BTreeSet::new(), Vec::new());
-        for (id, bookmark) in wanted.iter().filter(|(id, _)| seen.insert(id.clone())) {
-            let old = found.payload(id);
-            if old.as_ref().is_none_or(|old| !is_same(old, bookmark)) {
-                let extensions = old.as_ref().and_then(|old| old.get_child("extensions", ns::BOOKMARKS));
-                extensions.iter().for_each(|it| xml::writer::element(it, ns::BOOKMARKS, &mut kept));
-                if kept.len() > EXTENSIONS_BYTES_MAX {
-                    let text = "These bookmarks have too much data of other apps. Change fewer at once.";
-                    return then(&mut cx, Err(Condition::PolicyViolation.text(text)));
-                }
-                edit.published.push((id.clone(), Some(convert(bookmark, ns::BOOKMARKS, extensions))));
-            }
+    let config = Config::default().for_node(ns::BOOKMARKS);
+    let mut edit = Edit { node: ns::BOOKMARKS.to_owned(), config, ..Edit::default() };
+    let (ids, mut wanted, mut bytes) = (rooms(cx).collect::<BTreeMap<_, _>>(), BTreeSet::new(), 0);
+    for (room, bookmark) in storage.children().filter_map(|child| Some((room_of(child)?, child))) {
+        let id = ids.get(&room).copied().unwrap_or(room.as_str());
+        let previous = snapshot.payload(ns::BOOKMARKS, id);
+        if !wanted.insert(room.clone()) || previous.as_ref().is_some_and(|old| is_same(old, bookmark)) {
+            continue;
         }
-        let ids = found.ids();
-        let gone = ids.filter(|id| !wanted.iter().any(|(wanted, _)| wanted == id));
-        edit.retracted = gone.map(ToOwned::to_owned).collect();
-        pubsub::edit(&mut cx, edit, move |session, saved, env, out| {
-            then(&mut Cx::of_account(session, env, out), saved);
-        });
+        // All changed bookmarks exist as trees at the same time, so a small request must not change many large ones.
+        bytes += previous.as_ref().map_or(0, |previous| to_xml(previous).len());
+        if bytes > cx.env.options.limits.stanza_bytes_max {
+            let text = "These bookmarks have too much data of other apps. Change fewer at once.";
+            return then(cx, Err(Condition::PolicyViolation.text(text)));
+        }
+        edit.published.push((id.to_owned(), Some(convert(bookmark, ns::BOOKMARKS, previous.as_ref()))));
+    }
+    edit.retracted =
+        rooms(cx).filter(|(room, _)| !wanted.contains(room)).map(|(_, id)| id.to_owned()).collect();
+    let writes = vec![document(&cx.session.address, storage)];
+    conversion::save(cx, vec![edit], writes, |cx, saved| {
+        // The element can change without any item.
+        if saved.is_ok() {
+            changed(cx, NodeChange::Published);
+        }
+        then(cx, saved);
     });
 }
 
-/// The node is for the user only, and keeps all bookmarks (XEP-0402 §3.3).
-fn config() -> Config {
-    Config {
-        access: Access::Whitelist,
-        items_max: ITEMS_MAX,
-        send_last: SendLast::Never,
-        ..Config::default()
-    }
-}
-
-/// A client asks for the node and there is none: bookmarks of older clients may wait in private XML.
-fn convert_stored(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<Answer> {
-    if cx.session.features.get::<Nodes>().is_some_and(|nodes| nodes.get(ns::BOOKMARKS).is_some()) {
+/// Answers the user's requests for the node of older clients, which does not exist as a node.
+fn intercept(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<Answer> {
+    const WORD: &[u8] = b"bookmarks";
+    let namespace = iq.payload.as_ref().map(|payload| &*payload.ns);
+    let namespace = namespace.filter(|namespace| [ns::PUBSUB, ns::PUBSUB_OWNER].contains(namespace))?;
+    let is_for_bookmarks = || iq.inner.windows(WORD.len()).any(|bytes| bytes == WORD);
+    if cx.place != AddressKind::Account || !is_own(cx, iq) || !is_for_bookmarks() {
         return None;
     }
-    let storage = el("storage", ns::STORAGE_BOOKMARKS);
-    let query = Query::Field(private::key(cx.session.address.as_str()), private::field(&storage));
-    let iq = iq.clone();
-    cx.out.ask(query, move |session, reply, env, out| {
-        let stored = match reply {
-            Ok(Reply::Document(stored)) => stored.and_then(|stored| xml::parse(&stored)),
-            Ok(_) => None,
-            Err(error) => return out.refuse(&iq, store_error(&error)),
-        };
-        match stored.filter(|stored| stored.children().any(|child| child.name() == "conference")) {
-            Some(stored) => {
-                let mut cx = Cx::of_account(session, env, out);
-                replace(&mut cx, stored, move |cx, saved| match saved {
-                    Ok(()) => pubsub::answer_again(cx, &iq),
-                    Err(error) => cx.out.refuse(&iq, error),
-                });
+    let pubsub = iq.child("pubsub", namespace)?;
+    let request = pubsub.children().next()?;
+    let of_node = |name, namespace| el(name, namespace).with("node", ns::STORAGE_BOOKMARKS);
+    Some(match (request.attr("node")?, iq.kind == Kind::Iq(IqType::Set), request.name()) {
+        (ns::BOOKMARKS, false, "items") if node(cx.session, ns::BOOKMARKS).is_none() => {
+            convert_stored(cx, iq)
+        }
+        (ns::STORAGE_BOOKMARKS, false, "items") => read(cx, iq, older_items),
+        (ns::STORAGE_BOOKMARKS, true, "publish") => {
+            let storage = request.children().flat_map(Element::children).find(|child| is_storage(child));
+            let published =
+                of_node("publish", ns::PUBSUB).child(el("item", ns::PUBSUB).with("id", OLDER_ITEM));
+            match storage {
+                Some(storage) => {
+                    write(cx, iq, storage.clone(), Some(el("pubsub", ns::PUBSUB).child(published)))
+                }
+                None => Answer::Error(Condition::BadRequest.text("The item has no bookmarks.")),
             }
-            None => out.refuse(&iq, Condition::ItemNotFound.text("There are no bookmarks.")),
+        }
+        (ns::STORAGE_BOOKMARKS, true, "retract" | "purge" | "delete") => write(cx, iq, empty(), None),
+        // The configuration is fixed.
+        (ns::STORAGE_BOOKMARKS, true, "create" | "configure") => Answer::Result(None),
+        (ns::STORAGE_BOOKMARKS, false, "configure") => {
+            let form = Config::default().for_node(ns::STORAGE_BOOKMARKS).form().to_element();
+            let configure = of_node("configure", ns::PUBSUB_OWNER).child(form);
+            Answer::Result(Some(el("pubsub", ns::PUBSUB_OWNER).child(configure)))
+        }
+        _ => return None,
+    })
+}
+
+/// The node of older clients has one item, unless there are no bookmarks (XEP-0048 §3.1).
+fn older_items(storage: Element) -> Element {
+    let is_used = storage.children().next().is_some();
+    let item = is_used.then(|| el("item", ns::PUBSUB).with("id", OLDER_ITEM).child(storage));
+    el("pubsub", ns::PUBSUB)
+        .child(el("items", ns::PUBSUB).with("node", ns::STORAGE_BOOKMARKS).children_of(item))
+}
+
+/// A client asks for the node and there is none. Bookmarks from before the conversion existed may be in private XML.
+fn convert_stored(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+    let iq = iq.clone();
+    let answer = move |cx: &mut Cx<'_, '_>, converted: Result<(), StanzaError>| match converted
+        .and_then(|()| requests::read(cx, &iq))
+    {
+        Ok(Answer::Result(result)) => cx.out.route(iq.result(result.as_ref())),
+        Ok(Answer::Error(error)) | Err(error) => cx.out.refuse(&iq, error),
+        Ok(Answer::Later) => {}
+    };
+    load(cx, |cx, snapshot| match snapshot {
+        Ok(snapshot @ Snapshot { document: Some(_), .. }) => {
+            let storage = view(cx, &snapshot);
+            replace(cx, &snapshot, &storage, answer);
+        }
+        other => answer(cx, other.map(drop)),
+    });
+    Answer::Later
+}
+
+/// Older clients do not request their bookmarks at login if the server converts them. They wait for the last item (XEP-0411 §3).
+fn send_last_item(cx: &mut Cx<'_, '_>, sid: u64) {
+    load(cx, move |cx, snapshot| {
+        let storage = snapshot.ok().map(|snapshot| view(cx, &snapshot));
+        if let Some(storage) = storage.filter(|storage| storage.children().next().is_some()) {
+            pubsub::tell_own_clients(cx, Some(sid), ns::STORAGE_BOOKMARKS, OLDER_ITEM, storage);
         }
     });
-    Some(Answer::Later)
+}
+
+/// The work that waits for a read of the bookmarks. Changes that overlap share one read.
+#[derive(Clone, Debug, Default)]
+struct PendingUpdate {
+    is_reading: bool,
+    has_removals: bool,
+}
+
+/// Notifies the user's older clients (XEP-0402 §5.3.1), and removes deleted bookmarks from the stored element.
+fn changed(cx: &mut Cx<'_, '_>, change: NodeChange) {
+    let is_wanted = |cx: &Cx<'_, '_>| interests::is_wanted(cx.session, ns::STORAGE_BOOKMARKS);
+    if change == NodeChange::Configured || change == NodeChange::Published && !is_wanted(cx) {
+        return;
+    }
+    let pending = cx.session.transient().value::<PendingUpdate>();
+    pending.has_removals |= change == NodeChange::Removed;
+    if std::mem::replace(&mut pending.is_reading, true) {
+        return;
+    }
+    load(cx, move |cx, snapshot| {
+        let pending = std::mem::take(cx.session.transient().value::<PendingUpdate>());
+        let Ok(snapshot) = snapshot else { return };
+        let storage = view(cx, &snapshot);
+        if pending.has_removals && snapshot.document.is_some() {
+            conversion::update(cx, None, vec![document(&cx.session.address, &storage)]);
+        }
+        if is_wanted(cx) {
+            pubsub::tell_own_clients(cx, None, ns::STORAGE_BOOKMARKS, OLDER_ITEM, storage);
+        }
+    });
 }
 
 #[cfg(test)]
@@ -364,12 +435,15 @@ mod tests {
                 .contains("<bad-request")
         );
 
-        let (node, extensions) = (ns::BOOKMARKS, "<y/>".repeat(20_000));
-        let item = format!(
-            "<item id='a@b'><conference xmlns='{node}'><extensions>{extensions}</extensions></conference></item>"
-        );
-        set(format!("<pubsub xmlns='{}'><publish node='{node}'>{item}</publish></pubsub>", ns::PUBSUB));
-        let storage = "<storage xmlns='storage:bookmarks'><conference jid='a@b' name='new'/></storage>";
+        let (node, extensions) = (ns::BOOKMARKS, "y".repeat(150_000));
+        for id in ["a@b", "c@d"] {
+            let item = format!(
+                "<item id='{id}'><conference xmlns='{node}'><extensions>{extensions}</extensions></conference></item>"
+            );
+            set(format!("<pubsub xmlns='{}'><publish node='{node}'>{item}</publish></pubsub>", ns::PUBSUB));
+        }
+        let rooms = "<conference jid='a@b' name='new'/><conference jid='c@d' name='new'/>";
+        let storage = format!("<storage xmlns='storage:bookmarks'>{rooms}</storage>");
         assert!(
             set(format!("<query xmlns='{}'>{storage}</query>", ns::PRIVATE)).contains("<policy-violation")
         );

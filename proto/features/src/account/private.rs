@@ -7,9 +7,10 @@ use muster_proto::ns;
 use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use muster_proto::store::{Key, Query, Reply, Write, collection};
-use muster_proto::xml::{Build, el, writer};
+use muster_proto::xml::{Build, el};
 
 use super::bookmarks;
+use super::conversion::to_xml;
 use crate::is_own;
 
 /// Kinds of element that one account may store. With the bound of one stanza, this bounds the whole.
@@ -54,42 +55,40 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let (Some(wanted), None) = (children.next(), children.next()) else {
         return Err(Condition::BadRequest.into());
     };
+    if bookmarks::is_storage(wanted) {
+        return Ok(bookmarks::read(cx, iq, |storage| el("query", ns::PRIVATE).child(storage)));
+    }
     let (wanted, iq) = (wanted.clone(), iq.clone());
-    cx.out.ask(
-        Query::Field(key(cx.session.address.as_str()), field(&wanted)),
-        move |session, reply, env, out| match reply {
-            Ok(reply) => {
-                let stored = match reply {
-                    Reply::Document(Some(bytes)) => muster_proto::xml::parse(&bytes),
-                    _ => None,
-                };
-                let content = stored.unwrap_or_else(|| Element::bare(wanted.name(), wanted.ns()));
-                if bookmarks::is_storage(&wanted) {
-                    return bookmarks::answer_private(&mut Cx::of_account(session, env, out), iq, content);
-                }
-                out.route(iq.result(Some(&el("query", ns::PRIVATE).child(content))));
-            }
-            Err(error) => out.refuse(&iq, store_error(&error)),
-        },
-    );
+    let query = Query::Field(key(cx.session.address.as_str()), field(&wanted));
+    cx.out.ask(query, move |_, reply, _, out| match reply {
+        Ok(reply) => {
+            let stored = match reply {
+                Reply::Document(Some(bytes)) => muster_proto::xml::parse(&bytes),
+                _ => None,
+            };
+            let content = stored.unwrap_or_else(|| Element::bare(wanted.name(), wanted.ns()));
+            out.route(iq.result(Some(&el("query", ns::PRIVATE).child(content))));
+        }
+        Err(error) => out.refuse(&iq, store_error(&error)),
+    });
     Ok(Answer::Later)
 }
 
 fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     may_use(cx, iq)?;
     let query = iq.child("query", ns::PRIVATE).ok_or(Condition::BadRequest)?;
-    let children: Vec<&Element> = query.children().collect();
+    let mut children: Vec<&Element> = query.children().collect();
     if children.is_empty() || children.iter().any(|child| child.ns() == ns::PRIVATE) {
         return Err(Condition::NotAcceptable.into());
     }
+    let marks = children.iter().copied().rfind(|child| bookmarks::is_storage(child)).cloned();
+    children.retain(|child| !bookmarks::is_storage(child));
+    if let (Some(marks), []) = (&marks, &children[..]) {
+        return Ok(bookmarks::write(cx, iq, marks.clone(), None));
+    }
     let key = key(cx.session.address.as_str());
-    let writes = children.iter().map(|child| {
-        let mut bytes = vec![];
-        writer::element(child, "", &mut bytes);
-        Write::SetField(key.clone(), field(child), bytes)
-    });
+    let writes = children.iter().map(|child| Write::SetField(key.clone(), field(child), to_xml(child)));
     let (writes, first, iq) = (writes.collect::<Vec<_>>(), field(children[0]), iq.clone());
-    let marks = children.into_iter().find(|child| bookmarks::is_storage(child)).cloned();
     let before = *written(cx.session);
     cx.out.ask(Query::Count(key.clone()), move |session, reply, _, out| match reply {
         // The store answers in order, so this count does not include writes that were requested later.
@@ -111,26 +110,15 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     Ok(Answer::Later)
 }
 
-/// Stores elements. Bookmarks among them also change the node that newer clients use.
+/// Stores elements, and then the bookmarks of the same request.
 fn keep(writes: Vec<Write>, marks: Option<Element>, iq: Stanza, out: &mut Out<Session>) {
     out.store(writes, move |session, reply, env, out| match (reply, marks) {
         (Ok(_), None) => out.route(iq.result(None)),
         (Ok(_), Some(marks)) => {
-            bookmarks::replace(&mut Cx::of_account(session, env, out), marks, move |cx, saved| match saved {
-                Ok(()) => cx.out.route(iq.result(None)),
-                Err(error) => cx.out.refuse(&iq, error),
-            });
+            bookmarks::write(&mut Cx::of_account(session, env, out), &iq, marks, None);
         }
         (Err(error), _) => out.refuse(&iq, store_error(&error)),
     });
-}
-
-/// Stores the element with all bookmarks, which the client has published instead.
-pub(crate) fn keep_bookmarks(cx: &mut Cx<'_, '_>, storage: Element, iq: Stanza) {
-    let mut bytes = vec![];
-    writer::element(&storage, "", &mut bytes);
-    let write = Write::SetField(key(cx.session.address.as_str()), field(&storage), bytes);
-    keep(vec![write], Some(storage), iq, cx.out);
 }
 
 fn too_many() -> StanzaError {

@@ -1,18 +1,26 @@
-//! vCards (XEP-0054): one XML document per account, which its owner writes and everybody may read.
+//! vCards (XEP-0054): one XML document per account. It is a view of the vCard4 (XEP-0292), the nickname (XEP-0172) and the avatar
+//! (XEP-0084), and a reader gets the parts that these nodes allow. See [`super::conversion`].
 
 use bytes::Bytes;
+use jid::BareJid;
 use minidom::Element;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
-use muster_proto::machine::{Out, store_error};
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, NodeChange, NodeHooks, Spec};
 use muster_proto::ns;
-use muster_proto::session::Session;
+use muster_proto::pubsub::Edit;
 use muster_proto::stanza::{Condition, Facts, Payload, Stanza, StanzaError};
-use muster_proto::store::{Key, Query, Reply, Write, collection};
-use muster_proto::xml::{self, writer};
+use muster_proto::store::{Key, Query, Write, collection};
+use muster_proto::xml::{Build, el};
 
-use super::{avatars, vcard4};
+use super::avatars::{self, Picture};
+use super::conversion::{self, ItemName, Reader, Snapshot, Source, has_text, node, to_xml, with_children};
+use super::vcard4;
 use crate::is_own;
 use crate::server::user_search;
+
+const SOURCE: Source = Source {
+    document: |account| Query::Document(key(account)),
+    nodes: &[ns::VCARD4_NODE, ns::NICK, ns::AVATAR_DATA, ns::AVATAR_METADATA],
+};
 
 /// XEP-0054.
 pub struct Vcard;
@@ -25,42 +33,99 @@ impl Feature for Vcard {
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::VCARD]);
         hooks.announce(AddressKind::Account, &[ns::VCARD]);
-        hooks.iq_get(AddressKind::Account, ns::VCARD, "vCard", read);
+        hooks.iq_get(AddressKind::Account, ns::VCARD, "vCard", |cx, iq| read(cx, iq).into());
         hooks.iq_set(AddressKind::Account, ns::VCARD, "vCard", |cx, iq| write(cx, iq).into());
+        hooks.node(ns::NICK, NodeHooks { changed: Some(nickname_changed), ..NodeHooks::default() });
     }
 }
 
-fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
-    // Whether the account has no vCard or does not exist looks the same to others (§3.3).
+pub(super) fn key(account: &BareJid) -> Key {
+    Key::new(collection::VCARD, account.as_str())
+}
+
+pub(super) fn empty() -> Element {
+    el("vCard", ns::VCARD)
+}
+
+/// The items with the text of a profile.
+fn text_items(cx: &Cx<'_, '_>) -> Vec<ItemName> {
+    [ns::VCARD4_NODE, ns::NICK].into_iter().filter_map(|node| conversion::newest(cx, node)).collect()
+}
+
+/// A vCard in which these fields replace those of this name.
+fn replace(vcard: &Element, name: &str, fields: impl IntoIterator<Item = Element>) -> Element {
+    with_children(vcard, vcard.children().filter(|field| !field.is(name, ns::VCARD)).cloned().chain(fields))
+}
+
+fn without_picture(vcard: &Element) -> Element {
+    with_children(vcard, vcard.children().filter(|field| Picture::of(field).is_none()).cloned())
+}
+
+fn nickname_in(vcard: &Element) -> String {
+    vcard.get_child("NICKNAME", ns::VCARD).map(|field| field.text().trim().to_owned()).unwrap_or_default()
+}
+
+/// The published nickname (XEP-0172 §4.3).
+fn nickname(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Option<String> {
+    Some(snapshot.newest(cx, ns::NICK)?.text().trim().to_owned()).filter(|nick| !nick.is_empty())
+}
+
+/// The part of the vCard that has the access of the vCard4.
+fn profile(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Option<Element> {
+    // Earlier versions kept a copy of the avatar in the document.
+    let is_converted = SOURCE.nodes.iter().any(|name| *name != ns::NICK && node(cx.session, name).is_some());
+    let stored = snapshot.document.as_ref();
+    let stored = stored.map(|stored| if is_converted { without_picture(stored) } else { stored.clone() });
+    if !node(cx.session, ns::VCARD4_NODE).is_some_and(|node| node.config.persist) {
+        return stored;
+    }
+    let published = snapshot.newest(cx, ns::VCARD4_NODE)?;
+    let stored = stored.filter(|_| published.children().next().is_some());
+    Some(vcard4::merge(&stored.unwrap_or_else(empty), &published))
+}
+
+/// The text that a reader may see. A published nickname takes the place of that in the profile.
+fn text_for(
+    cx: &Cx<'_, '_>,
+    reader: &Reader,
+    profile: Option<Element>,
+    nick: Option<String>,
+) -> Option<Element> {
+    let profile = profile.filter(|_| reader.may_read(cx, ns::VCARD4_NODE));
+    let Some(nick) = nick.filter(|_| reader.may_read(cx, ns::NICK)) else { return profile };
+    Some(replace(&profile.unwrap_or_else(empty), "NICKNAME", [el("NICKNAME", ns::VCARD).text_of(nick)]))
+}
+
+/// The write that lists the public part of a profile for searches.
+fn listing(cx: &Cx<'_, '_>, profile: Option<Element>, nick: Option<String>) -> Option<Write> {
+    let public = text_for(cx, &Reader::Anybody, profile, nick).unwrap_or_else(empty);
+    user_search::listing(cx.session, &public, cx.env)
+}
+
+fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+    // Whether the account has no vCard, hides it or does not exist looks the same to others (§3.3).
     let none = if is_own(cx, iq) { Condition::ItemNotFound } else { Condition::ServiceUnavailable };
-    let key = Key::new(collection::VCARD, cx.session.address.as_str());
-    let (asked, avatar) = (iq.clone(), avatars::visible_to(cx, iq));
-    vcard4::read(cx, iq, move |_, vcard4, _, out| {
-        out.ask(Query::Document(key), move |session, reply, _, out| {
-            let stored = match reply {
-                Ok(Reply::Document(stored)) => stored,
-                Ok(_) => None,
-                Err(error) => return out.refuse(&asked, store_error(&error)),
-            };
-            if vcard4.is_none() && avatar.is_none() {
-                return match stored {
-                    Some(stored) => out.route(result(&asked, stored.into())),
-                    None => out.refuse(&asked, none),
-                };
-            }
-            let stored = stored.and_then(|stored| xml::parse(&stored));
-            let vcard = match vcard4 {
-                Some(vcard4) => vcard4::merge(stored, &vcard4),
-                None => stored.unwrap_or_else(|| xml::el("vCard", ns::VCARD)),
-            };
-            let answer = move |vcard: Element, out: &mut Out<Session>| out.route(asked.result(Some(&vcard)));
-            match avatar {
-                Some(avatar) => avatars::put_into(vcard, avatar, session, out, answer),
-                None => answer(vcard, out),
+    let reader = Reader::of(cx, iq.from.as_ref().ok_or(Condition::BadRequest)?);
+    let picture_for = Some(reader.clone()).filter(|_| !user_search::is_check(iq));
+    let select = move |cx: &Cx<'_, '_>| {
+        let picture = picture_for.as_ref().and_then(|reader| avatars::item_for(cx, reader));
+        text_items(cx).into_iter().chain(picture).collect()
+    };
+    let iq = iq.clone();
+    conversion::read(cx, SOURCE, select, move |cx, snapshot| {
+        let vcard = snapshot.and_then(|snapshot| {
+            let text = text_for(cx, &reader, profile(cx, &snapshot), nickname(cx, &snapshot));
+            match avatars::photo(cx, &snapshot, &reader) {
+                Some(photo) => Ok(replace(&text.unwrap_or_else(empty), "PHOTO", [photo])),
+                None => text.ok_or_else(|| none.into()),
             }
         });
+        match vcard {
+            Ok(vcard) => cx.out.route(iq.result(Some(&vcard))),
+            Err(error) => cx.out.refuse(&iq, error),
+        }
     });
-    Answer::Later
+    Ok(Answer::Later)
 }
 
 /// The stored document is spliced into the answer: it need not be parsed again.
@@ -72,35 +137,103 @@ pub(crate) fn result(iq: &Stanza, stored: Bytes) -> Stanza {
     result
 }
 
+/// Replaces the vCard (§3.2). A vCard without any text deletes the whole profile, also what only newer formats can express.
 fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     if !is_own(cx, iq) {
         return Err(Condition::Forbidden.into());
     }
-    if cx.session.anonymous {
-        return Err(Condition::NotAllowed.into());
-    }
     let vcard = iq.child("vCard", ns::VCARD).ok_or(Condition::BadRequest)?;
-    let mut bytes = Vec::with_capacity(iq.inner.len() + 64);
-    writer::element(&vcard, "", &mut bytes);
-    let most = cx.env.options.limits.vcard_bytes_max;
-    if bytes.len() > most {
-        let text = format!("A vCard may have {most} bytes, this one has {}.", bytes.len());
+    let (picture, mut text) = (vcard.children().find_map(Picture::of), without_picture(&vcard));
+    // A client must be able to save the avatar that the server has put into its vCard.
+    let is_known = picture.as_ref().is_some_and(|picture| picture.is_current(cx));
+    let (bytes, most) =
+        (to_xml(if is_known { &text } else { &vcard }).len(), cx.env.options.limits.vcard_bytes_max);
+    if bytes > most {
+        let text = format!("A vCard may have {most} bytes, this one has {bytes}.");
         return Err(StanzaError::from(Condition::PolicyViolation).text(text));
     }
-    let key = Key::new(collection::VCARD, cx.session.address.as_str());
-    let iq = iq.clone();
-    let domain = cx.env.options.domain(cx.session.address.domain().as_str());
-    let listing = user_search::listing(cx.session, &vcard, domain);
-    let writes = [Write::Put(key, bytes)].into_iter().chain(listing).collect();
-    cx.out.store(writes, move |session, reply, env, out| match reply {
-        Ok(_) => {
-            out.route(iq.result(None));
-            avatars::publish_from(&vcard, session, env, out);
-            vcard4::publish_from(&vcard, session, env, out);
-        }
-        Err(error) => out.refuse(&iq, store_error(&error)),
+    let (iq, is_empty) = (iq.clone(), !has_text(&vcard));
+    conversion::read(cx, SOURCE, text_items, move |cx, snapshot| {
+        let snapshot = match snapshot {
+            Ok(snapshot) => snapshot,
+            Err(error) => return cx.out.refuse(&iq, error),
+        };
+        let (nick, nick_edit) = take_nickname(cx, &snapshot, &mut text);
+        let mut edits: Vec<_> =
+            vcard4::edit(cx, &snapshot, &text, is_empty).into_iter().chain(nick_edit).collect();
+        edits.extend(picture.map_or_else(|| avatars::removal(cx, is_empty), |picture| picture.edits(cx)));
+        let document = Write::Put(key(&cx.session.address), to_xml(&text));
+        let writes = [document].into_iter().chain(listing(cx, Some(text), nick)).collect();
+        conversion::save(cx, edits, writes, move |cx, saved| match saved {
+            Ok(()) => cx.out.route(iq.result(None)),
+            Err(error) => cx.out.refuse(&iq, error),
+        });
     });
     Ok(Answer::Later)
+}
+
+/// Moves the nickname of a saved vCard to its node, if the user has one. That node can have fewer readers than the profile. So the
+/// profile takes the nickname only if it had the previous one. Returns the published nickname, and its edit.
+fn take_nickname(
+    cx: &Cx<'_, '_>,
+    snapshot: &Snapshot,
+    vcard: &mut Element,
+) -> (Option<String>, Option<Edit>) {
+    if !node(cx.session, ns::NICK).is_some_and(|node| node.config.persist) {
+        return (None, None);
+    }
+    let (profile, published) = (profile(cx, snapshot).unwrap_or_else(empty), nickname(cx, snapshot));
+    let (written, in_profile) = (nickname_in(vcard), nickname_in(&profile));
+    let shown = published.as_ref().unwrap_or(&in_profile);
+    if !written.is_empty() && (in_profile.is_empty() || in_profile != *shown) {
+        let before = profile.children().filter(|field| field.is("NICKNAME", ns::VCARD));
+        *vcard = replace(vcard, "NICKNAME", before.cloned());
+    }
+    if written == *shown {
+        return (published, None);
+    }
+    let edit = conversion::replacement(cx, ns::NICK, el("nick", ns::NICK).text_of(&written));
+    (Some(written).filter(|nick| !nick.is_empty()), Some(edit))
+}
+
+/// The part of a stored vCard that the change of a node can make obsolete.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Obsolete {
+    /// The fields that the vCard4 no longer has.
+    Fields,
+    /// Also a copy of the avatar.
+    Picture,
+    /// Also the nickname, if none is published any more.
+    Nickname,
+}
+
+fn nickname_changed(cx: &mut Cx<'_, '_>, change: NodeChange) {
+    refresh(cx, if change == NodeChange::Configured { Obsolete::Fields } else { Obsolete::Nickname });
+}
+
+/// Updates the document and the entry for searches after a node has changed.
+pub(super) fn refresh(cx: &mut Cx<'_, '_>, obsolete: Obsolete) {
+    conversion::read(cx, SOURCE, text_items, move |cx, snapshot| {
+        let Ok(snapshot) = snapshot else { return };
+        let (nick, key) = (nickname(cx, &snapshot), key(&cx.session.address));
+        let mut edit = None;
+        let profile = profile(cx, &snapshot).map(|profile| match obsolete {
+            Obsolete::Picture => without_picture(&profile),
+            Obsolete::Nickname if nick.is_none() && !nickname_in(&profile).is_empty() => {
+                let profile = replace(&profile, "NICKNAME", []);
+                edit = vcard4::edit(cx, &snapshot, &profile, false);
+                profile
+            }
+            Obsolete::Fields | Obsolete::Nickname => profile,
+        });
+        let is_stale = snapshot.document.is_some() && snapshot.document != profile;
+        let document = is_stale.then(|| match &profile {
+            Some(profile) => Write::Put(key, to_xml(profile)),
+            None => Write::Remove(key),
+        });
+        let writes = document.into_iter().chain(listing(cx, profile, nick)).collect();
+        conversion::update(cx, edit, writes);
+    });
 }
 
 #[cfg(test)]

@@ -1,20 +1,19 @@
 //! vCard4 (XEP-0292), a personal event. Clients that know only vcard-temp (XEP-0054) get the same profile, and the other way round
 //! (XEP-0292 §6). Pictures are avatars: see [`super::avatars`].
 //!
-//! A vCard4 is converted when somebody reads the vcard-temp, so its access model applies. A saved vcard-temp, which everybody can
-//! read, is published as a vCard4.
+//! The access model of the vCard4 applies to both formats: see [`super::conversion`]. A first vcard-temp creates a public vCard4.
 
-use jid::Jid;
+use std::collections::{BTreeMap, BTreeSet};
+
 use minidom::Element;
 use muster_proto::hooks::{Cx, Feature, Hooks, NodeHooks, Spec};
-use muster_proto::machine::{Env, Out};
 use muster_proto::ns;
-use muster_proto::pubsub::{self, Access, Config, Edit};
-use muster_proto::session::Session;
-use muster_proto::stanza::Stanza;
+use muster_proto::pubsub::Edit;
 use muster_proto::store::Write;
 use muster_proto::xml::{Build, el};
 
+use super::conversion::{self, Snapshot, has_text, to_xml, with_children};
+use super::vcard::{self, Obsolete};
 use crate::server::user_search;
 
 /// XEP-0292.
@@ -26,7 +25,14 @@ impl Feature for Vcard4 {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        hooks.node(ns::VCARD4_NODE, NodeHooks { index: Some(listing), ..NodeHooks::default() });
+        let node = NodeHooks {
+            index: Some(|session, new, env| user_search::listing(session, &merge(&vcard::empty(), new), env)),
+            // Without the node, the document would be public.
+            deleted: Some(|account| Write::Remove(vcard::key(account))),
+            changed: Some(|cx, _| vcard::refresh(cx, Obsolete::Fields)),
+            last_item: None,
+        };
+        hooks.node(ns::VCARD4_NODE, node);
     }
 }
 
@@ -86,110 +92,99 @@ fn scheme(name: &str) -> &'static str {
     }
 }
 
-/// The profile as vCard4, without its picture.
-fn from_temp(vcard: &Element) -> Element {
-    let convert = |old: &Element| {
-        let types = TYPES.iter().filter(|kind| old.has_child(**kind, ns::VCARD));
-        let types: Vec<_> =
-            types.map(|kind| el("text", ns::VCARD4).text_of(kind.to_ascii_lowercase())).collect();
-        let kinds = (!types.is_empty())
-            .then(|| el("parameters", ns::VCARD4).child(el("type", ns::VCARD4).children_of(types)));
-        if let Some(((name, _), parts)) = PARTS.iter().find(|((_, temp), _)| *temp == old.name()) {
-            let part = |(name, temp): &FieldNames| {
-                let text = old.get_child(*temp, ns::VCARD).map(Element::text).unwrap_or_default();
-                el(name, ns::VCARD4).text_of(text)
-            };
-            return Some(el(name, ns::VCARD4).children_of(kinds).children_of(parts.iter().map(part)));
-        }
-        let (name, kind, path) = VALUES.iter().find(|(.., path)| path[0] == old.name())?;
-        let value = path[1..].iter().try_fold(old, |at, name| at.get_child(*name, ns::VCARD))?.text();
-        let value = value.trim();
-        let value = (!value.is_empty()).then(|| format!("{}{value}", scheme(name)))?;
-        Some(el(name, ns::VCARD4).children_of(kinds).child(el(kind, ns::VCARD4).text_of(value)))
-    };
-    el("vcard", ns::VCARD4).children_of(vcard.children().filter_map(convert))
+/// A field of a vcard-temp as a property of a vCard4. `None`: the field is empty, or has no counterpart.
+fn property_of(old: &Element) -> Option<Element> {
+    if !old.has_ns(ns::VCARD) {
+        return None;
+    }
+    let types = TYPES.iter().filter(|kind| old.has_child(**kind, ns::VCARD));
+    let types: Vec<_> = types.map(|kind| el("text", ns::VCARD4).text_of(kind.to_ascii_lowercase())).collect();
+    let kinds = (!types.is_empty())
+        .then(|| el("parameters", ns::VCARD4).child(el("type", ns::VCARD4).children_of(types)));
+    if let Some(((name, _), parts)) = PARTS.iter().find(|((_, temp), _)| *temp == old.name()) {
+        let part = |(name, temp): &FieldNames| {
+            let text = old.get_child(*temp, ns::VCARD).map(Element::text).unwrap_or_default();
+            el(name, ns::VCARD4).text_of(text)
+        };
+        let parts: Vec<_> = parts.iter().map(part).collect();
+        return parts
+            .iter()
+            .any(has_text)
+            .then(|| el(name, ns::VCARD4).children_of(kinds).children_of(parts));
+    }
+    let (name, kind, path) = VALUES.iter().find(|(.., path)| path[0] == old.name())?;
+    let value = path[1..].iter().try_fold(old, |at, name| at.get_child(*name, ns::VCARD))?.text();
+    let value = value.trim();
+    let value = (!value.is_empty()).then(|| format!("{}{value}", scheme(name)))?;
+    Some(el(name, ns::VCARD4).children_of(kinds).child(el(kind, ns::VCARD4).text_of(value)))
 }
 
-/// The properties of a vCard4 in vcard-temp.
-fn to_temp(vcard: &Element) -> impl Iterator<Item = Element> {
-    vcard.children().filter_map(|new| {
-        let kinds = new.get_child("parameters", ns::VCARD4).and_then(|all| all.get_child("type", ns::VCARD4));
-        let kinds: Vec<_> =
-            kinds.into_iter().flat_map(Element::children).map(|kind| kind.text().to_uppercase()).collect();
-        let types = TYPES.into_iter().filter(|known| kinds.iter().any(|kind| kind == known));
-        let types = types.map(|kind| Element::bare(kind, ns::VCARD));
-        if let Some(((_, temp), parts)) = PARTS.iter().find(|((name, _), _)| *name == new.name()) {
-            let part = |(name, temp): &FieldNames| {
-                let text = new.get_child(*name, ns::VCARD4)?.text();
-                Some(el(temp, ns::VCARD).text_of(text))
-            };
-            return Some(el(temp, ns::VCARD).children_of(types).children_of(parts.iter().filter_map(part)));
-        }
-        let (name, _, path) = VALUES.iter().find(|(name, ..)| *name == new.name())?;
-        let value = new.children().find(|child| child.name() != "parameters")?.text();
-        let value = value.strip_prefix(scheme(name)).unwrap_or(&value).to_owned();
-        Some(match path {
-            [outer, inner] => {
-                el(outer, ns::VCARD).children_of(types).child(el(inner, ns::VCARD).text_of(value))
-            }
-            _ => el(path[0], ns::VCARD).text_of(value),
-        })
+/// A property of a vCard4 as a field of a vcard-temp. `None`: the property has no counterpart.
+fn field_of(new: &Element) -> Option<Element> {
+    if !new.has_ns(ns::VCARD4) {
+        return None;
+    }
+    let kinds = new.get_child("parameters", ns::VCARD4).and_then(|all| all.get_child("type", ns::VCARD4));
+    let kinds: Vec<_> =
+        kinds.into_iter().flat_map(Element::children).map(|kind| kind.text().to_uppercase()).collect();
+    let types = TYPES.into_iter().filter(|known| kinds.iter().any(|kind| kind == known));
+    let types = types.map(|kind| Element::bare(kind, ns::VCARD));
+    if let Some(((_, temp), parts)) = PARTS.iter().find(|((name, _), _)| *name == new.name()) {
+        let part = |(name, temp): &FieldNames| {
+            let text = new.get_child(*name, ns::VCARD4)?.text();
+            Some(el(temp, ns::VCARD).text_of(text))
+        };
+        return Some(el(temp, ns::VCARD).children_of(types).children_of(parts.iter().filter_map(part)));
+    }
+    let (name, _, path) = VALUES.iter().find(|(name, ..)| *name == new.name())?;
+    let value = new.children().find(|child| child.name() != "parameters")?.text();
+    // `JABBERID` cannot express the address of another messenger.
+    let value = value.strip_prefix(scheme(name)).or((*name != "impp").then_some(&value))?;
+    Some(match path {
+        [outer, inner] => el(outer, ns::VCARD).children_of(types).child(el(inner, ns::VCARD).text_of(value)),
+        _ => el(path[0], ns::VCARD).text_of(value),
     })
 }
 
-/// Reads the vCard4 of the account, if the sender of a request may see it, and continues.
-pub(crate) fn read(
-    cx: &mut Cx<'_, '_>,
-    iq: &Stanza,
-    then: impl FnOnce(&mut Session, Option<Element>, &Env<'_>, &mut Out<Session>) + Send + 'static,
-) {
-    let is_readable = |from: &Jid| pubsub::is_readable(cx, ns::VCARD4_NODE, from);
-    let items = iq.from.as_ref().filter(|from| is_readable(from)).and_then(|_| {
-        let items = pubsub::all(cx.session, cx.env, ns::VCARD4_NODE)?;
-        Some(items.last().cloned().into_iter().collect())
-    });
-    pubsub::contents(cx, ns::VCARD4_NODE, items.unwrap_or_default(), |session, found, env, out| {
-        let item = found.ok().and_then(|found| found.elements().next());
-        let vcard = item.and_then(|item| item.get_child("vcard", ns::VCARD4).cloned());
-        then(session, vcard, env, out);
-    });
+/// What both formats can express of a field or a property, in a form that can be compared.
+fn shared(entry: &Element) -> Option<Vec<u8>> {
+    property_of(field_of(entry).as_ref().unwrap_or(entry)).map(|property| to_xml(&property))
 }
 
-/// The stored vcard-temp with the properties of the vCard4. If they are the same, the stored one may know more.
-pub(crate) fn merge(stored: Option<Element>, vcard: &Element) -> Element {
-    let stored = stored.unwrap_or_else(|| el("vCard", ns::VCARD));
-    if from_temp(&stored) == *vcard {
-        return stored;
-    }
-    let is_mapped = |name: &str| {
-        VALUES.iter().any(|(.., path)| path[0] == name) || PARTS.iter().any(|((_, temp), _)| *temp == name)
+/// Applies a profile to its previous version in the other format. Entries that have not changed keep their details, and entries
+/// that only the previous format can express stay.
+pub(super) fn merge(previous: &Element, profile: &Element) -> Element {
+    let convert = if previous.has_ns(ns::VCARD) { field_of } else { property_of };
+    let entries: Vec<_> =
+        profile.children().filter_map(|entry| Some((shared(entry)?, convert(entry)?))).collect();
+    let names: BTreeSet<_> = entries.iter().map(|(_, entry)| entry.name().to_owned()).collect();
+    let mut missing = BTreeMap::<&[u8], usize>::new();
+    entries.iter().for_each(|(key, _)| *missing.entry(key).or_default() += 1);
+    let mut take =
+        |key: &[u8]| missing.get_mut(key).filter(|count| **count > 0).map(|count| *count -= 1).is_some();
+    let stays = |entry: &&Element| match shared(entry) {
+        Some(key) => take(&key),
+        None => has_text(entry) || !names.contains(entry.name()),
     };
-    let others = stored.children().filter(|child| !is_mapped(child.name())).cloned();
-    el("vCard", ns::VCARD).children_of(to_temp(vcard)).children_of(others)
+    let kept: Vec<_> = previous.children().filter(stays).cloned().collect();
+    let added = entries.iter().filter(|(key, _)| take(key)).map(|(_, entry)| entry.clone());
+    with_children(previous, kept.into_iter().chain(added))
 }
 
-/// The write that lists a published vCard4 for searches.
-fn listing(session: &Session, vcard: &Element, env: &Env<'_>) -> Option<Write> {
-    let domain = env.options.domain(session.address.domain().as_str());
-    user_search::listing(session, &merge(None, vcard), domain)
-}
-
-/// A client has saved a vcard-temp.
-pub(crate) fn publish_from(vcard: &Element, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
-    let vcard = from_temp(vcard);
-    let is_new = pubsub::all(session, env, ns::VCARD4_NODE).is_none();
-    // For example a vcard-temp with nothing but a picture.
-    if is_new && vcard.children().next().is_none() {
-        return;
+/// The edit that applies a vcard-temp to the vCard4, if that changes anything.
+pub(super) fn edit(cx: &Cx<'_, '_>, snapshot: &Snapshot, vcard: &Element, deletes_all: bool) -> Option<Edit> {
+    let published = snapshot.newest(cx, ns::VCARD4_NODE);
+    let previous = published.clone().filter(|previous| !deletes_all && previous.is("vcard", ns::VCARD4));
+    let mut new = merge(&previous.unwrap_or_else(|| el("vcard", ns::VCARD4)), vcard);
+    if new.children().next().is_none() {
+        conversion::node(cx.session, ns::VCARD4_NODE)?;
+        // A vCard4 without properties would delete the fields that only the vcard-temp has.
+        if has_text(vcard) {
+            new.append_child(el("fn", ns::VCARD4).child(el("text", ns::VCARD4)));
+        }
     }
-    let edit = Edit {
-        node: ns::VCARD4_NODE.to_owned(),
-        config: Config { access: Access::Open, ..Config::default() },
-        published: vec![("current".to_owned(), Some(vcard))],
-        ..Edit::default()
-    };
-    // The vcard-temp is saved, so the client is not told if there is no room for its copy.
-    pubsub::edit(&mut Cx::of_account(session, env, out), edit, |_, _, _, _| {});
+    let has_changed = published.is_none_or(|published| to_xml(&published) != to_xml(&new));
+    has_changed.then(|| conversion::replacement(cx, ns::VCARD4_NODE, new))
 }
 
 #[cfg(test)]

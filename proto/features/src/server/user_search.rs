@@ -1,24 +1,28 @@
 //! Jabber Search (XEP-0055): users of a domain find each other by their vCards, if the domain allows it.
+//!
+//! The directory only yields candidates. Each of them is asked for its vCard, so a search shows nothing that the vCard hides.
 
+use jid::BareJid;
 use minidom::Element;
 use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::form::Form;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
-use muster_proto::machine::{Out, store_error};
+use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
+use muster_proto::machine::{Env, Out, store_error};
 use muster_proto::ns;
-use muster_proto::options::Domain;
 use muster_proto::session::Session;
-use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
+use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
 use muster_proto::store::{FieldRange, Key, Query, Reply, Write, collection};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
 use crate::is_own;
 
-/// People who are found at once.
+/// The maximum number of users in one result.
 const FOUND_MAX: usize = 100;
-/// People in the directory that are read for one point of `limits.work_per_minute_max`.
+/// Entries of the directory that are read for one point of `limits.work_per_minute_max`.
 const ENTRIES_PER_POINT: usize = 20;
+/// Points for the check of one candidate.
+const CHECK_POINTS: u64 = 2;
 /// Longest entry, in characters.
 const CHARS_MAX: usize = 100;
 
@@ -42,6 +46,16 @@ const FIELDS: [(&str, &str); 4] =
 impl Entry {
     fn fields(&self) -> [(&'static str, &str); 4] {
         [("first", &self.first), ("last", &self.last), ("nick", &self.nick), ("email", &self.email)]
+    }
+
+    /// Whether each requested field is the beginning of a word in the same field of the entry.
+    fn matches(&self, wanted: &[(&str, String)]) -> bool {
+        wanted.iter().all(|(name, text)| {
+            let written = self.fields().into_iter().find(|(field, _)| field == name);
+            let written = written.map(|(_, written)| written.to_lowercase()).unwrap_or_default();
+            written.starts_with(text.as_str())
+                || written.split(' ').any(|word| word.starts_with(text.as_str()))
+        })
     }
 
     /// The fields of a vCard (XEP-0054).
@@ -78,9 +92,9 @@ fn directory(domain: &str) -> Key {
     Key::new(collection::DIRECTORY, domain)
 }
 
-/// The writes that keep the directory up to date when a user has changed the vCard.
-pub(crate) fn listing(session: &Session, vcard: &Element, domain: Option<&Domain>) -> Option<Write> {
-    let domain = domain.filter(|domain| domain.search)?;
+/// The write that puts the public part of a user's vCard into the directory.
+pub(crate) fn listing(session: &Session, vcard: &Element, env: &Env<'_>) -> Option<Write> {
+    let domain = env.options.domain(session.address.domain().as_str()).filter(|domain| domain.search)?;
     let (entry, account) = (Entry::of(vcard), session.address.to_string());
     Some(match entry == Entry::default() {
         true => Write::RemoveField(directory(&domain.name), account),
@@ -94,7 +108,7 @@ pub(crate) fn listing(session: &Session, vcard: &Element, domain: Option<&Domain
 fn ask(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let name = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
     let domain = cx.env.options.domain(name).filter(|domain| domain.search);
-    // People of other domains do not look through this one.
+    // Users of other domains cannot search this one.
     let domain = domain.filter(|_| is_own(cx, iq) && cx.session.address.domain().as_str() == name);
     let domain = domain.ok_or(Condition::ServiceUnavailable)?;
     let query = iq.child("query", ns::SEARCH).ok_or(Condition::BadRequest)?;
@@ -111,26 +125,81 @@ fn ask(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     if wanted.is_empty() {
         return Err(Condition::NotAcceptable.text("Fill in at least one field."));
     }
-    // People without a vCard are found by their user names.
+    // Users without a vCard are found by their user names.
     let prefix = text("nick").filter(|_| wanted.len() == 1);
-    let (iq, has_form, name) = (iq.clone(), form.is_some(), domain.name.clone());
-    cx.out.ask(Query::Map(directory(&domain.name)), move |session, reply, env, out: &mut Out<Session>| {
-        let found = match reply {
-            Ok(Reply::Map(all)) => {
-                session.charge_work((all.len() / ENTRIES_PER_POINT) as u64, env);
-                find(all, &wanted)
-            }
-            Ok(_) => return out.refuse(&iq, Condition::InternalServerError),
-            Err(error) => return out.refuse(&iq, store_error(&error)),
+    let (iq, has_form) = (iq.clone(), form.is_some());
+    cx.out.ask(Query::Map(directory(&domain.name)), move |session, reply, env, out| match reply {
+        Ok(Reply::Map(all)) => {
+            let read = (all.len() / ENTRIES_PER_POINT) as u64;
+            let candidates = candidates(all, &wanted);
+            session.charge_work(read + candidates.len() as u64 * CHECK_POINTS, env);
+            let candidates = candidates.into_iter();
+            Search { iq, has_form, wanted, prefix, candidates, found: vec![] }.check_next(session, env, out);
+        }
+        Ok(_) => out.refuse(&iq, Condition::InternalServerError),
+        Err(error) => out.refuse(&iq, store_error(&error)),
+    });
+    Ok(Answer::Later)
+}
+
+/// Whether a request for a vCard comes from a search, which needs no picture.
+pub(crate) fn is_check(iq: &Stanza) -> bool {
+    iq.child("vCard", ns::VCARD).is_some_and(|vcard| vcard.has_child("query", ns::SEARCH))
+}
+
+/// A search in progress.
+struct Search {
+    iq: Stanza,
+    has_form: bool,
+    wanted: Vec<(&'static str, String)>,
+    /// The beginning of user names that are found as well.
+    prefix: Option<String>,
+    candidates: std::vec::IntoIter<BareJid>,
+    found: Vec<(String, Entry)>,
+}
+
+impl Search {
+    /// Asks the next candidate for its vCard, in the name of the user who searches.
+    fn check_next(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+        // The answer of a blocked account would never arrive.
+        let is_blocked = |account: &BareJid| env.features.hides_presence(session, account);
+        let Some(account) = self.candidates.find(|account| !is_blocked(account)) else {
+            return self.finish(session, out);
         };
+        let request = el("vCard", ns::VCARD).child(el("query", ns::SEARCH));
+        session.request(
+            IqType::Get,
+            account.clone().into(),
+            &request,
+            env,
+            out,
+            move |session, answer, env, out| {
+                let is_temporary = |error: Element| error.attr("type") == Some("wait");
+                let Some(answer) =
+                    answer.filter(|it| !it.child("error", ns::CLIENT).is_some_and(is_temporary))
+                else {
+                    let error =
+                        Condition::ResourceConstraint.text("The search failed. Please try again later.");
+                    return out.refuse(&self.iq, error.of_type(ErrorType::Wait));
+                };
+                let entry = answer.child("vCard", ns::VCARD).map(|vcard| Entry::of(&vcard));
+                let entry = entry.filter(|entry| entry.matches(&self.wanted));
+                self.found.extend(entry.map(|entry| (account.to_string(), entry)));
+                self.check_next(session, env, out);
+            },
+        );
+    }
+
+    fn finish(self, session: &Session, out: &mut Out<Session>) {
+        let Self { iq, has_form, prefix, found, .. } = self;
         let Some(prefix) = prefix else { return out.route(iq.result(Some(&result(&found, has_form)))) };
         let names = FieldRange { prefix, limit: FOUND_MAX, ..FieldRange::default() };
-        out.ask(AccountQuery::List(name, Selection::All, names), move |_, reply, _, out| match reply {
+        let query = AccountQuery::List(session.address.domain().as_str().into(), Selection::All, names);
+        out.ask(query, move |_, reply, _, out| match reply {
             Ok(named) => out.route(iq.result(Some(&result(&with_names(found, named), has_form)))),
             Err(error) => out.refuse(&iq, store_error(&error)),
         });
-    });
-    Ok(Answer::Later)
+    }
 }
 
 /// Adds the accounts whose names begin as requested.
@@ -144,18 +213,12 @@ fn with_names(mut found: Vec<(String, Entry)>, named: Reply) -> Vec<(String, Ent
     found
 }
 
-/// Users for whom each requested field is the beginning of a word in the same field of the vCard.
-fn find(all: Vec<(String, Vec<u8>)>, wanted: &[(&str, String)]) -> Vec<(String, Entry)> {
-    let fits = |entry: &Entry| {
-        wanted.iter().all(|(name, text)| {
-            let written = entry.fields().into_iter().find(|(field, _)| field == name);
-            let written = written.map(|(_, written)| written.to_lowercase()).unwrap_or_default();
-            written.starts_with(text.as_str())
-                || written.split(' ').any(|word| word.starts_with(text.as_str()))
-        })
-    };
-    let read = |(jid, json): (String, Vec<u8>)| Some((jid, serde_json::from_slice::<Entry>(&json).ok()?));
-    all.into_iter().filter_map(read).filter(|(_, entry)| fits(entry)).take(FOUND_MAX).collect()
+/// The accounts whose entries in the directory match.
+fn candidates(all: Vec<(String, Vec<u8>)>, wanted: &[(&str, String)]) -> Vec<BareJid> {
+    let matches =
+        |json: &[u8]| serde_json::from_slice::<Entry>(json).is_ok_and(|entry| entry.matches(wanted));
+    let matching = all.into_iter().filter(|(_, json)| matches(json));
+    matching.filter_map(|(account, _)| BareJid::new(&account).ok()).take(FOUND_MAX).collect()
 }
 
 fn instructions() -> Element {
