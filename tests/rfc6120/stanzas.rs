@@ -20,11 +20,14 @@ on_every_stage! {
         juliet.hears_nothing_more();
     }
 
-    fn not_even_for_another_of_his_own_clients(stage: &mut Stage) {
+    fn a_wrong_resource_of_the_own_account_is_overridden(stage: &mut Stage) {
+        let juliet = stage.enter("juliet@capulet.lit/balcony");
         let romeo = stage.enter("romeo@montague.lit/orchard");
         let _phone = stage.enter("romeo@montague.lit/phone");
-        romeo.says("<message from='{romeo/phone}' to='juliet@capulet.lit'><body>Hist!</body></message>");
-        romeo.hears_the_end("invalid-from");
+        for from in ["romeo@montague.lit/phone", "romeo@montague.lit/unknown"] {
+            romeo.says(&format!("<message from='{from}' to='{{juliet}}'><body>Hist!</body></message>"));
+            juliet.hears("<message from='romeo@montague.lit/orchard'><body>Hist!</body></message>");
+        }
     }
 
     fn an_address_that_cannot_be_is_malformed(stage: &mut Stage) {
