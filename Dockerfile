@@ -9,6 +9,8 @@ RUN apt-get update \
   && apt-get install --yes --no-install-recommends ca-certificates libssl3 \
   && rm -rf /var/lib/apt/lists/*
 COPY --from=build /source/target/release/muster /usr/local/bin/muster
+# The web chat's library for OMEMO, with its licence (GPL-3.0). Without it the chat has no OMEMO.
+COPY --from=build /source/target/share/muster /usr/local/share/muster
 USER 10001:10001
 ENTRYPOINT ["muster"]
 CMD ["serve"]

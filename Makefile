@@ -24,6 +24,8 @@ TOOLS   := $(TARGET)/tools
 # The files of the chat, which builds of the server put into it.
 WEB     := $(abspath $(TARGET))/web
 export MUSTER_WEB := $(WEB)/chat
+# The chat's library for OMEMO (GPL). The server reads it from ../share/muster/omemo, relative to its own directory.
+OMEMO   := $(TARGET)/share/muster/omemo
 # All builds select the whole workspace and one test. So cargo chooses the same features each time, and compiles dependencies once.
 BUILD   := cargo build --workspace --locked --test tidy
 TEST    := cargo test --workspace --locked
@@ -61,6 +63,7 @@ build: needs web ## Build the server for a release or a package: target/release/
 .PHONY: install
 install: ## Install what `make build` built, with a systemd unit and /etc/muster/muster.toml; DESTDIR= for packages
 	install -D $(RELEASE) $(DESTDIR)/usr/local/bin/muster
+	install -D -m 644 -t $(DESTDIR)/usr/local/share/muster/omemo $(OMEMO)/*
 	install -D -m 644 systemd/muster.service $(DESTDIR)/etc/systemd/system/muster.service
 	[ -e $(DESTDIR)/etc/muster/muster.toml ] || install -D -m 644 systemd/muster.toml $(DESTDIR)/etc/muster/muster.toml
 	[ -n "$(DESTDIR)" ] || id muster >/dev/null 2>&1 || useradd --system --home-dir /var/lib/muster --shell /usr/sbin/nologin muster
@@ -68,11 +71,11 @@ install: ## Install what `make build` built, with a systemd unit and /etc/muster
 .PHONY: web
 web: $(WEB)/chat/chat.html.gz ## Gather the files of the chat for browsers
 
-$(WEB)/chat/chat.html.gz: $(wildcard node/web/*)
+$(WEB)/chat/chat.html.gz: $(wildcard node/web/*.* node/web/chat/*)
 	$(call need,command -v npm,nodejs npm)
 	@mkdir -p $(WEB) && cp node/web/package.json node/web/package-lock.json $(WEB)/
 	npm ci --prefix $(WEB) --omit=dev --ignore-scripts --no-audit --no-fund --silent
-	node node/web/pack.mjs $(WEB) $(WEB)/chat
+	node node/web/pack.mjs $(WEB) $(WEB)/chat $(OMEMO)
 
 .PHONY: quick
 quick: needs web
@@ -170,9 +173,14 @@ test-interop: quick
 	tests/interop/run $(QUICK)
 
 .PHONY: test-browser
-test-browser: quick ## Chat in Chromium between two nodes, one of which is killed
+test-browser: quick ## The dashboard and the web chat in Chromium, while nodes are killed
 	$(call need,command -v chromium,chromium)
 	tests/interop/browser $(QUICK)
+
+.PHONY: test-gajim
+test-gajim: web $(if $(MUSTER),,quick) ## Gajim and the web chat exchange OMEMO messages and pictures while a node is killed; MUSTER= names another binary
+	$(call need,command -v chromium && command -v xvfb-run && command -v xauth && command -v dbus-run-session && dpkg -s gajim-omemo,chromium xvfb xauth dbus gajim gajim-omemo)
+	OMEMO=$(OMEMO) tests/interop/gajim $(or $(MUSTER),$(QUICK))
 
 # In thousands, or one of them aloud with what its nodes log.
 .PHONY: simulate

@@ -28,6 +28,7 @@ fn node(folder: &std::path::Path) -> (Running, SocketAddr, SocketAddr) {
     let text = format!(
         "[node]\ndata = \"data\"\n[storage]\npath = \"db\"\n[[domain]]\nname = \"capulet.lit\"\nanonymous = true\n\
          [[listener]]\nkind = \"http\"\naddress = \"{}\"\nthreads = 2\norigins = [\"https://friar.example\"]\n\
+         websockets = [\"wss://b.example/xmpp-websocket\"]\n\
          [[listener]]\nkind = \"http\"\naddress = \"{}\"\ntls = \"direct\"\nserves = [\"websocket\"]\n\
          [[listener]]\nkind = \"http\"\naddress = \"{}\"\nserves = [\"dashboard\"]\n\
          [[listener]]\nkind = \"upload\"\naddress = \"{}\"\nconnections_max = 64\ntls = \"direct\"\n\
@@ -121,6 +122,7 @@ fn browsers_log_in_by_websocket_if_their_page_may() {
         ("http://localhost:5280", 101),
         ("https://capulet.lit", 101),
         ("https://friar.example", 101),
+        ("https://b.example", 101),
         ("https://tybalt.example", 403),
         ("null", 403),
     ] {
@@ -320,6 +322,19 @@ fn only_built_in_pages_run_scripts() {
 }
 
 #[test]
+fn only_a_development_cluster_offers_logins_without_a_password() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("accounts"), "romeo@capulet.lit rosaline\n").unwrap();
+    let (running, clear, _) = node(folder.path());
+    let answer = head(dial(clear), "POST /chat/demo/romeo", "Host: localhost\r\nOrigin: http://localhost");
+    assert!(answer.starts_with("HTTP/1.1 404"), "{answer}");
+    let mut stream = dial(clear);
+    stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+    assert!(!until(&mut stream, "</main>").contains("romeo"));
+    running.stop().unwrap();
+}
+
+#[test]
 fn one_address_has_only_a_share_of_the_listener_for_files() {
     let folder = tempfile::tempdir().unwrap();
     let (running, ..) = node(folder.path());
@@ -338,6 +353,8 @@ fn one_address_has_only_a_share_of_the_listener_for_files() {
     assert!(surplus.connect("capulet.lit", hostile()).is_err(), "the address has used its share");
     let answer = head(encrypt(address, b"\x02h2\x08http/1.1"), "GET /1/x/y", "Host: capulet.lit");
     assert!(answer.starts_with("HTTP/1.1 404") && answer.contains("; sandbox"), "{answer}");
+    let without_tls = head(dial(address), "GET /1/x/y", "Host: localhost");
+    assert!(without_tls.starts_with("HTTP/1.1 404"), "a loopback listener needs no TLS: {without_tls}");
     drop(held);
     running.stop().unwrap();
 }

@@ -1,14 +1,13 @@
 // Gathers the files of the chat, compressed, for the build of the server.
-// Usage: node pack.mjs FROM TO   (FROM has node_modules; TO is made anew)
+// Usage: node pack.mjs FROM TO OMEMO   (FROM has node_modules; TO is replaced; OMEMO gets the library for OMEMO)
 import { cpSync, mkdirSync, readFileSync, readdirSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { gzipSync } from "node:zlib";
 
-const [from, to] = process.argv.slice(2);
+const [from, to, omemo] = process.argv.slice(2);
 const here = dirname(fileURLToPath(import.meta.url));
 const converse = join(from, "node_modules/converse.js");
-// OMEMO's library has another licence (GPL) and is left out; chat.js turns OMEMO off.
 const wanted = /^(converse\.min\.(js|css)|emoji\.json|(chunkjs|images|sounds|webfonts)\/.*)$/;
 const compressible = /\.(js|css|json|svg|html|ttf)$/;
 
@@ -20,9 +19,13 @@ function add(name, path) {
 }
 
 rmSync(to, { recursive: true, force: true });
-for (const name of ["chat.html", "chat.css", "chat.js"]) add(name, join(here, name));
+for (const name of readdirSync(join(here, "chat"))) add(name, join(here, "chat", name));
 add("LICENSE-converse.js", join(converse, "LICENSE"));
 const dist = join(converse, "dist");
 for (const name of readdirSync(dist, { recursive: true })) {
   if (wanted.test(name) && !name.endsWith(".map") && statSync(join(dist, name)).isFile()) add(name, join(dist, name));
 }
+
+// The library for OMEMO has the licence GPL-3.0, so it stays outside the program.
+for (const name of ["libomemo.esm.min.js", "curve25519_compiled.wasm"]) cpSync(join(dist, name), join(omemo, name));
+cpSync(join(here, "LICENSE-libomemo.txt"), join(omemo, "LICENSE-libomemo.txt"));

@@ -1,56 +1,121 @@
-// The chat in Chromium: romeo and juliet log in at two nodes and talk; the node of romeo is killed; they go on.
-// Usage: node browser.mjs DIR PORT,PORT [SCREENSHOTS]   (the folder of `make up`; HTTP ports of node-0 and node-1)
+// The web chat of `make up` in Chromium: the first screen, pictures, OMEMO, reloads, rooms, an invitation, and the death of a node.
+// Usage: node browser.mjs DIR PORT [SCREENSHOTS]   (the directory of `make up`; the HTTP port of node-0)
+import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { chromium } from "playwright-core";
+import { encrypt, kill, openAs, say, sees, seesPicture, sendPicture, show, start } from "./chat.mjs";
 
-const [dir, portList, pictures] = process.argv.slice(2);
-const ports = portList.split(",");
-const accounts = Object.fromEntries(
-  readFileSync(`${dir}/accounts`, "utf8").split("\n").filter(Boolean).map((line) => line.split(/\s+/)),
-);
-const account = (name) => Object.keys(accounts).find((jid) => jid.startsWith(`${name}@`));
-// As root, and only then, Chromium does not start with its sandbox.
-const args = process.getuid() === 0 ? ["--no-sandbox"] : [];
-const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args });
+const [dir, port, screenshots] = process.argv.slice(2);
+const site = `http://localhost:${port}`;
+const { browser, context, faults } = await start();
+const screenshot = async (page, name) => screenshots && page.screenshot({ path: `${screenshots}/${name}.png` });
+const encrypted = { encrypted: true };
 
-async function enter(name, port, viewport) {
-  const page = await (await browser.newContext({ viewport })).newPage();
-  page.on("pageerror", (error) => console.error(name, error));
-  await page.goto(`http://localhost:${port}/`);
-  await page.click('a[href="/chat"]');
-  await page.fill("#converse-login-jid", name);
-  if (pictures) await page.screenshot({ path: `${pictures}/log-in-${name}.png` });
-  await page.fill("#converse-login-password", accounts[account(name)]);
-  await page.press("#converse-login-password", "Enter");
-  await page.waitForSelector("converse-user-profile");
-  return page;
+async function tell(from, to, text, options) {
+  await say(from, text);
+  await sees(to, text, options);
 }
 
-async function open(page, jid) {
-  await page.evaluate((jid) => { location.hash = `converse/chat?jid=${jid}`; }, jid);
-  await page.waitForSelector("textarea.chat-textarea");
+const home = await context.newPage();
+await home.goto(site);
+const romeo = await openAs(home, "romeo");
+await sees(romeo, "Wherefore art thou Romeo?");
+await screenshot(romeo, "first-screen");
+await show(romeo, "Juliet");
+const juliet = await openAs(home, "juliet");
+await sees(juliet, "What light through yonder window breaks?");
+await show(juliet, "Romeo");
+for (const [name, origin, status] of [["romeo", site, 200], ["admin", site, 404], ["romeo", "http://localhost:1", 404]]) {
+  assert.equal((await fetch(`${site}/chat/demo/${name}`, { method: "POST", headers: { origin } })).status, status, `${name} ${origin}`);
 }
+console.log("the start page opens romeo and juliet, with a contact and a room");
 
-async function say(page, text, to) {
-  await page.fill("textarea.chat-textarea", text);
-  await page.press("textarea.chat-textarea", "Enter");
-  await to.waitForSelector(`.chat-msg__text:has-text("${text}")`, { timeout: 60_000 });
+await sendPicture(romeo, 101);
+await seesPicture(juliet, 101);
+await romeo.route(/rose-102/, (route) => route.abort());
+await sendPicture(romeo, 102);
+await romeo.waitForSelector('.chat-error:has-text("could not successfully upload")');
+await tell(romeo, juliet, "https://tybalt.example/sword.png");
+console.log("a picture arrives, a failed upload shows an error, and a picture of another host stays a link");
+
+for (const page of [romeo, juliet]) await encrypt(page);
+await tell(romeo, juliet, "I take thee at thy word", encrypted);
+await tell(juliet, romeo, "What man art thou?", encrypted);
+await screenshot(romeo, "conversation");
+for (const page of [romeo, juliet]) await show(page, "Verona");
+await encrypt(juliet);
+await tell(juliet, romeo, "If they do see thee, they will murder thee", encrypted);
+assert.equal(await romeo.locator("li.occupant").count(), 2);
+console.log("OMEMO works one-to-one and in a private group");
+
+await romeo.click("#chatrooms converse-dropdown button");
+await romeo.click(".show-add-muc-modal");
+await romeo.fill("input[name=chatroom]", "Mantua");
+await romeo.click(".add-chatroom input[name=join]");
+await romeo.waitForSelector('.chatbox-title__text:has-text("Mantua")');
+await tell(romeo, romeo, "Is it even so?");
+await romeo.reload();
+await sees(romeo, "Is it even so?");
+await romeo.click('.available-chatroom:has-text("Mantua") .close-room', { force: true });
+await romeo.click('button:text-is("Confirm")');
+await romeo.waitForSelector('.available-chatroom:has-text("Mantua")', { state: "detached" });
+await juliet.evaluate(() => (location.hash = "converse/room?jid=mantua@conference.localhost"));
+await sees(juliet, "Is it even so?");
+console.log("a reload keeps the login, and an empty room keeps its history");
+
+const token = readFileSync(`${dir}/node-0/data/admin-token`, "utf8").trim();
+const headers = { authorization: `Bearer ${token}`, "content-type": "application/json" };
+const body = JSON.stringify({ from: "juliet@localhost", days: 1 });
+const invitation = await (await fetch(`${site}/api/v1/invitations`, { method: "POST", headers, body })).json();
+const nurse = await context.newPage();
+await nurse.goto(invitation.page);
+await nurse.waitForSelector("svg.qr");
+await screenshot(nurse, "invitation");
+await nurse.fill("#username", "nurse");
+await nurse.fill("#password", 'the "County" <Paris>');
+await nurse.press("#password", "Enter");
+await nurse.waitForSelector('.open-chat:has-text("juliet")');
+await say(nurse, "Madam!");
+await show(juliet, "nurse");
+await sees(juliet, "Madam!");
+console.log("an invitation has a QR code, and logs the new user in with a contact");
+
+await nurse.click(".show-profile");
+await nurse.click('button:has-text("Log out")');
+await nurse.click('button:text-is("Confirm")');
+await nurse.click("#converse-login-jid");
+await nurse.fill("#converse-login-jid", "nurse");
+await nurse.fill("#converse-login-password", 'the "County" <Paris>');
+await nurse.click("#converse-login .btn-primary");
+await show(nurse, "Juliet");
+await sees(nurse, "Madam!");
+const colors = (page) => page.evaluate(() => {
+  const { backgroundColor, color, fontFamily } = getComputedStyle(document.body);
+  return { backgroundColor, color, fontFamily };
+});
+await home.goto(`${site}/admin`);
+for (const colorScheme of ["light", "dark"]) {
+  for (const page of [home, nurse]) await page.emulateMedia({ colorScheme });
+  assert.deepEqual(await colors(nurse), await colors(home), colorScheme);
 }
+await nurse.reload();
+await sees(nurse, "Madam!");
+console.log("the login form works, and the chat has the colours of the dashboard");
 
-const romeo = await enter("romeo", ports[0], { width: 1100, height: 720 });
-const juliet = await enter("juliet", ports[1], { width: 390, height: 760 });
-await open(romeo, account("juliet"));
-await open(juliet, account("romeo"));
-await say(romeo, "But, soft! what light through yonder window breaks?", juliet);
-await say(juliet, "Ay me!", romeo);
-console.log("they talk, across nodes");
+await show(romeo, "Juliet");
+await show(juliet, "Romeo");
+const shown = [await sees(romeo, "What man art thou?"), await romeo.waitForSelector('.open-chat:has-text("Juliet")')];
+kill(dir, "node-0");
+await say(romeo, "Shall I hear more?");
+await screenshot(romeo, "failover");
+await tell(juliet, romeo, "Ay me!", encrypted);
+await sees(juliet, "Shall I hear more?", encrypted);
+await sendPicture(juliet, 103);
+await seesPicture(romeo, 103);
+for (const element of shown) assert(await element.isVisible(), "the conversation or the contacts were drawn again");
+await say(nurse, "Your lady mother is coming");
+await show(juliet, "nurse");
+await sees(juliet, "Your lady mother is coming");
+console.log("the node of the page was killed: the conversation stays, and messages and pictures arrive");
 
-process.kill(Number(readFileSync(`${dir}/node-0/pid`, "utf8")), "SIGKILL");
-await say(juliet, "O Romeo, Romeo! wherefore art thou Romeo?", romeo);
-await say(romeo, "Shall I hear more, or shall I speak at this?", juliet);
-console.log("a node was killed, and they go on");
-if (pictures) {
-  await romeo.screenshot({ path: `${pictures}/chat-romeo.png` });
-  await juliet.screenshot({ path: `${pictures}/chat-juliet.png` });
-}
 await browser.close();
+assert.deepEqual(faults, []);

@@ -9,6 +9,11 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+/// The file in the directory of the cluster that has the addresses and the passwords of its accounts.
+pub(crate) const ACCOUNTS_FILE: &str = "accounts";
+/// The users that the start page can open without a password. The administrator is not one of them.
+pub(crate) const DEMO_USERS: [&str; 2] = ["romeo", "juliet"];
+
 /// How long a process may take to end by itself.
 const END_TIME_MAX: Duration = Duration::from_secs(30);
 

@@ -1,23 +1,93 @@
 //! `/chat`: Converse.js, configured for this server.
 
+use std::sync::LazyLock;
+
 use actix_web::http::header::CACHE_CONTROL;
 use actix_web::web::{Data, Path};
 use actix_web::{HttpRequest, HttpResponse};
+use serde::Serialize;
+use url::Url;
 
 use super::page::html;
 use super::site::Site;
 use super::static_file;
+use crate::admin::dev_cluster;
+use crate::config::{Config, Kind, Listener, Service};
 use crate::http::assets::Assets;
 
-/// Scripts come from here only. Pictures and sounds that people send come from anywhere, and a WebSocket may lead to another node.
-const POLICY: &str = "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; style-src 'self' 'unsafe-inline'; \
-                      img-src 'self' https: data: blob:; media-src 'self' https: data: blob:; font-src 'self' data:; \
-                      connect-src 'self' https: ws: wss: data:; worker-src 'self' blob:; frame-ancestors 'none'; \
-                      base-uri 'none'; form-action 'self'";
+/// The library for OMEMO and its licence. The licence is the GPL, so these files are not part of the program.
+const OMEMO_FILES: [&str; 3] = ["libomemo.esm.min.js", "curve25519_compiled.wasm", "LICENSE-libomemo.txt"];
+/// Their directory, relative to the directory of the program.
+const OMEMO_DIRECTORY: &str = "../share/muster/omemo";
+
+/// The files for OMEMO by name, read once. Empty unless all are installed.
+static OMEMO: LazyLock<Vec<(&str, Vec<u8>)>> = LazyLock::new(|| {
+    let directory = dev_cluster::program().with_file_name(OMEMO_DIRECTORY);
+    let read = |name| std::fs::read(directory.join(name)).map(|bytes| (name, bytes));
+    OMEMO_FILES.into_iter().map(read).collect::<Result<_, _>>().unwrap_or_else(|error| {
+        let directory = directory.display();
+        tracing::info!(%directory, %error, "the web chat has no OMEMO: its library cannot be read");
+        Vec::new()
+    })
+});
+
+/// The settings of the chat page.
+#[derive(Default, Serialize)]
+pub(super) struct Settings {
+    domains: Vec<String>,
+    /// The service for rooms.
+    rooms: Option<String>,
+    registration: bool,
+    /// The WebSockets of other nodes.
+    websockets: Vec<String>,
+    /// The origins of uploaded files.
+    files: Vec<String>,
+    /// The origin of uploaded files, if it is on this machine. The page then uses it without TLS, and needs no certificate.
+    local_files: Option<String>,
+    omemo: bool,
+}
+
+impl Settings {
+    pub(super) fn new(config: &Config, listener: &Listener) -> Self {
+        let domains = &config.options.domains;
+        let urls = [&config.upload.url, &config.upload.bucket_url];
+        let urls: Vec<_> = urls.into_iter().flatten().filter_map(|url| Url::parse(url).ok()).collect();
+        let is_local = |url: &&Url| {
+            let has_url = |upload: &Listener| {
+                upload.address.ip().is_loopback() && url.port() == Some(upload.address.port())
+            };
+            url.scheme() == "https"
+                && url.host_str() == Some("localhost")
+                && config.listeners(Kind::Upload).any(has_url)
+        };
+        let origin = |url: &Url| url.origin().ascii_serialization();
+        let local_files = urls.first().filter(is_local).map(origin);
+        let without_tls = local_files.iter().map(|origin| origin.replacen("https", "http", 1));
+        Self {
+            domains: domains.iter().map(|domain| domain.name.clone()).collect(),
+            rooms: domains.first().map(|domain| domain.conference.clone()),
+            registration: domains.first().is_some_and(|domain| domain.registration),
+            websockets: listener.websockets.clone(),
+            files: urls.iter().map(origin).chain(without_tls).collect(),
+            local_files,
+            omemo: listener.services().contains(&Service::Chat) && !OMEMO.is_empty(),
+        }
+    }
+
+    /// The content security policy: the page reaches this listener, the other nodes and the uploaded files, and no other host.
+    fn policy(&self) -> String {
+        let (files, nodes) = (self.files.join(" "), self.websockets.join(" "));
+        format!(
+            "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; style-src 'self' 'unsafe-inline'; \
+             img-src 'self' data: blob: {files}; media-src 'self' data: blob: {files}; font-src 'self' data:; \
+             connect-src 'self' data: blob: {files} {nodes}; frame-ancestors 'none'; base-uri 'none'; form-action 'self'"
+        )
+    }
+}
 
 /// The page.
-pub(super) async fn page(request: HttpRequest) -> HttpResponse {
-    if let Some(response) = find(&request, "chat.html") {
+pub(super) async fn page(request: HttpRequest, site: Data<Site>) -> HttpResponse {
+    if let Some(response) = find(&request, &site, "chat.html") {
         return response;
     }
     html(
@@ -29,8 +99,8 @@ pub(super) async fn page(request: HttpRequest) -> HttpResponse {
 }
 
 /// One of its files.
-pub(super) async fn file(request: HttpRequest, name: Path<String>) -> HttpResponse {
-    find(&request, &name).unwrap_or_else(|| HttpResponse::NotFound().finish())
+pub(super) async fn file(request: HttpRequest, site: Data<Site>, name: Path<String>) -> HttpResponse {
+    find(&request, &site, &name).unwrap_or_else(|| HttpResponse::NotFound().finish())
 }
 
 /// The settings of the chat page.
@@ -38,8 +108,9 @@ pub(super) async fn settings(site: Data<Site>) -> HttpResponse {
     HttpResponse::Ok().insert_header((CACHE_CONTROL, "no-store")).json(&site.chat)
 }
 
-fn find(request: &HttpRequest, name: &str) -> Option<HttpResponse> {
-    let is_it = |file: &str| file == name || file.strip_suffix(".gz") == Some(name);
-    let (file, bytes) = Assets::installed().chat.iter().find(|(file, _)| is_it(file))?;
-    Some(static_file::answer(request, name, bytes, file.len() > name.len(), POLICY))
+fn find(request: &HttpRequest, site: &Site, name: &str) -> Option<HttpResponse> {
+    let embedded = Assets::installed().chat.iter().copied();
+    let mut files = embedded.chain(OMEMO.iter().map(|(file, bytes)| (*file, bytes.as_slice())));
+    let (file, bytes) = files.find(|(file, _)| *file == name || file.strip_suffix(".gz") == Some(name))?;
+    Some(static_file::answer(request, name, bytes, file.len() > name.len(), &site.chat.policy()))
 }

@@ -2,6 +2,7 @@
 //! invitation in an app.
 
 use actix_web::http::StatusCode;
+use actix_web::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue};
 use actix_web::web::{Data, Form, Path};
 use actix_web::{HttpRequest, HttpResponse};
 use jid::BareJid;
@@ -9,18 +10,20 @@ use muster_actors::System;
 use muster_proto::accounts::registration;
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::stream::Registrant;
-use muster_proto::uri;
+use qrcodegen::{QrCode, QrCodeEcc};
 use serde::Deserialize;
 
-use super::page::{escaped, html};
+use super::page::{POLICY, escaped, html};
 use super::site::Site;
 use crate::http::state::Shared;
 
-/// Where people get an app that understands invitations.
+/// The width of the white border of a QR code, in modules (ISO/IEC 18004).
+const QR_BORDER: i32 = 4;
+/// Links to apps that understand invitations.
 const APPS: &str = "<p>Apps: <a href=\"https://conversations.im\">Conversations</a> (Android), <a href=\"https://monal-im.org\">Monal</a> \
                     (iPhone, Mac), <a href=\"https://gajim.org\">Gajim</a> (Windows, Linux), <a href=\"https://dino.im\">Dino</a> (Linux).</p>\n";
 
-/// The form that an invited person submits.
+/// The form that an invited user submits.
 #[derive(Deserialize)]
 pub(super) struct RegistrationForm {
     username: Option<String>,
@@ -52,12 +55,12 @@ fn starting() -> HttpResponse {
 pub(super) async fn page(shared: Data<Shared>, text: Path<String>) -> HttpResponse {
     let Some(system) = shared.system() else { return starting() };
     match find(&system, &text).await {
-        Ok((token, invitation)) => show(&token, &invitation, None),
+        Ok((token, invitation)) => show(&system, &token, &invitation, None),
         Err(response) => response,
     }
 }
 
-fn show(token: &Token, invitation: &Invitation, problem: Option<&str>) -> HttpResponse {
+fn show(system: &System, token: &Token, invitation: &Invitation, problem: Option<&str>) -> HttpResponse {
     let domain = escaped(token.owner.domain().as_str());
     let title = match token.owner.node() {
         Some(_) if invitation.contact => {
@@ -66,6 +69,13 @@ fn show(token: &Token, invitation: &Invitation, problem: Option<&str>) -> HttpRe
         _ => format!("You are invited to chat at {domain}"),
     };
     let mut body = format!("<h1>{title}</h1>\n");
+    let domain_options = system.options().domain(token.owner.domain().as_str());
+    let link = domain_options.and_then(|domain| token.web_page(domain));
+    if let Some(code) = qr_code(&link.unwrap_or_else(|| invitation.uri(token))) {
+        body.push_str(&format!(
+            "<figure>{code}<figcaption>Scan to continue on a phone</figcaption></figure>\n"
+        ));
+    }
     if let Some(problem) = problem {
         body.push_str(&format!("<p class=\"problem\">{}</p>\n", escaped(problem)));
     }
@@ -92,7 +102,20 @@ fn show(token: &Token, invitation: &Invitation, problem: Option<&str>) -> HttpRe
     html("Invitation", &body)
 }
 
-/// Makes the account of a newcomer.
+/// A QR code as SVG. `None`: the text is too long.
+fn qr_code(text: &str) -> Option<String> {
+    let code = QrCode::encode_text(text, QrCodeEcc::Medium).ok()?;
+    let modules = (0..code.size()).flat_map(|y| (0..code.size()).map(move |x| (x, y)));
+    let dark = modules.filter(|(x, y)| code.get_module(*x, *y));
+    let path: String = dark.map(|(x, y)| format!("M{} {}h1v1h-1z", x + QR_BORDER, y + QR_BORDER)).collect();
+    let size = code.size() + 2 * QR_BORDER;
+    Some(format!(
+        "<svg class=\"qr\" role=\"img\" aria-label=\"QR code of this invitation\" viewBox=\"0 0 {size} {size}\" \
+         shape-rendering=\"crispEdges\"><rect width=\"{size}\" height=\"{size}\" fill=\"#fff\"/><path d=\"{path}\"/></svg>"
+    ))
+}
+
+/// Creates the account of the invited user.
 pub(super) async fn register(
     request: HttpRequest,
     shared: Data<Shared>,
@@ -106,7 +129,7 @@ pub(super) async fn register(
         Err(response) => return response,
     };
     let refuse = |problem: &str| {
-        let mut response = show(&token, &invitation, Some(problem));
+        let mut response = show(&system, &token, &invitation, Some(problem));
         *response.status_mut() = StatusCode::BAD_REQUEST;
         response
     };
@@ -124,27 +147,42 @@ pub(super) async fn register(
     let domain = system.options().domain(token.owner.domain().as_str());
     let made = match registration::check(&password, domain.map_or(0, |domain| domain.password_chars_min)) {
         Ok(()) => {
-            let invitation = Some(token.clone());
+            let (invitation, password) = (Some(token.clone()), password.clone());
             let from = request.peer_addr().filter(|_| site.listener.rate_limited).map(|peer| peer.ip());
             system.register(Registrant { account: account.clone(), password, invitation }, from).await
         }
         Err(error) => Err(error),
     };
     match made {
-        Ok(()) => welcome(&account),
+        Ok(()) => {
+            // Another web site must not log the browser in to an account of its choice.
+            let password = site.admits_page(request.head()).then_some(password.as_str());
+            let has_contact = invitation.contact && token.owner.node().is_some();
+            welcome(&account, password, has_contact.then_some(&token.owner))
+        }
         Err(error) => refuse(error.text.as_deref().unwrap_or("The account could not be created.")),
     }
 }
 
-fn welcome(account: &BareJid) -> HttpResponse {
-    let shown = escaped(account.as_str());
-    let address = uri::encode(account.as_str());
-    html(
-        "Welcome",
-        &format!(
-            "<h1>Welcome</h1>\n<p class=\"lead\">Your address is <b>{shown}</b>.</p>\n\
-             <p><a class=\"button\" href=\"/chat?jid={address}\">Chat in this browser</a></p>\n\
-             <p>Or log in with an app: it asks for this address and your password.</p>\n{APPS}"
-        ),
-    )
+/// The page after the registration. With a password, its script logs the new user in to the chat.
+fn welcome(account: &BareJid, password: Option<&str>, contact: Option<&BareJid>) -> HttpResponse {
+    let (account, contact) = (escaped(account.as_str()), escaped(contact.map_or("", |jid| jid.as_str())));
+    let script = password.map(escaped).map(|password| {
+        format!(
+            "<script src=\"/chat/welcome.js\" data-jid=\"{account}\" data-password=\"{password}\" \
+             data-contact=\"{contact}\"></script>\n"
+        )
+    });
+    let body = format!(
+        "<h1>Welcome</h1>\n<p class=\"lead\">Your address is <b>{account}</b>.</p>\n\
+         <p><a class=\"button\" href=\"/chat\">Chat in this browser</a></p>\n\
+         <p>Or log in with an app: it asks for this address and your password.</p>\n{APPS}{}",
+        script.unwrap_or_default()
+    );
+    let mut response = html("Welcome", &body);
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    if let Ok(policy) = HeaderValue::from_str(&format!("{POLICY}; script-src 'self'")) {
+        response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
+    }
+    response
 }

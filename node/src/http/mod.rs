@@ -7,6 +7,7 @@ mod bosh;
 mod chat;
 mod connection;
 mod dashboard;
+mod demo;
 mod discovery;
 mod health;
 mod http2;
@@ -88,7 +89,9 @@ pub(crate) fn security_headers() -> DefaultHeaders {
 }
 
 fn routes(app: &mut ServiceConfig, site: &Site) {
-    app.route("/", page::route().to(page::start));
+    app.route("/", page::route().to(page::start))
+        .route("/theme.css", page::route().to(page::theme))
+        .route("/logo.svg", page::route().to(page::logo));
     if site.serves(Service::Health) {
         app.route("/live", web::get().to(health::live)).route("/ready", web::get().to(health::ready));
     }
@@ -102,6 +105,7 @@ fn routes(app: &mut ServiceConfig, site: &Site) {
     if site.serves(Service::Chat) {
         app.route("/chat", page::route().to(chat::page))
             .route("/chat/settings.json", page::route().to(chat::settings))
+            .route("/chat/demo/{name}", web::post().to(demo::credentials))
             .route("/chat/{file:.*}", page::route().to(chat::file))
             .route("/invite/{token}", page::route().to(invite::page))
             .route("/invite/{token}", web::post().to(invite::register));

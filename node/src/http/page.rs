@@ -1,13 +1,17 @@
-//! The page at `/`, and the layout of every page for people.
+//! The start page, and the layout and the theme of all pages.
 
 use actix_web::web::Data;
-use actix_web::{HttpResponse, Route, guard, web};
+use actix_web::{HttpRequest, HttpResponse, Route, guard, web};
 
-use super::Site;
+use super::{Site, demo, static_file};
+use crate::admin::dev_cluster::DEMO_USERS;
 use crate::config::Service;
 use crate::http::state::Shared;
 
 const LAYOUT: &str = include_str!("page.html");
+/// The content security policy of pages with this layout.
+pub(super) const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; \
+                                 form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
 /// A link of the start page.
 struct Card {
@@ -54,12 +58,18 @@ pub(super) fn route() -> Route {
 pub(super) fn html(title: &str, body: &str) -> HttpResponse {
     HttpResponse::Ok()
         .content_type("text/html; charset=utf-8")
-        .insert_header((
-            "content-security-policy",
-            "default-src 'none'; style-src 'unsafe-inline'; img-src data:; form-action 'self'; \
-             frame-ancestors 'none'; base-uri 'none'",
-        ))
+        .insert_header(("content-security-policy", POLICY))
         .body(LAYOUT.replace("{title}", title).replace("{body}", body))
+}
+
+/// `/theme.css`: the colours and fonts of all pages.
+pub(super) async fn theme(request: HttpRequest) -> HttpResponse {
+    static_file::answer(&request, "theme.css", include_bytes!("../../web/theme.css"), false, POLICY)
+}
+
+/// `/logo.svg`.
+pub(super) async fn logo(request: HttpRequest) -> HttpResponse {
+    static_file::answer(&request, "logo.svg", include_bytes!("../../web/logo.svg"), false, POLICY)
 }
 
 /// Escapes text for use in a page.
@@ -76,7 +86,7 @@ pub(super) fn escaped(text: &str) -> String {
 }
 
 /// Says what answers here, and where everything else is.
-pub(super) async fn start(shared: Data<Shared>, site: Data<Site>) -> HttpResponse {
+pub(super) async fn start(request: HttpRequest, shared: Data<Shared>, site: Data<Site>) -> HttpResponse {
     let (class, state) = match shared.is_ready() {
         Ok(()) => ("state ready", "ready for clients"),
         Err(why) => ("state", why),
@@ -84,12 +94,24 @@ pub(super) async fn start(shared: Data<Shared>, site: Data<Site>) -> HttpRespons
     let cards = CARDS.iter().filter(|card| site.serves(card.service));
     let cards =
         cards.map(|Card { path, title, text, .. }| format!("<a href=\"{path}\"><b>{title}</b>{text}</a>\n"));
+    let has_demo = site.serves(Service::Chat) && demo::directory(&request, &site, &shared).is_some();
+    let demo = if has_demo { demo_cards() } else { String::new() };
     let body = format!(
-        "<h1>Muster</h1>\n\
+        "<h1 class=\"brand\">Muster</h1>\n\
          <p class=\"lead\">An XMPP chat server in which many nodes serve one domain.</p>\n\
          <p class=\"{class}\">This node is {state}.</p>\n\
-         <div class=\"cards\">\n{}</div>\n",
+         {demo}<div class=\"cards\">\n{}</div>\n",
         cards.collect::<String>()
     );
     html("Muster", &body)
+}
+
+/// A link for each user of the demonstration. A second click reuses the tab, because two tabs must not share one OMEMO device.
+fn demo_cards() -> String {
+    let card = |name| {
+        format!(
+            "<a href=\"/chat?as={name}\" target=\"{name}\"><b>Chat as {name}</b>Opens in a new tab, logged in</a>\n"
+        )
+    };
+    format!("<div class=\"cards demo\">\n{}</div>\n", DEMO_USERS.map(card).concat())
 }

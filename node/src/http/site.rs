@@ -7,10 +7,9 @@ use actix_web::dev::RequestHead;
 use actix_web::http::header::{HOST, HeaderMap, HeaderName, ORIGIN};
 use muster_actors::ClientListener;
 use muster_proto::options::Limits;
-use serde_json::json;
 use url::{Position, Url};
 
-use super::bosh;
+use super::{bosh, chat};
 use crate::config::{Config, Listener, ListenerTls, Service};
 
 /// An HTTP listener, as its pages know it.
@@ -31,7 +30,7 @@ pub(crate) struct Site {
     /// Other nodes, to which the dashboard turns if this one is gone.
     pub(crate) others: Vec<String>,
     /// The settings of the chat page.
-    pub(super) chat: serde_json::Value,
+    pub(super) chat: chat::Settings,
     /// The listener and its certificate, for the connections.
     pub(crate) listener: Arc<ClientListener>,
 }
@@ -41,16 +40,19 @@ impl Site {
     pub(crate) fn new(config: &Config, listener: &Listener, sockets: Arc<ClientListener>) -> Self {
         let domains = config.options.domains.iter().map(|domain| jid::dns_name(&domain.name).into_owned());
         let names = domains.chain(listener.hosts.iter().map(|host| host.to_lowercase()));
+        let others: Vec<_> = listener.websockets.iter().filter_map(|address| origin(address)).collect();
+        // The chat of another node connects here when its node dies.
+        let origins = listener.origins.iter().chain(&others).map(|origin| origin.to_lowercase());
         Self {
             services: listener.services(),
             names: names.collect(),
-            origins: listener.origins.iter().map(|origin| origin.to_lowercase()).collect(),
+            origins: origins.collect(),
             is_secure: listener.encryption() != ListenerTls::None,
             limits: config.options.limits.clone(),
             settings: listener.clone(),
             sessions: bosh::Sessions::default(),
-            others: listener.websockets.iter().filter_map(|address| origin(address)).collect(),
-            chat: chat(config, listener),
+            others,
+            chat: chat::Settings::new(config, listener),
             listener: sockets,
         }
     }
@@ -66,7 +68,7 @@ impl Site {
             settings: Listener::default(),
             sessions: bosh::Sessions::default(),
             others: vec![],
-            chat: serde_json::Value::Null,
+            chat: chat::Settings::default(),
             listener: Arc::new(ClientListener::new(muster_actors::ListenerTls::WebSocket, false, None)),
         }
     }
@@ -105,17 +107,6 @@ fn origin(websocket: &str) -> Option<String> {
     let mut url = Url::parse(websocket).ok()?;
     url.set_scheme(if url.scheme() == "wss" { "https" } else { "http" }).ok()?;
     Some(url.origin().ascii_serialization())
-}
-
-/// The settings of the chat page: domains, their rooms, registration, and other nodes.
-fn chat(config: &Config, listener: &Listener) -> serde_json::Value {
-    let domains = &config.options.domains;
-    json!({
-        "domains": domains.iter().map(|domain| &domain.name).collect::<Vec<_>>(),
-        "rooms": domains.first().map(|domain| &domain.conference),
-        "registration": domains.first().is_some_and(|domain| domain.registration),
-        "websockets": listener.websockets,
-    })
 }
 
 /// The host of a request: a name or an address, perhaps with a port.

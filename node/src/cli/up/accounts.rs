@@ -5,21 +5,20 @@ use muster_proto::uri;
 
 use super::directory::write_secret;
 use super::plan::Plan;
-use super::{Failure, refused};
+use super::{Failure, demo, refused};
+use crate::admin::dev_cluster::{ACCOUNTS_FILE, DEMO_USERS};
 use crate::admin::users;
 use crate::cli::remote::{Answer, Remote};
 use crate::http::api::NewAccount;
 
-const NAMES: [&str; 3] = ["romeo", "juliet", "admin"];
-
-/// Makes the accounts that are missing, and returns all with their passwords.
-pub(super) async fn create(plan: &Plan) -> Result<Vec<(String, String)>, Failure> {
-    let file = plan.dir.join("accounts");
+/// Creates the accounts that are missing, and returns all with their passwords. `with_demo` adds contacts and a room.
+pub(super) fn create(plan: &Plan, with_demo: bool) -> Result<Vec<(String, String)>, Failure> {
+    let file = plan.dir.join(ACCOUNTS_FILE);
     let text = std::fs::read_to_string(&file).unwrap_or_default();
     let mut accounts =
         users::lines(&text).map_err(|error| refused(format!("{}: {error}", file.display())))?;
     let mut fresh = Vec::new();
-    for name in NAMES {
+    for name in DEMO_USERS.into_iter().chain(["admin"]) {
         let jid = format!("{name}@{}", plan.domain);
         if !accounts.iter().any(|(known, _)| *known == jid) {
             accounts.push((jid.clone(), password()));
@@ -32,9 +31,9 @@ pub(super) async fn create(plan: &Plan) -> Result<Vec<(String, String)>, Failure
     let lines: String = accounts.iter().map(|(jid, password)| format!("{jid} {password}\n")).collect();
     write_secret(&file, lines.as_bytes())?;
 
-    let Some(node) = plan.nodes.first() else { return Ok(accounts) };
-    let token = std::fs::read_to_string(node.folder.join("data").join("admin-token")).map_err(refused)?;
-    let node = Remote::at(node.http, token.trim());
+    let Some(first) = plan.nodes.first() else { return Ok(accounts) };
+    let token = std::fs::read_to_string(first.folder.join("data").join("admin-token")).map_err(refused)?;
+    let node = Remote::at(first.http, token.trim());
     for (jid, password) in accounts.iter().filter(|(jid, _)| ours(jid)) {
         let user = NewAccount { jid: jid.clone(), password: password.clone() };
         match node.post("/accounts", &user)? {
@@ -49,10 +48,18 @@ pub(super) async fn create(plan: &Plan) -> Result<Vec<(String, String)>, Failure
         }
     }
     accounts.retain(|(jid, _)| ours(jid));
+    let room = format!("/rooms/{}", uri::encode(&demo::room(plan)));
+    // The cluster is useful without the demonstration, which other settings or a changed password can prevent.
+    if with_demo
+        && matches!(node.get(&room)?, Answer::Not(404, _))
+        && let Err(error) = demo::create(plan, first, &accounts)
+    {
+        say!("The contacts and the room of romeo and juliet could not be created: {error}");
+    }
     Ok(accounts)
 }
 
-/// 96 random bits that a person can type.
+/// 96 random bits that a user can type.
 fn password() -> String {
     HEXLOWER.encode(&rand::random::<[u8; 12]>())
 }

@@ -91,15 +91,7 @@ pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<s
     }
     listener("component", node.component, "rate_limited = false\n");
     listener("server", node.server, "rate_limited = false\n");
-    // Each node has an address of its own, so the chat must know the others.
-    let others = plan.nodes.iter().filter(|other| other.id != node.id);
-    let others: Vec<_> =
-        others.map(|other| format!("\"ws://localhost:{}/xmpp-websocket\"", other.http.port())).collect();
-    let serves =
-        "[\"chat\", \"websocket\", \"bosh\", \"manual\", \"admin\", \"dashboard\", \"metrics\", \"health\"]";
-    let http =
-        format!("serves = {serves}\nrate_limited = {rate_limited}\nwebsockets = [{}]\n", others.join(", "));
-    listener("http", node.http, &http);
+    listener("http", node.http, &format!("rate_limited = {rate_limited}\n{}", http_settings(plan, node)));
     listener("upload", plan.upload, "");
     listener("link", node.link, "");
     listener("gossip", node.gossip, "");
@@ -117,4 +109,14 @@ pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<s
     let path = node.folder.join("muster.toml");
     write_public(&path, text.as_bytes())?;
     Ok(path)
+}
+
+/// The services of a node's HTTP listener, and the other nodes. A browser can know those by name or by address.
+fn http_settings(plan: &Plan, node: &NodePlan) -> String {
+    let others = || plan.nodes.iter().filter(|other| other.id != node.id).map(|other| other.http);
+    let websockets: Vec<_> =
+        others().map(|http| format!("ws://localhost:{}/xmpp-websocket", http.port())).collect();
+    let origins: Vec<_> = others().map(|http| format!("http://{http}")).collect();
+    let serves = ["chat", "websocket", "bosh", "manual", "admin", "dashboard", "metrics", "health"];
+    format!("serves = {serves:?}\nwebsockets = {websockets:?}\norigins = {origins:?}\n")
 }

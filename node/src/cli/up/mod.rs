@@ -3,6 +3,7 @@
 mod accounts;
 mod certificates;
 mod components;
+mod demo;
 mod directory;
 mod nodes;
 mod plan;
@@ -57,6 +58,9 @@ pub(super) struct Up {
     /// A file with more settings for all nodes, for example `[[webhook]]` or `[limits]`
     #[arg(long, value_name = "FILE")]
     settings: Option<PathBuf>,
+    /// Leave the accounts empty: romeo and juliet get no contact and no room
+    #[arg(long)]
+    no_demo: bool,
     /// Return when all nodes are ready; `muster down` stops them
     #[arg(long)]
     detach: bool,
@@ -173,7 +177,7 @@ async fn start(up: &Up, plan: &Plan, nodes: &mut Nodes) -> Result<(), Failure> {
     recover(plan, &storage).await?;
     nodes.start(plan, &storage)?;
     nodes.wait_until_ready(plan).await?;
-    let accounts = accounts::create(plan).await?;
+    let accounts = accounts::create(plan, !up.no_demo)?;
     report::print(plan, &accounts);
     Ok(())
 }

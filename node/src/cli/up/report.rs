@@ -29,7 +29,9 @@ pub(super) fn print(plan: &Plan, accounts: &[(String, String)]) {
         say!("\nComponents connect to {} (node k: + 10k). Names and secrets: {secrets}", node.component);
     }
     let ca = shell::word(&plan.dir.join("ca.pem"));
-    say!("\nClients must trust {ca}. Clients in a terminal take it from SSL_CERT_FILE. For all others:");
+    say!(
+        "\nThe web chat needs no certificate. Other clients must trust {ca}.\nClients in a terminal take it from SSL_CERT_FILE. For all others:"
+    );
     say!("  sudo cp {ca} /usr/local/share/ca-certificates/muster.crt && sudo update-ca-certificates");
     if let Some(node) = plan.nodes.first() {
         print_commands(node, plan.nodes.last().unwrap_or(node));

@@ -37,7 +37,7 @@ pub(crate) struct Access {
     /// The roles of accounts. This copy shares the settings that commands change with the actors.
     pub(super) options: Arc<Options>,
     /// The directory of a development cluster.
-    pub(super) cluster_directory: Option<PathBuf>,
+    pub(crate) cluster_directory: Option<PathBuf>,
     used: Mutex<HashMap<String, TokenBucket>>,
     since: Instant,
 }

@@ -22,6 +22,8 @@ use crate::runtime::tls::CurrentContext;
 const HEAD_TIME_MAX: Duration = Duration::from_secs(5);
 /// The timeout for closing a connection.
 const CLOSING_TIME_MAX: Duration = Duration::from_secs(1);
+/// The first byte of a TLS handshake (RFC 8446 §5.1).
+const TLS_HANDSHAKE: u8 = 22;
 
 /// Serves a listener. Its threads share one limit of connections.
 pub(super) fn start(
@@ -31,6 +33,7 @@ pub(super) fn start(
     tls: Option<CurrentContext>,
 ) -> io::Result<Server> {
     let (threads, connections_max) = (settings.threads, settings.connection_limit());
+    let is_loopback = settings.address.ip().is_loopback();
     let permits = KeyedSemaphore::fair(connections_max);
     let server =
         Server::build().workers(threads).max_concurrent_connections(connections_max.div_ceil(threads));
@@ -51,6 +54,8 @@ pub(super) fn start(
                     let permit = peer.and_then(|peer| permits.try_acquire(network(peer.ip())));
                     async move {
                         let Some(_permit) = permit else { return Ok(()) };
+                        let is_clear = is_loopback && tls.is_some() && !begins_with_tls(&tcp).await?;
+                        let tls = tls.filter(|_| !is_clear);
                         http.call((Connection::open(tcp, tls).await?, Protocol::Http1, peer)).await
                     }
                 }))
@@ -58,4 +63,12 @@ pub(super) fn start(
         })
     })?;
     Ok(server.run())
+}
+
+/// A listener on a loopback address also takes requests without TLS, because they do not leave the machine. So the web chat of
+/// `muster up` needs no trusted certificate, and apps get the `https` URLs that XEP-0363 §4 requires.
+async fn begins_with_tls(tcp: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    tokio::time::timeout(HEAD_TIME_MAX, tcp.peek(&mut first)).await??;
+    Ok(first == [TLS_HANDSHAKE])
 }

@@ -1,0 +1,105 @@
+// Starts Converse.js for this server.
+
+import { correct } from "./corrections.js";
+import { ADDRESS, installSocket } from "./socket.js";
+
+const settings = await (await fetch("/chat/settings.json")).json();
+const { contact, ...credentials } = (await demoLogin()) ?? invitedLogin() ?? {};
+// Browsers offer cryptography only to pages with TLS, and to pages of this machine.
+const hasOmemo = settings.omemo && isSecureContext;
+
+/** The credentials of the user that the start page of `muster up` has opened. That user gets separate storage. */
+async function demoLogin() {
+  const name = new URLSearchParams(location.search).get("as");
+  const response = name && (await fetch(`/chat/demo/${encodeURIComponent(name)}`, { method: "POST" }));
+  if (!response?.ok) return;
+  const open = indexedDB.open.bind(indexedDB);
+  indexedDB.open = (database, ...rest) => open(`${database}-${name}`, ...rest);
+  Object.defineProperty(window, "localStorage", { value: sessionStorage });
+  return response.json();
+}
+
+/** The credentials that `welcome.js` has left. */
+function invitedLogin() {
+  const login = sessionStorage.getItem("muster-login");
+  sessionStorage.removeItem("muster-login");
+  return JSON.parse(login);
+}
+
+/** Shows a line above the conversation. An empty text removes it. */
+function notice(text) {
+  const element = document.getElementById("notice");
+  if (text) element.firstChild.textContent = text;
+  element.classList.toggle("shown", Boolean(text));
+}
+
+// The browser does not know the certificate of `muster up`. So this page uses files on this machine without TLS, and other clients with TLS.
+const secureFiles = settings.local_files && `${settings.local_files}/`;
+const plainFiles = secureFiles?.replace("https", "http");
+const inbound = (text) => (secureFiles ? text.replaceAll(secureFiles, plainFiles) : text);
+const outbound = (text) => (secureFiles ? text.replaceAll(plainFiles, secureFiles) : text);
+const browserFetch = fetch;
+window.fetch = (url, options) => browserFetch(typeof url === "string" ? inbound(url) : url, options);
+
+// These elements would show the logo and the sponsors of Converse.js, with pictures from its web site.
+for (const name of ["converse-footer", "converse-controlbox-navbar"]) customElements.define(name, class extends HTMLElement {});
+customElements.define("converse-brand-logo", class extends HTMLElement {
+  connectedCallback() {
+    this.innerHTML = "<h1>Chat</h1><p></p>";
+    this.lastChild.textContent = `Use your account at ${settings.domains.join(", ")}.`;
+  }
+});
+
+converse.plugins.add("muster", {
+  initialize() {
+    const { api } = this._converse;
+    installSocket(api, {
+      others: settings.websockets,
+      inbound,
+      outbound,
+      onInterrupted: (is) => notice(is ? "Reconnecting. Your messages will be sent afterwards." : ""),
+    });
+    correct(this._converse, hasOmemo);
+    const showAddress = (address) => {
+      document.getElementById("address").textContent = address;
+      document.title = address || "Chat";
+    };
+    api.listen.on("connected", () => showAddress(this._converse.session.get("bare_jid")));
+    api.listen.on("disconnected", () => showAddress(""));
+    if (contact) api.listen.once("rosterContactsFetched", () => api.chats.open(contact, {}, true));
+  },
+});
+
+const [domain] = settings.domains;
+// Pictures and sounds of other hosts appear as links. The content security policy enforces this.
+const fileHosts = settings.files.map((origin) => new URL(origin).hostname);
+converse.initialize({
+  ...credentials,
+  [settings.domains.length === 1 ? "locked_domain" : "default_domain"]: domain,
+  allow_registration: settings.registration,
+  allowed_audio_domains: fileHosts,
+  allowed_image_domains: fileHosts,
+  allowed_video_domains: fileHosts,
+  assets_path: "/chat",
+  auto_login: Boolean(credentials.jid),
+  autocomplete_providers_url: "",
+  blacklisted_plugins: hasOmemo ? [] : ["converse-omemo", "converse-omemo-views"],
+  dark_theme: "muster",
+  discover_connection_methods: false,
+  embed_3rd_party_media_players: false,
+  // socket.js does the stream management.
+  enable_smacks: false,
+  loglevel: "warn",
+  muc_domain: settings.rooms,
+  muc_nickname_from_jid: true,
+  // The default is a service on another host.
+  muc_search_service: settings.rooms,
+  notification_icon: "/logo.svg",
+  registration_domain: domain,
+  show_self_in_roster: false,
+  theme: "muster",
+  view_mode: "fullscreen",
+  websocket_url: ADDRESS,
+  whitelisted_plugins: ["muster"],
+  xmpp_providers_url: "",
+});

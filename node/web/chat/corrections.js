@@ -1,0 +1,101 @@
+// Changes to the behaviour of Converse.js 14. `tests/interop/browser.mjs` checks them after an upgrade of that library.
+
+/** The status code of XEP-0045 §10.1.1. */
+const ROOM_CREATED = "201";
+const WASM = `${location.origin}/chat/curve25519_compiled.wasm`;
+const DEVICE_LISTS = 'items[node="eu.siacs.conversations.axolotl.devicelist"] device, items[node="urn:xmpp:omemo:2:devices"] device';
+
+/** Applies all changes. */
+export function correct(_converse, hasOmemo) {
+  const { api } = _converse;
+  createPersistentRooms(_converse.exports.MUC.prototype);
+  showUploadErrors(_converse.exports.Message.prototype, _converse.exports.MUCMessage.prototype);
+  listOccupantsOnce(_converse.exports.MUCOccupants.prototype);
+  keepMessageHandlers(api);
+  if (hasOmemo) noticeNewDevices(_converse);
+  loadFilesEarly(api, hasOmemo);
+}
+
+/** Converse.js requests these files when it needs them, and the WebAssembly again and again. The node of this page may be dead by then. */
+function loadFilesEarly(api, hasOmemo) {
+  api.listen.on("connected", () => api.emojis.initialize());
+  if (!hasOmemo) return;
+  import("./libomemo.esm.min.js");
+  const otherFetch = fetch;
+  const wasm = fetch(WASM).then((response) => response.blob());
+  window.fetch = async (url, options) => (String(url) === WASM ? new Response(await wasm) : otherFetch(url, options));
+}
+
+/** A temporary room would lose its history when its last occupant leaves or reloads the page. */
+function createPersistentRooms(room) {
+  const { onOwnPresence } = room;
+  room.onOwnPresence = async function (presence) {
+    // The user enters a new room after its configuration, so that the first message is archived, too.
+    if (presence.codes.includes(ROOM_CREATED)) {
+      this.set("roomconfig", { ...this.get("roomconfig"), persistentroom: true });
+      await this.autoConfigureChatRoom().catch((error) => {
+        // For example, the user has too many persistent rooms.
+        this.createMessage({ type: "info", message: `This group chat ends when its last occupant leaves. ${textOf(error)}` });
+        return this.sendConfiguration();
+      });
+      await this.refreshDiscoInfo();
+    }
+    return onOwnPresence.call(this, { ...presence, codes: presence.codes.filter((code) => code !== ROOM_CREATED) });
+  };
+}
+
+/** Converse.js would list a user twice: as a member of the room, and as an occupant or an author. */
+function listOccupantsOnce(occupants) {
+  const { create, findOccupant } = occupants;
+  occupants.findOccupant = function (data) {
+    return findOccupant.call(this, data) ?? (data.occupant_id ? this.findWhere({ occupant_id: data.occupant_id }) : undefined);
+  };
+  occupants.create = function (attributes, options) {
+    const jid = attributes.jid?.split("/")[0];
+    const known = jid && this.findWhere({ jid });
+    if (!known) return create.call(this, jid ? { ...attributes, jid } : attributes, options);
+    known.save({ ...attributes, jid });
+    return known;
+  };
+}
+
+/** Converse.js keeps showing the progress of a failed upload, and then removes it. It also omits the reason that the server gives. */
+function showUploadErrors(...messages) {
+  for (const message of messages) {
+    const { sendSlotRequestStanza, getRequestSlotURL } = message;
+    message.sendSlotRequestStanza = function () {
+      return sendSlotRequestStanza.call(this).catch((error) => {
+        this.set("reason", textOf(error));
+        throw error;
+      });
+    };
+    message.getRequestSlotURL = function () {
+      this.on("change:type", () => this.save({ file: false, is_ephemeral: false, editable: false }));
+      return getRequestSlotURL.call(this);
+    };
+  }
+}
+
+/** After a new login Converse.js would ignore changes of bookmarks and of OMEMO devices. */
+function keepMessageHandlers(api) {
+  const handlers = () => [...api.connection.get().handlers, ...api.connection.get().addHandlers];
+  let first = [];
+  api.listen.on("connected", () => (first = handlers().filter(({ name, user, type }) => user && name === "message" && type !== "groupchat")));
+  api.listen.on("reconnected", () => {
+    const present = handlers().map(({ handler }) => String(handler));
+    api.connection.get().addHandlers.push(...first.filter(({ handler }) => !present.includes(String(handler))));
+  });
+}
+
+/** Converse.js checks only once whether a contact has OMEMO, when the conversation opens. */
+function noticeNewDevices({ api, state }) {
+  const onEvent = (event) => {
+    if (event.querySelector(DEVICE_LISTS)) state.chatboxes.get(event.getAttribute("from"))?.set("omemo_supported", true);
+    return true;
+  };
+  api.listen.on("beforeResourceBinding", () => api.connection.get().addHandler(onEvent, "http://jabber.org/protocol/pubsub#event", "message"));
+}
+
+function textOf(error) {
+  return error?.querySelector?.("error > text")?.textContent ?? "";
+}
