@@ -78,6 +78,7 @@ await encrypt(romeo);
 await exchange(ROOM, "in the private group");
 
 await browser.close();
-gajim.stdin.end();
-balancer.close();
+gajim.kill("SIGKILL");
 assert.deepEqual(faults, []);
+// The balancer can still have connections.
+process.exit(0);
