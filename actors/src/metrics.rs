@@ -23,6 +23,11 @@ pub fn describe() {
         Unit::Count,
         "Client sessions of the accounts whose owner is this node, including those that wait to be resumed."
     );
+    describe_gauge!(
+        "muster_sleeping_devices",
+        Unit::Count,
+        "Devices that stay in their rooms without a session, of the accounts whose owner is this node."
+    );
     describe_gauge!("muster_entities", Unit::Count, "Entities whose owner is this node, by kind.");
     describe_gauge!("muster_rooms", Unit::Count, "Rooms in use whose owner is this node.");
     describe_gauge!(
@@ -213,6 +218,7 @@ pub fn gauges(context: &NodeContext, load: Load) {
     gauge!("muster_connections").set(load.connections as f64);
     gauge!("muster_accounts").set(context.kinds.of::<Session>().count() as f64);
     gauge!("muster_sessions").set(load.sessions as f64);
+    gauge!("muster_sleeping_devices").set(context.kinds.of::<Session>().sleeping_devices() as f64);
     gauge!("muster_rooms").set(load.rooms as f64);
     let mut replicas = 0;
     for registry in context.kinds.iter() {

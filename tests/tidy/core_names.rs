@@ -3,7 +3,7 @@
 use super::{assert_none, root, sources};
 
 /// Features whose names are also common words, or parts of the core. Only their namespaces are checked.
-const COMMON_WORDS: &str = "archive blocking caps client_state delay disco interests notices ping private pubsub push register reports time upload version";
+const COMMON_WORDS: &str = "archive blocking caps client_state delay disco interests notices ping private pubsub push register reports sleep time upload version";
 
 /// The beginning of a path, what its files may name, and the reason. An empty path stands for the whole core.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[

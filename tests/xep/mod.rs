@@ -15,5 +15,6 @@ mod push;
 mod register;
 mod rooms;
 mod sasl2;
+mod sleep;
 mod stream_management;
 mod vcard;

@@ -109,8 +109,8 @@ pub struct EntityActor<M: EntityKind> {
     halted: bool,
     /// The running timer of the machine.
     timer: Option<(Timestamp, SpawnHandle)>,
-    /// The number of client sessions that the registry counts for this entity.
-    sessions: usize,
+    /// The clients that the registry counts for this entity.
+    sessions: session_count::SessionCount,
 }
 
 /// Effects that wait for their changes to be committed.
@@ -191,7 +191,7 @@ impl<M: EntityKind> EntityActor<M> {
             telling: false,
             halted: false,
             timer: None,
-            sessions: 0,
+            sessions: session_count::SessionCount::default(),
         }
     }
 

@@ -11,6 +11,7 @@ use muster_proto::session::Input;
 use crate::context::NodeContext;
 use crate::entity::call::Inspector;
 use crate::entity::mailbox::Recipient;
+use crate::entity::session_count::SessionCount;
 use crate::entity::{Call, EntitySnapshot, OwnerMailbox, input};
 use crate::executor::Executor;
 use crate::kinds::{EntityKind, KindSpec};
@@ -35,6 +36,7 @@ pub struct EntityRegistry {
     shards: Vec<Shard>,
     count: AtomicUsize,
     sessions: AtomicUsize,
+    sleeping_devices: AtomicUsize,
 }
 
 struct Shard {
@@ -58,6 +60,7 @@ impl EntityRegistry {
             shards: executors.iter().map(shard).collect(),
             count: AtomicUsize::new(0),
             sessions: AtomicUsize::new(0),
+            sleeping_devices: AtomicUsize::new(0),
         }
     }
 
@@ -208,10 +211,17 @@ impl EntityRegistry {
         self.sessions.load(Ordering::Relaxed)
     }
 
-    /// Replaces the number of client sessions that one actor reported before.
-    pub fn recount_sessions(&self, before: usize, now: usize) {
+    /// The number of devices that stay in rooms without a session, in all entities.
+    pub fn sleeping_devices(&self) -> usize {
+        self.sleeping_devices.load(Ordering::Relaxed)
+    }
+
+    /// Replaces the numbers that one actor reported before.
+    pub(super) fn recount_sessions(&self, before: SessionCount, now: SessionCount) {
         // The sum wraps around if `now` is smaller, which subtracts the difference.
-        self.sessions.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
+        self.sessions.fetch_add(now.sessions.wrapping_sub(before.sessions), Ordering::Relaxed);
+        let difference = now.sleeping_devices.wrapping_sub(before.sleeping_devices);
+        self.sleeping_devices.fetch_add(difference, Ordering::Relaxed);
     }
 
     fn shard(&self, slot: u16) -> &Shard {

@@ -2,10 +2,22 @@
 
 use super::{EntityActor, EntityKind, State};
 
+/// The clients of one entity.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct SessionCount {
+    pub(super) sessions: usize,
+    pub(super) sleeping_devices: usize,
+}
+
 impl<M: EntityKind> EntityActor<M> {
     /// Reports a changed number of client sessions to the registry.
     pub(super) fn count_sessions(&mut self) {
-        let now = if let State::Ready(machine) = &self.state { machine.sessions() } else { 0 };
+        let now = if let State::Ready(machine) = &self.state {
+            let sleeping_devices = machine.sleeping_devices(&self.context.features);
+            SessionCount { sessions: machine.sessions(), sleeping_devices }
+        } else {
+            SessionCount::default()
+        };
         let before = std::mem::replace(&mut self.sessions, now);
         if before != now {
             self.context.kinds.of::<M>().recount_sessions(before, now);

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use jid::{BareJid, Jid};
 use muster_cluster::{Body, BodyError, Role};
 use muster_proto::component::Component;
+use muster_proto::hooks::Features;
 use muster_proto::host::Host;
 use muster_proto::machine::{Machine, Out};
 use muster_proto::options::Options;
@@ -73,6 +74,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
 
     /// The number of client sessions in the machine, for operators.
     fn sessions(&self) -> usize {
+        0
+    }
+
+    /// The number of devices that stay in rooms without a session, for operators.
+    fn sleeping_devices(&self, _features: &Features) -> usize {
         0
     }
 

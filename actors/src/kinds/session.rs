@@ -1,6 +1,7 @@
 //! Sessions as a kind of entity.
 
 use jid::{BareJid, Jid};
+use muster_proto::hooks::Features;
 use muster_proto::machine::Out;
 use muster_proto::options::Options;
 use muster_proto::session::Session;
@@ -22,6 +23,10 @@ impl EntityKind for Session {
 
     fn sessions(&self) -> usize {
         self.resources.len()
+    }
+
+    fn sleeping_devices(&self, features: &Features) -> usize {
+        features.sleeping_devices(self)
     }
 
     fn has_connection(&self, sid: u64) -> bool {

@@ -48,6 +48,7 @@ features! {
     /// Features of accounts and their clients.
     account {
         blocking: Blocking;
+        sleep: Sleep;
         archive: Archive, ArchivePreferences;
         carbons: Carbons;
         pubsub: Pep, PublishSubscribe;

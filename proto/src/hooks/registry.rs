@@ -54,7 +54,9 @@ pub enum HookPoint {
     Unavailable,
     Detached,
     Resumed,
+    Closing,
     Gone,
+    Evicted,
     Subscription,
     Requested,
     ClientState,
@@ -81,10 +83,14 @@ pub enum Event<'a> {
     Detached,
     /// The client has resumed its session.
     Resumed,
+    /// A client's session is about to end. Its unavailable presence has not been sent yet.
+    Closing,
     /// A client's session is over.
     Gone,
     /// The roster item of this contact has changed. The second value is the item before the change.
     Subscription(&'a BareJid, Option<&'a Item>),
+    /// An administrator has ended the session of this resource. `None`: all sessions.
+    Evicted(Option<&'a str>),
     /// A new subscription request waits for the user's answer. The available clients got it.
     Requested(&'a Stanza),
     /// A client says whether its user looks at it (XEP-0352).
@@ -107,8 +113,10 @@ impl Event<'_> {
             Self::Unavailable(_) => HookPoint::Unavailable,
             Self::Detached => HookPoint::Detached,
             Self::Resumed => HookPoint::Resumed,
+            Self::Closing => HookPoint::Closing,
             Self::Gone => HookPoint::Gone,
             Self::Subscription(..) => HookPoint::Subscription,
+            Self::Evicted(_) => HookPoint::Evicted,
             Self::Requested(_) => HookPoint::Requested,
             Self::ClientState(_) => HookPoint::ClientState,
             Self::Revoked(_) => HookPoint::Revoked,
@@ -173,6 +181,7 @@ pub struct Hooks {
     hides: Vec<HidesPresence>,
     withholds: Vec<fn(&Session, &Stanza, &Env<'_>) -> bool>,
     inactive: Vec<fn(&Resource) -> bool>,
+    sleeping: Option<fn(&Session) -> usize>,
     external_filters: Vec<OnExternal>,
     component_greetings: Vec<OnComponentOpened>,
     nodes: Vec<(&'static str, NodeHooks)>,
@@ -291,6 +300,11 @@ impl Hooks {
         self.inactive.push(is_inactive);
     }
 
+    /// Counts the devices that stay in rooms without a session, for operators.
+    pub fn sleeping_devices(&mut self, count: fn(&Session) -> usize) {
+        self.sleeping = Some(count);
+    }
+
     /// Adds stanzas that each new connection of a component gets. The argument is the domain of the component.
     pub fn greet_component(&mut self, stanzas: OnComponentOpened) {
         self.component_greetings.push(stanzas);
@@ -398,6 +412,11 @@ impl Features {
                 && !self.hooks.inactive.iter().any(|is_inactive| is_inactive(client))
                 && client.presence.as_ref().is_some_and(is_here)
         })
+    }
+
+    /// The number of the account's devices that stay in rooms without a session.
+    pub fn sleeping_devices(&self, session: &Session) -> usize {
+        self.hooks.sleeping.map_or(0, |count| count(session))
     }
 
     /// Answers a request; `None` if no feature does.

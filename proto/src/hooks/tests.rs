@@ -11,7 +11,7 @@ use crate::testing::{World, options};
 /// Registers every hook and records its calls.
 struct RecordingFeature(Arc<Mutex<BTreeSet<String>>>);
 
-const MOMENTS: [HookPoint; 14] = [
+const MOMENTS: [HookPoint; 16] = [
     HookPoint::Sent,
     HookPoint::Delivered,
     HookPoint::Kept,
@@ -20,7 +20,9 @@ const MOMENTS: [HookPoint; 14] = [
     HookPoint::Unavailable,
     HookPoint::Detached,
     HookPoint::Resumed,
+    HookPoint::Closing,
     HookPoint::Gone,
+    HookPoint::Evicted,
     HookPoint::Subscription,
     HookPoint::Requested,
     HookPoint::ClientState,
@@ -119,7 +121,9 @@ fn every_hook_is_called() {
     world.closes(romeo);
     let revoke = crate::session::Order::Revoke(Default::default());
     world.session_input("juliet@capulet.lit", crate::session::Input::Order(revoke));
-    let declared = 13 + 4 + 2 + 8 + 2;
+    let logout = crate::session::Order::EndStreams;
+    world.session_input("juliet@capulet.lit", crate::session::Input::Order(logout));
+    let declared = 15 + 4 + 2 + 8 + 2;
     let seen = seen.lock().unwrap();
     assert_eq!(seen.len(), declared, "some hooks are never called; these are: {seen:?}");
 }

@@ -46,6 +46,7 @@ pub use managed::SmEvent;
 pub use negotiation::manage;
 pub use offline::Offline;
 pub use pacing::ProbeScope;
+pub use presence::gone_presence;
 pub use queued_messages::QueuedMessages;
 pub use removal::Generation;
 pub use resources::Resource;

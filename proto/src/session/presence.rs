@@ -1,15 +1,21 @@
 //! Presence (RFC 6121 §4): broadcasts to contacts, and answers to probes.
 
-use jid::Jid;
+use jid::{FullJid, Jid};
 
 use super::subscription::Verb;
 use super::{Change, ProbeScope, Resource, Session};
+use crate::classify::classify;
 use crate::hooks::{Cx, Event, Filter};
 use crate::machine::{Effect, Env, Machine, Out};
-use crate::stanza::{Condition, Facts, Kind, PresenceType, Stanza};
+use crate::stanza::{Condition, Kind, PresenceType, Stanza};
 
 /// The id of unavailable presence to rooms for a client that is gone. Rooms repeat it in their confirmation.
 const FOR_GONE: &str = "gone";
+
+/// The presence with which the server leaves a room for a client that is gone. No client gets the confirmation.
+pub fn gone_presence(client: FullJid) -> Stanza {
+    Stanza::presence(PresenceType::Unavailable).with_from(client).with_id(FOR_GONE)
+}
 
 impl Session {
     /// One of the account's clients has sent presence.
@@ -102,6 +108,7 @@ impl Session {
 
     /// A client is gone: the server sends unavailable presence for it (§4.5.2) and releases its resource.
     pub(super) fn close(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+        self.tell_features(Some(sid), &Event::Closing, env, out);
         let Some(resource) = self.resource(sid) else { return };
         if resource.is_available() || !resource.directed.is_empty() {
             let unavailable = Stanza::presence(PresenceType::Unavailable).with_from(resource.jid.clone());
@@ -116,11 +123,11 @@ impl Session {
     }
 
     /// Whether a room confirms that a client has left which is gone. Another client may have its address by now, and would
-    /// believe that it has left the room.
+    /// believe that it has left the room. Prosody repeats the id for the other occupants too, who need that presence.
     pub(super) fn is_stale_leave_confirmation(stanza: &Stanza) -> bool {
         stanza.kind == Kind::Presence(PresenceType::Unavailable)
             && stanza.id.as_deref() == Some(FOR_GONE)
-            && stanza.facts.contains(Facts::MUC_USER)
+            && classify(stanza).is_self_presence()
     }
 
     /// Whether this address gets the broadcasts of the account.

@@ -43,6 +43,7 @@ impl Session {
     /// All clients have to log in again.
     pub(super) fn end_streams(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         self.end_revoked(&Revocation::default(), env, out);
+        self.tell_features(None, &Event::Evicted(None), env, out);
     }
 
     /// Clients have lost their access. Features are told first, because the end of a session can cause notifications.
@@ -80,6 +81,7 @@ impl Session {
             let why = "this session was ended by its user or by an administrator";
             self.end(sid, StreamError::because(StreamCondition::NotAuthorized, why), env, out);
         }
+        self.tell_features(None, &Event::Evicted(Some(name)), env, out);
     }
 
     /// The account was deleted (XEP-0077 §3.2): contacts and clients are told, and all its data is removed.

@@ -4,6 +4,7 @@ mod added_kind;
 mod limits;
 mod outages;
 mod pubsub;
+mod sleep;
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! The environment of a node: its clocks, random numbers, links and gossip.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -19,6 +20,17 @@ use crate::rng::Rng;
 const DAY: u64 = 1_790_000_000;
 /// A node counts as dead when its gossip has not been renewed for this time.
 const BEAT_TIME_MAX: Duration = Duration::from_millis(1_500);
+
+thread_local! {
+    /// The time that the wall clocks of this history have skipped.
+    static SKIPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// Advances all wall clocks. Running timers keep their delays; a new owner of an entity sets its timer by the new time.
+#[cfg(test)]
+pub fn skip(time: Duration) {
+    SKIPPED.set(SKIPPED.get() + time);
+}
 
 /// An inaccurate clock.
 #[derive(Clone, Copy, Debug)]
@@ -126,7 +138,7 @@ impl Environment for NodeEnvironment {
     }
 
     fn wall(&self) -> Duration {
-        Duration::from_secs(DAY) + self.clock.ahead + self.clock.now()
+        Duration::from_secs(DAY) + SKIPPED.get() + self.clock.ahead + self.clock.now()
     }
 
     fn random(&self) -> u64 {

@@ -20,7 +20,7 @@ use crate::client::connection::{Connection, DOMAIN, DisconnectReason};
 use crate::client::session::{Kind, Message};
 use crate::fault::FaultTargets;
 use crate::invariant::Invariant;
-use crate::network::{HostId, OUTSIDE, Port};
+use crate::network::{HostId, Network, OUTSIDE, Port};
 use crate::oracle::{Oracle, Phase};
 use crate::parser::Element;
 use crate::rng::Rng;
@@ -72,6 +72,30 @@ pub fn start(scene: &FaultTargets, oracle: &Rc<Oracle>, clients: usize, rng: &mu
     }
 }
 
+/// Connects the component or the other server to a node.
+pub async fn connect(network: &Network, user: usize, node: HostId) -> Result<Connection, DisconnectReason> {
+    let domain = domain_of(user);
+    if user == COMPONENT {
+        let mut connection = Connection::dial(network, node, Port::Components).await?;
+        connection.send(&header("jabber:component:accept", &format!("to='{domain}'"))).await?;
+        let id = connection.expect("stream:stream").await?.attr("id").unwrap_or_default().to_owned();
+        let hash = HEXLOWER.encode(&Sha1::digest(id + SECRET));
+        connection.send(&format!("<handshake>{hash}</handshake>")).await?;
+        connection.expect("handshake").await?;
+        return Ok(connection);
+    }
+    let mut connection = Connection::dial(network, node, Port::Servers).await?;
+    let addresses = format!("from='{domain}' to='{DOMAIN}'");
+    connection.send(&header("jabber:server", &format!("{addresses} version='1.0'"))).await?;
+    connection.expect("stream:stream").await?;
+    connection.expect("stream:features").await?;
+    connection.send(&format!("<db:result {addresses}>key</db:result>")).await?;
+    connection.expect("db:result").await?;
+    connection.send(&format!("<enable {SM}/>")).await?;
+    connection.expect("enabled").await?;
+    Ok(connection)
+}
+
 /// The side of a peer that connects to the cluster.
 struct Sender {
     user: usize,
@@ -97,32 +121,9 @@ impl Sender {
         }
     }
 
-    async fn connect(&self, node: HostId) -> Result<Connection, DisconnectReason> {
-        let (network, domain) = (&self.scene.network, domain_of(self.user));
-        if self.user == COMPONENT {
-            let mut connection = Connection::dial(network, node, Port::Components).await?;
-            connection.send(&header("jabber:component:accept", &format!("to='{domain}'"))).await?;
-            let id = connection.expect("stream:stream").await?.attr("id").unwrap_or_default().to_owned();
-            let hash = HEXLOWER.encode(&Sha1::digest(id + SECRET));
-            connection.send(&format!("<handshake>{hash}</handshake>")).await?;
-            connection.expect("handshake").await?;
-            return Ok(connection);
-        }
-        let mut connection = Connection::dial(network, node, Port::Servers).await?;
-        let addresses = format!("from='{domain}' to='{DOMAIN}'");
-        connection.send(&header("jabber:server", &format!("{addresses} version='1.0'"))).await?;
-        connection.expect("stream:stream").await?;
-        connection.expect("stream:features").await?;
-        connection.send(&format!("<db:result {addresses}>key</db:result>")).await?;
-        connection.expect("db:result").await?;
-        connection.send(&format!("<enable {SM}/>")).await?;
-        connection.expect("enabled").await?;
-        Ok(connection)
-    }
-
     /// Uses one connection until it is lost.
     async fn talk(&mut self, node: HostId) -> Result<std::convert::Infallible, DisconnectReason> {
-        let mut connection = self.connect(node).await?;
+        let mut connection = connect(&self.scene.network, self.user, node).await?;
         let session = next(&self.sessions);
         self.oracle.connected(self.user, node);
         for message in self.unconfirmed.clone() {
@@ -235,21 +236,46 @@ async fn accept(scene: FaultTargets, oracle: Rc<Oracle>, sessions: Rc<Cell<u32>>
     }
 }
 
-/// Serves one such connection: SASL EXTERNAL and stream management, or the check of a dialback key.
+/// Serves one such connection.
 async fn serve(
     mut connection: Connection,
     oracle: Rc<Oracle>,
     session: u32,
     leaves: Instant,
 ) -> Result<(), DisconnectReason> {
-    let (mut features, mut count) =
-        (format!("<mechanisms {SASL}><mechanism>EXTERNAL</mechanism></mechanisms>"), 0);
-    let addresses = format!("from='{}' to='{DOMAIN}'", domain_of(SERVER));
-    while count == 0 || oracle.phase() != Phase::Talk || Instant::now() < leaves {
+    let mut inbound = Inbound::default();
+    while inbound.count == 0 || oracle.phase() != Phase::Talk || Instant::now() < leaves {
+        if let Some(received) = inbound.receive(&mut connection).await? {
+            take(&mut connection, &received, (SERVER, session), &oracle).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The other server's side of a connection that a node has opened: SASL EXTERNAL and stream management, or the check
+/// of a dialback key.
+#[derive(Default)]
+pub struct Inbound {
+    is_authenticated: bool,
+    /// The number of received stanzas.
+    count: u32,
+}
+
+impl Inbound {
+    /// Reads one element, and answers it if it belongs to the negotiation. Returns any other element.
+    pub async fn receive(
+        &mut self,
+        connection: &mut Connection,
+    ) -> Result<Option<Element>, DisconnectReason> {
+        let addresses = format!("from='{}' to='{DOMAIN}'", domain_of(SERVER));
         let received = connection.receive().await?;
         let answer = match received.name.as_str() {
             "stream:stream" => {
                 let header = header("jabber:server", &format!("{addresses} id='s' version='1.0'"));
+                let features = match self.is_authenticated {
+                    true => format!("<sm {SM}/>"),
+                    false => format!("<mechanisms {SASL}><mechanism>EXTERNAL</mechanism></mechanisms>"),
+                };
                 format!("{header}<stream:features>{features}</stream:features>")
             }
             "db:verify" => format!(
@@ -257,21 +283,20 @@ async fn serve(
                 received.attr("id").unwrap_or_default()
             ),
             "auth" => {
-                features = format!("<sm {SM}/>");
+                self.is_authenticated = true;
                 connection.restart();
                 format!("<success {SASL}/>")
             }
             "enable" => format!("<enabled {SM}/>"),
-            "r" => format!("<a {SM} h='{count}'/>"),
+            "r" => format!("<a {SM} h='{}'/>", self.count),
             _ => {
-                count += u32::from(received.is_stanza());
-                take(&mut connection, &received, (SERVER, session), &oracle).await?;
-                continue;
+                self.count += u32::from(received.is_stanza());
+                return Ok(Some(received));
             }
         };
         connection.send(&answer).await?;
+        Ok(None)
     }
-    Ok(())
 }
 
 /// Handles a stanza to a peer.

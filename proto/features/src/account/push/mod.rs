@@ -8,7 +8,7 @@ mod outbox;
 mod registrations;
 mod unconfirmed;
 
-use jid::Jid;
+use jid::{FullJid, Jid};
 use muster_proto::accounts::Revocation;
 use muster_proto::classify::{Content, Wake, classify};
 use muster_proto::events::{self, EventKind};
@@ -20,7 +20,7 @@ use muster_proto::stanza::{Facts, IqType, Kind, MessageType, Stanza};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::client_state;
+use super::{client_state, sleep};
 use outbox::Budget;
 
 const DAY_MILLIS: u64 = 86_400_000;
@@ -149,20 +149,37 @@ pub fn has_registrations(session: &Session) -> bool {
     !registrations::all(session).is_empty()
 }
 
+/// Whether a device or a program gets notifications for the account.
+pub(super) fn is_in_use(cx: &Cx<'_, '_>) -> bool {
+    has_registrations(cx.session) || events::is_wanted(cx, EventKind::PushNeeded)
+}
+
 /// The number of the newest registration of a client's device. It stays the same across logins.
-pub fn registration_of(session: &Session, client: &Resource) -> Option<u64> {
-    registrations::of_client(session, client.sid).last().map(|registration| registration.number)
+pub(super) fn registration_of(session: &Session, client: &Resource) -> Option<u64> {
+    registrations::all(session).iter().rfind(|known| known.is_of(&client.jid)).map(|known| known.number)
 }
 
-/// Whether the registration with this number still exists.
-pub fn is_registered(session: &Session, number: u64) -> bool {
-    registrations::find(session, number).is_some()
+/// The registrations of a device whose session had this address and this registration. The app may have changed either.
+pub(super) fn registrations_of(session: &Session, jid: &FullJid, number: u64) -> Vec<u64> {
+    let own = registrations::all(session).iter().filter(|known| known.number == number || known.is_of(jid));
+    own.map(|known| known.number).collect()
 }
 
-/// Notifies one registration of a stanza, if the stanza needs a notification.
-pub fn notify(cx: &mut Cx<'_, '_>, number: u64, sender: Relation, stanza: &Stanza) {
+/// Notifies such a device of a stanza from one of its rooms, if the stanza needs a notification.
+pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, stanza: &Stanza) {
     let Some(alert) = Alert::of(stanza, cx.session) else { return };
-    outbox::send(cx, number, alert.count, Some(Budget { sender, is_call: alert.is_call() }));
+    needed(cx, Some(jid.resource().as_str()), Reason::Asleep, &alert);
+    let budget = Budget { sender: Relation::Room, is_call: alert.is_call() };
+    for number in registrations_of(cx.session, jid, number) {
+        outbox::send(cx, number, alert.count, Some(budget));
+    }
+}
+
+/// Sends such a device a notification without an alert, so that its app logs in.
+pub(super) fn wake_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64) {
+    registrations_of(cx.session, jid, number)
+        .into_iter()
+        .for_each(|number| outbox::send(cx, number, 0, None));
 }
 
 /// Writes the event `push_needed`, if a program gets it. `client` is a resource.
@@ -193,6 +210,7 @@ fn arrived(cx: &mut Cx<'_, '_>, stanza: &Stanza, served: &[u64]) {
     let concerns = |client: &&Resource| {
         (served.contains(&client.sid) || is_for_all && is_present(client))
             && (has_receivers || registration_of(session, client).is_some())
+            && !sleep::is_muted(session, client, stanza)
     };
     let is_asleep = |client: &Resource| client_state::is_inactive(client) || !client.is_attached();
     let clients: Vec<_> =
@@ -223,9 +241,10 @@ fn is_for_all_devices(session: &Session, stanza: &Stanza, served: &[u64]) -> boo
         }
         Kind::Message(MessageType::Normal | MessageType::Chat) => {
             // A room sends a private message to each client of the occupant (XEP-0045 §7.5).
-            let is_from_occupant = stanza.from.as_ref().is_some_and(Jid::is_full)
-                && (facts.contains(Facts::MUC_USER)
-                    || session.relation(stanza.from.as_ref()) == Relation::Room);
+            let is_from_occupant =
+                [&stanza.from, &stanza.to].iter().all(|jid| jid.as_ref().is_some_and(Jid::is_full))
+                    && (facts.contains(Facts::MUC_USER)
+                        || session.relation(stanza.from.as_ref()) == Relation::Room);
             !is_from_occupant
                 && (facts.may_be_archived() || !facts.intersects(Facts::PRIVATE | Facts::NO_COPY))
         }

@@ -1,6 +1,6 @@
 //! The registrations of an account (XEP-0357 §5, §6, §8). Each belongs to a device and outlives its sessions.
 
-use jid::Jid;
+use jid::{FullJid, Jid};
 use minidom::Element;
 use muster_proto::accounts::Revocation;
 use muster_proto::hooks::{Answer, Cx, State, Verdict};
@@ -77,8 +77,12 @@ impl State for Registrations {
 impl Registration {
     /// The newest session of the device.
     pub(super) fn client<'a>(&self, session: &'a Session) -> Option<&'a Resource> {
-        let device = device_of(self.resource.as_deref()?);
-        session.resources.iter().rfind(|client| device_of(client.jid.resource().as_str()) == device)
+        session.resources.iter().rfind(|client| self.is_of(&client.jid))
+    }
+
+    /// Whether a client with this address is the device.
+    pub(super) fn is_of(&self, client: &FullJid) -> bool {
+        self.resource.as_deref().is_some_and(|name| device_of(name) == device_of(client.resource().as_str()))
     }
 
     fn is_outdated(&self, now: Timestamp) -> bool {
@@ -218,4 +222,5 @@ fn save(cx: &mut Cx<'_, '_>, iq: &Stanza, change: &Change) {
 /// Runs after a registration was enabled or has ended.
 fn changed(cx: &mut Cx<'_, '_>) {
     super::outbox::remove_orphans(cx);
+    super::sleep::review(cx);
 }

@@ -19,7 +19,6 @@ const CALL: &str = "<message to='juliet@capulet.lit' type='chat'><propose xmlns=
                     <request xmlns='urn:xmpp:receipts'/><store xmlns='urn:xmpp:hints'/></message>";
 
 /// Takes the notifications that have left for unknown domains, and accepts them.
-#[allow(dead_code)]
 pub(crate) fn accept(world: &mut World) -> Vec<Stanza> {
     let all: Vec<_> = world.outside.extract_if(.., |stanza| stanza.is_request()).collect();
     all.iter().for_each(|notification| world.arrives_stanza(notification.result(None)));

@@ -1,0 +1,403 @@
+//! Sleeping devices: a device with a push registration stays in its rooms after its session has ended.
+//!
+//! A room sends messages only to its occupants (XEP-0045 §7.4), on any server. So the account keeps the address and the
+//! nicknames of the device, takes the stanzas of its rooms, and decides about a notification. It keeps no room message:
+//! the device reads the archives of the rooms when it wakes. To contacts and to all other features the device is offline.
+
+mod mentions;
+mod occupancies;
+
+use std::collections::BTreeSet;
+
+use jid::{BareJid, FullJid, Jid};
+use muster_proto::hooks::{Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, State, Verdict};
+use muster_proto::machine::Timestamp;
+use muster_proto::ns;
+use muster_proto::session::{self, Resource, Session, gone_presence};
+use muster_proto::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
+use muster_proto::xml::el;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::occupancies::is_muted;
+use self::occupancies::{Occupancies, Occupancy, OwnPresence};
+use super::push;
+
+/// The time for which a device stays in a room after its session: 14 days.
+const SLEEP_MILLIS_MAX: u64 = 14 * 24 * 3_600_000;
+/// The interval at which the server checks that a sleeping device is still in its rooms: one hour.
+const CHECK_MILLIS: u64 = 3_600_000;
+/// The time in which a device that is online again must join a room, or it leaves that room.
+const REJOIN_MILLIS: u64 = 60_000;
+/// The ended sessions of one account that stay in their rooms. A new one takes the place of the oldest.
+const SLEEPERS_MAX: usize = 8;
+/// The id of a self-ping (XEP-0410).
+const PING_ID: &str = "sleep-ping";
+
+/// Keeps sleeping devices in their rooms.
+pub struct Sleep;
+
+/// An ended session that is still in rooms.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Sleeper {
+    /// The number of the session.
+    sid: u64,
+    /// The address by which the rooms know the device.
+    jid: FullJid,
+    /// The number of the device's push registration.
+    registration: u64,
+    occupancies: Occupancies,
+    /// The device leaves its rooms at this time.
+    until: Timestamp,
+    schedule: Schedule,
+}
+
+/// The next actions for a sleeper.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Schedule {
+    /// The time of the next self-pings.
+    check_at: Timestamp,
+    /// While the device is online: the time at which it leaves the rooms that it has not joined again.
+    leave_at: Option<Timestamp>,
+    /// Since the last self-pings, the device was woken because it lost a room.
+    is_woken: bool,
+}
+
+/// The sleepers of an account, oldest first. The store has them too, but only the list is kept up to date there.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Sleepers(Vec<Sleeper>);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum Change {
+    Add(Sleeper),
+    Remove(u64),
+    Occupancy(u64, BareJid, Option<Occupancy>),
+    Schedule(u64, Schedule),
+}
+
+impl State for Sleepers {
+    type Change = Change;
+    const NAME: &'static str = "sleepers";
+
+    fn apply(&mut self, change: Change) {
+        match change {
+            Change::Add(sleeper) => self.0.push(sleeper),
+            Change::Remove(sid) => self.0.retain(|sleeper| sleeper.sid != sid),
+            Change::Occupancy(sid, room, occupancy) => {
+                if let Some(sleeper) = self.0.iter_mut().find(|sleeper| sleeper.sid == sid) {
+                    sleeper.occupancies.apply((room, occupancy));
+                }
+            }
+            Change::Schedule(sid, schedule) => {
+                self.0.iter_mut().filter(|it| it.sid == sid).for_each(|it| it.schedule = schedule);
+            }
+        }
+    }
+
+    fn next_timer(&self) -> Option<Timestamp> {
+        let times = |it: &Sleeper| [it.until, it.schedule.check_at].into_iter().chain(it.schedule.leave_at);
+        self.0.iter().flat_map(times).min()
+    }
+}
+
+impl Sleeper {
+    /// Whether a client is a later session of the same device.
+    fn is_device(&self, session: &Session, client: &Resource) -> bool {
+        let is_own = |number| self.registrations(session).contains(&number);
+        client.jid == self.jid || push::registration_of(session, client).is_some_and(is_own)
+    }
+
+    fn registrations(&self, session: &Session) -> Vec<u64> {
+        push::registrations_of(session, &self.jid, self.registration)
+    }
+}
+
+impl Feature for Sleep {
+    fn spec(&self) -> Spec {
+        Spec { name: "sleep", version: "1", title: "Sleeping Devices in Rooms" }
+    }
+
+    fn register(&self, hooks: &mut Hooks) {
+        hooks.state::<Occupancies>();
+        hooks.state::<Sleepers>();
+        hooks.sleeping_devices(|session| match sleepers(session) {
+            [] => 0,
+            all => all.iter().map(|sleeper| sleeper.registration).collect::<BTreeSet<_>>().len(),
+        });
+        hooks.filter(Filter::ToAccount, arrived);
+        hooks.on(HookPoint::Sent, |cx, event| {
+            let Event::Sent(stanza) = event else { return };
+            occupancies::sent(cx, stanza);
+            sent(cx, stanza);
+        });
+        hooks.on(HookPoint::Closing, |cx, _| fall_asleep(cx));
+        hooks.on(HookPoint::Evicted, |cx, event| {
+            let Event::Evicted(name) = *event else { return };
+            let is_evicted = |it: &Sleeper| name.is_none_or(|name| it.jid.resource().as_str() == name);
+            select(cx.session, is_evicted).into_iter().for_each(|sid| leave_all(cx, sid));
+        });
+        let changes = [HookPoint::Available, HookPoint::Detached, HookPoint::Resumed, HookPoint::Gone];
+        for point in changes.into_iter().chain([HookPoint::Timer]) {
+            hooks.on(point, |cx, _| review(cx));
+        }
+    }
+}
+
+fn sleepers(session: &Session) -> &[Sleeper] {
+    session.features.get::<Sleepers>().map_or(&[], |sleepers| &sleepers.0)
+}
+
+fn find(session: &Session, sid: u64) -> Option<&Sleeper> {
+    sleepers(session).iter().find(|sleeper| sleeper.sid == sid)
+}
+
+fn select(session: &Session, is_selected: impl Fn(&Sleeper) -> bool) -> Vec<u64> {
+    sleepers(session).iter().filter(|sleeper| is_selected(sleeper)).map(|sleeper| sleeper.sid).collect()
+}
+
+/// A session ends. If its device has a registration, its rooms get no unavailable presence.
+fn fall_asleep(cx: &mut Cx<'_, '_>) {
+    let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return };
+    let Some(occupancies) = client.features.get::<Occupancies>().filter(|_| !cx.session.anonymous) else {
+        return;
+    };
+    let Some(registration) = push::registration_of(cx.session, client) else { return };
+    let (sid, jid, occupancies) = (client.sid, client.jid.clone(), occupancies.occupied_by(client));
+    let addresses =
+        client.directed.iter().filter(|to| occupancies.of(to).is_some()).cloned().collect::<Vec<_>>();
+    if addresses.is_empty() {
+        return;
+    }
+    for address in addresses {
+        cx.commit(session::Change::Directed(sid, address, false));
+    }
+    if sleepers(cx.session).len() >= SLEEPERS_MAX {
+        let oldest = sleepers(cx.session)[0].sid;
+        leave_all(cx, oldest);
+    }
+    // The random part spreads the checks of devices that lost their connections together.
+    let check_at = Timestamp(cx.env.now.0 + CHECK_MILLIS - cx.env.random % (CHECK_MILLIS / 2));
+    let schedule = Schedule { check_at, leave_at: None, is_woken: false };
+    let until = Timestamp(cx.env.now.0 + SLEEP_MILLIS_MAX);
+    cx.persist::<Sleepers>(&Change::Add(Sleeper { sid, jid, registration, occupancies, until, schedule }));
+}
+
+/// Brings the sleepers in line with the registrations, the clients and the time.
+pub(crate) fn review(cx: &mut Cx<'_, '_>) {
+    for sid in select(cx.session, |_| true) {
+        leave_unwanted(cx, sid);
+        let (session, now) = (&*cx.session, cx.env.now);
+        let Some(sleeper) = find(session, sid) else { continue };
+        let mut schedule = sleeper.schedule;
+        let is_online = session.available().any(|it| it.is_attached() && sleeper.is_device(session, it));
+        schedule.leave_at = is_online.then(|| schedule.leave_at.unwrap_or(Timestamp(now.0 + REJOIN_MILLIS)));
+        if sleeper.registrations(session).is_empty() || schedule.leave_at.is_some_and(|at| at <= now) {
+            leave_all(cx, sid);
+            continue;
+        }
+        if sleeper.until <= now {
+            wake(cx, sid);
+            leave_all(cx, sid);
+            continue;
+        }
+        if schedule.check_at <= now {
+            let ping = Stanza::iq(IqType::Get, PING_ID, Some(&el("ping", ns::PING)));
+            let ping = ping.with_from(sleeper.jid.clone());
+            sleeper.occupancies.addresses().for_each(|address| cx.out.route(ping.clone().with_to(address)));
+            (schedule.check_at, schedule.is_woken) = (Timestamp(now.0 + CHECK_MILLIS), false);
+        }
+        if schedule != sleeper.schedule {
+            cx.change::<Sleepers>(&Change::Schedule(sid, schedule));
+        }
+    }
+}
+
+/// Leaves blocked rooms, and rooms that the device has joined with a new address. The old address leaves after that join, so
+/// the other occupants notice nothing (XEP-0045 §7.2.8), and a temporary room is never empty.
+fn leave_unwanted(cx: &mut Cx<'_, '_>, sid: u64) {
+    let session = &*cx.session;
+    let Some(sleeper) = find(session, sid) else { return };
+    let clients =
+        session.resources.iter().filter(|it| it.jid != sleeper.jid && sleeper.is_device(session, it));
+    let joined: Vec<_> = clients.filter_map(|client| client.features.get::<Occupancies>()).collect();
+    let is_unwanted = |room: &&BareJid| {
+        joined.iter().any(|occupancies| occupancies.get(room).is_some())
+            || cx.env.features.hides_presence(session, room)
+    };
+    let rooms: Vec<_> = sleeper.occupancies.rooms().filter(is_unwanted).cloned().collect();
+    rooms.iter().for_each(|room| leave(cx, sid, room));
+}
+
+fn leave_all(cx: &mut Cx<'_, '_>, sid: u64) {
+    let Some(sleeper) = find(cx.session, sid) else { return };
+    let gone = gone_presence(sleeper.jid.clone());
+    sleeper.occupancies.addresses().for_each(|address| cx.out.route(gone.clone().with_to(address)));
+    cx.persist::<Sleepers>(&Change::Remove(sid));
+}
+
+fn leave(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
+    let Some(sleeper) = find(cx.session, sid) else { return };
+    let Some(address) = sleeper.occupancies.get(room).and_then(|occupancy| occupancy.address(room)) else {
+        return;
+    };
+    cx.out.route(gone_presence(sleeper.jid.clone()).with_to(address));
+    forget(cx, sid, room);
+}
+
+/// Removes a room of a sleeper without telling the room. The sleeper ends with its last room.
+fn forget(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
+    match find(cx.session, sid).is_some_and(|sleeper| sleeper.occupancies.rooms().all(|it| it == room)) {
+        true => cx.persist::<Sleepers>(&Change::Remove(sid)),
+        false => cx.change::<Sleepers>(&Change::Occupancy(sid, room.clone(), None)),
+    }
+}
+
+/// A fault has removed a sleeper from a room. Only the app can join again, because it knows the password of the room.
+fn lost(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
+    let Some(&Sleeper { schedule, .. }) = find(cx.session, sid) else { return };
+    if !schedule.is_woken {
+        cx.change::<Sleepers>(&Change::Schedule(sid, Schedule { is_woken: true, ..schedule }));
+        wake(cx, sid);
+    }
+    forget(cx, sid, room);
+}
+
+fn wake(cx: &mut Cx<'_, '_>, sid: u64) {
+    let Some((jid, number)) = find(cx.session, sid).map(|it| (it.jid.clone(), it.registration)) else {
+        return;
+    };
+    push::wake_sleeper(cx, &jid, number);
+}
+
+fn notify(cx: &mut Cx<'_, '_>, sid: u64, stanza: &Stanza) {
+    let Some((jid, number)) = find(cx.session, sid).map(|it| (it.jid.clone(), it.registration)) else {
+        return;
+    };
+    push::notify_sleeper(cx, &jid, number, stanza);
+}
+
+/// A client has sent a stanza. It may concern a room in which an earlier session of its device still is.
+fn sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
+    let session = &*cx.session;
+    let is_relevant = || {
+        is_ping(stanza)
+            || matches!(stanza.kind, Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
+    };
+    let sender = cx.sid.filter(|_| !sleepers(session).is_empty() && is_relevant());
+    let Some(client) = sender.and_then(|sid| session.resource(sid)) else { return };
+    let (client_sid, jid) = (client.sid, client.jid.clone());
+    for sid in select(session, |sleeper| sleeper.is_device(session, client)) {
+        let Some(to) = &stanza.to else {
+            if stanza.kind == Kind::Presence(PresenceType::Unavailable) {
+                leave_all(cx, sid);
+            }
+            continue;
+        };
+        let (Some(sleeper), room) = (find(cx.session, sid), to.to_bare()) else { continue };
+        let Some(occupancy) = sleeper.occupancies.get(&room).filter(|_| to.is_full()).cloned() else {
+            continue;
+        };
+        match (stanza.kind, sleeper.jid == jid) {
+            // The room takes this join as a request to send everything again (XEP-0045 §17.3).
+            (Kind::Presence(PresenceType::Available), true) if occupancy.is_at(to) => {
+                forget(cx, sid, &room);
+                occupancies::set(cx, client_sid, room, Some(occupancy));
+            }
+            (Kind::Presence(PresenceType::Unavailable), true) => forget(cx, sid, &room),
+            // The room would take a join for a change of the nickname, and would confirm a self-ping.
+            (Kind::Presence(PresenceType::Available), true)
+            | (Kind::Presence(PresenceType::Unavailable), false) => {
+                leave(cx, sid, &room);
+            }
+            (Kind::Iq(_), true) if occupancy.is_at(to) => leave(cx, sid, &room),
+            _ => {}
+        }
+    }
+}
+
+/// A stanza has arrived for the account.
+fn arrived(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+    if occupancies::arrived(cx, stanza) {
+        return Verdict::Drop;
+    }
+    let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return Verdict::Pass };
+    let mut addressed = sleepers(cx.session).iter().filter(|sleeper| sleeper.jid == *to).peekable();
+    if addressed.peek().is_none() {
+        return Verdict::Pass;
+    }
+    // A new session with the same address gets its own answers, for example from the archive of the room.
+    let is_bound = cx.session.resources.iter().any(|client| client.jid == *to);
+    if is_ping(stanza)
+        && !is_bound
+        && addressed.clone().any(|sleeper| sleeper.occupancies.are_served_by(from))
+    {
+        cx.out.route(stanza.result(None));
+        return Verdict::Drop;
+    }
+    let room = from.to_bare();
+    let Some((sleeper, occupancy)) = addressed.find_map(|it| Some((it, it.occupancies.get(&room)?))) else {
+        return Verdict::Pass;
+    };
+    let sid = sleeper.sid;
+    match stanza.kind {
+        Kind::Message(MessageType::Groupchat) => {
+            if occupancy.is_concerned(cx.session, stanza) {
+                notify(cx, sid, stanza);
+            }
+        }
+        Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => {
+            match OwnPresence::read(stanza, Some(occupancy)) {
+                Some(OwnPresence::Renamed(occupancy)) => {
+                    cx.change::<Sleepers>(&Change::Occupancy(sid, room, Some(occupancy)))
+                }
+                Some(OwnPresence::Removed) => forget(cx, sid, &room),
+                Some(OwnPresence::Lost) => lost(cx, sid, &room),
+                Some(OwnPresence::Joined(_)) | None => {}
+            }
+        }
+        Kind::Iq(_) if stanza.is_answer() && stanza.id.as_deref() == Some(PING_ID) => {
+            if says_not_joined(stanza) {
+                lost(cx, sid, &room);
+            }
+        }
+        Kind::Message(_) if !is_bound && stanza.facts.contains(Facts::RESULT) => {}
+        // The room sends a private message to each address with that nickname. The account takes one copy.
+        Kind::Message(MessageType::Chat | MessageType::Normal) if !is_bound => {
+            let has_nick = |(_, occupancies): &(u64, &Occupancies)| {
+                occupancies.get(&room).is_some_and(|it| it.nick == occupancy.nick)
+            };
+            let first = occupancies::all(cx.session).find(has_nick).map_or(sid, |(first, _)| first);
+            if first == sid {
+                // An error from the full address would remove the device from the room (XEP-0045 §18.1.2).
+                stanza.to = Some(Jid::from(cx.session.address.clone()));
+                return Verdict::Pass;
+            }
+            // The copy of a client causes no notification for other devices.
+            if from.is_full() && cx.session.resource(first).is_some() {
+                notify(cx, sid, stanza);
+            }
+        }
+        Kind::Message(_) | Kind::Presence(_) | Kind::Iq(_) => return Verdict::Pass,
+    }
+    Verdict::Drop
+}
+
+fn is_ping(stanza: &Stanza) -> bool {
+    stanza.kind == Kind::Iq(IqType::Get) && stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::PING)
+}
+
+/// Whether the answer to a self-ping says that the sender is not an occupant (XEP-0410 §3.1). Temporary errors say nothing.
+fn says_not_joined(answer: &Stanza) -> bool {
+    let harmless = [
+        "service-unavailable",
+        "feature-not-implemented",
+        "item-not-found",
+        "remote-server-not-found",
+        "remote-server-timeout",
+    ];
+    answer.child("error", ns::CLIENT).is_some_and(|error| {
+        error.attr("type") != Some("wait") && !harmless.iter().any(|name| error.has_child(name, ns::STANZAS))
+    })
+}
+
+#[cfg(test)]
+mod tests;

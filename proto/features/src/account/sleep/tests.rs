@@ -1,0 +1,464 @@
+use muster_proto::accounts::Revocation;
+use muster_proto::session::{Input, Order, SessionRequest, SmEvent};
+use muster_proto::xml::Build;
+
+use super::*;
+use crate::testing::{Client, World};
+
+const JULIET: &str = "juliet@capulet.lit";
+const PHONE: &str = "juliet@capulet.lit/phone";
+const HALL: &str = "hall@conference.montague.lit";
+const INN: &str = "inn@muc.mantua.example";
+const ENABLE: &str =
+    "<iq id='e' type='set'><enable xmlns='urn:xmpp:push:0' jid='push.app.example' node='n'/></iq>";
+const PRIVATE: &[(&str, &str)] = &[("membersonly", "1"), ("whois", "moderators")];
+const PUBLIC: &[(&str, &str)] = &[("membersonly", "0"), ("whois", "moderators")];
+const DAY: u64 = 24 * 3_600;
+
+/// Romeo owns a room, and Juliet is a member.
+struct Scene {
+    world: World,
+    romeo: Client,
+}
+
+impl Scene {
+    fn new(settings: &[(&str, &str)]) -> Self {
+        let mut world = crate::testing::new_world();
+        let romeo = world.enter("romeo@montague.lit/orchard");
+        let mut scene = Self { world, romeo };
+        scene.join(romeo, HALL, "Romeo");
+        scene.configure(settings);
+        scene.administer(&format!("<item affiliation='member' jid='{JULIET}'/>"));
+        scene
+    }
+
+    /// The phone has joined the room, lost its connection, and not resumed.
+    fn asleep(settings: &[(&str, &str)]) -> Self {
+        let mut scene = Self::new(settings);
+        let phone = scene.phone(PHONE);
+        scene.join(phone, HALL, "Jul");
+        scene.world.leaves(phone);
+        scene.world.wait(700);
+        assert!(scene.world.session(JULIET).unwrap().resources.is_empty());
+        scene.world.hears(scene.romeo);
+        scene
+    }
+
+    fn phone(&mut self, jid: &str) -> Client {
+        let phone = self.world.enter(jid);
+        self.world.enables(phone, true, None);
+        self.world.says(phone, ENABLE);
+        phone
+    }
+
+    /// Returns the stanzas that the join causes for the client.
+    fn join(&mut self, client: Client, room: &str, nick: &str) -> String {
+        self.world.hears(client);
+        self.world.says(client, &format!("<presence to='{room}/{nick}'><x xmlns='{}'/></presence>", ns::MUC));
+        let heard = self.world.hears_xml(client).concat();
+        self.acknowledge(client);
+        heard
+    }
+
+    fn acknowledge(&mut self, client: Client) {
+        self.world.counted(client).into_iter().for_each(|counts| self.world.acks(client, counts.heard));
+    }
+
+    fn request(&mut self, namespace: &str, content: &str) {
+        let query = format!("<query xmlns='{namespace}'>{content}</query>");
+        self.world.says(self.romeo, &format!("<iq to='{HALL}' type='set' id='q'>{query}</iq>"));
+    }
+
+    fn configure(&mut self, settings: &[(&str, &str)]) {
+        let field = |(name, value): &(_, _)| {
+            format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>")
+        };
+        let fields = settings.iter().map(field).collect::<Vec<_>>().concat();
+        self.request(ns::MUC_OWNER, &format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>"));
+    }
+
+    fn administer(&mut self, item: &str) {
+        self.request(ns::MUC_ADMIN, item);
+    }
+
+    /// The notifications since the last call. The app server confirms them.
+    fn pushes(&mut self) -> Vec<String> {
+        let mut pushes = push::tests::accept(&mut self.world);
+        pushes.retain(|it| it.payload.as_ref().is_some_and(|payload| *payload.ns == *ns::PUBSUB));
+        pushes.iter().map(|push| String::from_utf8(push.to_xml()).unwrap()).collect()
+    }
+
+    /// The number of notifications that a message to the room causes.
+    fn write(&mut self, client: Client, text: &str) -> usize {
+        self.world
+            .says(client, &format!("<message to='{HALL}' type='groupchat'><body>{text}</body></message>"));
+        self.pushes().len()
+    }
+
+    fn say(&mut self, text: &str) -> usize {
+        self.write(self.romeo, text)
+    }
+
+    /// The addresses of Juliet that the room knows.
+    fn occupants(&self) -> Vec<String> {
+        let occupants =
+            ["Jul", "Capulet"].into_iter().filter_map(|nick| self.world.room(HALL)?.occupant(nick));
+        occupants.flat_map(|occupant| &occupant.seats).map(|seat| seat.jid.to_string()).collect()
+    }
+
+    fn sleeping(&self) -> usize {
+        self.world.session(JULIET).map_or(0, |session| self.world.features.sleeping_devices(session))
+    }
+
+    /// The stanzas for other servers since the last call.
+    fn outside(&mut self) -> String {
+        let stanzas = std::mem::take(&mut self.world.outside);
+        stanzas.iter().map(|stanza| String::from_utf8(stanza.to_xml()).unwrap()).collect()
+    }
+
+    /// The phone sleeps in a members-only room of another server, which has assigned the nickname.
+    fn asleep_at_the_inn() -> Self {
+        let mut scene = Self::new(PUBLIC);
+        let phone = scene.phone(PHONE);
+        scene.join(phone, INN, "wish");
+        scene.inn_tells("", "<status code='210'/>");
+        let query = scene.world.outside.pop().unwrap();
+        let features = [ns::MUC, "muc_membersonly"].map(|var| el("feature", ns::DISCO_INFO).with("var", var));
+        scene.world.arrives_stanza(query.result(Some(&el("query", ns::DISCO_INFO).children_of(features))));
+        scene.world.closes(phone);
+        assert!(!scene.outside().contains("unavailable"));
+        scene
+    }
+
+    fn inn_tells(&mut self, kind: &str, codes: &str) {
+        let x = format!("<x xmlns='{}'><status code='110'/>{codes}</x>", ns::MUC_USER);
+        self.world.arrives(&format!("<presence from='{INN}/Jul' to='{PHONE}' {kind}>{x}</presence>"));
+    }
+
+    fn inn_says(&mut self, nick: &str, more: &str) -> usize {
+        let head = format!("from='{INN}/{nick}' to='{PHONE}' type='groupchat'");
+        self.world.arrives(&format!("<message {head}><body>supper</body>{more}</message>"));
+        self.pushes().len()
+    }
+}
+
+#[test]
+fn private_groups_notify_of_each_message_and_public_rooms_of_mentions_in_each_state_of_the_phone() {
+    type Rest = fn(&mut World, Client);
+    let states: [(&str, Rest); 4] = [
+        ("inactive", |world, phone| world.handle_sm_event(phone, SmEvent::Active(false))),
+        ("detached", World::leaves),
+        ("closed", World::closes),
+        ("expired", |world, phone| {
+            world.leaves(phone);
+            world.wait(3 * DAY);
+        }),
+    ];
+    for (settings, each) in [(PRIVATE, 1), (&[("whois", "anyone")], 1), (PUBLIC, 0)] {
+        for ((state, rest), registers_first) in states.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+            let mut scene = Scene::new(settings);
+            let phone = scene.world.enter(PHONE);
+            scene.world.enables(phone, true, None);
+            if registers_first {
+                scene.world.says(phone, ENABLE);
+            }
+            scene.join(phone, HALL, "Jul");
+            scene.world.says(phone, ENABLE);
+            let [same, other] = ["desk", "web"].map(|name| scene.world.enter(&format!("{JULIET}/{name}")));
+            scene.join(same, HALL, "Jul");
+            scene.join(other, HALL, "Capulet");
+            scene.acknowledge(phone);
+            rest(&mut scene.world, phone);
+            let pushes =
+                [scene.say("July"), scene.say("jul!"), scene.write(same, "Jul"), scene.write(other, "Jul")];
+            assert_eq!(pushes, [each, 1, 0, 0], "{settings:?} {state} {registers_first}");
+        }
+    }
+}
+
+#[test]
+fn a_sleeping_phone_follows_the_type_of_its_room_and_its_nickname() {
+    let mut scene = Scene::asleep(PUBLIC);
+    for (settings, pushes) in [(PRIVATE, 1), (PUBLIC, 0)] {
+        scene.configure(settings);
+        assert_eq!(scene.say("supper"), pushes);
+    }
+    let desk = scene.world.enter("juliet@capulet.lit/desk");
+    scene.join(desk, HALL, "Jul");
+    scene.world.says(desk, &format!("<presence to='{HALL}/Capulet'/>"));
+    scene.world.closes(desk);
+    assert_eq!([scene.say("Jul"), scene.say("Capulet")], [0, 1]);
+    assert_eq!(scene.occupants(), [PHONE]);
+}
+
+#[test]
+fn a_busy_room_neither_ends_the_sleep_nor_takes_memory() {
+    let mut scene = Scene::new(PUBLIC);
+    scene.world.options.limits.resume_queue_max = 10;
+    let phone = scene.phone(PHONE);
+    scene.join(phone, HALL, "Jul");
+    scene.world.leaves(phone);
+    assert_eq!((0..15).map(|_| scene.say("chatter")).sum::<usize>(), 0);
+    let before = scene.world.session(JULIET).cloned().unwrap();
+    assert!(before.resources.is_empty());
+    assert_eq!((0..15).map(|_| scene.say("chatter")).sum::<usize>(), 0);
+    assert_eq!(scene.world.session(JULIET), Some(&before));
+    assert_eq!(scene.say("Jul?"), 1);
+}
+
+#[test]
+fn a_sleeping_phone_is_offline_for_contacts_and_finds_all_messages() {
+    let mut scene = Scene::new(PRIVATE);
+    let (romeo, phone) = (scene.romeo, scene.phone(PHONE));
+    scene.world.says(romeo, &format!("<presence to='{JULIET}' type='subscribe'/>"));
+    scene.world.says(phone, "<presence to='romeo@montague.lit' type='subscribed'/>");
+    scene.join(phone, HALL, "Jul");
+    scene.world.hears(romeo);
+    scene.world.closes(phone);
+    let heard = scene.world.hears_xml(romeo);
+    assert!(
+        heard.len() == 1 && heard[0].contains(&format!("from='{PHONE}' type='unavailable'")),
+        "{heard:?}"
+    );
+    scene.pushes();
+
+    let occupant = format!("{HALL}/Jul");
+    let direct = [(JULIET, "chat"), (PHONE, "chat"), (&occupant, "chat"), (&occupant, "normal")];
+    for (to, kind) in direct {
+        scene.world.says(romeo, &format!("<message to='{to}' type='{kind}'><body>Hist!</body></message>"));
+        assert_eq!(scene.pushes().len(), 1, "{to} {kind}");
+    }
+    let fleeting = "<body>psst</body><no-store xmlns='urn:xmpp:hints'/>";
+    scene.world.says(romeo, &format!("<message to='{occupant}' type='chat'>{fleeting}</message>"));
+    scene.pushes();
+    assert_eq!(scene.say("supper"), 1);
+
+    let phone = scene.world.bind(PHONE);
+    scene.world.says(phone, "<presence/>");
+    assert_eq!(scene.world.hears_xml(phone).concat().matches("Hist!").count(), direct.len());
+    scene.world.says(phone, &format!("<iq to='{HALL}' type='set' id='m'><query xmlns='{}'/></iq>", ns::MAM));
+    let archive = scene.world.hears_xml(phone).concat();
+    assert!(archive.contains("supper") && archive.contains("<fin"), "{archive}");
+}
+
+#[test]
+fn a_private_message_arrives_once_if_another_client_has_the_nickname() {
+    let mut scene = Scene::asleep(PRIVATE);
+    let desk = scene.world.enter("juliet@capulet.lit/desk");
+    scene.join(desk, HALL, "Jul");
+    scene
+        .world
+        .says(scene.romeo, &format!("<message to='{HALL}/Jul' type='chat'><body>Hist!</body></message>"));
+    assert_eq!((scene.world.hears(desk).len(), scene.pushes().len()), (1, 1));
+}
+
+#[test]
+fn a_waking_phone_gets_the_whole_room_and_leaves_no_second_occupant() {
+    for resource in ["phone", "other"] {
+        for (nick, registers_first) in [("Jul", true), ("Jul", false), ("Capulet", true), ("Capulet", false)]
+        {
+            let (mut scene, jid) = (Scene::asleep(PRIVATE), format!("{JULIET}/{resource}"));
+            let phone = scene.world.enter(&jid);
+            if registers_first {
+                scene.world.says(phone, ENABLE);
+            }
+            let heard = scene.join(phone, HALL, nick);
+            scene.world.says(phone, ENABLE);
+            let case = format!("{resource} {nick} {registers_first}: {heard}");
+            for part in [&format!("from='{HALL}/Romeo'"), "code='110'", "<subject"] {
+                assert!(heard.contains(part), "{part} {case}");
+            }
+            assert_eq!((scene.occupants(), scene.sleeping()), (vec![jid], 0), "{case}");
+            let has_left = scene.world.hears_xml(scene.romeo).concat().contains("unavailable");
+            assert_eq!(has_left, nick != "Jul", "{case}");
+            scene.world.closes(phone);
+            assert_eq!(scene.say("supper"), 1, "{case}");
+        }
+    }
+}
+
+#[test]
+fn a_phone_with_bind_2_replaces_its_detached_session_without_a_gap() {
+    let mut scene = Scene::new(PRIVATE);
+    let login = |scene: &mut Scene, tag: &str| {
+        let inline = Some(format!("<bind xmlns='{}'/>", ns::BIND2).into());
+        let ask =
+            SessionRequest::Bind { resource: Some(format!("{tag}/0123456789ab")), anonymous: false, inline };
+        scene.world.comes_in(&JULIET.parse().unwrap(), ask)
+    };
+    scene.world.account(JULIET);
+    let phone = login(&mut scene, "one");
+    scene.world.enables(phone, true, None);
+    scene.world.says(phone, ENABLE);
+    scene.join(phone, HALL, "Jul");
+    scene.world.leaves(phone);
+    let phone = login(&mut scene, "two");
+    assert_eq!(scene.say("supper"), 1);
+    scene.join(phone, HALL, "Jul");
+    assert_eq!(scene.occupants(), [format!("{JULIET}/two/0123456789ab")]);
+}
+
+#[test]
+fn a_phone_stays_in_a_room_after_a_brief_login_and_leaves_it_after_a_long_one() {
+    for resource in ["phone", "other"] {
+        let (mut scene, jid) = (Scene::asleep(PRIVATE), format!("{JULIET}/{resource}"));
+        for end in [World::closes, World::leaves, World::closes] {
+            let phone = scene.phone(&jid);
+            scene.world.wait(40);
+            end(&mut scene.world, phone);
+            scene.world.wait(10);
+            assert_eq!(scene.say("supper"), 1, "{resource}");
+        }
+        scene.phone(&jid);
+        scene.world.wait(61);
+        assert_eq!((scene.occupants().len(), scene.sleeping()), (0, 0), "{resource}");
+    }
+}
+
+#[test]
+fn each_end_of_the_sleep_leaves_no_occupant_and_no_state() {
+    fn order(scene: &mut Scene, order: Order) {
+        scene.world.session_input(JULIET, Input::Order(order));
+    }
+    fn sends(scene: &mut Scene, jid: &str, xml: &str) {
+        let client = scene.world.bind(jid);
+        scene.world.says(client, xml);
+    }
+    type End = fn(&mut Scene);
+    let ends: [(&str, End); 11] = [
+        ("kicked", |scene| scene.administer("<item nick='Jul' role='none'/>")),
+        ("banned", |scene| scene.administer(&format!("<item affiliation='outcast' jid='{JULIET}'/>"))),
+        ("destroyed", |scene| scene.request(ns::MUC_OWNER, "<destroy/>")),
+        ("disabled", |scene| sends(scene, "juliet@capulet.lit/desk", &ENABLE.replace("enable", "disable"))),
+        ("left", |scene| sends(scene, PHONE, &format!("<presence to='{HALL}/Jul' type='unavailable'/>"))),
+        ("offline", |scene| sends(scene, PHONE, "<presence type='unavailable'/>")),
+        ("self-ping", |scene| {
+            sends(
+                scene,
+                PHONE,
+                &format!("<iq to='{HALL}/Jul' type='get' id='p'><ping xmlns='{}'/></iq>", ns::PING),
+            );
+        }),
+        ("revoked", |scene| {
+            order(scene, Order::Revoke(Revocation { device: Some("phone".into()), ..Revocation::default() }));
+        }),
+        ("logged out", |scene| order(scene, Order::EndStreams)),
+        ("ended", |scene| order(scene, Order::EndResource("phone".into()))),
+        ("removed", |scene| order(scene, Order::Remove)),
+    ];
+    for ((name, end), is_asleep) in ends.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+        let mut scene = Scene::asleep(PRIVATE);
+        if !is_asleep {
+            let phone = scene.phone(PHONE);
+            scene.join(phone, HALL, "Jul");
+            scene.world.leaves(phone);
+        }
+        end(&mut scene);
+        scene.world.wait(700);
+        assert_eq!(
+            (scene.occupants().len(), scene.sleeping(), scene.say("Jul")),
+            (0, 0, 0),
+            "{name} {is_asleep}"
+        );
+    }
+}
+
+#[test]
+fn the_sleep_ends_after_14_days_with_a_silent_notification() {
+    let mut scene = Scene::asleep(PRIVATE);
+    scene.world.wait(14 * DAY - 200);
+    assert_eq!((scene.say("supper"), scene.sleeping()), (1, 1));
+    scene.world.wait(200);
+    let pushes = scene.pushes();
+    assert!(pushes.len() == 1 && !pushes[0].contains("last-message-body"), "{pushes:?}");
+    assert_eq!((scene.occupants().len(), scene.sleeping()), (0, 0));
+}
+
+#[test]
+fn the_oldest_of_too_many_sleeping_devices_leaves() {
+    let mut scene = Scene::asleep(PRIVATE);
+    for number in 0..SLEEPERS_MAX {
+        let phone = scene.world.enter(&format!("{JULIET}/{number}"));
+        scene.world.says(phone, &ENABLE.replace("node='n'", &format!("node='{number}'")));
+        scene.join(phone, HALL, "Jul");
+        scene.world.closes(phone);
+    }
+    assert!(!scene.occupants().contains(&PHONE.into()));
+    assert_eq!([scene.occupants().len(), scene.sleeping(), scene.say("supper")], [SLEEPERS_MAX; 3]);
+}
+
+#[test]
+fn a_room_of_another_server_gets_answers_to_pings_and_no_errors() {
+    let mut scene = Scene::asleep_at_the_inn();
+    let history = format!("<delay xmlns='{}' from='{INN}' stamp='2020-01-01T00:00:00Z'/>", ns::DELAY);
+    assert_eq!(
+        [scene.inn_says("host", ""), scene.inn_says("Jul", ""), scene.inn_says("host", &history)],
+        [1, 0, 0]
+    );
+    let desk = scene.world.enter("juliet@capulet.lit/desk");
+    let block = format!("<block xmlns='{}'><item jid='{INN}/Tybalt'/></block>", ns::BLOCKING);
+    scene.world.says(desk, &format!("<iq id='b' type='set'>{block}</iq>"));
+    assert_eq!(scene.inn_says("Tybalt", ""), 0);
+    assert_eq!(scene.outside(), "");
+    let occupant = format!("{INN}/Jul");
+    for (from, answer) in
+        [(INN, "result"), (&occupant, "result"), ("mantua.example", "result"), ("x@mantua.example", "error")]
+    {
+        let ping = format!("<ping xmlns='{}'/>", ns::PING);
+        scene.world.arrives(&format!("<iq from='{from}' to='{PHONE}' type='get' id='p'>{ping}</iq>"));
+        assert!(scene.outside().contains(&format!("id='p' type='{answer}'")), "{from}");
+    }
+}
+
+#[test]
+fn a_phone_leaves_a_blocked_room_and_the_other_occupants_see_that() {
+    let mut scene = Scene::asleep_at_the_inn();
+    let desk = scene.world.enter("juliet@capulet.lit/desk");
+    let block = format!("<block xmlns='{}'><item jid='{INN}'/></block>", ns::BLOCKING);
+    scene.world.says(desk, &format!("<iq id='b' type='set'>{block}</iq>"));
+    scene.world.wait(3_600);
+    let gone = scene.world.outside.pop().unwrap();
+    assert_eq!((gone.kind, scene.sleeping()), (Kind::Presence(PresenceType::Unavailable), 0));
+    // Prosody repeats the id for all occupants.
+    scene.world.hears(scene.romeo);
+    let departure = gone.with_from(Jid::new(&format!("{INN}/Jul")).unwrap()).with(&el("x", ns::MUC_USER));
+    scene.world.arrives_stanza(departure.with_to(scene.world.jid(scene.romeo)));
+    assert_eq!(scene.world.hears(scene.romeo).len(), 1);
+}
+
+#[test]
+fn a_phone_that_has_lost_a_room_by_a_fault_is_woken() {
+    use muster_proto::stanza::Condition::{NotAcceptable, RemoteServerNotFound, ServiceUnavailable};
+    for (condition, is_lost) in
+        [(NotAcceptable, true), (RemoteServerNotFound, false), (ServiceUnavailable, false)]
+    {
+        let mut scene = Scene::asleep_at_the_inn();
+        scene.world.wait(3_600);
+        let ping = scene.world.outside.remove(0);
+        scene.world.arrives_stanza(ping.error(condition).unwrap());
+        assert_eq!(
+            (scene.pushes().len(), scene.sleeping()),
+            (is_lost.into(), (!is_lost).into()),
+            "{condition:?}"
+        );
+    }
+    for (code, pushes) in [(332, 1), (333, 1), (307, 0)] {
+        let mut scene = Scene::asleep_at_the_inn();
+        scene.inn_tells("type='unavailable'", &format!("<status code='{code}'/>"));
+        assert_eq!((scene.pushes().len(), scene.sleeping()), (pushes, 0), "{code}");
+    }
+}
+
+#[test]
+fn a_sleeping_phone_survives_a_restart_of_all_nodes() {
+    let mut scene = Scene::asleep_at_the_inn();
+    scene.world.lose(std::sync::Arc::new(|_| true));
+    assert_eq!(scene.inn_says("host", ""), 1);
+
+    // A local room has lost its occupants. Any stanza loads the account, which then checks its rooms.
+    let mut scene = Scene::asleep(&[("persistentroom", "1")]);
+    scene.world.lose(std::sync::Arc::new(|_| true));
+    scene.world.arrives(&format!("<presence from='nurse@mantua.example/r' to='{JULIET}'/>"));
+    scene.world.wait(3_600);
+    assert_eq!((scene.pushes().is_empty(), scene.sleeping()), (false, 0));
+}

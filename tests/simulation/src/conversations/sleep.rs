@@ -1,0 +1,113 @@
+//! A phone sleeps for days in a local room and in a room of another server, while the owner of its account changes.
+
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::spawn_local;
+
+use super::*;
+use crate::environment::{name, skip};
+use crate::external::{self, Inbound, SERVER};
+use crate::fault::wait_ready;
+use crate::network::{OUTSIDE, Port};
+
+const FAR_ROOM: &str = "inn@mantua.lit";
+const ACCOUNT: &str = "u1@verona.lit";
+const DAY: Duration = Duration::from_secs(24 * 3_600);
+const JOIN: &str = "<x xmlns='http://jabber.org/protocol/muc'/>";
+
+/// Passes on the stanzas that the other server receives.
+async fn listen(scene: FaultTargets, stanzas: UnboundedSender<Element>) {
+    loop {
+        let mut connection = Connection::new(scene.network.accept(OUTSIDE, Port::Servers).await);
+        let stanzas = stanzas.clone();
+        spawn_local(async move {
+            let mut inbound = Inbound::default();
+            while let Ok(received) = inbound.receive(&mut connection).await {
+                received.into_iter().for_each(|stanza| drop(stanzas.send(stanza)));
+            }
+        });
+    }
+}
+
+/// Waits for a stanza to the other server. No stanza before it may take the phone out of the room.
+async fn far_gets(stanzas: &mut UnboundedReceiver<Element>, text: &str) -> Element {
+    loop {
+        let stanza = timeout(Duration::from_secs(60), stanzas.recv()).await.expect(text).unwrap();
+        if stanza.has(text) {
+            return stanza;
+        }
+        assert!(!matches!(stanza.attr("type"), Some("error" | "unavailable")), "{}", stanza.xml);
+    }
+}
+
+async fn far_sends(scene: &FaultTargets, stanza: &str) {
+    let mut connection = external::connect(&scene.network, SERVER, 0).await.unwrap();
+    connection.send(&format!("{stanza}<r xmlns='urn:xmpp:sm:3'/>")).await.unwrap();
+    wait_for(&mut connection, "h='1'").await;
+}
+
+/// The other server also is the app server.
+async fn is_notified(scene: &FaultTargets, stanzas: &mut UnboundedReceiver<Element>) {
+    let notification = far_gets(stanzas, "<publish node='phone'").await;
+    let id = notification.attr("id").unwrap();
+    far_sends(scene, &format!("<iq from='mantua.lit' to='{ACCOUNT}' type='result' id='{id}'/>")).await;
+}
+
+/// Kills or drains the owner of the phone's account, and starts that node again.
+async fn replace_owner(scene: &FaultTargets, is_killed: bool) {
+    let owner = scene.nodes.ask(0, |system| system.ring(&ACCOUNT.parse().unwrap()).owner).flatten().unwrap();
+    let place = (0..3).find(|place| name(*place).to_string() == owner).unwrap();
+    match is_killed {
+        true => scene.nodes.kill(place, false),
+        false => scene.nodes.drain(place).await,
+    }
+    sleep(Duration::from_secs(8)).await;
+    scene.nodes.start(place);
+    wait_ready(&scene.nodes, place).await;
+    sleep(Duration::from_secs(8)).await;
+}
+
+/// Logs `u0` in and joins the local room.
+async fn friend(scene: &FaultTargets) -> Connection {
+    let mut friend = Connection::open(&scene.network, 0, "u0").await.unwrap();
+    ask(&mut friend, "", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>r</resource></bind>")
+        .await;
+    friend.send(&format!("<presence to='{ROOM}/0'>{JOIN}</presence>")).await.unwrap();
+    wait_for(&mut friend, "<subject").await;
+    friend
+}
+
+#[test]
+fn a_phone_that_sleeps_for_days_is_notified_through_a_failover_and_a_handover() {
+    on_three_nodes(0, 2, 5, async |scene, mut clients| {
+        let (sender, mut far) = unbounded_channel();
+        scene.network.listen(OUTSIDE, Port::Servers);
+        spawn_local(listen(scene.clone(), sender));
+        ask(&mut clients[1], "", "<enable xmlns='urn:xmpp:push:0' jid='mantua.lit' node='phone'/>").await;
+        enter_room(&mut clients).await;
+        clients[1].send(&format!("<presence to='{FAR_ROOM}/1'>{JOIN}</presence>")).await.unwrap();
+        far_gets(&mut far, "<presence").await;
+        let x = "<x xmlns='http://jabber.org/protocol/muc#user'><status code='100'/><status code='110'/></x>";
+        far_sends(&scene, &format!("<presence from='{FAR_ROOM}/1' to='{ACCOUNT}/r'>{x}</presence>")).await;
+        wait_for(&mut clients[1], FAR_ROOM).await;
+        drop(clients);
+        sleep(Duration::from_secs(2)).await;
+
+        for is_killed in [true, false] {
+            skip(3 * DAY);
+            replace_owner(&scene, is_killed).await;
+            far_gets(&mut far, "<ping").await;
+            let head = format!("from='{FAR_ROOM}/host' to='{ACCOUNT}/r' type='groupchat'");
+            far_sends(&scene, &format!("<message {head}><body>supper</body></message>")).await;
+            is_notified(&scene, &mut far).await;
+            let mut friend = friend(&scene).await;
+            let mention = format!("<message to='{ROOM}' type='groupchat'><body>1: supper</body></message>");
+            friend.send(&mention).await.unwrap();
+            is_notified(&scene, &mut far).await;
+        }
+
+        skip(9 * DAY);
+        replace_owner(&scene, true).await;
+        let gone = far_gets(&mut far, "type='unavailable'").await;
+        assert_eq!(gone.attr("to"), Some(&*format!("{FAR_ROOM}/1")));
+    });
+}
