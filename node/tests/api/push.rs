@@ -10,13 +10,13 @@ use super::*;
 #[test]
 fn the_health_page_advises_to_turn_federation_on() {
     let api = Api::new();
+    api.does("POST", "/accounts", "/accounts", json!({ "jid": "juliet@capulet.lit", "password": "secret" }));
     let registration = json!([{ "number": 1, "service": "push.example", "node": "phone", "options": null }]);
     let key = Key::new(collection::FEATURES, "juliet@capulet.lit");
     let batch =
         Batch::unfenced(vec![Write::SetField(key, "push".into(), registration.to_string().into_bytes())]);
     let storage = api.running.as_ref().unwrap().system().unwrap().storage();
     actix_rt::Runtime::new().unwrap().block_on(storage.write(batch)).unwrap();
-    api.does("POST", "/accounts", "/accounts", json!({ "jid": "juliet@capulet.lit", "password": "secret" }));
     api.does("POST", "/messages", "/messages", json!({ "to": "juliet@capulet.lit", "body": "Good morrow" }));
     let start = Instant::now();
     let warning = loop {
@@ -26,6 +26,8 @@ fn the_health_page_advises_to_turn_federation_on() {
             break warning;
         }
         assert!(start.elapsed() < Duration::from_secs(60), "{health}");
+        // The API has a rate limit.
+        std::thread::sleep(Duration::from_millis(50));
     };
     assert!(warning.contains("federation is off") && warning.contains("Turn federation on"), "{warning}");
     api.running.unwrap().stop().unwrap();
