@@ -1,5 +1,6 @@
 //! Personal events (XEP-0163), and private data in nodes (XEP-0223).
 
+use muster_proto::disco::Info;
 use muster_tests::setup::{befriend, listen_for};
 use muster_tests::{Player, on_every_stage};
 
@@ -8,17 +9,34 @@ use super::pubsub::{Node, item};
 const POEMS: Node = Node { service: "juliet@capulet.lit", name: "urn:example:poems" };
 const DISCO: &str = "http://jabber.org/protocol/disco#info";
 
-/// Announces capabilities that request the events of [`POEMS`] (§4.2), and answers the server's query for them.
-fn requests_events(player: &Player) {
-    player.says(
-        "<presence><c xmlns='http://jabber.org/protocol/caps' hash='sha-1' node='urn:example:client' ver='VER'/></presence>",
-    );
-    let query = listen_for(player, |heard| heard.has_child("query", DISCO));
-    let (id, server) = (query.attr("id").unwrap(), query.attr("from").unwrap());
+/// The features of a client that wants the events of [`POEMS`] (§4.2).
+fn features() -> Info {
+    Info::new("client", "pc", "").with([format!("{}+notify", POEMS.name)])
+}
+
+/// Announces [`features`] under this hash, and returns the beginning of an answer to the server's query.
+fn announces(player: &Player, ver: &str) -> String {
     player.says(&format!(
-        "<iq to='{server}' id='{id}' type='result'><query xmlns='{DISCO}'><feature var='{}+notify'/></query></iq>",
-        POEMS.name
+        "<presence><c xmlns='http://jabber.org/protocol/caps' hash='sha-1' node='urn:example:client' ver='{ver}'/></presence>",
     ));
+    let query = listen_for(player, |heard| heard.has_child("query", DISCO));
+    format!("<iq to='{}' id='{}'", query.attr("from").unwrap(), query.attr("id").unwrap())
+}
+
+fn answers(player: &Player, iq: &str) {
+    player.says(&format!("{iq} type='result'>{}</iq>", String::from(&features().to_element(None))));
+}
+
+fn requests_events(player: &Player) {
+    answers(player, &announces(player, &features().ver()));
+}
+
+/// Asserts that the next message is this last item, with a time stamp (§4.3.4).
+fn gets_last_item(player: &Player, id: &str) {
+    let event = listen_for(player, |heard| heard.name() == "message");
+    let expected = muster_tests::pattern::parse(&POEMS.items_event(&item(id)));
+    assert_eq!(muster_tests::pattern::mismatch(&expected, &event, None), None);
+    assert!(event.has_child("delay", "urn:xmpp:delay"));
 }
 
 on_every_stage! {
@@ -49,9 +67,59 @@ on_every_stage! {
 
         let phone = stage.bind("romeo@montague.lit/phone");
         requests_events(&phone);
-        let event = listen_for(&phone, |heard| heard.name() == "message");
-        let expected = muster_tests::pattern::parse(&POEMS.items_event(&item("moon")));
-        assert_eq!(muster_tests::pattern::mismatch(&expected, &event, None), None);
+        gets_last_item(&phone, "moon");
+    }
+
+    fn a_new_contact_gets_the_last_item(stage: &mut Stage) {
+        let juliet = stage.enter("juliet@capulet.lit/balcony");
+        let romeo = stage.enter("romeo@montague.lit/orchard");
+        juliet.asks(&POEMS.publish("rose", &[]), &POEMS.done());
+        requests_events(&romeo);
+        romeo.says("<presence to='juliet@capulet.lit' type='subscribe'/>");
+        listen_for(&juliet, |heard| heard.attr("type") == Some("subscribe"));
+        juliet.says("<presence to='romeo@montague.lit' type='subscribed'/>");
+        gets_last_item(&romeo, "rose");
+    }
+
+    fn the_last_item_can_be_large_or_remain_after_a_retraction(stage: &mut Stage) {
+        let juliet = stage.enter("juliet@capulet.lit/balcony");
+        let romeo = stage.enter("romeo@montague.lit/orchard");
+        befriend(&romeo, &juliet);
+        let large = POEMS.publish("rose", &[("pubsub#max_items", "2")]);
+        juliet.asks(&large.replace(">rose<", &format!(">{}<", "rose".repeat(5_000))), &POEMS.done());
+        requests_events(&romeo);
+        let event = listen_for(&romeo, |heard| heard.name() == "message");
+        assert!(String::from(&event).contains(&"rose".repeat(5_000)));
+
+        for id in ["moon", "lark"] {
+            juliet.asks(&POEMS.publish(id, &[]), &POEMS.done());
+        }
+        juliet.asks(&POEMS.retract("lark"), &POEMS.done());
+        let phone = stage.bind("juliet@capulet.lit/phone");
+        requests_events(&phone);
+        gets_last_item(&phone, "moon");
+    }
+
+    fn only_verified_capabilities_are_cached(stage: &mut Stage) {
+        let juliet = stage.enter("juliet@capulet.lit/balcony");
+        juliet.asks(&POEMS.publish("rose", &[]), &POEMS.done());
+
+        stage.scene("An error and a lost connection do not affect the next client (XEP-0115 §5.4)");
+        let first = stage.bind("juliet@capulet.lit/first");
+        let iq = announces(&first, &features().ver());
+        first.says(&format!("{iq} type='error'><error type='cancel'><item-not-found xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/></error></iq>"));
+        announces(&first, &features().ver());
+        first.vanishes();
+        let second = stage.bind("juliet@capulet.lit/second");
+        requests_events(&second);
+        gets_last_item(&second, "rose");
+
+        stage.scene("Each client with a wrong hash is asked, and gets events by its own answer");
+        for jid in ["juliet@capulet.lit/third", "juliet@capulet.lit/fourth"] {
+            let client = stage.bind(jid);
+            answers(&client, &announces(&client, "wrong"));
+            gets_last_item(&client, "rose");
+        }
     }
 
     fn by_default_only_contacts_read_and_only_the_user_publishes(stage: &mut Stage) {

@@ -47,6 +47,11 @@ impl Node {
         self.request(PUBSUB, "publish", "", &item(id).replace(" _='{any}'", ""), &options)
     }
 
+    /// A request that retracts an item.
+    pub fn retract(&self, id: &str) -> String {
+        self.request(PUBSUB, "retract", "notify='true'", &format!("<item id='{id}'/>"), "")
+    }
+
     fn subscribe(&self, jid: &str) -> String {
         self.request(PUBSUB, "subscribe", &format!("jid='{jid}'"), "", "")
     }
@@ -152,7 +157,7 @@ on_every_stage! {
         juliet.asks(&MUSINGS.publish("rose", &[]), &MUSINGS.done());
         romeo.hears(&MUSINGS.items_event(&item("rose")));
 
-        juliet.asks(&MUSINGS.request(PUBSUB, "retract", "notify='true'", "<item id='rose'/>", ""), &MUSINGS.done());
+        juliet.asks(&MUSINGS.retract("rose"), &MUSINGS.done());
         romeo.hears(&MUSINGS.items_event("<retract id='rose'/>"));
         MUSINGS.has_items(&romeo, &[]);
 
@@ -172,6 +177,7 @@ on_every_stage! {
             (MUSINGS.items(), "cancel not-allowed closed-node"),
             (MUSINGS.subscribe("{romeo}"), "cancel not-allowed closed-node"),
             (MUSINGS.subscribe("juliet@capulet.lit"), "modify bad-request invalid-jid"),
+            (MUSINGS.request(PUBSUB, "unsubscribe", "jid='juliet@capulet.lit'", "", ""), "auth forbidden"),
             (MUSINGS.publish("rose", &[]), "auth forbidden"),
             (MUSINGS.request(OWNER, "delete", "", "", ""), "auth forbidden"),
             (promotion.clone(), "auth forbidden"),
@@ -183,6 +189,43 @@ on_every_stage! {
         juliet.asks(&promotion, &MUSINGS.done());
         romeo.asks(&MUSINGS.publish("rose", &[]), &MUSINGS.done());
         MUSINGS.has_items(&romeo, &["rose"]);
+    }
+
+    fn a_blog_has_the_options_of_social_clients(stage: &mut Stage) {
+        let juliet = stage.enter("juliet@capulet.lit/balcony");
+        let romeo = stage.enter("romeo@montague.lit/orchard");
+        let options = [
+            ("pubsub#max_items", "max"),
+            ("pubsub#itemreply", "publisher"),
+            ("pubsub#notify_sub", "true"),
+            ("pubsub#notification_type", "normal"),
+            ("pubsub#purge_offline", "true"),
+            ("pubsub#node_type", "leaf"),
+            ("pubsub#send_last_published_item", "never"),
+        ];
+        juliet.asks(&MUSINGS.publish("rose", &options), &MUSINGS.done());
+        juliet.asks(&MUSINGS.publish("moon", &options), &MUSINGS.done());
+        subscribes(&romeo, "{romeo}");
+        juliet.hears(&MUSINGS.event(&MUSINGS.subscription("{romeo}", "subscribed")));
+
+        stage.scene("Her items are removed when she goes offline");
+        juliet.leaves();
+        romeo.hears(&MUSINGS.items_event("<retract id='rose'/>"));
+        romeo.hears(&MUSINGS.items_event("<retract id='moon'/>"));
+        MUSINGS.has_items(&romeo, &[]);
+    }
+
+    fn an_owner_transfers_a_node(stage: &mut Stage) {
+        let juliet = stage.enter("juliet@capulet.lit/balcony");
+        let romeo = stage.enter("romeo@montague.lit/orchard");
+        let change = |items: &str| MUSINGS.request(OWNER, "affiliations", "", items, "");
+        let leaves = "<affiliation jid='juliet@capulet.lit' affiliation='none'/>";
+        let delete = MUSINGS.request(OWNER, "delete", "", "", "");
+        juliet.asks(&MUSINGS.create(&[]), &MUSINGS.done());
+        juliet.asks(&change(leaves), &MUSINGS.refusal("modify not-acceptable"));
+        juliet.asks(&change(&format!("{leaves}<affiliation jid='romeo@montague.lit' affiliation='owner'/>")), &MUSINGS.done());
+        juliet.asks(&delete, &MUSINGS.refusal("auth forbidden"));
+        romeo.asks(&delete, &MUSINGS.done());
     }
 
     fn the_owner_approves_a_subscription(stage: &mut Stage) {
