@@ -91,6 +91,7 @@ on_every_stage! {
         let event = listen_for(&romeo, |heard| heard.name() == "message");
         assert!(String::from(&event).contains(&"rose".repeat(5_000)));
 
+        juliet.forgets();
         for id in ["moon", "lark"] {
             juliet.asks(&POEMS.publish(id, &[]), &POEMS.done());
         }

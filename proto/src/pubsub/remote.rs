@@ -180,6 +180,14 @@ fn remove_all(cx: &mut Cx<'_, '_>, contact: &BareJid) {
 pub fn observe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     match event {
         Event::Subscription(contact, _) if !is_contact(cx.session, contact) => remove_all(cx, contact),
+        // An answer can come after its timeout, or reach a new owner of the account. Then the query is repeated.
+        Event::Delivered(answer, _) if answer.kind == Kind::Iq(IqType::Result) => {
+            let Some(from) = &answer.from else { return };
+            if state(cx.session).clients.get(from).is_some_and(|it| it.query == QueryState::Unanswered) {
+                enqueue(cx, from.clone(), None, 1);
+                send_queries(cx);
+            }
+        }
         Event::Delivered(stanza, _) if !stanza.facts.contains(Facts::MUC_USER) => {
             let (Kind::Presence(kind), Some(from)) = (stanza.kind, &stanza.from) else { return };
             match kind {

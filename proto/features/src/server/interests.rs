@@ -92,7 +92,8 @@ pub(crate) fn register(hooks: &mut Hooks) {
     hooks.state::<CapsCache>();
     hooks.state::<CapsId>();
     hooks.state::<OwnInterests>();
-    hooks.on(HookPoint::Sent, presence);
+    hooks.on(HookPoint::Sent, sent);
+    hooks.on(HookPoint::Delivered, to_negative_priorities);
     hooks.on(HookPoint::Available, own_last_items);
     hooks.on(HookPoint::Resumed, |cx, _| cx.sid.into_iter().for_each(|sid| ask_again(cx, sid)));
     hooks.filter(Filter::Probe, request_last_items);
@@ -134,9 +135,13 @@ pub fn is_wanted(session: &Session, node: &str) -> bool {
         .any(|client| wanted(session, client).is_none_or(|all| all.iter().any(|it| it == node)))
 }
 
-/// A client has sent presence to all contacts. It may announce its capabilities for the first time, or changed ones.
-fn presence(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+/// A client has sent a stanza. Its presence to all contacts can announce its capabilities for the first time, or changed ones.
+fn sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let (Event::Sent(stanza), Some(sid)) = (event, cx.sid) else { return };
+    // An answer can come after its timeout, or reach a new owner of the account. Then the query is repeated.
+    if stanza.kind == Kind::Iq(IqType::Result) {
+        return ask_again(cx, sid);
+    }
     if stanza.kind != Kind::Presence(PresenceType::Available) || stanza.to.is_some() {
         return;
     }
@@ -295,6 +300,18 @@ fn filtered_node(cx: &Cx<'_, '_>, stanza: &Stanza) -> Option<(String, bool)> {
     let event = message.get_child("event", ns::PUBSUB_EVENT).filter(|_| is_filtered)?.children().next();
     let node = event.and_then(|event| event.attr("node")).unwrap_or_default();
     Some((node.to_owned(), event.is_some_and(|event| event.has_child("item", ns::PUBSUB_EVENT))))
+}
+
+/// A message to the bare address skips clients with a negative priority. They get the events that they want (XEP-0163 §4.3.2).
+fn to_negative_priorities(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+    let Event::Delivered(stanza, _) = event else { return };
+    if !stanza.facts.contains(Facts::PUBSUB_EVENT) || stanza.to.as_ref().is_none_or(Jid::is_full) {
+        return;
+    }
+    let skipped: Vec<_> = cx.session.available().filter(|it| !it.wants_messages()).map(|it| it.sid).collect();
+    if !skipped.is_empty() && filtered_node(cx, stanza).is_some() {
+        skipped.into_iter().for_each(|sid| cx.deliver(sid, (*stanza).clone()));
+    }
 }
 
 fn take_held(session: &mut Session, sid: u64) -> Vec<Stanza> {

@@ -171,6 +171,32 @@ fn an_event_or_a_resumption_repeats_a_query_that_has_timed_out() {
 }
 
 #[test]
+fn a_late_answer_repeats_the_query() {
+    let (mut world, _) = scene();
+    let romeo = world.bind(ROMEO);
+    world.says(romeo, &presence(&["a"]));
+    world.arrives(&format!("<presence from='{PARIS}/x' to='{JULIET}'>{}</presence>", caps(&["a"])));
+    world.wait(31);
+    for expected in ["", "a/1*"] {
+        let (asked, remote) = (query(&mut world, romeo), world.outside.pop().unwrap());
+        world.outside.clear();
+        world.says_stanza(romeo, answer(&asked, &["a"]));
+        world.arrives_stanza(answer(&remote, &["a"]));
+        assert_eq!(summary(&world.outside), expected);
+    }
+    assert_eq!(events(&mut world, romeo), "a/1*");
+}
+
+#[test]
+fn a_client_with_a_negative_priority_gets_events() {
+    let (mut world, juliet) = scene();
+    let (romeo, _) = logs_in(&mut world, ROMEO, &["a"]);
+    world.says(romeo, "<presence><priority>-1</priority></presence>");
+    ["a/2", "b/2"].into_iter().for_each(|path| drop(puts(&mut world, juliet, "", path, &[])));
+    assert_eq!(events(&mut world, romeo), "a/2");
+}
+
+#[test]
 fn a_client_without_a_verifiable_hash_gets_events_by_its_own_answer() {
     for attributes in ["hash='sha-1' ver='wrong'", "hash='md2' ver='1'", "ver='1.0'", "ver='1.0' ext='pep'"] {
         let (mut world, juliet) = scene();
