@@ -307,6 +307,14 @@ fn a_probe_of_the_previous_version_gets_the_items_in_memory() {
     assert_eq!(events(&mut world, romeo), "a/1*");
 }
 
+#[test]
+fn a_remote_contact_gets_a_plain_probe_at_login() {
+    let (mut world, _) = scene();
+    logs_in(&mut world, JULIET, &["a"]);
+    let probes = world.outside.iter().filter(|stanza| stanza.kind.type_name() == Some("probe"));
+    assert_eq!(probes.map(|probe| probe.inner.len()).collect::<Vec<_>>(), [0]);
+}
+
 /// Answers the queries to Paris, and returns the events that he gets.
 fn remote_answers(world: &mut World, nodes: &[&str]) -> String {
     for query in world.outside.clone().iter().filter(|stanza| stanza.is_request()) {
