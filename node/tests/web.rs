@@ -209,8 +209,8 @@ fn http_2_has_limits() {
     running.stop().unwrap();
 }
 
-/// Sends a BOSH request and yields the body of the answer.
-fn post(address: SocketAddr, body: &str) -> String {
+/// Sends a BOSH request.
+fn start_post(address: SocketAddr, body: &str) -> TcpStream {
     let mut stream = dial(address);
     let body = format!("<body xmlns='http://jabber.org/protocol/httpbind' {body}</body>");
     let length = body.len();
@@ -219,9 +219,79 @@ fn post(address: SocketAddr, body: &str) -> String {
         "POST /http-bind HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
     )
     .unwrap();
+    stream
+}
+
+/// Sends a BOSH request and yields the body of the answer.
+fn post(address: SocketAddr, body: &str) -> String {
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
+    start_post(address, body).read_to_string(&mut answer).unwrap();
     answer.split_once("\r\n\r\n").unwrap().1.to_owned()
+}
+
+/// A client of BOSH with an anonymous account.
+struct BoshClient {
+    address: SocketAddr,
+    sid: String,
+    rid: u64,
+    jid: String,
+}
+
+impl BoshClient {
+    fn login(address: SocketAddr) -> Self {
+        let opened = post(address, "to='capulet.lit' rid='1' wait='10'>");
+        assert!(opened.contains("ANONYMOUS") && !opened.contains("<open"), "{opened}");
+        let sid = opened.split_once("sid='").and_then(|(_, rest)| rest.split_once('\'')).unwrap().0;
+        let mut client = Self { address, sid: sid.into(), rid: 1, jid: String::new() };
+        let auth = "><auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='ANONYMOUS'>=</auth>";
+        client.exchange(auth, "<success");
+        client.exchange(" xmlns:xmpp='urn:xmpp:xbosh' xmpp:restart='true'>", "<bind");
+        let bind = "><iq xmlns='jabber:client' type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>";
+        let bound = client.exchange(bind, "</jid>");
+        client.jid = bound.split_once("<jid>").and_then(|(_, rest)| rest.split_once('<')).unwrap().0.into();
+        client
+    }
+
+    /// Sends a request, and polls until the answers contain the expected text.
+    fn exchange(&mut self, mut request: &str, expected: &str) -> String {
+        let (mut answers, last) = (String::new(), self.rid + 4);
+        while !answers.contains(expected) {
+            assert!(self.rid < last, "{expected} should have come, but: {answers}");
+            self.rid += 1;
+            answers += &post(self.address, &format!("sid='{}' rid='{}'{request}", self.sid, self.rid));
+            request = ">";
+        }
+        assert!(!answers.contains('\0'), "{answers}");
+        answers
+    }
+}
+
+#[test]
+fn bosh_loses_nothing_when_a_held_request_is_closed() {
+    let folder = tempfile::tempdir().unwrap();
+    let (running, clear, _) = node(folder.path());
+    let mut sender = BoshClient::login(clear);
+    for (is_managed, repeats) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut client = BoshClient::login(clear);
+        if is_managed {
+            client.exchange("><enable xmlns='urn:xmpp:sm:3'/>", "<enabled");
+        }
+        let mut held = start_post(clear, &format!("sid='{}' rid='{}'>", client.sid, client.rid + 1));
+        held.shutdown(std::net::Shutdown::Write).unwrap();
+        // The node closes its side when it has noticed.
+        let mut answer = String::new();
+        held.read_to_string(&mut answer).unwrap();
+        assert_eq!(answer, "");
+        // The error comes after the receiver's session has handled the message.
+        let (to, account) = (&client.jid, client.jid.split('/').next().unwrap());
+        let message = format!("<message xmlns='jabber:client' to='{to}'><body>meanwhile</body></message>");
+        let fence =
+            format!("<iq xmlns='jabber:client' type='get' id='fence' to='{account}'><a xmlns='b'/></iq>");
+        sender.exchange(&format!(">{message}{fence}"), "fence");
+        client.rid += u64::from(!repeats);
+        assert_eq!(client.exchange(">", "meanwhile").matches("meanwhile").count(), 1);
+    }
+    running.stop().unwrap();
 }
 
 #[test]
@@ -246,34 +316,14 @@ fn a_bosh_session_ends_with_a_wrong_request_id() {
 fn a_bosh_session_carries_a_conversation_and_ends_with_a_stream_error() {
     let folder = tempfile::tempdir().unwrap();
     let (running, clear, _) = node(folder.path());
-    let opened = post(clear, "to='capulet.lit' rid='1' wait='10'>");
-    assert!(opened.contains("ANONYMOUS") && !opened.contains("<open"), "{opened}");
-    let sid = opened.split_once("sid='").and_then(|(_, rest)| rest.split_once('\'')).unwrap().0;
-    let mut rid = 1;
-    // Sends a request, and polls until the answers contain the expected text.
-    let mut exchange = |mut request: &str, expected: &str| {
-        let mut answers = String::new();
-        while !answers.contains(expected) {
-            assert!(rid < 12, "{expected} should have come, but: {answers}");
-            rid += 1;
-            answers += &post(clear, &format!("sid='{sid}' rid='{rid}'{request}"));
-            request = ">";
-        }
-        assert!(!answers.contains('\0'), "{answers}");
-        answers
-    };
-    exchange("><auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='ANONYMOUS'>=</auth>", "<success");
-    exchange(" xmlns:xmpp='urn:xmpp:xbosh' xmpp:restart='true'>", "<bind");
-    let bind =
-        "><iq xmlns='jabber:client' type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>";
-    let bound = exchange(bind, "</jid>");
-    let jid = bound.split_once("<jid>").and_then(|(_, rest)| rest.split_once('<')).unwrap().0;
+    let mut client = BoshClient::login(clear);
+    let jid = client.jid.clone();
     // The first message is larger than the pipe between the session and its stream.
     let long = "a".repeat(40_000);
     let message = |body| format!("<message xmlns='jabber:client' to='{jid}'><body>{body}</body></message>");
-    let received = exchange(&format!(">{}{}", message(long.as_str()), message("last")), "last");
+    let received = client.exchange(&format!(">{}{}", message(long.as_str()), message("last")), "last");
     assert!(received.contains(&format!("<body>{long}</body>")));
-    let ended = exchange("><unknown xmlns='urn:example'/>", "<stream:error");
+    let ended = client.exchange("><unknown xmlns='urn:example'/>", "<stream:error");
     assert!(ended.contains("type='terminate' condition='remote-stream-error'"), "{ended}");
     running.stop().unwrap();
 }

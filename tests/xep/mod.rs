@@ -6,6 +6,7 @@ mod blocking;
 mod caps;
 mod carbons;
 mod client_state;
+mod conversion;
 mod disco;
 mod info;
 mod pep;
