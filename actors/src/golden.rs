@@ -158,6 +158,20 @@ fn records_on_file_are_read() {
     }
 }
 
+/// The samples have the defaults of these two settings. Version 7 has them as the last two fields.
+#[test]
+fn the_configuration_of_a_room_keeps_its_settings_on_links() {
+    let json = r#"{"slow_mode_seconds":20,"forward_mentions":true}"#;
+    let config: room::config::Config = serde_json::from_str(json).unwrap();
+    for version in supported() {
+        NodeMessage::with_version(version, || {
+            let payload = bench::payload(&config).unwrap();
+            assert!(payload.ends_with(&[20, 1]), "{payload:?}");
+            assert_eq!(bench::take::<room::config::Config>(&payload).unwrap(), config);
+        });
+    }
+}
+
 /// Version 5 has another layout, so its nodes must not get a link.
 #[test]
 fn nodes_of_version_5_have_no_common_version() {

@@ -73,7 +73,7 @@ pub fn waiting(xml: &[u8]) -> Vec<u8> {
 
 /// A message of the archive.
 pub fn archived(id: u64, xml: &[u8]) -> Vec<u8> {
-    line(&archive::result(None, id, xml), "urn:xmpp:pie:0#mam")
+    line(&archive::result(None, id, crate::xml::parse(xml)), "urn:xmpp:pie:0#mam")
 }
 
 fn line(element: &Element, inherited: &str) -> Vec<u8> {

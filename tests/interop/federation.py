@@ -92,6 +92,27 @@ async def meet(host, guest, name):
     await host.until("that the guest leaves", lambda: "Guest" not in rooms[0].get_roster(room))
 
 
+async def vanish(host, ghost):
+    """An occupant ends without a word to the room. Its server bounces the next message, and the room removes the occupant."""
+    room = f"crypt-{ghost.boundjid.domain}@conference.{host.boundjid.domain}"
+    rooms = host.plugin["xep_0045"]
+    await rooms.join_muc_wait(room, "Host", timeout=WAIT)
+    await rooms.set_room_config(room, await rooms.get_room_config(room))
+    await ghost.start()
+    await ghost.plugin["xep_0045"].join_muc_wait(room, "Ghost", timeout=WAIT)
+    await host.until("that the occupant enters", lambda: "Ghost" in rooms.get_roster(room))
+    left = []
+    host.add_event_handler(f"muc::{room}::got_offline", left.append)
+    # After an error, Prosody forgets that the client has sent presence to the room. The room ignores this condition.
+    condition = "<not-acceptable xmlns='urn:ietf:params:xml:ns:xmpp-stanzas'/>"
+    ghost.send_raw(f"<presence to='{room}/Ghost' type='error'><error type='cancel'>{condition}</error></presence>")
+    await ghost.plugin["xep_0199"].send_ping(room, timeout=WAIT)
+    await ghost.disconnect()
+    host.send_message(room, "Who's there?", mtype="groupchat")
+    await host.until("that the room removes the occupant", lambda: left)
+    assert 333 in left[0]["muc"]["status_codes"], left[0]
+
+
 async def look(one, other):
     """What a contact may see: the server, the vCard, the avatar."""
     domain = other.boundjid.domain
@@ -179,6 +200,9 @@ async def scene(ours, our_ports, theirs, their_ports):
         print(f"discovery, vCard, avatar: {one.bare} -> {other.bare}", flush=True)
         await meet(one, other, "verona")
         print(f"a room of {one.boundjid.domain}", flush=True)
+    if "prosody" in juliet.boundjid.domain:
+        await vanish(romeo, Person(theirs, "nurse", their_ports[-1], "ghost"))
+        print("an occupant whose server bounces messages is removed", flush=True)
     for one, other in both:
         one.del_roster_item(other.bare)
     await asyncio.sleep(0.2)

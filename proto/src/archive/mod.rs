@@ -7,6 +7,7 @@ mod full_text;
 mod owners;
 mod retention;
 mod search;
+mod with;
 
 use jid::{BareJid, Jid};
 use minidom::Element;
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::{Env, Machine, Out, Timestamp};
 use crate::ns;
-use crate::stanza::{Facts, Stanza};
+use crate::stanza::{Facts, Stanza, StanzaError};
 use crate::store::{Query, Reply, StoreError};
 
 pub use owners::reading_points;
@@ -52,8 +53,16 @@ pub trait Archiving: Machine {
         out.ask(query, then);
     }
 
-    /// Removes from an entry what the requester may not see.
-    fn redact(&self, _asker: Option<&Jid>, _entry: &mut Vec<u8>) {}
+    /// Checks at the end of a query that its sender still has access.
+    ///
+    /// # Errors
+    /// The answer to the query.
+    fn check_access(&self, _iq: &Stanza, _: &Env<'_>) -> Result<(), StanzaError> {
+        Ok(())
+    }
+
+    /// Removes from an archived message what the sender of the query may not see.
+    fn redact(&self, _iq: &Stanza, _message: &mut Element, _: &Env<'_>) {}
 
     /// Whether a check of the archive's limits is in progress.
     fn is_checked(&mut self) -> &mut bool;

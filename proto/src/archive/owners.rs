@@ -1,12 +1,13 @@
 //! The two owners of archives: rooms and accounts.
 
 use jid::Jid;
+use minidom::Element;
 
 use super::{Archiving, LongSearch};
 use crate::machine::{Env, Out};
 use crate::room::Room;
 use crate::session::Session;
-use crate::stanza::Stanza;
+use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Query, Reply, StoreError};
 
 /// The cost of a read from an archive, in points of `limits.work_per_minute_max`.
@@ -38,8 +39,12 @@ impl Archiving for Room {
         }
     }
 
-    fn redact(&self, asker: Option<&Jid>, entry: &mut Vec<u8>) {
-        self.hide_author(asker, entry);
+    fn check_access(&self, iq: &Stanza, env: &Env<'_>) -> Result<(), StanzaError> {
+        self.may_read(iq, env)
+    }
+
+    fn redact(&self, iq: &Stanza, message: &mut Element, env: &Env<'_>) {
+        self.hide_author(iq, message, env);
     }
 
     fn is_checked(&mut self) -> &mut bool {

@@ -6,6 +6,7 @@ use jid::Jid;
 use minidom::Element;
 
 use super::full_text::SearchTerms;
+use super::with::{is_author, is_with};
 use super::{Archiving, conversation, is_possible_id, time_of};
 use crate::form::{Field, FieldKind, Form, FormKind, wrong};
 use crate::hooks::AddressKind;
@@ -294,7 +295,7 @@ impl Search {
         found.retain(|(id, xml)| {
             let is_within =
                 self.after.is_none_or(|after| *id > after) && self.before.is_none_or(|before| *id < before);
-            is_within && self.matches(xml)
+            is_within && self.matches(xml, machine, env)
         });
         if self.max == 0 {
             return out.route(self.counted(found.len() as u64));
@@ -318,9 +319,20 @@ impl Search {
         self.with.is_some() || self.words.is_some()
     }
 
-    fn matches(&self, xml: &[u8]) -> bool {
-        self.with.as_ref().is_none_or(|with| is_with(xml, with, &self.key))
-            && self.words.as_ref().is_none_or(|words| words.are_in(xml))
+    /// The archived message as the requester may see it.
+    fn visible(&self, xml: &[u8], machine: &impl Archiving, env: &Env<'_>) -> Option<Element> {
+        let mut message = crate::xml::parse(xml)?;
+        machine.redact(&self.iq, &mut message, env);
+        Some(message)
+    }
+
+    /// In a room, a real address matches only the messages whose author the requester may see (§4.1.1).
+    fn matches(&self, xml: &[u8], machine: &impl Archiving, env: &Env<'_>) -> bool {
+        let is_with = |with: &Jid| match self.is_of_room() && with.to_bare().as_str() != &*self.key.owner {
+            true => self.visible(xml, machine, env).is_some_and(|message| is_author(&message, with)),
+            false => is_with(xml, with, &self.key),
+        };
+        self.with.as_ref().is_none_or(is_with) && self.words.as_ref().is_none_or(|words| words.are_in(xml))
     }
 
     /// A query with a maximum of 0 asks only for the number of messages (XEP-0059 §2.7).
@@ -367,7 +379,7 @@ impl Search {
                     true => self.before = Some(id),
                     false => self.after = Some(id),
                 }
-                if !self.matches(&xml) {
+                if !self.matches(&xml, machine, env) {
                     self.is_sparse = true;
                     continue;
                 }
@@ -412,6 +424,9 @@ impl Search {
     }
 
     fn finish<M: Archiving>(mut self, complete: bool, machine: &mut M, env: &Env<'_>, out: &mut Out<M>) {
+        if let Err(error) = machine.check_access(&self.iq, env) {
+            return out.refuse(&self.iq, error);
+        }
         if self.backwards {
             self.found.reverse();
         }
@@ -425,16 +440,16 @@ impl Search {
         if self.flip {
             found.reverse();
         }
-        for (id, mut xml) in found {
-            machine.redact(self.iq.from.as_ref(), &mut xml);
-            machine.hand(self.result(id, &xml), env, out);
+        for (id, xml) in found {
+            let message = self.visible(&xml, machine, env);
+            machine.hand(self.result(id, message), env, out);
         }
         machine.hand(self.iq.result(Some(&fin)), env, out);
     }
 
     /// An archived message as clients get it (§4.2).
-    fn result(&self, id: u64, xml: &[u8]) -> Stanza {
-        let result = result(self.queryid.as_deref(), id, xml);
+    fn result(&self, id: u64, message: Option<Element>) -> Stanza {
+        let result = result(self.queryid.as_deref(), id, message);
         let mut stanza = Stanza::new(Kind::Message(MessageType::Normal)).with(&result);
         (stanza.to, stanza.from) = (self.iq.from.clone(), self.iq.to.clone());
         stanza.facts |= Facts::RESULT;
@@ -443,28 +458,12 @@ impl Search {
 }
 
 /// An archived message with its id and its time.
-pub(crate) fn result(queryid: Option<&str>, id: u64, xml: &[u8]) -> Element {
+pub(crate) fn result(queryid: Option<&str>, id: u64, message: Option<Element>) -> Element {
     let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(time_of(id)));
-    let forwarded = el("forwarded", ns::FORWARD).child(delay).children_of(crate::xml::parse(xml));
+    let forwarded = el("forwarded", ns::FORWARD).child(delay).children_of(message);
     el("result", ns::MAM).with_some("queryid", queryid).with("id", id.to_string()).child(forwarded)
 }
 
 fn unknown(id: &str) -> StanzaError {
     StanzaError::from(Condition::ItemNotFound).text(format!("The archive has no message with the id {id:?}."))
-}
-
-/// Whether the message is from or to this address (§4.1.1). For an account, its own address means messages to oneself. Messages of a
-/// room have no receiver, and all are from the room.
-fn is_with(xml: &[u8], with: &Jid, archive: &Key) -> bool {
-    let matches = |name| {
-        let address = conversation::attribute(xml, name).unwrap_or_default();
-        match with.resource() {
-            Some(_) => address == with.as_str(),
-            None => address.split('/').next() == Some(with.as_str()),
-        }
-    };
-    match with.as_str() == &*archive.owner && archive.collection == collection::ARCHIVE {
-        true => matches("from") && matches("to"),
-        false => matches("from") || matches("to"),
-    }
 }

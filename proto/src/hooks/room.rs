@@ -43,6 +43,7 @@ pub enum RoomHookPoint {
     Configured,
     AccountRemoved,
     Destroying,
+    Timer,
 }
 
 /// An event of a room.
@@ -69,6 +70,8 @@ pub enum RoomEvent<'a> {
     AccountRemoved(&'a BareJid),
     /// The room ends. Its state is cleared after this event.
     Destroying,
+    /// A time has come that a state has named ([`super::State::next_timer`]), or another one.
+    Timer,
 }
 
 impl RoomEvent<'_> {
@@ -82,6 +85,7 @@ impl RoomEvent<'_> {
             Self::Configured(_) => RoomHookPoint::Configured,
             Self::AccountRemoved(_) => RoomHookPoint::AccountRemoved,
             Self::Destroying => RoomHookPoint::Destroying,
+            Self::Timer => RoomHookPoint::Timer,
         }
     }
 }
@@ -105,7 +109,7 @@ type Setting = (Field, fn(&str) -> bool);
 pub(crate) struct RoomHooks {
     pub(super) requests: Vec<(Request, OnRoomIq)>,
     filters: [Vec<OnRoomStanza>; 2],
-    events: [Vec<OnRoomEvent>; 8],
+    events: [Vec<OnRoomEvent>; 9],
     pub(crate) author: Option<fn(&Room, &BareJid) -> String>,
     pub(crate) presence: Vec<fn(&Room, &Occupant, &mut Stanza)>,
     pub(crate) settings: Vec<Setting>,

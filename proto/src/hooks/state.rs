@@ -27,7 +27,7 @@ pub trait State:
     /// The only code that changes it.
     fn apply(&mut self, change: Self::Change);
 
-    /// The time of the next [`HookPoint::Timer`](super::HookPoint::Timer), for the state of an account or a client. An
+    /// The time of the next [`HookPoint::Timer`](super::HookPoint::Timer), or of the same event of a room. An
     /// account with such a time stays in memory.
     fn next_timer(&self) -> Option<Timestamp> {
         None

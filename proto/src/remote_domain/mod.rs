@@ -143,9 +143,20 @@ impl Protocol for Direction {
     }
 
     fn give_up(domain: &mut RemoteDomain, sid: u64, env: &Env<'_>, out: &mut Output<Self>) {
-        let from =
-            domain.connection(sid).and_then(|connection| connection.state.sender()).unwrap_or_default();
-        let failure = Unreachable { from: from.into(), error: Self::unavailable(&domain.address) };
+        let connection = domain.connection(sid);
+        let from = connection.and_then(|connection| connection.state.sender()).unwrap_or_default();
+        // If no time limit has passed, the queue is full. Rooms must not take this for a server that is gone.
+        let queue =
+            connection.map(|it| &it.queue).filter(|it| it.detached.is_none_or(|it| it.until > env.now));
+        let oldest = queue.and_then(|it| it.queue.front());
+        let error = match oldest.is_some_and(|oldest| env.now.0 <= oldest.at.0 + TRIED_MILLIS_MAX) {
+            true => Condition::ResourceConstraint.text(format!(
+                "This was not delivered: too much is waiting for the server of {}.",
+                domain.address
+            )),
+            false => Self::unavailable(&domain.address),
+        };
+        let failure = Unreachable { from: from.into(), error };
         domain.fail(sid, failure, env, out);
     }
 

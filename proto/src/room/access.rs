@@ -25,10 +25,15 @@ impl Room {
             || self.shows_content(user, env)
     }
 
-    /// Checks that the sender can read the archive (XEP-0313 §5.1.2).
+    /// Whether the room is listed, and every user who is not banned can enter it.
+    pub fn is_open_to_all(&self) -> bool {
+        !self.locked && self.config.public && !self.config.members_only && self.config.password.is_none()
+    }
+
+    /// Checks that the sender can read the archive (XEP-0313 §6.1.2).
     ///
     /// # Errors
-    /// `forbidden`, with a text for people.
+    /// `forbidden`, with a text for the user.
     pub fn may_read(&self, iq: &Stanza, env: &Env<'_>) -> Result<(), StanzaError> {
         match iq.from.as_ref().is_some_and(|from| self.shows_content(&from.to_bare(), env)) {
             true => Ok(()),

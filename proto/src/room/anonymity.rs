@@ -14,7 +14,7 @@ use crate::xml::{Build, el};
 /// Attributes in which clients and servers name the sender, as in `<delay/>`, in Jingle and in items of service discovery.
 const ADDRESS_ATTRIBUTES: [&str; 7] = ["by", "from", "initiator", "jid", "publisher", "responder", "to"];
 
-/// Replaces the address of `user`, or of its server, by the occupant JID `alias`. Text that the person wrote stays.
+/// Replaces the address of `user`, or of its server, by the occupant JID `alias`. Text that the user wrote stays.
 pub(super) fn hide_sender(stanza: &mut Stanza, user: &BareJid, alias: &Jid) {
     stanza.remove(Facts::STANZA_ID, |child| {
         child.is("stanza-id", ns::SID) && child.attr("by").is_some_and(|by| names(by, user))
@@ -50,13 +50,18 @@ pub(super) fn hide_stamps(message: &mut Stanza) {
     }
     let Some(alias) = message.from.clone() else { return };
     let mut children = message.children();
-    for stamp in children.iter_mut().filter(|child| child.is("delay", ns::DELAY)) {
+    hide_stamps_in(children.iter_mut(), &alias);
+    message.set_children(&children);
+}
+
+/// The same for the children of a message from the occupant JID `alias`.
+pub(super) fn hide_stamps_in<'a>(children: impl Iterator<Item = &'a mut Element>, alias: &Jid) {
+    for stamp in children.filter(|child| child.is("delay", ns::DELAY)) {
         let from = stamp.attr("from").and_then(|from| Jid::new(from).ok()).map(Jid::into_bare);
         if let Some(user) = from.filter(|user| *user != alias.to_bare()) {
-            replace(stamp, &user, &alias);
+            replace(stamp, &user, alias);
         }
     }
-    message.set_children(&children);
 }
 
 fn names(text: &str, user: &BareJid) -> bool {

@@ -1,47 +1,131 @@
-//! Finds messages of a room by id (XEP-0359) and replaces them.
+//! The archived messages of a room: their real authors (XEP-0313 §6.1.2), and the access of features to them.
+//!
+//! Each message of an occupant ends with an `<x/>` that has the real JID. The room decides at each query who gets it.
 
+use memchr::memmem;
+use minidom::Element;
+
+use super::affiliations::Role;
+use super::anonymity::hide_stamps_in;
+use super::broadcast::deliver;
 use super::history::HistoryEntry;
-use super::{Change, Room};
-use crate::archive;
+use super::{Change, Room, Subject};
 use crate::machine::{Env, Machine, Out, store_error};
-use crate::stanza::{Condition, Stanza, StanzaError};
+use crate::stanza::{Condition, Facts, Stanza, StanzaError};
 use crate::store::{Page, Query, Reply, Write};
+use crate::xml::writer;
+use crate::{archive, ns};
+
+/// The start tag of the element with the real author.
+const AUTHOR_TAG: &[u8] = b"<x xmlns='http://jabber.org/protocol/muc#user'>";
+/// Marks the author of a message that was written while the room was anonymous. Requesters never get the mark.
+const ANONYMOUS_MARK: &[u8] = b"<status code='173'/>";
+
+/// Archived messages as XML with their ids, oldest first.
+pub type Entries = Vec<(u64, Vec<u8>)>;
+
+/// Removes the real author from a recent message. Each new occupant causes this, so the usual case needs no parsing.
+pub(super) fn remove_author(message: &mut Stanza) {
+    let is_last = message.facts.contains(Facts::MUC_USER) && message.inner.ends_with(b"</x>");
+    match is_last.then(|| memmem::rfind(&message.inner, AUTHOR_TAG)).flatten() {
+        Some(start) => {
+            message.inner.truncate(start);
+            message.facts.remove(Facts::MUC_USER);
+        }
+        None => message.remove(Facts::MUC_USER, |child| child.is("x", ns::MUC_USER)),
+    }
+}
 
 impl Room {
-    /// Continues with the message of this id, from memory or from the store.
-    pub fn recall<F>(&mut self, id: u64, env: &Env<'_>, out: &mut Out<Self>, then: F)
+    /// The message as it is archived, with its real author.
+    pub(super) fn with_author(&self, said: &Stanza) -> Stanza {
+        let mut archived = said.clone();
+        let Some(author) = self.author_of(said) else { return archived };
+        let mut x = Vec::with_capacity(256);
+        x.extend_from_slice(AUTHOR_TAG);
+        x.extend_from_slice(b"<item");
+        writer::attribute("affiliation", author.affiliation.name(), &mut x);
+        writer::attribute("jid", author.shown().jid.as_str(), &mut x);
+        writer::attribute("role", author.role.name(), &mut x);
+        x.extend_from_slice(b"/>");
+        if !self.sees_jids(Role::None) {
+            x.extend_from_slice(ANONYMOUS_MARK);
+        }
+        x.extend_from_slice(b"</x>");
+        archived.splice(&x, Facts::MUC_USER);
+        archived
+    }
+
+    /// Removes the real author from an archived message unless the sender of `iq` may see it. Moderators always may. Other users
+    /// may if the room was not anonymous when the message was written, and is not anonymous now.
+    pub(crate) fn hide_author(&self, iq: &Stanza, message: &mut Element, env: &Env<'_>) {
+        let mark =
+            message.get_child_mut("x", ns::MUC_USER).and_then(|x| x.remove_child("status", ns::MUC_USER));
+        let is_moderator = iq.from.as_ref().is_some_and(|from| self.is_moderator(iq, &from.to_bare(), env));
+        if is_moderator || mark.is_none() && self.sees_jids(Role::None) {
+            return;
+        }
+        message.remove_child("x", ns::MUC_USER);
+        if let Some(Ok(alias)) = message.attr("from").map(jid::Jid::stored) {
+            hide_stamps_in(message.children_mut(), &alias);
+        }
+    }
+
+    /// The recent messages as they are archived, oldest first.
+    pub fn recent_messages(&self) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
+        self.history.iter()
+    }
+
+    /// Continues with archived messages. If the page begins among the recent messages, it has only those and comes at once. So only an
+    /// empty page shows the end of the archive.
+    pub fn read_archive<F>(&mut self, page: Page, env: &Env<'_>, out: &mut Out<Self>, then: F)
     where
-        F: FnOnce(&mut Self, Result<Stanza, StanzaError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        F: FnOnce(&mut Self, Result<Entries, StanzaError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
     {
-        if let Some(past) = self.history.get(id) {
-            let message = past.stanza.clone();
-            return then(self, Ok(message), env, out);
+        let is_recent = self.history.iter().next().is_some_and(|oldest| match page.newest {
+            true => page.before.is_none_or(|before| oldest.id < before),
+            false => page.after.is_some_and(|after| oldest.id <= after.saturating_add(1)),
+        });
+        if is_recent || !self.config.persistent {
+            let entries = self.history.page(&page);
+            return then(self, Ok(entries), env, out);
         }
-        if !self.config.persistent {
-            return then(self, Err(forgotten()), env, out);
-        }
-        let page = Page { after: id.checked_sub(1), limit: 1, ..Page::default() };
+        // The key tells this room from a later one with the same address.
+        let identity = self.digest(b"");
         out.ask(Query::Page(self.history_key(), page), move |room, reply, env, out| {
-            let found = match reply {
-                Ok(Reply::Page(entries)) => match entries.first() {
-                    Some((found, xml)) if *found == id && room.exists => Stanza::parse(xml),
-                    Some(_) | None => Err(forgotten()),
-                },
-                Ok(_) => Err(Condition::InternalServerError.into()),
+            let entries = match reply {
+                Ok(Reply::Page(entries)) if room.digest(b"") == identity => Ok(entries),
+                Ok(_) => Err(forgotten()),
                 Err(error) => Err(store_error(&error)),
             };
-            then(room, found, env, out);
+            then(room, entries, env, out);
         });
     }
 
-    /// Replaces a message in the history and in the archive.
-    pub fn replace(&mut self, id: u64, stanza: Stanza, out: &mut Out<Self>) {
-        if self.config.persistent {
-            out.persist(vec![Write::Append(self.history_key(), id, stanza.to_xml())]);
+    /// Replaces messages in the history and in the archive. If one of them has set the subject, the room has no subject afterwards.
+    pub fn replace(&mut self, messages: Vec<(u64, Stanza)>, out: &mut Out<Self>) {
+        if self.config.persistent && !messages.is_empty() {
+            let write = |(id, new): &(u64, Stanza)| Write::Append(self.history_key(), *id, new.to_xml());
+            out.persist(messages.iter().map(write).collect());
         }
-        if self.history.get(id).is_some() {
-            self.commit(Change::Replaced(HistoryEntry { id, at: archive::time_of(id), stanza }), out);
+        let ids =
+            self.subject.message.iter().flat_map(Stanza::children).filter(|it| it.is("stanza-id", ns::SID));
+        let subject_id = ids.last().and_then(|id| id.attr("id")?.parse().ok());
+        for (id, stanza) in messages {
+            if self.history.get(id).is_some() {
+                self.commit(Change::Replaced(HistoryEntry { id, at: archive::time_of(id), stanza }), out);
+            }
+            if subject_id == Some(id) {
+                self.commit(Change::Subject(Subject::default()), out);
+                self.keep_subject(out);
+                deliver(self.subject_message(), self.occupants.receivers(), out);
+            }
         }
+    }
+
+    /// Removes the messages that were archived while the store removed the archive. A later room must not inherit them.
+    pub(super) fn remove_late_messages(&self, out: &mut Out<Self>) {
+        out.persist(vec![Write::Trim(self.history_key(), self.history.last_id())]);
     }
 }
 

@@ -11,7 +11,7 @@ use super::admin::Item;
 use super::affiliations::{Affiliation, Role};
 use super::versions::CHANGES_MAX;
 use crate::archive::LongSearch;
-use crate::machine::{BudgetExcess, Env, Out};
+use crate::machine::{BudgetExcess, Env, Out, Timestamp};
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use crate::token_bucket::{Rate, TokenBucket};
 
@@ -32,6 +32,10 @@ const SENT_PERIOD: Duration = Duration::from_secs(5);
 const LARGE_BYTES: usize = 1_024;
 /// Messages below this total cost are not counted.
 const SENT_BYTES_FREE: usize = 64 * 1024;
+/// The wrong passwords of one user.
+const GUESSES: Rate = Rate { tokens: 5, period: MINUTE };
+/// The wrong passwords of all users of another server, and those of all guests. Both can invent addresses.
+const GUESSES_OF_GROUP: Rate = Rate { tokens: 20, period: MINUTE };
 /// The number of users with their own budget.
 const USERS_MAX: usize = 10_000;
 
@@ -44,6 +48,8 @@ pub(super) struct Budget {
     strangers: GroupBudget,
     /// The time of the last charge.
     charged: Duration,
+    /// An empty room stays in memory until this time, so that it remembers wrong passwords.
+    pub(super) guessed_until: Option<Timestamp>,
 }
 
 /// The remaining budgets that a group of users has in common.
@@ -63,13 +69,18 @@ struct Share {
     presences: TokenBucket,
     sent: TokenBucket,
     reading: TokenBucket,
+    guesses: TokenBucket,
+    /// The wrong passwords of a group, under the name of the group.
+    group_guesses: TokenBucket,
     logged: TokenBucket,
     search: LongSearch,
 }
 
 impl Share {
     fn is_whole(&self, now: Duration) -> bool {
-        [self.presences, self.sent, self.reading].iter().all(|bucket| bucket.is_full(now))
+        [self.presences, self.sent, self.reading, self.guesses, self.group_guesses]
+            .iter()
+            .all(|bucket| bucket.is_full(now))
             && !self.search.is_running()
     }
 }
@@ -100,6 +111,11 @@ impl Budget {
         // Invented users of another server must not fill the table.
         let has_own = self.users.len() < USERS_MAX / 2 || self.users.contains_key(user.as_str());
         let key = if has_own { user.as_str() } else { env.options.origin(user) };
+        self.named(key)
+    }
+
+    /// The budget of this name, unless the table is full.
+    fn named(&mut self, key: &str) -> Option<&mut Share> {
         let is_known = self.users.len() < USERS_MAX || self.users.contains_key(key);
         is_known.then(|| self.users.entry(key.to_owned()).or_default())
     }
@@ -122,6 +138,40 @@ impl Room {
             true => &mut self.budget.strangers,
             false => &mut self.budget.members,
         }
+    }
+
+    /// Charges an attempt to enter with a password, if the password is wrong.
+    ///
+    /// # Errors
+    /// `resource-constraint`: too many attempts have failed. A right password is refused too, or the answer would reveal it.
+    pub(super) fn charge_password(
+        &mut self,
+        user: &BareJid,
+        is_guest: bool,
+        is_wrong: bool,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) -> Result<(), StanzaError> {
+        let now = Duration::from_millis(env.now.0);
+        let passes = |bucket: &mut TokenBucket, rate| match is_wrong {
+            true => bucket.take(1, rate, now),
+            false => bucket.wait(1, rate, now).is_zero(),
+        };
+        let group = if is_guest && !env.options.is_foreign(user) { "" } else { env.options.origin(user) };
+        if is_wrong {
+            self.budget.guessed_until = Some(Timestamp(env.now.0 + MINUTE.as_secs() * 1_000));
+        }
+        if self.budget.share(user, env).is_some_and(|share| passes(&mut share.guesses, &GUESSES))
+            && self
+                .budget
+                .named(group)
+                .is_some_and(|share| passes(&mut share.group_guesses, &GUESSES_OF_GROUP))
+        {
+            return Ok(());
+        }
+        out.excess = self.budget.excess(user.clone(), "room_passwords", env);
+        let text = "Too many wrong passwords were entered for this room. Please wait a minute.";
+        Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }
 
     /// Charges a presence that goes to all occupants.

@@ -34,7 +34,7 @@ impl Room {
             self.set_affiliation(&owner, Some(entry), env, out);
         }
         self.durably(self.everything(&config), iq, env, out, move |room, iq, env, out| {
-            room.reconfigure(config, None, room.history.last_id(), env, out);
+            room.reconfigure(config, None, env, out);
             out.route(iq.result(None));
         });
     }

@@ -114,8 +114,7 @@ impl Room {
             Some(_) => return out.refuse(iq, no_node()),
         }
         let mut query = el("query", ns::DISCO_ITEMS);
-        let is_open = self.config.public && !self.config.members_only && self.config.password.is_none();
-        if self.sender(iq).is_some() || (is_open && self.shows_content(user, env)) {
+        if self.sender(iq).is_some() || (self.is_open_to_all() && self.shows_content(user, env)) {
             let item = |jid: &jid::FullJid| el("item", ns::DISCO_ITEMS).with("jid", jid.as_str());
             query = query.children_of(
                 self.occupants

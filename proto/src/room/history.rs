@@ -2,19 +2,20 @@
 
 use std::collections::VecDeque;
 
-use jid::{BareJid, FullJid, Jid};
+use jid::{BareJid, FullJid};
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
 use super::affiliations::Role;
 use super::anonymity::hide_stamps;
+use super::archived::{Entries, remove_author};
 use super::message::changes_subject;
 use super::{Change, Room};
 use crate::archive::{self, Preference};
 use crate::classify::classify;
 use crate::machine::{Env, Machine, Out, Timestamp};
-use crate::stanza::{Facts, Stanza};
-use crate::store::{Key, Query, Reply, Write, collection};
+use crate::stanza::Stanza;
+use crate::store::{Key, Page, Query, Reply, Write, collection};
 use crate::xml::{Build, el};
 use crate::{datetime, ns};
 
@@ -41,7 +42,7 @@ pub struct HistoryEntry {
     pub id: u64,
     /// When the message was sent.
     pub at: Timestamp,
-    /// The message as it is archived: as occupants got it, perhaps with the real JID of its author.
+    /// The message as it is archived: as occupants got it, with the real JID of its author.
     pub stanza: Stanza,
 }
 
@@ -91,7 +92,7 @@ impl History {
     }
 
     /// Every message, oldest first.
-    pub fn iter(&self) -> impl Iterator<Item = &HistoryEntry> {
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
         self.messages.iter()
     }
 
@@ -151,9 +152,8 @@ impl History {
         }
     }
 
-    /// Answers a query of a log as the store would.
-    fn answer(&self, query: &Query) -> Reply {
-        let Query::Page(_, page) = query else { return Reply::Count(self.messages.len() as u64) };
+    /// A page of the messages, as the store would return it.
+    pub(super) fn page(&self, page: &Page) -> Entries {
         let is_wanted = |past: &&HistoryEntry| {
             page.after.is_none_or(|after| past.id > after)
                 && page.before.is_none_or(|before| past.id < before)
@@ -161,7 +161,7 @@ impl History {
         let wanted: Vec<_> = self.messages.iter().filter(is_wanted).collect();
         let skipped = if page.newest { wanted.len().saturating_sub(page.limit) } else { 0 };
         let wanted = wanted.into_iter().skip(skipped).take(page.limit);
-        Reply::Page(wanted.map(|past| (past.id, past.stanza.to_xml())).collect())
+        wanted.map(|past| (past.id, past.stanza.to_xml())).collect()
     }
 
     pub(super) fn trimmed(&mut self) {
@@ -178,10 +178,6 @@ pub(super) fn delay(room: &BareJid, at: Timestamp) -> Element {
     el("delay", ns::DELAY).with("from", room.as_str()).with("stamp", datetime::stamp(at))
 }
 
-fn remove_author(message: &mut Stanza) {
-    message.remove(Facts::MUC_USER, |child| child.is("x", ns::MUC_USER));
-}
-
 impl Room {
     /// The key of the archive of the room.
     pub fn history_key(&self) -> Key {
@@ -190,7 +186,10 @@ impl Room {
 
     /// The answer to a query of the archive if the room is temporary: it has its recent messages, and nothing in the store.
     pub(crate) fn unstored(&self, query: &Query) -> Option<Reply> {
-        (!self.config.persistent).then(|| self.history.answer(query))
+        (!self.config.persistent).then(|| match query {
+            Query::Page(_, page) => Reply::Page(self.history.page(page)),
+            _ => Reply::Count(self.history.messages.len() as u64),
+        })
     }
 
     /// Adds a message to the history.
@@ -207,35 +206,6 @@ impl Room {
         let past = HistoryEntry { id, at: archive::time_of(id), stanza: said.clone() };
         self.commit(Change::Said(past), out);
         self.trim(env, out);
-    }
-
-    /// Adds the real JID of the author if all occupants see it (XEP-0313 §5.1.2). Without it, clients cannot decrypt archived OMEMO
-    /// messages.
-    fn with_author(&self, said: &Stanza) -> Stanza {
-        let nick = said.from.as_ref().and_then(|from| from.resource());
-        let author = nick.and_then(|nick| self.occupants.named(nick.as_str()));
-        let Some(author) = author.filter(|_| self.sees_jids(Role::None)) else { return said.clone() };
-        let item = el("item", ns::MUC_USER)
-            .with("affiliation", author.affiliation.name())
-            .with("role", author.role.name())
-            .with("jid", author.shown().jid.as_str());
-        said.clone().with(&el("x", ns::MUC_USER).child(item))
-    }
-
-    /// Removes the real JID of the author from an archived message if the requester may not see it now.
-    pub(crate) fn hide_author(&self, asker: Option<&Jid>, entry: &mut Vec<u8>) {
-        let role = asker.and_then(|asker| self.occupants.at(asker)).map_or(Role::None, |who| who.role);
-        let has_author = || {
-            std::str::from_utf8(entry).is_ok_and(|xml| xml.contains(ns::MUC_USER) || xml.contains(ns::DELAY))
-        };
-        if !self.sees_jids(role)
-            && has_author()
-            && let Ok(mut message) = Stanza::parse(entry)
-        {
-            remove_author(&mut message);
-            hide_stamps(&mut message);
-            *entry = message.to_xml();
-        }
     }
 
     /// Whether the message is remembered and archived. Changes of the subject are (XEP-0313 §5.1.2).

@@ -90,8 +90,9 @@ impl Room {
 
     fn enter(&mut self, from: &FullJid, jid: FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let x = stanza.facts.contains(Facts::MUC).then(|| stanza.child("x", ns::MUC)).flatten();
-        let may_enter =
-            self.may_enter(from, &jid, x.as_ref(), env).and_then(|()| self.charge_presence(from, env, out));
+        let may_enter = self
+            .may_enter(from, &jid, x.as_ref(), env, out)
+            .and_then(|()| self.charge_presence(from, env, out));
         if let Err(error) = may_enter {
             return out.refuse(stanza, error);
         }
@@ -143,7 +144,7 @@ impl Room {
     }
 
     /// The subject for new occupants. The room always sends it, also if it is empty (§7.2.15).
-    fn subject_message(&self) -> Stanza {
+    pub(super) fn subject_message(&self) -> Stanza {
         let none = || Stanza::message(MessageType::Groupchat).with(&el("subject", ns::CLIENT));
         let mut message = self.subject.message.clone().unwrap_or_else(none);
         if !self.sees_jids(Role::None) {
@@ -162,11 +163,12 @@ impl Room {
     }
 
     fn may_enter(
-        &self,
+        &mut self,
         from: &FullJid,
         jid: &FullJid,
         x: Option<&Element>,
         env: &Env<'_>,
+        out: &mut Out<Self>,
     ) -> Result<(), StanzaError> {
         let nick = nickname(jid)?;
         let user = from.to_bare();
@@ -184,11 +186,14 @@ impl Room {
             return Err(Condition::RegistrationRequired.text("Only members may enter this room."));
         }
         if let Some(password) = &self.config.password {
-            let given = x.and_then(|x| x.get_child("password", ns::MUC)).map(Element::text);
-            if given.as_ref() != Some(password) {
-                let text =
-                    if given.is_some() { "The password is wrong." } else { "This room needs a password." };
-                return Err(Condition::NotAuthorized.text(text));
+            let Some(given) = x.and_then(|x| x.get_child("password", ns::MUC)) else {
+                return Err(Condition::NotAuthorized.text("This room needs a password."));
+            };
+            let (is_guest, is_wrong) =
+                (x.is_some_and(|x| x.has_child("guest", ns::GUEST)), given.text() != *password);
+            self.charge_password(&user, is_guest, is_wrong, env, out)?;
+            if is_wrong {
+                return Err(Condition::NotAuthorized.text("The password is wrong."));
             }
         }
         self.nick_is_free(&nick, &user)?;

@@ -12,7 +12,7 @@ use crate::hooks::RoomEvent;
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
 use crate::session::LostAddresses;
-use crate::stanza::{Condition, Stanza};
+use crate::stanza::Stanza;
 use crate::xml::{Build, el};
 
 /// The presence for an occupant whose room ended with its node (XEP-0045 §11.1).
@@ -35,7 +35,7 @@ impl Room {
     /// Handles an error from a connection. If the error says that the client is gone, the connection leaves the room
     /// (§18.1.2).
     pub(super) fn bounced(&mut self, from: &FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        if self.occupants.at(from).is_some() && says_gone(stanza) {
+        if self.occupants.at(from).is_some() && self.says_gone(from, stanza, env) {
             self.depart(from, &unavailable(), &Notice::codes(&[333]), env, out);
         }
     }
@@ -111,26 +111,4 @@ impl Room {
             self.destroyed(env, out);
         }
     }
-}
-
-/// Whether an error says that the client is gone (§18.1.2, "Ghost Users").
-///
-/// Clients answer `service-unavailable` to a private message that they do not want. Accounts answer the same to a
-/// message for a client that is gone (RFC 6121 §8.5.3.2.1). The `by` attribute distinguishes the two.
-fn says_gone(stanza: &Stanza) -> bool {
-    let Some(error) = stanza.child("error", ns::CLIENT) else { return false };
-    let by_account = error.attr("by").and_then(|by| Jid::new(by).ok()).is_some_and(|by| by.is_bare());
-    let condition = error.children().find(|child| child.ns() == ns::STANZAS);
-    let condition = condition.and_then(|child| Condition::parse(child.name()));
-    matches!(
-        condition,
-        Some(
-            Condition::Gone
-                | Condition::ItemNotFound
-                | Condition::RecipientUnavailable
-                | Condition::Redirect
-                | Condition::RemoteServerNotFound
-                | Condition::RemoteServerTimeout
-        )
-    ) || (by_account && condition == Some(Condition::ServiceUnavailable))
 }

@@ -204,6 +204,8 @@ impl Room {
             SealedSender::add(&mut private, from, &target.user, env);
         }
         self.mark(&mut private, self.author(&sender.user, env), None, env);
+        let user = target.user.clone();
         deliver(private, target.receivers().collect(), out);
+        self.note_private(&user, &stanza, env);
     }
 }

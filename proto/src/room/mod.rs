@@ -5,6 +5,7 @@ pub mod admin;
 pub mod affiliations;
 mod anonymity;
 pub mod archived;
+mod bounces;
 mod broadcast;
 mod budget;
 mod compat;
@@ -47,7 +48,9 @@ pub use persist::Listing;
 pub use sealed_sender::SealedSender;
 
 use crate::hooks::state::StateKind;
-use crate::hooks::{Answer, FeatureChange, RoomCx, RoomFilter, States, Transient, UNANSWERED, Verdict};
+use crate::hooks::{
+    Answer, FeatureChange, RoomCx, RoomEvent, RoomFilter, States, Transient, UNANSWERED, Verdict,
+};
 use crate::machine::{Env, Machine, Out, Timestamp};
 use crate::ns;
 use crate::session::LostAddresses;
@@ -257,7 +260,7 @@ impl Machine for Room {
     }
 
     fn next_timer(&self) -> Option<Timestamp> {
-        self.opens_at.into_iter().chain(self.features.next_timer()).min()
+        self.opens_at.into_iter().chain(self.budget.guessed_until).chain(self.features.next_timer()).min()
     }
 
     fn on_timer(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
@@ -266,10 +269,12 @@ impl Machine for Room {
         }
         self.announce_more(env, out);
         self.retry_delayed_presence(env, out);
+        self.budget.guessed_until.take_if(|until| *until <= env.now);
+        self.tell_features(&RoomEvent::Timer, env, out);
     }
 
     fn is_idle(&self) -> bool {
-        self.occupants.is_empty() && self.writing.is_done()
+        self.occupants.is_empty() && self.writing.is_done() && self.budget.guessed_until.is_none()
     }
 }
 
@@ -358,6 +363,11 @@ impl Room {
     /// The occupant who sent a stanza.
     pub fn sender(&self, stanza: &Stanza) -> Option<&Occupant> {
         self.occupants.at(stanza.from.as_ref()?)
+    }
+
+    /// The occupant who wrote a message that the room sends.
+    pub fn author_of(&self, message: &Stanza) -> Option<&Occupant> {
+        self.occupants.named(message.from.as_ref()?.resource()?.as_str())
     }
 
     /// Whether a user is in the room with any client.

@@ -42,7 +42,7 @@ impl Room {
             self.count_for_creator(env, out);
             out.persist(self.everything(&config));
         }
-        self.reconfigure(config, None, self.history.last_id(), env, out);
+        self.reconfigure(config, None, env, out);
     }
 
     /// The configuration that the form shows and changes. A locked room is not stored. So it is not persistent before

@@ -120,9 +120,8 @@ impl Room {
                 writes.push(self.feature_write(Settings::NAME, json));
             }
         }
-        let last_id = self.history.last_id();
         self.durably(writes, iq, env, out, move |room, iq, env, out| {
-            room.reconfigure(config, settings, last_id, env, out);
+            room.reconfigure(config, settings, env, out);
             room.do_items(items, iq, env, out);
         });
     }
@@ -170,12 +169,11 @@ impl Room {
         }
     }
 
-    /// Applies the new configuration. `last_id` is the newest message that was written with it.
+    /// Applies the new configuration.
     pub(super) fn reconfigure(
         &mut self,
         config: Config,
         settings: Option<Settings>,
-        last_id: u64,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
@@ -191,12 +189,13 @@ impl Room {
             self.relist(was_listed, out);
         }
         if self.config.persistent && !old.persistent {
-            let late = self.history.iter().filter(|past| past.id > last_id);
-            let writes: Vec<_> =
-                late.map(|past| Write::Append(self.history_key(), past.id, past.stanza.to_xml())).collect();
+            // Messages can have arrived, or been replaced, while the store wrote the room.
+            let writes: Vec<_> = self.history_writes().collect();
             if !writes.is_empty() {
                 out.persist(writes);
             }
+        } else if old.persistent && !self.config.persistent {
+            self.remove_late_messages(out);
         }
         self.adapt_occupants(&old, env, out);
         if !was_locked {
@@ -229,6 +228,9 @@ impl Room {
                 // Each occupant is only told about itself, without an affiliation (§10.9).
                 let occupant = Occupant { affiliation: Affiliation::None, ..occupant.clone() };
                 room.tell(&occupant, &unavailable(), &notice, Audience::Own, env, out);
+            }
+            if room.config.persistent {
+                room.remove_late_messages(out);
             }
             room.destroyed(env, out);
             out.route(iq.result(None));

@@ -335,12 +335,14 @@ impl Room {
         writes.extend(self.counting());
         writes
             .extend(self.affiliations.iter().flat_map(|(user, entry)| self.entry_writes(user, Some(entry))));
-        let append = |past: &super::history::HistoryEntry| {
-            Write::Append(self.history_key(), past.id, past.stanza.to_xml())
-        };
-        writes.extend(self.history.iter().map(append));
+        writes.extend(self.history_writes());
         writes.extend(self.features.to_json().map(|(name, json)| self.feature_write(name, Some(json))));
         writes
+    }
+
+    /// The writes that store the recent messages.
+    pub(super) fn history_writes(&self) -> impl Iterator<Item = Write> {
+        self.history.iter().map(|past| Write::Append(self.history_key(), past.id, past.stanza.to_xml()))
     }
 
     /// The writes that remove the whole room.

@@ -333,6 +333,8 @@ pub mod collection {
     ];
     /// Map of a conference domain: one field per persistent or public room (bare JID), value JSON (name, public).
     pub const ROOMS: Collection = "rooms";
+    /// Map of a conference domain: the number of occupants of each occupied open room (bare JID), value JSON. Rooms write it.
+    pub const ROOM_OCCUPANTS: Collection = "room-occupants";
     /// Document of a room: configuration, subject, JSON.
     pub const ROOM: Collection = "room";
     /// Map of a room: one field per affiliated bare JID, value JSON.
@@ -362,7 +364,7 @@ pub mod collection {
     /// Map of an administrator: the invitations made for other owners, field = owner, slash, id; value = the invitation as JSON.
     pub const ISSUED_INVITATIONS: Collection = "issued-invitations";
     /// All there are.
-    pub const ALL: [Collection; 38] = [
+    pub const ALL: [Collection; 39] = [
         CREDENTIALS,
         ACCOUNTS,
         DISABLED,
@@ -383,6 +385,7 @@ pub mod collection {
         DIRECTORY,
         SETTINGS,
         ROOMS,
+        ROOM_OCCUPANTS,
         ROOM,
         AFFILIATIONS,
         MEMBERSHIPS,

@@ -1,7 +1,7 @@
 //! Discovery of rooms and their features (XEP-0045 §6).
 
 use muster_tests::on_every_stage;
-use muster_tests::setup::{configure, gather};
+use muster_tests::setup::{configure, form, gather, listen_for};
 
 use super::HALL;
 
@@ -21,6 +21,24 @@ on_every_stage! {
             "<iq from='conference.capulet.lit' type='result' id='d1'><query xmlns='{ITEMS}'><item jid='{HALL}' name='The hall'/>{{any}}</query></iq>"
         ));
         assert!(!String::from(&answer).contains("crypt"), "{answer:?}");
+    }
+
+    fn a_search_names_the_largest_room_first(stage: &mut Stage) {
+        let juliet = stage.enter("juliet@capulet.lit/balcony");
+        let romeo = stage.enter("romeo@montague.lit/orchard");
+        let nurse = stage.enter("nurse@capulet.lit/kitchen");
+        gather("ranked-a@conference.capulet.lit", &[(&juliet, "Juliet")]);
+        gather("ranked-b@conference.capulet.lit", &[(&juliet, "Juliet"), (&romeo, "Romeo")]);
+        let form = form("urn:xmpp:channel-search:0:search-params", &[("q", "ranked"), ("key", "{urn:xmpp:channel-search:0:order}nusers")]);
+        // The rooms write their numbers after they have answered.
+        let is_ranked = |_| {
+            let search = format!("<search xmlns='urn:xmpp:channel-search:0:search'>{form}</search>");
+            nurse.says_bytes(format!("<iq to='conference.capulet.lit' type='get' id='s'>{search}</iq>").as_bytes());
+            let answer = String::from(&listen_for(&nurse, |heard| heard.attr("id") == Some("s")));
+            let places = ["ranked-b", "<nusers>2<", "ranked-a", "<nusers>1<"].map(|text| answer.find(text));
+            places[0].is_some() && places.is_sorted()
+        };
+        assert!((0..200).any(is_ranked));
     }
 
     fn a_room_says_what_it_is_like(stage: &mut Stage) {

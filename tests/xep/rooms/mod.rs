@@ -1,5 +1,6 @@
 //! Rooms (XEP-0045), direct invitations (XEP-0249) and self-ping (XEP-0410).
 
+mod archiving;
 mod configuring;
 mod discovery;
 mod entering;

@@ -1,14 +1,18 @@
 //! The rooms that everybody may find: the list of a conference domain (XEP-0045 §6.3) and the search in it (XEP-0433). Both
 //! answer page by page (XEP-0059), so that a client can take each answer at once.
 
+mod occupants;
+
+use std::collections::BTreeMap;
+
 use minidom::Element;
 use muster_proto::form::{Field, Form, FormKind, wrong};
 use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
-use muster_proto::machine::store_error;
+use muster_proto::machine::{Out, Timestamp, store_error};
 use muster_proto::ns;
 use muster_proto::room::Listing;
-use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
+use muster_proto::stanza::{Condition, ErrorType, IqType, Stanza, StanzaError};
 use muster_proto::store::{Key, Query, Reply, collection};
 use muster_proto::xml::{Build, el};
 
@@ -22,7 +26,7 @@ const ROOMS_PER_POINT: usize = 20;
 const SEARCH_POINTS: u64 = 50;
 /// Characters of a name or description in a list.
 const TEXT_CHARS_MAX: usize = 200;
-/// The sort keys of a page. The directory does not know the number of occupants, so both keys give the same order.
+/// The sort keys of a page.
 const ORDERS: [(&str, &str); 2] = [
     ("{urn:xmpp:channel-search:0:order}address", "Address"),
     ("{urn:xmpp:channel-search:0:order}nusers", "Number of online users"),
@@ -35,6 +39,10 @@ pub struct ChannelSearch;
 struct PublicRoom {
     address: String,
     listing: Listing,
+    /// Only searches read the number of occupants, and only open rooms show it.
+    occupants: usize,
+    /// Lists are in the order of this text, and pages name their ends by it.
+    position: String,
 }
 
 /// Which part of a list is asked for (XEP-0059 §2).
@@ -51,6 +59,7 @@ impl Feature for ChannelSearch {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Rooms, &[ns::CHANNEL_SEARCH, ns::RSM]);
+        occupants::register(hooks);
         let answer = handler!(|cx, iq| search(cx, iq).into());
         hooks.host_iq(AddressKind::Rooms, IqType::Get, ns::CHANNEL_SEARCH, "search", answer);
     }
@@ -74,11 +83,12 @@ impl Page {
         })
     }
 
-    /// The page, and where in the list it begins. The list is in order of addresses.
+    /// The page, and where in the list it begins. The list is in order of positions.
     fn cut<'a>(&self, all: &'a [PublicRoom]) -> (usize, &'a [PublicRoom]) {
-        let start = self.after.as_ref().map_or(0, |after| all.partition_point(|room| room.address <= *after));
+        let start =
+            self.after.as_ref().map_or(0, |after| all.partition_point(|room| room.position <= *after));
         let before = self.before.as_ref().filter(|before| !before.is_empty());
-        let end = before.map_or(all.len(), |before| all.partition_point(|room| room.address < *before));
+        let end = before.map_or(all.len(), |before| all.partition_point(|room| room.position < *before));
         let part = &all[start..end.max(start)];
         let mut bytes = 0;
         let fits = |room: &&PublicRoom| {
@@ -98,7 +108,7 @@ impl Page {
 fn set((start, page): (usize, &[PublicRoom]), all: usize) -> Element {
     let ends = [("first", page.first()), ("last", page.last())];
     let end = |(name, room): (&'static str, Option<&PublicRoom>)| {
-        let end = el(name, ns::RSM).text_of(&room?.address);
+        let end = el(name, ns::RSM).text_of(&room?.position);
         Some(if name == "first" { end.with("index", start.to_string()) } else { end })
     };
     el("set", ns::RSM)
@@ -106,28 +116,54 @@ fn set((start, page): (usize, &[PublicRoom]), all: usize) -> Element {
         .child(el("count", ns::RSM).text_of(all.to_string()))
 }
 
-/// Reads the directory, and answers with what `write` makes of it.
-fn answer(
-    cx: &mut Cx<'_, '_, impl Responder>,
+/// Reads the directory, and the numbers of occupants if `counts`. Answers with what `write` makes of the public rooms.
+fn answer<M: Responder>(
+    cx: &mut Cx<'_, '_, M>,
     iq: &Stanza,
+    counts: bool,
     write: impl FnOnce(Vec<PublicRoom>) -> Element + Send + 'static,
 ) -> Answer {
     let service = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
-    let (directory, iq) = (Key::new(collection::ROOMS, service), iq.clone());
-    cx.out.ask(Query::Map(directory), move |responder, reply, env, out| match reply {
+    let (directory, numbers) = (Key::new(collection::ROOMS, service), occupants::key(service));
+    let with_numbers = move |iq: Stanza, numbers: Fields, out: &mut Out<M>| {
+        read(directory, iq, out, move |iq, rooms, now, out| {
+            let room = |(address, json): (String, Vec<u8>)| PublicRoom {
+                listing: Listing::from_json(&json),
+                occupants: numbers.get(&address).map_or(0, |json| occupants::read(json, now)),
+                position: address.clone(),
+                address,
+            };
+            let public = rooms.into_iter().map(room).filter(|room| room.listing.public);
+            out.route(iq.result(Some(&write(public.collect()))));
+        });
+    };
+    match counts {
+        true => read(numbers, iq.clone(), cx.out, |iq, numbers, _, out| with_numbers(iq, numbers, out)),
+        false => with_numbers(iq.clone(), Fields::new(), cx.out),
+    }
+    Answer::Later
+}
+
+/// The fields of a stored map, by the address of the room.
+type Fields = BTreeMap<String, Vec<u8>>;
+
+/// Reads a map for a request, and charges the requester.
+fn read<M: Responder>(
+    key: Key,
+    iq: Stanza,
+    out: &mut Out<M>,
+    then: impl FnOnce(Stanza, Fields, Timestamp, &mut Out<M>) + Send + 'static,
+) {
+    out.ask(Query::Map(key), move |responder, reply, env, out| match reply {
         Ok(Reply::Map(rooms)) => {
             if let Some((session, _)) = responder.account_mut(out) {
                 session.charge_work((rooms.len() / ROOMS_PER_POINT) as u64, env);
             }
-            let rooms = rooms
-                .into_iter()
-                .map(|(address, json)| PublicRoom { address, listing: Listing::from_json(&json) });
-            out.route(iq.result(Some(&write(rooms.filter(|room| room.listing.public).collect()))));
+            then(iq, rooms.into_iter().collect(), env.now, out);
         }
         Ok(_) => out.refuse(&iq, Condition::InternalServerError),
         Err(error) => out.refuse(&iq, store_error(&error)),
     });
-    Answer::Later
 }
 
 /// The list of rooms as disco#items has it. A client that does not ask for pages gets the first.
@@ -135,7 +171,7 @@ pub fn list(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, 
     let query = iq.child("query", ns::DISCO_ITEMS);
     let asked = query.as_ref().and_then(|query| query.get_child("set", ns::RSM));
     let (page, is_paged) = (Page::parse(asked)?, asked.is_some());
-    Ok(answer(cx, iq, move |rooms| {
+    Ok(answer(cx, iq, false, move |rooms| {
         let (start, found) = page.cut(&rooms);
         let item = |room: &PublicRoom| {
             let name = Some(shortened(&room.listing.name)).filter(|name| !name.is_empty());
@@ -157,6 +193,7 @@ fn form() -> Form {
         .field(Field::boolean("sinname", true).label("Search in name"))
         .field(Field::boolean("sindescription", true).label("Search in description"))
         .field(Field::boolean("sinaddress", true).label("Search in address"))
+        .field(Field::text("min_users").label("Minimum number of users").value("0"))
         .field(Field::choices("types", &[("xep-0045", "XEP-0045 Multi-User Chats")]).value("xep-0045"))
         .field(Field::choice("key", &ORDERS).label("Sort results by").value(ORDERS[0].0))
 }
@@ -170,7 +207,9 @@ fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, St
     let page = Page::parse(element.get_child("set", ns::RSM))?;
     let fault = |error: StanzaError, name| error.detail(name, ns::CHANNEL_SEARCH_ERROR);
     if asked.value("key").is_some_and(|key| ORDERS.iter().all(|(known, _)| *known != key)) {
-        let error = Condition::FeatureNotImplemented.text("Rooms cannot be sorted by this.");
+        let error = Condition::FeatureNotImplemented
+            .text("Rooms cannot be sorted by this.")
+            .of_type(ErrorType::Modify);
         return Err(fault(error, "invalid-sort-key"));
     }
     let words: Vec<_> =
@@ -188,12 +227,15 @@ fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, St
     let flag = |name| asked.boolean(name).map(|flag| flag.unwrap_or(true));
     let (name, description) = (flag("sinname")?, flag("sindescription")?);
     let address = flag("sinaddress")? && flag("sinaddr")?;
+    let least = asked.value("min_users").map(str::trim).filter(|least| !least.is_empty()).unwrap_or("0");
+    let least: usize = least.parse().map_err(|_| wrong("min_users", least))?;
+    let by_occupants = asked.value("key") == Some(ORDERS[1].0);
     let types = asked.values("types");
     let has_rooms = types.is_empty() || types.iter().any(|kind| kind == "xep-0045");
     if let Some((session, _)) = cx.session.account_mut(cx.out) {
         session.charge_work(SEARCH_POINTS, cx.env);
     }
-    Ok(answer(cx, iq, move |mut rooms| {
+    Ok(answer(cx, iq, true, move |mut rooms| {
         rooms.retain(|room| {
             let texts = [
                 (name, &room.listing.name),
@@ -202,8 +244,17 @@ fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, St
             ];
             let texts = texts
                 .map(|(is_searched, text)| if is_searched { text.to_lowercase() } else { String::new() });
-            has_rooms && words.iter().all(|word| texts.iter().any(|text| text.contains(word)))
+            has_rooms
+                && room.occupants >= least
+                && words.iter().all(|word| texts.iter().any(|text| text.contains(word)))
         });
+        if by_occupants {
+            // The largest room comes first.
+            for room in &mut rooms {
+                room.position = format!("{:016x} {}", !(room.occupants as u64), room.address);
+            }
+            rooms.sort_unstable_by(|one, other| one.position.cmp(&other.position));
+        }
         let page = page.cut(&rooms);
         el("result", ns::CHANNEL_SEARCH).children_of(page.1.iter().map(item)).child(set(page, rooms.len()))
     }))
@@ -221,6 +272,7 @@ fn item(room: &PublicRoom) -> Element {
         .children_of(text("name", name))
         .children_of(text("description", description))
         .children_of(text("language", lang))
+        .children_of(text("nusers", &room.occupants.to_string()).filter(|_| *is_open))
         .children_of(text("service-type", "xep-0045"))
         .children_of(text("is-open", if *is_open { "true" } else { "false" }))
         .children_of(text("anonymity-mode", anonymity))
@@ -297,6 +349,58 @@ mod tests {
         }
         assert!(asks(&mut world, &search(&[])).contains("<no-search-conditions"));
         assert!(asks(&mut world, &search(&[("all", "1"), ("q", "x")])).contains("<conflicting-fields"));
-        assert!(asks(&mut world, &search(&[("all", "1"), ("key", "x")])).contains("<invalid-sort-key"));
+        let heard = asks(&mut world, &search(&[("all", "1"), ("key", "x")]));
+        assert!(heard.contains("<invalid-sort-key") && heard.contains("<error type='modify'"), "{heard}");
+    }
+
+    /// The rooms with the most occupants, as `name:number`, read in pages of two.
+    fn largest(world: &mut World, least: usize) -> Vec<String> {
+        let fields = [("all", "1"), ("key", ORDERS[1].0), ("min_users", &least.to_string())]
+            .map(|(var, value)| format!("<field var='{var}'><value>{value}</value></field>"));
+        let form = format!("<x xmlns='jabber:x:data' type='submit'>{}</x>", fields.concat());
+        let between = |text: &str, start, end| Some(text.split_once(start)?.1.split_once(end)?.0.to_owned());
+        let (mut found, mut after) = (vec![], Some(String::new()));
+        while let Some(last) = after {
+            let set = format!("<set xmlns='{}'><max>2</max><after>{last}</after></set>", ns::RSM);
+            let heard = asks(world, &format!("<search xmlns='{}'>{form}{set}</search>", ns::CHANNEL_SEARCH));
+            let brief =
+                |item: &str| format!("{}:{}", &item[..1], between(item, "<nusers>", '<').unwrap_or_default());
+            found.extend(heard.split("<item address='").skip(1).map(brief));
+            after = between(&heard, "<last>", '<');
+        }
+        found
+    }
+
+    #[test]
+    fn rooms_are_sorted_by_their_occupants() {
+        let mut world = crate::testing::new_world();
+        world.options.rooms.persistent = true;
+        let users: Vec<_> = (0..20).map(|number| world.enter(&format!("u{number}@capulet.lit/r"))).collect();
+        for (room, count, members_only) in [("a", 2, 0), ("b", 20, 0), ("c", 3, 1), ("d", 3, 0), ("e", 2, 0)]
+        {
+            let room = format!("{room}@conference.capulet.lit");
+            let field =
+                format!("<field var='muc#roomconfig_membersonly'><value>{members_only}</value></field>");
+            let form = format!(
+                "<query xmlns='{}'><x xmlns='jabber:x:data' type='submit'>{field}</x></query>",
+                ns::MUC_OWNER
+            );
+            for (nick, user) in users[..count].iter().enumerate() {
+                world.says(
+                    *user,
+                    &format!("<presence to='{room}/{nick}'><x xmlns='{}'/></presence>", ns::MUC),
+                );
+                world.says(users[0], &format!("<iq to='{room}' type='set' id='c'>{form}</iq>"));
+            }
+        }
+        assert!(!largest(&mut world, 0).contains(&"b:20".to_owned()), "a room writes many changes together");
+        world.wait(5);
+        assert_eq!(largest(&mut world, 0), ["b:20", "d:3", "a:2", "e:2", "c:"]);
+        world.closes(users[2]);
+        world.wait(2 * 3_600);
+        assert_eq!(largest(&mut world, 2), ["b:19", "a:2", "d:2", "e:2"]);
+        world.lose(std::sync::Arc::new(|address| address.as_str().starts_with("b@")));
+        world.wait(3_600);
+        assert_eq!(largest(&mut world, 1), ["a:2", "d:2", "e:2"], "the number of a lost room expires");
     }
 }

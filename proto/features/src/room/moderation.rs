@@ -1,15 +1,16 @@
 //! Moderated Message Retraction (XEP-0425): a moderator retracts a message of another occupant.
 
+use memchr::memmem;
 use minidom::Element;
-use muster_proto::hooks::{AddressKind, Answer, Feature, Hooks, RoomCx, Spec};
-use muster_proto::machine::{Env, Out};
+use muster_proto::hooks::{AddressKind, Answer, Feature, Hooks, RoomCx, RoomFilter, Spec, Verdict};
 use muster_proto::ns;
-use muster_proto::room::Room;
 use muster_proto::room::admin::REASON_BYTES_MAX;
 use muster_proto::room::archived::forgotten;
-use muster_proto::stanza::{Condition, IqType, MessageType, Stanza, StanzaError};
+use muster_proto::stanza::{Condition, IqType, Kind, MessageType, Stanza, StanzaError};
 use muster_proto::xml::{Build, el};
 
+use super::retraction::in_rooms;
+use super::retraction::versions::{self, Target, Version};
 use super::{occupant_id, retraction};
 
 /// XEP-0425.
@@ -17,7 +18,6 @@ pub struct Moderation;
 
 /// The moderator, and the reason of the retraction.
 struct ModerationDetails {
-    id: u64,
     moderator: String,
     occupant_id: String,
     reason: Option<String>,
@@ -32,22 +32,31 @@ impl Feature for Moderation {
         hooks.announce(AddressKind::Room, &[ns::MODERATE, ns::MODERATE_0]);
         hooks.room_iq(IqType::Set, ns::MODERATE, "moderate", |cx, iq| moderate(cx, iq).into());
         hooks.room_iq(IqType::Set, ns::FASTEN, "apply-to", |cx, iq| moderate(cx, iq).into());
+        hooks.room_filter(RoomFilter::Into, |_, stanza| refuse_forged(stanza));
     }
 }
 
-fn moderate(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
-    let judgement = judge(cx, iq)?;
-    let iq = iq.clone();
-    cx.room.recall(judgement.id, cx.env, cx.out, move |room, found, env, out| {
-        match found.and_then(|message| retract(room, &message, &judgement, env, out)) {
-            Ok(()) => out.route(iq.result(None)),
-            Err(error) => out.refuse(&iq, error),
+/// Only the room announces moderation and makes tombstones (§5). This holds for all messages that it relays, also invitations.
+fn refuse_forged(stanza: &Stanza) -> Verdict {
+    // XML can spell a namespace in many ways, but not the name of an element.
+    let has = |name: &str| memmem::find(&stanza.inner, name.as_bytes()).is_some();
+    let is_message = matches!(stanza.kind, Kind::Message(kind) if kind != MessageType::Error);
+    match is_message && (has("moderate") || has("retracted")) && is_forged(&stanza.to_element()) {
+        true => {
+            Verdict::Refuse(Condition::Forbidden.text("Only the room can say that a message was removed."))
         }
-    });
-    Ok(Answer::Later)
+        false => Verdict::Pass,
+    }
 }
 
-fn judge(cx: &RoomCx<'_, '_>, iq: &Stanza) -> Result<ModerationDetails, StanzaError> {
+/// Looks at all levels, and at all versions of the namespaces.
+fn is_forged(element: &Element) -> bool {
+    let is_related = |it: String| it.starts_with("urn:xmpp:message-") || it.starts_with("urn:xmpp:fasten:");
+    matches!(element.name(), "moderate" | "moderated" | "retracted") && is_related(element.ns())
+        || element.children().any(is_forged)
+}
+
+fn moderate(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let user = iq.from.as_ref().ok_or(Condition::BadRequest)?.to_bare();
     if !cx.room.is_moderator(iq, &user, cx.env) {
         return Err(Condition::Forbidden.text("Only moderators may retract messages of others."));
@@ -57,12 +66,24 @@ fn judge(cx: &RoomCx<'_, '_>, iq: &Stanza) -> Result<ModerationDetails, StanzaEr
         return Err(Condition::NotAcceptable.text("The reason is too long."));
     }
     let moderator = cx.room.sender(iq).map_or(cx.room.address.as_str(), |sender| sender.jid.as_str());
-    let (moderator, occupant_id) = (moderator.to_owned(), occupant_id::of(cx.room, &user));
-    Ok(ModerationDetails { id, moderator, occupant_id, reason })
+    let details = ModerationDetails {
+        moderator: moderator.to_owned(),
+        occupant_id: occupant_id::of(cx.room, &user),
+        reason,
+    };
+    cx.room.may_search(iq, cx.env, cx.out)?;
+    let iq = iq.clone();
+    versions::find(cx, Target { id, author: None, requester: user.into() }, move |cx, found| {
+        match found.and_then(|(named, versions)| retract(cx, named, versions, &details)) {
+            Ok(()) => cx.out.route(iq.result(None)),
+            Err(error) => cx.out.refuse(&iq, error),
+        }
+    });
+    Ok(Answer::Later)
 }
 
 /// The message and the reason, in this version of the specification or the one before.
-fn request(iq: &Stanza) -> Result<(u64, Option<String>), StanzaError> {
+fn request(iq: &Stanza) -> Result<(String, Option<String>), StanzaError> {
     let is_former = iq.payload.as_ref().is_some_and(|payload| &*payload.ns == ns::FASTEN);
     let (id, request, reason, retract) = if is_former {
         let target = iq.child("apply-to", ns::FASTEN).ok_or(Condition::BadRequest)?;
@@ -77,19 +98,18 @@ fn request(iq: &Stanza) -> Result<(u64, Option<String>), StanzaError> {
     let request = request.ok_or_else(|| {
         Condition::FeatureNotImplemented.text("Moderators of this room can only retract messages.")
     })?;
-    let id = id.and_then(|id| id.parse().ok()).ok_or_else(forgotten)?;
+    let id = id.filter(|id| !id.is_empty()).ok_or_else(forgotten)?;
     Ok((id, request.get_child("reason", reason).map(Element::text)))
 }
 
-/// Tells everybody, and leaves a tombstone (§4).
+/// Leaves tombstones (§4), and tells the occupants (§3.1).
 fn retract(
-    room: &mut Room,
-    message: &Stanza,
-    judgement: &ModerationDetails,
-    env: &Env<'_>,
-    out: &mut Out<Room>,
+    cx: &mut RoomCx<'_, '_>,
+    named: u64,
+    versions: Vec<Version>,
+    details: &ModerationDetails,
 ) -> Result<(), StanzaError> {
-    let ModerationDetails { id, moderator, occupant_id, reason } = judgement;
+    let ModerationDetails { moderator, occupant_id, reason } = details;
     let reason_in = |ns| reason.as_ref().map(|reason| el("reason", ns).text_of(reason));
     let moderator_in = |ns| {
         let id = el("occupant-id", ns::OCCUPANT_ID).with("id", occupant_id);
@@ -97,17 +117,22 @@ fn retract(
     };
     let add =
         |element: Element| element.child(moderator_in(ns::MODERATE)).children_of(reason_in(ns::RETRACT));
-    let notice = format!("{:016x}", env.random);
-    let retracted = add(retraction::retracted(Some(&notice), env.now));
-    let tombstone = retraction::tombstone(message, &retracted).ok_or_else(forgotten)?;
-    room.replace(*id, tombstone, out);
-    let retract = add(el("retract", ns::RETRACT).with("id", id.to_string()));
-    let former = moderator_in(ns::MODERATE_0)
-        .child(el("retract", ns::RETRACT_0))
-        .children_of(reason_in(ns::MODERATE_0));
-    let former = el("apply-to", ns::FASTEN).with("id", id.to_string()).child(former);
-    let message =
-        Stanza::message(MessageType::Groupchat).with_from(room.address.clone()).with(&retract).with(&former);
-    room.publish(message.with_id(&notice), None, env, out);
+    let random = cx.env.random;
+    let notice = |number: usize| format!("{random:016x}-{number}");
+    let removed = in_rooms::remove(cx, versions, &add(retraction::retracted(Some(&notice(0)), cx.env.now)));
+    // Clients know a corrected message by the id of the original, or by that of its last version.
+    let (Some(first), Some(last)) = (removed.first(), removed.last()) else { return Err(forgotten()) };
+    let mut others = vec![*first, *last];
+    others.dedup();
+    others.retain(|id| *id != named);
+    for (number, id) in [named].into_iter().chain(others).enumerate() {
+        let retract = add(el("retract", ns::RETRACT).with("id", id.to_string()));
+        let former = moderator_in(ns::MODERATE_0)
+            .child(el("retract", ns::RETRACT_0))
+            .children_of(reason_in(ns::MODERATE_0));
+        let former = el("apply-to", ns::FASTEN).with("id", id.to_string()).child(former);
+        let message = Stanza::message(MessageType::Groupchat).with_from(cx.room.address.clone());
+        cx.room.publish(message.with(&retract).with(&former).with_id(&notice(number)), None, cx.env, cx.out);
+    }
     Ok(())
 }

@@ -1,23 +1,24 @@
 //! Message Retraction (XEP-0424): the author of a message retracts it. The retraction is delivered like any message. In
 //! archives and in the history of rooms a tombstone replaces the retracted message.
 
+pub(super) mod in_rooms;
+pub(super) mod versions;
+
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use minidom::Element;
 use muster_proto::archive::{attribute, conversation};
-use muster_proto::hooks::{
-    AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, RoomCx, RoomFilter, Spec, Verdict,
-};
+use muster_proto::hooks::{AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, Verdict};
 use muster_proto::machine::{Env, Out, Timestamp};
 use muster_proto::session::Session;
-use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza};
+use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
 use muster_proto::store::{Key, Page, Query, Reply, Write, collection};
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use muster_proto::xml::{Build, el};
 use muster_proto::{datetime, ns};
 
-use super::occupant_id;
 use crate::is_own;
 
 /// The newest messages of an account among which a message that its user retracts is looked for. Messages of rooms are found by
@@ -50,7 +51,7 @@ impl Feature for Retraction {
         }
         hooks.filter(Filter::ToAccount, arrived);
         hooks.on(HookPoint::Sent, sent);
-        hooks.room_filter(RoomFilter::OutOf, said);
+        in_rooms::register(hooks);
     }
 }
 
@@ -61,7 +62,7 @@ pub fn retracted(by: Option<&str>, at: Timestamp) -> Element {
 
 /// The remains of a retracted message: its head, and the ids that a server gave it. `None` if the message is a
 /// tombstone or a retraction itself, because those stay (§6).
-pub fn tombstone(message: &Stanza, retracted: &Element) -> Option<Stanza> {
+fn tombstone(message: &Stanza, retracted: &Element) -> Option<Stanza> {
     let children = message.children();
     if message.facts.contains(Facts::RETRACT)
         || children.iter().any(|child| child.is("retracted", ns::RETRACT))
@@ -72,48 +73,6 @@ pub fn tombstone(message: &Stanza, retracted: &Element) -> Option<Stanza> {
     let mut tombstone = message.clone();
     tombstone.set_children(children.iter().filter(is_id).chain([retracted]));
     Some(tombstone)
-}
-
-/// An occupant retracts a message. The room removes the text if the same person wrote it.
-fn said(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
-    if !message.facts.contains(Facts::RETRACT) {
-        return Verdict::Pass;
-    }
-    let Some(retract) = message.child("retract", ns::RETRACT) else { return Verdict::Pass };
-    if retract.has_child("moderated", ns::MODERATE) {
-        return Verdict::Refuse(
-            Condition::Forbidden.text("Only the room can say that a moderator did this."),
-        );
-    }
-    let nick = message.from.as_ref().and_then(|from| from.resource());
-    let author = nick.and_then(|nick| cx.room.occupant(nick.as_str()));
-    let author = author.map(|author| occupant_id::of(cx.room, &author.user));
-    let (Some(author), Some(id)) = (author, retract.attr("id").and_then(|id| id.parse().ok())) else {
-        return Verdict::Pass;
-    };
-    let retracted = retracted(message.id.as_deref(), cx.env.now);
-    retract_in_room(cx, id, author, retracted, RETRIES_MAX);
-    Verdict::Pass
-}
-
-fn retract_in_room(cx: &mut RoomCx<'_, '_>, id: u64, author: String, retracted: Element, retries: u8) {
-    cx.room.recall(id, cx.env, cx.out, move |room, found, _, out| {
-        let old = match found {
-            Ok(old) => old,
-            Err(error) if error.condition == Condition::ItemNotFound || retries == 0 => return,
-            // The store is available again when it has the retraction itself.
-            Err(_) => {
-                return out.persist_then(vec![], move |room, env, out| {
-                    retract_in_room(&mut RoomCx { room, env, out }, id, author, retracted, retries - 1);
-                });
-            }
-        };
-        let is_author =
-            old.child("occupant-id", ns::OCCUPANT_ID).is_some_and(|id| id.attr("id") == Some(&author));
-        if let Some(tombstone) = tombstone(&old, &retracted).filter(|_| is_author) {
-            room.replace(id, tombstone, out);
-        }
-    });
 }
 
 /// Strangers retract nothing from the archive: a search costs more than a message.
@@ -149,6 +108,7 @@ fn bury(cx: &mut Cx<'_, '_>, message: &Stanza) {
         from,
         to: message.to.as_ref().map_or_else(|| cx.session.address.clone(), Jid::to_bare),
         retracted: retracted(message.id.as_deref(), cx.env.now),
+        corrections: vec![],
         before: None,
         retries: 0,
         is_of_contact: !is_own(cx, message),
@@ -159,10 +119,13 @@ fn bury(cx: &mut Cx<'_, '_>, message: &Stanza) {
     }
 }
 
-/// The search for a message by the `id` that its author gave it.
+/// The search for a message by the `id` that its author gave it, and for its other versions (XEP-0308).
 struct Search {
     key: Key,
+    /// The id of the oldest version that is known.
     id: String,
+    /// The corrections that were read, newest first: the id in the archive, the corrected id, and the tombstone.
+    corrections: Vec<(u64, String, Stanza)>,
     from: BareJid,
     to: BareJid,
     retracted: Element,
@@ -184,7 +147,7 @@ impl Search {
             false => session.takes_work(muster_proto::archive::reading_points(0), env),
         };
         if !may_read {
-            return;
+            return self.finish(None, out);
         }
         let page = Page { before: self.before, limit: CHUNK, newest: true, ..Page::default() };
         let conversation = conversation::between(&self.key.owner, self.from.as_str(), self.to.as_str());
@@ -197,25 +160,55 @@ impl Search {
                 }
                 return;
             };
-            if let Some((id, xml)) = entries.iter().rev().find(|(_, xml)| self.is_it(xml)) {
-                let old = Stanza::parse(xml).ok();
-                let Some(tombstone) = old.and_then(|old| tombstone(&old, &self.retracted)) else { return };
-                return out.persist(vec![Write::Append(self.key, *id, tombstone.to_xml())]);
+            for (id, xml) in entries.iter().rev() {
+                let is_named = attribute(xml, "id").is_some_and(|id| id == self.id);
+                let is_relevant =
+                    (is_named || memchr::memmem::find(xml, b"replace").is_some()) && self.is_of_author(xml);
+                let Some(old) = is_relevant.then(|| Stanza::parse(xml).ok()).flatten() else { continue };
+                let tombstone = tombstone(&old, &self.retracted);
+                match versions::corrected(&old.to_element()) {
+                    Some(corrected) => {
+                        if is_named {
+                            corrected.clone_into(&mut self.id);
+                        }
+                        self.corrections.extend(tombstone.map(|it| (*id, corrected.to_owned(), it)));
+                    }
+                    None if is_named => return self.finish(tombstone.map(|it| (*id, it)), out),
+                    None => {}
+                }
             }
             self.left = self.left.saturating_sub(CHUNK);
             self.before = entries.first().map(|(id, _)| *id);
             if entries.len() == CHUNK && self.left > 0 {
                 self.run(session, env, out);
+            } else {
+                self.finish(None, out);
             }
         });
     }
 
-    /// Whether the same person has sent it in the same conversation (§6).
-    fn is_it(&self, xml: &[u8]) -> bool {
+    /// Writes the tombstones of the original, if it was found, and of the corrections that lead to it.
+    fn finish(self, original: Option<(u64, Stanza)>, out: &mut Out<Session>) {
+        let (mut names, mut tombstones) = (BTreeSet::from([self.id]), Vec::from_iter(original));
+        for (id, corrected, tombstone) in self.corrections.into_iter().rev() {
+            if names.contains(&corrected) {
+                names.extend(tombstone.id.as_deref().map(str::to_owned));
+                tombstones.push((id, tombstone));
+            }
+        }
+        if !tombstones.is_empty() {
+            out.persist(
+                tombstones.iter().map(|(id, it)| Write::Append(self.key.clone(), *id, it.to_xml())).collect(),
+            );
+        }
+    }
+
+    /// Whether the same user has sent it in the same conversation (§6).
+    fn is_of_author(&self, xml: &[u8]) -> bool {
         let is = |name, user: &BareJid| {
             attribute(xml, name).is_some_and(|address| address.split('/').next() == Some(user.as_str()))
         };
-        attribute(xml, "id").is_some_and(|id| id == self.id) && is("from", &self.from) && is("to", &self.to)
+        is("from", &self.from) && is("to", &self.to)
     }
 }
 

@@ -14,7 +14,7 @@ use muster_proto::room::Room;
 use muster_proto::room::affiliations::Affiliation;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 use muster_proto::store::{Key, Query, Reply, Write, collection};
-use muster_proto::xml::{Build, el, writer};
+use muster_proto::xml::{Build, el, parse, writer};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
@@ -39,6 +39,19 @@ impl State for Hashes {
     }
 }
 
+/// The vCard of a temporary room, as XML. The vCard of a persistent room is in the store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Unstored(String);
+
+impl State for Unstored {
+    type Change = Self;
+    const NAME: &'static str = "avatar-vcard";
+
+    fn apply(&mut self, vcard: Self) {
+        *self = vcard;
+    }
+}
+
 impl Feature for RoomAvatar {
     fn spec(&self) -> Spec {
         Spec::xep("XEP-0486", "0.1.0", "MUC Avatars")
@@ -46,13 +59,18 @@ impl Feature for RoomAvatar {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.state::<Hashes>();
+        hooks.state::<Unstored>();
         hooks.announce(AddressKind::Rooms, &[ns::VCARD]);
         hooks.announce(AddressKind::Room, &[ns::VCARD]);
         hooks.room_info(details);
         hooks.room_iq(IqType::Get, ns::VCARD, "vCard", read);
         hooks.room_iq(IqType::Set, ns::VCARD, "vCard", |cx, iq| write(cx, iq).into());
-        hooks.on_room(RoomHookPoint::Configured, remove_stored);
-        hooks.on_room(RoomHookPoint::Destroying, remove_stored);
+        hooks.on_room(RoomHookPoint::Configured, relocate);
+        hooks.on_room(RoomHookPoint::Destroying, |cx, _| {
+            if is_stored(cx.room) {
+                cx.out.persist(vec![Write::Remove(key(cx.room))]);
+            }
+        });
         hooks.room_relay(ns::VCARD, "vCard", RelayRule { is_for_account: true, anonymous: picture_only });
         let anonymous = |_: &Element| el("vcard", ns::VCARD4);
         hooks.room_relay(ns::VCARD4, "vcard", RelayRule { is_for_account: false, anonymous });
@@ -68,20 +86,42 @@ fn picture_only(vcard: &Element) -> Element {
     el("vCard", ns::VCARD).children_of(picture)
 }
 
-/// Removes the vCard from the store when a persistent room ends or becomes temporary.
-fn remove_stored(cx: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
-    let is_unstored = match event {
-        RoomEvent::Configured(old) => old.persistent && !cx.room.is_persistent(),
-        _ => cx.room.is_persistent(),
-    };
-    if is_unstored {
-        cx.out.persist(vec![Write::Remove(key(cx.room))]);
+/// Whether the store has the vCard, if there is one. It also has that of a room that is just becoming temporary.
+fn is_stored(room: &Room) -> bool {
+    room.features.get::<Unstored>().is_none()
+        && (room.is_persistent() || room.features.get::<Hashes>().is_some())
+}
+
+/// Moves the vCard into the store when the room becomes persistent, and out of it when the room becomes temporary.
+fn relocate(RoomCx { room, out, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
+    let was_persistent = matches!(event, RoomEvent::Configured(old) if old.persistent);
+    match (room.is_persistent(), room.features.get::<Unstored>()) {
+        (true, Some(Unstored(vcard))) => {
+            out.persist(vec![Write::Put(key(room), vcard.clone().into_bytes())]);
+            room.remember_state::<Unstored>(&Unstored::default(), out);
+        }
+        (false, _) if was_persistent => {
+            let hashes = room.features.get::<Hashes>().cloned();
+            out.ask(Query::Document(key(room)), move |room, reply, _, out| {
+                let (Ok(Reply::Document(Some(vcard))), false) = (reply, room.is_persistent()) else { return };
+                if room.features.get::<Hashes>() == hashes.as_ref()
+                    && room.features.get::<Unstored>().is_none()
+                {
+                    room.change_state::<Unstored>(
+                        &Unstored(String::from_utf8_lossy(&vcard).into_owned()),
+                        out,
+                    );
+                }
+                out.persist(vec![Write::Remove(key(room))]);
+            });
+        }
+        _ => {}
     }
 }
 
 /// The field of disco#info about the picture.
 fn details(room: &Room, _: bool) -> Option<Field> {
-    let hashes = room.features.get::<Hashes>().filter(|_| room.is_persistent())?;
+    let hashes = room.features.get::<Hashes>()?;
     let field = Field::new(FieldKind::TextMulti, "muc#roominfo_avatarhash").label("Avatar hash");
     Some(field.values(hashes.0.iter()))
 }
@@ -94,10 +134,15 @@ fn read(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Answer {
     if !iq.from.as_ref().is_some_and(|from| cx.room.shows_description(&from.to_bare(), cx.env)) {
         return Answer::Error(Condition::Forbidden.text("You may not see the picture of this room."));
     }
+    let none = || Condition::ItemNotFound.text("This room has no picture.");
+    if !is_stored(cx.room) {
+        let Some(Unstored(xml)) = cx.room.features.get() else { return Answer::Error(none()) };
+        return Answer::Result(parse(xml.as_bytes()));
+    }
     let iq = iq.clone();
     cx.out.ask(Query::Document(key(cx.room)), move |_, reply, _, out| match reply {
         Ok(Reply::Document(Some(stored))) => out.route(vcard::result(&iq, stored.into())),
-        Ok(_) => out.refuse(&iq, Condition::ItemNotFound.text("This room has no picture.")),
+        Ok(_) => out.refuse(&iq, none()),
         Err(error) => out.refuse(&iq, store_error(&error)),
     });
     Answer::Later
@@ -107,9 +152,6 @@ fn write(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let user = iq.from.as_ref().ok_or(Condition::BadRequest)?.to_bare();
     if cx.room.affiliation(&user, cx.env) < Affiliation::Owner {
         return Err(Condition::Forbidden.text("Only owners can give this room a picture."));
-    }
-    if !cx.room.is_persistent() {
-        return Err(Condition::NotAllowed.text("Only a persistent room can have a picture."));
     }
     let vcard = iq.child("vCard", ns::VCARD).ok_or(Condition::BadRequest)?;
     let hashes = hashes(&vcard)?;
@@ -121,8 +163,16 @@ fn write(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
         return Err(Condition::PolicyViolation.text(text));
     }
     let is_empty = vcard.children().next().is_none();
-    let write = if is_empty { Write::Remove(key(cx.room)) } else { Write::Put(key(cx.room), bytes) };
-    cx.room.save_state::<Hashes>(&hashes, vec![write], iq.clone(), cx.env, cx.out, |room, iq, _, out| {
+    let (writes, unstored) = match (is_empty, cx.room.is_persistent()) {
+        (true, _) => (Vec::from_iter(is_stored(cx.room).then(|| Write::Remove(key(cx.room)))), vec![]),
+        (false, true) => (vec![Write::Put(key(cx.room), bytes)], vec![]),
+        (false, false) => (vec![], bytes),
+    };
+    let unstored = Unstored(String::from_utf8_lossy(&unstored).into_owned());
+    cx.room.save_state::<Hashes>(&hashes, writes, iq.clone(), cx.env, cx.out, move |room, iq, _, out| {
+        if !room.is_persistent() {
+            room.change_state::<Unstored>(&unstored, out);
+        }
         out.route(iq.result(None));
         room.tell_status(&[104], out);
     });

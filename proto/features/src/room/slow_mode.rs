@@ -70,8 +70,7 @@ fn writes(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
     if seconds == 0 || !message.facts.contains(Facts::BODY) {
         return Verdict::Pass;
     }
-    let nick = message.from.as_ref().and_then(|from| from.resource());
-    let Some(author) = nick.and_then(|nick| cx.room.occupant(nick.as_str())) else { return Verdict::Pass };
+    let Some(author) = cx.room.author_of(message) else { return Verdict::Pass };
     if author.affiliation >= Affiliation::Admin {
         return Verdict::Pass;
     }

@@ -265,7 +265,7 @@ fn the_archive_of_a_room_names_authors_to_those_who_may_know_them() {
     assert!(history.len() == 2 && !history.concat().contains("juliet@"), "{history:?}");
     world.says(juliet, &whois("moderators"));
     assert_eq!(archived(&mut world, romeo), [false, false, false]);
-    assert_eq!(archived(&mut world, juliet), [false, true, false], "she is a moderator");
+    assert_eq!(archived(&mut world, juliet), [true, true, false], "she is a moderator");
 }
 
 #[test]

@@ -58,6 +58,32 @@ fn both_archives_of_a_conversation_have_a_tombstone_and_the_retraction() {
 }
 
 #[test]
+fn an_archive_of_an_account_loses_all_versions_of_a_retracted_message() {
+    for named in ["a", "b", "c", "d"] {
+        let mut world = crate::testing::new_world();
+        world.enter("juliet@capulet.lit/balcony");
+        let romeo = world.enter("romeo@montague.lit/orchard");
+        let start = "<message to='juliet@capulet.lit' type='chat'";
+        let versions = [
+            ("a", "", "wrong"),
+            ("x", "", "kept"),
+            ("b", "a", "wrong"),
+            ("y", "x", "kept"),
+            ("c", "b", "wrong"),
+            ("d", "a", "wrong"),
+        ];
+        for (id, corrected, body) in versions {
+            let replace = format!("<replace xmlns='urn:xmpp:message-correct:0' id='{corrected}'/>");
+            let replace = if corrected.is_empty() { "" } else { &replace };
+            world.says(romeo, &format!("{start} id='{id}'><body>{body}</body>{replace}</message>"));
+        }
+        world.says(romeo, &format!("{start} {}", retract(named, "r")));
+        let left = archive(&mut world, romeo, "romeo@montague.lit").concat();
+        assert_eq!((left.matches("wrong").count(), left.matches("kept").count()), (0, 2), "{named}: {left}");
+    }
+}
+
+#[test]
 fn strangers_and_other_people_retract_nothing() {
     let mut world = crate::testing::new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");

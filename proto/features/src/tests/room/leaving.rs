@@ -40,7 +40,11 @@ fn only_an_error_that_says_that_the_client_is_gone_removes_it() {
         ("remote-server-not-found", "", true),
         ("remote-server-timeout", "", true),
         ("service-unavailable", by_account, true),
-        ("service-unavailable", "", false),
+        ("service-unavailable", "", true),
+        ("resource-constraint", "", false),
+        ("internal-server-error", "", false),
+        // This server does not federate with the domain.
+        ("not-allowed", "", true),
         ("service-unavailable", " by='hag66@shakespeare.lit/pda'", false),
         ("forbidden", by_account, false),
         ("jid-malformed", "", false),
@@ -59,6 +63,31 @@ fn only_an_error_that_says_that_the_client_is_gone_removes_it() {
             let own: &[&str] = if leaves { &["-third none/none 110 333"] } else { &[] };
             assert_eq!(scene.hears(HAG), own);
         }
+    }
+}
+
+#[test]
+fn a_refused_private_message_and_a_temporary_error_remove_nobody() {
+    // The number of private messages, the id and the type of the error, and whether the occupant leaves.
+    for (private, id, kind, leaves) in [
+        (1, "p0", "cancel", false),
+        (300, "p0", "cancel", false),
+        (0, "g", "wait", false),
+        (1, "g", "cancel", true),
+    ] {
+        let mut scene = Scene::open(&[]);
+        scene.enter(HAG, "third");
+        for number in 0..private {
+            scene.says(
+                CRONE,
+                &format!(
+                    "<message to='{ROOM}/third' type='chat' id='p{number}'><body>Hist!</body></message>"
+                ),
+            );
+        }
+        let error = format!("<error type='{kind}'><service-unavailable xmlns='{}'/></error>", ns::STANZAS);
+        scene.says(HAG, &format!("<message to='{ROOM}/first' type='error' id='{id}'>{error}</message>"));
+        assert_eq!(scene.hears(CRONE).len(), usize::from(leaves), "{private} {id} {kind}");
     }
 }
 

@@ -2,6 +2,7 @@
 //! step the test compares the state with that of a replica.
 
 mod administering;
+mod archiving;
 mod asking;
 mod budget;
 mod configuring;
@@ -12,6 +13,7 @@ mod opening;
 mod privacy;
 mod quota;
 mod registering;
+mod removing;
 mod scaling;
 mod storing;
 mod strangers;
@@ -107,11 +109,37 @@ impl Scene {
 
     /// A submitted configuration, and its answer.
     fn configures(&mut self, who: &str, fields: &[(&str, &str)]) -> String {
-        let field =
-            |(var, value): &(&str, &str)| format!("<field var='{var}'><value>{value}</value></field>");
-        let fields: String = fields.iter().map(field).collect();
-        let form = format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>");
+        let form = form(fields);
         self.asks(who, "set", &format!("<query xmlns='{}'>{form}</query>", ns::MUC_OWNER))
+    }
+
+    /// All that a user has received, as XML.
+    fn received(&mut self, who: &str) -> String {
+        let stanzas = self.unread.remove(who).unwrap_or_default();
+        stanzas.iter().map(|stanza| String::from_utf8(stanza.to_xml()).unwrap()).collect()
+    }
+
+    /// An occupant writes to all. Returns the id in the archive.
+    fn writes(&mut self, who: &str, id: &str, content: &str) -> String {
+        self.forget();
+        self.says(who, &format!("<message to='{ROOM}' type='groupchat' id='{id}'>{content}</message>"));
+        let heard = self.unread[who][0].child("stanza-id", ns::SID).expect("the room keeps the message");
+        self.forget();
+        heard.attr("id").unwrap().to_owned()
+    }
+
+    /// The answers to a query of the archive with these fields, as XML.
+    fn queries(&mut self, who: &str, fields: &[(&str, &str)]) -> String {
+        self.forget();
+        self.says(
+            who,
+            &format!(
+                "<iq to='{ROOM}' id='q' type='set'><query xmlns='{}'>{}</query></iq>",
+                ns::MAM,
+                form(fields)
+            ),
+        );
+        self.received(who)
     }
 
     /// Crone's room, open, with these options.
@@ -130,6 +158,12 @@ fn names_the_reason(error: &Element) -> bool {
     let condition = error.children().find_map(|child| Condition::parse(child.name())).expect("a condition");
     let says_all = matches!(condition, Condition::JidMalformed | Condition::ResourceConstraint);
     says_all || text.is_some_and(|text| text != condition.usual_text())
+}
+
+/// A submitted form.
+fn form(fields: &[(&str, &str)]) -> String {
+    let field = |(var, value): &(&str, &str)| format!("<field var='{var}'><value>{value}</value></field>");
+    format!("<x xmlns='jabber:x:data' type='submit'>{}</x>", fields.iter().map(field).collect::<String>())
 }
 
 fn join(nick: &str) -> String {

@@ -8,11 +8,6 @@ const PERSISTENT: (&str, &str) = ("muc#roomconfig_persistentroom", "1");
 const MEMBERS_ONLY: (&str, &str) = ("muc#roomconfig_membersonly", "1");
 const PASSWORD: (&str, &str) = ("muc#roomconfig_roomsecret", "word");
 
-fn received(scene: &mut Scene, who: &str) -> String {
-    let stanzas = scene.unread.remove(who).unwrap_or_default();
-    stanzas.iter().map(|stanza| String::from_utf8(stanza.to_xml()).unwrap()).collect()
-}
-
 /// Every kind of stanza that a room answers, for the room and for the nickname `third`.
 fn requests() -> Vec<String> {
     let query = |ns: &str, inner: &str| format!("<query xmlns='{ns}'>{inner}</query>");
@@ -85,7 +80,7 @@ fn answers_to_outsiders_do_not_depend_on_the_content() {
             HAG,
             &format!("<message to='{{room}}' type='groupchat'><body>Hail</body>{mention}</message>"),
         );
-        assert_eq!(received(&mut used, "macbeth@glamis.lit"), "");
+        assert_eq!(used.received("macbeth@glamis.lit"), "");
         for request in requests() {
             let stanza = crate::testing::stanza(&request.replace("{room}", ROOM))
                 .with_from(jid::Jid::new(OUTSIDER).unwrap());
@@ -166,7 +161,7 @@ fn relayed_stanzas_do_not_name_an_anonymous_occupant() {
     ];
     for (sender, stanza, kept) in relayed {
         scene.says(sender, &stanza);
-        let got = received(&mut scene, HAG);
+        let got = scene.received(HAG);
         assert!(got.contains(kept) && !got.contains("macbeth") && !got.contains("glamis"), "{stanza}: {got}");
     }
 }
@@ -184,12 +179,12 @@ fn hashes_of_addresses_need_the_secret_of_the_room() {
                 ns::MUC_AFFILIATIONS
             ),
         );
-        let version = received(&mut scene, CRONE).split("until='").nth(1).unwrap()[..16].to_owned();
+        let version = scene.received(CRONE).split("until='").nth(1).unwrap()[..16].to_owned();
         scene.configures(CRONE, &[]);
         scene.enter(HAG, "third");
         scene.enter("crone1@shakespeare.lit/phone", "first");
         scene.sets(CRONE, "<item affiliation='none' jid='macbeth@glamis.lit'/>");
-        assert_eq!(received(&mut scene, HAG), "", "participants do not see the lists");
+        assert_eq!(scene.received(HAG), "", "participants do not see the lists");
         scene.says(CRONE, "<iq to='{room}/third' id='1' type='get'><ping xmlns='urn:xmpp:ping'/></iq>");
         (version, scene.hears_one(HAG).attr("id").unwrap().to_owned())
     };
@@ -219,7 +214,7 @@ fn self_registration_does_not_survive_a_lockdown() {
         scene.sets(CRONE, "<item affiliation='member' jid='hag66@shakespeare.lit'/>");
         scene.enter(OUTSIDER, "king");
         scene.configures(CRONE, &[setting]);
-        assert_eq!(received(&mut scene, OUTSIDER).contains("unavailable"), setting == MEMBERS_ONLY);
+        assert_eq!(scene.received(OUTSIDER).contains("unavailable"), setting == MEMBERS_ONLY);
         let list = scene.asks(CRONE, "get", &members);
         assert!(list.contains("hag66") && !list.contains("macbeth"), "{list}");
     }
@@ -240,6 +235,32 @@ fn old_time_stamps_name_nobody_after_a_room_becomes_anonymous() {
     scene.configures(CRONE, &[("muc#roomconfig_whois", "moderators")]);
     scene.says(HAG, &join("third"));
     scene.asks(HAG, "set", &format!("<query xmlns='{}'/>", ns::MAM));
-    let got = received(&mut scene, HAG);
+    let got = scene.received(HAG);
     assert!(got.contains("Hail") && got.contains("Spells") && !got.contains("crone1"), "{got}");
+}
+
+#[test]
+fn guesses_of_the_password_are_limited() {
+    let tries = |scene: &mut Scene, who: &str, password: &str| {
+        let x = format!("<x xmlns='{}'><password>{password}</password></x>", ns::MUC);
+        scene.says(who, &format!("<presence to='{ROOM}/third'>{x}</presence>"));
+        scene.hears(who).remove(0)
+    };
+    let (wrong, limited) = ("presence error not-authorized", "presence error resource-constraint");
+    // The room is empty, and would leave the memory after each attempt.
+    let mut scene = Scene::open(&[PERSISTENT, PASSWORD]);
+    scene.says(CRONE, "<presence to='{room}/first' type='unavailable'/>");
+    assert_eq!(
+        [(); 6].map(|()| tries(&mut scene, HAG, "guess")),
+        [wrong, wrong, wrong, wrong, wrong, limited]
+    );
+    assert_eq!(tries(&mut scene, HAG, "word"), limited, "the answer does not reveal the password");
+    let invented = (0..100)
+        .filter(|number| tries(&mut scene, &format!("u{number}@s{number}.evil.lit/r"), "guess") == wrong);
+    assert_eq!(invented.count(), 20, "one server has one limit");
+    assert!(tries(&mut scene, OUTSIDER, "word").starts_with("+third"), "other users enter");
+    scene.says(OUTSIDER, "<presence to='{room}/third' type='unavailable'/>");
+    scene.world.wait(61);
+    assert!(scene.world.room(ROOM).is_none());
+    assert!(tries(&mut scene, HAG, "word").starts_with("+third"));
 }

@@ -221,6 +221,33 @@ fn too_much_for_a_server_causes_one_attempt_to_connect() {
 }
 
 #[test]
+fn a_room_removes_the_occupants_of_an_unreachable_server_but_not_of_an_overloaded_one() {
+    const ROOM: &str = "hall@conference.capulet.lit";
+    for (is_connected, is_flooded) in [(false, false), (false, true), (true, true)] {
+        let mut world = world();
+        let juliet = world.enter(JULIET);
+        let join = format!("<x xmlns='{}'/></presence>", muster_proto::ns::MUC);
+        let say = format!("<message to='{ROOM}' type='groupchat'><body>Hist!</body></message>");
+        world.says(juliet, &format!("<presence to='{ROOM}/Juliet'>{join}"));
+        world.says(juliet, &say);
+        if is_connected {
+            connects_to(&mut world, Outbound("conference.capulet.lit".into()));
+        }
+        world.arrives(&format!("<presence from='nurse@{OTHER}/hall' to='{ROOM}/Nurse'>{join}"));
+        if is_flooded {
+            world.options.limits.resume_queue_max = 2;
+            (0..200).for_each(|_| world.says(juliet, &say));
+            assert!(
+                world.remote_domain(OTHER).is_none_or(|domain| domain.records() < 200),
+                "the queue was full"
+            );
+        }
+        world.wait(if is_flooded { 1 } else { 120 });
+        assert_eq!(world.hears_xml(juliet).concat().contains("code='333'"), !is_flooded, "{is_connected}");
+    }
+}
+
+#[test]
 fn an_error_of_the_stream_leaves_on_the_outgoing_connection() {
     let mut world = world();
     let inbound = connects_to(&mut world, Inbound);

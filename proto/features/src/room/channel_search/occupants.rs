@@ -1,0 +1,91 @@
+//! Each open public room writes its number of occupants to the store, where a search on any node finds it.
+
+use std::time::Duration;
+
+use muster_proto::hooks::{Hooks, RoomCx, RoomEvent, RoomHookPoint, State};
+use muster_proto::machine::Timestamp;
+use muster_proto::store::{Key, QueueState, Write, collection};
+use muster_proto::token_bucket::{Rate, TokenBucket};
+use serde::{Deserialize, Serialize};
+
+/// The writes of one room. Further changes are written together after [`DELAY_MS`].
+const WRITES: Rate = Rate { tokens: 12, period: Duration::from_secs(60) };
+const DELAY_MS: u64 = 5_000;
+/// A number counts for this time, because the room can end with its nodes. A room writes it again after half of the time.
+const VALID_MS: u64 = 3_600_000;
+
+/// The stored number of one room.
+#[derive(Default, Serialize, Deserialize)]
+struct Count {
+    occupants: usize,
+    until: Timestamp,
+}
+
+/// The writing of a room that has a number in the store, or will have one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Schedule {
+    writes: TokenBucket,
+    next: Option<Timestamp>,
+}
+
+impl State for Schedule {
+    type Change = Self;
+    const NAME: &'static str = "occupant-count";
+
+    fn apply(&mut self, schedule: Self) {
+        *self = schedule;
+    }
+
+    fn next_timer(&self) -> Option<Timestamp> {
+        self.next
+    }
+}
+
+pub(super) fn register(hooks: &mut Hooks) {
+    use RoomHookPoint::{Configured, Destroying, Joined, Left, Timer};
+    hooks.state::<Schedule>();
+    for point in [Joined, Left, Configured, Destroying, Timer] {
+        hooks.on_room(point, write);
+    }
+}
+
+/// The numbers of all rooms of a conference domain.
+pub(super) fn key(service: &str) -> Key {
+    Key::new(collection::ROOM_OCCUPANTS, service)
+}
+
+/// Reads a stored number.
+pub(super) fn read(json: &[u8], now: Timestamp) -> usize {
+    let count: Count = serde_json::from_slice(json).unwrap_or_default();
+    if count.until > now { count.occupants } else { 0 }
+}
+
+fn write(RoomCx { room, env, out }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
+    let old = room.features.get::<Schedule>().copied().unwrap_or_default();
+    let waiting = old.next.filter(|next| *next > env.now);
+    let is_shown = room.is_open_to_all() && !matches!(event, RoomEvent::Destroying);
+    let occupants = if is_shown { room.occupant_count() } else { 0 };
+    if matches!(event, RoomEvent::Timer) && waiting == old.next || occupants == 0 && old.next.is_none() {
+        return;
+    }
+    let (key, field) = (key(room.address.domain().as_str()), room.address.to_string());
+    if occupants == 0 {
+        out.persist(vec![Write::RemoveField(key, field)]);
+        // A room that became persistent has stored the schedule with its other state.
+        return room.remember_state::<Schedule>(&Schedule::default(), out);
+    }
+    let after = |millis| Timestamp(env.now.0 + millis);
+    let mut new = old;
+    // Users must not wait for an unavailable store when they enter.
+    if env.queue == QueueState::Normal && new.writes.take(1, &WRITES, Duration::from_millis(env.now.0)) {
+        let json =
+            serde_json::to_vec(&Count { occupants, until: after(VALID_MS) }).expect("numbers are plain data");
+        out.persist(vec![Write::SetField(key, field, json)]);
+        new.next = Some(after(VALID_MS / 2));
+    } else {
+        new.next = waiting.into_iter().chain([after(DELAY_MS)]).min();
+    }
+    if new != old {
+        room.change_state::<Schedule>(&new, out);
+    }
+}

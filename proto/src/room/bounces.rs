@@ -1,0 +1,78 @@
+//! Decides whether an error says that an occupant is gone (XEP-0045 §18.1.2, "Ghost Users").
+
+use std::collections::VecDeque;
+
+use jid::{BareJid, FullJid, Jid};
+
+use super::Room;
+use crate::machine::{Env, Timestamp};
+use crate::ns;
+use crate::stanza::{Condition, Stanza};
+
+/// The number of private messages that a room remembers.
+const PRIVATE_MAX: usize = 256;
+/// An error for a private message arrives within this time, in milliseconds.
+const ANSWER_MS_MAX: u64 = 60_000;
+
+/// The last private messages to users of other domains, oldest first: a digest of the receiver and the id, and the time.
+#[derive(Clone, Debug, Default)]
+struct PrivateMessages(VecDeque<(String, Timestamp)>);
+
+fn is_local(user: &BareJid, env: &Env<'_>) -> bool {
+    env.options.domain(user.domain().as_str()).is_some()
+}
+
+impl Room {
+    /// Whether an error from this client says that the client is gone.
+    pub(super) fn says_gone(&mut self, from: &FullJid, stanza: &Stanza, env: &Env<'_>) -> bool {
+        let Some(error) = stanza.child("error", ns::CLIENT) else { return false };
+        let mut conditions = error.children().filter(|child| child.ns() == ns::STANZAS);
+        let user = from.to_bare();
+        match conditions.find_map(|child| Condition::parse(child.name())) {
+            Some(
+                Condition::Gone
+                | Condition::ItemNotFound
+                | Condition::RecipientUnavailable
+                | Condition::Redirect
+                | Condition::RemoteServerNotFound
+                | Condition::RemoteServerTimeout,
+            ) => true,
+            // The rules of federation no longer allow the domain.
+            Some(Condition::NotAllowed) => {
+                env.options.is_foreign(&user) && env.options.remote(user.domain().as_str()).is_none()
+            }
+            // Servers answer so for a client that is gone (RFC 6121 §8.5.3.2.1). Clients and servers answer the same to an unwanted
+            // private message. Local accounts name themselves in `by`; most other servers do not.
+            Some(Condition::ServiceUnavailable) if error.attr("type") != Some("wait") => {
+                let by = error.attr("by").and_then(|by| Jid::new(by).ok());
+                by.map_or(!is_local(&user, env), |by| by.is_bare())
+                    && !self.may_answer_private(&user, stanza, env)
+            }
+            _ => false,
+        }
+    }
+
+    /// Remembers a private message, so that its refusal does not remove the receiver.
+    pub(super) fn note_private(&mut self, to: &BareJid, message: &Stanza, env: &Env<'_>) {
+        if !is_local(to, env) {
+            let digest = self.private_digest(to, message);
+            let PrivateMessages(sent) = self.transient.value();
+            if sent.len() == PRIVATE_MAX {
+                sent.pop_front();
+            }
+            sent.push_back((digest, env.now));
+        }
+    }
+
+    /// During a flood of private messages, each error can belong to one that the room has forgotten.
+    fn may_answer_private(&mut self, from: &BareJid, error: &Stanza, env: &Env<'_>) -> bool {
+        let digest = self.private_digest(from, error);
+        let Some(PrivateMessages(sent)) = self.transient.existing() else { return false };
+        let recent = || sent.iter().filter(|(_, at)| at.0 + ANSWER_MS_MAX > env.now.0);
+        recent().count() == PRIVATE_MAX || recent().any(|(sent, _)| *sent == digest)
+    }
+
+    fn private_digest(&self, user: &BareJid, stanza: &Stanza) -> String {
+        self.digest(format!("{user} {}", stanza.id.as_deref().unwrap_or_default()).as_bytes())
+    }
+}
