@@ -23,7 +23,7 @@ const MAILBOX_MAX: usize = 32_768;
 /// The same for messages to the occupants of a room. A flooded room still hears its moderators, and occupants who leave.
 const GROUPCHAT_MAILBOX_MAX: usize = 4_096;
 /// Further places for stanzas that the server owes, so that no flood of messages displaces them.
-pub(super) const OWED_MAX: usize = 32_768;
+pub const OWED_MAX: usize = 32_768;
 /// Further places around an outage of the store. A failover then repeats all messages of the outage at once.
 const OUTAGE_MAILBOX_MAX: usize = 65_536;
 

@@ -28,7 +28,8 @@ use tokio::time::Instant;
 
 use crate::connection::registry::SocketCall;
 use crate::context::NodeContext;
-use crate::entity::Call;
+use crate::entity::registry::OWED_MAX;
+use crate::entity::{Call, input};
 use crate::kinds::KindSpec;
 use crate::replication::completion::DeliveryContext;
 use crate::transport::message::NodeMessage;
@@ -105,9 +106,11 @@ impl Handovers {
         if self.arriving_count.load(Ordering::Acquire) == 0 {
             return ParkResult::Here(call);
         }
+        let is_owed = matches!(&call, Call::Input(Input::Stanza(stanza), _) if input::is_owed(stanza));
+        let parked_max = if is_owed { PARKED_MAX + OWED_MAX } else { PARKED_MAX };
         match lock(&self.arriving).get_mut(&(kind.role, slot)) {
             None => ParkResult::Here(call),
-            Some(arrival) if arrival.count() >= PARKED_MAX => ParkResult::Full(call),
+            Some(arrival) if arrival.count() >= parked_max => ParkResult::Full(call),
             Some(arrival) => {
                 let (kind, address) = (kind.id, address.clone());
                 // The sender of a call with an idempotency key repeats it.

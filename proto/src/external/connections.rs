@@ -51,9 +51,18 @@ impl<P: Protocol> ExternalDomain<P> {
     pub(crate) fn write(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(connection) = self.connection(sid) else { return };
         connection.queue.send(&stanza, connection.socket, out);
+        let is_presence = |stanza: &Stanza| matches!(stanza.kind, Kind::Presence(_));
+        // One login can send presence to thousands of contacts before there is a socket. So only its bytes have a limit.
+        let presences = match connection.queue.missed() {
+            Some(_) if is_presence(&stanza) => usize::MAX,
+            Some(missed) if missed >= env.options.limits.resume_queue_max => {
+                connection.queue.queue.iter().filter(|queued| is_presence(&queued.stanza)).count()
+            }
+            Some(_) | None => 0,
+        };
         self.commit(Change::Sent(sid, stanza, env.now), out);
         let bytes_max = sm_queue::bytes_max(self.connections.len(), &env.options.limits);
-        if self.connection(sid).is_some_and(|connection| connection.queue.overflows(bytes_max, (0, 0), env)) {
+        if self.connection(sid).is_some_and(|it| it.queue.overflows(bytes_max, (presences, 0), env)) {
             self.overflowing.push(sid);
         }
     }

@@ -248,6 +248,17 @@ fn a_room_removes_the_occupants_of_an_unreachable_server_but_not_of_an_overloade
 }
 
 #[test]
+fn presence_for_many_contacts_waits_for_the_connection_beside_messages() {
+    let mut world = world();
+    world.options.limits.resume_queue_max = 10;
+    let juliet = world.enter(JULIET);
+    (0..30).for_each(|number| world.says(juliet, &format!("<presence to='c{number}@{OTHER}'/>")));
+    (0..10).for_each(|id| writes(&mut world, juliet, id));
+    let link = connects_to(&mut world, Outbound("capulet.lit".into()));
+    assert_eq!((world.hears(link).len(), world.hears(juliet).len()), (40, 0));
+}
+
+#[test]
 fn an_error_of_the_stream_leaves_on_the_outgoing_connection() {
     let mut world = world();
     let inbound = connects_to(&mut world, Inbound);
