@@ -10,7 +10,7 @@ use tokio_postgres::types::private::BytesMut;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, Error, Row, Statement};
 
-use super::statements::{COUNT, Sql};
+use super::statements::Sql;
 
 /// A connection.
 pub(super) struct Session {
@@ -79,8 +79,8 @@ impl Session {
 
     /// Prepares all statements.
     pub(super) async fn prepare(&mut self) -> Result<(), Error> {
-        for number in self.prepared.len()..COUNT {
-            self.prepared.push(self.client.prepare(Sql::ALL[number].text()).await?);
+        for sql in &Sql::ALL[self.prepared.len()..] {
+            self.prepared.push(self.client.prepare(sql.text()).await?);
         }
         Ok(())
     }

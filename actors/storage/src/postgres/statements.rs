@@ -14,9 +14,6 @@ macro_rules! statements {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(super) enum Sql { $($name),* }
 
-        /// The number of prepared statements.
-        pub(super) const COUNT: usize = Sql::ALL.len();
-
         impl Sql {
             /// All statements, in the order of their numbers.
             pub(super) const ALL: &[Sql] = &[$(Sql::$name),*];

@@ -30,9 +30,7 @@ pub(super) async fn write(
     let touched: Vec<_> = batches.iter().map(|(batch, _)| slots::of_batch(batch)).collect();
     let mut steps = vec![session.command("BEGIN")];
     for ((batch, mark), slots) in batches.iter().zip(&touched) {
-        steps.extend(
-            mark.iter().flat_map(|mark| slots.iter().map(|slot| marked(session, Sql::Mark, *slot, *mark))),
-        );
+        steps.extend(marked(session, Sql::Mark, slots, *mark));
         steps.extend(batch.fence.map(|fence| {
             session.run(Sql::FencingToken, vec![Value::Slot(fence.slot), Value::Number(signed(fence.epoch))])
         }));
@@ -60,20 +58,13 @@ pub(super) async fn write(
             BatchCheck::Due => {
                 if any_stale {
                     // A stale batch of the same writer may have taken the mark back.
-                    steps.extend(
-                        mark.iter().flat_map(|mark| {
-                            slots.iter().map(|slot| marked(session, Sql::Mark, *slot, *mark))
-                        }),
-                    );
+                    steps.extend(marked(session, Sql::Mark, slots, *mark));
                 }
                 batch.writes.iter().for_each(|write| statements::apply(session, write, &mut steps));
             }
             // If it is repeated, it must be stale again.
             BatchCheck::Stale => {
-                steps
-                    .extend(mark.iter().flat_map(|mark| {
-                        slots.iter().map(|slot| marked(session, Sql::Unmark, *slot, *mark))
-                    }));
+                steps.extend(marked(session, Sql::Unmark, slots, *mark));
             }
             BatchCheck::Known => {}
         }
@@ -84,7 +75,9 @@ pub(super) async fn write(
     Ok(standings.into_iter().map(outcome).collect())
 }
 
-fn marked(session: &Session, sql: Sql, slot: u16, mark: BatchId) -> Step<'_> {
-    let numbers = [mark.writer.cast_signed(), signed(mark.number)].map(Value::Number);
-    session.run(sql, [Value::Slot(slot)].into_iter().chain(numbers).collect())
+/// One statement for each slot, or none if the batch has no id.
+fn marked<'a>(session: &'a Session, sql: Sql, slots: &[u16], mark: Option<BatchId>) -> Vec<Step<'a>> {
+    let Some(mark) = mark else { return Vec::new() };
+    let [writer, number] = [mark.writer.cast_signed(), signed(mark.number)].map(Value::Number);
+    slots.iter().map(|slot| session.run(sql, vec![Value::Slot(*slot), writer, number])).collect()
 }

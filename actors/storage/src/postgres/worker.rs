@@ -1,14 +1,13 @@
 //! A worker with one connection. It serves groups of requests in order, and reconnects when the connection is lost.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use muster_store::{Query, Reply, Size, StoreError};
-use tokio::sync::mpsc;
 use tokio::time::{self, Instant};
 use tokio_postgres::{Error, Row};
 
+use super::super::remote::worker::{BACKOFF, Worker};
 use super::super::remote::{self, Request, RequestBody};
 use super::errors::{self, RetryAction};
 use super::plan;
@@ -17,76 +16,29 @@ use super::session::{Session, Value, pipeline};
 use super::statements::{self, Sql, signed};
 use super::transaction;
 
-/// Most requests in a group.
-const GROUP_MAX: usize = 512;
-/// After this idle time the worker checks whether the server is reachable.
-const PROBE_TIME: Duration = Duration::from_secs(1);
-/// The shortest and the longest pause before another attempt.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 /// Interval at which old marks are deleted.
 const FORGET_TIME: Duration = Duration::from_secs(600);
 
 /// The result of a request.
-enum Outcome {
+pub(super) enum Outcome {
     Rows(Vec<Row>),
     Written(Result<(), StoreError>),
     Held(bool),
 }
 
-struct StoreWorker {
+/// The state of one connection.
+pub(super) struct StoreWorker {
     server: Arc<Server>,
     session: Option<Session>,
     forget_at: Instant,
-    reachable: Arc<AtomicBool>,
 }
 
-/// Serves requests until the worker is closed or its sender is dropped.
-pub(super) async fn run(
-    server: Arc<Server>,
-    mut queue: mpsc::UnboundedReceiver<Request>,
-    reachable: Arc<AtomicBool>,
-) {
-    let mut worker =
-        StoreWorker { server, session: None, forget_at: Instant::now() + FORGET_TIME, reachable };
-    loop {
-        let first = match time::timeout(PROBE_TIME, queue.recv()).await {
-            Ok(Some(first)) => first,
-            Ok(None) => return,
-            Err(_) => {
-                worker.probe().await;
-                continue;
-            }
-        };
-        let (group, close) = remote::gather(first, &mut queue, GROUP_MAX);
-        if !group.is_empty() {
-            worker.serve(group).await;
-        }
-        if let Some(done) = close {
-            let _ = done.send(());
-            return;
-        }
-    }
-}
+impl Worker for StoreWorker {
+    type Outcome = Outcome;
+    const SERVER: &str = "PostgreSQL";
 
-impl StoreWorker {
-    async fn serve(&mut self, group: Vec<Request>) {
-        let since = group.first().map_or_else(std::time::Instant::now, |oldest| oldest.since);
-        let deadline = Instant::from_std(since) + self.server.timeout();
-        let outcomes = self.settle(&group, deadline).await;
-        self.note(&outcomes);
-        match outcomes {
-            Ok(outcomes) => {
-                group.into_iter().zip(outcomes).for_each(|(request, outcome)| answer(request, Ok(outcome)));
-            }
-            Err(reason) => {
-                group.into_iter().for_each(|request| answer(request, Err(StoreError::Away(reason.clone()))));
-            }
-        }
-    }
-
-    /// Tries until the server has answered all requests or the time is over.
-    async fn settle(&mut self, group: &[Request], deadline: Instant) -> Result<Vec<Outcome>, String> {
-        let (mut pause, longest) = PAUSE;
+    async fn execute(&mut self, group: &[Request], deadline: Instant) -> Result<Vec<Outcome>, String> {
+        let (mut pause, longest) = BACKOFF;
         let mut reason = "PostgreSQL has not answered in time".to_owned();
         loop {
             match time::timeout_at(deadline, self.attempt(group)).await {
@@ -111,6 +63,50 @@ impl StoreWorker {
         }
     }
 
+    fn answer(&mut self, group: Vec<Request>, outcomes: Vec<Outcome>) {
+        for (request, outcome) in group.into_iter().zip(outcomes) {
+            match (request.into_what(), outcome) {
+                (RequestBody::Query(query, answer), Outcome::Rows(rows)) => answer.send(reply(&query, &rows)),
+                (RequestBody::Write(_, _, answer), Outcome::Written(written)) => answer.send(written),
+                (RequestBody::Load(answer), Outcome::Rows(rows)) => {
+                    answer.send(Ok(rows.first().map(|row| row.get(0))))
+                }
+                (
+                    RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. },
+                    Outcome::Held(held),
+                ) => answer.send(Ok(held)),
+                // The outcome always has the form that the request expects.
+                _ => {}
+            }
+        }
+    }
+
+    /// Checks whether the server is reachable, and deletes old marks.
+    async fn probe(&mut self) -> Result<(), String> {
+        let sql = if Instant::now() >= self.forget_at { Sql::ForgetMarks } else { Sql::LoadView };
+        let check = async {
+            let session = connected(&self.server, &mut self.session).await?;
+            session.run(sql, vec![]).await
+        };
+        let outcome = match time::timeout(self.server.timeout(), check).await {
+            Ok(outcome) => outcome.map(drop).map_err(|error| errors::text(&error)),
+            Err(_) => Err("PostgreSQL has not answered in time".to_owned()),
+        };
+        match outcome {
+            Ok(()) if sql == Sql::ForgetMarks => self.forget_at = Instant::now() + FORGET_TIME,
+            Ok(()) => {}
+            Err(_) => self.session = None,
+        }
+        outcome
+    }
+}
+
+impl StoreWorker {
+    /// A worker that connects when it is first used.
+    pub(super) fn new(server: Arc<Server>) -> Self {
+        Self { server, session: None, forget_at: Instant::now() + FORGET_TIME }
+    }
+
     async fn attempt(&mut self, group: &[Request]) -> Result<Vec<Outcome>, Error> {
         let session = connected(&self.server, &mut self.session).await?;
         let mut outcomes: Vec<Option<Outcome>> = group.iter().map(|_| None).collect();
@@ -133,36 +129,6 @@ impl StoreWorker {
                 .for_each(|(at, done)| outcomes[*at] = Some(Outcome::Written(done)));
         }
         Ok(outcomes.into_iter().map(|outcome| outcome.expect("each request is in one round")).collect())
-    }
-
-    /// Checks whether the server is reachable, and deletes old marks.
-    async fn probe(&mut self) {
-        let sql = if Instant::now() >= self.forget_at { Sql::ForgetMarks } else { Sql::LoadView };
-        let check = async {
-            let session = connected(&self.server, &mut self.session).await?;
-            session.run(sql, vec![]).await
-        };
-        let outcome = match time::timeout(self.server.timeout(), check).await {
-            Ok(outcome) => outcome.map(drop).map_err(|error| errors::text(&error)),
-            Err(_) => Err("PostgreSQL has not answered in time".to_owned()),
-        };
-        match outcome {
-            Ok(()) if sql == Sql::ForgetMarks => self.forget_at = Instant::now() + FORGET_TIME,
-            Ok(()) => {}
-            Err(_) => self.session = None,
-        }
-        self.note(&outcome);
-    }
-
-    /// Records whether the server is reachable, and logs a change.
-    fn note<T>(&self, outcome: &Result<T, String>) {
-        let reachable = outcome.is_ok();
-        if self.reachable.swap(reachable, Ordering::Relaxed) != reachable {
-            match outcome {
-                Ok(_) => tracing::info!("PostgreSQL is reachable again"),
-                Err(reason) => tracing::warn!(%reason, "PostgreSQL cannot be reached"),
-            }
-        }
     }
 }
 
@@ -236,40 +202,15 @@ async fn register_call(session: &Session, what: &RequestBody) -> Result<Outcome,
     Ok(Outcome::Held(!rows.is_empty()))
 }
 
-fn answer(request: Request, outcome: Result<Outcome, StoreError>) {
-    match (request.into_what(), outcome) {
-        (RequestBody::Query(query, answer), Ok(Outcome::Rows(rows))) => answer.send(reply(&query, &rows)),
-        (RequestBody::Query(_, answer), Err(error)) => answer.send(Err(error)),
-        (RequestBody::Write(_, _, answer), Ok(Outcome::Written(written))) => answer.send(written),
-        (RequestBody::Write(_, _, answer), Err(error)) => answer.send(Err(error)),
-        (RequestBody::Load(answer), Ok(Outcome::Rows(rows))) => {
-            answer.send(Ok(rows.first().map(|row| row.get(0))))
-        }
-        (RequestBody::Load(answer), Err(error)) => answer.send(Err(error)),
-        (RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. }, Ok(Outcome::Held(held))) => {
-            answer.send(Ok(held))
-        }
-        (RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. }, Err(error)) => {
-            answer.send(Err(error))
-        }
-        // The outcome always has the form that the request expects.
-        _ => {}
-    }
-}
-
 fn reply(query: &Query, rows: &[Row]) -> Result<Reply, StoreError> {
     let id = |row: &Row| row.get::<_, i64>(0).unsigned_abs();
     Ok(match query {
         Query::Document(_) | Query::Field(..) => Reply::Document(rows.first().map(|row| row.get(0))),
-        Query::Map(_) | Query::Fields(..) => {
-            let field = |row: &Row| Ok((String::from_utf8(row.get(0))?, row.get(1)));
-            let fields: Result<_, std::string::FromUtf8Error> = rows.iter().map(field).collect();
+        Query::Map(_) | Query::Fields(..) | Query::Names(..) => {
+            let value = |row: &Row| if matches!(query, Query::Names(..)) { vec![] } else { row.get(1) };
+            let field = |row: &Row| String::from_utf8(row.get(0)).map(|name| (name, value(row)));
+            let fields: Result<_, _> = rows.iter().map(field).collect();
             Reply::Map(fields.map_err(|_| StoreError::Failed("the name of a field is not UTF-8".to_owned()))?)
-        }
-        Query::Names(..) => {
-            let name = |row: &Row| Ok((String::from_utf8(row.get(0))?, vec![]));
-            let names: Result<_, std::string::FromUtf8Error> = rows.iter().map(name).collect();
-            Reply::Map(names.map_err(|_| StoreError::Failed("the name of a field is not UTF-8".to_owned()))?)
         }
         Query::Page(_, page) | Query::Tagged(_, page, _) if page.newest => {
             Reply::Page(rows.iter().rev().map(|row| (id(row), row.get(1))).collect())

@@ -2,34 +2,28 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use muster_store::StoreError;
 use redis::aio::ConnectionLike;
 use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisResult, Value, cmd};
-use tokio::sync::mpsc;
 use tokio::time::{self, Instant};
 
-use super::super::remote::{self, Request, RequestBody};
+use super::super::remote::worker::{BACKOFF, Worker};
+use super::super::remote::{Request, RequestBody};
 use super::commands;
 use super::errors::{self, RetryAction};
 use super::recent_writes::{RecentBatch, RecentWrites};
 use super::script::ScriptReference;
 use super::server::{Link, Server};
 
-/// Most requests in one pipeline.
-const GROUP_MAX: usize = 512;
-/// After this idle time the worker checks whether the server is reachable.
-const PROBE_TIME: Duration = Duration::from_secs(1);
-/// The shortest and longest pause before another attempt.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
-
+/// The maximum number of batches that are replayed in one pipeline.
+const REPLAY_BATCHES_MAX: usize = 512;
 /// The metric of repeated writes.
 const REWRITTEN: &str = "muster_storage_rewritten_total";
 
-struct StoreWorker {
+/// The state of one connection.
+pub(super) struct StoreWorker {
     server: Arc<Server>,
     /// A slot of this worker, to check whether its part of a cluster is reachable.
     slot: u16,
@@ -37,66 +31,14 @@ struct StoreWorker {
     /// The number of the master at the time of the connection.
     master_check: u64,
     recent: RecentWrites,
-    reachable: Arc<AtomicBool>,
 }
 
-/// Serves requests until the worker is closed or its sender is dropped.
-pub(super) async fn run(
-    server: Arc<Server>,
-    slot: u16,
-    mut queue: mpsc::UnboundedReceiver<Request>,
-    reachable: Arc<AtomicBool>,
-) {
-    let recent = RecentWrites::new(server.config());
-    let mut worker = StoreWorker { server, slot, link: None, master_check: 0, recent, reachable };
-    loop {
-        let first = match time::timeout(PROBE_TIME, queue.recv()).await {
-            Ok(Some(first)) => first,
-            Ok(None) => return,
-            Err(_) => {
-                worker.probe().await;
-                continue;
-            }
-        };
-        let (group, close) = remote::gather(first, &mut queue, GROUP_MAX);
-        if !group.is_empty() {
-            worker.serve(group).await;
-        }
-        if let Some(done) = close {
-            let _ = done.send(());
-            return;
-        }
-    }
-}
+impl Worker for StoreWorker {
+    type Outcome = Vec<Value>;
+    const SERVER: &str = "Redis";
 
-impl StoreWorker {
-    async fn serve(&mut self, group: Vec<Request>) {
-        let since = group.first().map_or_else(std::time::Instant::now, |oldest| oldest.since);
-        let deadline = Instant::from_std(since) + self.server.config().timeout();
-        let outcome = self.settle(&group, deadline).await;
-        self.note(&outcome);
-        match outcome {
-            Ok(values) => {
-                let now = std::time::Instant::now();
-                for (request, values) in group.into_iter().zip(values) {
-                    if let RequestBody::Write(batch, Some(mark), _) = &request.what
-                        && commands::yes(values.clone()) == Ok(true)
-                    {
-                        self.recent.push(request.slot, Arc::clone(batch), *mark, now);
-                    }
-                    answer(request, Ok(values));
-                }
-                self.recent.trim(now);
-            }
-            Err(reason) => {
-                group.into_iter().for_each(|request| answer(request, Err(StoreError::Away(reason.clone()))));
-            }
-        }
-    }
-
-    /// Tries until the server has answered all requests or the time is over.
-    async fn settle(&mut self, group: &[Request], deadline: Instant) -> Result<Vec<Vec<Value>>, String> {
-        let (mut pause, longest) = PAUSE;
+    async fn execute(&mut self, group: &[Request], deadline: Instant) -> Result<Vec<Vec<Value>>, String> {
+        let (mut pause, longest) = BACKOFF;
         let mut by = ScriptReference::Hash;
         let mut reason = "Redis has not answered in time".to_owned();
         loop {
@@ -148,6 +90,62 @@ impl StoreWorker {
         }
     }
 
+    fn answer(&mut self, group: Vec<Request>, outcomes: Vec<Vec<Value>>) {
+        let now = std::time::Instant::now();
+        for (request, values) in group.into_iter().zip(outcomes) {
+            let slot = request.slot;
+            match request.into_what() {
+                RequestBody::Query(query, answer) => answer.send(commands::reply(&query, values)),
+                RequestBody::Write(batch, mark, answer) => {
+                    let held = commands::yes(values);
+                    if let (Some(mark), Ok(true)) = (mark, &held) {
+                        self.recent.push(slot, batch, mark, now);
+                    }
+                    answer.send(held.and_then(|held| if held { Ok(()) } else { Err(StoreError::Stale) }));
+                }
+                RequestBody::Load(answer) => {
+                    answer.send(commands::optional(values.into_iter().next().unwrap_or(Value::Nil)))
+                }
+                RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. } => {
+                    answer.send(commands::yes(values))
+                }
+                RequestBody::Close(_) => {}
+            }
+        }
+        self.recent.trim(now);
+    }
+
+    async fn probe(&mut self) -> Result<(), String> {
+        let timeout = self.server.config().timeout();
+        let ready = self.connect().await;
+        let ping = async {
+            ready?;
+            let mut probe = cmd("EXISTS");
+            probe.arg(format!("{}:{{{}}}:epoch", self.server.config().prefix, self.slot));
+            match &mut self.link {
+                Some(Link::One(connection)) => probe.exec_async(connection).await,
+                Some(Link::Cluster(connection)) => probe.exec_async(connection).await,
+                None => Ok(()),
+            }
+        };
+        let outcome = match time::timeout(timeout, ping).await {
+            Ok(outcome) => outcome.map_err(|error| error.to_string()),
+            Err(_) => Err("Redis has not answered in time".to_owned()),
+        };
+        match outcome {
+            Ok(()) => self.recent.trim(std::time::Instant::now()),
+            Err(_) => self.forget(),
+        }
+        outcome
+    }
+}
+
+impl StoreWorker {
+    /// A worker that connects when it is first used.
+    pub(super) fn new(server: Arc<Server>, slot: u16) -> Self {
+        Self { recent: RecentWrites::new(server.config()), server, slot, link: None, master_check: 0 }
+    }
+
     /// Sends all requests and returns the results of their commands.
     async fn attempt(&mut self, group: &[Request], by: ScriptReference) -> RedisResult<Vec<Vec<Value>>> {
         let config = self.server.config();
@@ -171,7 +169,7 @@ impl StoreWorker {
             self.link = Some(link.map_err(late).flatten()?);
         }
         let prefix = self.server.config().prefix.clone();
-        while let Some(due) = self.recent.due(std::time::Instant::now(), GROUP_MAX) {
+        while let Some(due) = self.recent.due(std::time::Instant::now(), REPLAY_BATCHES_MAX) {
             let again = |kept: &&RecentBatch| {
                 (
                     kept.slot,
@@ -252,42 +250,6 @@ impl StoreWorker {
         self.recent.mark_for_replay();
         self.link.take_if(|link| matches!(link, Link::One(_)));
     }
-
-    /// Checks whether the server is reachable.
-    async fn probe(&mut self) {
-        let timeout = self.server.config().timeout();
-        let ready = self.connect().await;
-        let ping = async {
-            ready?;
-            let mut probe = cmd("EXISTS");
-            probe.arg(format!("{}:{{{}}}:epoch", self.server.config().prefix, self.slot));
-            match &mut self.link {
-                Some(Link::One(connection)) => probe.exec_async(connection).await,
-                Some(Link::Cluster(connection)) => probe.exec_async(connection).await,
-                None => Ok(()),
-            }
-        };
-        let outcome = match time::timeout(timeout, ping).await {
-            Ok(outcome) => outcome.map_err(|error| error.to_string()),
-            Err(_) => Err("Redis has not answered in time".to_owned()),
-        };
-        match outcome {
-            Ok(()) => self.recent.trim(std::time::Instant::now()),
-            Err(_) => self.forget(),
-        }
-        self.note(&outcome);
-    }
-
-    /// Records whether the server is reachable, and logs a change.
-    fn note<T>(&self, outcome: &Result<T, String>) {
-        let reachable = outcome.is_ok();
-        if self.reachable.swap(reachable, Ordering::Relaxed) != reachable {
-            match outcome {
-                Ok(_) => tracing::info!("Redis is reachable again"),
-                Err(reason) => tracing::warn!(%reason, "Redis cannot be reached"),
-            }
-        }
-    }
 }
 
 /// Sends commands as one pipeline. With `copies`, so many replicas must confirm the writes.
@@ -311,24 +273,4 @@ async fn send(
 /// Whether replicas must confirm the request.
 fn writes(request: &Request) -> bool {
     matches!(request.what, RequestBody::Write(..) | RequestBody::Swap { .. })
-}
-
-fn answer(request: Request, outcome: Result<Vec<Value>, StoreError>) {
-    match request.into_what() {
-        RequestBody::Query(query, answer) => {
-            answer.send(outcome.and_then(|values| commands::reply(&query, values)));
-        }
-        RequestBody::Write(_, _, answer) => {
-            let held = outcome.and_then(commands::yes);
-            answer.send(held.and_then(|held| if held { Ok(()) } else { Err(StoreError::Stale) }));
-        }
-        RequestBody::Load(answer) => {
-            let value = outcome.map(|values| values.into_iter().next().unwrap_or(Value::Nil));
-            answer.send(value.and_then(commands::optional));
-        }
-        RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. } => {
-            answer.send(outcome.and_then(commands::yes));
-        }
-        RequestBody::Close(_) => {}
-    }
 }

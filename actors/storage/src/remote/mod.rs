@@ -5,6 +5,7 @@
 
 mod multi_slot;
 mod register;
+pub(crate) mod worker;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,18 +35,18 @@ pub struct RemoteStore {
 
 /// The workers of a store.
 #[derive(Clone)]
-pub(super) struct WorkerPool {
+struct WorkerPool {
     /// All workers.
-    pub(super) all: Vec<WorkerHandle>,
+    all: Vec<WorkerHandle>,
     /// The worker of a slot, out of so many.
-    pub(super) of_slot: fn(u16, usize) -> usize,
+    of_slot: fn(u16, usize) -> usize,
     /// Whether one batch may contain several slots. If not, it is split.
-    pub(super) whole: bool,
+    whole: bool,
 }
 
 /// The sending side of a worker.
 #[derive(Clone)]
-pub(super) struct WorkerHandle {
+struct WorkerHandle {
     requests: mpsc::UnboundedSender<Request>,
     reachable: Arc<AtomicBool>,
 }
@@ -57,7 +58,7 @@ pub(super) struct Request {
     /// The slot that contains its keys.
     pub(super) slot: u16,
     /// When it was made.
-    pub(super) since: Instant,
+    since: Instant,
     /// Its share of the queue. The register has none.
     _permit: Option<Permit>,
 }
@@ -79,11 +80,6 @@ pub(super) enum RequestBody {
 }
 
 impl RemoteStore {
-    /// A store with these workers, which run on that runtime.
-    pub(super) fn new(workers: WorkerPool, runtime: Handle, queue_bytes_max: usize) -> Self {
-        Self { budget: Budget::new(queue_bytes_max), closed: AtomicBool::new(false), workers, runtime }
-    }
-
     fn send(&self, mark: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
         let touched = slots::of_batch(&batch);
         let Some(slot) = touched.first().copied() else {
@@ -166,13 +162,6 @@ impl WorkerPool {
 }
 
 impl WorkerHandle {
-    /// A worker, the queue of its requests, and the flag that says whether its server is reachable.
-    pub(super) fn new() -> (Self, mpsc::UnboundedReceiver<Request>, Arc<AtomicBool>) {
-        let (requests, queue) = mpsc::unbounded_channel();
-        let reachable = Arc::new(AtomicBool::new(true));
-        (Self { requests, reachable: Arc::clone(&reachable) }, queue, reachable)
-    }
-
     fn is_reachable(&self) -> bool {
         self.reachable.load(Ordering::Relaxed)
     }
@@ -188,25 +177,4 @@ impl Request {
     pub(super) fn into_what(self) -> RequestBody {
         self.what
     }
-}
-
-/// Adds waiting requests to the first one, up to `count_max`. Returns the sender of a `Close` request, which ends the group.
-/// Requests behind that were not admitted and are dropped, which answers `Away`.
-pub(super) fn gather(
-    first: Request,
-    queue: &mut mpsc::UnboundedReceiver<Request>,
-    count_max: usize,
-) -> (Vec<Request>, Option<oneshot::Sender<()>>) {
-    let mut group = vec![first];
-    while group.len() < count_max
-        && let Ok(next) = queue.try_recv()
-    {
-        group.push(next);
-    }
-    let closing = group.iter().position(|request| matches!(request.what, RequestBody::Close(_)));
-    let close = closing.and_then(|at| match group.drain(at..).next().map(|request| request.what) {
-        Some(RequestBody::Close(done)) => Some(done),
-        _ => None,
-    });
-    (group, close)
 }

@@ -7,10 +7,8 @@ use muster_cluster::clock;
 use muster_store::{FieldRange, Key, Page, Query, Reply, Size, Write};
 use rusqlite::{Connection, OptionalExtension, ToSql, params};
 
+use super::super::remote::KEY_TIME_MAX;
 use super::super::{BatchId, FencingToken, compression};
-
-/// The longest time for which a node can hold the lease key.
-const KEY_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Answers a query.
 pub(super) fn answer(connection: &Connection, query: &Query) -> rusqlite::Result<Reply> {

@@ -1,0 +1,147 @@
+//! The thread of a store on a database server, and the request loop of its workers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use muster_store::StoreError;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{self, Instant};
+
+use super::{RemoteStore, Request, RequestBody, WorkerHandle, WorkerPool};
+use crate::budget::Budget;
+use crate::{Config, StartError};
+
+/// The maximum number of requests in a group.
+const GROUP_MAX: usize = 512;
+/// After this idle time a worker checks whether the server is reachable.
+const PROBE_TIME: Duration = Duration::from_secs(1);
+/// The shortest and the longest pause before another attempt.
+pub(crate) const BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+
+/// One connection to the server. A worker reconnects when its connection is lost.
+pub(crate) trait Worker: Send + 'static {
+    /// The server's result for one request.
+    type Outcome: Send;
+    /// The name of the product, for log lines.
+    const SERVER: &str;
+
+    /// Retries until the server has answered all requests or the deadline has passed.
+    fn execute(
+        &mut self,
+        group: &[Request],
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Vec<Self::Outcome>, String>> + Send;
+
+    /// Sends each outcome to the sender of its request.
+    fn answer(&mut self, group: Vec<Request>, outcomes: Vec<Self::Outcome>);
+
+    /// Checks whether the server is reachable.
+    fn probe(&mut self) -> impl Future<Output = Result<(), String>> + Send;
+}
+
+/// Starts the thread of a store. `connect` runs there, and returns the workers and whether a batch may contain several slots.
+pub(crate) async fn open<W: Worker, F: Future<Output = Result<(Vec<W>, bool), StartError>>>(
+    config: &Config,
+    thread_name: &str,
+    of_slot: fn(u16, usize) -> usize,
+    connect: impl FnOnce() -> F + Send + 'static,
+) -> Result<RemoteStore, StartError> {
+    let (started, ready) = oneshot::channel();
+    let (timeout, budget) = (config.timeout(), Budget::new(config.queue_bytes_max));
+    let serve = move || {
+        let runtime = match Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(error) => return drop(started.send(Err(StartError::Thread(error)))),
+        };
+        runtime.block_on(async move {
+            let (workers, whole) = match connect().await {
+                Ok(connected) => connected,
+                Err(error) => return drop(started.send(Err(error))),
+            };
+            let (mut all, mut running) = (Vec::new(), Vec::new());
+            for worker in workers {
+                let (requests, queue) = mpsc::unbounded_channel();
+                let reachable = Arc::new(AtomicBool::new(true));
+                all.push(WorkerHandle { requests, reachable: Arc::clone(&reachable) });
+                running.push(tokio::spawn(run(worker, queue, reachable, timeout)));
+            }
+            let (workers, runtime) = (WorkerPool { all, of_slot, whole }, Handle::current());
+            let _ =
+                started.send(Ok(RemoteStore { budget, closed: AtomicBool::new(false), workers, runtime }));
+            for worker in running {
+                let _ = worker.await;
+            }
+        });
+    };
+    thread::Builder::new().name(thread_name.to_owned()).spawn(serve).map_err(StartError::Thread)?;
+    ready.await.expect("the thread answers before it ends")
+}
+
+/// Serves requests until the worker is closed or its sender is dropped.
+async fn run<W: Worker>(
+    mut worker: W,
+    mut queue: mpsc::UnboundedReceiver<Request>,
+    reachable: Arc<AtomicBool>,
+    timeout: Duration,
+) {
+    let record = |failure: Option<&String>| {
+        if reachable.swap(failure.is_none(), Ordering::Relaxed) != failure.is_none() {
+            match failure {
+                None => tracing::info!("{} is reachable again", W::SERVER),
+                Some(reason) => tracing::warn!(%reason, "{} cannot be reached", W::SERVER),
+            }
+        }
+    };
+    loop {
+        let Ok(first) = time::timeout(PROBE_TIME, queue.recv()).await else {
+            record(worker.probe().await.as_ref().err());
+            continue;
+        };
+        let Some(first) = first else { return };
+        let deadline = Instant::from_std(first.since) + timeout;
+        let (group, close) = gather(first, &mut queue);
+        if !group.is_empty() {
+            let outcomes = worker.execute(&group, deadline).await;
+            record(outcomes.as_ref().err());
+            match outcomes {
+                Ok(outcomes) => worker.answer(group, outcomes),
+                Err(reason) => group.into_iter().for_each(|request| fail(request, &reason)),
+            }
+        }
+        if let Some(done) = close {
+            let _ = done.send(());
+            return;
+        }
+    }
+}
+
+/// Adds waiting requests to the first one. A `Close` request ends the group, and its sender is returned.
+/// Requests after a `Close` are dropped, so they fail as unavailable.
+fn gather(
+    first: Request,
+    queue: &mut mpsc::UnboundedReceiver<Request>,
+) -> (Vec<Request>, Option<oneshot::Sender<()>>) {
+    let mut group = Vec::new();
+    for request in std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok())).take(GROUP_MAX)
+    {
+        match request.what {
+            RequestBody::Close(done) => return (group, Some(done)),
+            _ => group.push(request),
+        }
+    }
+    (group, None)
+}
+
+fn fail(request: Request, reason: &str) {
+    let error = StoreError::Away(reason.to_owned());
+    match request.into_what() {
+        RequestBody::Query(_, answer) => answer.send(Err(error)),
+        RequestBody::Write(_, _, answer) => answer.send(Err(error)),
+        RequestBody::Load(answer) => answer.send(Err(error)),
+        RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. } => answer.send(Err(error)),
+        RequestBody::Close(_) => {}
+    }
+}
