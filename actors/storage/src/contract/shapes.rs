@@ -74,6 +74,7 @@ async fn a_map_has_its_fields_in_order(store: &StoreUnderTest) {
     let none =
         store.0.query(Query::Fields(map("nobody@capulet.lit"), ["b".to_owned()].into())).await.unwrap();
     assert_eq!(none, Reply::Map(vec![]));
+    assert_eq!(store.0.query(Query::Fields(map(owner), [].into())).await, Ok(Reply::Map(vec![])));
     assert_eq!(store.count(map(owner)).await, 4);
     store.write([Write::RemoveField(map(owner), "b".to_owned())]).await;
     assert_eq!(store.field(owner, "b").await, None);

@@ -60,7 +60,8 @@ fn ask(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
         }
         Query::Fields(key, names) => {
             let mut fields_of = on("HMGET", key);
-            fields_of.arg(names);
+            // HMGET needs at least one field. The value of this placeholder is ignored.
+            fields_of.arg(names).arg(names.is_empty().then_some(""));
             vec![fields_of]
         }
         Query::Map(key) => vec![on("HGETALL", key)],
