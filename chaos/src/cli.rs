@@ -21,7 +21,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Inject faults under load, remove them all, demand service, and judge
+    /// Inject faults under load, remove them, and check all invariants
     Run(Run),
     /// Repeat the run of a report.json, or a run with default settings and a seed
     Replay(Replay),
@@ -54,8 +54,8 @@ struct Run {
     /// The amount of load: 1 is for a machine of two cores
     #[arg(long, default_value_t = 1.0)]
     factor: f64,
-    /// Milliseconds within which 99 of 100 messages arrive while nothing but hostile clients troubles the cluster. Also
-    /// raises the shorter time limits of other invariants, for busy machines
+    /// The limit for the p99 latency in milliseconds while there are hostile clients but no faults. Also raises the shorter time
+    /// limits of other invariants, for busy machines
     #[arg(long, default_value_t = trial::latency_ms_max())]
     latency: u64,
     /// Start a second cluster of as many nodes, whose users write to those of the first. Faults happen in both
@@ -110,7 +110,7 @@ pub fn harness() -> ExitCode {
             self_test::prove(&place.muster, &place.out, seed, minutes)
         }
         Command::List => {
-            // A reader that closes the pipe early has what it wanted.
+            // A closed pipe is not an error.
             let _ = list(&mut std::io::stdout().lock());
             Ok(true)
         }

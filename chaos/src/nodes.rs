@@ -8,11 +8,11 @@ use anyhow::{Context, bail};
 
 use crate::client::{Accounts, scram_keys};
 
-/// Node k has its clients' ports at 10k from the first port: clear one before it, STARTTLS at it, TLS one after it.
+/// Node k has its STARTTLS port at the first port + 10k. The unencrypted port is one lower, the TLS port one higher.
 const PORTS_PER_NODE: u16 = 10;
 /// Where a node listens for components, counted from its first port.
 const COMPONENT: u16 = 4;
-/// Its other ports follow within these.
+/// All other ports of a node lie within this distance.
 const PORTS: u16 = 60;
 /// The number of iterations that Muster itself uses.
 const SCRAM_ROUNDS: u32 = 10_000;
@@ -87,7 +87,7 @@ impl Nodes {
             component: SocketAddr::from((Ipv4Addr::LOCALHOST, port + COMPONENT)),
             pids: Vec::new(),
         };
-        // Dropped, and so stopped, also if only some of them came up.
+        // On failure `nodes` is dropped, which stops the nodes that did start.
         if !up.status().with_context(|| format!("{} cannot be run", program.display()))?.success() {
             bail!("`muster up` failed");
         }
@@ -98,7 +98,7 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// Makes accounts: through the first node if it runs, else straight in the store, which takes any number of them.
+    /// Imports accounts: through the first node if it runs, otherwise directly into the store.
     pub(crate) fn import(
         program: &Path,
         folder: &Path,
@@ -126,7 +126,7 @@ impl Drop for Nodes {
     }
 }
 
-/// A first port from which on all that the nodes need are free.
+/// The start of a free range of ports for this number of nodes.
 fn free_range(nodes: u16) -> anyhow::Result<u16> {
     let free = |first: u16| {
         let mut ports = first - 1..first + nodes * PORTS_PER_NODE + PORTS;

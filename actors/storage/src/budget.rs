@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use muster_store::{StoreError, Write};
 
-/// Most requests that wait.
+/// The maximum number of waiting requests.
 pub(super) const REQUESTS_MAX: usize = 65_536;
 /// The waiting requests of a store.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub(super) struct Budget {
     bytes: AtomicUsize,
 }
 
-/// The share of a request. It is released when this is dropped.
+/// The capacity that one request has reserved. Dropping the permit releases it.
 #[derive(Debug)]
 pub(super) struct Permit {
     budget: Arc<Budget>,
@@ -23,12 +23,12 @@ pub(super) struct Permit {
 }
 
 impl Budget {
-    /// A limit of so many bytes.
+    /// A budget of `bytes_max` bytes.
     pub(super) fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self { bytes_max, requests: AtomicUsize::new(0), bytes: AtomicUsize::new(0) })
     }
 
-    /// Reserves a share for a request of so many bytes.
+    /// Reserves capacity for a request of this size.
     pub(super) fn take(self: &Arc<Self>, bytes: usize) -> Result<Permit, StoreError> {
         let requests = self.requests.fetch_add(1, Ordering::Relaxed);
         let waiting = self.bytes.fetch_add(bytes, Ordering::Relaxed);

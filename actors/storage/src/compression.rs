@@ -1,4 +1,4 @@
-//! Compresses archived messages before a store gets them, and expands them when they are read.
+//! Compresses archived messages before they are stored, and decompresses them when they are read.
 //!
 //! A compressed entry is [`MARK`], its tag in four bytes, and a frame of Zstandard. Other entries are XML, which begins with `<`. Both
 //! kinds can be in one archive. Older versions read only XML, so an operator turns compression on when all nodes are newer.
@@ -24,9 +24,9 @@ const MARK: u8 = 1;
 const HEAD: usize = 5;
 /// The largest entry in bytes. Stanzas are much smaller.
 const EXPANDED_MAX: usize = 64 << 20;
-/// Higher levels save one byte in a hundred.
+/// Higher levels save only about 1 %.
 const LEVEL: i32 = 1;
-/// What messages have in common. It never changes, because it is needed to expand what was compressed with it.
+/// The Zstandard dictionary. It must never change, because stored entries cannot be decompressed without it.
 const DICTIONARY: &[u8] = include_bytes!("dictionary.txt");
 
 static ENCODER: LazyLock<EncoderDictionary<'static>> =
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_compressed_once_can_be_read_for_ever() {
+    fn the_compressed_format_stays_readable() {
         let stored = "01b95f429928b52ffd20ac0d0200f8726f6d656f40786a756c69657440782f62616c636f6e7957686572616f753f0b00302b8095650078734316770e70501e99d0451bc490076ce116d3bee68a5c40";
         let stored = data_encoding::HEXLOWER.decode(stored.as_bytes()).unwrap();
         assert_eq!(expand(&stored).unwrap(), XML);

@@ -73,16 +73,15 @@ pub trait Storage: Send + Sync + 'static {
 
 /// A store that recognises repeated batches. [`RetryingStorage`] needs this to repeat them.
 pub trait Backend: Storage {
-    /// Writes a batch as [`Storage::write`] does, but only once. If the store has seen this number, or a higher one, of
-    /// this writer in the slot, it changes nothing and answers that the batch is written. It remembers numbers for an
-    /// hour.
+    /// Writes a batch like [`Storage::write`], but idempotently. The store remembers the highest number of each writer in each
+    /// slot for an hour. A batch whose number is not higher has no effect and succeeds.
     fn write_once(&self, mark: BatchId, batch: Arc<Batch>) -> Pending<()>;
 }
 
 /// Identifies a batch that may be repeated. The numbers of a writer rise within each slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchId {
-    /// The writer: a random number of the process.
+    /// A random id of the writing process.
     pub writer: u64,
     /// The number of the batch. Below 2^53.
     pub number: u64,
@@ -134,7 +133,7 @@ pub struct FencingToken {
     pub epoch: u64,
 }
 
-/// Opens the configured store, or two if archives have their own, and measures them.
+/// Opens the configured store, and the store for archives if there is one. Adds retries, metrics and compression.
 ///
 /// # Errors
 /// A store cannot be used; the error names the setting to fix. [`StartError::is_temporary`] tells whether trying again later
@@ -161,7 +160,7 @@ async fn open_one(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
 /// Opens the store that `config` describes, and waits as long as it cannot be reached.
 ///
 /// # Errors
-/// Something that trying again will not mend.
+/// The error is permanent, so a retry cannot help.
 pub async fn open_when_reachable(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
     const AGAIN_AFTER: Duration = Duration::from_secs(1);
     const LOG_EVERY: u64 = 60;
@@ -182,5 +181,5 @@ pub async fn open_when_reachable(config: &Config) -> Result<Arc<dyn Storage>, St
             }
         }
     }
-    unreachable!("a node does not live that many seconds")
+    unreachable!("the number of attempts cannot overflow")
 }

@@ -28,13 +28,13 @@ pub fn describe() {
     describe_gauge!(REACHABLE, Unit::Count, "1 if the store was reached by the last attempt, else 0.");
 }
 
-/// A store that is measured.
+/// A store that records metrics.
 pub struct MeteredStorage {
     store: Arc<dyn Storage>,
     meters: &'static Meters,
 }
 
-/// The meters are looked up once, because a look-up by labels costs more than a request.
+/// The metric handles are cached, because a lookup by labels costs more than a request.
 struct Meters {
     query: Histogram,
     write: Histogram,
@@ -140,7 +140,7 @@ mod tests {
     use crate::{Memory, contract};
 
     #[test]
-    fn a_measured_store_is_a_store() {
+    fn a_metered_store_holds_the_contract() {
         contract::run(contract::holds(Arc::new(MeteredStorage::new(Arc::new(Memory::default())))));
     }
 }

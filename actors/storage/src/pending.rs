@@ -14,7 +14,7 @@ pub(super) type Observer<T> = fn(Instant, &Result<T, StoreError>);
 type AnswerCallback<T> = Box<dyn FnOnce(Result<T, StoreError>) + Send>;
 
 /// An answer that arrives later. Dropping it does not cancel the request.
-#[must_use = "an answer means nothing until it is awaited"]
+#[must_use = "the result of the request is lost unless it is awaited"]
 pub struct Pending<T> {
     state: State<T>,
     watch: Option<(Instant, Observer<T>)>,
@@ -25,7 +25,7 @@ enum State<T> {
     Waiting(Arc<AnswerCell<T>>),
 }
 
-/// The sending side of an answer. If it is dropped, the answer is that the store was closed.
+/// The sending side of an answer. Dropping it fails the request as unavailable.
 pub(super) struct AnswerSender<T>(Option<Arc<AnswerCell<T>>>);
 
 struct AnswerCell<T>(Mutex<CellState<T>>);
@@ -84,7 +84,7 @@ impl<T> Pending<T> {
         (AnswerSender(Some(place.clone())), Self { state: State::Waiting(place), watch: None })
     }
 
-    /// An answer that a function sends.
+    /// A pending answer, and the function that completes it.
     pub fn later() -> (impl FnOnce(Result<T, StoreError>) + Send, Self)
     where
         T: Send,
@@ -93,13 +93,13 @@ impl<T> Pending<T> {
         (move |result| answer.send(result), pending)
     }
 
-    /// Calls `watch` when the answer is taken.
+    /// Calls the observer when the answer is consumed.
     pub(super) fn watched(mut self, since: Instant, watch: Observer<T>) -> Self {
         self.watch = Some((since, watch));
         self
     }
 
-    /// Passes the answer to `taker`: at once if it has arrived, or later on the thread that sends it.
+    /// Passes the answer to a callback: at once if it has arrived, or later on the thread that sends it.
     pub(super) fn then(self, taker: impl FnOnce(Result<T, StoreError>) + Send + 'static)
     where
         T: 'static,
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_watched_once_and_a_store_that_ends_is_away() {
+    fn an_answer_is_observed_once_and_a_dropped_sender_fails_it() {
         let (sender, answered) = Pending::channel();
         sender.send(Ok(()));
         let (sender, forgotten) = Pending::channel();
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_wakes_who_awaits_it_on_another_thread() {
+    fn an_answer_wakes_a_task_on_another_thread() {
         let (sender, pending) = Pending::channel();
         let giver = std::thread::spawn(move || sender.send(Ok(7)));
         assert_eq!(contract::run(pending), Ok(7));
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_handed_over_before_or_after_it_comes() {
+    fn a_callback_gets_an_earlier_or_later_answer() {
         let (told, hears) = mpsc::channel();
         let (early, late) = (told.clone(), told.clone());
         Pending::ready(Ok(1)).then(move |answer| early.send(answer).unwrap());

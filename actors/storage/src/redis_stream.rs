@@ -38,7 +38,7 @@ impl RedisStream {
     /// Adds all entries, in this order, or none.
     ///
     /// # Errors
-    /// Redis refuses them or does not answer in time. After the latter they may be there.
+    /// Redis refuses the entries or does not answer in time. After a timeout the entries may have been added.
     pub async fn add(&self, entries: &[Entry<'_>], time_max: Duration) -> Result<(), String> {
         match time::timeout(time_max, self.try_add(entries)).await {
             Ok(added) => added.map_err(|error| error.to_string()),
@@ -59,7 +59,7 @@ impl RedisStream {
         let mut commands = redis::pipe();
         commands.atomic();
         for entry in entries {
-            // Without ~, Redis would look for the exact length each time.
+            // Without ~, Redis would trim the stream to the exact length each time.
             let add =
                 commands.cmd("XADD").arg(&self.key).arg("MAXLEN").arg("~").arg(self.length_max).arg("*");
             for (name, value) in entry {

@@ -31,11 +31,11 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Log in, over and over
+    /// Log in repeatedly
     Login(ClientArgs),
     /// Hold sessions that do nothing
     Idle(ClientArgs),
-    /// Have pairs write to each other
+    /// Send messages between pairs of clients
     Chat {
         #[command(flatten)]
         crowd: ClientArgs,
@@ -44,11 +44,11 @@ enum Command {
         /// Messages in a second of all clients together, instead of a closed loop
         #[arg(long)]
         rate: Option<f64>,
-        /// The target is a floor: no login
+        /// The target is the baseline relay (`floor`), which has no login
         #[arg(long)]
         bare: bool,
     },
-    /// Have occupants of rooms speak in turn
+    /// Send messages in rooms, each occupant in turn
     Room {
         #[command(flatten)]
         crowd: ClientArgs,
@@ -64,7 +64,7 @@ enum Command {
         #[arg(long)]
         conference: Option<String>,
     },
-    /// Have members of groups, who are all contacts of each other, change their presence
+    /// Change presence in groups whose members are all contacts of each other
     Presence {
         #[command(flatten)]
         crowd: ClientArgs,
@@ -75,7 +75,7 @@ enum Command {
         #[arg(long, default_value_t = 50)]
         members: usize,
     },
-    /// Write to those who are away, and let them come
+    /// Send messages to offline accounts, then log them in
     Offline {
         #[command(flatten)]
         crowd: ClientArgs,
@@ -86,7 +86,7 @@ enum Command {
         #[arg(long, default_value_t = 260)]
         bytes: usize,
     },
-    /// Hold sessions that write to each other, kill a node, and see how they come back
+    /// Hold sessions that exchange messages, kill a node, and measure their resumption
     Failover {
         #[command(flatten)]
         crowd: ClientArgs,
@@ -100,16 +100,16 @@ enum Command {
         #[arg(long)]
         victim: Option<u32>,
     },
-    /// Make accounts over the wire (XEP-0077)
+    /// Create accounts by in-band registration (XEP-0077)
     Register(ClientArgs),
     /// Write a file of accounts for `muster user import`
     Accounts {
-        /// How many
+        /// The number of accounts
         #[arg(long)]
         clients: usize,
         #[command(flatten)]
         who: AccountArgs,
-        /// Write the password itself, not keys that were derived once: importing them takes long
+        /// Write the password instead of derived keys; this makes the import slow
         #[arg(long)]
         passwords: bool,
         /// The file
@@ -117,9 +117,9 @@ enum Command {
     },
     /// Run the relay that all servers are compared with
     Floor {
-        /// Where it listens
+        /// The listen address
         address: SocketAddr,
-        /// The core it runs on
+        /// The CPU core of the relay
         #[arg(long)]
         core: Option<usize>,
     },
@@ -168,13 +168,13 @@ struct ClientArgs {
     /// How the connections are protected
     #[arg(long, value_enum, default_value_t = Security::Plain)]
     security: Security,
-    /// How the password is shown
+    /// The SASL mechanism
     #[arg(long, value_enum, default_value_t = Mechanism::ScramSha1)]
     mechanism: Mechanism,
     /// With stream management and sessions that can be resumed
     #[arg(long)]
     managed: bool,
-    /// After how many stanzas an acknowledgement is asked for
+    /// The number of stanzas between requests for an acknowledgement
     #[arg(long, default_value_t = 5)]
     ask_every: u32,
     /// Logins at the same time
@@ -192,13 +192,13 @@ struct ClientArgs {
     /// Use many source addresses of 127.0.0.0/8
     #[arg(long)]
     spread: bool,
-    /// The two of a pair meet the same target instead of different ones
+    /// Connect both clients of a pair to the same target
     #[arg(long)]
     together: bool,
-    /// The core this runs on
+    /// The CPU core of the load generator
     #[arg(long)]
     core: Option<usize>,
-    /// Where the figures are written, too
+    /// A file that also receives the results
     #[arg(long)]
     json: Option<PathBuf>,
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-/// Which point of a text is at its place.
+/// The horizontal alignment of a text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Anchor {
     /// Its beginning.
@@ -13,7 +13,7 @@ pub enum Anchor {
     End,
 }
 
-/// A sheet that is drawn on.
+/// An SVG drawing.
 #[derive(Clone, Debug)]
 pub struct Canvas {
     width: f64,
@@ -26,7 +26,7 @@ const STYLE: &str = "text{font:12px system-ui,sans-serif;fill:#333}.title{font-w
     @media(prefers-color-scheme:dark){text{fill:#ddd}.sheet{fill:#16181d}}";
 
 impl Canvas {
-    /// An empty sheet.
+    /// An empty canvas.
     #[must_use]
     pub fn new(width: f64, height: f64) -> Self {
         Self { width, height, body: String::new() }
@@ -67,24 +67,24 @@ impl Canvas {
         ));
     }
 
-    /// Fills what lies within points.
+    /// Fills a polygon.
     pub fn area(&mut self, points: &[(f64, f64)], fill: &str) {
         let points = joined(points);
         self.add(format_args!("<polygon points='{points}' fill='{fill}' fill-opacity='0.25'/>"));
     }
 
-    /// The whole as a file.
+    /// The canvas as an SVG file.
     #[must_use]
     pub fn finish(&self) -> String {
         stacked(std::slice::from_ref(self))
     }
 
     fn add(&mut self, element: std::fmt::Arguments<'_>) {
-        writeln!(self.body, "{element}").expect("memory takes what is written");
+        writeln!(self.body, "{element}").expect("writing to memory cannot fail");
     }
 }
 
-/// Sheets below each other, as one file.
+/// Several canvases below each other, as one SVG file.
 #[must_use]
 pub fn stacked(sheets: &[Canvas]) -> String {
     let width = sheets.iter().map(|sheet| sheet.width).fold(0.0, f64::max);

@@ -85,7 +85,7 @@ impl Plot {
         self.series.push(Series { label, colour, mark, points });
     }
 
-    /// Draws it all.
+    /// Draws the plot.
     #[must_use]
     pub fn draw(&self) -> Canvas {
         let mut canvas = Canvas::new(self.size.0, self.size.1);
@@ -117,7 +117,7 @@ impl Plot {
             let (from, to) = (self.x(band.from), self.x(band.to));
             let (corner, size) = ((from, TOP), ((to - from).max(1.5), self.bottom() - TOP));
             canvas.rectangle(corner, size, &format!("{}33", band.colour), &band.label);
-            // Labels that would lie over each other are left to those who point at the band.
+            // A label that would overlap the previous one is shown only as a tooltip.
             if from >= free_from {
                 canvas.text(from + 2.0, TOP - 4.0, Anchor::Start, "small", &band.label);
                 free_from = from + 8.0 + 5.6 * band.label.chars().count() as f64;

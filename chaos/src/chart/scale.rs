@@ -1,6 +1,6 @@
 //! Maps values to coordinates, and chooses the ticks of an axis.
 
-/// How values become places.
+/// Maps values to positions on an axis.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Scale {
     from: f64,

@@ -9,9 +9,9 @@ use anyhow::Context;
 /// The accounts of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Accounts {
-    /// The domain of them all.
+    /// The domain of all accounts.
     pub domain: String,
-    /// The password of them all.
+    /// The password of all accounts.
     pub password: String,
     /// The resource that each client binds.
     pub resource: String,

@@ -23,7 +23,7 @@ pub(super) struct Connection {
     pub(super) login: Option<Box<Login>>,
     /// The next step after all received bytes were handled.
     pub(super) next: NextStep,
-    /// Stanzas taken, which is what an acknowledgement says (XEP-0198 §4).
+    /// The number of received stanzas: `h` of XEP-0198 §4.
     pub(super) taken: u32,
     /// Stanzas sent since an acknowledgement was asked for.
     pub(super) unasked: u32,
@@ -84,8 +84,7 @@ impl Connection {
         }
     }
 
-    /// Answers a ping (XEP-0199), by which servers look for clients that are silent; where streams are managed
-    /// they ask for acknowledgements. Returns whether it was one.
+    /// Answers a ping (XEP-0199), unless the stream is managed. Returns whether the stanza was a ping.
     pub(super) fn answers(&mut self, stanza: &[u8], settings: &ClientSettings) -> bool {
         if settings.managed || stanza.get(1) != Some(&b'i') || find(stanza, b"urn:xmpp:ping").is_none() {
             return false;
@@ -100,7 +99,7 @@ impl Connection {
         true
     }
 
-    /// Writes as many bytes as the socket takes. `thrifty` releases the buffer afterwards.
+    /// Writes as many bytes as the socket accepts. If the flag is set, an emptied buffer is freed.
     pub(super) fn flush(&mut self, thrifty: bool) -> std::io::Result<()> {
         if self.out.is_empty() || self.stage == ConnectionState::Connecting {
             return Ok(());

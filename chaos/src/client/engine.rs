@@ -26,9 +26,9 @@ const THRIFTY_MIN: usize = 5_000;
 pub trait Load {
     /// A client is logged in.
     fn ready(&mut self, id: ClientId, clients: &mut Clients);
-    /// A stanza came.
+    /// Handles a received stanza.
     fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients);
-    /// Another element came on a managed stream (XEP-0198): an acknowledgement.
+    /// Handles an element of stream management (XEP-0198), such as an acknowledgement.
     fn handle_sm_element(&mut self, _: ClientId, _: &[u8], _: &mut Clients) {}
     /// A client is no longer connected.
     fn lost(&mut self, id: ClientId, why: &str, clients: &mut Clients);
@@ -60,7 +60,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Makes room for `count` clients; client i has account i.
+    /// Creates `count` disconnected clients. Client i uses account i.
     ///
     /// # Errors
     /// A target is not on this machine, or the system has no poll.
@@ -186,19 +186,19 @@ impl Clients {
         &self.settings
     }
 
-    /// How many of the server's stanzas a client has taken in its session (XEP-0198 §4).
+    /// The number of stanzas that a client has received in its session (XEP-0198 §4).
     #[must_use]
     pub fn taken(&self, id: ClientId) -> u32 {
         self.connections[id].taken
     }
 
-    /// How a client came in.
+    /// The result of a client's last login.
     #[must_use]
     pub fn login_result(&self, id: ClientId) -> &LoginResult {
         &self.connections[id].login_result
     }
 
-    /// How a client logs in if the load has no other way for it.
+    /// Takes the result of a client's last login.
     pub fn take_login_result(&mut self, id: ClientId) -> LoginResult {
         std::mem::take(&mut self.connections[id].login_result)
     }

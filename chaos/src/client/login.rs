@@ -36,7 +36,7 @@ pub enum Purpose {
     Session,
     /// To make the account (XEP-0077).
     Register,
-    /// To write frames without XMPP to the floor.
+    /// To send frames without XMPP to the baseline relay.
     Bare,
 }
 
@@ -45,9 +45,9 @@ pub enum Purpose {
 pub struct ClientSettings {
     /// The accounts of the clients.
     pub accounts: Accounts,
-    /// How they are protected.
+    /// The transport and its encryption.
     pub security: Security,
-    /// How they show their password.
+    /// The SASL mechanism.
     pub mechanism: Mechanism,
     /// Whether they ask for stream management.
     pub managed: bool,
@@ -76,7 +76,7 @@ pub(super) enum NextStep {
 pub struct ResumeState {
     /// The resumption id that the server gave.
     pub previd: String,
-    /// How many of the server's stanzas its client has.
+    /// The number of stanzas that the client has received.
     pub h: u32,
 }
 
@@ -127,7 +127,7 @@ impl Login {
         }
     }
 
-    /// How it came in, once it has.
+    /// The result of the login, once it is complete.
     pub(super) fn login_result(&self) -> &LoginResult {
         &self.login_result
     }
@@ -148,7 +148,7 @@ impl Login {
         self.secure = true;
     }
 
-    /// Takes a frame and says what comes next.
+    /// Handles a frame, and returns the next step.
     pub(super) fn take(
         &mut self,
         frame: Frame<'_>,
@@ -280,7 +280,7 @@ impl Login {
         }
     }
 
-    /// Goes on with a session, or begins one.
+    /// Resumes a session, or binds a new one.
     fn enter(&mut self, settings: &ClientSettings, out: &mut Vec<u8>) -> Step {
         let Some(ResumeState { previd, h }) = self.ticket.take() else { return bind(settings, out) };
         say(out, &format!("<resume xmlns='urn:xmpp:sm:3' previd='{previd}' h='{h}'/>"));

@@ -21,5 +21,5 @@ pub(crate) use sasl::{hmac_sha256, plain};
 pub use targets::{PairPlacement, SourceAddresses, Targets};
 pub use transport::Security;
 
-/// The number of a client: its place in the engine.
+/// The index of a client in the engine.
 pub type ClientId = usize;

@@ -121,8 +121,8 @@ impl SaltedPasswords {
     }
 }
 
-/// The keys of a password as `muster user import` takes them (RFC 5803), the same for every account that is given them: a
-/// million accounts are made in the time that one derivation takes.
+/// The SCRAM keys of a password in the format of `muster user import` (RFC 5803). All accounts can share them, so a million
+/// accounts need only one derivation.
 ///
 /// # Errors
 /// The system has no random bytes.

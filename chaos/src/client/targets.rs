@@ -32,14 +32,14 @@ pub enum PairPlacement {
 pub struct Targets {
     /// One address for each node.
     pub addresses: Vec<SocketAddr>,
-    /// Where clients come from.
+    /// The source addresses of the clients.
     pub spread: SourceAddresses,
-    /// Which client goes where.
+    /// The assignment of clients to targets.
     pub distance: PairPlacement,
 }
 
 impl Targets {
-    /// Clients from one address that take these in turn.
+    /// Targets that are used round-robin, from one source address.
     #[must_use]
     pub fn of(addresses: &[SocketAddr]) -> Self {
         Self { addresses: addresses.to_vec(), spread: SourceAddresses::One, distance: PairPlacement::Apart }

@@ -47,7 +47,7 @@ impl ResumptionConfig {
 }
 
 impl ResumingStream {
-    /// Goes on with the handshake. Returns whether it is done.
+    /// Continues the handshake. Returns whether it is complete.
     pub(super) fn shake_hands(&mut self) -> io::Result<bool> {
         while self.tls.is_handshaking() {
             match self.tls.complete_io(&mut self.socket) {
@@ -63,7 +63,7 @@ impl ResumingStream {
         self.tls.is_handshaking()
     }
 
-    /// Whether it went on with an earlier session.
+    /// Whether an earlier TLS session was resumed.
     pub(super) fn has_resumed(&self) -> bool {
         self.tls.handshake_kind() == Some(HandshakeKind::Resumed)
     }

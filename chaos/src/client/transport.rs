@@ -15,15 +15,15 @@ use super::websocket::WebSocket;
 /// How a connection is protected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Security {
-    /// Not at all.
+    /// Unencrypted TCP.
     Plain,
     /// STARTTLS (RFC 6120 §5).
     Starttls,
     /// TLS from the first byte (XEP-0368), each with a full handshake.
     Direct,
-    /// The same, going on with the sessions of earlier connections.
+    /// TLS from the first byte, with session resumption.
     Tickets,
-    /// Not at all, over a WebSocket (RFC 7395).
+    /// An unencrypted WebSocket (RFC 7395).
     #[value(name = "websocket")]
     WebSocket,
 }
@@ -55,11 +55,11 @@ pub(super) enum ReadResult {
     End,
 }
 
-/// TLS without a look at certificates: every target is on this machine.
+/// A TLS connector that verifies no certificates, because every target is on this machine.
 pub(super) fn connector() -> anyhow::Result<SslConnector> {
     let mut builder = SslConnector::builder(SslMethod::tls_client())?;
     builder.set_verify(SslVerifyMode::NONE);
-    // OpenSSL looks for issuers all the same: the system's directory of them would be read for each connection.
+    // With the default store, OpenSSL would still read the system's certificate directory for each connection.
     builder.set_cert_store(X509StoreBuilder::new()?.build());
     Ok(builder.build())
 }
@@ -174,7 +174,7 @@ impl Transport {
         }
     }
 
-    /// Writes what the socket takes and returns how much that was.
+    /// Writes as many bytes as the socket accepts, and returns their number.
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut written = 0;
         while written < bytes.len() {

@@ -9,7 +9,7 @@ use super::transport::ReadResult;
 use super::{Frame, Framer};
 
 const FRAMING: &str = "urn:ietf:params:xml:ns:xmpp-framing";
-/// The text of a whole message, from a client: masked with zeros, which change nothing (RFC 6455 §5.3).
+/// The first byte of a final text frame. The mask is all zeros, so it changes nothing (RFC 6455 §5.3).
 const TEXT: u8 = 0x81;
 const PONG: u8 = 0x8a;
 const MASKED: u8 = 0x80;
@@ -19,9 +19,9 @@ pub(super) struct WebSocket {
     pub(super) socket: TcpStream,
     domain: String,
     is_open: bool,
-    /// Bytes of the server, up to the first frame that is not whole.
+    /// Received bytes that were not decoded yet.
     incoming: Vec<u8>,
-    /// The same as a stream, not read yet.
+    /// Decoded payloads as an XML stream, not read yet.
     stream: Vec<u8>,
     /// Bytes that the socket has not taken yet. They leave with the next read or write.
     outgoing: Vec<u8>,
@@ -50,7 +50,7 @@ impl WebSocket {
         self.is_open
     }
 
-    /// Goes on with the handshake. Returns whether it is done.
+    /// Continues the handshake. Returns whether it is complete.
     pub(super) fn shake_hands(&mut self) -> io::Result<bool> {
         self.flush()?;
         let is_closed = self.fill()?;
@@ -66,7 +66,7 @@ impl WebSocket {
         Ok(self.is_open)
     }
 
-    /// Reads what has come. Returns whether the other side has ended.
+    /// Reads all available bytes. Returns whether the server has closed the connection.
     fn fill(&mut self) -> io::Result<bool> {
         let mut buffer = [0; 4_096];
         loop {
@@ -131,7 +131,7 @@ impl WebSocket {
     }
 }
 
-/// An element as it stands alone: with its namespace (RFC 7395 §3.3.3).
+/// Adds the namespace that an element needs in its own frame (RFC 7395 §3.3.3).
 fn whole(stanza: &[u8]) -> Vec<u8> {
     let tag = stanza.iter().position(|byte| *byte == b'>').unwrap_or(stanza.len());
     if find(&stanza[..tag], b" xmlns=").is_some() {

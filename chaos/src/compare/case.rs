@@ -14,14 +14,14 @@ pub(super) struct Case {
     pub(super) distance: PairPlacement,
     pub(super) metrics: &'static [Metric],
     field: ServerSet,
-    /// More runs than this tell nothing new.
+    /// The maximum number of runs.
     pub(super) runs_max: usize,
 }
 
 /// The servers that run a case.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ServerSet {
-    /// All, and the floor where it can.
+    /// All servers, and the baseline relay if it supports the case.
     All,
     /// Muster with one, two, three and five nodes.
     Nodes,
@@ -79,7 +79,7 @@ pub(super) enum Workload {
     CatchUp {
         clients: usize,
     },
-    /// As many as the run asks for.
+    /// Idle sessions. The option `--idle` sets their number.
     Idle,
 }
 
@@ -205,12 +205,12 @@ impl Case {
         Self { runs_max, ..self }
     }
 
-    /// Whether a process must be fresh: where memory is measured, and where a node is to be killed.
+    /// Whether the case needs a newly started server, because it measures memory or kills a node.
     pub(super) fn needs_fresh(&self) -> bool {
         matches!(self.work, Workload::Idle | Workload::Failover { .. })
     }
 
-    /// Whether the server is not whole afterwards.
+    /// Whether the case kills a node, so that the server must be restarted.
     pub(super) fn breaks(&self) -> bool {
         matches!(self.work, Workload::Failover { .. })
     }
@@ -233,7 +233,7 @@ impl Case {
         }
     }
 
-    /// Whether it is measured on a server. The floor knows nothing but clear pairs.
+    /// Whether the case runs on a server. The baseline relay supports only unencrypted pairs.
     pub(super) fn is_for(&self, kind: Kind) -> bool {
         let simple = matches!(self.work, Workload::Chat { .. } | Workload::Rate { .. });
         let clear = simple && self.security == Security::Plain && !self.managed;

@@ -76,7 +76,7 @@ impl std::fmt::Display for ShortNumber {
     }
 }
 
-/// How long a message takes at a steady rate, from the fastest half to the slowest of a thousand.
+/// The latency at a fixed rate, from p50 to p99.9.
 fn latency(results: &Results) -> Option<String> {
     const CASE: &str = "rate-plain-1000";
     const TICKS: [&str; 4] = ["p50", "p95", "p99", "p99.9"];

@@ -18,7 +18,7 @@ struct Goal {
     at_most: f64,
 }
 
-/// A peer's name, and what a ratio to it is called.
+/// The name of another server, and the label of a ratio to it.
 type Peer = (&'static str, &'static str);
 
 const EJABBERD: Peer = ("ejabberd", "of ejabberd's");
@@ -132,7 +132,7 @@ const GOALS: &[Goal] = &[
     itself("ms to resume, p99", ("failover-1000", 1, "muster-3"), 3000.0),
 ];
 
-/// The aims of which this run has both figures, as a table.
+/// A table of the goals for which this run has results.
 pub(super) fn write(cases: &[Case], results: &Results) -> String {
     let find = |(name, metric, server): MetricRef| {
         let case = cases.iter().find(|case| case.name == name)?;
@@ -156,7 +156,7 @@ pub(super) fn write(cases: &[Case], results: &Results) -> String {
     }
 }
 
-/// Small ratios as people say them.
+/// Formats a value. A small ratio is written as 1/n.
 fn show(value: f64) -> String {
     if value > 0.0 && value < 0.5 { format!("1/{:.1}", 1.0 / value) } else { format!("{value:.2}") }
 }

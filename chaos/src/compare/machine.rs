@@ -15,7 +15,7 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// This one.
+    /// Describes this machine.
     pub(super) fn this() -> Self {
         let field = |path: &str, name: &str, by: char| {
             let text = fs::read_to_string(path).unwrap_or_default();

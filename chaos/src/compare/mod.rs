@@ -44,7 +44,7 @@ pub struct Options {
         default_value = "muster,muster-2,muster-3,muster-5,muster-mam,floor"
     )]
     servers: Vec<Kind>,
-    /// Only cases whose names begin so
+    /// Only cases whose names have one of these prefixes
     #[arg(long, value_delimiter = ',')]
     cases: Vec<String>,
     /// Runs of each case on each server
@@ -62,7 +62,7 @@ pub struct Options {
     /// The program of Muster
     #[arg(long, default_value = "target/release/muster")]
     muster: PathBuf,
-    /// The directory of everything that is started; made again
+    /// The working directory of the servers; it is recreated
     #[arg(long, default_value = "var/bench")]
     dir: PathBuf,
     /// The directory for bench.json and the pictures
@@ -107,7 +107,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     }
     std::fs::create_dir_all(&dir)?;
     std::fs::create_dir_all(&options.out)?;
-    // Says that the directory may be removed by the next run.
+    // This marker file allows the next run to remove the directory.
     std::fs::write(dir.join("muster-bench"), "")?;
     let accounts = Accounts {
         domain: DOMAIN.into(),
@@ -208,7 +208,7 @@ impl RunningServers {
                     results.rows.push(Row { case: case.name, server: kind.name(), run, report });
                 }
             }
-            // A server that has nothing left to do takes no time from the others.
+            // A server without further cases is stopped, so that it uses no CPU time.
             for kind in &kinds {
                 if !cases[at + 1..].iter().any(|case| case.is_for(*kind)) {
                     self.stop(*kind);
@@ -261,7 +261,7 @@ impl RunningServers {
         }
     }
 
-    /// Chooses a core, where there is more than one.
+    /// Pins this thread to a core, if the machine has several.
     fn pin(&self, core: usize) -> anyhow::Result<()> {
         if self.anywhere.count() > 1 { Cores::one(core).bind() } else { Ok(()) }
     }

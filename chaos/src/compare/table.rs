@@ -12,7 +12,7 @@ pub(super) struct Figures {
     pub(super) median: f64,
     least: f64,
     most: f64,
-    /// The median of what this server needed for each that Muster needed in the same round.
+    /// The median of the ratios between this server and Muster in the same run.
     pub(super) ratio: Option<f64>,
 }
 
@@ -112,7 +112,7 @@ fn is_clean(report: &Report) -> bool {
     report.failed == 0 && report.units > 0 && faults == crate::measure::SequenceErrors::default()
 }
 
-/// The middle of some values, which are in order afterwards.
+/// Sorts the values, and returns their median.
 fn median(values: &mut [f64]) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;

@@ -9,11 +9,11 @@ use super::{ASK_EVERY, ASK_IDLE, PATIENCE, TrafficDriver};
 use crate::client::{ClientId, Clients};
 use crate::history::{Disconnection, FailedResumption, SessionRecord, Violation};
 
-/// The pause after a try that failed.
+/// The pause after a failed attempt, in milliseconds.
 const PAUSE: std::ops::Range<u64> = 50..250;
 
 impl TrafficDriver {
-    /// A connection came in: with its session, or with a new one.
+    /// Handles a completed login, which has resumed a session or bound a new one.
     pub(super) fn enter(&mut self, id: ClientId, clients: &mut Clients) {
         let (now, login_result) = (self.shared_history.now(), clients.login_result(id).clone());
         let session = &mut self.sessions[id];
@@ -46,7 +46,7 @@ impl TrafficDriver {
         self.with(self.owner[id], clients, |_, stage| stage.write(id));
     }
 
-    /// The server has counted.
+    /// Handles an acknowledgement of the server.
     pub(super) fn handled(&mut self, id: ClientId, h: u32) {
         let now = self.shared_history.now();
         let mut history = self.shared_history.write();
@@ -66,7 +66,7 @@ impl TrafficDriver {
         }
     }
 
-    /// A connection is gone.
+    /// Handles a lost connection.
     pub(super) fn lose(&mut self, id: ClientId, why: &str) {
         let now = self.shared_history.now();
         let session = &mut self.sessions[id];
@@ -91,7 +91,7 @@ impl TrafficDriver {
         session.asked_at = None;
     }
 
-    /// Asks for acknowledgements, leaves servers that do not answer, and tries again elsewhere.
+    /// Requests acknowledgements, drops connections that time out, and reconnects to other nodes.
     pub(super) fn keep_in_touch(&mut self, clients: &mut Clients) {
         let now = self.shared_history.now();
         for id in 0..self.sessions.len() {
@@ -127,7 +127,7 @@ impl TrafficDriver {
         }
     }
 
-    /// Any node but the one that it was at last.
+    /// A random node other than the client's last one.
     fn another_node(&mut self, id: ClientId) -> usize {
         let first = if self.far().contains(&id) { self.far_first } else { 0 };
         let last = self.sessions[id].node.saturating_sub(first);

@@ -16,14 +16,14 @@ pub(crate) struct TrafficContext<'a> {
     pub(super) sessions: &'a mut [Session],
     pub(crate) shared_history: &'a SharedHistory,
     pub(super) reader: &'a StampReader,
-    /// Since the run began.
+    /// The time since the start of the run.
     pub(crate) now: Duration,
     /// Whether new messages may be composed.
     pub(crate) composing: bool,
 }
 
 impl TrafficContext<'_> {
-    /// The history, for a moment.
+    /// Locks the history.
     pub(crate) fn history(&self) -> std::sync::MutexGuard<'_, History> {
         self.shared_history.write()
     }
@@ -48,7 +48,7 @@ impl TrafficContext<'_> {
         self.sessions[id].unacked()
     }
 
-    /// The session that a client is in, or may still go on with.
+    /// The client's current session, which may be waiting for resumption.
     pub(crate) fn life(&self, id: ClientId) -> Option<SessionId> {
         self.sessions[id].life
     }
@@ -58,14 +58,14 @@ impl TrafficContext<'_> {
         self.sessions[id].node
     }
 
-    /// Has a client come online.
+    /// Makes a client connect.
     pub(crate) fn open(&mut self, id: ClientId) {
         if self.sessions[id].place == SessionState::Closed {
             self.sessions[id].place = SessionState::Away { next: self.now };
         }
     }
 
-    /// Ends a client's session in order.
+    /// Closes a client's session gracefully.
     pub(crate) fn close(&mut self, id: ClientId) {
         if let Some(life) = self.sessions[id].life {
             self.history().lives[life].to = Some(self.now);
@@ -74,12 +74,12 @@ impl TrafficContext<'_> {
         self.sessions[id].end();
     }
 
-    /// Says a stanza, now or as soon as there is a connection.
+    /// Sends a stanza, now or as soon as the client is connected.
     pub(crate) fn say(&mut self, id: ClientId, stanza: impl Into<Vec<u8>>) {
         self.push(id, stanza.into(), None);
     }
 
-    /// Composes a message and says it.
+    /// Creates a message, records it in the history, and sends it.
     pub(crate) fn compose(&mut self, kind: Kind, id: ClientId, to: usize, template: &mut MessageTemplate) {
         let message = self.history().messages.len();
         let stanza = template.write(self.now, message as u64).to_vec();
@@ -103,7 +103,7 @@ impl TrafficContext<'_> {
         }
     }
 
-    /// Writes what a client has not written yet.
+    /// Writes the queued stanzas of a client.
     pub(super) fn write(&mut self, id: ClientId) {
         let life = self.sessions[id].life;
         let mut history = self.shared_history.write();
@@ -115,7 +115,7 @@ impl TrafficContext<'_> {
         }
     }
 
-    /// Notes a message that arrived. Returns which, if it is one of ours.
+    /// Records a received message or error. Returns the id if it is a delivered message of this run.
     pub(crate) fn receive(&mut self, id: ClientId, stanza: &[u8]) -> Option<MessageId> {
         let life = self.sessions[id].life?;
         let refused = crate::client::attribute(stanza, "type").as_deref() == Some("error");
@@ -146,7 +146,7 @@ impl TrafficContext<'_> {
         Some(message)
     }
 
-    /// Notes what must not be.
+    /// Records a violation of an invariant.
     pub(crate) fn complain(&self, about: &'static str, what: String) {
         self.history().complaints.push(Violation { at: self.now, about, what });
     }

@@ -35,11 +35,11 @@ const REST_MAX: Duration = Duration::from_secs(40);
 /// Signals between the clients and the thread that injects faults.
 #[derive(Debug, Default)]
 pub struct Signals {
-    /// All clients are in.
+    /// All clients have logged in.
     pub began: AtomicBool,
     /// All faults are healed, and none follows.
     pub healed: AtomicBool,
-    /// The run cannot go on.
+    /// The run has failed and must stop.
     pub broken: AtomicBool,
 }
 
@@ -117,7 +117,7 @@ impl TrafficDriver {
         self.far_first = first;
     }
 
-    /// Lets one traffic act, with everything it may act on.
+    /// Calls one kind of traffic with its context.
     fn with<T>(
         &mut self,
         index: usize,

@@ -9,11 +9,11 @@ use crate::history::{MessageId, SessionId};
 /// The state of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SessionState {
-    /// Not wanted online.
+    /// The client is meant to be offline.
     Closed,
-    /// Without a connection since then; the next try is due at a time.
+    /// The client has no connection, and reconnects at `next`.
     Away { next: Duration },
-    /// On its way in at a node since then.
+    /// The client is connecting and logging in.
     Entering { since: Duration },
     /// Online.
     In,
@@ -27,16 +27,16 @@ struct Entry {
 /// The client's side of one account's session.
 pub(super) struct Session {
     pub(super) place: SessionState,
-    /// The node that it is, was, or tries to be at.
+    /// The node of the current or last connection attempt.
     pub(super) node: usize,
     /// The node that its last connection was at.
     pub(super) left: usize,
     pub(super) life: Option<SessionId>,
     previd: Option<String>,
     queue: VecDeque<Entry>,
-    /// How many of the queue were written, in this session.
+    /// The number of queued stanzas that were written in this session.
     written: usize,
-    /// How many stanzas of this session the server has handled, as it says.
+    /// The number of stanzas that the server has acknowledged in this session.
     acked: u32,
     /// When the connection was lost, if it is.
     pub(super) lost_at: Option<Duration>,
@@ -45,7 +45,7 @@ pub(super) struct Session {
     /// The nodes that the client has tried without success since then.
     pub(super) tried: Vec<String>,
     pub(super) asked_at: Option<Duration>,
-    /// When it was last asked, answered or not.
+    /// When the client last requested an acknowledgement.
     pub(super) last_ask: Duration,
 }
 
@@ -100,13 +100,13 @@ impl Session {
         (self.life, self.previd, self.written, self.acked) = (Some(life), previd, 0, 0);
     }
 
-    /// The session is over, by its client's wish.
+    /// The client closes the session.
     pub(super) fn end(&mut self) {
         (self.life, self.previd, self.lost_at, self.asked_at) = (None, None, None, None);
         self.place = SessionState::Closed;
     }
 
-    /// The server says how many it has handled: the messages among those that it had not before.
+    /// Handles an acknowledgement. Returns the newly acknowledged messages.
     pub(super) fn handled(&mut self, h: u32) -> Result<Vec<MessageId>, WrongCount> {
         let sent = self.sent();
         let more = h.wrapping_sub(self.acked);
@@ -124,7 +124,7 @@ impl Session {
 
     /// The session was resumed. Unhandled stanzas are sent again.
     pub(super) fn resend(&mut self) {
-        // All that is left was not handled; it is written from the first on. The numbers stay.
+        // The queue has only unacknowledged stanzas, so all of it is written again.
         self.written = 0;
     }
 
@@ -138,7 +138,7 @@ impl Session {
         self.acked
     }
 
-    /// Whether it waits for an acknowledgement, or has something to say.
+    /// Whether the session has unacknowledged or unwritten stanzas.
     pub(super) fn is_owed(&self) -> bool {
         !self.queue.is_empty()
     }

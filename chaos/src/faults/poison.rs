@@ -44,7 +44,7 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 
 /// Restarts dead nodes until the stanza is refused and the cluster has recovered. Returns the violation, if there is one.
 fn supervise(injection: &mut Injection<'_>, logged: usize) -> anyhow::Result<Option<String>> {
-    // The first death is not recorded. A node that learns nothing from the others in time dies twice more.
+    // The first crash is not recorded. A node that does not get the crash records of the others in time crashes twice more.
     let deaths_max = 1 + 2 * injection.testbed.order.nodes;
     let (began, mut deaths, mut restarts) = (Instant::now(), 0, BTreeMap::new());
     while deaths <= deaths_max && began.elapsed() < CONTAIN_TIME_MAX {

@@ -10,7 +10,7 @@ use crate::testbed::Sentinels;
 
 /// How long the new master has no replica.
 const ALONE: std::ops::Range<f64> = 1.0..5.0;
-/// Sentinels that cannot agree try again after 10 s; a former master is left alone for up to 20 s.
+/// Sentinels that cannot agree retry after 10 s. They reconfigure a former master within 20 s.
 const SENTINELS_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The two servers, by their numbers and names.

@@ -7,7 +7,7 @@ use rand::Rng;
 use super::{Fault, Injection};
 
 const END_TIME_MAX: Duration = Duration::from_secs(40);
-/// One node in so many is killed instead of stopped, so that replicas of one version become entities of the other.
+/// One of this number of nodes is killed instead of stopped, so that replicas fail over between versions.
 const CRASHES_ONE_IN: u32 = 3;
 
 pub(super) const UPGRADE: Fault = Fault {

@@ -11,13 +11,13 @@ pub struct Incident {
     pub fault: &'static str,
     /// The affected nodes or links.
     pub what: String,
-    /// When it struck.
+    /// When the fault began.
     pub from: Duration,
-    /// When it was withdrawn.
+    /// When the fault was removed.
     pub healed: Option<Duration>,
     /// When every node was ready again and agreed with all others.
     pub whole: Option<Duration>,
-    /// Nodes that it hit.
+    /// The affected nodes.
     pub nodes: Vec<usize>,
     /// The steps of the fault.
     pub steps: Vec<Step>,
@@ -26,7 +26,7 @@ pub struct Incident {
 /// A moment of a fault.
 #[derive(Clone, Debug, Serialize)]
 pub struct Step {
-    /// When.
+    /// The time since the start of the run.
     pub at: Duration,
     /// The step.
     pub what: String,
@@ -37,7 +37,7 @@ pub struct Step {
 pub struct Poison {
     /// The entity whose owner dies.
     pub target: Target,
-    /// The id of the stanza. Each strike has a new one, because the servers refuse a known stanza without dying.
+    /// The id of the stanza. Each injection has a new one, because the servers refuse a known stanza without crashing.
     pub id: u32,
     /// Whether the client has received the final error.
     pub is_refused: bool,

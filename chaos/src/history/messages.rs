@@ -7,15 +7,15 @@ use serde::Serialize;
 use super::{History, SessionId};
 use crate::client::ClientId;
 
-/// The place of a message in the history.
+/// The index of a message in the history.
 pub type MessageId = usize;
 
 /// The kind of traffic to which a message belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 pub enum Kind {
-    /// A conversation of two, both there.
+    /// A message between two online clients.
     Pair,
-    /// A conversation of two at different clusters, both there.
+    /// A message between two online clients of different clusters.
     Far,
     /// A room.
     Room,
@@ -47,11 +47,11 @@ pub struct Message {
 /// An arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Receipt {
-    /// Of which message.
+    /// The message.
     pub message: MessageId,
-    /// At which session.
+    /// The receiving session.
     pub life: SessionId,
-    /// When.
+    /// The time since the start of the run.
     pub at: Duration,
 }
 
@@ -93,7 +93,7 @@ impl History {
     /// Whether the message was in flight when poison ended a node. Such deaths can lose an owner, its backup and their idempotency keys.
     #[must_use]
     pub fn may_be_handled_twice(&self, message: &Message) -> bool {
-        /// Sockets and backups keep a message for so long after its acknowledgement.
+        /// Sockets and replicas keep a message for this time after its acknowledgement.
         const KEPT: Duration = Duration::from_secs(3);
         let Some((_, written)) = message.written else { return false };
         let in_flight = written..message.acked_at.map_or(Duration::MAX, |acked| acked + KEPT);

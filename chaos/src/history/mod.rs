@@ -55,9 +55,9 @@ pub struct History {
     pub publications: Vec<Change>,
     /// Logins of the churn.
     pub log_ins: Vec<LoginAttempt>,
-    /// Clients that do harm on purpose.
+    /// The abusive clients.
     pub hostile: Vec<ClientId>,
-    /// Broken promises that were noticed during the run.
+    /// Violations that were noticed during the run.
     pub complaints: Vec<Violation>,
     /// When each connection between two clusters was opened.
     pub streams: Vec<Duration>,
@@ -73,9 +73,9 @@ pub struct History {
 pub struct Change {
     /// The owner of the data.
     pub client: ClientId,
-    /// Which contact or item.
+    /// The index of the contact or item.
     pub contact: usize,
-    /// The name or the content: it says which change this was.
+    /// The number of the change. It is stored as the contact's name or the item's content.
     pub number: u64,
     /// When the server confirmed it. Without a confirmation the change may have happened or not.
     pub done_at: Option<Duration>,
@@ -84,9 +84,9 @@ pub struct Change {
 /// A login attempt.
 #[derive(Clone, Debug, Serialize)]
 pub struct LoginAttempt {
-    /// When.
+    /// The time since the start of the run.
     pub at: Duration,
-    /// Where.
+    /// The node.
     pub node: usize,
     /// How long it took, if it succeeded.
     pub took: Option<Duration>,
@@ -95,7 +95,7 @@ pub struct LoginAttempt {
 /// A violation of an invariant that was noticed during the run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Violation {
-    /// When.
+    /// The time since the start of the run.
     pub at: Duration,
     /// The invariant that it is about.
     pub about: &'static str,
@@ -134,16 +134,16 @@ pub struct FinalState {
     pub refused_ids: Vec<(Archive, String)>,
     /// Whether all nodes were restarted.
     pub restarted: bool,
-    /// For each session that lives: how many stanzas it sent, and how many the server says that it handled.
+    /// For each live session: the number of sent stanzas, and the number of acknowledged ones.
     pub counts: Vec<(SessionId, u32, u32)>,
 }
 
 /// How many logins with tokens were answered.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct TokenLogins {
-    /// With a valid token: it was accepted.
+    /// Logins with a valid token that were accepted.
     pub accepted: u32,
-    /// With a token that was ended: it was refused.
+    /// Logins with a revoked token that were refused.
     pub refused: u32,
 }
 
@@ -189,6 +189,6 @@ impl SharedHistory {
     /// # Panics
     /// Another thread panicked while it held the lock.
     pub fn write(&self) -> MutexGuard<'_, History> {
-        self.history.lock().expect("who panics here ends the run")
+        self.history.lock().expect("no thread panics while it holds the lock")
     }
 }

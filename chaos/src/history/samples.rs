@@ -9,7 +9,7 @@ use crate::testbed::Member;
 /// The state of all nodes at one time.
 #[derive(Clone, Debug, Serialize)]
 pub struct Sample {
-    /// When.
+    /// The time since the start of the run.
     pub at: Duration,
     /// The status of each node. Empty if the node does not run or does not answer.
     pub nodes: Vec<Option<NodeSample>>,
@@ -18,19 +18,19 @@ pub struct Sample {
 /// The status of a node.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct NodeSample {
-    /// Which process.
+    /// The process id.
     pub pid: u32,
-    /// Whether it says that clients may be sent to it.
+    /// Whether the node reports that it is ready.
     pub ready: bool,
-    /// The epoch that it acts by.
+    /// The epoch of the node's active view.
     pub epoch: u64,
     /// The epoch of the newest view that it knows.
     pub view_epoch: u64,
     /// The members of that view.
     pub members: Vec<Member>,
-    /// Slots on their way to it or from it.
+    /// Slots that are being handed over to or from the node.
     pub moving: usize,
-    /// Slots with one copy, if it tells.
+    /// Slots without a replica, if the node reports them.
     pub under_replicated: Option<u64>,
     /// Resident memory, in KiB.
     pub rss_kib: u64,

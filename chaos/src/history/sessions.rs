@@ -25,19 +25,19 @@ pub struct SessionRecord {
 /// A period without a connection, after which the session was resumed.
 #[derive(Clone, Debug, Serialize)]
 pub struct Disconnection {
-    /// Of which session.
+    /// The session.
     pub life: SessionId,
     /// When the client noticed that its connection was gone.
     pub from: Duration,
-    /// When the session went on.
+    /// When the session was resumed.
     pub to: Duration,
-    /// At which node it had been.
+    /// The node of the lost connection.
     pub left: usize,
-    /// Why it was gone.
+    /// The reason why the connection was lost.
     pub why: String,
     /// The nodes that the client has tried without success, with the duration and the reason.
     pub tried: Vec<String>,
-    /// At which node it went on.
+    /// The node at which the session was resumed.
     pub found: usize,
     /// The number of stanzas that the server reported as handled.
     pub h: u32,
@@ -46,11 +46,11 @@ pub struct Disconnection {
 /// A session that could not be resumed.
 #[derive(Clone, Debug, Serialize)]
 pub struct FailedResumption {
-    /// Which.
+    /// The session.
     pub life: SessionId,
-    /// When.
+    /// The time since the start of the run.
     pub at: Duration,
-    /// At which node it had been.
+    /// The node of the lost connection.
     pub left: usize,
     /// When and why its connection there was lost.
     pub lost: Option<(Duration, String)>,

@@ -22,7 +22,7 @@ fn check(history: &History, terms: &RunConditions) -> Vec<String> {
     };
     let messages =
         history.messages.iter().filter(|message| message.kind == Kind::Pair && is_calm(message.composed_at));
-    // A message that never arrived is another invariant's business.
+    // Another invariant reports messages that never arrived.
     let mut latencies: Vec<Duration> = messages
         .filter_map(|message| Some(message.arrived_at?.saturating_sub(message.composed_at)))
         .collect();

@@ -20,7 +20,7 @@ pub(super) const COPIED: Invariant = Invariant {
 };
 
 const CONVERGED_WITHIN: Duration = Duration::from_secs(2);
-/// Looks come so often, and each takes a while.
+/// A tolerance for the interval and the duration of samples.
 const LOOKS: Duration = Duration::from_millis(600);
 const COPIED_WITHIN: Duration = Duration::from_secs(30);
 
@@ -62,7 +62,7 @@ fn copied(history: &History, _: &RunConditions) -> Vec<String> {
         return Vec::new();
     };
     let due = healed + COPIED_WITHIN;
-    // The last look before that time, or the last of all: a run may end sooner, at rest.
+    // The last sample before the deadline. A run may end earlier.
     let Some(sample) = history.samples.iter().rfind(|sample| sample.at <= due) else { return Vec::new() };
     let bare = |(node, seen): (usize, &Option<crate::history::NodeSample>)| {
         let slots = seen.as_ref()?.under_replicated.filter(|slots| *slots > 0)?;

@@ -15,7 +15,7 @@ pub(super) const NONE_RESUMED: Invariant = Invariant {
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut seen = HashMap::new();
     let mut found = Vec::new();
-    // A server sends again what the server of another domain has not acknowledged before its connection was lost.
+    // Between domains, a server resends unacknowledged stanzas after a lost connection, so duplicates are allowed.
     let is_within = |message: usize| history.messages[message].kind != Kind::Far;
     for receipt in history.receipts.iter().filter(|receipt| is_within(receipt.message)) {
         if let Some(before) = seen.insert((receipt.life, receipt.message), receipt.at) {

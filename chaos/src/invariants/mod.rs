@@ -33,8 +33,8 @@ use crate::history::History;
 pub struct RunConditions {
     /// No two faults overlapped. The promises hold for single faults.
     pub single: bool,
-    /// 99 of 100 messages of ordinary users take no longer while nothing but hostile clients troubles the cluster.
-    /// Invariants with a shorter time limit use this one instead.
+    /// The limit for the p99 latency of ordinary users while there are hostile clients but no faults. Invariants with a shorter
+    /// time limit use this one instead.
     pub latency_max: Duration,
 }
 
@@ -50,7 +50,7 @@ pub struct Invariant {
     pub check: fn(&History, &RunConditions) -> Vec<String>,
 }
 
-/// All of them.
+/// All invariants.
 pub const ALL: &[Invariant] = &[
     acknowledged::KEPT,
     duplicates::NONE_RESUMED,

@@ -1,4 +1,4 @@
-//! Tokens are valid at all nodes until they are ended.
+//! Tokens are valid at all nodes until they are revoked.
 
 use super::{Invariant, RunConditions, complaints};
 use crate::history::History;

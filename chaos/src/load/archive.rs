@@ -48,12 +48,12 @@ pub struct Archive {
 struct Reader {
     began: Duration,
     number: usize,
-    /// Messages that came.
+    /// The number of received messages.
     came: u32,
 }
 
 impl Archive {
-    /// Has `count` clients read.
+    /// A load of `count` reading clients.
     #[must_use]
     pub fn new(scene: LoadParameters, count: usize, reading: ArchiveQuery) -> Self {
         Self {

@@ -28,7 +28,7 @@ impl RunId {
     }
 }
 
-/// The text of messages. A store that compresses them saves as much as with those of people.
+/// The padding of messages. It is natural language, so it compresses like real messages.
 const PADDING: &str = "The committee met on Thursday and agreed that nobody would sign the contract before March, because several prices \
     were wrong and the supplier had refused to correct them. Kate will visit the factory with her brother next week, look at both machines and \
     write a short report. If you still have those old drawings from the harbour office, please bring them along. Otherwise we must measure the \
@@ -43,7 +43,7 @@ pub(crate) struct MessageTemplate {
 }
 
 impl MessageTemplate {
-    /// A message of about `bytes` bytes in whole, on a server that sees only one run.
+    /// A message of about `bytes` bytes in total, for a server that sees only one run.
     pub(crate) fn new(to: &str, kind: &str, bytes: usize) -> Self {
         Self::of(RunId::default(), to, kind, bytes)
     }
@@ -63,7 +63,7 @@ impl MessageTemplate {
         self.buffer.clear();
         self.buffer.extend_from_slice(&self.head);
         write!(self.buffer, "m{number}'><body>{}", self.run.stamp(at, number))
-            .expect("memory takes what is written");
+            .expect("writing to memory cannot fail");
         self.buffer.extend_from_slice(&self.tail);
         &self.buffer
     }
@@ -83,12 +83,12 @@ impl Default for StampReader {
 }
 
 impl StampReader {
-    /// Finds them in bodies.
+    /// A reader for time stamps in `<body/>`.
     pub(crate) fn new(run: RunId) -> Self {
         Self::of(run, "<body>")
     }
 
-    /// Finds them behind this tag.
+    /// A reader for time stamps after this tag.
     pub(crate) fn of(run: RunId, tag: &'static str) -> Self {
         Self { run, tag: Finder::new(tag), length: tag.len() }
     }
@@ -111,7 +111,7 @@ impl StampReader {
     }
 }
 
-/// The digits up to a space, and what follows it.
+/// Parses a number that ends with a space. Also returns the remaining bytes.
 fn number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let end = bytes.iter().position(|byte| !byte.is_ascii_digit())?;
     if end == 0 || bytes[end] != b' ' {

@@ -10,7 +10,7 @@ use crate::client::{ClientId, Clients, Load};
 use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
 const LOOK: Duration = Duration::from_millis(10);
-/// A poll cannot wait for less: from here on the next message is waited for awake.
+/// The shortest timeout of a poll. For shorter waits the load spins.
 const POLL_MIN: Duration = Duration::from_millis(1);
 /// A message that has not arrived this long after the last one counts as lost.
 const QUIET_MAX: Duration = Duration::from_secs(3);
@@ -40,14 +40,14 @@ pub struct Chat {
     next_from: usize,
     latency: Latency,
     delivered: u64,
-    /// All that came, measured or not, and when the last did.
+    /// The number of received messages, measured or not, and the time of the last one.
     came: u64,
     came_at: Duration,
     stopped: bool,
 }
 
 impl Chat {
-    /// Has `count` clients, an even number, write messages of about `bytes` bytes.
+    /// A load of `count` clients, an even number, that send messages of about `bytes` bytes.
     #[must_use]
     pub fn new(scene: LoadParameters, count: usize, pace: Pace, bytes: usize) -> Self {
         let (count, run) = (count - count % 2, RunId::new());
@@ -71,7 +71,7 @@ impl Chat {
         }
     }
 
-    /// Has them write to each other through a component with this domain.
+    /// Routes all messages through the component with this domain.
     pub(crate) fn through(mut self, domain: &str, bytes: usize) -> Self {
         let accounts = &self.scene.settings.accounts;
         let to = |id: usize| format!("{}@{domain}", accounts.account(id ^ 1).name);

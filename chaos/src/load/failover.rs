@@ -39,8 +39,7 @@ struct FailoverPhase {
 }
 
 impl Failover {
-    /// Logs all clients in, warms up, kills the node, continues for the duration of the scene, and waits for missing
-    /// messages.
+    /// Logs all clients in, warms up, kills the node, continues for the configured time, and waits for missing messages.
     ///
     /// # Errors The engine cannot be created.
     pub fn run(&self, scene: &LoadParameters, targets: &Targets) -> anyhow::Result<Report> {

@@ -14,28 +14,28 @@ use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
 const PRESENCE: &[u8] = b"<presence/>";
 const LOOK: Duration = Duration::from_millis(10);
-/// After the n-th failure a client waits n times as long before it tries again, n at most 10.
+/// The backoff step. After n failures a client waits n steps, at most 10.
 const RETRY: Duration = Duration::from_millis(100);
-/// How often a client tries before it gives up: together two minutes.
+/// The number of attempts before a client gives up, about two minutes in total.
 const ATTEMPTS_MAX: u8 = 130;
 
 /// The present task of the sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// Come, and stay.
+    /// Log in and stay connected.
     Hold,
-    /// Write to each other, too.
+    /// Also exchange messages.
     Talk,
-    /// Nothing more.
+    /// Stop the load.
     End,
 }
 
 /// The current counts of the sessions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Status {
-    /// Clients there are.
+    /// The number of clients.
     pub clients: usize,
-    /// Sessions that have been there.
+    /// Clients that have logged in at least once.
     pub came: usize,
     /// Sessions that are connected now.
     pub connected: usize,
@@ -53,7 +53,7 @@ pub struct Status {
     pub why: Option<String>,
     /// Messages sent.
     pub sent: u64,
-    /// Messages that came, each counted once.
+    /// Received messages, without duplicates.
     pub delivered: u64,
 }
 
@@ -141,7 +141,7 @@ impl HeldSessions {
         }
     }
 
-    /// How things stand.
+    /// The current counts.
     #[must_use]
     pub fn status(&self) -> &Status {
         &self.status
@@ -157,7 +157,7 @@ impl HeldSessions {
         faults
     }
 
-    /// From sending to receiving.
+    /// The latency of messages.
     #[must_use]
     pub fn latency(&self) -> &Latency {
         &self.latency
@@ -189,7 +189,7 @@ impl HeldSessions {
         }
     }
 
-    /// A client is connected again, or for the first time. Returns where it was before.
+    /// Marks a client as connected. Returns its previous state.
     fn up(&mut self, id: ClientId) -> MemberState {
         let member = &mut self.members[id];
         if std::mem::take(&mut member.opening) {

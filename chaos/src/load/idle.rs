@@ -9,10 +9,10 @@ use crate::client::{ClientId, Clients, Load};
 use crate::measure::Memory;
 
 const LOOK: Duration = Duration::from_millis(100);
-/// Memory that has not become less for so long is what a server keeps.
+/// Memory counts as settled when it has not fallen for this time.
 const SETTLED: Duration = Duration::from_millis(2500);
 const SETTLED_MAX: Duration = Duration::from_secs(15);
-/// Less by fewer KiB than this is not less.
+/// A decrease of fewer KiB is ignored.
 const NOTHING: u64 = 64;
 
 /// N sessions, available, silent.
@@ -33,7 +33,7 @@ struct MemorySettling {
 }
 
 impl MemorySettling {
-    /// Looks once more; whether that was enough.
+    /// Adds a sample. Returns whether the memory has settled.
     fn look(&mut self, now: Duration, memory: Memory) -> bool {
         let begun = *self.begun.get_or_insert(now);
         if now == begun || memory.rss_kib + NOTHING < self.least.rss_kib {

@@ -1,4 +1,4 @@
-//! Loads: what clients do while a server is measured.
+//! Loads: the behaviour of clients while a server is measured.
 
 mod archive;
 pub(crate) mod body;

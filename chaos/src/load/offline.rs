@@ -10,12 +10,12 @@ use crate::client::{ClientId, Clients, Load};
 use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
 const LOOK: Duration = Duration::from_millis(10);
-/// A server that uses less than this in a look of `REST` has nothing left to do.
+/// A server is idle if it uses less CPU time than this in one sampling interval.
 const REST_CPU: Duration = Duration::from_millis(20);
 const REST: Duration = Duration::from_millis(500);
 const REST_MAX: Duration = Duration::from_secs(20);
 const QUIET_MAX: Duration = Duration::from_secs(10);
-/// Senders have this many questions open: an answer means that all before it was handled.
+/// A sender splits its messages into this number of chunks. A ping after each chunk confirms that it was handled.
 const AHEAD: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub struct Offline {
 }
 
 impl Offline {
-    /// Has `pairs` senders write `each` messages of about `bytes` bytes to receivers who come later.
+    /// A load of `pairs` senders. Each sends `each` messages of about `bytes` bytes to a receiver that logs in later.
     #[must_use]
     pub fn new(scene: LoadParameters, pairs: usize, each: u64, bytes: usize) -> Self {
         let run = RunId::new();
@@ -113,7 +113,7 @@ impl Offline {
         self.looked = (now, self.busy);
     }
 
-    /// Sends what may be in progress, with a question behind every tenth of a sender's share.
+    /// Sends the next chunk of a sender's messages, followed by a ping.
     fn say(&mut self, pair: usize, clients: &mut Clients) {
         let now = clients.now();
         let share = self.each.div_ceil(u64::from(AHEAD)).max(1);
@@ -129,7 +129,7 @@ impl Offline {
         clients.send(2 * pair, ping.as_bytes());
     }
 
-    /// Whether the server has nothing left to do, as far as its use of time tells.
+    /// Whether the server is idle, judged by its CPU time.
     fn rests(&mut self, now: Duration) -> bool {
         if now < self.looked.0 + REST {
             return false;

@@ -13,7 +13,7 @@ use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
 const LOOK: Duration = Duration::from_millis(10);
 const QUIET_MAX: Duration = Duration::from_secs(3);
-/// How long all may take to become each other's contacts.
+/// The time limit for all subscriptions to be approved.
 const BEFRIEND_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub struct Groups {
     members: usize,
     gather: RampUp,
     groups: Vec<Group>,
-    /// How many contacts each has still to win; none is known before its roster is.
+    /// The number of subscriptions that each client still needs. `None` until its roster has arrived.
     wanted: Vec<Option<usize>>,
     orders: Vec<SequenceChecker>,
     run: RunId,
@@ -44,7 +44,7 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Has `groups` groups of `members` each, in each of which one after the other changes its presence.
+    /// A load of `groups` groups with `members` clients each. The members of a group change their presence in turn.
     #[must_use]
     pub fn new(scene: LoadParameters, groups: usize, members: usize) -> Self {
         let (count, run) = (groups * members, RunId::new());
@@ -92,7 +92,7 @@ impl Groups {
         (first..first + self.members).filter(move |other| *other != id)
     }
 
-    /// Wins those that are not in the roster yet.
+    /// Subscribes to all other members, unless the roster has them already.
     fn befriend(&mut self, id: ClientId, roster: &[u8], clients: &mut Clients) {
         let friends = find_iter(roster, "'both'").count() + find_iter(roster, "\"both\"").count();
         let missing = (self.members - 1).saturating_sub(friends);

@@ -7,7 +7,7 @@ use crate::client::{ClientId, Clients};
 
 /// How long all logins together may take without any progress.
 const STALL_MAX: Duration = Duration::from_secs(60);
-/// The number of failures that ends a run. A server that refuses all clients is not asked without end.
+/// The number of failed logins that ends a run.
 const FAILED_MAX: u64 = 1_000;
 
 /// The logins of a run.
@@ -44,12 +44,12 @@ impl RampUp {
         }
     }
 
-    /// Whether any was opened.
+    /// Whether the first login has started.
     pub(super) fn has_begun(&self) -> bool {
         self.begun
     }
 
-    /// Opens as many as may be in progress.
+    /// Starts logins up to the concurrency limit.
     pub(super) fn tick(&mut self, clients: &mut Clients) {
         if !std::mem::replace(&mut self.begun, true) {
             self.progress_at = clients.now();
@@ -80,7 +80,7 @@ impl RampUp {
         self.waiting.is_empty() && self.in_flight == 0
     }
 
-    /// Whether there is nothing more to hope for.
+    /// Whether too many logins have failed, or the logins make no progress.
     pub(super) fn is_hopeless(&self, now: Duration) -> bool {
         self.failed > FAILED_MAX.min(self.total as u64 / 10)
             || (!self.is_done() && now.saturating_sub(self.progress_at) > STALL_MAX)

@@ -19,7 +19,7 @@ impl Register {
         Self { gather: RampUp::new(count, scene.concurrency), close: Vec::new() }
     }
 
-    /// How it went.
+    /// The result of the run.
     #[must_use]
     pub fn report(&self) -> Report {
         Report {

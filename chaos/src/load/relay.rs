@@ -17,7 +17,7 @@ use crate::client::{Accounts, attribute};
 const READ_BYTES: usize = 64 * 1024;
 const LOG_IN_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// A relay at work. Dropping it closes its connection.
+/// A running relay. Dropping it closes its connection.
 pub(crate) struct Relay {
     stream: TcpStream,
     thread: Option<JoinHandle<()>>,
@@ -93,7 +93,7 @@ fn read(stream: &mut TcpStream, framer: &mut Framer) -> anyhow::Result<Vec<Vec<u
     Ok(frames)
 }
 
-/// Hands a message on, and answers requests.
+/// Relays a message, or answers an IQ request.
 fn answer(stanza: &[u8], domain: &str, accounts: &Accounts, out: &mut Vec<u8>) {
     let [Some(from), Some(to)] = ["from", "to"].map(|name| attribute(stanza, name)) else { return };
     let (id, kind) = (attribute(stanza, "id").unwrap_or_default(), attribute(stanza, "type"));

@@ -22,7 +22,7 @@ pub struct LoadParameters {
 /// The figures of a run. A figure that a load does not measure is absent.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
-    /// Which load.
+    /// The name of the load.
     pub load: String,
     /// Clients that were logged in.
     pub clients: usize,
@@ -48,9 +48,9 @@ pub struct Report {
     pub stored_bytes: Option<f64>,
     /// CPU time of the generator for one unit, in microseconds.
     pub own_cpu_us: f64,
-    /// CPU time of the server in one second of the clock, as a part of one core.
+    /// The average number of cores that the server used.
     pub server_cores: f64,
-    /// From before a unit to after it, in milliseconds.
+    /// The latency of a unit, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency_ms: Option<Percentiles>,
     /// From when a connection broke until its session was resumed, in milliseconds.
@@ -79,7 +79,7 @@ pub struct Report {
     /// Memory for one session, in KiB of the proportional set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pss_kib_per_session: Option<f64>,
-    /// The part of the TLS handshakes that went on with an earlier session.
+    /// The share of TLS handshakes that resumed a session.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_resumed: Option<f64>,
     /// Clients that failed.

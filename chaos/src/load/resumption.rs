@@ -29,7 +29,7 @@ impl ResumableSession {
         self.unacked.push_back(stanza.into());
     }
 
-    /// An element came that may be an acknowledgement.
+    /// Handles an element that may be an acknowledgement.
     pub(super) fn handle_sm_element(&mut self, word: &[u8]) {
         if word.starts_with(b"<a")
             && let Some(h) = attribute(word, "h").and_then(|h| h.parse().ok())
@@ -38,7 +38,7 @@ impl ResumableSession {
         }
     }
 
-    /// The server has handled so many.
+    /// Removes the stanzas that `h` acknowledges.
     pub(super) fn acked(&mut self, h: u32) {
         let open = self.sent.wrapping_sub(h) as usize;
         // An acknowledgement of stanzas that were never sent is ignored.

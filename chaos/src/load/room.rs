@@ -13,7 +13,7 @@ use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
 const LOOK: Duration = Duration::from_millis(10);
 const QUIET_MAX: Duration = Duration::from_secs(3);
-/// How long everybody together may take to come in.
+/// The time limit for all clients to enter their rooms.
 const ENTER_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -121,7 +121,7 @@ impl Rooms {
         clients.send(id, stanza.as_bytes());
     }
 
-    /// The first occupant opens the room as it is (XEP-0045 §10.1.2); the others follow.
+    /// The first occupant accepts the default configuration (XEP-0045 §10.1.2). Then the others enter.
     fn entered(&mut self, id: ClientId, clients: &mut Clients) {
         self.places[id] = Entry::Inside;
         self.inside += 1;
@@ -159,7 +159,7 @@ impl Rooms {
         }
         let room = &mut self.rooms[id / self.occupants];
         room.came += 1;
-        // All copies of the oldest are there: the next may go.
+        // The next message is sent when all occupants have received the oldest one.
         if !self.stopped
             && room.came >= (room.sent + 1).saturating_sub(self.window_size) * self.occupants as u64
         {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{LoadParameters, Report};
 use crate::measure::{Processes, own_cpu};
 
-/// A window of time, and what the server and the generator used in it.
+/// The measurement period, with the CPU time that the server and the generator used in it.
 pub(super) struct Window {
     server: Processes,
     open_at: Duration,
@@ -22,7 +22,7 @@ impl Window {
         Self { server: scene.server.clone(), open_at, close_at, opened: None, used: None }
     }
 
-    /// Whether what happens now is measured.
+    /// Whether the measurement is running.
     pub(super) fn is_open(&self) -> bool {
         self.opened.is_some() && self.used.is_none()
     }
@@ -32,7 +32,7 @@ impl Window {
         self.used.is_some()
     }
 
-    /// Opens and closes it in time.
+    /// Starts or ends the measurement when it is due.
     pub(super) fn tick(&mut self, now: Duration) {
         if self.opened.is_none() && now >= self.open_at {
             self.opened = Some((now, self.server.cpu(), own_cpu()));
@@ -48,13 +48,13 @@ impl Window {
         }
     }
 
-    /// Ends it before its time.
+    /// Ends the measurement early.
     pub(super) fn close(&mut self, now: Duration) {
         self.close_at = now;
         self.tick(now);
     }
 
-    /// Fills in what follows from the time used and the units of work done.
+    /// Computes the rates and CPU costs of the report.
     pub(super) fn fill(&self, report: &mut Report, units: u64) {
         let (seconds, server, own) = self.used.unwrap_or_default();
         let each = |used: Duration| used.as_secs_f64() * 1e6 / (units.max(1) as f64);

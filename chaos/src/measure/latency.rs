@@ -10,7 +10,7 @@ const MICROS_MAX: u64 = 60_000_000;
 /// A distribution of times.
 pub struct Latency(Histogram<u32>);
 
-/// Its usual points, in milliseconds.
+/// Percentiles of a distribution, in milliseconds.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Percentiles {
     /// Half were faster.
@@ -41,7 +41,7 @@ impl Latency {
         self.0.saturating_record(u64::try_from(time.as_micros()).unwrap_or(MICROS_MAX).max(1));
     }
 
-    /// Adds what another has recorded.
+    /// Merges the recorded values of another distribution.
     pub fn add_recorded(&mut self, recorded: &[(u64, u64)]) {
         for (micros, count) in recorded {
             self.0.saturating_record_n(*micros, u32::try_from(*count).unwrap_or(u32::MAX));
@@ -55,7 +55,7 @@ impl Latency {
         recorded.map(|step| (step.value_iterated_to(), step.count_at_value().into())).collect()
     }
 
-    /// Its points.
+    /// The percentiles.
     #[must_use]
     pub fn percentiles(&self) -> Percentiles {
         let at = |quantile| self.0.value_at_quantile(quantile) as f64 / 1000.0;

@@ -23,7 +23,7 @@ pub struct SequenceChecker {
 }
 
 impl SequenceChecker {
-    /// Sees a number. Returns whether it is new.
+    /// Records a sequence number. Returns whether it is new.
     pub fn see(&mut self, number: u64) -> bool {
         if number >= self.next {
             self.missing.extend(self.next..number);

@@ -32,12 +32,12 @@ pub(super) struct FleetResults {
     pub(super) faults: SequenceErrors,
     pub(super) latency: Latency,
     pub(super) away: Latency,
-    /// Parts that did not say.
+    /// Generators that sent no final report.
     pub(super) silent: usize,
 }
 
 impl Fleet {
-    /// Starts a process for each part.
+    /// Starts a process for each generator.
     pub(super) fn start(parts: &[Generator]) -> anyhow::Result<Self> {
         let program = std::env::current_exe()?;
         let mut fleet = Self { parts: Vec::new() };
@@ -66,7 +66,7 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// Tells every part what to do from now on.
+    /// Sends the next phase to all generators.
     pub(super) fn say(&mut self, phase: Phase) -> anyhow::Result<()> {
         let line = format!("{}\n", serde_json::to_string(&phase)?);
         for part in &mut self.parts {
@@ -77,7 +77,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// How things stand, all parts together.
+    /// The sum of the counts of all generators.
     pub(super) fn status(&mut self) -> anyhow::Result<Status> {
         let mut all = Status::default();
         for part in &mut self.parts {
@@ -106,7 +106,7 @@ impl Fleet {
         self.parts.iter().map(|part| part.child.id()).collect()
     }
 
-    /// Ends all parts and collects their results.
+    /// Ends all generators and collects their results.
     pub(super) fn end(mut self) -> anyhow::Result<FleetResults> {
         self.say(Phase::End)?;
         let mut found = FleetResults::default();
@@ -137,7 +137,7 @@ impl Fleet {
 impl Drop for Fleet {
     fn drop(&mut self) {
         for part in &mut self.parts {
-            // A part whose standard input is closed ends by itself; what does not is ended.
+            // A generator ends when its standard input is closed. One that still runs is killed.
             part.say = None;
             if matches!(part.child.try_wait(), Ok(None)) {
                 let _ = part.child.kill();

@@ -56,7 +56,7 @@ pub(super) struct FinalFigures {
 }
 
 impl Generator {
-    /// The arguments that start another process of this program as this part.
+    /// The command line that starts this generator in another process.
     pub(super) fn arguments(&self) -> Vec<String> {
         let targets: Vec<String> = self.target.iter().map(ToString::to_string).collect();
         let pairs = [

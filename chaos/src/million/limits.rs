@@ -8,22 +8,22 @@ use rustix::process::{Resource, getrlimit};
 const NODE_FILES: usize = 400;
 /// Files that a generator needs besides its sessions.
 const PART_FILES: usize = 50;
-/// More than this one process is not asked to hold: one thread drives all of its clients.
+/// The maximum number of clients of a generator, which has only one thread.
 const PART_CLIENTS_MAX: usize = 60_000;
 const NODE_SESSIONS_MAX: usize = 400_000;
-/// So many nodes `muster up` starts at most.
+/// The maximum number of nodes that `muster up` starts.
 const NODES_MAX: usize = 64;
-/// Fewer than three do not survive a death with two copies.
+/// With three nodes, each slot still has a replica after one node has died.
 const NODES_MIN: usize = 3;
 /// KiB for each session of everything together, measured; see docs/performance.md.
 const SESSION_KIB: f64 = 20.0;
 /// KiB of a node before its first session.
 const NODE_KIB: usize = 40_000;
 
-/// So many sessions are many.
+/// From this number of sessions on, the backlog and the page cache are checked too.
 const MANY: usize = 100_000;
-/// With many, loopback must hold a packet for one of so many: the kernel asks thousands of silent clients in one moment
-/// whether they are there, and breaks the connection of one whose probe was dropped four times.
+/// The loopback backlog needs one packet for this number of sessions. The kernel sends thousands of keepalive probes at once, and
+/// closes a connection after four dropped probes.
 const PROBED_PART: usize = 8;
 
 /// How the sessions are divided.
@@ -41,12 +41,12 @@ pub(super) struct Machine {
     pub(super) processes: usize,
     pub(super) packets: usize,
     pub(super) free_kib: usize,
-    /// Memory that files do not keep either.
+    /// Free memory, without the page cache.
     pub(super) unused_kib: usize,
 }
 
 impl Machine {
-    /// This one.
+    /// Reads the limits of this machine.
     pub(super) fn this() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let number = |path: &str| read(path).trim().parse().unwrap_or(usize::MAX);
@@ -66,7 +66,7 @@ impl Machine {
         }
     }
 
-    /// How so many sessions are divided, such that they still have a place when one node is gone.
+    /// The numbers of nodes and generators. All sessions still fit after one node has died.
     pub(super) fn divide(&self, sessions: usize) -> SessionDistribution {
         let room = |files: usize, most: usize| self.files_of_process.saturating_sub(files).clamp(1, most);
         let node = room(NODE_FILES, NODE_SESSIONS_MAX);
@@ -110,8 +110,8 @@ impl Machine {
     }
 }
 
-/// Memory that is free, or would be without what files keep there. `MemAvailable` counts half of what sockets take of the
-/// kernel's memory as if it could be given back.
+/// Free memory including the page cache. `MemAvailable` is too high, because it counts half of the sockets' kernel memory as
+/// reclaimable.
 pub(super) fn free_kib() -> usize {
     ["MemFree", "Buffers", "Cached"].into_iter().map(meminfo).sum()
 }

@@ -25,17 +25,17 @@ use report::{Outcome, PeriodReport, ProcessMemory};
 
 const DOMAIN: &str = "localhost";
 const LOOK: Duration = Duration::from_secs(1);
-/// So much of what ended a connection is shown.
+/// The maximum number of characters that are shown of a disconnect reason.
 const WHY: usize = 80;
 const TELL_EVERY: u32 = 10;
-/// How long nothing may go forward before a run is given up.
+/// A run fails after this time without progress.
 const STALL_MAX: Duration = Duration::from_secs(180);
 /// A message that has not arrived this long after the last one counts as lost.
 const QUIET_MAX: Duration = Duration::from_secs(30);
-/// A node rests when it uses no more than this part of a core, and nodes do when all together do so for so many looks.
+/// The nodes are idle when each uses at most this share of a core on average, in several consecutive samples.
 const REST_CPU: f64 = 0.02;
 const REST_LOOKS: u32 = 3;
-/// Logins at the same time, of all generators together: so many that a node that wakes has some to do.
+/// Concurrent logins of all generators. The number is high, so that a node finds several logins each time it is scheduled.
 const CONCURRENCY: usize = 2_160;
 
 /// The number of sessions and the duration of a run.
@@ -53,16 +53,16 @@ pub struct Options {
     /// Nodes, instead of as many as the limits ask for
     #[arg(long)]
     nodes: Option<usize>,
-    /// Only look at the limits
+    /// Only check the limits
     #[arg(long)]
     check: bool,
-    /// Go on although a limit is too low
+    /// Continue although a limit is too low
     #[arg(long)]
     anyway: bool,
     /// The program of Muster
     #[arg(long, default_value = "target/release/muster")]
     muster: PathBuf,
-    /// The directory of everything that is started; made again
+    /// The working directory of the nodes; it is recreated
     #[arg(long, default_value = "var/million")]
     dir: PathBuf,
     /// The directory for million.json and million.md
@@ -70,7 +70,7 @@ pub struct Options {
     out: PathBuf,
 }
 
-/// Runs it.
+/// Runs the benchmark.
 ///
 /// # Errors
 /// A limit is too low, something cannot be started, or it was interrupted.
@@ -143,7 +143,7 @@ impl MillionRun<'_> {
         let mut fleet = Fleet::start(&self.parts(&nodes))?;
         let generators = Processes::new(fleet.pids());
         self.wait(&mut fleet, "log in", |status| {
-            // A generator that has not said anything yet has no clients.
+            // A generator that has not reported yet counts no clients.
             status.clients >= self.sessions && status.came + usize_of(status.gone) >= status.clients
         })?;
         outcome.log_in_seconds = began.elapsed().as_secs_f64();
@@ -198,7 +198,7 @@ impl MillionRun<'_> {
         (0..parts).map(part).collect()
     }
 
-    /// Looks until it is done, tells how it goes, and gives up when nothing moves any more.
+    /// Polls the generators until `done` holds, and prints the progress. Fails if the run makes no progress.
     fn wait(
         &self,
         fleet: &mut Fleet,
@@ -265,7 +265,7 @@ impl MillionRun<'_> {
     }
 }
 
-/// Waits until the nodes rest: when the last one is ready, some still agree on their view and make second copies.
+/// Waits until the nodes are idle. Ready nodes may still be agreeing on a view and building replicas.
 fn rest(nodes: &Nodes) -> anyhow::Result<()> {
     let (servers, began) = (Processes::new(nodes.pids.clone()), Instant::now());
     let (mut busy, mut looks) = (servers.cpu(), 0);

@@ -110,7 +110,7 @@ impl Outcome {
         self.silent_generators = found.silent;
     }
 
-    /// For people.
+    /// The results as Markdown.
     pub(super) fn text(&self) -> String {
         let mut text = String::new();
         let each = |after: u64, before: u64| (after as f64 - before as f64) / self.came.max(1) as f64;

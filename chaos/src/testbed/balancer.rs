@@ -26,10 +26,10 @@ pub struct Balancer {
 }
 
 impl Balancer {
-    /// Listens at a free port. The gate leads nowhere yet.
+    /// Listens at a free port. The balancer has no nodes yet.
     ///
     /// # Errors
-    /// The system refuses.
+    /// A system call fails.
     pub fn open() -> anyhow::Result<Self> {
         let listener = Listener::bind((Ipv4Addr::LOCALHOST, 0))?;
         listener.set_nonblocking(true)?;
@@ -51,9 +51,9 @@ impl Balancer {
         Ok(Self { address, nodes, flow, opened, thread: Some(thread), end: Some(end) })
     }
 
-    /// Leads to these nodes from now on.
+    /// Forwards new connections to these nodes.
     pub fn lead_to(&self, nodes: Vec<SocketAddr>) {
-        *self.nodes.lock().expect("nobody panics with it") = nodes;
+        *self.nodes.lock().expect("the lock is not poisoned") = nodes;
     }
 
     /// Changes both directions of all connections.
@@ -64,7 +64,7 @@ impl Balancer {
     /// When connections were opened.
     #[must_use]
     pub fn opened(&self) -> Vec<Instant> {
-        self.opened.lock().expect("nobody panics with it").clone()
+        self.opened.lock().expect("the lock is not poisoned").clone()
     }
 }
 
@@ -87,14 +87,14 @@ async fn serve(
     let mut turn = 0;
     loop {
         let Ok((near, _)) = listener.accept().await else { continue };
-        opened.lock().expect("nobody panics with it").push(Instant::now());
-        let nodes = nodes.lock().expect("nobody panics with it").clone();
+        opened.lock().expect("the lock is not poisoned").push(Instant::now());
+        let nodes = nodes.lock().expect("the lock is not poisoned").clone();
         turn += 1;
         tokio::spawn(join(near, nodes, turn, flows.clone()));
     }
 }
 
-/// Joins a connection with one to the first node in turn that accepts it.
+/// Proxies a connection to the next node that accepts it, round-robin.
 async fn join(near: TcpStream, nodes: Vec<SocketAddr>, turn: usize, mut flows: watch::Receiver<LinkState>) {
     if passage(&mut flows).await.is_none() {
         return;
@@ -111,7 +111,7 @@ async fn join(near: TcpStream, nodes: Vec<SocketAddr>, turn: usize, mut flows: w
     }
 }
 
-/// Waits until bytes may pass, and says by how much they are late.
+/// Waits until the link is not held, and returns its delay.
 async fn passage(flows: &mut watch::Receiver<LinkState>) -> Option<Duration> {
     match *flows.wait_for(|flow| *flow != LinkState::Held).await.ok()? {
         LinkState::Slow(late) => Some(late),
@@ -127,7 +127,7 @@ async fn pass(
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         let Ok(length @ 1..) = input.read(&mut chunk).await else {
-            // The end of a connection does not pass a black hole either.
+            // A held link also delays the end of a connection.
             passage(&mut flows).await;
             return;
         };

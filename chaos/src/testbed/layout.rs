@@ -19,9 +19,9 @@ const LINK: usize = 52;
 const GOSSIP: usize = 53;
 const HTTP: usize = 58;
 const SERVER: usize = 7;
-/// A range of ports that no default of ours lies in.
+/// A range that contains no default port of Muster.
 const PORTS: std::ops::Range<usize> = 24_001..26_000;
-/// A node that is asked to end may take so long to hand over.
+/// The time limit for the handover of a stopping node.
 const DRAIN_SECONDS_MAX: i64 = 20;
 
 /// The kind of store.
@@ -46,7 +46,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Has everything written, for all nodes that there may ever be.
+    /// Writes the files of all nodes, including the spare ones.
     pub(super) fn write(order: &TestbedConfig) -> anyhow::Result<Self> {
         let count = order.nodes + order.spare;
         fs::create_dir_all(&order.folder)?;
@@ -79,7 +79,7 @@ impl Layout {
         self.count
     }
 
-    /// Turns each configuration to our wires and our store.
+    /// Changes each configuration to use the proxies and the store of the testbed.
     pub(super) fn configure(&self, storage: Option<&Table>) -> anyhow::Result<()> {
         let seeds: Vec<_> =
             self.ends().iter().map(|ends| Value::String(ends.gossip_shown.to_string())).collect();
@@ -156,8 +156,8 @@ fn set(file: &mut Table, section: &str, key: &str, value: Value) {
     }
 }
 
-/// A first port from which on all that the nodes need are free. Where it is looked for first differs from process to process,
-/// so that two that begin at once do not take the same.
+/// The start of a free range of ports. The search begins at an offset from the process id, so concurrent runs choose different
+/// ranges.
 fn free_range(nodes: usize) -> anyhow::Result<usize> {
     const STEP: usize = 150;
     let span = nodes * PORTS_PER_NODE + 60;

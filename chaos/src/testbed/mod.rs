@@ -32,7 +32,7 @@ use crate::client::Accounts;
 pub const DOMAIN: &str = "chaos.localhost";
 /// The domain of a second cluster that federates with the first.
 pub const FAR_DOMAIN: &str = "far.localhost";
-/// How long a node may take until clients may be sent to it.
+/// The time limit for a node to become ready.
 const READY_TIME_MAX: Duration = Duration::from_secs(90);
 
 /// The configuration of a [`Testbed`].
@@ -42,13 +42,13 @@ pub struct TestbedConfig {
     pub muster: PathBuf,
     /// Another build of it, for upgrades.
     pub other: Option<PathBuf>,
-    /// Everything is made in it.
+    /// The directory for all files of the cluster.
     pub folder: PathBuf,
     /// Nodes that run from the beginning.
     pub nodes: usize,
     /// Nodes that may be added later.
     pub spare: usize,
-    /// Where things are kept.
+    /// The kind of store.
     pub store: Store,
     /// Environment of every node.
     pub environment: Vec<(String, String)>,
@@ -63,7 +63,7 @@ pub struct TestbedConfig {
 pub struct Peer {
     /// Its domain.
     pub domain: &'static str,
-    /// Its gate.
+    /// The address of its load balancer.
     pub address: std::net::SocketAddr,
     /// The directory of a cluster whose certificate authority this one uses as well.
     pub authority: Option<PathBuf>,
@@ -74,13 +74,13 @@ pub trait StoreServer: Send {
     /// Kills the process.
     ///
     /// # Errors
-    /// The system refuses.
+    /// A system call fails.
     fn kill(&mut self) -> anyhow::Result<()>;
 
     /// Suspends the process.
     ///
     /// # Errors
-    /// The system refuses.
+    /// A system call fails.
     fn pause(&mut self) -> anyhow::Result<()>;
 
     /// Continues or starts the process, and waits until it answers.
@@ -116,9 +116,9 @@ pub struct Testbed {
     pub network: Network,
     /// The server of its store, if there is one.
     pub server: Option<Box<dyn StoreServer>>,
-    /// Its own store, if that is several.
+    /// The Redis servers and their sentinels, if the store uses Sentinel.
     pub sentinels: Option<Sentinels>,
-    /// Where the other cluster connects, if there is one.
+    /// The load balancer for connections from the other cluster, if there is one.
     pub gate: Option<Balancer>,
     layout: Layout,
 }
@@ -184,10 +184,10 @@ impl Testbed {
         Ok(())
     }
 
-    /// Ends a node as a crash does.
+    /// Kills a node (SIGKILL).
     ///
     /// # Errors
-    /// The system does not do it.
+    /// A system call fails.
     pub fn kill_node(&mut self, number: usize) -> anyhow::Result<()> {
         self.network.process(number, None);
         self.nodes[number].kill()
@@ -209,7 +209,7 @@ impl Testbed {
         self.network.set(other, one, flow);
     }
 
-    /// Sets all wires between a node and the others.
+    /// Sets the state of all links between a node and the others.
     pub fn around(&self, node: usize, flow: LinkState) {
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
             self.between(node, other, flow);
@@ -222,10 +222,10 @@ impl Testbed {
         (0..self.nodes.len()).filter(|number| self.nodes[*number].run() == ProcessState::Running).collect()
     }
 
-    /// Waits until nodes say that clients may be sent to them.
+    /// Waits until these nodes are ready.
     ///
     /// # Errors
-    /// One does not, or has ended.
+    /// A node is not ready in time, or has ended.
     pub fn wait_until_ready(&mut self, which: &[usize]) -> anyhow::Result<()> {
         let deadline = Instant::now() + READY_TIME_MAX;
         for number in which {
@@ -253,7 +253,7 @@ impl Testbed {
         (0..self.nodes.len()).map(|number| self.layout.server(number)).collect()
     }
 
-    /// Withdraws everything that was done to it: wires are open, processes run.
+    /// Removes all faults: opens all links, and continues or starts all processes.
     ///
     /// # Errors
     /// Something does not start.
@@ -313,20 +313,20 @@ impl Testbed {
         views.windows(2).any(|pair| pair[0] != pair[1]).then(|| "nodes act by different views".to_owned())
     }
 
-    /// All that nodes say they wrote, by their logs, in the order in which they did.
+    /// The commits in the logs of all nodes, in order of time.
     #[must_use]
     pub fn written(&self) -> Vec<Commit> {
         let logs = self.nodes.iter().map(|node| std::fs::read_to_string(node.log()).unwrap_or_default());
         writes::read(logs.enumerate())
     }
 
-    /// A look at each node, for other threads.
+    /// A status client for each node, for other threads.
     #[must_use]
     pub fn observers(&self) -> Vec<StatusClient> {
         self.nodes.iter().map(|node| node.observer.clone()).collect()
     }
 
-    /// The directory of everything.
+    /// The directory for all files of the cluster.
     #[must_use]
     pub fn folder(&self) -> &Path {
         &self.layout.folder

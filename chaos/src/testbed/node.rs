@@ -18,7 +18,7 @@ pub enum ProcessState {
     Running,
     /// The process is suspended (SIGSTOP).
     Paused,
-    /// There is none.
+    /// The node has no process.
     Ended,
 }
 
@@ -46,7 +46,7 @@ pub struct Node {
 impl Node {
     /// Starts its process.
     pub(super) fn start(&mut self) -> anyhow::Result<u32> {
-        // A shell turns SIGXFSZ into an error of the write, and then becomes the node.
+        // The shell ignores SIGXFSZ, so that writes fail instead of killing the node. Then it executes the node.
         let mut command = Command::new("sh");
         command.args(["-c", "trap '' XFSZ; exec \"$0\" serve --config \"$1\""]).arg(&self.program);
         command.arg(&self.config).envs(self.environment.iter().cloned());
@@ -71,10 +71,10 @@ impl Node {
         process.stop(most).with_context(|| self.name.clone())
     }
 
-    /// Stops its process in the middle of whatever it does (SIGSTOP).
+    /// Suspends the process (SIGSTOP).
     ///
     /// # Errors
-    /// The system does not do it.
+    /// A system call fails.
     pub fn pause(&mut self) -> anyhow::Result<()> {
         if let Some(process) = &mut self.process {
             process.signal(Signal::STOP)?;
@@ -83,10 +83,10 @@ impl Node {
         Ok(())
     }
 
-    /// Lets it go on (SIGCONT).
+    /// Continues the process (SIGCONT).
     ///
     /// # Errors
-    /// The system does not do it.
+    /// A system call fails.
     pub fn resume(&mut self) -> anyhow::Result<()> {
         if let (Some(process), true) = (&mut self.process, self.paused) {
             process.signal(Signal::CONT)?;
@@ -98,7 +98,7 @@ impl Node {
     /// Bounds the size of every file that its process writes (setrlimit(2)).
     ///
     /// # Errors
-    /// The system does not do it.
+    /// A system call fails.
     pub fn limit_files(&mut self, bytes_max: Option<u64>) -> anyhow::Result<()> {
         self.process.as_ref().map_or(Ok(()), |process| process.limit_files(bytes_max))
     }
@@ -110,7 +110,7 @@ impl Node {
         }
     }
 
-    /// How its process is.
+    /// The state of the process.
     #[must_use]
     pub fn run(&self) -> ProcessState {
         match (&self.process, self.paused) {
@@ -134,7 +134,7 @@ impl Node {
     /// Moves everything to the other nodes, as `muster node drain` does.
     ///
     /// # Errors
-    /// It does not, in time.
+    /// The command fails or times out.
     pub fn drain(&self) -> anyhow::Result<()> {
         let mut command = Command::new(&self.program);
         let done = command.args(["node", "drain", "--config"]).arg(&self.config).output()?;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
-/// A process of ours. Dropping it kills it.
+/// A child process. Dropping it kills it.
 pub(super) struct Process(Child);
 
 impl Process {

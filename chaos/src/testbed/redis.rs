@@ -15,7 +15,7 @@ use super::process::{Command, Process};
 const START_TIME_MAX: Duration = Duration::from_secs(20);
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// A replica asks for a copy of everything seldom, and then at once.
+/// The settings of a server. A full synchronisation of a replica starts without delay.
 const SERVER: &str = "appendonly yes\nappendfsync everysec\nsave \"\"\nrepl-diskless-sync-delay 0\n";
 
 /// A redis-server.
@@ -31,12 +31,12 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Starts one that keeps things, with these lines in its configuration.
+    /// Starts a data server with these additional settings.
     pub(super) fn start(folder: &Path, name: &str, settings: &str) -> anyhow::Result<Self> {
         Self::new(folder, name, &format!("{SERVER}{settings}"), false)
     }
 
-    /// Starts one that watches others.
+    /// Starts a sentinel.
     pub(super) fn sentinel(folder: &Path, name: &str, settings: &str) -> anyhow::Result<Self> {
         Self::new(folder, name, settings, true)
     }
@@ -54,7 +54,7 @@ impl Redis {
         Ok(redis)
     }
 
-    /// The configuration of nodes that keep everything in this server.
+    /// The `[storage]` section for nodes that use this server.
     pub(super) fn storage(&self) -> Table {
         let mut storage = Table::new();
         storage.insert("kind".into(), Value::String("redis".into()));
@@ -62,28 +62,28 @@ impl Redis {
         storage
     }
 
-    /// Ends it as a crash does.
+    /// Kills the server (SIGKILL).
     ///
     /// # Errors
-    /// The system does not do it.
+    /// A system call fails.
     pub fn kill(&mut self) -> anyhow::Result<()> {
         self.paused = false;
         self.process.take().map_or(Ok(()), |mut process| process.kill())
     }
 
-    /// Stops it in the middle of whatever it does.
+    /// Suspends the server (SIGSTOP).
     ///
     /// # Errors
-    /// The system does not do it.
+    /// A system call fails.
     pub fn pause(&mut self) -> anyhow::Result<()> {
         self.paused = true;
         self.process.as_mut().map_or(Ok(()), |process| process.signal(Signal::STOP))
     }
 
-    /// Lets it go on, or starts it again, and waits until it answers.
+    /// Continues or restarts the server, and waits until it answers.
     ///
     /// # Errors
-    /// It does not.
+    /// The server does not answer in time.
     pub fn heal(&mut self) -> anyhow::Result<()> {
         if let (Some(process), true) = (&mut self.process, self.paused) {
             self.paused = false;
@@ -105,7 +105,7 @@ impl Redis {
         Ok(())
     }
 
-    /// Asks it something whose answer is one text, by a connection of its own.
+    /// Sends a command on a new connection, and returns its reply as text.
     ///
     /// # Errors
     /// It does not answer in time, or refuses.

@@ -11,7 +11,7 @@ use super::Redis;
 /// The name of the group in the sentinels' configuration.
 const NAME: &str = "chaos";
 const WATCHERS: usize = 3;
-/// How long they may take until they know each other and both servers.
+/// The time limit for the sentinels to discover each other and both servers.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// A master, its replica and their sentinels.
@@ -23,9 +23,9 @@ pub struct Sentinels {
 /// The number of writes that a server has received.
 #[derive(Clone, Copy, Debug)]
 pub struct WriteCount {
-    /// Scripts, which is what nodes write by.
+    /// The number of script calls. Nodes write only through scripts.
     pub scripts: u64,
-    /// Bytes of what replicas are told.
+    /// The replication offset in bytes.
     pub bytes: u64,
 }
 
@@ -95,7 +95,7 @@ impl Sentinels {
         })
     }
 
-    /// Stops the replica, and has the master give it up: what the master answers from now on is nowhere else.
+    /// Suspends the replica and closes its replication link. Later writes exist only on the master.
     ///
     /// # Errors
     /// The system, or the master, does not do it.
@@ -105,7 +105,7 @@ impl Sentinels {
         self.servers[master].ask("CLIENT KILL TYPE replica").map(drop)
     }
 
-    /// How much a master has changed so far.
+    /// The writes that a master has executed so far.
     ///
     /// # Errors
     /// It does not answer.
@@ -120,7 +120,7 @@ impl Sentinels {
         Ok(WriteCount { scripts, bytes: server.fact("replication", "master_repl_offset:")?.parse()? })
     }
 
-    /// How many bytes a server had been told when it became the master.
+    /// The replication offset of a server at the time of its promotion.
     ///
     /// # Errors
     /// It does not answer.
@@ -129,23 +129,23 @@ impl Sentinels {
         next.checked_sub(1).context("it has always been the master")
     }
 
-    /// Ends a server as a crash does.
+    /// Kills a server (SIGKILL).
     ///
     /// # Errors
-    /// The system does not do it.
+    /// A system call fails.
     pub fn kill(&mut self, number: usize) -> anyhow::Result<()> {
         self.servers[number].kill()
     }
 
-    /// Stops a server in the middle of whatever it does.
+    /// Suspends a server (SIGSTOP).
     ///
     /// # Errors
-    /// The system does not do it.
+    /// A system call fails.
     pub fn pause(&mut self, number: usize) -> anyhow::Result<()> {
         self.servers[number].pause()
     }
 
-    /// Lets a server go on, or starts it again.
+    /// Continues or restarts a server.
     ///
     /// # Errors
     /// It does not answer then.
@@ -153,7 +153,7 @@ impl Sentinels {
         self.servers[number].heal()
     }
 
-    /// Lets both servers go on, or starts them again. Who of them is whose replica the sentinels see to.
+    /// Continues or restarts both servers. The sentinels assign their roles.
     ///
     /// # Errors
     /// One does not answer then.

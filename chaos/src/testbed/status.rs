@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::network::Pids;
 
-/// A node that answers later than this does not answer.
+/// The timeout of a request to a node.
 const ANSWER_TIME_MAX: Duration = Duration::from_millis(700);
 
 static AGENT: LazyLock<ureq::Agent> = LazyLock::new(|| {
@@ -21,14 +21,14 @@ static AGENT: LazyLock<ureq::Agent> = LazyLock::new(|| {
 /// The cluster as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// The epoch of the view that it acts by.
+    /// The epoch of the node's active view.
     pub epoch: u64,
     /// The epoch of the view that `nodes` shows.
     pub view_epoch: u64,
-    /// Slots on their way to it.
+    /// Slots that are being handed over to the node.
     #[serde(default)]
     pub slots_arriving: usize,
-    /// Slots on their way from it.
+    /// Slots that the node is handing over.
     #[serde(default)]
     pub slots_leaving: usize,
     /// All members.
@@ -47,7 +47,7 @@ pub struct MemberStatus {
 pub struct Member {
     /// Its name.
     pub node: String,
-    /// Which of its lives.
+    /// The incarnation, which changes with each start.
     pub incarnation: u64,
     /// Its state.
     pub state: String,
@@ -71,11 +71,11 @@ impl Metrics {
 /// Reads the status of one node, from any thread.
 #[derive(Clone, Debug)]
 pub struct StatusClient {
-    /// Which node.
+    /// The index of the node.
     pub(super) node: usize,
-    /// Where it answers about itself.
+    /// The address of the node's HTTP listener.
     pub(super) http: SocketAddr,
-    /// The file of the secret of its admin API, which it makes itself.
+    /// The file with the token of the admin API. The node creates it.
     pub(super) token: PathBuf,
     /// The processes of all nodes.
     pub(super) pids: Pids,
@@ -85,13 +85,13 @@ impl StatusClient {
     /// Its process.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
-        self.pids.lock().expect("nobody panics with it")[self.node]
+        self.pids.lock().expect("the lock is not poisoned")[self.node]
     }
 
-    /// Whether clients may be sent to it; if not, why.
+    /// Checks whether the node is ready.
     ///
     /// # Errors
-    /// What it says, or why it says nothing.
+    /// The node's reason, or the error of the request.
     pub fn readiness(&self) -> Result<(), String> {
         match AGENT.get(format!("http://{}/ready", self.http)).call() {
             Ok(answer) if answer.status().is_success() => Ok(()),

@@ -5,13 +5,13 @@ use serde::Serialize;
 /// A commit of an owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Commit {
-    /// When, as the machine's clock had it: all nodes have the same.
+    /// The time stamp in the log. All nodes share one clock.
     pub at: String,
-    /// By which node.
+    /// The index of the node.
     pub node: usize,
-    /// In which slot of which role's ring.
+    /// The role of the ring, and the slot.
     pub slot: String,
-    /// By which epoch it acted.
+    /// The epoch of the node's active view.
     pub epoch: u64,
 }
 

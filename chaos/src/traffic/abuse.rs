@@ -22,7 +22,7 @@ enum AbuseKind {
     List,
     /// Enters a room and leaves it.
     Visit,
-    /// Fills the store with messages for the last of these clients, who never comes.
+    /// Fills the store with messages for an account that is always offline.
     Fill,
     /// Changes its presence.
     Flicker,
@@ -70,7 +70,7 @@ impl Abuse {
         format!("<presence to='crowd@{}/v{id}'>{MUC}</presence>", self.conference)
     }
 
-    /// The next thing that a client says.
+    /// The next stanza of a client.
     fn next(&mut self, id: ClientId, stage: &TrafficContext<'_>) -> String {
         self.said += 1;
         let (number, conference) = (self.said, &self.conference);

@@ -10,7 +10,7 @@ use crate::history::{Change, History};
 
 /// Entries that a client changes in turn.
 const ENTRIES: usize = 4;
-/// A client makes the next change so long after the answer to the last one.
+/// The pause between the answer to a change and the next change.
 const EVERY: Duration = Duration::from_millis(500);
 /// The node in which clients publish.
 const NODE: &str = "urn:muster:chaos:numbers";
@@ -21,7 +21,7 @@ struct DataKind {
     /// The beginning of the ids of requests.
     name: &'static str,
     log: fn(&mut History) -> &mut Vec<Change>,
-    /// The payload of a change, and who gets it if it is not the account itself.
+    /// Returns the payload of a change, and its addressee unless that is the account itself.
     request: fn(&str, &Change) -> (String, Option<String>),
 }
 

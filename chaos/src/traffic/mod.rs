@@ -27,18 +27,18 @@ pub(crate) trait Traffic {
     /// A client has a new session.
     fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>);
 
-    /// A stanza came.
+    /// Handles a received stanza.
     fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut TrafficContext<'_>) {
         stage.receive(id, stanza);
     }
 
-    /// Time has passed.
+    /// Called periodically.
     fn tick(&mut self, stage: &mut TrafficContext<'_>);
 
-    /// All is healed, and nothing new is composed from now on.
+    /// Called when all faults were removed and no new messages may be sent.
     fn rest(&mut self, _: &mut TrafficContext<'_>) {}
 
-    /// All that was said has arrived: now is the time to ask how things are.
+    /// Called when all messages have arrived. The traffic may now query the final state.
     fn ask(&mut self, _: &mut TrafficContext<'_>) {}
 
     /// Whether all requests are answered.
@@ -46,7 +46,7 @@ pub(crate) trait Traffic {
         true
     }
 
-    /// Records observations of the resting cluster.
+    /// Records the final state in the history.
     fn conclude(&self, _: &mut History) {}
 }
 
@@ -56,9 +56,9 @@ pub struct Kind {
     pub name: &'static str,
     /// The traffic in one line.
     pub what: &'static str,
-    /// Makes it, for clients from this one on.
+    /// Creates the traffic, with client ids from the given one on.
     pub(crate) make: fn(ClientId, &Size) -> Box<dyn Traffic>,
-    /// Whether it comes only when it is asked for by its name.
+    /// Whether the traffic runs only if it is named.
     pub(crate) by_name: bool,
 }
 
@@ -74,7 +74,7 @@ pub struct Size {
 }
 
 impl Size {
-    /// A number of things, by the factor.
+    /// Scales a number by the factor.
     fn of(&self, number: usize) -> usize {
         ((number as f64 * self.factor).round() as usize).max(1)
     }

@@ -27,7 +27,7 @@ pub(super) struct Offline {
     templates: Vec<MessageTemplate>,
     next: Vec<Duration>,
     readers: Vec<Reader>,
-    /// All is healed: readers come and stay.
+    /// All faults were removed, so the receivers stay online.
     resting: bool,
 }
 

@@ -9,11 +9,11 @@ use crate::history::Kind;
 use crate::load::body::MessageTemplate;
 
 const PAIRS: usize = 8;
-/// Each client writes so often.
+/// The interval between two messages of a client.
 const EVERY: Duration = Duration::from_millis(400);
 const MESSAGE_BYTES: usize = 220;
 
-/// Clients 2k and 2k+1 of its own write to each other. At two clusters, clients k and k + n/2 do.
+/// Clients 2k and 2k+1 are a pair. With two clusters, clients k and k + n/2 are a pair.
 pub struct Pairs {
     kind: Kind,
     first: ClientId,
@@ -68,7 +68,7 @@ impl Traffic for Pairs {
             }
         }
         if stage.composing && self.next.is_empty() {
-            // Presence is heard of by then; and spread over the interval, so that no two write at once.
+            // The first message waits until presence has been handled. Start times are staggered over the interval.
             let at = |index: usize| stage.now + EVERY + EVERY.mul_f64(index as f64 / self.count as f64);
             self.next = (0..self.count).map(at).collect();
         }

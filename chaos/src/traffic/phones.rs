@@ -20,9 +20,9 @@ const PUBSUB: &str = "http://jabber.org/protocol/pubsub";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Phone {
-    /// It makes its node and registers; so many answers have come.
+    /// The phone creates its node and enables push. The number counts the answers so far.
     Registering(usize),
-    /// It is away. The next message for it is due at this time.
+    /// The phone is offline. The next message for it is due at `next`.
     Away { next: Duration, messages: usize },
     /// It reads its messages.
     Reading,

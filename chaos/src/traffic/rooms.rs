@@ -75,7 +75,7 @@ impl Rooms {
         match attribute(stanza, "type").as_deref() {
             None => {
                 self.inside[index] = true;
-                // XEP-0045 §10.1.2: who makes a room opens it.
+                // The creator of a room unlocks it (XEP-0045 §10.1.2).
                 if find(stanza, b"code='201'").or_else(|| find(stanza, b"code=\"201\"")).is_some() {
                     let room = &self.rooms[index / OCCUPANTS].address;
                     // Only a persistent room has an archive that survives a restart. Every second room is temporary.
@@ -106,7 +106,7 @@ impl Rooms {
         }
     }
 
-    /// The nicknames that a room tells (XEP-0045 §6.5).
+    /// Reads the nicknames from a room's answer (XEP-0045 §6.5).
     fn answer(&mut self, stanza: &[u8]) {
         let Some(number) = attribute(stanza, "id").and_then(|id| id.strip_prefix("who")?.parse().ok()) else {
             return;

@@ -1,5 +1,5 @@
-//! Clients that log in with tokens (XEP-0484) at all nodes in turn, and end them. They run on a thread of their own, with
-//! one short connection for each login.
+//! Clients that log in with tokens (XEP-0484) at all nodes in turn, and revoke them. They run on their own thread, with one short
+//! connection for each login.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -16,7 +16,7 @@ use crate::driver::TrafficContext;
 use crate::history::{History, SharedHistory, TokenLogins, Violation};
 use crate::invariants::TOKENS;
 
-/// Logins with one token before it is ended.
+/// Logins with one token before it is revoked.
 const USES: u32 = 6;
 const PAUSE: Duration = Duration::from_millis(150);
 const CONNECT_MAX: Duration = Duration::from_millis(500);
@@ -61,7 +61,7 @@ struct TokenClient {
 }
 
 impl TokenClient {
-    /// Gets a token, uses it and ends it.
+    /// Gets a token, uses it and revokes it.
     fn live(&mut self, ends: &AtomicBool) {
         self.client += 1;
         let request = format!("<request-token xmlns='urn:xmpp:fast:0' mechanism='{MECHANISM}'/>");

@@ -6,7 +6,7 @@ use crate::testbed::{Balancer, DOMAIN, FAR_DOMAIN, Peer, Testbed, TestbedConfig}
 
 use super::monitor::Monitor;
 
-/// Starts the ordered cluster and a second one beside it, each with the other as its peer.
+/// Starts the configured cluster and a second one, each with the other as its peer.
 pub(super) fn start(order: TestbedConfig, accounts: &Accounts, count: usize) -> anyhow::Result<Vec<Testbed>> {
     let (near, far) = (Balancer::open()?, Balancer::open()?);
     let authority = Some(order.folder.clone());
@@ -42,7 +42,7 @@ impl Observer {
         Ok(Self { watch: Monitor::begin(testbed, shared_history.clone())?, shared_history })
     }
 
-    /// Notes what was seen of the second cluster and of the connections between both.
+    /// Records the samples and commits of the second cluster, and the connections between both clusters.
     pub(super) fn conclude(self, testbeds: &[Testbed], near: &SharedHistory) {
         drop(self.watch);
         let samples = std::mem::take(&mut self.shared_history.write().samples);

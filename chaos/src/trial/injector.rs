@@ -17,7 +17,7 @@ use crate::history::SharedHistory;
 use crate::interrupt;
 use crate::testbed::{Testbed, TestbedConfig};
 
-/// Calm before the first fault and between any two.
+/// The pause before each fault, in seconds.
 const CALM: std::ops::Range<f64> = 3.0..8.0;
 const LOOK: Duration = Duration::from_millis(100);
 

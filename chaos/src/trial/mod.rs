@@ -25,19 +25,19 @@ use crate::interrupt;
 use crate::testbed::{DOMAIN, FAR_DOMAIN, Store, Testbed, TestbedConfig};
 use crate::traffic::{self, Size, Traffic};
 
-/// A node that is asked to end may take so long.
+/// The time limit for a node to stop.
 const END_TIME_MAX: Duration = Duration::from_secs(40);
 
 /// The plan of a run. The same plan has the same faults in the same order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Plan {
-    /// Decides everything that is left to chance.
+    /// The seed of all random decisions.
     pub seed: u64,
     /// Nodes.
     pub nodes: usize,
-    /// How long faults are made.
+    /// The duration of the fault injection.
     pub minutes: f64,
-    /// Where things are kept.
+    /// The kind of store.
     pub store: Store,
     /// Faults, by name; `mix` is any that fits.
     pub faults: Vec<String>,
@@ -45,7 +45,7 @@ pub struct Plan {
     pub loads: Vec<String>,
     /// How much traffic.
     pub factor: f64,
-    /// While nothing but hostile clients troubles the cluster, 99 of 100 messages arrive within so many milliseconds.
+    /// The limit for the p99 latency in milliseconds while there are hostile clients but no faults.
     #[serde(default = "latency_ms_max")]
     pub latency_ms_max: u64,
     /// Environment variables of all nodes.
@@ -71,14 +71,14 @@ pub struct TrialPaths {
     pub muster: PathBuf,
     /// Another build of it, for upgrades.
     pub other: Option<PathBuf>,
-    /// Everything is written below it.
+    /// The output directory.
     pub out: PathBuf,
 }
 
 /// Runs a plan and returns what happened.
 ///
 /// # Errors
-/// It could not be run: that is not the cluster's failure, unless a node ended by itself.
+/// The harness failed, or a node ended unexpectedly.
 pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     interrupt::catch()?;
     let folder = place.out.join("site");

@@ -10,7 +10,7 @@ use crate::history::{NodeSample, Sample, SharedHistory};
 use crate::testbed::{StatusClient, Testbed};
 
 const EVERY: Duration = Duration::from_millis(250);
-/// Of so many looks, one looks at metrics, too.
+/// Metrics are read once in this number of samples.
 const METRICS_EVERY: u32 = 4;
 
 type LatestSamples = Arc<Mutex<Vec<Option<NodeSample>>>>;
@@ -39,7 +39,7 @@ impl Monitor {
                     }
                     looks += 1;
                     let seen = look(&observer, bare);
-                    last.lock().expect("nobody panics with it")[number] = seen;
+                    last.lock().expect("the lock is not poisoned")[number] = seen;
                     std::thread::sleep(EVERY);
                 }
             })?);
@@ -47,7 +47,7 @@ impl Monitor {
         let ended = over.clone();
         threads.push(thread("samples", move || {
             while !ended.load(Ordering::Relaxed) {
-                let nodes = last.lock().expect("nobody panics with it").clone();
+                let nodes = last.lock().expect("the lock is not poisoned").clone();
                 let sample = Sample { at: shared_history.now(), nodes };
                 shared_history.write().samples.push(sample);
                 std::thread::sleep(EVERY);

@@ -8,7 +8,7 @@ use crate::history::History;
 
 const LOOK: Duration = Duration::from_millis(20);
 const TIME_MAX: Duration = Duration::from_secs(20);
-/// Presence, a message to itself, a message to the absent one.
+/// The number of sent stanzas: a presence, a message to itself, and a message to the offline account.
 const SAID: u32 = 3;
 
 #[derive(Clone, Debug, Default)]
@@ -32,7 +32,7 @@ impl ProbeClients {
         Self { first, absent, all: vec![ProbeClient::default(); nodes], until: None }
     }
 
-    /// Notes how it went.
+    /// Records the results in the history.
     pub(super) fn conclude(&self, history: &mut History) {
         for (node, newcomer) in self.all.iter().enumerate() {
             let done = match newcomer {

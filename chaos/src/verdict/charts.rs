@@ -7,7 +7,7 @@ use crate::chart::{Axis, Band, COLOURS, Canvas, Mark, Plot, Scale, stacked};
 use crate::history::{History, Kind};
 
 const WIDTH: f64 = 960.0;
-/// Upper ends of the histogram's columns, in seconds: each half as much again as the one before.
+/// The number of columns of the histogram. Each bound is [`FACTOR`] times the previous one.
 const COLUMNS: i32 = 19;
 const FIRST_COLUMN: f64 = 0.01;
 const FACTOR: f64 = 1.5;
@@ -122,7 +122,7 @@ fn memory(history: &History, end: f64) -> Canvas {
     plot(history, end, "Memory", "resident, MiB", most, &series, 180.0)
 }
 
-/// How long sessions took to go on, one histogram for each kind of fault.
+/// The time until sessions were resumed, as one histogram for each kind of fault.
 #[must_use]
 pub fn resumption(felt: &BTreeMap<&'static str, FaultImpact>) -> String {
     let mut sheets = Vec::new();

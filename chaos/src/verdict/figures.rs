@@ -7,24 +7,24 @@ use serde::Serialize;
 
 use crate::history::{Disconnection, History, Kind};
 
-/// A message that takes longer was not served when it was sent.
+/// A slower message counts against availability.
 const PROMPT: Duration = Duration::from_secs(1);
-/// So many of the longest times without a connection are shown.
+/// The number of longest disconnections that are shown.
 const LONGEST_MAX: usize = 10;
-/// A message is under the influence of a fault that struck less than this before, if it arrives before the next one does.
+/// A message counts for a fault if it was sent within this time after it, and arrived before the next fault.
 const INFLUENCE: Duration = Duration::from_secs(10);
 
 /// Count and effects of the faults of one kind.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct FaultImpact {
-    /// How often it was done.
+    /// How often the fault was injected.
     pub times: usize,
     /// How long clients were without their session, in seconds, sorted: from the moment they noticed.
     pub resumed_after: Vec<f64>,
-    /// For each pair of users who stayed connected, the longest that a message took after each fault, in seconds, sorted:
-    /// how long their slots were not served.
+    /// The highest latency of each connected pair after each fault, in seconds, sorted. It shows how long their slots were
+    /// unavailable.
     pub waited: Vec<f64>,
-    /// How long the cluster took until it was whole again, in seconds, sorted.
+    /// The time until the cluster had recovered, in seconds, sorted.
     pub whole_after: Vec<f64>,
 }
 
@@ -43,7 +43,7 @@ pub fn availability(history: &History) -> Vec<(f64, usize, usize)> {
     numbered.map(|(second, (all, prompt))| (second as f64, all, prompt)).collect()
 }
 
-/// How each kind of fault was felt.
+/// The impact of each kind of fault.
 #[must_use]
 pub fn felt(history: &History) -> BTreeMap<&'static str, FaultImpact> {
     let mut all: BTreeMap<&'static str, FaultImpact> = BTreeMap::new();
@@ -101,7 +101,7 @@ fn waits(history: &History, from: Duration, next: Duration) -> Vec<f64> {
     longest.into_values().collect()
 }
 
-/// The value below which that part of all sorted values is.
+/// A quantile of sorted values.
 #[must_use]
 pub fn quantile(sorted: &[f64], part: f64) -> Option<f64> {
     let last = sorted.len().checked_sub(1)?;

@@ -15,9 +15,9 @@ use crate::invariants::{self, RunConditions};
 use crate::trial::Plan;
 use figures::FaultImpact;
 
-/// Violations of one invariant that are told in full; the rest is counted.
+/// The maximum number of violations of one invariant in the report. Further ones are only counted.
 const TOLD_MAX: usize = 50;
-/// And so many of them at once.
+/// The maximum number of violations of one invariant that are printed.
 const SHOWN_MAX: usize = 3;
 
 #[derive(Serialize)]
@@ -45,8 +45,8 @@ struct Report<'a> {
     incidents: &'a [Incident],
 }
 
-/// Judges, writes report.md, report.json and pictures into a directory, and returns the names of the invariants that were
-/// broken.
+/// Checks all invariants, and writes report.md, report.json and charts into a directory. Returns the names of the violated
+/// invariants.
 ///
 /// # Errors
 /// A file cannot be written.

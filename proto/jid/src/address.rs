@@ -20,9 +20,9 @@ pub(crate) const PART_BYTES_MAX: usize = 1023;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Jid {
     text: String,
-    /// Where the `@` is.
+    /// The byte offset of the `@`.
     at: Option<NonZeroU16>,
-    /// Where the `/` is.
+    /// The byte offset of the `/`.
     slash: Option<NonZeroU16>,
 }
 
@@ -31,7 +31,7 @@ pub struct Jid {
 pub struct Part<'a>(&'a str);
 
 impl Jid {
-    /// Reads an address and prepares it.
+    /// Parses and normalises an address (RFC 7622 §3).
     ///
     /// # Errors
     /// The text is not an address.
@@ -47,7 +47,7 @@ impl Jid {
     /// readable when the rules change.
     ///
     /// # Errors
-    /// The text never was an address.
+    /// A part is empty or too long.
     pub fn stored(text: &str) -> Result<Self, Error> {
         let (local, domain, resource) = split(text);
         Self::join(local, domain, resource)
@@ -130,10 +130,10 @@ impl Jid {
         BareJid(Self { text: self.domain().as_str().to_owned(), at: None, slash: None })
     }
 
-    /// Tells full addresses from bare ones.
+    /// Converts the address to a [`FullJid`].
     ///
     /// # Errors
-    /// There is no resource: the same address as a bare one.
+    /// The address has no resource. It is returned as a [`BareJid`].
     pub fn try_into_full(self) -> Result<FullJid, BareJid> {
         if self.is_full() { Ok(FullJid(self)) } else { Err(BareJid(self)) }
     }
@@ -143,7 +143,7 @@ fn index(at: NonZeroU16) -> usize {
     at.get().into()
 }
 
-/// The first slash begins the resource; what stands before may have a localpart (RFC 7622 §3.2).
+/// Splits at the first slash, and then splits the part before it at the `@` (RFC 7622 §3.2).
 fn split(text: &str) -> (Option<&str>, &str, Option<&str>) {
     let (rest, resource) = match text.split_once('/') {
         Some((rest, resource)) => (rest, Some(resource)),
@@ -210,7 +210,8 @@ impl FullJid {
 }
 
 impl BareJid {
-    /// An account or room: prepares its name and its domain, neither of which can hold another part of an address.
+    /// The address of an account or a room. The name and the domain are normalised separately, so neither can contain a
+    /// separator.
     ///
     /// # Errors
     /// One of them is not valid.
@@ -284,7 +285,7 @@ macro_rules! address {
     };
 }
 
-/// Methods that a kind of address takes from the address inside.
+/// The methods and traits that [`FullJid`] and [`BareJid`] delegate to [`Jid`].
 macro_rules! kind {
     ($name:ident) => {
         address!($name);
@@ -301,7 +302,7 @@ macro_rules! kind {
             /// As [`Jid::stored`], for an address of this kind.
             ///
             /// # Errors
-            /// The text never was such an address.
+            /// A part is empty or too long, or the address is of the other kind.
             pub fn stored(text: &str) -> Result<Self, Error> {
                 Jid::stored(text)?.try_into()
             }

@@ -44,7 +44,7 @@ pub fn dns_name(domain: &str) -> Cow<'_, str> {
     ascii.unwrap_or(Cow::Borrowed(domain))
 }
 
-/// Whether a short name is prepared already, as most are: one pass over its bytes.
+/// A fast path: whether a short name is normalised already, as most names are.
 fn is_plain(text: &str) -> bool {
     let mut previous = b'.';
     let is_plain = text.bytes().all(|byte| {

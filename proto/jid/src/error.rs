@@ -5,7 +5,7 @@ use std::fmt;
 /// Why a text is not an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Nothing is there, or nothing visible.
+    /// The part is empty, or has only invisible characters.
     #[error("{0} is empty")]
     Empty(JidPart),
     /// RFC 7622 §3.1 allows 1023 bytes.

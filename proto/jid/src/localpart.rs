@@ -117,7 +117,7 @@ fn is_letter_or_digit(c: char) -> bool {
     is_one && !is_jamo && !unicode::is_ignorable(c)
 }
 
-/// The Bidi Rule (RFC 5893 §2) for text with a right-to-left character; any other text reads one way.
+/// Checks the Bidi Rule (RFC 5893 §2). Text without right-to-left characters always passes.
 fn reads_one_way(text: &str) -> bool {
     use BidiClass as Class;
     let classes = || text.chars().map(unicode::direction);

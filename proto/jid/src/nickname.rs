@@ -21,7 +21,7 @@ fn fold(nick: &str) -> String {
     let mut folded: String = nick.chars().filter(|c| !is_ignorable(*c)).collect();
     // The rules are applied until nothing changes, at most three times (RFC 8266 §2.1).
     for _ in 0..3 {
-        // By way of upper case, so that the two small sigmas and other letters with one capital become one.
+        // Converting to upper case first merges letters that share a capital, such as the two small sigmas.
         let lower: String =
             folded.chars().flat_map(char::to_uppercase).flat_map(char::to_lowercase).collect();
         let words = NFKC.normalize(&lower).split_whitespace().collect::<Vec<_>>().join(" ");

@@ -160,7 +160,7 @@ fn dns_knows_domains_in_ascii() {
 }
 
 #[test]
-fn every_character_settles_at_once() {
+fn normalising_any_character_is_idempotent() {
     // The planes in which Unicode has assigned anything but private use.
     for c in ('\u{1}'..'\u{40000}').chain('\u{E0000}'..'\u{E1000}') {
         for text in [format!("a{c}@b"), format!("{c}@b"), format!("a@b/{c}"), format!("a@b/a{c}\u{301}")] {

@@ -7,7 +7,7 @@ use icu_properties::{CodePointMapData, CodePointSetData};
 
 /// Canonical composition: the same letters always have the same bytes.
 pub(crate) const NFC: ComposingNormalizerBorrowed<'static> = ComposingNormalizer::new_nfc();
-/// Compatibility composition: also forgets width, ligatures, superscripts.
+/// Compatibility composition: also maps width variants, ligatures and superscripts to ordinary characters.
 pub(crate) const NFKC: ComposingNormalizerBorrowed<'static> = ComposingNormalizer::new_nfkc();
 
 pub(crate) fn category(c: char) -> GeneralCategory {

@@ -1,7 +1,7 @@
 //! The conversation of an archived message, as a number. A store has an index of these numbers, so it finds the messages with one contact
 //! without reading the others.
 //!
-//! Two contacts can have the same number, so the messages that a store finds are compared with the address all the same.
+//! Two contacts can have the same number, so the caller must still compare the addresses of the messages.
 
 use std::borrow::Cow;
 

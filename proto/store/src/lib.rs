@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use muster_wire::byte_list;
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 
-/// A named set of stored things of one shape, one per owner.
+/// A named set of records of one shape, one record for each owner.
 pub type Collection = &'static str;
 
 /// The key of a stored document, map or log.
@@ -23,11 +23,10 @@ pub struct Key {
     pub owner: Box<str>,
 }
 
-/// Names of newer versions that are kept for the life of the process.
+/// The maximum number of unknown collection names. They come from newer versions, and stay in memory for ever.
 const NEWER_MAX: usize = 256;
 
-/// Reads the name of a collection. Writes to one that only a newer version knows are carried out all the same, so its name is
-/// kept.
+/// Reads the name of a collection. An unknown name is interned, because writes from newer versions must still be executed.
 fn name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Collection, D::Error> {
     static NEWER: Mutex<Vec<Collection>> = Mutex::new(Vec::new());
     let name = String::deserialize(deserializer)?;
@@ -46,7 +45,7 @@ fn name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Collection, D::Err
 }
 
 impl Key {
-    /// The thing of this collection that belongs to `owner`.
+    /// The key of the record that `owner` has in this collection.
     pub fn new(collection: Collection, owner: impl Into<Box<str>>) -> Self {
         Self { collection, owner: owner.into() }
     }
@@ -82,16 +81,16 @@ pub enum Query {
     Size(Key, Page),
 }
 
-/// Which entries of a log. Entries come in rising order of id, whatever end they were taken from.
+/// A range of the entries of a log. The reply has them in ascending order of id, also if `newest` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
     /// Only entries with a greater id.
     pub after: Option<u64>,
     /// Only entries with a smaller id.
     pub before: Option<u64>,
-    /// At most so many.
+    /// The maximum number of results.
     pub limit: usize,
-    /// Take them from the newest end instead of the oldest.
+    /// Whether the limit keeps the newest entries instead of the oldest.
     pub newest: bool,
 }
 
@@ -133,16 +132,16 @@ impl Size {
 /// A range of the fields of a map, in the order of their names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldRange {
-    /// Only names that begin so.
+    /// Only names with this prefix.
     pub prefix: String,
     /// Only names that come after this one.
     pub after: String,
-    /// At most so many.
+    /// The maximum number of results.
     pub limit: usize,
 }
 
 impl FieldRange {
-    /// Whether a name is wanted, apart from the limit.
+    /// Whether a name lies in the range. The limit is ignored.
     pub fn has(&self, name: &str) -> bool {
         name.starts_with(&self.prefix) && (self.after.is_empty() || name > self.after.as_str())
     }
@@ -180,7 +179,7 @@ pub enum Write {
     Trim(Key, u64),
     /// Removes one entry of a log.
     RemoveEntry(Key, u64),
-    /// Removes a thing of any shape, whole.
+    /// Removes a whole document, map or log.
     Remove(Key),
     /// Sets a document if it has the expected value. The other writes of the batch take effect in both cases.
     Swap(Box<Swap>),
@@ -235,7 +234,7 @@ impl Query {
     }
 }
 
-/// Why the store did not do as it was asked.
+/// The reason why a request to the store failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// The store cannot be reached, or its queue is full. Trying again later may help.
@@ -297,9 +296,9 @@ pub mod collection {
     pub const PUBSUB_USAGE: Collection = "pubsub-usage";
     /// Map of an account or a node of a service: published items (XEP-0163), field = node, line feed, item; value = the payload as XML.
     pub const PUBSUB: Collection = "pubsub";
-    /// Map of an account or a room: what features remember of it, one field per feature, value JSON.
+    /// Map of an account or a room: the state of features, one field per feature, value JSON.
     pub const FEATURES: Collection = "features";
-    /// Map of an account: what the tokens of its clients are derived from (XEP-0484), one field per client, value JSON.
+    /// Map of an account: the secrets from which login tokens are derived (XEP-0484), one field per client, value JSON.
     pub const TOKENS: Collection = "tokens";
     /// Map of an account: its sessions of the dashboard, field = a hash of the cookie, value JSON. Every change of the
     /// password or of the account's state removes the map.
@@ -308,13 +307,13 @@ pub mod collection {
     pub const INVITATIONS: Collection = "invitations";
     /// Map of a domain: addresses that are reserved by invitations, field = bare JID, value JSON.
     pub const RESERVATIONS: Collection = "reservations";
-    /// Map of a domain: what people are found by (XEP-0055), field = bare JID, value JSON.
+    /// Map of a domain: the searchable data of users (XEP-0055), field = bare JID, value JSON.
     pub const DIRECTORY: Collection = "directory";
-    /// Map of a domain: what administrators have set while the server runs (XEP-0133), value JSON.
+    /// Map of a domain: settings that administrators have changed at run time (XEP-0133), value JSON.
     pub const SETTINGS: Collection = "settings";
     /// Map of an account: one field per persistent room that counts for it (bare JID), value empty. Rooms write it.
     pub const PERSISTENT_ROOMS: Collection = "persistent-rooms";
-    /// All that belongs to one account and goes with it.
+    /// The collections that are deleted with an account.
     pub const OF_ACCOUNT: [Collection; 14] = [
         CREDENTIALS,
         ROSTER,
@@ -363,7 +362,7 @@ pub mod collection {
     pub const CRASHES: Collection = "crashes";
     /// Map of an administrator: the invitations made for other owners, field = owner, slash, id; value = the invitation as JSON.
     pub const ISSUED_INVITATIONS: Collection = "issued-invitations";
-    /// All there are.
+    /// All collections.
     pub const ALL: [Collection; 39] = [
         CREDENTIALS,
         ACCOUNTS,

@@ -5,7 +5,7 @@
 //!
 //! # What crosses links
 //! Messages, snapshots of machines, their changes, and the journal are positional: the bytes carry no field names. To change
-//! such a type, raise [`NEXT`] once per release and mark what is new with the number of [`VERSION`]:
+//! such a type, raise [`NEXT`] once per release and mark each addition with the number of [`VERSION`]:
 //!
 //! - **A new field** gets `#[serde(default, with = "Since::<N>")]`. An older node is not sent the field. Read from an older
 //!   node, the field has its default.
@@ -22,7 +22,7 @@
 //!
 //! # What is stored
 //! Documents are JSON and stanzas are XML, so they name their fields. A new field has `#[serde(default)]`, and no field is
-//! required that an older version did not write. Older versions ignore what they do not know. When an older version replaces
+//! required that an older version did not write. Older versions ignore unknown fields. When an older version replaces
 //! a document, the new fields in it are lost: data of a new feature belongs into a collection of its own.
 //!
 //! `proto/features/src/tests/golden/` has the stored data of all versions, and `actors/src/golden/` the bytes of every record. Tests compare them.
@@ -31,8 +31,8 @@ use std::cell::Cell;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::Error};
 
-/// The version that comes next. The build feature `next-version` has it, with a field and a variant more in each kind of record,
-/// so that tests can run clusters of two versions.
+/// The next version. The build feature `next-version` uses it and adds a field and a variant to each kind of record. So tests can
+/// run clusters of two versions.
 pub const NEXT: u8 = 9;
 
 /// The oldest version that any node of this code supports. The records of version 5 and earlier have another layout.
@@ -46,11 +46,11 @@ thread_local! {
     static IN_FORCE: Cell<u8> = const { Cell::new(VERSION) };
 }
 
-/// While it lives, this thread writes and reads records of a version.
+/// Sets the version in which this thread writes and reads records.
 pub struct VersionGuard(u8);
 
 impl VersionGuard {
-    /// Begins with that version.
+    /// Sets the version for this thread until the guard is dropped.
     pub fn new(version: u8) -> Self {
         Self(IN_FORCE.replace(version))
     }

@@ -56,7 +56,7 @@ pub(super) struct ElementParser {
     pub(super) cost: Cost,
     /// Facts about the element itself.
     pub(super) root: Root,
-    /// The prefixes of the stream header that the element uses, as bits in their order.
+    /// A bit mask of the stream header's prefixes that the element uses.
     pub(super) borrowed: u64,
     /// Facts about the children.
     pub(super) facts: Facts,
@@ -68,8 +68,7 @@ pub(super) struct ElementParser {
     pub(super) children: usize,
     /// The number of elements at all depths.
     pub(super) elements: usize,
-    /// Only if `jabber:client` is not the default namespace of the children: the ends of the names of children that
-    /// depend on the default namespace.
+    /// The offsets at which children need an added `xmlns`. Empty if their default namespace is `jabber:client`.
     pub(super) undeclared: Vec<usize>,
     /// The end of the content.
     pub(super) content_end: usize,

@@ -37,7 +37,7 @@ const SCOPES_MAX: usize = 256;
 
 /// A namespace up to this length in bytes can be used any number of times. All namespaces that Muster interprets are shorter.
 const NAMESPACE_BYTES_FREE: usize = 128;
-/// The maximum sum of the further bytes, over all elements and attributes.
+/// The limit for namespace bytes beyond [`NAMESPACE_BYTES_FREE`], summed over all elements and attributes.
 const LONG_NAMESPACE_BYTES_MAX: usize = 64 * 1024;
 /// Repeated declarations may take this multiple of the size of the content, plus [`DECLARATION_BYTES_FREE`].
 const DECLARATION_FACTOR: usize = 4;

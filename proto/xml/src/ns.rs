@@ -14,9 +14,9 @@ pub const SERVER: &str = "jabber:server";
 pub const DIALBACK: &str = "jabber:server:dialback";
 /// Dialback, the stream feature.
 pub const DIALBACK_FEATURE: &str = "urn:xmpp:features:dialback";
-/// Streams between servers on which both speak (XEP-0288).
+/// Bidirectional streams between servers (XEP-0288).
 pub const BIDI: &str = "urn:xmpp:bidi";
-/// The same, the stream feature.
+/// Bidirectional streams, the stream feature.
 pub const BIDI_FEATURE: &str = "urn:xmpp:features:bidi";
 /// Streams of external components (XEP-0114).
 pub const COMPONENT: &str = "jabber:component:accept";
@@ -66,7 +66,7 @@ pub const ROSTER: &str = "jabber:iq:roster";
 pub const ROSTER_VER: &str = "urn:xmpp:features:rosterver";
 /// The pre-approval stream feature (RFC 6121 §3.4).
 pub const PRE_APPROVAL: &str = "urn:xmpp:features:pre-approval";
-/// XML's own.
+/// The namespace of the prefix `xml`.
 pub const XML: &str = "http://www.w3.org/XML/1998/namespace";
 
 /// Last activity (XEP-0012).
@@ -79,7 +79,7 @@ pub const MAM: &str = "urn:xmpp:mam:2";
 pub const MAM_EXTENDED: &str = "urn:xmpp:mam:2#extended";
 /// XEP-0313 §6: queries may say whether they want messages of rooms.
 pub const MAM_GROUPCHAT: &str = "urn:xmpp:mam:2#groupchat-field";
-/// XEP-0431.
+/// Full-text search in archives (XEP-0431).
 pub const FULL_TEXT: &str = "urn:xmpp:fulltext:0";
 /// Stable stanza ids (XEP-0359).
 pub const SID: &str = "urn:xmpp:sid:0";
@@ -255,5 +255,5 @@ pub const MARKERS: &str = "urn:xmpp:chat-markers:0";
 pub const HINTS: &str = "urn:xmpp:hints";
 /// Room Activity Indicators (XEP-0437).
 pub const RAI: &str = "urn:xmpp:rai:0";
-/// Questions of the server itself to accounts and rooms, for its administrators. Clients cannot ask them.
+/// Internal queries to accounts and rooms, for administrators. Clients cannot send them.
 pub const INSPECTION: &str = "urn:muster:inspection:0";

@@ -25,7 +25,7 @@ pub const NONZA_BYTES_MAX: usize = 16 * 1024;
 const NONZA_ELEMENTS_MAX: usize = 256;
 /// The reader skips this number of bytes of a stanza that exceeds the limit. A longer stanza ends the stream.
 const EXCESS_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The same for a stream that many users share.
+/// The same limit for a server or component stream, which many users share.
 const SHARED_EXCESS_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// A client that leaves more elements open in a skipped stanza loses its stream.
 const EXCESS_DEPTH_MAX: u32 = 8_192;

@@ -9,11 +9,11 @@ use crate::{ns, writer};
 pub struct StreamError {
     /// The condition.
     pub condition: StreamCondition,
-    /// A word for people, in English.
+    /// A human-readable text in English.
     pub text: Option<String>,
     /// The content of the condition's element: the address of `see-other-host` (RFC 6120 §4.9.3.19).
     pub address: Option<String>,
-    /// The client acknowledged the first number where the second was the last sent (XEP-0198 §6).
+    /// The client's `h` and the number of sent stanzas, if `h` was too high (XEP-0198 §6).
     pub handled_too_high: Option<(u32, u32)>,
 }
 
@@ -81,7 +81,7 @@ impl From<StreamCondition> for StreamError {
 }
 
 impl StreamError {
-    /// With a word for people.
+    /// An error with a human-readable text.
     pub fn because(condition: StreamCondition, text: impl Into<String>) -> Self {
         Self { text: Some(text.into()), ..Self::from(condition) }
     }

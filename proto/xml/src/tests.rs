@@ -53,7 +53,7 @@ fn condition(text: &str) -> StreamCondition {
 }
 
 #[test]
-fn a_header_says_what_it_says() {
+fn the_attributes_of_a_header_are_read() {
     let (events, error) = read(OPEN);
     assert_eq!(error, None);
     let [Event::Header(header)] = events.as_slice() else { panic!("{events:?}") };
@@ -114,7 +114,7 @@ fn accepted_stanzas_can_be_parsed_as_elements() {
 }
 
 #[test]
-fn an_iq_says_what_it_asks() {
+fn the_payload_of_an_iq_is_known() {
     let read = stanza("<iq id='1' type='get'><ping xmlns='urn:xmpp:ping'/></iq>");
     let payload = read.payload.clone().unwrap();
     assert_eq!((&*payload.ns, &*payload.name), ("urn:xmpp:ping", "ping"));
@@ -313,7 +313,7 @@ fn white_space_between_stanzas_is_not_kept() {
 }
 
 #[test]
-fn the_end_is_the_end() {
+fn input_after_the_end_is_ignored() {
     let (events, error) = inside("<presence/></stream:stream >\0 whatever");
     assert_eq!(error, None);
     assert!(matches!(events.as_slice(), [Event::Stanza(_), Event::End]), "{events:?}");
@@ -422,7 +422,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn any_split_says_the_same(text in nearly_xml(), cuts in prop::collection::vec(0_usize..400, 0..6)) {
+    fn any_split_gives_the_same_events(text in nearly_xml(), cuts in prop::collection::vec(0_usize..400, 0..6)) {
         let whole = format!("{OPEN}{text}");
         let bytes = whole.as_bytes();
         let limits = Limits::DEFAULT;

@@ -21,7 +21,7 @@ impl Span {
         text(self.raw(bytes))
     }
 
-    /// The bytes there.
+    /// The bytes of the span.
     pub(super) fn raw(self, bytes: &[u8]) -> &[u8] {
         &bytes[self.start..self.end]
     }

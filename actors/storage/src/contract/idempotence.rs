@@ -8,10 +8,10 @@ use super::super::{Backend, Batch, BatchId, slots};
 use super::{StoreUnderTest, all, document, log, map};
 
 pub(super) async fn play(store: &Arc<dyn Backend>) {
-    what_comes_again_changes_nothing(store).await;
+    a_repeated_batch_changes_nothing(store).await;
     an_earlier_number_that_comes_late_changes_nothing(store).await;
     writers_are_not_mistaken_for_each_other(store).await;
-    a_newer_owner_does_not_make_what_was_written_unwritten(store).await;
+    a_written_batch_stays_written_after_an_owner_change(store).await;
     a_batch_of_several_slots_is_known_in_each(store).await;
 }
 
@@ -31,7 +31,7 @@ async fn once(store: &Arc<dyn Backend>, writer: u64, number: u64, batch: Batch) 
     store.write_once(BatchId { writer, number }, Arc::new(batch)).await
 }
 
-async fn what_comes_again_changes_nothing(store: &Arc<dyn Backend>) {
+async fn a_repeated_batch_changes_nothing(store: &Arc<dyn Backend>) {
     let owner = "again@marks.lit";
     let batch = || {
         let field = Write::SetField(map(owner), "f".to_owned(), b"1".to_vec());
@@ -68,7 +68,7 @@ async fn writers_are_not_mistaken_for_each_other(store: &Arc<dyn Backend>) {
     assert!(subject(store).document(elsewhere).await.is_some(), "slots are counted apart");
 }
 
-async fn a_newer_owner_does_not_make_what_was_written_unwritten(store: &Arc<dyn Backend>) {
+async fn a_written_batch_stays_written_after_an_owner_change(store: &Arc<dyn Backend>) {
     let owner = "owners@marks.lit";
     let batch = |epoch, value| Batch::fenced(slot_of(owner), epoch, vec![put(owner, value)]);
     assert_eq!(once(store, 4, 1, batch(5, "old")).await, Ok(()));

@@ -32,7 +32,7 @@ pub(crate) async fn backend_holds(store: Arc<dyn Backend>) {
     holds(store).await;
 }
 
-/// Runs on a current-thread runtime, as everything in an arbiter does.
+/// Runs a future on a current-thread runtime, like an arbiter does.
 pub(crate) fn run<T>(scene: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(scene)
 }

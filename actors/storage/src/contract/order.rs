@@ -9,12 +9,12 @@ use super::super::Batch;
 use super::{StoreUnderTest, all, document, log};
 
 pub(super) async fn play(store: &StoreUnderTest) {
-    a_question_sees_what_was_written_before_and_not_what_came_after(store).await;
+    a_query_sees_only_earlier_writes(store).await;
     answers_come_in_the_order_of_the_calls(store).await;
-    many_who_write_at_once_all_find_their_writes(store).await;
+    concurrent_writes_are_all_stored(store).await;
 }
 
-async fn a_question_sees_what_was_written_before_and_not_what_came_after(store: &StoreUnderTest) {
+async fn a_query_sees_only_earlier_writes(store: &StoreUnderTest) {
     let owner = "seen@capulet.lit";
     let key = || document(owner);
     store.write([Write::Put(key(), b"0".to_vec())]).await;
@@ -62,7 +62,7 @@ async fn answers_come_in_the_order_of_the_calls(store: &StoreUnderTest) {
     assert_eq!(*order.borrow(), (0..20).collect::<Vec<_>>());
 }
 
-async fn many_who_write_at_once_all_find_their_writes(store: &StoreUnderTest) {
+async fn concurrent_writes_are_all_stored(store: &StoreUnderTest) {
     let owner = |n: usize| format!("crowd-{}@capulet.lit", n % 100);
     let writes = (0..2_000).map(|n| {
         store.0.write(Batch::unfenced(vec![Write::Append(

@@ -12,10 +12,10 @@ pub(super) async fn play(store: &StoreUnderTest) {
     a_log_tells_the_size_of_each_part(store).await;
     an_archive_gives_all_messages_of_one_conversation(store).await;
     a_log_forgets_what_is_trimmed_or_removed(store).await;
-    everything_can_be_done_twice(store).await;
+    all_writes_are_idempotent(store).await;
     any_bytes_can_be_a_value(store).await;
     any_text_can_be_an_owner_or_a_field(store).await;
-    removal_takes_a_thing_whole_and_nothing_else(store).await;
+    removal_deletes_exactly_one_record(store).await;
     a_large_batch_is_written_whole(store).await;
 }
 
@@ -185,7 +185,7 @@ async fn a_log_forgets_what_is_trimmed_or_removed(store: &StoreUnderTest) {
     assert_eq!(store.page(owner, all()).await, [(3, b"again".to_vec())], "what was trimmed may come back");
 }
 
-async fn everything_can_be_done_twice(store: &StoreUnderTest) {
+async fn all_writes_are_idempotent(store: &StoreUnderTest) {
     let owner = "twice@capulet.lit";
     let writes = vec![
         Write::Put(document(owner), b"x".to_vec()),
@@ -265,7 +265,7 @@ async fn any_text_can_be_an_owner_or_a_field(store: &StoreUnderTest) {
     }
 }
 
-async fn removal_takes_a_thing_whole_and_nothing_else(store: &StoreUnderTest) {
+async fn removal_deletes_exactly_one_record(store: &StoreUnderTest) {
     let (gone, kept) = ("gone@capulet.lit", "kept@capulet.lit");
     for owner in [gone, kept] {
         store

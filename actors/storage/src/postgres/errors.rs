@@ -8,11 +8,11 @@ use tokio_postgres::error::SqlState;
 /// The reaction to an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RetryAction {
-    /// Repeat the transaction on the same connection. Another transaction was in its way.
+    /// Retry on the same connection. The transaction conflicted with another one.
     Repeat,
     /// Connect again, perhaps to another server, and repeat.
     Reconnect,
-    /// Nothing. The request itself is wrong.
+    /// Do not retry. The request itself is invalid.
     None,
 }
 
@@ -22,12 +22,12 @@ pub(super) fn retry_action(error: &Error) -> RetryAction {
     if [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED].contains(code) {
         return RetryAction::Repeat;
     }
-    // A transaction that an earlier error ended. That error decides.
+    // An earlier error has aborted the transaction, and that error determines the retry.
     if *code == SqlState::IN_FAILED_SQL_TRANSACTION {
         return RetryAction::None;
     }
     let is_blocked = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::LOCK_NOT_AVAILABLE].contains(code);
-    // Connection, lack of resources (a full disk, too many connections), shutdown, input or output of the server.
+    // The error classes: connection, insufficient resources, shutdown, I/O, internal error.
     let is_of_server = ["08", "53", "57", "58", "XX"].iter().any(|class| code.code().starts_with(class));
     if is_blocked || is_of_server { RetryAction::Reconnect } else { RetryAction::None }
 }

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use super::super::remote::{Request, RequestBody};
 use super::super::slots;
 
-/// Requests that are served together, by their places in the group: all queries, and then all writes.
+/// Requests that are sent together, as indices into the group: first all queries, then all writes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Round {
     /// Queries. No earlier write in the round concerns their slots.
@@ -14,7 +14,7 @@ pub(super) struct Round {
     pub(super) writes: Vec<usize>,
 }
 
-/// The rounds of a group, and the places of requests to the view register.
+/// The rounds of a group, and the indices of the requests to the view register.
 pub(super) fn rounds(group: &[Request]) -> (Vec<Round>, Vec<usize>) {
     let (mut rounds, mut register) = (Vec::new(), Vec::new());
     let mut waiting = Vec::new();

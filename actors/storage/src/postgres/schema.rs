@@ -9,7 +9,7 @@ use super::server::Server;
 /// The version of the tables that this build uses.
 const VERSION: i64 = 1;
 
-/// Attempts to create the tables. Several nodes may start at once and disturb each other.
+/// Attempts to create the tables. Nodes that start at the same time can conflict.
 const ATTEMPTS: u32 = 10;
 
 const TABLES: &str = "
@@ -26,7 +26,7 @@ const TABLES: &str = "
         until TIMESTAMPTZ);
     INSERT INTO register (key, epoch, value) VALUES ('schema', 1, '') ON CONFLICT (key) DO NOTHING;";
 
-/// Added later. Both statements lock the table, so they run only once.
+/// Adds the tag column and its index. Both statements lock the table, so they run only once.
 const TAGS: &str = "
     ALTER TABLE entries ADD COLUMN IF NOT EXISTS tag INT;
     CREATE INDEX IF NOT EXISTS entries_by_tag ON entries (owner, tag, id) WHERE collection = 'archive';";

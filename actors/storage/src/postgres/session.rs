@@ -26,7 +26,7 @@ pub(super) type Step<'a> = Pin<Box<dyn Future<Output = Result<Vec<Row>, Error>> 
 pub(super) enum Value<'a> {
     /// `BYTEA`.
     Bytes(&'a [u8]),
-    /// `BYTEA`: a bound above all UTF-8 texts that begin so.
+    /// `BYTEA`: an upper bound for all UTF-8 texts with this prefix.
     Above(&'a [u8]),
     /// `BYTEA[]`.
     Names(&'a BTreeSet<String>),

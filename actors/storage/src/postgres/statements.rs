@@ -78,7 +78,7 @@ statements! {
             ON CONFLICT (slot) DO UPDATE SET epoch = excluded.epoch WHERE slots.epoch <= excluded.epoch
             RETURNING epoch)
         SELECT EXISTS (SELECT 1 FROM raised) OR EXISTS (SELECT 1 FROM seen WHERE epoch = $2)";
-    // A row if the number is new. The lock on it holds a repeated batch back until the first one has ended.
+    // Returns a row if the batch number is new. The row lock blocks a retry until the first attempt has ended.
     Mark = "INSERT INTO marks (slot, writer, number, at) VALUES ($1, $2, $3, now())
         ON CONFLICT (slot, writer) DO UPDATE SET number = excluded.number, at = excluded.at
         WHERE marks.number < excluded.number RETURNING number";
@@ -88,7 +88,7 @@ statements! {
     FirstView = "INSERT INTO register (key, epoch, value) VALUES ('view', $1, $2)
         ON CONFLICT (key) DO NOTHING RETURNING epoch";
     NextView = "UPDATE register SET epoch = $2, value = $3 WHERE key = 'view' AND epoch = $1 RETURNING epoch";
-    // The lock on the view excludes that the view changes while its lease key is given.
+    // The lock prevents a change of the view while the lease key is granted.
     Claim = "WITH view AS (SELECT epoch FROM register WHERE key = 'view' AND epoch = $1 FOR SHARE)
         INSERT INTO register (key, epoch, value, until)
         SELECT 'lease', epoch, $2::BYTEA, now() + $3::BIGINT * interval '1 millisecond' FROM view
@@ -101,7 +101,7 @@ fn of<'a>(key: &'a Key, more: &[Value<'a>]) -> Vec<Value<'a>> {
     key.iter().chain(more).copied().collect()
 }
 
-/// Ids and epochs stay below 2^53. A higher number is a bound, and the largest number has the same effect.
+/// Ids and epochs stay below 2^53. A higher number can only be a range bound, so saturating is safe.
 pub(super) fn signed(id: u64) -> i64 {
     i64::try_from(id).unwrap_or(i64::MAX)
 }

@@ -1,5 +1,5 @@
-//! Writes several batches in one transaction of two round trips: first marks and fences, then the writes of the batches that
-//! passed them.
+//! Writes several batches in one transaction with two round trips. The first checks batch ids and fencing tokens. The second
+//! writes the batches that passed.
 
 use muster_store::StoreError;
 use tokio_postgres::Error;
@@ -40,7 +40,7 @@ pub(super) async fn write(
         .iter()
         .zip(&touched)
         .map(|((batch, mark), slots)| {
-            // The first slot decides; a batch is marked in all of its slots at once.
+            // The first slot decides, because a batch id is recorded in all slots of the batch at once.
             let marks: Vec<_> = answers.by_ref().take(if mark.is_some() { slots.len() } else { 0 }).collect();
             let is_known = marks.first().is_some_and(Vec::is_empty);
             let holds = batch.fence.is_none() || answers.next().is_some_and(|rows| rows[0].get(0));
@@ -57,12 +57,12 @@ pub(super) async fn write(
         match standing {
             BatchCheck::Due => {
                 if any_stale {
-                    // A stale batch of the same writer may have taken the mark back.
+                    // A stale batch of the same writer may have rolled the recorded batch id back.
                     steps.extend(marked(session, Sql::Mark, slots, *mark));
                 }
                 batch.writes.iter().for_each(|write| statements::apply(session, write, &mut steps));
             }
-            // If it is repeated, it must be stale again.
+            // Rolls the recorded batch id back, so that a retry is also refused as stale.
             BatchCheck::Stale => {
                 steps.extend(marked(session, Sql::Unmark, slots, *mark));
             }

@@ -16,7 +16,7 @@ use super::session::{Session, Value, pipeline};
 use super::statements::{self, Sql, signed};
 use super::transaction;
 
-/// Interval at which old marks are deleted.
+/// Interval at which old batch ids are deleted.
 const FORGET_TIME: Duration = Duration::from_secs(600);
 
 /// The result of a request.
@@ -45,7 +45,7 @@ impl Worker for StoreWorker {
                 Ok(Ok(outcomes)) => return Ok(outcomes),
                 Ok(Err(error)) => {
                     reason = errors::text(&error);
-                    // `attempt` has handled requests that are wrong themselves.
+                    // `attempt` has already handled errors that a single request caused.
                     if errors::retry_action(&error) != RetryAction::Repeat {
                         self.session = None;
                     }
@@ -81,7 +81,7 @@ impl Worker for StoreWorker {
         }
     }
 
-    /// Checks whether the server is reachable, and deletes old marks.
+    /// Also deletes old batch ids.
     async fn probe(&mut self) -> Result<(), String> {
         let sql = if Instant::now() >= self.forget_at { Sql::ForgetMarks } else { Sql::LoadView };
         let check = async {
@@ -141,7 +141,7 @@ async fn connected<'a>(server: &Server, session: &'a mut Option<Session>) -> Res
     Ok(session.as_ref().expect("it was connected"))
 }
 
-/// Writes the batches at these places in one transaction. If one of them is wrong, each is written alone.
+/// Writes the batches at these indices in one transaction. If one batch is invalid, each gets its own transaction.
 async fn write(
     session: &Session,
     group: &[Request],

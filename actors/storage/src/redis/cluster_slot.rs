@@ -1,9 +1,10 @@
-//! Maps slots to workers of a Redis Cluster. Servers own ranges of Redis' own slots, so these decide.
+//! Maps Muster's slots to the workers of a Redis Cluster. Each server owns a range of hash slots, so each worker serves such a
+//! range.
 
-/// Redis' slots (Redis Cluster specification, "Key distribution model").
+/// The number of hash slots (Redis Cluster specification, "Key distribution model").
 const HASH_SLOTS: usize = 16_384;
 
-/// The worker of a slot, out of so many workers.
+/// The index of the worker that serves a slot.
 pub(super) fn worker(slot: u16, workers: usize) -> usize {
     if workers == 1 { 0 } else { hash_slot(slot.to_string().as_bytes()) * workers / HASH_SLOTS }
 }
@@ -28,14 +29,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tag_lies_where_redis_says() {
+    fn hash_slots_match_those_of_redis() {
         // The test vector of the specification, and `CLUSTER KEYSLOT` of a server.
         assert_eq!(hash_slot(b"123456789"), 0x31c3 % HASH_SLOTS);
         assert_eq!(hash_slot(b"foo"), 12_182);
     }
 
     #[test]
-    fn every_lane_has_its_share_of_the_slots() {
+    fn every_worker_has_its_share_of_the_slots() {
         let mut shares = [0; 16];
         (0..16_384).for_each(|slot| shares[worker(slot, 16)] += 1);
         assert!(shares.iter().all(|share| (900..1_150).contains(share)), "{shares:?}");

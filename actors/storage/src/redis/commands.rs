@@ -67,7 +67,7 @@ fn ask(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
         Query::Map(key) => vec![on("HGETALL", key)],
         // A hash has no order, so all names are read.
         Query::Names(key, _) => vec![on("HKEYS", key)],
-        // There is no index of tags, because Redis keeps it in memory.
+        // Tags have no index, because Redis would have to keep it in memory.
         Query::Page(key, page) | Query::Tagged(key, page, _) => {
             let (command, first, last, limit) = range(page);
             let mut range = on(command, key);
@@ -80,7 +80,7 @@ fn ask(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
             size.arg(1).arg(name(prefix, key)).arg(command).arg(first).arg(last).arg(limit);
             vec![size]
         }
-        // The shape is not known. The wrong one of these commands answers WRONGTYPE, which counts as zero.
+        // The key may be a map or a log. The command for the other type answers WRONGTYPE, which counts as zero.
         Query::Count(key) => vec![on("HLEN", key), on("ZCARD", key)],
     }
 }
@@ -94,7 +94,7 @@ fn range(page: &Page) -> (&'static str, String, String, i64) {
     if page.newest { ("ZREVRANGEBYSCORE", high, low, limit) } else { ("ZRANGEBYSCORE", low, high, limit) }
 }
 
-/// The script that writes a batch, once if it has a mark.
+/// The script call that writes a batch. With a batch id it is idempotent.
 pub(super) fn write(batch: &Batch, mark: Option<BatchId>, prefix: &str, by: ScriptReference) -> Cmd {
     let mut keys = Vec::with_capacity(batch.writes.len() + 1);
     let mut arguments: Vec<Vec<u8>> = Vec::with_capacity(batch.writes.len() * 4 + 1);

@@ -12,7 +12,7 @@ pub(super) enum RetryAction {
     Reconnect,
     /// Repeat a little later.
     Wait,
-    /// Nothing. Report the error.
+    /// Do not retry. Report the error.
     None,
 }
 
@@ -31,7 +31,7 @@ pub(super) fn retry_action(value: &Value) -> RetryAction {
             | ServerErrorKind::TryAgain
             | ServerErrorKind::Ask,
         ) => RetryAction::Wait,
-        // A replica answers with the first error. A script answers with the second one.
+        // A replica answers a command with `ReadOnly`. Inside a script, READONLY is only part of the error text.
         _ if error.to_string().contains("READONLY") => RetryAction::Reconnect,
         _ => RetryAction::None,
     }
@@ -54,9 +54,9 @@ pub(super) fn refusal(value: &Value) -> StoreError {
     }
 }
 
-/// The error for an answer that its command cannot have.
+/// The error for a reply of an unexpected type.
 pub(super) fn unexpected() -> StoreError {
-    StoreError::Failed("Redis gave an answer that its command does not have".to_owned())
+    StoreError::Failed("Redis sent a reply of an unexpected type".to_owned())
 }
 
 /// Whether the same command may succeed later, perhaps on another connection.

@@ -1,6 +1,5 @@
-//! Asks the sentinels which server is the master. A master that hung, or that the sentinels cannot reach, may not know
-//! that it was replaced. It continues to answer until it is told to follow the new master, and then loses those writes.
-//! So the node does not wait for its answer.
+//! Polls the sentinels for the current master. A master that hung or was partitioned may not know that it was replaced. It keeps
+//! accepting writes, and loses them when it becomes a replica. So the node switches as soon as the sentinels name another master.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -30,7 +29,7 @@ impl MasterGeneration {
         Self { sentinels: Some(tokio::sync::Mutex::new(sentinels)), ..Self::default() }
     }
 
-    /// The number of the master. A connection with an older number leads to a replaced master.
+    /// The generation of the master. A connection from an older generation leads to a replaced master.
     pub(super) fn number(&self) -> u64 {
         self.ended.load(Ordering::Acquire)
     }
@@ -54,7 +53,7 @@ impl MasterGeneration {
         }
     }
 
-    /// Sets the master, and returns whether it was another one.
+    /// Sets the master, and returns whether it has changed.
     fn replace(&self, master: &Client) -> bool {
         let named = master.get_connection_info().addr().to_string();
         let mut master = self.master.lock().unwrap_or_else(PoisonError::into_inner);

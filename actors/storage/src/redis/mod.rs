@@ -23,7 +23,7 @@ use super::remote::{self, RemoteStore};
 use server::Server;
 use worker::StoreWorker;
 
-/// Workers for a Redis Cluster. Each has its own connections. While a worker looks for a server that is gone, it serves nothing.
+/// The number of workers for a Redis Cluster. Each has its own connections, and is blocked while it waits for a failed server.
 const CLUSTER_WORKERS: usize = 16;
 
 /// Connects, and starts the thread.

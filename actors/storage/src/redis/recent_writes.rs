@@ -1,7 +1,7 @@
 //! Acknowledged writes of the last seconds. Redis replicates after it has answered, so a failover may lose acknowledged
 //! writes. The node repeats them to the new master.
 //!
-//! Each write has its mark, so a server that already has it skips it.
+//! Each write has a batch id, so a server that already has the write skips it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use super::super::config::Config;
 use super::super::{Batch, BatchId, budget};
 
-/// Older writes are not repeated. Others may have changed the data since, and the store may have forgotten the marks.
+/// Older writes are not replayed. Other nodes may have changed the data since, and the batch ids may have expired.
 const AGE_MAX: Duration = Duration::from_secs(30 * 60);
 
-/// Bytes that are repeated at once. They must fit into the time of one attempt.
+/// The maximum bytes that are replayed at once. They must be written within the timeout of one attempt.
 const GROUP_BYTES: usize = 1024 * 1024;
 
 /// The recently acknowledged writes, in order.
@@ -22,7 +22,7 @@ pub(super) struct RecentWrites {
     bytes_max: usize,
     kept: VecDeque<RecentBatch>,
     bytes: usize,
-    /// The number of repeated writes, while it is unknown whether the server has them.
+    /// The number of batches replayed so far. `None` if no replay is in progress.
     again: Option<usize>,
 }
 
@@ -69,7 +69,7 @@ impl RecentWrites {
         self.again = (!self.kept.is_empty()).then_some(0);
     }
 
-    /// The next batches to repeat, at most so many. None if no repetition is due.
+    /// The next batches to replay, up to the given number. `None` if no replay is in progress.
     pub(super) fn due(&mut self, now: Instant, most: usize) -> Option<Vec<&RecentBatch>> {
         let from = self.again?;
         if self.kept.back().is_none_or(|last| now.duration_since(last.at) > AGE_MAX) {
@@ -89,7 +89,7 @@ impl RecentWrites {
         Some(self.kept.iter().skip(from).take(most).take_while(fits).collect())
     }
 
-    /// So many more batches were repeated. After the last one, returns their total number.
+    /// Records that `count` more batches were replayed. Returns the total number once the replay is complete.
     pub(super) fn done(&mut self, count: usize) -> Option<usize> {
         let done = self.again? + count;
         if done < self.kept.len() {

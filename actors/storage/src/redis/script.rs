@@ -5,12 +5,12 @@ use std::sync::LazyLock;
 
 use redis::{Cmd, Script, cmd};
 
-/// A batch. `ARGV[1]` is the epoch, or empty; with an epoch `KEYS[1]` is the fence. `ARGV[2]` is the number of its mark, or
-/// empty, and `ARGV[3]` says how many keys keep it, which come next. Each further key is what one command changes; its
-/// name, the number of its arguments and these stand in `ARGV`. Yields 0 if the fence is higher.
-/// The script itself implements the command `SWAP expected value`.
+/// Writes a batch. `ARGV[1]` is the epoch or empty. With an epoch, `KEYS[1]` holds the highest epoch seen. `ARGV[2]` is the batch
+/// number or empty. `ARGV[3]` counts the keys that record this number, which come next. Each further key belongs to one command.
+/// `ARGV` has the command's name, argument count and arguments. Returns 0 if the epoch is stale. The script itself implements the
+/// command `SWAP expected value`.
 ///
-/// Marks are set last: a command that fails ends the script, and the batch is not counted as written.
+/// The batch number is recorded last. A failing command ends the script, so the batch does not count as written.
 const BATCH: &str = "
 local epoch, number, marks = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
 local first = epoch and 2 or 1
@@ -33,8 +33,8 @@ end
 for k = first, first + marks - 1 do redis.call('SET', KEYS[k], ARGV[2], 'EX', 3600) end
 return 1";
 
-/// The register: `KEYS[1]` becomes epoch `ARGV[2]` and view `ARGV[3]` if its epoch is `ARGV[1]`. Says yes again if that has
-/// been done, because an attempt whose answer was lost is repeated.
+/// Sets the register `KEYS[1]` to epoch `ARGV[2]` and view `ARGV[3]` if its epoch is `ARGV[1]`. Also succeeds if the register has
+/// these values already, because a request is retried after a lost reply.
 const SWAP: &str = "
 local found = redis.call('HGET', KEYS[1], 'epoch') or '0'
 if found == ARGV[2] and redis.call('HGET', KEYS[1], 'view') == ARGV[3] then return 1 end

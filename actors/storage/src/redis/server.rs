@@ -19,7 +19,7 @@ use super::super::config::{Config, Topology};
 use super::super::error::StartError;
 use super::master_check::MasterGeneration;
 
-/// The client library supports private authorities in this case only.
+/// The client library supports a private certificate authority only for a single server.
 const ONE_SERVER: &str = "goes with tls = true and a single server; with sentinels or a Redis Cluster, name the file in the \
                           environment variable SSL_CERT_FILE instead";
 
@@ -40,7 +40,7 @@ enum Connector {
 pub(super) enum Link {
     /// To one server.
     One(MultiplexedConnection),
-    /// To all servers of a cluster. It repairs itself.
+    /// To all servers of a cluster. The client library reconnects by itself.
     Cluster(ClusterConnection),
 }
 

@@ -28,7 +28,7 @@ pub(super) struct StoreWorker {
     /// A slot of this worker, to check whether its part of a cluster is reachable.
     slot: u16,
     link: Option<Link>,
-    /// The number of the master at the time of the connection.
+    /// The generation of the master when the connection was opened.
     master_check: u64,
     recent: RecentWrites,
 }
@@ -245,14 +245,14 @@ impl StoreWorker {
         }
     }
 
-    /// Drops a broken connection. Connections to a cluster repair themselves.
+    /// Drops a broken connection, and schedules a replay. Connections to a cluster reconnect by themselves.
     fn forget(&mut self) {
         self.recent.mark_for_replay();
         self.link.take_if(|link| matches!(link, Link::One(_)));
     }
 }
 
-/// Sends commands as one pipeline. With `copies`, so many replicas must confirm the writes.
+/// Sends commands as one pipeline, and waits until the given number of replicas have confirmed the writes.
 async fn send(
     connection: &mut impl ConnectionLike,
     commands: impl IntoIterator<Item = Cmd>,

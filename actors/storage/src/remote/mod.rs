@@ -1,7 +1,7 @@
-//! The part that all stores on servers share: it passes requests to workers and answers them.
+//! The shared part of the Redis and PostgreSQL stores: it passes requests to workers.
 //!
-//! One thread serves all workers, so no arbiter waits. A worker serves its requests in order, in groups that are as large as the
-//! round trip to the server is long. All requests of a slot use the same worker.
+//! One dedicated thread runs all workers, so no arbiter blocks. A worker serves its requests in order. Requests that arrive
+//! during a round trip form the next group. All requests of a slot use the same worker.
 
 mod multi_slot;
 mod register;
@@ -38,7 +38,7 @@ pub struct RemoteStore {
 struct WorkerPool {
     /// All workers.
     all: Vec<WorkerHandle>,
-    /// The worker of a slot, out of so many.
+    /// Maps a slot and the number of workers to the index of a worker.
     of_slot: fn(u16, usize) -> usize,
     /// Whether one batch may contain several slots. If not, it is split.
     whole: bool,
@@ -59,7 +59,7 @@ pub(super) struct Request {
     pub(super) slot: u16,
     /// When it was made.
     since: Instant,
-    /// Its share of the queue. The register has none.
+    /// The reserved capacity of the queue. Requests to the register have none.
     _permit: Option<Permit>,
 }
 
@@ -166,14 +166,14 @@ impl WorkerHandle {
         self.reachable.load(Ordering::Relaxed)
     }
 
-    /// Sends a request. A worker that has ended drops it, which answers `Away`.
+    /// Sends a request. If the worker has ended, the request fails as unavailable.
     fn send(&self, what: RequestBody, slot: u16, permit: Option<Permit>) {
         let _ = self.requests.send(Request { what, slot, since: Instant::now(), _permit: permit });
     }
 }
 
 impl Request {
-    /// Its content. The place in the queue is free from now on.
+    /// Returns the body, and releases the reserved capacity of the queue.
     pub(super) fn into_what(self) -> RequestBody {
         self.what
     }

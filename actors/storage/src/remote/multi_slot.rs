@@ -24,7 +24,7 @@ pub(super) fn write(
     let fenced = batch.fence.is_some();
     let mut now = split(batch, touched);
     let later = if fenced { now.split_off(1) } else { vec![] };
-    // These are sent here, so that their order is that of the calls.
+    // These parts are sent before the task is spawned, so they keep the order of the calls.
     let sent: Vec<_> = now.into_iter().map(|part| send(workers, mark, part)).collect();
     let workers = workers.clone();
     runtime.spawn(async move {

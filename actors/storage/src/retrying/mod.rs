@@ -1,5 +1,5 @@
-//! Repeats writes while the store is unavailable, for as long as their [`Retry`] says. A write
-//! is reported as written only when the store has confirmed it.
+//! Retries writes while the store is unavailable, within the limit of their [`Retry`]. A write succeeds only when the store has
+//! confirmed it.
 //!
 //! Each slot has one batch in progress at a time, so a failed batch is repeated before later ones. Batches that wait
 //! behind it are sent together.
@@ -38,7 +38,7 @@ pub struct RetryingStorage(Arc<Shared>);
 struct Shared {
     store: Arc<dyn Backend>,
     queue: Mutex<Queue>,
-    /// The number of the queue's state. Each stanza reads it without the lock.
+    /// The state of the queue, as an index into [`STATES`]. It is read for each stanza, so it needs no lock.
     state: AtomicU8,
     /// Requests may be waiting, so the shorter interval applies.
     waits: AtomicBool,
@@ -178,7 +178,7 @@ impl Shared {
         }
     }
 
-    /// Repeats writes that are due, and gives up those that have waited too long. Returns whether any request waits.
+    /// Retries the writes that are due, and fails the requests that have timed out. Returns whether any request waits.
     fn look(self: &Arc<Self>) -> bool {
         let (sent, told, waits) = {
             let mut queue = self.queue();

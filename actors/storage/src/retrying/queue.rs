@@ -34,7 +34,7 @@ pub(super) struct Queue {
     slots: HashMap<u16, VecDeque<u64>>,
     /// Requests that may be first in all their slots now.
     ready: Vec<u64>,
-    /// Requests that have a timeout or were sent. Only these need a check from time to time.
+    /// Requests that have a timeout or were sent. Only these need a periodic check.
     timed: BTreeSet<u64>,
     is_stalled: bool,
     resting: usize,
@@ -56,7 +56,7 @@ enum RequestBody {
         answer: AnswerSender<()>,
         alone: bool,
     },
-    /// A batch that was sent or will be repeated: its mark, its content, and the batches that it combines.
+    /// A batch that is in flight or waits for a retry, with the original batches that it combines.
     Started {
         batch: Arc<Batch>,
         mark: BatchId,
@@ -101,7 +101,7 @@ pub(super) struct ExpiredRequests {
 }
 
 impl ExpiredRequests {
-    /// Informs their senders.
+    /// Sends the errors to the callers.
     pub(super) fn tell(self) {
         self.writes.into_iter().for_each(|(answer, error)| answer.send(Err(error)));
         self.queries.into_iter().for_each(|(answer, error)| answer.send(Err(error)));
@@ -239,7 +239,7 @@ impl Queue {
         }
     }
 
-    /// Combines a batch with those of its slot that came soon after it.
+    /// Combines a batch with the batches of its slot that were queued shortly after it.
     fn begin(&mut self, id: u64) {
         let Some(entry) = self.entries.get(&id) else { return };
         let mut ids = vec![id];
@@ -340,7 +340,7 @@ impl Queue {
         }
     }
 
-    /// Puts the parts of a failed combination back, before later requests.
+    /// Splits a failed combined batch, and queues its parts again before later requests.
     fn take_apart(&mut self, id: u64) {
         let Some(Entry { slots, since, what: RequestBody::Started { parts, .. }, .. }) =
             self.entries.remove(&id)
@@ -423,7 +423,7 @@ impl Queue {
         self.report.ended(&Err(away()), true);
     }
 
-    /// Accepts no further requests. The answer comes when none waits any more.
+    /// Refuses further requests. The result completes when the queue is empty.
     pub(super) fn close(&mut self) -> Pending<()> {
         if self.entries.is_empty() {
             self.closed = Some(Vec::new());
@@ -434,7 +434,7 @@ impl Queue {
         pending
     }
 
-    /// Gives up all waiting requests.
+    /// Fails all waiting requests.
     pub(super) fn abandon(&mut self) {
         let mut expired = ExpiredRequests::default();
         for id in self.entries.keys().copied().collect::<Vec<_>>() {
@@ -446,7 +446,7 @@ impl Queue {
                 "this node stops while writes wait for the store; they were not acknowledged"
             );
         }
-        // No sender needs these answers any more. Informing them under the lock could only make them call again.
+        // Dropping the senders fails their requests as unavailable.
         drop(expired);
     }
 

@@ -56,7 +56,7 @@ struct Outage {
 }
 
 impl OutageReporter {
-    /// A write failed and waits for its repetition.
+    /// Records that a write has failed and waits for a retry.
     pub(super) fn rests(&mut self, reason: &str, now: Instant) {
         counter!(RETRIES).increment(1);
         match &mut self.outage {
@@ -73,7 +73,7 @@ impl OutageReporter {
         }
     }
 
-    /// A write was answered finally, perhaps after repetitions.
+    /// Records the final result of a write, perhaps after retries.
     pub(super) fn ended(&mut self, outcome: &Result<(), StoreError>, repeated: bool) {
         let why = match outcome {
             Ok(()) => {
@@ -112,7 +112,7 @@ impl OutageReporter {
         }
     }
 
-    /// Updates the gauges. Ends the outage when no write waits for a repetition.
+    /// Updates the gauges. Ends the outage when no write waits for a retry.
     #[allow(clippy::cast_precision_loss)] // gauges are floating point
     pub(super) fn look(&mut self, waiting: usize, bytes: usize, oldest: Duration, resting: usize) {
         gauge!(BYTES).set(bytes as f64);

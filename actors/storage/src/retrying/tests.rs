@@ -113,7 +113,7 @@ fn append(owner: &str, id: u64) -> Batch {
 }
 
 #[test]
-fn a_store_that_is_waited_for_is_a_store() {
+fn a_retrying_store_holds_the_contract() {
     contract::run(async {
         let retrying = RetryingStorage::new(Arc::new(Memory::default()), 64 << 20, LONG).unwrap();
         contract::holds(Arc::new(retrying)).await;
@@ -158,7 +158,7 @@ fn writes_with_an_unknown_result_take_effect_once() {
 }
 
 #[test]
-fn too_much_and_too_long_are_refused_and_never_acknowledged() {
+fn a_full_queue_and_a_timeout_refuse_writes() {
     let (store, subject) = retrying(Duration::from_millis(300));
     contract::run(async {
         store.be(FaultMode::Away);
@@ -241,7 +241,7 @@ fn a_batch_of_several_slots_keeps_its_place_in_each() {
 }
 
 #[test]
-fn closing_waits_for_what_was_asked_and_takes_nothing_more() {
+fn closing_waits_for_earlier_requests_and_refuses_later_ones() {
     let (store, subject) = retrying(LONG);
     contract::run(async {
         store.be(FaultMode::Away);

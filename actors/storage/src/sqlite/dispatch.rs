@@ -46,8 +46,7 @@ impl ThreadLoads {
         self.writer[usize::from(slot)].load(SeqCst) > 0
     }
 
-    /// The reader passes a request on. From now on it counts at the writer; at the reader it counts until
-    /// [`ThreadLoads::read`].
+    /// Counts a request that the reader forwards to the writer. It also counts at the reader until the reader has finished it.
     pub(super) fn passed(&self, slots: &[u16]) {
         for slot in slots {
             self.writer[usize::from(*slot)].fetch_add(1, SeqCst);
@@ -74,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_question_after_a_write_follows_it() {
+    fn a_query_after_a_write_follows_it() {
         let workers = ThreadLoads::default();
         assert!(!workers.write(&[7]));
         assert!(!workers.query(7));
@@ -85,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_after_a_question_queues_behind_it_and_so_does_what_follows() {
+    fn requests_after_a_query_queue_behind_it() {
         let workers = ThreadLoads::default();
         assert!(workers.query(7));
         assert!(workers.write(&[3, 7]));

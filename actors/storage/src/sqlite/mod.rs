@@ -124,7 +124,7 @@ impl Storage for Sqlite {
         let (answer, pending) = Pending::channel();
         let slot = slots::of_query(&query);
         let worker = if self.shared.workers.query(slot) { &self.reader } else { &self.writer };
-        // A thread that has ended drops the request, which answers `Away`.
+        // If the thread has ended, the request fails as unavailable.
         let _ = worker.send(Request::Query { query, slot, answer, permit });
         pending
     }

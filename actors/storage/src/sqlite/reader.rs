@@ -9,7 +9,7 @@ use super::super::budget::Permit;
 use super::super::pending::AnswerSender;
 use super::{Request, Shared, errors, statements};
 
-/// Most queries answered from one snapshot.
+/// The maximum number of queries that are answered from one snapshot.
 const GROUP_MAX: usize = 256;
 
 type ReadRequest = (Query, u16, AnswerSender<Reply>, Permit);
@@ -59,7 +59,7 @@ pub(super) fn run(
 
 fn pass(request: Request, slots: &[u16], writer: &Sender<Request>, shared: &Shared) {
     shared.workers.passed(slots);
-    // The writer outlives the reader; if it has ended, the dropped request answers `Away`.
+    // If the writer has ended, the request fails as unavailable.
     let _ = writer.send(request);
     shared.workers.read(slots);
 }

@@ -17,7 +17,7 @@ pub(super) const LOCK_TIME_MAX: Duration = Duration::from_secs(5);
 /// Marks the file as Muster's ("Must").
 const APPLICATION: i32 = 0x4d75_7374;
 
-/// Each step brings the schema from its index to the next version. Steps are only appended.
+/// Migration N changes the schema from version N to N + 1. Migrations are only appended.
 const STEPS: &[&str] = &["
     CREATE TABLE documents (
         owner TEXT NOT NULL, collection TEXT NOT NULL, value BLOB NOT NULL,
@@ -61,7 +61,7 @@ pub(super) fn open(config: &Config) -> Result<Connection, StartError> {
         return Err(StartError::NoWal(config.path.clone()));
     }
     migrate(&mut connection, config)?;
-    // Writers that have been silent for an hour repeat nothing.
+    // No writer retries a batch after an hour, so older batch ids can be deleted.
     connection
         .execute("DELETE FROM marks WHERE at < unixepoch() - 3600", [])
         .map_err(|error| errors::at_start(&config.path, &error))?;

@@ -67,7 +67,7 @@ fn fields(
 }
 
 fn names(connection: &Connection, key: &Key, names: &FieldRange) -> rusqlite::Result<Vec<(String, Vec<u8>)>> {
-    // No name has the last character of all, so this is after all names with the prefix.
+    // No name contains U+10FFFF, so this bound sorts after all names with the prefix.
     let end = format!("{}\u{10ffff}", names.prefix);
     let limit = i64::try_from(names.limit).unwrap_or(i64::MAX);
     connection
@@ -148,12 +148,12 @@ fn entries(
     Ok(entries)
 }
 
-/// Ids and epochs stay below 2^53. A higher number is a bound, and the largest number has the same effect.
+/// Ids and epochs stay below 2^53. A higher number can only be a range bound, so saturating is safe.
 fn signed(id: u64) -> i64 {
     i64::try_from(id).unwrap_or(i64::MAX)
 }
 
-/// Whether the fence holds. Raises it if the epoch is the highest seen.
+/// Whether the fencing token is valid. Stores its epoch if that is the highest seen.
 pub(super) fn pass(connection: &Connection, fence: FencingToken) -> rusqlite::Result<bool> {
     let epoch = signed(fence.epoch);
     let seen: Option<i64> = connection
@@ -168,7 +168,7 @@ pub(super) fn pass(connection: &Connection, fence: FencingToken) -> rusqlite::Re
     Ok(seen.is_none_or(|seen| seen <= epoch))
 }
 
-/// Records the number of a writer in every slot of a batch. Returns whether it is new.
+/// Records the batch id in every slot of the batch. Returns whether the id is new.
 pub(super) fn mark(connection: &Connection, mark: BatchId, slots: &[u16]) -> rusqlite::Result<bool> {
     let mut fresh = true;
     let mut note = connection.prepare_cached(
@@ -184,14 +184,14 @@ pub(super) fn mark(connection: &Connection, mark: BatchId, slots: &[u16]) -> rus
     Ok(fresh)
 }
 
-/// Whether this writer has reached that number in the first of these slots.
+/// Whether the first slot has recorded this batch id, or a later one of the same writer.
 pub(super) fn is_marked(connection: &Connection, mark: BatchId, slots: &[u16]) -> rusqlite::Result<bool> {
     connection
         .prepare_cached("SELECT 1 FROM marks WHERE slot = ?1 AND writer = ?2 AND number >= ?3")?
         .exists(params![slots.first(), writer(mark), signed(mark.number)])
 }
 
-/// The writer's number with the same bits, as SQLite has no unsigned numbers.
+/// The writer id with the same bits, because SQLite has no unsigned integers.
 fn writer(mark: BatchId) -> i64 {
     mark.writer.cast_signed()
 }

@@ -171,7 +171,7 @@ fn one_request_that_fails_does_not_take_the_others_with_it() {
 }
 
 #[test]
-fn a_full_disk_is_named_and_passes() {
+fn a_full_disk_is_reported_and_the_store_recovers() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("db");
     let writing = schema::open(&config(&path)).unwrap();
@@ -290,7 +290,7 @@ fn acknowledged_writes_survive_a_crash() {
 }
 
 #[test]
-fn a_question_is_answered_while_another_process_holds_the_write_lock() {
+fn a_query_is_answered_while_another_process_holds_the_write_lock() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("db");
     let store = open(&path);

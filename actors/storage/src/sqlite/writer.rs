@@ -8,13 +8,13 @@ use tokio::sync::oneshot;
 
 use super::{Request, Shared, errors, statements};
 
-/// Most requests in one transaction. This bounds the waiting time of the first one.
+/// The maximum number of requests in one transaction. This bounds the latency of the first one.
 const GROUP_MAX: usize = 2_048;
 
 /// The result of a request, which is reported when the transaction is durable.
 enum RequestResult {
     Reply(Reply),
-    /// Whether the fence held.
+    /// Whether the fencing token was valid.
     Written(bool),
     Loaded(Option<Vec<u8>>),
     Swapped(bool),
@@ -48,7 +48,7 @@ fn drain(requests: &Receiver<Request>, group: &mut Vec<Request>) {
     group.extend(requests.try_iter().take(GROUP_MAX.saturating_sub(group.len())));
 }
 
-/// Removes a `Close` request from the group. Later requests were not admitted and are dropped, which answers `Away`.
+/// Removes a `Close` request from the group. Later requests are dropped, so they fail as unavailable.
 fn last(group: &mut Vec<Request>) -> Option<oneshot::Sender<()>> {
     let at = group.iter().position(|request| matches!(request, Request::Close { .. }))?;
     match group.drain(at..).next() {
@@ -117,7 +117,7 @@ fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<Reque
             let held = batch.fence.map_or(Ok(true), |fence| statements::pass(connection, fence))?;
             let first = match mark {
                 Some(mark) if held => statements::mark(connection, *mark, slots)?,
-                // A batch that was written before a newer owner came stays written.
+                // The retry of a batch still succeeds if the batch was written before the owner changed.
                 Some(mark) => {
                     return statements::is_marked(connection, *mark, slots).map(RequestResult::Written);
                 }
@@ -135,7 +135,7 @@ fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<Reque
         Request::Claim { holder, epoch, time, .. } => {
             statements::claim(connection, *holder, *epoch, *time).map(RequestResult::Swapped)
         }
-        Request::Close { .. } => unreachable!("it was taken out of the group"),
+        Request::Close { .. } => unreachable!("a Close request is removed from the group before"),
     }
 }
 
@@ -165,7 +165,9 @@ impl RequestResult {
     fn reply(self) -> Reply {
         match self {
             Self::Reply(reply) => reply,
-            Self::Written(_) | Self::Loaded(_) | Self::Swapped(_) => unreachable!("a question gets a reply"),
+            Self::Written(_) | Self::Loaded(_) | Self::Swapped(_) => {
+                unreachable!("the result of a query is a reply")
+            }
         }
     }
 
@@ -173,7 +175,7 @@ impl RequestResult {
         match self {
             Self::Loaded(stored) => stored,
             Self::Reply(_) | Self::Written(_) | Self::Swapped(_) => {
-                unreachable!("a load yields what is stored")
+                unreachable!("the result of a load is the stored view")
             }
         }
     }
@@ -181,7 +183,7 @@ impl RequestResult {
     fn yes(&self) -> bool {
         match self {
             Self::Written(yes) | Self::Swapped(yes) => *yes,
-            Self::Reply(_) | Self::Loaded(_) => unreachable!("a write yields yes or no"),
+            Self::Reply(_) | Self::Loaded(_) => unreachable!("the result of a write is a boolean"),
         }
     }
 }

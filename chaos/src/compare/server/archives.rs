@@ -11,7 +11,7 @@ use crate::client::Accounts;
 
 /// Accounts with a filled archive. They receive no messages during the run.
 pub(in super::super) const READERS: usize = 20;
-/// Contacts of each reader. They have written in turn, as a hash determines.
+/// Contacts of each reader. A hash selects the contact of each message.
 pub(in super::super) const CONTACTS: u64 = 50;
 /// Seconds between two messages in an archive.
 const STEP: u64 = 3;

@@ -1,4 +1,4 @@
-//! The servers that are compared: each started by us in a scratch directory on free loopback ports, and ended by its pid.
+//! The servers that are compared. Each runs in a scratch directory on free loopback ports.
 
 pub(super) mod archives;
 mod baseline;
@@ -23,14 +23,14 @@ use crate::measure::Processes;
 use crate::nodes::Nodes;
 use archives::SeededArchives;
 
-/// The domain of a component that hands messages on.
+/// The domain of the component that relays messages.
 pub(super) const RELAY: &str = "relay.localhost";
-/// The secret of the component where the configuration is written here.
+/// The secret of the component in the configurations of ejabberd and Prosody.
 const RELAY_SECRET: &str = "relay-secret";
 const READY_TIME_MAX: Duration = Duration::from_secs(60);
 const STOP_TIME_MAX: Duration = Duration::from_secs(20);
 
-/// Which servers there are.
+/// A server that can be measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Kind {
     /// Muster, one node
@@ -125,7 +125,7 @@ enum Stop {
 }
 
 impl Server {
-    /// Starts one on the cores that this thread is bound to, and waits until it answers.
+    /// Starts a server on the cores of this thread, and waits until it accepts connections.
     pub(super) fn start(kind: Kind, testbed: &ServerEnvironment) -> anyhow::Result<Self> {
         let folder = testbed.folder.join(kind.name());
         let fresh = !folder.exists();
@@ -158,7 +158,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Where clients connect, with what protection; nothing if it has no such listener.
+    /// The addresses for clients with this transport. Empty if the server has no such listener.
     pub(super) fn targets(&self, security: Security) -> &[SocketAddr] {
         match security {
             Security::Plain | Security::Starttls => &self.plain,
@@ -184,7 +184,7 @@ impl Server {
         }
     }
 
-    /// Ends it.
+    /// Stops the server.
     pub(super) fn stop(self) {
         match self.stop {
             Stop::Child(mut child) => end(&mut child),
@@ -205,7 +205,7 @@ impl Server {
         Ok(())
     }
 
-    /// Makes the accounts over the wire.
+    /// Creates the accounts by in-band registration.
     fn register(&self, testbed: &ServerEnvironment) -> anyhow::Result<()> {
         eprintln!("{}: making {} accounts", self.kind.name(), testbed.accounts_count);
         let settings = ClientSettings {
@@ -273,7 +273,7 @@ fn free_ports<const N: usize>() -> anyhow::Result<[SocketAddr; N]> {
     Ok(ports)
 }
 
-/// The first line that a program says about its version.
+/// The first line of a program's version output.
 fn version(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();

@@ -4,10 +4,10 @@
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
-/// The system gives the table in pieces, and may leave out a line while others come and go: it is read so often until there is one.
+/// Attempts to read `/proc/net/tcp`. The kernel may skip a line while connections open and close.
 const READS_MAX: usize = 5;
 
-/// Which of the processes holds the socket with this local address.
+/// The index of the process that owns the socket with this local address.
 pub(super) fn find(local: SocketAddr, pids: &[Option<u32>]) -> Option<usize> {
     let SocketAddr::V4(local) = local else { return None };
     let inode = (0..READS_MAX).find_map(|_| inode(local))?;
@@ -20,13 +20,13 @@ fn inode(local: SocketAddrV4) -> Option<String> {
     let shown = shown(local);
     table.lines().find_map(|line| {
         let fields: Vec<_> = line.split_whitespace().collect();
-        // A connection that is over, and is only remembered, has none.
+        // A connection in TIME_WAIT has no inode.
         let inode = fields.get(9).filter(|inode| **inode != "0")?;
         (fields.get(1) == Some(&shown.as_str())).then(|| (*inode).to_owned())
     })
 }
 
-/// An address as the table has it: the bytes of the address in the order of this machine.
+/// Formats an address as in `/proc/net/tcp`, in native byte order.
 fn shown(address: SocketAddrV4) -> String {
     let ip: Ipv4Addr = *address.ip();
     format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), address.port())

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::{LinkState, NodeAddresses, State};
 
-/// Largest datagram there is.
+/// The maximum size of a UDP datagram.
 const DATAGRAM_BYTES_MAX: usize = 65_536;
 
 #[derive(Clone)]
@@ -35,7 +35,7 @@ impl GossipProxy {
     pub(super) async fn serve(self, to: usize, state: watch::Receiver<State>) {
         let mut datagram = vec![0; DATAGRAM_BYTES_MAX];
         loop {
-            // A node that has just died answers with an error for the one before; the next may be good.
+            // An error belongs to an earlier datagram to a dead node, so the socket is still usable.
             let Ok((length, from)) = self.sockets[to].recv_from(&mut datagram).await else {
                 tokio::task::yield_now().await;
                 continue;

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::{NodeAddresses, Pids, State, dialer, passage};
 
-/// Bytes that are in progress at once: what a slow wire carries in one delay.
+/// The size of the buffer. A slow link carries this many bytes per delay.
 const CHUNK_BYTES: usize = 64 * 1024;
 const REBIND: Duration = Duration::from_millis(20);
 
@@ -22,7 +22,7 @@ pub(super) struct LinkProxy {
 }
 
 impl LinkProxy {
-    /// Serves for as long as the wires stand.
+    /// Accepts connections until the network is dropped.
     pub(super) async fn serve(self, mut state: watch::Receiver<State>) {
         let mut connections = JoinSet::new();
         loop {
@@ -42,10 +42,10 @@ impl LinkProxy {
                     _ = ended.wait_for(|state| !state.listening[self.node]) => break,
                 };
                 let Ok((near, from)) = accepted else { continue };
-                let pids = self.pids.lock().expect("nobody panics with it").clone();
+                let pids = self.pids.lock().expect("the lock is not poisoned").clone();
                 let (node, ends, state) = (self.node, self.ends, state.clone());
                 connections.spawn(async move {
-                    // On a machine with very many connections this takes its time, and others must not wait for it.
+                    // The lookup is slow on a machine with many connections, so it must not block the other links.
                     let found = tokio::task::spawn_blocking(move || dialer::find(from, &pids));
                     if let Ok(Some(dialer)) = found.await {
                         join(near, dialer, node, ends, state).await;
@@ -90,7 +90,7 @@ async fn pass(
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         let Ok(length @ 1..) = input.read(&mut chunk).await else {
-            // The end of a connection does not pass a black hole either.
+            // A held link also delays the end of a connection.
             passage(&mut state, from, to).await;
             return;
         };

@@ -16,12 +16,12 @@ use tokio::sync::watch;
 /// The state of one direction between two nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LinkState {
-    /// As it should be.
+    /// All traffic passes.
     #[default]
     Open,
     /// Nothing passes. Bytes of a link are delivered later, datagrams never.
     Held,
-    /// All that passes is late by this much.
+    /// All traffic is delayed by this time.
     Slow(Duration),
 }
 
@@ -41,7 +41,7 @@ pub struct NodeAddresses {
 /// The current state of all links.
 #[derive(Clone, Debug)]
 pub(super) struct State {
-    /// From the first to the second.
+    /// The state of each direction, indexed by sender and receiver.
     flows: Vec<Vec<LinkState>>,
     /// Whether there is a process that could accept a link.
     listening: Vec<bool>,
@@ -65,7 +65,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Lays wires between nodes.
+    /// Starts the proxies between the nodes.
     ///
     /// # Errors
     /// An address cannot be used.
@@ -86,7 +86,7 @@ impl Network {
             }
         }
         let thread = std::thread::Builder::new().name("wires".into()).spawn(move || {
-            // An end that is dropped is an end, too.
+            // The thread also ends when the sender is dropped.
             let _ = runtime.block_on(ended);
         })?;
         Ok(Self { state, pids, thread: Some(thread), end: Some(end) })
@@ -97,15 +97,15 @@ impl Network {
         self.state.send_modify(|state| state.flows[from][to] = flow);
     }
 
-    /// Opens everything.
+    /// Opens all links.
     pub fn heal(&self) {
         self.state
             .send_modify(|state| state.flows.iter_mut().flatten().for_each(|flow| *flow = LinkState::Open));
     }
 
-    /// A node's process began or ended. Without one its link address refuses connections, as that of a dead process does.
+    /// Sets the process id of a node. The proxy of a node without a process refuses connections.
     pub fn process(&self, node: usize, pid: Option<u32>) {
-        self.pids.lock().expect("nobody panics with it")[node] = pid;
+        self.pids.lock().expect("the lock is not poisoned")[node] = pid;
         self.state.send_modify(|state| state.listening[node] = pid.is_some());
     }
 }
@@ -119,7 +119,7 @@ impl Drop for Network {
     }
 }
 
-/// Waits until a direction is not held, and says by how much it is late.
+/// Waits until a direction is not held, and returns its delay.
 async fn passage(state: &mut watch::Receiver<State>, from: usize, to: usize) -> Option<Duration> {
     let state = state.wait_for(|state| state.flow(from, to) != LinkState::Held).await.ok()?;
     match state.flow(from, to) {

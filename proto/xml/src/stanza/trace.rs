@@ -1,4 +1,4 @@
-//! The number that follows a stanza, and the errors about it, through the cluster. It is never written to a stream.
+//! A trace id that identifies a stanza and its errors in the logs of all nodes. It is never written to a stream.
 
 use serde::{Deserialize, Serialize};
 

@@ -51,7 +51,7 @@ fn a_redis_cluster_holds_the_contract() {
 }
 
 #[test]
-fn one_address_is_enough_to_find_a_cluster_and_a_part_that_is_away_holds_up_no_other() {
+fn one_address_finds_a_cluster_and_a_failed_server_blocks_no_other() {
     let mut servers = start();
     contract::run(async {
         let addresses = vec![servers[0].address()];

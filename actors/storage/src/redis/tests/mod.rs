@@ -102,7 +102,7 @@ fn an_outage_is_answered_in_time_and_ends_by_itself() {
 }
 
 #[test]
-fn a_server_that_hangs_is_away_too() {
+fn a_hanging_server_is_unavailable() {
     let server = Fixture::start(&[]);
     contract::run(async {
         let store = open(&Config { timeout_ms: 500, ..config(&server) }).await;
@@ -132,7 +132,7 @@ fn scripts_that_redis_has_forgotten_are_sent_again() {
 }
 
 #[test]
-fn a_full_redis_is_named_and_its_questions_are_answered() {
+fn a_full_redis_is_reported_and_answers_queries() {
     let server = Fixture::start(&["maxmemory 8mb", "maxmemory-policy noeviction"]);
     contract::run(async {
         let store = StoreUnderTest(open(&config(&server)).await);
@@ -154,7 +154,7 @@ fn a_full_redis_is_named_and_its_questions_are_answered() {
 }
 
 #[test]
-fn a_closed_store_has_served_what_was_asked_before() {
+fn closing_serves_earlier_requests() {
     let server = Fixture::start(&[]);
     contract::run(async {
         let store = open(&config(&server)).await;
@@ -186,7 +186,7 @@ fn a_password_comes_from_a_file() {
 }
 
 #[test]
-fn settings_that_cannot_be_are_named() {
+fn invalid_settings_are_reported() {
     contract::run(async {
         let with = |address: &str| Config { addresses: vec![address.to_owned()], ..Config::default() };
         for wrong in ["redis", "redis:x", ":6379", "redis:70000"] {

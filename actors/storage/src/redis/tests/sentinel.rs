@@ -84,7 +84,7 @@ fn writes_that_a_promoted_replica_lacks_are_repeated() {
 }
 
 #[test]
-fn a_master_that_wakes_deposed_is_left_though_it_answers_and_nothing_that_it_answered_is_lost() {
+fn a_replaced_master_is_left_and_its_writes_are_replayed() {
     let (master, replica, sentinel) = verona();
     contract::run(async {
         let config = Config {

@@ -41,7 +41,7 @@ fn certificate(name: &str, key: &PKey<Private>, by: Option<(&X509, &PKey<Private
 }
 
 #[test]
-fn an_authority_of_ones_own_is_believed_and_no_other() {
+fn only_the_configured_authority_is_trusted() {
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str| folder.path().join(name);
     let (ca_key, server_key, other_key) = (key(), key(), key());
