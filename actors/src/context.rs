@@ -263,13 +263,8 @@ impl NodeContext {
         let context = Arc::downgrade(self);
         self.providers.cache.on_change(move |account| {
             let Some(context) = context.upgrade() else { return };
-            for member in &context.table().view().members {
-                let account = account.to_owned();
-                let is_other =
-                    member.state != muster_cluster::State::Down && member.incarnation.0 != context.me();
-                if is_other
-                    && context.send(member.incarnation.0, NodeMessage::KeysChanged { account }).is_err()
-                {
+            for node in context.others() {
+                if context.send(node, NodeMessage::KeysChanged { account: account.to_owned() }).is_err() {
                     context.count_dropped("keys_changed");
                 }
             }

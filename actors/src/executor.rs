@@ -1,6 +1,9 @@
 //! The place where actors run: the thread of an arbiter, or the local task set of a simulated node.
 
-use actix::{Actor, Addr, AsyncContext, Context};
+use std::pin::Pin;
+use std::task::{self, Poll};
+
+use actix::{Actor, ActorFuture, Addr, AsyncContext, Context};
 use actix_rt::ArbiterHandle;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -48,5 +51,23 @@ impl Executor {
             Self::Arbiter(arbiter) => A::start_in_arbiter(arbiter, |ctx| make(ctx.address())),
             Self::Here => A::create(|ctx| make(ctx.address())),
         }
+    }
+}
+
+/// A future that polls a method of its actor, like [`std::future::poll_fn`].
+pub struct PollFn<F>(pub F);
+
+impl<A: Actor, F: Fn(&mut A, &mut A::Context, &mut task::Context<'_>) -> Poll<()>> ActorFuture<A>
+    for PollFn<F>
+{
+    type Output = ();
+
+    fn poll(
+        self: Pin<&mut Self>,
+        actor: &mut A,
+        ctx: &mut A::Context,
+        cx: &mut task::Context<'_>,
+    ) -> Poll<()> {
+        (self.0)(actor, ctx, cx)
     }
 }

@@ -33,6 +33,8 @@ mod system;
 mod testing;
 mod transport;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use accounts::{AccountHost, AccountProviders, Accounts, CacheLimits, FileDeleter};
 pub use admin_rpc::{AdminRequest, AskError};
 pub use connection::AcceptedStream;
@@ -47,3 +49,8 @@ pub use push_failures::FailingAppServer;
 pub use queued_messages::keep_longest;
 pub use status::{NodeStatus, RingSample, RingStatus, Status};
 pub use system::{Setup, StartError, System};
+
+/// Locks a mutex, also after a panic of another holder.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -11,164 +11,72 @@ use muster_proto::stanza::Kind;
 
 use crate::context::NodeContext;
 
+/// The name and the description of each gauge.
+#[rustfmt::skip]
+const GAUGES: &[(&str, &str)] = &[
+    ("muster_connections", "Client connections of this node."),
+    ("muster_accounts", "Accounts in use whose owner is this node."),
+    ("muster_sessions", "Client sessions of the accounts whose owner is this node, including those that wait to be resumed."),
+    ("muster_sleeping_devices", "Devices that stay in their rooms without a session, of the accounts whose owner is this node."),
+    ("muster_entities", "Entities whose owner is this node, by kind."),
+    ("muster_rooms", "Rooms in use whose owner is this node."),
+    ("muster_copies", "Replicas of sessions and rooms that this node keeps for other nodes."),
+    ("muster_deliveries_unconfirmed", "Deliveries to other nodes that are not confirmed to be safe there."),
+    ("muster_under_replicated_slots", "Slots of this node with a session or room whose replica is lost and not rebuilt yet."),
+    ("muster_slots_arriving", "Slots that are moving to this node."),
+    ("muster_slots_leaving", "Slots that are moving from this node."),
+    ("muster_epoch", "Epoch of the view that this node has applied."),
+    ("muster_logins_waiting", "Logins that wait in the queue."),
+];
+
+/// The name and the description of each counter.
+#[rustfmt::skip]
+const COUNTERS: &[(&str, &str)] = &[
+    ("muster_copies_failed_total", "Replicas that could not be sent; the entity has no replica until its next change."),
+    ("muster_deliveries_known_total", "Duplicate deliveries that were dropped after a failover."),
+    ("muster_stanzas_total", "Stanzas that clients of this node sent, by kind."),
+    ("muster_read_waits_total", "Times that a connection was not read at once, by reason (see docs/operations.md)."),
+    ("muster_rooms_delayed_total", "Times that a room delayed its input because links were congested."),
+    ("muster_bursts_slowed_total", "Times that bursts of clients and busy rooms were slowed down, because a node had a backlog."),
+    ("muster_over_budget_total",
+        "Stanzas of accounts over a rate limit, by its setting and whether they were delayed or refused."),
+    ("muster_archive_removed_total", "Messages removed from archives that exceeded a limit."),
+    ("muster_archive_removed_bytes_total", "Bytes removed from archives that exceeded a limit."),
+    ("muster_stanzas_over_limit_total", "Stanzas refused for their size, depth or expansion, by direction."),
+    ("muster_slow_clients_total", "Clients disconnected because they did not read."),
+    ("muster_refused_total", "Stanzas refused because their owner could not take them, by condition."),
+    ("muster_dropped_total", "Items dropped on purpose, by kind."),
+    ("muster_poison_refused_total", "Possible poison messages that were refused, by reason."),
+    ("muster_panics_total", "Steps that panicked: each is a bug; please report it."),
+    ("muster_logins_total", "Successful logins."),
+    ("muster_login_failures_total", "Failed logins."),
+    ("muster_logins_throttled_total", "Logins refused by the rate limit for failed logins."),
+    ("muster_connections_refused_total", "Connections refused because their address has too many."),
+    ("muster_registrations_total", "Accounts created by in-band registration (XEP-0077)."),
+    ("muster_registrations_refused_total", "Registrations refused because their address has created too many accounts."),
+    ("muster_tls_failures_total", "TLS handshakes with clients that failed."),
+    ("muster_logins_refused_total", "Logins refused because the queue was full."),
+    ("muster_keys_recalled_total", "Logins checked with cached keys because the store was unavailable."),
+];
+
 /// Registers the description of each metric.
 pub fn describe() {
     crate::storage::measured::describe();
     crate::federation::peer_metrics::describe();
     crate::push_failures::describe();
-    describe_gauge!("muster_connections", Unit::Count, "Client connections of this node.");
-    describe_gauge!("muster_accounts", Unit::Count, "Accounts in use whose owner is this node.");
-    describe_gauge!(
-        "muster_sessions",
-        Unit::Count,
-        "Client sessions of the accounts whose owner is this node, including those that wait to be resumed."
-    );
-    describe_gauge!(
-        "muster_sleeping_devices",
-        Unit::Count,
-        "Devices that stay in their rooms without a session, of the accounts whose owner is this node."
-    );
-    describe_gauge!("muster_entities", Unit::Count, "Entities whose owner is this node, by kind.");
-    describe_gauge!("muster_rooms", Unit::Count, "Rooms in use whose owner is this node.");
-    describe_gauge!(
-        "muster_copies",
-        Unit::Count,
-        "Replicas of sessions and rooms that this node keeps for other nodes."
-    );
-    describe_counter!(
-        "muster_copies_failed_total",
-        Unit::Count,
-        "Replicas that could not be sent; the entity has no replica until its next change."
-    );
-    describe_gauge!(
-        "muster_deliveries_unconfirmed",
-        Unit::Count,
-        "Deliveries to other nodes that are not confirmed to be safe there."
-    );
-    describe_counter!(
-        "muster_deliveries_known_total",
-        Unit::Count,
-        "Duplicate deliveries that were dropped after a failover."
-    );
-    describe_gauge!(
-        "muster_under_replicated_slots",
-        Unit::Count,
-        "Slots of this node with a session or room whose replica is lost and not rebuilt yet."
-    );
-    describe_gauge!("muster_slots_arriving", Unit::Count, "Slots that are moving to this node.");
-    describe_gauge!("muster_slots_leaving", Unit::Count, "Slots that are moving from this node.");
-    describe_gauge!("muster_epoch", Unit::Count, "Epoch of the view that this node has applied.");
-    describe_counter!(
-        "muster_stanzas_total",
-        Unit::Count,
-        "Stanzas that clients of this node sent, by kind."
-    );
-    describe_log_ins();
-    describe_counter!(
-        "muster_read_waits_total",
-        Unit::Count,
-        "Times that a connection was not read at once, by reason (see docs/operations.md)."
-    );
-    describe_counter!(
-        "muster_rooms_delayed_total",
-        Unit::Count,
-        "Times that a room delayed its input because links were congested."
-    );
-    describe_counter!(
-        "muster_bursts_slowed_total",
-        Unit::Count,
-        "Times that bursts of clients and busy rooms were slowed down, because a node had a backlog."
-    );
-    describe_limits();
-}
-
-/// Registers the metrics of refused requests and of faults.
-fn describe_limits() {
-    describe_counter!(
-        "muster_over_budget_total",
-        Unit::Count,
-        "Stanzas of accounts over a rate limit, by its setting and whether they were delayed or refused."
-    );
-    describe_counter!(
-        "muster_archive_removed_total",
-        Unit::Count,
-        "Messages removed from archives that exceeded a limit."
-    );
-    describe_counter!(
-        "muster_archive_removed_bytes_total",
-        Unit::Bytes,
-        "Bytes removed from archives that exceeded a limit."
-    );
-    describe_counter!(
-        "muster_stanzas_over_limit_total",
-        Unit::Count,
-        "Stanzas refused for their size, depth or expansion, by direction."
-    );
-    describe_counter!(
-        "muster_slow_clients_total",
-        Unit::Count,
-        "Clients disconnected because they did not read."
-    );
-    describe_counter!(
-        "muster_refused_total",
-        Unit::Count,
-        "Stanzas refused because their owner could not take them, by condition."
-    );
-    describe_counter!("muster_dropped_total", Unit::Count, "Items dropped on purpose, by kind.");
-    describe_counter!(
-        "muster_poison_refused_total",
-        Unit::Count,
-        "Possible poison messages that were refused, by reason."
-    );
-    describe_counter!(
-        "muster_panics_total",
-        Unit::Count,
-        "Steps that panicked: each is a bug; please report it."
-    );
-}
-
-/// Registers the metrics of logins.
-fn describe_log_ins() {
-    describe_counter!("muster_logins_total", Unit::Count, "Successful logins.");
-    describe_counter!("muster_login_failures_total", Unit::Count, "Failed logins.");
-    describe_counter!(
-        "muster_logins_throttled_total",
-        Unit::Count,
-        "Logins refused by the rate limit for failed logins."
-    );
-    describe_counter!(
-        "muster_connections_refused_total",
-        Unit::Count,
-        "Connections refused because their address has too many."
-    );
-    describe_counter!(
-        "muster_registrations_total",
-        Unit::Count,
-        "Accounts created by in-band registration (XEP-0077)."
-    );
-    describe_counter!(
-        "muster_registrations_refused_total",
-        Unit::Count,
-        "Registrations refused because their address has created too many accounts."
-    );
-    describe_counter!("muster_tls_failures_total", Unit::Count, "TLS handshakes with clients that failed.");
-    describe_gauge!("muster_logins_waiting", Unit::Count, "Logins that wait in the queue.");
-    describe_counter!(
-        "muster_logins_refused_total",
-        Unit::Count,
-        "Logins refused because the queue was full."
-    );
-    describe_counter!(
-        "muster_keys_recalled_total",
-        Unit::Count,
-        "Logins checked with cached keys because the store was unavailable."
-    );
+    for &(name, help) in GAUGES {
+        describe_gauge!(name, Unit::Count, help);
+    }
+    for &(name, help) in COUNTERS {
+        let unit = if name.ends_with("_bytes_total") { Unit::Bytes } else { Unit::Count };
+        describe_counter!(name, unit, help);
+    }
 }
 
 /// A client sent a stanza.
 pub fn stanza(kind: Kind) {
     // The counters are looked up once, because a look-up costs more than the count.
-    static COUNTERS: LazyLock<[Counter; 3]> = LazyLock::new(|| {
+    static STANZAS: LazyLock<[Counter; 3]> = LazyLock::new(|| {
         ["message", "presence", "iq"].map(|kind| counter!("muster_stanzas_total", "kind" => kind))
     });
     let index = match kind {
@@ -176,7 +84,7 @@ pub fn stanza(kind: Kind) {
         Kind::Presence(_) => 1,
         Kind::Iq(_) => 2,
     };
-    COUNTERS[index].increment(1);
+    STANZAS[index].increment(1);
 }
 
 /// An account is over one of its budgets.

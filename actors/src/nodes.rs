@@ -37,7 +37,9 @@ impl Drop for SessionCounter {
     fn drop(&mut self) {
         let census = std::mem::take(self.census.get_mut().unwrap_or_else(PoisonError::into_inner));
         let report = self.report.get_mut().unwrap_or_else(PoisonError::into_inner).take();
-        report.into_iter().for_each(|report| report(census.clone()));
+        if let Some(report) = report {
+            report(census);
+        }
     }
 }
 

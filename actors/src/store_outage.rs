@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jid::Jid;
 use muster_cluster::map::HashMap;
-use muster_cluster::{Role, Slot, State};
+use muster_cluster::{Role, Slot};
 use muster_proto::machine::Timestamp;
 use muster_proto::write_queue::QueueState;
 use tokio::time::Instant;
@@ -86,9 +86,8 @@ impl NodeContext {
     pub fn report_queue_state(&self) {
         let (outage, state) = (&self.store_outage, self.storage.queue_state());
         if outage.report(self.me(), state) || state != QueueState::Normal {
-            for member in &self.table().view().members {
-                let is_other = member.state != State::Down && member.incarnation.0 != self.me();
-                if is_other && self.send(member.incarnation.0, NodeMessage::WriteQueue(state)).is_err() {
+            for node in self.others() {
+                if self.send(node, NodeMessage::WriteQueue(state)).is_err() {
                     self.count_dropped("queue_state");
                 }
             }

@@ -139,7 +139,7 @@ impl System {
         for executor in &context.executors {
             threads.extend(executor.thread().await);
         }
-        let cluster = Cluster::start(setup.cluster, register(&storage), dispatcher, threads).await?;
+        let cluster = Cluster::start(setup.cluster, storage.register(), dispatcher, threads).await?;
         context.connect(cluster.clone());
         Ok(Self { context, cluster, arbiters: Arc::new(arbiters), since: Instant::now() }.begin())
     }
@@ -171,7 +171,7 @@ impl System {
         context.dialer.get_or_init(|| Dialer::simulated(environment.clone()));
         let dispatcher = Arc::new(Dispatcher::default());
         dispatcher.open(&context);
-        let cluster = Cluster::simulate(config, register(&storage), dispatcher, environment)?;
+        let cluster = Cluster::simulate(config, storage.register(), dispatcher, environment)?;
         context.connect(cluster.clone());
         Ok(Self { context, cluster, arbiters: Arc::default(), since: Instant::now() }.begin())
     }
@@ -483,8 +483,4 @@ impl System {
             phase,
         }
     }
-}
-
-fn register(storage: &Arc<dyn Storage>) -> Arc<dyn muster_cluster::ViewRegister> {
-    storage.register()
 }

@@ -18,12 +18,11 @@ mod unacked_events;
 
 use std::net::IpAddr;
 use std::num::NonZeroU64;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use actix::{Actor, ActorContext, ActorFuture, AsyncContext, Context, Handler};
+use actix::{Actor, ActorContext, AsyncContext, Context, Handler};
 use muster_cluster::Slot;
 use muster_proto::machine::SocketId;
 use muster_proto::session::Input as SessionInput;
@@ -34,6 +33,7 @@ use crate::connection::listener::{ClientListener, ListenerTls};
 use crate::connection::registry::SocketCall;
 use crate::context::NodeContext;
 use crate::entity::mailbox::{DeferredCall, Envelope};
+use crate::executor::PollFn;
 use crate::federation::Attempt;
 use crate::federation::peer_metrics::ConnectionMetrics;
 use crate::key_derivation;
@@ -205,6 +205,16 @@ impl Socket {
         }
     }
 
+    /// Runs when the network, a message or a timer wakes the actor. Messages are handled first, so all their output leaves in
+    /// one write.
+    fn poll_io(&mut self, ctx: &mut Context<Self>, cx: &mut std::task::Context<'_>) -> Poll<()> {
+        if self.waker.as_ref().is_none_or(|waker| !waker.will_wake(cx.waker())) {
+            self.waker = Some(cx.waker().clone());
+        }
+        self.drive(cx, ctx);
+        if self.state == State::Gone { Poll::Ready(()) } else { Poll::Pending }
+    }
+
     /// Moves bytes both ways until nothing more can be done now.
     fn drive(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) {
         for _ in 0..READS_MAX {
@@ -347,7 +357,7 @@ impl Actor for Socket {
         self.start_login_timeout(ctx);
         self.expect_server(ctx);
         self.call(ctx);
-        ctx.spawn(SocketFuture);
+        ctx.spawn(PollFn(Self::poll_io));
     }
 }
 
@@ -385,27 +395,6 @@ impl Handler<DeferredCall<Self>> for Socket {
 
     fn handle(&mut self, later: DeferredCall<Self>, ctx: &mut Context<Self>) {
         later.run(self, ctx);
-    }
-}
-
-/// Polled when the network, a message or a timer wakes the actor. Messages are handled first, so all their output
-/// leaves in one write.
-struct SocketFuture;
-
-impl ActorFuture<Socket> for SocketFuture {
-    type Output = ();
-
-    fn poll(
-        self: Pin<&mut Self>,
-        socket: &mut Socket,
-        ctx: &mut Context<Socket>,
-        cx: &mut std::task::Context<'_>,
-    ) -> Poll<()> {
-        if socket.waker.as_ref().is_none_or(|waker| !waker.will_wake(cx.waker())) {
-            socket.waker = Some(cx.waker().clone());
-        }
-        socket.drive(cx, ctx);
-        if socket.state == State::Gone { Poll::Ready(()) } else { Poll::Pending }
     }
 }
 

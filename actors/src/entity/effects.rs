@@ -8,7 +8,6 @@ use muster_proto::machine::{Effect, Env, OnReply, Out};
 use muster_proto::stanza::{Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
 
-use super::queries::{PendingQuery, QueriesFuture};
 use super::writes::AfterWrite;
 use super::{Call, EntityActor, EntityKind, RELEASE_AGAIN, State, UncommittedEffects, backpressure};
 use crate::key_derivation;
@@ -219,7 +218,7 @@ impl<M: EntityKind> EntityActor<M> {
         F: Future<Output = Result<Reply, StoreError>> + 'static,
     {
         self.asked += 1;
-        let question = PendingQuery::new(answer, move |reply, owner: &mut Self, ctx| {
+        let on_reply = move |reply: Result<Reply, StoreError>, owner: &mut Self, ctx: &mut Context<Self>| {
             owner.asked -= 1;
             if reply == Err(StoreError::Stale) {
                 tracing::warn!(slot = owner.slot, jid = %owner.context.redacted(&owner.address), "another node owns this slot now");
@@ -228,10 +227,8 @@ impl<M: EntityKind> EntityActor<M> {
             span.in_scope(|| owner.step(ctx, delivery, |machine, env, out| then(machine, reply, env, out)));
             done.settle();
             owner.settle(ctx);
-        });
-        if self.questions.add(question) {
-            ctx.spawn(QueriesFuture);
-        }
+        };
+        self.push_query(answer, on_reply, ctx);
     }
 
     /// Starts a machine that another owner left. Without a lease it waits.

@@ -90,7 +90,7 @@ pub struct EntityActor<M: EntityKind> {
     /// The number of open queries to the store.
     asked: usize,
     /// Those whose answers are handled in order. Receivers take a message for a repeated one if more than 64 later ones overtake it.
-    questions: PendingQueries<M>,
+    queries: Option<Box<PendingQueries<M>>>,
     /// The writes of accepted inputs that the store has not confirmed.
     writes: Option<Box<writes::AcceptedWrites<M>>>,
     repeated: Option<Box<client_inputs::RepeatedInputs>>,
@@ -180,7 +180,7 @@ impl<M: EntityKind> EntityActor<M> {
             resuming: Vec::new(),
             held: VecDeque::new(),
             asked: 0,
-            questions: PendingQueries::default(),
+            queries: None,
             writes: None,
             repeated: None,
             writes_again: 0,

@@ -94,17 +94,7 @@ impl EntityRegistry {
                 };
                 if context.store_outage.is_recent() { bound + OUTAGE_MAILBOX_MAX } else { bound }
             }
-            Call::Input(..)
-            | Call::Safe(..)
-            | Call::Done(_)
-            | Call::Resume
-            | Call::Leave(_)
-            | Call::Backed(..)
-            | Call::Lacking(..)
-            | Call::Copy
-            | Call::Encoded(..)
-            | Call::Look(_)
-            | Call::Forget => usize::MAX,
+            _ => usize::MAX,
         };
         match actors.get(address) {
             Some(mailbox) if mailbox.connected() => mailbox.send(call, bound).map_err(|call| (call, true)),

@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::task::{self, Poll, ready};
 use std::time::Duration;
 
-use actix::{ActorFuture, AsyncContext, Context};
+use actix::{AsyncContext, Context};
 use muster_proto::machine::{Effect, OnPersisted, OnReply};
 use muster_proto::store::{Reply, StoreError, Write};
 use muster_proto::write_queue::QueueState;
@@ -16,6 +16,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::{EntityActor, EntityKind, Input, input};
 use crate::context::now;
+use crate::executor::PollFn;
 use crate::replication::completion::{Completion, DeliveryContext};
 use crate::replication::journal::DeliveryJournal;
 use crate::storage::{Batch, Pending, Retry};
@@ -63,7 +64,7 @@ impl<M: EntityKind> EntityActor<M> {
             false => self.write(writes.clone(), Retry::UntilWritten { held_bytes }),
         };
         let accepted = self.writes.get_or_insert_with(|| {
-            ctx.spawn(WritesFuture);
+            ctx.spawn(PollFn(Self::poll_writes));
             Box::new(AcceptedWrites { queue: VecDeque::new(), failures: 0, is_rejected: false, pause: None })
         });
         accepted.queue.push_back(AcceptedWrite { writes, answer, done, next });
@@ -157,27 +158,16 @@ impl<M: EntityKind> EntityActor<M> {
         }
         self.writes = Some(accepted);
     }
-}
 
-/// Handles the answers to the accepted writes of an entity. It ends when all are written.
-struct WritesFuture;
-
-impl<M: EntityKind> ActorFuture<EntityActor<M>> for WritesFuture {
-    type Output = ();
-
-    fn poll(
-        self: Pin<&mut Self>,
-        owner: &mut EntityActor<M>,
-        ctx: &mut Context<EntityActor<M>>,
-        task: &mut task::Context<'_>,
-    ) -> Poll<()> {
-        while let Some(accepted) = &mut owner.writes {
+    /// Handles the answers to the accepted writes. It is ready when all are written.
+    fn poll_writes(&mut self, ctx: &mut Context<Self>, task: &mut task::Context<'_>) -> Poll<()> {
+        while let Some(accepted) = &mut self.writes {
             if let Some(pause) = &mut accepted.pause {
                 ready!(pause.as_mut().poll(task));
                 // A node without a lease may have lost the slot. Then its successor repeats the writes.
-                accepted.pause = owner.context.is_fenced().then(|| Box::pin(sleep(PAUSE.0)));
+                accepted.pause = self.context.is_fenced().then(|| Box::pin(sleep(PAUSE.0)));
                 if accepted.pause.is_none() {
-                    owner.repeat_writes();
+                    self.repeat_writes();
                 }
                 continue;
             }
@@ -188,15 +178,15 @@ impl<M: EntityKind> ActorFuture<EntityActor<M>> for WritesFuture {
                     Some(Box::pin(sleep(PAUSE.1.min(PAUSE.0 * (1 << accepted.failures.min(8))))));
                 accepted.failures += 1;
                 accepted.is_rejected = error != StoreError::Stale;
-                let jid = owner.context.redacted(&owner.address);
-                tracing::warn!(slot = owner.slot, %jid, %error, "the store has rejected a write; it is repeated");
+                let jid = self.context.redacted(&self.address);
+                tracing::warn!(slot = self.slot, %jid, %error, "the store has rejected a write; it is repeated");
             } else if let Some(write) = accepted.queue.pop_front() {
                 (accepted.failures, accepted.is_rejected) = (0, false);
-                owner.written(write, ctx);
+                self.written(write, ctx);
             }
         }
-        owner.writes = None;
-        owner.settle(ctx);
+        self.writes = None;
+        self.settle(ctx);
         Poll::Ready(())
     }
 }

@@ -75,8 +75,8 @@ impl Pins {
         let covers = |pin: &TLSA| match pin.cert_usage {
             CertUsage::DaneEe => is_pinned(pin, &shown.own),
             CertUsage::DaneTa => {
-                let issuers = shown.others.iter().filter(|issuer| is_pinned(pin, issuer));
-                issuers.into_iter().any(|issuer| shown.is_issued_by(issuer, domain).unwrap_or(false))
+                let mut issuers = shown.others.iter().filter(|issuer| is_pinned(pin, issuer));
+                issuers.any(|issuer| shown.is_issued_by(issuer, domain).unwrap_or(false))
             }
             _ => false,
         };

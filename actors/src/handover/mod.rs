@@ -17,7 +17,7 @@ pub use view_acks::MessageOrigin;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use jid::BareJid;
@@ -31,6 +31,7 @@ use crate::context::NodeContext;
 use crate::entity::registry::OWED_MAX;
 use crate::entity::{Call, input};
 use crate::kinds::KindSpec;
+use crate::lock;
 use crate::replication::completion::DeliveryContext;
 use crate::transport::message::NodeMessage;
 
@@ -89,10 +90,6 @@ pub enum ParkResult {
     Waits,
     /// Too many calls are waiting.
     Full(Call),
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Handovers {

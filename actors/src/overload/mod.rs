@@ -16,10 +16,6 @@ pub mod rate_limits;
 pub mod read_gate;
 mod semaphore;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use crate::lock;
 
 pub use semaphore::{KeyedSemaphore, Permit};
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -46,10 +46,7 @@ impl IdempotencyKey {
 }
 
 fn mix(one: u64, other: u64) -> u64 {
-    let mut both = [0; 16];
-    both[..8].copy_from_slice(&one.to_be_bytes());
-    both[8..].copy_from_slice(&other.to_be_bytes());
-    hash64(&both)
+    hash64([one, other].map(u64::to_be_bytes).as_flattened())
 }
 
 /// The context that accompanies an input.

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use jid::BareJid;
 use muster_cluster::Role;
@@ -12,6 +12,7 @@ use muster_cluster::map::{HashMap, HashSet};
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::kinds::KindId;
+use crate::lock;
 
 /// Snapshots that are sent at once.
 const IN_FLIGHT_MAX: usize = 64;
@@ -24,10 +25,6 @@ pub struct ReplicaRepair {
     lacking: Mutex<HashMap<(Role, u16), usize>>,
     in_flight: AtomicUsize,
     waiting: Mutex<VecDeque<(KindId, BareJid)>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl ReplicaRepair {

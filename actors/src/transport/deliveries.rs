@@ -2,7 +2,7 @@
 //! confirms it. When a node dies, its unconfirmed messages go to the new owners.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
@@ -18,6 +18,7 @@ use crate::entity::{Call, input};
 use crate::executor::Executor;
 use crate::handover::MessageOrigin;
 use crate::kinds::{EntityKind, KindId, Kinds};
+use crate::lock;
 use crate::poison::{INPUT_DEATHS_MAX, Reason};
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::transport::message::{Attempt, NodeMessage};
@@ -70,10 +71,6 @@ enum DeliveryError {
     Moved(RoutedMessage, DeliveryContext),
     /// The link is full, or the owner's version does not know the message.
     Refused(RoutedMessage, DeliveryContext, Condition),
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl UnconfirmedMessages {
