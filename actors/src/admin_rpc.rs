@@ -1,4 +1,4 @@
-//! Administrative requests: this node asks a node, an account or a room, and waits for the response.
+//! Administrative requests: this node sends a request to a node, an account or a room, and waits for the response.
 //!
 //! Nodes get a [`Request`]. Accounts and rooms get a stanza from an address of the server itself, so it is routed like
 //! any other. The resource of that address contains the node and the id of the request. A message shows its sender to
@@ -25,7 +25,7 @@ use crate::transport::message::NodeMessage;
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
 /// The number of waiting requests of the administration API. Later ones get no answer.
 const WAITING_MAX: usize = 64;
-/// The beginning of the resources to which answers are sent.
+/// The prefix of the JID resources that receive responses.
 const RESOURCE: &str = "muster-";
 
 /// A request to a node itself, not to an account or a room.
@@ -64,7 +64,7 @@ pub enum AskError {
     Late,
 }
 
-/// A request of the administration API of some node.
+/// A request that a node has sent to this node's administration API.
 pub struct AdminRequest {
     /// The text.
     pub text: Box<str>,
@@ -144,9 +144,10 @@ fn asked_from(jid: &Jid) -> Option<(u64, u64)> {
 }
 
 impl NodeContext {
-    /// Takes a stanza that answers a request of a node.
+    /// Passes a stanza to the node whose request it answers.
     ///
-    /// # Errors Returns the stanza if it has another receiver.
+    /// # Errors
+    /// Returns the stanza if it has another receiver.
     pub fn take_answer(self: &Arc<Self>, stanza: Stanza) -> Result<(), Stanza> {
         let ours = stanza.to.as_ref().filter(|to| self.options.host(to.domain().as_str()).is_some());
         let Some((node, id)) = ours.and_then(asked_from) else { return Err(stanza) };
@@ -240,7 +241,7 @@ impl System {
         requests
     }
 
-    /// Asks the administration API of the node of that incarnation.
+    /// Sends a request to the administration API of the node with this incarnation.
     ///
     /// # Errors
     /// There is no answer.

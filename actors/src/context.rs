@@ -1,4 +1,4 @@
-//! State that all actors of a node share. It consists of handles, so a stanza passes no singleton.
+//! State that all actors of a node share. Actors call it directly, so no single actor handles all stanzas.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -220,7 +220,7 @@ impl NodeContext {
         Arc::ptr_eq(table, &self.table.load())
     }
 
-    /// The epoch of that table.
+    /// The epoch of the current table.
     pub fn epoch(&self) -> u64 {
         self.table.load().epoch()
     }

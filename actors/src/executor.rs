@@ -18,7 +18,7 @@ pub enum Executor {
 }
 
 impl Executor {
-    /// Runs a function there, after everything that is already queued.
+    /// Runs a function on this executor, after everything that is already queued.
     pub fn run(&self, work: impl FnOnce() + Send + 'static) {
         match self {
             Self::Arbiter(arbiter) => drop(arbiter.spawn_fn(work)),
@@ -29,7 +29,7 @@ impl Executor {
     /// Completes when everything that is queued now has run. The duration shows how busy the thread is.
     pub fn turn(&self) -> impl Future<Output = ()> + use<> {
         let (done, turned) = oneshot::channel();
-        // The sender is dropped there, or with the thread.
+        // The sender is dropped when the function runs, or when the thread ends.
         self.run(move || drop::<oneshot::Sender<()>>(done));
         async { drop(turned.await) }
     }

@@ -1,4 +1,4 @@
-//! Derives credentials from passwords on threads for slow work. Arbiters stay responsive, and some cores stay free.
+//! Derives credentials from passwords on blocking threads. Arbiters stay responsive, and some cores stay free.
 
 use std::sync::LazyLock;
 use std::thread::available_parallelism;
@@ -21,7 +21,7 @@ pub fn derive(password: &str, iterations: u32) -> Result<Credentials, PasswordEr
     Credentials::derive(password, seed(), iterations)
 }
 
-/// Runs [`sasl::is_password`] on a thread for slow work.
+/// Runs [`sasl::is_password`] on a blocking thread.
 ///
 /// # Errors
 /// The runtime ends.
@@ -43,7 +43,7 @@ pub fn seed<const N: usize>() -> [u8; N] {
     std::array::from_fn(|_| simulation::random().to_le_bytes()[0])
 }
 
-/// Derives keys on a thread for slow work when a place is free.
+/// Runs a key derivation on a blocking thread when a permit is free.
 ///
 /// # Errors
 /// As [`in_turn`].
@@ -51,7 +51,7 @@ pub async fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
     in_turn(&TURNS, work).await
 }
 
-/// Runs slow work on a thread of its own when one of these places is free. A simulation, which has one thread, runs it at once.
+/// Runs slow work on a blocking thread when the semaphore has a permit. A simulation, which has one thread, runs it at once.
 ///
 /// # Errors
 /// The work panicked, or the runtime ends.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::System;
 
-/// The number of remembered app servers. Users choose the names, so the one with the fewest failures makes room.
+/// The number of remembered app servers. Users choose the names, so the server with the fewest failures is evicted.
 const SERVERS_MAX: usize = 32;
 /// An app server is forgotten this long after its last failure, in milliseconds.
 const MEMORY_MILLIS: u64 = 3_600_000;

@@ -12,7 +12,7 @@ use crate::system::System;
 /// The time limit for all sessions to answer. A busy one is left out.
 const LOOK_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Removes all but those with the most messages.
+/// Keeps only the sessions with the most messages.
 pub fn keep_longest(found: &mut Vec<QueuedMessages>, limit: usize) {
     found.sort_by(|one, other| other.messages.cmp(&one.messages).then_with(|| one.jid.cmp(&other.jid)));
     found.truncate(limit);

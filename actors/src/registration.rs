@@ -20,14 +20,17 @@ use crate::replication::completion::DeliveryContext;
 impl NodeContext {
     /// The invitation of this token, if it can create an account now.
     ///
-    /// # Errors There is no such invitation, or the store does not answer.
+    /// # Errors
+    /// There is no such invitation, or the store does not answer.
     pub async fn invitation(self: &Arc<Self>, token: &Token) -> Result<Invitation, StanzaError> {
         Ok(accounts::invitation(&self.accounts(), token, now()).await?)
     }
 
-    /// Creates an account, and makes the inviting user a contact. `from` is the address of the newcomer if it has a limit.
+    /// Creates an account, and makes the inviting user a contact. `from` is the IP address of the new user, if a rate limit
+    /// applies.
     ///
-    /// # Errors The error for the newcomer.
+    /// # Errors
+    /// The error for the new user.
     pub async fn register(
         self: &Arc<Self>,
         newcomer: Registrant,

@@ -116,7 +116,7 @@ impl NodeContext {
         }
     }
 
-    /// Calls that wait here for the slot go first.
+    /// Calls an entity of this registry on any node. The call is parked while its slot is moving to this node.
     fn call_in(self: &Arc<Self>, registry: &EntityRegistry, address: &BareJid, mut call: Call) {
         let (kind, slot) = (&registry.kind, Slot::of(address.as_str().as_bytes()));
         loop {
@@ -225,7 +225,7 @@ impl NodeContext {
         }
     }
 
-    /// A session was bound or resumed for a connection that has ended meanwhile. Reverses that.
+    /// Detaches a session that was bound or resumed for a connection that has ended meanwhile.
     pub fn undo(self: &Arc<Self>, socket: SocketId, message: &ToSocket) {
         let account = match message {
             ToSocket::Bound { jid, .. } => jid.to_bare(),

@@ -1,5 +1,5 @@
-//! Ways to break a server on purpose, for `muster-chaos prove`, which must detect each of them. They exist only in
-//! builds with the feature `sabotage`, which no release has. In other builds each question is `false` at compile time.
+//! Ways to break a server on purpose, for `muster-chaos prove`, which must detect each of them. They exist only in builds with
+//! the feature `sabotage`, which no release has. In other builds each check is `false` at compile time.
 
 use muster_proto::session::Input;
 
@@ -9,7 +9,7 @@ use crate::entity::input::{self, ClientInput};
 pub const ACKS_BEFORE_BACKUP: &str = "acks-before-backup";
 /// An owner without a lease continues, and does not wait for its backup.
 pub const FENCE_OFF: &str = "fence-off";
-/// Tokens that a client ends stay valid.
+/// Tokens that a client revokes stay valid.
 pub const TOKENS_STAY: &str = "tokens-stay";
 /// Repeated messages are handled again.
 pub const DEDUP_OFF: &str = "dedup-off";

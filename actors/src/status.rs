@@ -6,9 +6,9 @@ use serde::Serialize;
 /// The cluster as one node sees it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Status {
-    /// The epoch of the view that the node acts by.
+    /// The epoch of the view that the node has applied.
     pub epoch: u64,
-    /// The epoch of the view in `nodes`: the newest that the node knows and is about to act by.
+    /// The epoch of the view in `nodes`: the newest that the node knows and is about to apply.
     pub view_epoch: u64,
     /// This node.
     pub me: String,

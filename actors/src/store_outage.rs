@@ -1,7 +1,7 @@
 //! The states of the write queues of all nodes.
 //!
 //! During an outage of the store, messages are delivered but stay unconfirmed. Nodes report the states of their queues to each
-//! other, so that no node takes these messages for lost.
+//! other, so that no node assumes that these messages are lost.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -203,7 +203,8 @@ impl System {
         }
     }
 
-    /// Whether a connection from there may come in, and after how long. `None` if its address has too many.
+    /// Admits a connection from this address, with the time for which it must wait. `None`: the address has too many
+    /// connections.
     pub fn admit(&self, peer: SocketAddr, listener: &ClientListener) -> Option<(Admission, Duration)> {
         let admitted = self.context.rate_limits.admit(peer.ip(), listener.rate_limited);
         if admitted.is_none() {
@@ -255,14 +256,16 @@ impl System {
     /// The invitation of this token, if it is valid.
     ///
     /// # Errors
-    /// What to tell who shows it.
+    /// The error for the user who has presented the token.
     pub async fn invitation(&self, token: &Token) -> Result<Invitation, StanzaError> {
         self.context.invitation(token).await
     }
 
-    /// Creates an account for an invited person, or at a domain with open registration. `from` is the address of the newcomer.
+    /// Creates an account for an invited person, or at a domain with open registration. `from` is the IP address of the new
+    /// user.
     ///
-    /// # Errors The reason, for the new user.
+    /// # Errors
+    /// The reason, for the new user.
     pub async fn register(&self, newcomer: Registrant, from: Option<IpAddr>) -> Result<(), StanzaError> {
         self.context.register(newcomer, from).await
     }
@@ -349,7 +352,7 @@ impl System {
         RingStatus { jid: jid.to_bare().to_string(), slot: slot.0, owner, preference }
     }
 
-    /// The owners and backups of so many slots, evenly spread.
+    /// The owners and backups of this number of slots, evenly spread.
     pub fn ring_sample(&self, slots: u16) -> RingSample {
         RingSample::of(&self.context.table(), slots)
     }
@@ -436,7 +439,7 @@ impl System {
         }
     }
 
-    /// Forgets what others own now, and sends the clients away.
+    /// Drops all entities and replicas, and closes the client connections.
     fn forget_all(&self, why: &str) {
         self.context.kinds.iter().for_each(|registry| registry.forget_all());
         self.context.deliveries.forget_all();

@@ -55,7 +55,7 @@ impl NodeContext {
         AccountHost { providers: self.providers.clone(), files, process: HostProcess::Node(self.clone()) }
     }
 
-    /// Runs an operation that the account `who` has requested, and writes the audit log.
+    /// Runs an operation that an account has requested, and writes the audit log.
     pub(crate) async fn operate(
         self: Arc<Self>,
         who: BareJid,

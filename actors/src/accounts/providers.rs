@@ -1,4 +1,4 @@
-//! The only way to the accounts: it selects the provider of the domain, and keeps the credential cache current.
+//! The single entry point for accounts. It selects the provider of the domain, and keeps the credential cache current.
 
 use std::collections::HashMap;
 use std::sync::Arc;

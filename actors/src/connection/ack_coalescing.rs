@@ -22,7 +22,7 @@ struct AckCoalescer {
     first: u64,
     /// A connection was read in this pass.
     is_busy: bool,
-    /// The task that counts passes is running.
+    /// The flush task is running.
     is_watched: bool,
 }
 
@@ -94,7 +94,7 @@ impl AckCoalescer {
     }
 }
 
-/// Exists while the task runs.
+/// Exists while the flush task runs.
 struct FlushTaskGuard;
 
 impl Drop for FlushTaskGuard {
@@ -108,7 +108,7 @@ impl Drop for FlushTaskGuard {
     }
 }
 
-/// Counts passes until no connection waits.
+/// Wakes the due connections after each pass of the scheduler, until no connection waits.
 async fn watch(_watch: FlushTaskGuard) {
     COALESCER.with_borrow_mut(|coalescer| coalescer.is_busy = false);
     loop {
@@ -143,7 +143,7 @@ mod tests {
         }
     }
 
-    /// Some who wait, and how often each was woken.
+    /// Waiting connections, and how often each was woken.
     fn waiting(coalescer: &mut AckCoalescer, count: usize) -> Vec<(u64, Arc<WakeCounter>)> {
         coalescer.is_watched = true;
         let wait = |_| {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn on_a_thread_with_nothing_else_to_do_it_leaves_with_the_next_turn() {
+    async fn an_idle_thread_sends_an_acknowledgement_in_the_next_pass() {
         let mut place = QueuePosition::WANTED;
         let waited = std::future::poll_fn(|cx| match place.has_waited(cx.waker()) {
             true => std::task::Poll::Ready(()),

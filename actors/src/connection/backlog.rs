@@ -126,8 +126,7 @@ impl Socket {
         self.backlog = None;
     }
 
-    /// The session asks for a report when all earlier data is written, which is the case. A managed client reports this
-    /// itself.
+    /// Reports to the session that all earlier data is written. A managed client is asked for an acknowledgement instead.
     pub(super) fn report_written(&mut self, id: u64, ctx: &mut Context<Self>) {
         match self.stream.is_managed() {
             true if self.stream.needs_ack_request() => self.feed(Input::Timeout(Timeout::Ack), ctx),

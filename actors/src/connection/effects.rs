@@ -20,7 +20,7 @@ use crate::key_derivation;
 use crate::overload::login_admission::{AdmissionResult, LoginPriority};
 use crate::overload::rate_limits::TooManyFailures;
 
-/// Keeps the numbers of what different connections say far from each other: 2^64 by the golden ratio.
+/// Spreads the trace ids of different connections far apart: 2^64 divided by the golden ratio.
 const SPREAD: u64 = 0x9E37_79B9_7F4A_7C15;
 
 impl Socket {
@@ -65,7 +65,7 @@ impl Socket {
                 self.log_in_failed(account.as_ref(), &mechanism, &refusal);
             }
             Effect::Verify(claim) => {
-                // The connection is being read now. Afterwards it tells which certificate it got.
+                // The current read has borrowed `io`, so the peer's certificates are available only afterwards.
                 let verdict = fut::ready(()).then(|(), socket: &mut Self, _| {
                     let shown = socket.io.ssl().and_then(PeerCertificates::by);
                     socket.context.verify(claim, shown).into_actor(socket)
@@ -107,7 +107,7 @@ impl Socket {
         }
     }
 
-    /// The stream is over: says why in the log, and ends the connection.
+    /// Logs why the stream has ended, and closes the connection.
     fn closed(&mut self, ending: &CloseReason, ctx: &mut Context<Self>) {
         let (jid, stream, why) = (self.jid_shown(), self.stream.id(), ending_name(ending));
         self.attempt.iter_mut().for_each(|attempt| attempt.failed(&why));
@@ -120,7 +120,7 @@ impl Socket {
             self.attempt.iter_mut().for_each(|attempt| attempt.explain(text.as_deref().unwrap_or_default()));
         }
         match ending {
-            // Its user will ask why.
+            // The user may ask the operator for the reason.
             CloseReason::Failed(StreamError { condition: StreamCondition::PolicyViolation, .. })
                 if jid.is_some() =>
             {
@@ -133,7 +133,7 @@ impl Socket {
         self.ending(ending.is_resumable(), ctx);
     }
 
-    /// The account, if one has logged in, as the log may show it.
+    /// The account for a log line, if one has logged in.
     fn jid_shown(&self) -> Option<String> {
         self.stream.account().map(|account| self.context.redacted(account).to_string())
     }
@@ -143,7 +143,7 @@ impl Socket {
             (account.map(|account| self.context.redacted(account).to_string()), self.stream.id());
         let reason = &*refusal.reason;
         tracing::info!(peer = %self.peer(), jid, mechanism, reason, %stream, "login failed");
-        // Only what can be a guess counts against the address and the account.
+        // Only failures that can be password guesses count against the address and the account.
         let is_guess = matches!(refusal.failure, Failure::NotAuthorized | Failure::InvalidAuthzid);
         if is_guess {
             metrics::counter!("muster_login_failures_total").increment(1);
@@ -159,7 +159,7 @@ impl Socket {
         }
     }
 
-    /// Counts an attempt to log in, and looks up the keys of the account when the attempt may be judged.
+    /// Counts a login attempt, and looks up the keys of the account when the rate limit allows it.
     fn look_up(&mut self, account: BareJid, ctx: &mut Context<Self>) {
         if !self.listener.rate_limited {
             return self.fetch_keys(account, ctx);
@@ -203,7 +203,7 @@ impl Socket {
         }
     }
 
-    /// Asks the owner for a session when there is a place.
+    /// Requests a session from the owner when a login permit is available.
     fn attach(&mut self, ask: SessionRequest, ctx: &mut Context<Self>) {
         if !self.admits_component() {
             // The answer equals the one for a wrong secret, so a guess over the limit reveals nothing.
@@ -222,7 +222,7 @@ impl Socket {
         }
     }
 
-    /// Goes on when there is a place at the gate; whether it may even wait for one.
+    /// Calls `then` when a login permit is available. Returns `false` if the queue for permits is full.
     fn enter(
         &mut self,
         want: LoginPriority,
@@ -236,7 +236,7 @@ impl Socket {
             }
             AdmissionResult::Later(turn) => {
                 ctx.spawn(turn.into_actor(self).map(|pass, socket, ctx| {
-                    // While it waited the stream may have ended, and the client may have left.
+                    // During the wait the stream may have ended, or the client may have disconnected.
                     let goes_on = !matches!(socket.state, State::Ending | State::Gone);
                     if let Ok(pass) = pass
                         && goes_on
@@ -255,8 +255,8 @@ impl Socket {
         true
     }
 
-    /// A client wants to register an account, or shows an invitation. Every attempt counts as a failed login, so no
-    /// client can register many accounts or try many tokens.
+    /// Refuses a registration or an invitation if the address is over its rate limit, and returns whether it did. Every attempt
+    /// counts as a failed login, so no client can register many accounts or try many tokens.
     fn is_refused_newcomer(&mut self, ctx: &mut Context<Self>) -> bool {
         let attempt = || self.context.rate_limits.attempt(self.peer(), None);
         let is_refused = self.listener.rate_limited && attempt() != Ok(Duration::ZERO);
@@ -297,7 +297,7 @@ impl Socket {
         }));
     }
 
-    /// A stanza was read: names it in the logs.
+    /// Gives a received stanza its trace id, logs it, and counts it.
     fn delta(&self, stanza: &mut Stanza) {
         let source = self.id.node.wrapping_add(self.id.number << 32);
         stanza.trace = Trace::of_connection(source.wrapping_mul(SPREAD).wrapping_add(self.said + 1));

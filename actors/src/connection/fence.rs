@@ -13,7 +13,7 @@ use crate::context::NodeContext;
 /// The time for which a node without a lease keeps its client connections.
 pub const FENCED_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The state of the fence.
+/// Tracks how long the node has been without a lease.
 pub struct Fence {
     time_max: Duration,
     since: Mutex<Option<Instant>>,
@@ -33,7 +33,7 @@ impl Fence {
 }
 
 impl NodeContext {
-    /// Updates the fence. Called periodically.
+    /// Closes the client connections if the node has been without a lease for too long. Called periodically.
     pub fn update_fence(&self) {
         let mut since = self.fence.since.lock().unwrap_or_else(PoisonError::into_inner);
         // A node that is not a member yet has no clients.

@@ -59,7 +59,8 @@ pub enum Io {
 impl Io {
     /// Registers the connection with the runtime.
     ///
-    /// # Errors The system refuses.
+    /// # Errors
+    /// A system call has failed.
     pub fn open(&mut self) -> io::Result<()> {
         let Self::New(wire) = std::mem::replace(self, Self::Taken) else {
             return Err(io::ErrorKind::NotConnected.into());
@@ -82,17 +83,17 @@ impl Io {
         Ok(())
     }
 
-    /// Turns a clear connection into the server's side of TLS.
+    /// Turns a plaintext connection into the server's side of TLS.
     ///
     /// # Errors
-    /// OpenSSL is out of memory, or the connection is not clear.
+    /// OpenSSL is out of memory, or the connection is not plain TCP.
     pub fn secure(&mut self, context: &SslContextRef) -> io::Result<()> {
         let mut ssl = Ssl::new(context)?;
         ssl.set_accept_state();
         self.wrap(ssl)
     }
 
-    /// Turns a clear connection into the client's side of TLS, for another server.
+    /// Turns a plaintext connection into the client's side of TLS, for another server.
     ///
     /// # Errors
     /// As [`Io::secure`].
@@ -188,7 +189,7 @@ impl Io {
         let _ = self.tcp().map(TcpStream::set_zero_linger);
     }
 
-    /// Closes the sending side in order.
+    /// Closes the sending side gracefully.
     pub fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         #[expect(deprecated, reason = "a time to linger would block the thread; this removes it")]
         let _ = self.tcp().map(|tcp| tcp.set_linger(None));

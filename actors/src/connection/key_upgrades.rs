@@ -1,4 +1,4 @@
-//! Keys that accounts lack (XEP-0480).
+//! Stores SCRAM keys that an account did not have yet (XEP-0480).
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use jid::BareJid;

@@ -18,7 +18,7 @@ use crate::overload::login_admission::LoginPermit;
 pub(super) struct LoginState {
     /// Ends the connection if the login takes too long.
     pub(super) timer: SpawnHandle,
-    /// Its place among the concurrent logins.
+    /// The permit that limits concurrent logins.
     pass: Option<LoginPermit>,
     /// The revision of all credentials before the first look-up.
     revision: Option<u64>,
@@ -31,7 +31,7 @@ pub(super) struct LoginState {
 }
 
 impl Socket {
-    /// Holds or releases a place among the concurrent logins.
+    /// Holds or releases the login permit.
     pub(super) fn set_pass(&mut self, pass: Option<LoginPermit>) {
         if let Some(log_in) = &mut self.log_in {
             log_in.pass = pass;
@@ -55,7 +55,7 @@ impl Socket {
         std::mem::replace(&mut self.log_in.as_mut()?.token, client)
     }
 
-    /// Applies the limits for failed logins to a component that has shown its secret. Other peers pass.
+    /// Applies the limits for failed logins to a component that has sent its secret. Other peers pass.
     pub(super) fn admits_component(&self) -> bool {
         let is_limited = self.listener.rate_limited && self.listener.profile == Profile::Component;
         let Some(domain) = self.stream.account().filter(|_| is_limited) else { return true };

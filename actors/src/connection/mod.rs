@@ -1,4 +1,4 @@
-//! The actor of one connection: moves bytes between the network and its [`Stream`], and owns nothing.
+//! The actor of one connection. It moves bytes between the network and its [`Stream`], and has no replicated state.
 
 mod ack_coalescing;
 mod backlog;
@@ -46,14 +46,14 @@ use io::{Io, WriteBuffer};
 use login::LoginState;
 use unacked_events::UnackedEvents;
 
-/// Reads in a row before others get their turn.
+/// The number of consecutive reads before the actor yields to other tasks.
 const READS_MAX: usize = 8;
 /// How long after a stanza a managed client is asked for an acknowledgement. Unacknowledged stanzas are sent again if
 /// the client leaves.
 const ASK_AFTER: Duration = Duration::from_secs(1);
 /// The same for a component. It serves many users, and another connection of it repeats the work that was not confirmed.
 const ASK_COMPONENT_AFTER: Duration = Duration::from_millis(100);
-/// How long a closed stream may take to write its last words.
+/// How long a closed stream may take to write its remaining output.
 const LAST_WORDS: Duration = Duration::from_secs(5);
 /// How long the answer to a client's first header over TLS is delayed.
 ///
@@ -63,17 +63,17 @@ const GREETING_DELAY: Duration = Duration::from_millis(5);
 
 /// A connection that was accepted.
 pub struct Connection {
-    /// Its bytes.
+    /// The transport.
     pub wire: AcceptedStream,
-    /// Where it came in.
+    /// The listener that accepted the connection.
     pub listener: Arc<ClientListener>,
     /// The address of the peer, with the permit of this connection.
     pub admission: Admission,
-    /// Set if this node has made it.
+    /// Set if this node has opened the connection.
     pub attempt: Option<Box<Attempt>>,
 }
 
-/// The actor.
+/// The actor of a connection.
 pub struct Socket {
     context: Arc<NodeContext>,
     id: SocketId,
@@ -82,17 +82,20 @@ pub struct Socket {
     state: State,
     stream: Stream,
     unsent: WriteBuffer,
-    /// Of its session, once it has one.
+    /// The number of the session, once the connection has one.
     sid: Option<NonZeroU64>,
-    /// A session has been asked for, and not taken back.
+    /// The connection has requested a session and has not detached from it.
     attached: bool,
     /// Data that waits because the client reads slowly.
     backlog: Option<Box<Backlog>>,
+    /// The number of events that were sent to the session.
     said: u64,
+    /// The number of events that the session has handled.
     handled: u64,
     unhandled: UnackedEvents,
     /// A timer runs that asks the client for an acknowledgement.
     asking: bool,
+    /// The peer has sent data since the last idle check.
     heard: bool,
     gate: ReadGate,
     read_rate: ReadRate,
@@ -108,15 +111,15 @@ pub struct Socket {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// TLS is being agreed upon.
+    /// The TLS handshake is in progress.
     Handshake,
-    /// Bytes flow.
+    /// The connection reads and writes.
     Open,
-    /// TLS starts when everything before is written.
+    /// TLS starts when all earlier output is written.
     Upgrading,
     /// The connection ends when everything is written.
     Ending,
-    /// Nothing more.
+    /// The connection is closed.
     Gone,
 }
 
@@ -125,7 +128,7 @@ impl Socket {
     pub fn new(context: Arc<NodeContext>, id: SocketId, connection: Connection) -> Self {
         let channel = match connection.listener.tls {
             ListenerTls::StartTls => Channel::Clear,
-            // Replaced when TLS stands.
+            // The stream is replaced after the TLS handshake.
             ListenerTls::Direct | ListenerTls::None | ListenerTls::WebSocket => Channel::Plain,
         };
         let framing = match (&connection.wire, connection.listener.tls) {
@@ -159,7 +162,7 @@ impl Socket {
         }
     }
 
-    /// From where it comes.
+    /// The IP address of the peer.
     fn peer(&self) -> IpAddr {
         self.admission.address
     }
@@ -184,12 +187,13 @@ impl Socket {
         }
     }
 
-    /// Whether DNS names the certificate of the server to which this node has connected; `None` if it names none.
+    /// Whether a TLSA record matches the certificate of the server to which this node has connected. `None`: there are no
+    /// records.
     fn is_pinned(&self) -> Option<bool> {
         self.attempt.as_ref()?.is_pinned(self.io.ssl()?)
     }
 
-    /// Tells the stream that TLS stands, if it does.
+    /// Passes the TLS details to the stream, if the connection uses TLS.
     fn encrypted(&mut self, ctx: &mut Context<Self>) {
         let Some(mut facts) = self.io.ssl().map(tls_info::of) else { return };
         if let Some(attempt) = self.attempt.as_ref().filter(|_| self.is_pinned() == Some(true)) {
@@ -247,7 +251,7 @@ impl Socket {
         cx.waker().wake_by_ref();
     }
 
-    /// Whether the handshake is done.
+    /// Continues the TLS handshake. Returns whether it has succeeded.
     fn shake_hands(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
         if self.io.is_readable(cx) && !handshakes::may_work(self.id.number, cx.waker()) {
             return false;
@@ -277,14 +281,15 @@ impl Socket {
         true
     }
 
-    /// The connection stands. If this node has made it, it speaks first.
+    /// Opens the stream if this node has initiated the connection.
     fn call(&mut self, ctx: &mut Context<Self>) {
         if self.attempt.is_some() && self.state == State::Open {
             self.feed(Input::Connected, ctx);
         }
     }
 
-    /// Whether the client is there still. Nothing is read while its stream waits for an answer, so it is not noticed that it left.
+    /// Whether the client is still connected; if not, ends the stream. The socket does not read while its stream waits for the
+    /// server, so it would miss a disconnect.
     fn is_there(&mut self, ctx: &mut Context<Self>) -> bool {
         let is_there = !self.io.is_closed_by_peer();
         if !is_there {
@@ -330,13 +335,13 @@ impl Socket {
         }
     }
 
-    /// The session has ended this connection, or has no part in it.
+    /// Detaches without telling the session, because the session has ended or refused this connection.
     fn forget(&mut self) {
         (self.sid, self.attached) = (None, false);
         self.set_pass(None);
     }
 
-    /// Has the connection driven once more: answers come after it in a turn of the actor, and wrote or allowed to read.
+    /// Schedules another poll of the I/O. Other futures of the actor run after that poll, and may add output or allow reads.
     fn wake(&self) {
         self.waker.as_ref().inspect(|waker| waker.wake_by_ref());
     }
@@ -362,7 +367,7 @@ impl Actor for Socket {
 }
 
 impl Drop for Socket {
-    /// However it ended: it is struck off, and its session knows.
+    /// Removes the connection from the registry and informs its session, whatever the cause of the end.
     fn drop(&mut self) {
         self.context.sockets.closed(self.id.number);
         self.detach(true);

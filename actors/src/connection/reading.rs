@@ -27,7 +27,7 @@ impl Socket {
         has_parsed
     }
 
-    /// Asks the gate. If the socket must wait, it is woken later.
+    /// Whether the read gate allows more input. If not, the socket is woken later.
     fn may_take_input(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
         if self.state != State::Open {
             return false;

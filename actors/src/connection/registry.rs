@@ -79,11 +79,11 @@ impl SocketRegistry {
         }
     }
 
-    /// Sends the check to the connections that are due. Called periodically.
+    /// Sends the idle check to the connections that are due. Called periodically.
     pub fn look(&self) {
         let mut looks = self.looks.lock().unwrap_or_else(PoisonError::into_inner);
         let (now, every) = (Instant::now(), looks.every);
-        // The node itself was paused, so the silence says nothing about its clients.
+        // The node itself was paused, so its clients only seem idle.
         if now.saturating_duration_since(looks.next) > every * 16 + LATE_MAX {
             looks.next = now;
         }
@@ -121,7 +121,7 @@ impl SocketRegistry {
     /// Sends a message to a connection.
     pub fn tell(&self, context: &Arc<NodeContext>, socket: SocketId, message: ToSocket) {
         let told = match self.shard(socket.number).sockets().get(&socket.number) {
-            // A client must not miss a stanza without notice. One more place holds the end of its stream.
+            // A client must not miss a stanza without notice. The mailbox has room for one more message, which ends the stream.
             Some(mailbox) => mailbox.send(SocketCall::Owner(message), MAILBOX_MAX).inspect_err(|_| {
                 drop(
                     mailbox
@@ -144,7 +144,7 @@ impl SocketRegistry {
         }
     }
 
-    /// Closes up to `most` connections, so that they can be closed at a limited rate.
+    /// Closes up to this number of connections. The caller can limit the rate in this way.
     pub fn end_some(&self, most: usize, why: &StreamError) {
         let mut left = most;
         for shard in &self.shards {

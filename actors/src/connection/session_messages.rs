@@ -96,7 +96,7 @@ impl Socket {
             ToSocket::SlowDown(millis) => self.slow_down(millis, ctx),
             #[cfg(feature = "next-version")]
             ToSocket::Steps(_) => {}
-            // Said again by the next owner.
+            // The next owner has repeated the answer.
             ToSocket::Bound { .. } | ToSocket::Resumed(_) if self.sid.is_some() => {}
             ToSocket::Bound { sid, jid, inline } => {
                 self.open_session(sid, &jid, "bound", ctx);
@@ -164,7 +164,7 @@ impl Socket {
         self.reset_if_killed();
     }
 
-    /// All that was written has left. Where the other side acknowledges nothing, the session need not keep it any longer.
+    /// All output is flushed. If the peer sends no acknowledgements, the session can now drop the stanzas.
     pub(super) fn has_left(&mut self) {
         if let Some(number) = self.stream.has_left() {
             self.say(SessionEvent::SmEvent(SmEvent::Acked(number)));

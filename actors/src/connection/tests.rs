@@ -28,7 +28,7 @@ use crate::overload::pacer;
 use crate::storage::Batch;
 use crate::testing;
 
-/// How long a client waits for what has to come.
+/// How long a client waits for an expected answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 async fn context(limits: Limits) -> Arc<NodeContext> {
@@ -49,7 +49,7 @@ async fn newcomer(context: &Arc<NodeContext>) -> TcpStream {
     client
 }
 
-/// All that a client says to come to a session.
+/// The input with which a client gets a session.
 fn words() -> String {
     let header = "<stream:stream to='capulet.lit' version='1.0' xmlns='jabber:client' \
                   xmlns:stream='http://etherx.jabber.org/streams'>";
@@ -58,7 +58,7 @@ fn words() -> String {
     format!("{header}{auth}{header}<iq type='set' id='b'>{bind}</iq>")
 }
 
-/// A client that says all that and leaves at once.
+/// A client that sends its whole login and disconnects at once.
 async fn hurried(context: &Arc<NodeContext>) {
     let (_, mut client) = testing::connection(context);
     client.write_all(words().as_bytes()).unwrap();
@@ -79,7 +79,7 @@ async fn client(context: &Arc<NodeContext>) -> TcpStream {
     client
 }
 
-/// Reads until this comes; all that came.
+/// Reads until this text arrives. Returns everything that was read.
 async fn hears(client: &mut TcpStream, what: &str) -> String {
     let mut all = Vec::new();
     let read = async {
@@ -91,7 +91,7 @@ async fn hears(client: &mut TcpStream, what: &str) -> String {
     String::from_utf8(all).unwrap()
 }
 
-/// All sockets look after their clients, and are done with it.
+/// Runs the idle check of all sockets, and waits for its end.
 async fn look(context: &Arc<NodeContext>) {
     context.sockets.tell_all(|| SocketCall::Look);
     for executor in &context.executors {
@@ -225,7 +225,7 @@ fn clients_are_not_silent_while_their_data_is_unread() {
 }
 
 #[test]
-fn log_ins_that_wait_for_the_server_have_more_time() {
+fn logins_that_wait_for_the_server_have_more_time() {
     actix::System::new().block_on(async {
         let context = context(Limits { login_seconds_max: 1, ..Limits::default() }).await;
         let inside = || match context.login_admission.enter(LoginPriority::LogIn) {
@@ -281,7 +281,7 @@ fn no_data_follows_the_end_of_a_stream() {
     });
 }
 
-/// More waits for a client than may be written ahead: it gets all of it in order, however late it reads.
+/// A client with a backlog gets all stanzas in order, however late it reads.
 #[test]
 fn a_slow_client_gets_everything_in_order() {
     actix::System::new().block_on(async {
@@ -299,9 +299,9 @@ fn a_slow_client_gets_everything_in_order() {
     });
 }
 
-/// A client that takes nothing cannot make the server keep any amount for it.
+/// The backlog of a client that does not read is limited.
 #[test]
-fn far_too_much_for_one_client_cuts_it_off() {
+fn a_client_with_too_large_a_backlog_is_disconnected() {
     actix::System::new().block_on(async {
         let context = context(Limits { unsent_bytes_max: 100_000, ..Limits::default() }).await;
         let _client = client(&context).await;
@@ -320,7 +320,7 @@ fn far_too_much_for_one_client_cuts_it_off() {
 
 #[test]
 fn the_size_of_a_connection_and_a_session_is_limited() {
-    // With what tokio adds to a task, the allocator's size of 1,024 bytes.
+    // Together with tokio's overhead for a task, this fits the allocator's size class of 1,024 bytes.
     let sizes = [
         size_of::<ContextFut<Socket, Context<Socket>>>(),
         size_of::<ContextFut<EntityActor<Session>, Context<EntityActor<Session>>>>(),

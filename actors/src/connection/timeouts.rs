@@ -8,7 +8,7 @@ use muster_proto::stream::{Input, Timeout};
 
 use super::{Socket, State};
 
-/// Stanzas of one client that may be on their way to its session; then it is not read until some were handled.
+/// The number of a client's stanzas that may be in flight to its session. At this limit the socket stops reading.
 const WINDOW: u64 = 64;
 /// The same for their bytes. All small stanzas that the session has not reported yet are less than half of this.
 const WINDOW_BYTES: u32 = 512 * 1024;
@@ -21,7 +21,7 @@ const TARGET_TLS_TIME_MAX: Duration = Duration::from_secs(4);
 const TARGET_LOGIN_TIME_MAX: Duration = Duration::from_secs(12);
 
 impl Socket {
-    /// Ends the connection if its client does not come to a session in time.
+    /// Ends the connection if its client does not get a session in time.
     pub(super) fn start_login_timeout(&mut self, ctx: &mut Context<Self>) {
         let most = self.context.options.limits.login_time();
         self.log_in.get_or_insert_default().timer = ctx.run_later(most, move |socket, ctx| {
@@ -73,7 +73,7 @@ impl Socket {
         self.waker.as_ref().is_some_and(is_readable)
     }
 
-    /// Whether its session has so much to handle that nothing more is read.
+    /// Whether the window of unhandled events is full. Then the socket stops reading.
     pub(super) fn is_far_behind(&self) -> bool {
         self.said - self.handled.max(self.unhandled.received) >= WINDOW
             || self.unhandled.bytes() >= WINDOW_BYTES

@@ -52,7 +52,7 @@ impl SessionEvent {
 struct UnackedEvent {
     /// Its number at this connection.
     number: u64,
-    /// The sizes of all stanzas up to this one. It goes round.
+    /// The total size of all stanzas up to this one. The sum wraps around.
     bytes: u32,
     /// The number of owners that died before they confirmed it.
     deaths: u8,

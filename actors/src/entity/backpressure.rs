@@ -25,7 +25,7 @@ const ADDRESS_BYTES: usize = 64;
 const COPIES_AT_ONCE: usize = 256;
 /// The number of stanzas for one unit of the pacer's credit.
 const COPIES_PER_UNIT: usize = 32;
-/// A message that has waited longer is refused, before the node of its sender takes it for lost and repeats it.
+/// A message that has waited longer is refused, before the node of its sender assumes a loss and repeats it.
 const POSTPONED_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The postponed inputs of a room.
@@ -109,7 +109,7 @@ impl<M: EntityKind> EntityActor<M> {
         self.take(envelope.body, ctx);
     }
 
-    /// Pays for the stanzas of a step. Later inputs wait if the pacer has no credit.
+    /// Charges the stanzas of a step to the pacer. Later inputs wait if the pacer has no credit.
     pub(super) fn pay_for(&mut self, effects: &[Effect<M>], ctx: &mut Context<Self>) {
         let postponed = self.postponed();
         postponed.copies += effects.iter().map(copies).sum::<usize>();

@@ -35,17 +35,17 @@ pub enum Call {
     Done(u32),
     /// The entity was restored from a replica: repeat the pending effects of its previous owner.
     Resume,
-    /// Move to this node.
+    /// Move to the node with this incarnation.
     Leave(u64),
     /// That node holds a replica with every change up to this one.
     Backed(u64, Lsn),
     /// That node has no replica, or could not apply the change of that number.
     Lacking(u64, Lsn, ReplicaError),
-    /// The slot may have another backup.
+    /// The slot may have another backup: send it a snapshot if it has none.
     Copy,
     /// The snapshot of that number was encoded, or could not be.
     Encoded(u64, Result<Encoded, Condition>),
-    /// Look at the machine.
+    /// Run a function that reads the machine.
     Look(Inspector),
     /// The slot was lost, or the node was removed from the cluster: end at once and drop all state.
     Forget,

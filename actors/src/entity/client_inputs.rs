@@ -24,7 +24,7 @@ use crate::replication::completion::{Completion, CompletionState, DeliveryContex
 /// that is safe so far, and later the rest.
 const ASK_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// After this time without further inputs, the socket is told that all inputs were handled. Until then it keeps them.
+/// After this time without further inputs, the socket is told that all inputs were handled. Until then the socket keeps them.
 const TELL_WAIT: Duration = Duration::from_secs(2);
 
 /// Repeated inputs of clients. Each has the number of the last pending effects that it waits for, and its session.
@@ -159,8 +159,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Handles a repeated input. The first one may not be safe yet, so this one is confirmed when all work that is
-    /// in progress now is safe.
+    /// Handles a repeated input. The original may not be safe yet, so the duplicate is confirmed when all current work is safe.
     fn came_before(&mut self, delivery: DeliveryContext, ctx: &mut Context<Self>) {
         match self.asked {
             0 => drop(self.step(ctx, delivery, |_, _, out| out.persist_then(vec![], |_, _, _| {}))),
@@ -168,7 +167,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// The store has answered all questions. Repeated inputs that waited for this are confirmed.
+    /// The store has answered all queries. Repeated inputs that waited for this are confirmed.
     pub(super) fn all_are_answered(&mut self, ctx: &mut Context<Self>) {
         std::mem::take(&mut self.known).into_iter().for_each(|delivery| self.came_before(delivery, ctx));
     }

@@ -127,7 +127,7 @@ impl<M: EntityKind> EntityActor<M> {
         DeliveryContext::new(completion, Some(IdempotencyKey::new(self.name, POST, number)))
     }
 
-    /// `on` accompanies the effect; `delivery` accompanied the input that caused it.
+    /// Performs one effect. `effect_delivery` is its context, and `delivery` is the context of the input that caused it.
     fn perform(
         &mut self,
         effect: Effect<M>,
@@ -189,7 +189,7 @@ impl<M: EntityKind> EntityActor<M> {
         on.completion.settle();
     }
 
-    /// Runs a step with an answer of the nodes.
+    /// Runs a step with the result of the future, as soon as that is ready.
     fn continue_after<A>(
         &mut self,
         answer: impl Future<Output = A> + 'static,
@@ -231,7 +231,7 @@ impl<M: EntityKind> EntityActor<M> {
         self.push_query(answer, on_reply, ctx);
     }
 
-    /// Starts a machine that another owner left. Without a lease it waits.
+    /// Starts a machine that comes from another owner. The start waits until the node has a lease.
     pub(super) fn inherit(&mut self, ctx: &mut Context<Self>) {
         if !matches!(self.state, State::Inherited(..)) {
             return;

@@ -17,8 +17,8 @@ impl<M: EntityKind> EntityActor<M> {
             self.replica.end::<M>(&self.context, &self.address);
             return self.left(ctx);
         }
-        // This node keeps a replica, too, because the machine could be lost with the new owner before that has a
-        // backup. The replica must exist before the new owner can confirm.
+        // This node keeps a replica, too, because the new owner could die before it has a backup. The replica must exist before
+        // the new owner can confirm.
         let replicas = &self.context.kinds.of::<M>().replicas;
         let known = EntitySnapshot {
             machine: machine.clone(),

@@ -70,8 +70,8 @@ pub fn is_groupchat(input: &Input) -> bool {
     stanza(input).is_some_and(|stanza| stanza.kind == Kind::Message(MessageType::Groupchat))
 }
 
-/// Whether the server owes this stanza to its receiver, because no sender would repeat it after an error. Such a stanza is a
-/// presence, an answer, a notification, a result from an archive, or a copy that a room sends.
+/// Whether the server must deliver this stanza, because no sender would repeat it after an error. Such a stanza is a presence,
+/// an answer, a notification, a result from an archive, or a copy that a room sends.
 pub fn is_owed(stanza: &Stanza) -> bool {
     match stanza.kind {
         Kind::Message(MessageType::Chat | MessageType::Normal) => stanza.facts.contains(Facts::RESULT),

@@ -1,7 +1,7 @@
 //! Bounded mailboxes.
 //!
-//! actix bounds a mailbox only for senders that wait, and an entity must never wait for another one. Therefore this
-//! module counts the messages: each carries a ticket that releases its place. This is the only file that uses
+//! actix bounds a mailbox only for senders that wait, and an entity must never wait for another one. Therefore this module
+//! counts the messages: each carries a permit that is released when the message is dropped. This is the only file that uses
 //! `do_send`.
 
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub struct Recipient<B: Send> {
     waiting: Arc<AtomicUsize>,
 }
 
-/// A message and its place in the mailbox.
+/// A message with its permit.
 pub struct Envelope<B> {
     /// The content.
     pub body: B,
@@ -35,7 +35,7 @@ pub struct Envelope<B> {
 struct Permit(Arc<AtomicUsize>);
 
 impl Permit {
-    /// Takes a place, unless `bound` messages are waiting.
+    /// Takes a permit, unless `bound` messages are waiting.
     fn take(waiting: &Arc<AtomicUsize>, bound: usize) -> Option<Self> {
         let ticket = Self(waiting.clone());
         (waiting.fetch_add(1, Ordering::AcqRel) < bound).then_some(ticket)
@@ -64,8 +64,8 @@ impl<A: Actor> Message for DeferredCall<A> {
     type Result = ();
 }
 
-/// Has an actor run a function after a delay. actix polls functions of `run_later` whenever the actor wakes up. This
-/// function is not polled, so it suits busy actors.
+/// Runs a function in an actor after a delay. actix polls functions of `run_later` whenever the actor wakes up. This function
+/// is not polled, so it suits busy actors.
 pub fn later<A>(ctx: &Context<A>, wait: Duration, then: impl FnOnce(&mut A, &mut Context<A>) + Send + 'static)
 where
     A: Actor<Context = Context<A>> + Handler<DeferredCall<A>>,
@@ -74,7 +74,7 @@ where
     actix_rt::spawn(async move {
         tokio::time::sleep(wait).await;
         if let Some(actor) = actor.upgrade() {
-            #[allow(clippy::disallowed_methods)] // whoever waits sees to it that there is one of a kind
+            #[allow(clippy::disallowed_methods)] // bounded: each caller has at most one timer of a kind
             actor.do_send(DeferredCall(Box::new(then)));
         }
     });

@@ -79,7 +79,7 @@ pub struct EntityActor<M: EntityKind> {
     unacked: UnackedInputs<Input>,
     /// Waiting requests for an acknowledgement: their time limit, session and index.
     asking: VecDeque<(Instant, u64, u64)>,
-    /// Whether the timer for the first of them runs.
+    /// Whether the timer for the oldest request for an acknowledgement runs.
     hurrying: bool,
     /// Until this time a repeated input must be recognised.
     remembers: Option<Instant>,
@@ -87,16 +87,16 @@ pub struct EntityActor<M: EntityKind> {
     resuming: Vec<(Input, DeliveryContext)>,
     /// Effects whose changes are not committed yet.
     held: VecDeque<UncommittedEffects<M>>,
-    /// The number of open queries to the store.
+    /// The number of pending queries and other asynchronous requests.
     asked: usize,
-    /// Those whose answers are handled in order. Receivers take a message for a repeated one if more than 64 later ones overtake it.
+    /// Queries whose answers are handled in order. Receivers drop a message as a duplicate if over 64 later ones overtake it.
     queries: Option<Box<PendingQueries<M>>>,
     /// The writes of accepted inputs that the store has not confirmed.
     writes: Option<Box<writes::AcceptedWrites<M>>>,
     repeated: Option<Box<client_inputs::RepeatedInputs>>,
     /// The number of writes of a previous owner that are being completed.
     writes_again: usize,
-    /// Repeated inputs that wait for open questions.
+    /// Duplicate inputs that wait for pending queries.
     known: Vec<DeliveryContext>,
     /// Inputs of a room that wait for the pacer or for a link.
     postponed: Option<Box<PostponedInputs>>,
@@ -294,8 +294,8 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Passes an input to the machine. With `counting`, safe inputs of clients are counted in the same step, before the
-    /// event changes their sessions.
+    /// Passes an input to the machine. With `counts_safe`, the same step first counts the safe inputs of clients, before this
+    /// input changes their sessions.
     fn feed(&mut self, input: Input, delivery: DeliveryContext, counting: bool, ctx: &mut Context<Self>) {
         let is_awaited = input::stanza(&input).is_some_and(|stanza| stanza.trace.is_awaited());
         let retry_key = delivery.key.filter(|key| is_awaited && key.is_single());
@@ -311,8 +311,8 @@ impl<M: EntityKind> EntityActor<M> {
             for done in done.into_iter().flatten() {
                 client_inputs::tell(machine, done, done.is_due, out);
             }
-            // If the input is repeated to another owner, nothing may be left to count there. The keys of its effects must be
-            // the same nevertheless.
+            // Counting is not a change by the input. The effects of the input must get the same keys at another owner, where
+            // nothing may be left to count.
             out.counted = std::mem::take(&mut out.changed);
             crate::sabotage::abort_if_marked(M::NAME, &input);
             handle(machine, input, &Env { queue, ..*env }, out);
@@ -366,7 +366,7 @@ impl<M: EntityKind> EntityActor<M> {
             crate::metrics::archive_expired(&context, expired);
         }
         out.pushes.iter().for_each(|report| context.push_failures.record(report, env.now));
-        // A program that is told of a refusal may send its message again with the same key.
+        // After a refusal, an API client may send its message again with the same key.
         let is_refusal = |effect: &_| matches!(effect, Effect::Route(it) if context.is_awaited_refusal(it));
         if delivery.said.is_none()
             && let Some(key) =

@@ -17,14 +17,15 @@ use crate::executor::Executor;
 use crate::kinds::{EntityKind, KindSpec};
 use crate::replication::replicas::Replicas;
 
-/// An entity refuses messages and requests with `resource-constraint` while this number of inputs waits. It exceeds what the
-/// windows of some clients can cause, and the presence of all contacts of an account.
+/// An entity refuses messages and requests with `resource-constraint` while this number of inputs waits. The limit exceeds the
+/// full windows of several clients, and the presence of all contacts of an account.
 const MAILBOX_MAX: usize = 32_768;
-/// The same for messages to the occupants of a room. A flooded room still hears its moderators, and occupants who leave.
+/// The same for messages to the occupants of a room. A flooded room still accepts requests of its moderators, and presence of
+/// occupants who leave.
 const GROUPCHAT_MAILBOX_MAX: usize = 4_096;
-/// Further places for stanzas that the server owes, so that no flood of messages displaces them.
+/// Extra capacity for stanzas that the server must deliver, so that no flood of messages displaces them.
 pub const OWED_MAX: usize = 32_768;
-/// Further places around an outage of the store. A failover then repeats all messages of the outage at once.
+/// Extra capacity during and after an outage of the store. A failover then repeats all messages of the outage at once.
 const OUTAGE_MAILBOX_MAX: usize = 65_536;
 
 /// The entities and the replicas of one kind on this node.
@@ -220,7 +221,7 @@ impl EntityRegistry {
 }
 
 impl NodeContext {
-    /// Calls `look` with the machine of each selected entity of that kind, on the thread of the entity.
+    /// Calls the function with the machine of each selected entity of that kind, on the thread of the entity.
     pub fn look_at<M: EntityKind>(
         &self,
         is_selected: impl Fn(&BareJid) -> bool,

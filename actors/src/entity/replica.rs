@@ -28,7 +28,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
-    /// Sends a snapshot to the slot's backup if that has none.
+    /// Sends a snapshot to the slot's backup if the backup has no replica.
     pub(super) fn copy(&mut self) {
         let State::Ready(machine) = &self.state else { return };
         let nobody_waits = self.held.is_empty();

@@ -1,4 +1,4 @@
-//! The timer of an entity: its machine names a time, and is called then.
+//! The timer of an entity. The actor calls the machine at the time that the machine requests.
 
 use std::time::Duration;
 

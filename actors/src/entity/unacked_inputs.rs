@@ -12,7 +12,7 @@ use crate::replication::completion::CompletionState;
 const TELL_EVERY: u64 = 16;
 /// A socket is informed at once of a handled stanza of this size in bytes, because large ones fill its window.
 const LARGE: usize = 16 * 1024;
-/// More inputs than a socket sends without an outage of the store.
+/// A queue exceeds this number of inputs only during an outage of the store.
 const MANY: usize = 256;
 /// The approximate memory of an input without its content, in bytes.
 const INPUT_BYTES: usize = 512;
@@ -32,7 +32,7 @@ struct ClientQueue<I> {
     done: Option<SafePrefix>,
     /// The approximate memory of all entries.
     bytes: usize,
-    /// The part of it that has arrived since the window of the socket was last extended.
+    /// The bytes that have arrived since the window of the socket was last extended.
     new_bytes: usize,
 }
 
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_told_in_order_and_now_and_then() {
+    fn safe_inputs_are_reported_in_order_and_in_batches() {
         let mut unacked = UnackedInputs::default();
         let mut receipts: Vec<Completion> = (1..=20).map(|number| said(&mut unacked, 5, number)).collect();
         let first = receipts.remove(0);
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_wait_for_earlier_writes() {
+    fn ack_requests_wait_for_earlier_writes() {
         let mut unacked = UnackedInputs::default();
         let one = said(&mut unacked, 5, 1);
         assert!(next(&mut unacked, 5).is_none(), "nobody waits");

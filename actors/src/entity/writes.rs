@@ -1,4 +1,4 @@
-//! The writes of accepted inputs ([`Effect::Persist`]). None of them is given up.
+//! The writes of accepted inputs ([`Effect::Persist`]). Each is retried until it succeeds.
 //!
 //! The queue of the store repeats a write while the store is unavailable. The entity repeats a write that the store has
 //! answered with an error. Queries do not wait here, so an outage does not delay their errors.

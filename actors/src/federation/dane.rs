@@ -16,7 +16,7 @@ use openssl::x509::{X509, X509Ref, X509StoreContext};
 use super::resolver::{LookupFailed, Resolver};
 use super::srv;
 
-/// The certificates that a server may have, according to its TLSA records. Without any, DNS says nothing about it.
+/// The certificates that a server may have, according to its TLSA records. Without records, DANE does not apply.
 #[derive(Debug, Default)]
 pub struct Pins(Vec<TLSA>);
 
@@ -27,10 +27,10 @@ pub struct PeerCertificates {
 }
 
 impl Pins {
-    /// Asks for the records of a server.
+    /// Looks up the TLSA records of a server.
     ///
     /// # Errors
-    /// DNS does not answer. It is not safe to go on without the records, because an attacker may hide them.
+    /// DNS does not answer. It is not safe to continue without the records, because an attacker may hide them.
     pub(super) async fn of(resolver: &Resolver, host: &str, port: u16) -> Result<Self, LookupFailed> {
         let answer = resolver.lookup(&format!("_{port}._tcp.{host}"), RecordType::TLSA).await?;
         Ok(match answer.is_validated {
@@ -56,7 +56,7 @@ impl Pins {
         if is_covered || pins.iter().all(Result::is_ok) { Ok(is_covered) } else { Err(LookupFailed) }
     }
 
-    /// Uses 0 and 1 ask for a certificate that is valid in any case, so they add nothing.
+    /// Ignores the certificate usages 0 and 1. They require a certificate that is valid without DANE, so they add nothing.
     fn new(records: Vec<RData>) -> Self {
         let usable = records.into_iter().filter_map(|data| match data {
             RData::TLSA(pin) => Some(pin),
@@ -133,7 +133,7 @@ mod tests {
 
     use super::*;
 
-    /// What a server of b.example shows: its certificate, and that of a private authority.
+    /// The chain of a server of b.example: its certificate, and that of a private authority.
     fn shown() -> PeerCertificates {
         let mut authority = CertificateParams::new(vec![]).unwrap();
         authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -24,9 +24,9 @@ const TARGET_TIME_MAX: Duration = Duration::from_secs(4);
 const LAST_TARGET_TIME_MAX: Duration = Duration::from_secs(15);
 /// The number of addresses of one target that are tried.
 const ADDRESSES_MAX: usize = 8;
-/// The next address is tried beside the one before after this (RFC 8305 §5).
+/// The delay before the next address is tried in parallel (RFC 8305 §5).
 const NEXT_AFTER: Duration = Duration::from_millis(250);
-/// How long the other side may leave bytes unacknowledged, or be silent, until the kernel gives the connection up.
+/// The TCP user timeout, and the idle time before keep-alive probes.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
 /// An established connection to another server.
@@ -95,7 +95,7 @@ impl Targets {
             let describe = |why: &str| format!("{}:{}: {why}", target.host, target.port);
             match timeout_at(self.deadline, self.connect_to(&target, resolver, rules)).await {
                 Ok(Ok(dialled)) => {
-                    // A caller only comes back if the stream on this connection fails.
+                    // The caller tries another target only if the stream on this connection fails.
                     self.temporary = Some(describe("the stream has failed"));
                     return Ok(dialled);
                 }
@@ -193,7 +193,7 @@ async fn race(addresses: Vec<SocketAddr>) -> Result<(TcpStream, SocketAddr), Opt
     Err(last)
 }
 
-/// Lets the kernel notice a server that vanished without a word.
+/// Lets the kernel detect a dead peer.
 fn watch(tcp: &TcpStream) {
     let millis = u32::try_from(SILENT_MAX.as_millis()).unwrap_or(u32::MAX);
     let is_set = sockopt::set_tcp_user_timeout(tcp, millis)

@@ -32,18 +32,18 @@ use crate::federation::resolver::{LookupFailed, Resolver};
 use crate::overload::{KeyedSemaphore, Permit};
 use crate::replication::completion::DeliveryContext;
 
-/// After a connection was lost, the next one is made after this.
+/// The delay before a lost connection is opened again.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// The limit of concurrent connection attempts. Without a limit, a user could make the node flood other servers.
 const ATTEMPTS_MAX: usize = 256;
-/// The same for domains with one parent. Its owner can create any number of names that do not answer.
+/// The same for domains with one parent domain. The owner of the parent can create any number of names that do not answer.
 const ATTEMPTS_PER_PARENT_MAX: usize = 32;
 
 /// How other servers are reached.
 pub struct Federation {
-    /// How connections are encrypted that begin in the clear.
+    /// The TLS settings for connections with STARTTLS.
     pub starttls: Arc<ClientListener>,
-    /// How connections are encrypted that begin with TLS.
+    /// The TLS settings for connections that begin with TLS.
     pub direct: Arc<ClientListener>,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct Dialer {
     federation: Federation,
     /// Connections for stanzas of our users.
     permits: KeyedSemaphore<String>,
-    /// Connections to check keys. Strangers cause them, so they have permits of their own.
+    /// Connections that verify dialback keys. Unauthenticated peers cause them, so they have permits of their own.
     claim_permits: KeyedSemaphore<String>,
     dns_cache: ResponseCache,
     /// The network of a simulation, which has neither DNS nor TLS.
@@ -76,7 +76,7 @@ pub struct Attempt {
 enum ResultReceiver {
     /// The entity of the remote domain.
     Domain,
-    /// A connection whose other side has shown a key.
+    /// An incoming connection whose peer has sent a dialback key.
     Claim(oneshot::Sender<bool>),
     Nobody,
 }
@@ -117,8 +117,8 @@ impl NodeContext {
         self.dial(outgoing, ResultReceiver::Domain, pause);
     }
 
-    /// Whether a connection comes from the domain that it claims: DNS names the certificate that it has shown, or the server of the
-    /// domain knows its key.
+    /// Whether a connection comes from the domain that it claims. Either a TLSA record matches its certificate, or the server
+    /// of the domain confirms its dialback key.
     ///
     /// # Errors
     /// `remote-server-timeout`: that server cannot be asked. `policy-violation`: it may not be asked.
@@ -147,7 +147,7 @@ impl NodeContext {
         }
     }
 
-    /// Whether DNS names the certificate of a server that says it is this domain.
+    /// Whether a TLSA record matches the certificate of a server that claims this domain.
     async fn is_pinned(&self, domain: &str, shown: &PeerCertificates) -> Result<bool, LookupFailed> {
         let rules = self.options.federation.rules();
         let has_route = rules.peer(domain).is_some_and(|peer| peer.route.is_some());
@@ -248,7 +248,7 @@ impl Attempt {
         self.waiting = ResultReceiver::Nobody;
     }
 
-    /// The other server has judged the key.
+    /// The other server has confirmed or rejected the dialback key.
     pub fn judged(&mut self, is_valid: bool) {
         if let ResultReceiver::Claim(tell) = std::mem::replace(&mut self.waiting, ResultReceiver::Nobody) {
             // The connection that asked may be gone.
@@ -264,7 +264,7 @@ impl Attempt {
             && self.fallback.as_ref().is_some_and(Targets::has_next)
     }
 
-    /// Whether DNS names the certificate of the other server; `None` if it names none.
+    /// Whether a TLSA record matches the certificate of the other server. `None`: there are no records.
     pub(crate) fn is_pinned(&self, ssl: &SslRef) -> Option<bool> {
         let name = jid::dns_name(self.outgoing.to.as_str());
         let covers = || PeerCertificates::by(ssl).is_some_and(|shown| self.pins.cover(&shown, &name));
@@ -277,7 +277,7 @@ impl Attempt {
         self.error = Condition::RemoteServerTimeout.text(text);
     }
 
-    /// Says in the log why nothing comes of it.
+    /// Logs and counts the failure of the attempt.
     pub fn failed(&mut self, why: &str) {
         if !matches!(self.waiting, ResultReceiver::Nobody) {
             let (from, to) = (&self.outgoing.from, self.outgoing.to.as_str());

@@ -43,7 +43,7 @@ pub(crate) fn describe() {
 }
 
 impl ConnectionMetrics {
-    /// A connection to the server of this domain stands.
+    /// Counts an established connection to the server of this domain.
     pub(crate) fn new(domain: &str) -> Self {
         let domain = label(domain);
         let stanzas = |direction| counter!("muster_federation_stanzas_total", "domain" => domain.clone(), "direction" => direction);

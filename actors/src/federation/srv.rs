@@ -5,12 +5,12 @@ use hickory_resolver::proto::rr::{RData, RecordType};
 
 use super::resolver::{Answer, LookupFailed, Resolver, ip_literal};
 
-/// Where servers listen that DNS says nothing about.
+/// The port of a server without SRV records.
 pub(super) const PORT: u16 = 5269;
-/// Records that are used.
+/// The number of SRV records that are used.
 const RECORDS_MAX: usize = 16;
 
-/// Where a server may listen.
+/// A host and a port at which a server may listen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) host: String,
@@ -49,7 +49,7 @@ fn order(domain: &str, direct: Answer, starttls: Answer) -> Vec<Target> {
         // RFC 6120 §3.2.2.
         return vec![Target { host: domain.to_owned(), port: PORT, direct: false, is_validated }];
     }
-    // A random number for each record, so that one comes first as often as its weight says.
+    // Within a priority, the probability that a record comes first is proportional to its weight.
     all.sort_by_cached_key(|(record, ..)| {
         let chance = f64::from(rand::random::<u32>()).max(1.0) / f64::from(u32::MAX);
         let place = -chance.ln() / f64::from(record.weight).max(0.01);

@@ -219,7 +219,7 @@ pub(super) fn session_changes() -> Vec<session::Change> {
     ]
 }
 
-/// The session to which all of that has happened.
+/// A session after all sample changes.
 pub(super) fn session() -> Session {
     let mut session = Session::new(bare(JULIET), vec![]);
     session_changes().into_iter().for_each(|change| session.apply(change));
@@ -266,7 +266,7 @@ pub(super) fn room_changes() -> Vec<room::Change> {
     ]
 }
 
-/// The room to which all of that has happened.
+/// A room after all sample changes.
 pub(super) fn room() -> Room {
     let mut room = Room::new(bare(ROOM), vec![]);
     room_changes().into_iter().for_each(|change| room.apply(change));

@@ -12,7 +12,7 @@ use super::{Handovers, ParkedCall, SlotKey, lock};
 
 /// How long a slot may move while nothing arrives from its previous owner. Then its entities are loaded from the store.
 const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(10);
-/// The same limit if the previous owner does not yet act by the view of the move, and is not removed either.
+/// The same limit if the previous owner has not applied the view of the move yet, and is still a member.
 const OWNER_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Parked calls. Each names the sender whose death discards it.
@@ -26,10 +26,10 @@ pub(super) struct Arrival {
     pub(super) orphaned: Option<OrphanedSlot>,
     /// Everything has arrived. The slot waits only for earlier messages of other nodes.
     pub(super) is_here: bool,
-    /// Messages that were sent by views in which the slot was here before.
+    /// Messages from earlier periods in which this node owned the slot.
     first: ParkedCalls,
-    /// The stays of the slot at this node. A slot may leave and return before it has arrived completely; earlier
-    /// messages go first. There is always at least one.
+    /// The periods in which this node owns the slot. A slot may leave and return before it has arrived completely; earlier
+    /// messages go first. There is always at least one period.
     stays: VecDeque<OwnershipPeriod>,
 }
 
@@ -37,9 +37,9 @@ pub(super) struct Arrival {
 struct OwnershipPeriod {
     /// The node that hands the slot over.
     from: u64,
-    /// Whether that is the previous owner, which forwards messages.
+    /// Whether the source is the previous owner, which forwards messages.
     is_from_owner: bool,
-    /// The epoch of the view that began the stay.
+    /// The epoch of the view that began the period.
     epoch: u64,
     /// Messages that the previous owner forwarded.
     forwarded: ParkedCalls,
@@ -47,8 +47,8 @@ struct OwnershipPeriod {
     waiting: ParkedCalls,
 }
 
-/// The previous owner died during the move. Its senders repeat their messages here. All of them have arrived when the
-/// senders act by the view that removed the dead node.
+/// The previous owner died during the move. Its senders repeat their messages here. All of them have arrived when the senders
+/// have applied the view that removed the dead node.
 pub(super) struct OrphanedSlot {
     /// The epoch of that view.
     pub(super) epoch: u64,
@@ -59,21 +59,22 @@ pub(super) struct OrphanedSlot {
 pub(super) enum ReceivedPart {
     /// The part that the slot waits for now.
     Now,
-    /// A part of an earlier stay.
+    /// A part that belongs to an earlier ownership period.
     Before,
-    /// Something else.
+    /// A part from a node that is not the expected source.
     ByAnother,
 }
 
 impl OrphanedSlot {
-    /// Whether earlier messages may still arrive if all other nodes act by that view. The wait is limited.
+    /// Whether earlier messages may still arrive, given the lowest epoch that the other nodes have applied. The wait is
+    /// limited.
     pub(super) fn may_receive_more(&self, lowest_applied_epoch: u64) -> bool {
         self.since.elapsed() <= ACTING_TIME_MAX && lowest_applied_epoch < self.epoch
     }
 }
 
 impl Arrival {
-    /// The slot comes from that source, by the view of that epoch.
+    /// The view of this epoch moves the slot here from this source.
     pub(super) fn new(source: SlotSource, epoch: u64) -> Self {
         let stays = VecDeque::from([OwnershipPeriod::new(source, epoch)]);
         let since = Instant::now();
@@ -89,7 +90,7 @@ impl Arrival {
         self.last().from
     }
 
-    /// The sender is dead. `keeper` has the replicas.
+    /// The sender is dead, so the slot is expected from the node that has its replicas.
     pub(super) fn turn_to(&mut self, keeper: u64) {
         let SlotSource { from, then, is_owner } = SlotSource::replica_holder(keeper);
         (self.then, self.since, self.is_here) = (then, Instant::now(), false);
@@ -120,7 +121,7 @@ impl Arrival {
         }
     }
 
-    /// Whether the report of that node ends an earlier stay.
+    /// Whether the report of that node ends an earlier ownership period.
     pub(super) fn ends_earlier_period(&mut self, giver: u64) -> bool {
         let ended = match self.stays.len() {
             0..2 => None,
@@ -131,7 +132,7 @@ impl Arrival {
         is_over
     }
 
-    /// Queues a call in its order. With `has_heir`, the successor of its sender repeats it if the sender dies.
+    /// Queues a call in its order. With `is_repeatable`, the successor of its sender repeats it if the sender dies.
     pub(super) fn park(&mut self, heard: Option<MessageSource>, has_heir: bool, waiting: ParkedCall) {
         let by = heard.filter(|_| has_heir).map(|heard| heard.node);
         self.queue(heard).push_back((by, waiting));
@@ -143,7 +144,7 @@ impl Arrival {
             return &mut self.stays[last].waiting;
         };
         match (again, is_sent_on) {
-            // The sender repeats this message. It was sent before all that the sender has sent here since.
+            // The sender repeats this message. The original is older than all messages that the sender has sent here.
             (true, true) => return &mut self.first,
             (true, false) => return &mut self.stays[last].forwarded,
             (false, _) => {}
@@ -151,7 +152,7 @@ impl Arrival {
         if self.stays[0].is_sent_on_by(node) {
             return &mut self.stays[0].forwarded;
         }
-        // The sender may act by an older view, so the message belongs to the stay of that view.
+        // The sender may have an older view. The message belongs to the ownership period of that view.
         match self.stays.iter_mut().rfind(|stay| stay.epoch <= epoch) {
             Some(stay) if stay.is_sent_on_by(node) => &mut stay.forwarded,
             Some(stay) => &mut stay.waiting,
@@ -202,7 +203,7 @@ impl OwnershipPeriod {
 }
 
 impl Handovers {
-    /// Something arrived from the sender, so its slots are not late.
+    /// Records handover traffic from this node, which restarts the timeout of its slots.
     pub fn came_from(&self, giver: u64) {
         if self.arriving_count() > 0 {
             lock(&self.came).insert(giver, Instant::now());
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn what_the_former_owner_sends_on_was_said_first() {
+    async fn forwarded_messages_go_first() {
         let mut arrival = Arrival::new(SlotSource::owner(1, Some(2)), 7);
         park(&mut arrival, Some((3, 7)), "by another");
         park(&mut arrival, None, "by this node");
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn who_only_has_copies_sends_nothing_on() {
+    async fn messages_of_a_replica_holder_are_not_forwarded_ones() {
         let mut arrival = Arrival::new(SlotSource::owner(1, Some(2)), 7);
         park(&mut arrival, Some((2, 7)), "earlier");
         arrival.turn_to(2);
@@ -285,7 +286,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn what_waited_before_a_slot_had_to_go_on_goes_first() {
+    async fn messages_of_an_earlier_ownership_period_go_first() {
         let mut arrival = Arrival::new(SlotSource::owner(1, None), 7);
         park(&mut arrival, Some((3, 7)), "to the first stay");
         assert!(!arrival.arrive_again(SlotSource::owner(2, None), 9));
@@ -307,7 +308,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn what_the_dead_said_and_others_say_anew_is_dropped() {
+    async fn repeatable_messages_of_dead_nodes_are_dropped() {
         let mut arrival = Arrival::new(SlotSource::owner(1, None), 7);
         park(&mut arrival, Some((3, 7)), "by the dead");
         let dead = MessageSource { node: 3, epoch: 7, ..MessageSource::default() };
@@ -318,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_is_late_when_nothing_comes_from_its_giver_any_more() {
+    fn a_slot_is_late_when_its_source_is_silent() {
         let (handovers, begin) = (Handovers::default(), Instant::now());
         for (giver, slot) in [(1, 11), (2, 12)] {
             let arrival = Arrival { since: begin, ..Arrival::new(SlotSource::owner(giver, None), 7) };

@@ -55,7 +55,8 @@ impl Departures {
         lock(&self.0).get(&place)?.back().map(|departure| departure.to)
     }
 
-    /// A slot arrived here that another node owns already. It moves on, together with what is already moving there.
+    /// Begins the departure of a slot that has arrived here but belongs to another node already. An unfinished departure is
+    /// reused.
     pub(super) fn begin_or_extend(&self, place: SlotKey, to: u64) {
         if let Some(departure) = lock(&self.0).get_mut(&place).and_then(VecDeque::back_mut) {
             departure.is_being_told = true;
@@ -72,7 +73,7 @@ impl Departures {
         Some(departure.to)
     }
 
-    /// All entities of these slots were told to leave. `is_awaited` lists slots that have not arrived here yet.
+    /// All entities of these slots were told to leave. `is_awaited` selects the slots that have not arrived here yet.
     pub(super) fn all_are_notified(
         &self,
         places: impl Iterator<Item = SlotKey>,
@@ -109,7 +110,7 @@ impl Departures {
         departures.get(&place).is_some_and(|queue| queue.iter().any(|it| it.gone.contains(entity)))
     }
 
-    /// A slot has arrived that moves on. Returns whether it does.
+    /// A slot has arrived here. Returns whether a departure has waited for that.
     pub(super) fn arrived(&self, place: SlotKey, context: &NodeContext) -> bool {
         self.change(place, context, |departure| std::mem::take(&mut departure.is_awaited))
     }
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn a_slot_has_left_when_all_who_were_told_have_left_however_often_they_were_told() {
+    async fn a_slot_has_left_when_all_its_entities_have_left() {
         let context = testing::context(Features::new(vec![]), Limits::default()).await;
         let (leaving, romeo) = (departures(&[2]), address("romeo@capulet.lit"));
         assert_eq!(leaving.tell(PLACE, &romeo), Some(2));
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn who_leaves_twice_leaves_in_order() {
+    async fn two_departures_of_a_slot_complete_in_order() {
         let context = testing::context(Features::new(vec![]), Limits::default()).await;
         let (leaving, romeo) = (departures(&[2]), address("romeo@capulet.lit"));
         leaving.tell(PLACE, &romeo);
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn who_was_to_go_to_the_dead_goes_elsewhere_or_nowhere() {
+    async fn a_departure_to_a_dead_node_is_redirected_or_cancelled() {
         let context = testing::context(Features::new(vec![]), Limits::default()).await;
         let (dead, leaving, romeo) =
             (HashSet::from_iter([2]), departures(&[2]), address("romeo@capulet.lit"));

@@ -1,8 +1,8 @@
 //! Moves slots between nodes without losing or reordering messages.
 //!
-//! The old owner acts by the new table first, so no new message reaches its entities. It sends each machine to the new
-//! owner and forwards messages. When all nodes act by the new table, it reports the slot as moved. The new owner parks
-//! messages until then, and handles the forwarded ones first, because they were sent earlier.
+//! The old owner applies the new table first, so no new message reaches its entities. It sends each machine to the new owner
+//! and forwards messages. When all nodes have applied the new table, the old owner reports the slot as moved. The new owner
+//! parks messages until then, and handles the forwarded ones first, because they were sent earlier.
 
 mod arrival;
 mod departure;
@@ -52,14 +52,14 @@ pub struct Handovers {
     arriving: Mutex<HashMap<SlotKey, Arrival>>,
     /// The number of arriving slots. The lock is not needed if it is zero.
     arriving_count: AtomicUsize,
-    /// When something last arrived from each sender.
+    /// The time of the last handover message from each node.
     came: Mutex<HashMap<u64, Instant>>,
     leaving: Departures,
-    /// The nodes that have replicas that this node needs, and since when it needs them.
+    /// The slots whose backup this node has become, each with the node that has its replicas and the time of the change.
     filling: Mutex<HashMap<SlotKey, (u64, Instant)>>,
-    /// Messages by a newer view than the current one, in order.
+    /// Messages whose senders had a newer view than this node, in order.
     ahead: Mutex<EarlyMessages>,
-    /// The views that other nodes act by.
+    /// The views that other nodes have applied.
     acting: view_acks::ViewAcks,
     /// The last view that this node has applied completely.
     adopted: AtomicU64,
@@ -206,7 +206,7 @@ impl Handovers {
         self.acting.forget();
     }
 
-    /// The newest view by which a message may have been sent to be handled now.
+    /// The highest epoch that this message may have to be handled now.
     fn known(&self, context: &NodeContext, message: &NodeMessage) -> u64 {
         match message {
             // A request for slots needs the complete list of leaving ones.
@@ -215,7 +215,7 @@ impl Handovers {
         }
     }
 
-    /// Keeps a message that was sent by a newer view. Returns a message that can be handled now.
+    /// Defers a message whose sender had a newer view. Returns the message if it can be handled now.
     pub fn ahead(
         &self,
         context: &NodeContext,
@@ -231,7 +231,7 @@ impl Handovers {
         None
     }
 
-    /// Loads slots from the store that exceed their time limit.
+    /// Stops waiting for slots that exceed their time limit; their entities are loaded from the store. Called periodically.
     pub fn give_up_waiting(&self, context: &Arc<NodeContext>) {
         let late = self.late(Instant::now());
         if !late.is_empty() {
@@ -248,8 +248,8 @@ impl Handovers {
 }
 
 impl NodeContext {
-    /// Acts by a new table. Tables that were missed are applied first, because each handover is defined by two
-    /// consecutive tables.
+    /// Applies a new table. Tables that were missed are applied first, because each handover is defined by two consecutive
+    /// tables.
     pub fn adopt_table(self: &Arc<Self>, new: Arc<Table>) {
         let acted = self.epoch();
         if new.epoch() <= acted {
@@ -263,7 +263,7 @@ impl NodeContext {
         self.adopt_next(new);
     }
 
-    /// Acts by the next table: releases slots, expects slots, and reports losses.
+    /// Applies the next table: releases slots, expects slots, and reports losses.
     fn adopt_next(self: &Arc<Self>, new: Arc<Table>) {
         let old = self.table();
         let difference = TableDiff::between(&old, &new, self.me());
@@ -413,8 +413,8 @@ impl NodeContext {
         orphans.into_iter().for_each(|place| self.handovers.arrived(self, place));
     }
 
-    /// Handles messages that were sent by the view that has just been applied. The lock is not held, because receiving
-    /// threads wait for it.
+    /// Handles the deferred messages that waited for the current view. The lock is not held, because receiving threads wait for
+    /// it.
     fn catch_up(self: &Arc<Self>) {
         lock(&self.handovers.ahead).is_catching_up = true;
         let mut later = VecDeque::new();

@@ -18,8 +18,8 @@ use crate::transport::message::NodeMessage;
 const ASK_AFTER: Duration = Duration::from_secs(1);
 
 impl NodeContext {
-    /// Waits for slots of dead owners whose replicas this node may lack. Remembers which nodes have the replicas that
-    /// this node needs by the new view.
+    /// Waits for slots of dead owners whose replicas this node may lack. Remembers which nodes have the replicas that this node
+    /// needs in the new view.
     pub(super) fn expect_replicas(
         &self,
         difference: &TableDiff,
@@ -38,8 +38,8 @@ impl NodeContext {
         filling.extend(difference.filling.iter().map(|(place, from)| (*place, (*from, since))));
     }
 
-    /// Discards waiting messages of dead nodes. Their successors repeat these messages in order; some of them may have
-    /// been sent to other nodes and lost. Earlier stays of a slot no longer wait for a dead sender.
+    /// Discards waiting messages of dead nodes. Their successors repeat these messages in order; some of them may have been
+    /// sent to other nodes and lost. Earlier ownership periods of a slot no longer wait for a dead sender.
     pub(super) fn discard_messages_of_dead_nodes(&self, dead: &HashSet<u64>) {
         let mut gone_on = vec![];
         for (place, arrival) in lock(&self.handovers.arriving).iter_mut() {
@@ -122,13 +122,13 @@ impl NodeContext {
         for ((role, from), slots) in questions {
             let question = NodeMessage::Awaited { epoch, role, slots };
             if self.send(from, question).is_err() {
-                self.count_dropped("awaited"); // and asked again
+                self.count_dropped("awaited"); // the request is repeated later
             }
         }
     }
 
-    /// Another node requests these slots. This node hands over what it has. Slots that are already moving there are
-    /// reported when they have left.
+    /// Another node requests these slots. This node hands over its replicas. Slots that are already moving there are reported
+    /// when they have left.
     pub fn awaited(self: &Arc<Self>, heir: u64, role: Role, slots: Vec<u16>) {
         let mut slots: HashSet<u16> = slots.into_iter().collect();
         let failed = self.send_orphans(heir, role, &slots);
@@ -141,7 +141,7 @@ impl NodeContext {
         if !slots.is_empty()
             && self.send(heir, NodeMessage::SlotsMoved { epoch, role, slots, asked: true }).is_err()
         {
-            self.count_dropped("slots_moved"); // it asks again
+            self.count_dropped("slots_moved"); // the other node repeats its request
         }
     }
 }

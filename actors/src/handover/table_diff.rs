@@ -118,7 +118,7 @@ mod tests {
     use crate::testing::table;
 
     #[test]
-    fn a_node_that_joins_gets_its_slots_from_those_who_had_them() {
+    fn a_node_that_joins_gets_its_slots_from_their_previous_owners() {
         let old = table(1, &[("a", 1, State::Up), ("b", 2, State::Up)]);
         let new = table(2, &[("a", 1, State::Up), ("b", 2, State::Up), ("c", 3, State::Up)]);
         let joined = TableDiff::between(&old, &new, 3);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_backup_knows_who_has_the_copies_until_it_has_them() {
+    fn a_new_backup_knows_which_node_has_the_replicas() {
         let old = table(1, &[("a", 1, State::Up), ("b", 2, State::Up)]);
         let new = table(2, &[("a", 1, State::Up), ("b", 2, State::Up), ("c", 3, State::Up)]);
         let joined = TableDiff::between(&old, &new, 3);

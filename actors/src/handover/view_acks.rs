@@ -1,6 +1,6 @@
-//! Tracks which view each node acts by. A slot that has left is reported as moved only when all nodes act by the new
-//! view: until then a node may still send messages here, and this node forwards them. Links keep messages in order, so
-//! no forwarded message can come after the report.
+//! Tracks which view each node has applied. A slot that has left is reported as moved only when all nodes have applied the new
+//! view. Until then a node may still send messages here, and this node forwards them. Links keep messages in order, so no
+//! forwarded message can come after the report.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,7 +25,7 @@ pub(super) const ACTING_TIME_MAX: Duration = Duration::from_secs(4);
 /// The view that each node has applied, and the slots that wait for these acknowledgements.
 #[derive(Default)]
 pub(super) struct ViewAcks {
-    /// The highest epoch that each node acts by, by incarnation.
+    /// The highest epoch that each node has applied, by incarnation.
     nodes: Mutex<HashMap<u64, u64>>,
     departed: Mutex<Vec<DepartedSlots>>,
 }
@@ -39,7 +39,7 @@ struct DepartedSlots {
 }
 
 impl ViewAcks {
-    /// Whether that node acts by the view of that epoch or a later one.
+    /// Whether that node has applied the view of that epoch or a later one.
     pub(super) fn acts(&self, node: u64, epoch: u64) -> bool {
         lock(&self.nodes).get(&node).is_some_and(|acts| *acts >= epoch)
     }
@@ -48,7 +48,7 @@ impl ViewAcks {
         lock(&self.departed).clear();
     }
 
-    /// The lowest epoch that any of these nodes acts by.
+    /// The lowest epoch that any of these nodes has applied.
     fn lowest_applied_epoch(&self, nodes: &[u64]) -> u64 {
         let acting = lock(&self.nodes);
         let acts = nodes.iter().map(|node| acting.get(node).copied().unwrap_or_default());
@@ -82,7 +82,7 @@ pub(super) struct MessageSource {
     pub(super) epoch: u64,
     /// The message is repeated; its first receiver is dead.
     pub(super) again: bool,
-    /// The sender forwarded it for others, which took the sender for the owner.
+    /// The sender forwarded the message for a node that had assumed the sender to be the owner.
     pub(super) is_sent_on: bool,
 }
 
@@ -94,7 +94,7 @@ thread_local! {
 pub struct MessageOrigin(Option<MessageSource>);
 
 impl MessageOrigin {
-    /// A message of that node, sent by the view of that epoch.
+    /// A message that this node has sent with the view of this epoch.
     pub fn from(node: u64, epoch: u64) -> Self {
         Self(HEARD.replace(Some(MessageSource { node, epoch, ..MessageSource::default() })))
     }
@@ -128,7 +128,7 @@ impl NodeContext {
         self.table().view().members.iter().filter(is_there).map(|member| member.incarnation.0).collect()
     }
 
-    /// Reports to all nodes that this one acts by a view, after every arbiter has finished its work under the previous
+    /// Reports to all nodes that this node has applied a view, after every arbiter has finished its work under the previous
     /// one.
     pub(super) fn send_view_ack(self: &Arc<Self>, epoch: u64) {
         let waits = Arc::new(AtomicUsize::new(self.executors.len()));
@@ -148,7 +148,7 @@ impl NodeContext {
         }
     }
 
-    /// Another node reports that it acts by the view of that epoch.
+    /// Another node reports that it has applied the view of that epoch.
     pub fn handle_view_ack(self: &Arc<Self>, node: u64, epoch: u64) {
         {
             let mut nodes = lock(&self.handovers.acting.nodes);
@@ -159,12 +159,12 @@ impl NodeContext {
         self.start_arrived_slots();
     }
 
-    /// The lowest epoch that any other node acts by.
+    /// The lowest epoch that any other node has applied.
     pub(super) fn lowest_applied_epoch(&self) -> u64 {
         self.handovers.acting.lowest_applied_epoch(&self.others())
     }
 
-    /// Slots have left. Reports this to their new owner now, or when all nodes act by the view of the move.
+    /// Slots have left. Reports this to their new owner now, or when all nodes have applied the view of the move.
     pub(super) fn departed(&self, role: Role, to: u64, mut slots: Vec<u16>) {
         let (epoch, since) = (self.epoch(), Instant::now());
         let acting = &self.handovers.acting;
@@ -184,7 +184,7 @@ impl NodeContext {
         }
     }
 
-    /// Reports slots as moved if all nodes act by the new view, or if the time limit has passed.
+    /// Reports slots as moved if all nodes have applied the new view, or if the time limit has passed.
     pub fn report_departed_slots(&self) {
         let acting = &self.handovers.acting;
         let mut departed = lock(&acting.departed);
@@ -210,7 +210,7 @@ impl NodeContext {
         said
     }
 
-    /// A machine was received whose slot moves on: so does the machine.
+    /// Tells a received entity to leave again if its slot is leaving.
     pub fn pass_on(&self, registry: &EntityRegistry, slot: u16, address: &BareJid) {
         let to =
             self.handovers.leaving.tell((registry.kind.role, slot), &(registry.kind.id, address.clone()));
@@ -219,7 +219,7 @@ impl NodeContext {
         }
     }
 
-    /// A slot was received by an older view, and the current one gives it to another node.
+    /// Forwards a slot that an older view has moved here, and that the current view assigns to another node.
     pub(super) fn send_on(self: &Arc<Self>, (role, slot): SlotKey) {
         let Some(to) = self.table().owner(role, Slot(slot)).map(|owner| owner.incarnation.0) else { return };
         self.handovers.leaving.begin_or_extend((role, slot), to);

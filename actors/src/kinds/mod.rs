@@ -111,7 +111,7 @@ impl EntityInput for Stanza {
 
 type Start = fn(&Executor, Arc<NodeContext>, BareJid, u16, Option<EntitySnapshot>) -> Recipient<Call>;
 
-/// An [`EntityKind`] without its type: one line of the table of kinds.
+/// An [`EntityKind`] without its type: one entry of the table of kinds.
 #[derive(Clone, Copy, Debug)]
 pub struct KindSpec {
     pub(crate) id: KindId,
@@ -124,7 +124,7 @@ pub struct KindSpec {
 }
 
 impl KindSpec {
-    /// The line of that kind.
+    /// The entry for this kind.
     pub fn of<M: EntityKind>() -> Self {
         Self {
             id: M::ID,

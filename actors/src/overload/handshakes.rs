@@ -64,7 +64,7 @@ mod tests {
 
     use super::*;
 
-    /// Works twice when it is its turn, as a handshake does; notes in which turn of everybody that was.
+    /// Runs two steps when allowed, as a handshake does. Records the scheduler pass of each step.
     async fn shake(number: u64, round: Rc<Cell<u32>>, worked: Rc<RefCell<Vec<(u32, u64)>>>) {
         for _ in 0..2 {
             poll_fn(|cx| match may_work(number, cx.waker()) {
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn one_works_at_a_time_in_order_and_everybody_else_has_a_turn_in_between() {
+    fn handshakes_run_in_order_and_other_tasks_run_in_between() {
         let system = actix_rt::System::new();
         let (round, worked) = (Rc::new(Cell::new(0)), Rc::new(RefCell::new(Vec::new())));
         system.block_on(async {

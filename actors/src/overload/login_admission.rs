@@ -2,7 +2,7 @@
 //! logins of clients that have not authenticated yet; each group in the order of arrival. So a large number of logins
 //! proceeds at the speed of the store and the owners, and does not delay clients that are logged in.
 //!
-//! A login occupies a place only while the server works on it, not while it waits for the client.
+//! A login holds a permit only while the server works on it, not while it waits for the client.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// The maximum time for which a login occupies a place, because a dead owner does not answer.
+/// The maximum time for which a login holds a permit, because a dead owner does not answer.
 const HOLD_MAX: Duration = Duration::from_secs(2);
 /// The maximum number of logins that wait. Further clients are told to try again later.
 pub const WAITING_MAX: usize = 10_000;
@@ -57,13 +57,13 @@ pub enum AdmissionResult {
 }
 
 impl LoginAdmission {
-    /// Creates a number of places, and a queue with a maximum length.
+    /// Creates a number of permits, and a queue with a maximum length.
     pub fn new(at_once_max: usize, waiting_max: usize) -> Arc<Self> {
         let (state, waiting) = (Mutex::default(), AtomicUsize::new(0));
         Arc::new(Self { at_once_max: at_once_max.max(1), waiting_max, state, waiting })
     }
 
-    /// Requests a place.
+    /// Requests a permit.
     pub fn enter(self: &Arc<Self>, want: LoginPriority) -> AdmissionResult {
         let mut state = self.state();
         if state.inside.len() < self.at_once_max {
@@ -91,7 +91,7 @@ impl LoginAdmission {
         self.waiting.store(state.waiting.iter().map(VecDeque::len).sum(), Ordering::Relaxed);
     }
 
-    /// Releases places that were occupied for too long.
+    /// Releases permits that were held for too long.
     pub fn look(self: &Arc<Self>, now: Instant) {
         let held = |since: &Instant| now.duration_since(*since) >= HOLD_MAX;
         let over: Vec<u64> =
@@ -99,7 +99,7 @@ impl LoginAdmission {
         over.into_iter().for_each(|id| self.leave(id));
     }
 
-    /// Releases a place and gives it to the next in the queue.
+    /// Releases a permit, and admits the next login in the queue.
     fn leave(self: &Arc<Self>, id: u64) {
         let next = {
             let mut state = self.state();
@@ -113,7 +113,7 @@ impl LoginAdmission {
             next.map(|sender| (sender, state.let_in()))
         };
         if let Some((sender, id)) = next {
-            // If that login has ended meanwhile, its place is released again.
+            // If that login has ended meanwhile, its permit is released again.
             drop(sender.send(LoginPermit(self.clone(), id)));
         }
     }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn ended_log_ins_release_their_place_in_the_queue() {
+    fn ended_logins_release_their_place_in_the_queue() {
         let login_admission = LoginAdmission::new(2, 10);
         let (one, other) =
             (now(&login_admission, LoginPriority::LogIn), now(&login_admission, LoginPriority::LogIn));
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn places_expire_and_are_released_once() {
+    fn permits_expire_and_are_released_once() {
         let login_admission = LoginAdmission::new(1, 10);
         let slow = now(&login_admission, LoginPriority::Bind);
         let (mut next, mut after) =

@@ -19,7 +19,7 @@ use super::{KeyedSemaphore, Permit, lock};
 
 /// The default number of new connections in a second for each actor thread. They take about a third of a core.
 const PER_SECOND: u32 = 500;
-/// The connections of this time can be accepted at once, so that a few simultaneous connections do not wait.
+/// The burst size of the accept rate, as a time. It lets a few simultaneous connections in without a delay.
 const ACCEPT_BURST: Duration = Duration::from_millis(20);
 /// The time for which a failure counts.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -184,7 +184,8 @@ impl RateLimits {
 
     /// Counts an attempt to log in as a failure. Returns the delay before it is checked.
     ///
-    /// # Errors Too many attempts have failed, so this one must not be checked.
+    /// # Errors
+    /// Too many attempts have failed, so this one must not be checked.
     pub fn attempt(&self, address: IpAddr, account: Option<&BareJid>) -> Result<Duration, TooManyFailures> {
         self.attempt_at(address, account, clock::now())
     }
@@ -240,7 +241,7 @@ impl RateLimits {
         rate.tokens > 0 && attempts.left.entry(newcomers).or_default().take(1, &rate, now)
     }
 
-    /// The account was not made after all.
+    /// Refunds a registration that has failed.
     pub fn refund_registration(&self, address: IpAddr) {
         let newcomers = AttemptKey::Newcomers(network(address));
         let rate = self.rate(&newcomers);
@@ -290,7 +291,7 @@ mod tests {
         BareJid::new(&format!("{name}@capulet.lit")).unwrap()
     }
 
-    /// How many of so many attempts are judged at once.
+    /// The number of these attempts that are checked without a delay.
     fn judged(limits: &RateLimits, address: IpAddr, account: &BareJid, attempts: usize) -> usize {
         let at_once = |_: &usize| limits.attempt_at(address, Some(account), NOW) == Ok(Duration::ZERO);
         (0..attempts).filter(at_once).count()

@@ -41,7 +41,7 @@ pub(super) struct CrashLog {
 }
 
 impl CrashLog {
-    /// Reads what the previous process has left, and begins an empty record.
+    /// Reads the files of the previous process, and begins an empty record.
     pub(super) fn open(folder: &Path, now: Timestamp) -> io::Result<Self> {
         let (path, list) = (folder.join("in-progress"), folder.join("crashes.json"));
         let listed = fs::read(&list).ok().and_then(|json| serde_json::from_slice(&json).ok());
@@ -73,7 +73,7 @@ impl CrashLog {
         }
     }
 
-    /// Records that the process ends in order.
+    /// Records that the process ends cleanly.
     pub(super) fn close(&self) {
         if let Err(error) = fs::remove_file(&self.path) {
             tracing::warn!(file = %self.path.display(), %error, "the next start will count this stop as a crash");

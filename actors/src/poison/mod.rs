@@ -1,6 +1,7 @@
 //! Contains poison messages: inputs whose handling ends the process, for example by exhausting its memory.
 //!
-//! Sockets, nodes, journals, clients and other servers all repeat what a dead owner has not confirmed. Two mechanisms end that:
+//! Sockets, nodes, journals, clients and other servers all repeat inputs that a dead owner has not confirmed. Two mechanisms
+//! end that:
 //!
 //! - **Repetition limits.** The holder of a stanza counts the owners that died before they confirmed it. This needs no restart and no store,
 //!   but cannot tell the poison from the stanzas beside it.

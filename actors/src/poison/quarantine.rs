@@ -58,7 +58,8 @@ fn is_recent(at: Timestamp, now: Timestamp) -> bool {
 }
 
 impl Quarantine {
-    /// Opens the crash log in the node's data directory. Without one, the node still refuses what other nodes have found.
+    /// Opens the crash log in the node's data directory. Without one, the node still refuses the inputs that other nodes have
+    /// found.
     pub fn open(&self, folder: &Path) {
         match CrashLog::open(folder, now()) {
             Ok(log) => {
@@ -70,7 +71,7 @@ impl Quarantine {
         }
     }
 
-    /// The process ends in order.
+    /// The process ends cleanly.
     pub fn close(&self) {
         self.log.get().into_iter().for_each(CrashLog::close);
     }

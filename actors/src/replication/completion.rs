@@ -96,7 +96,7 @@ impl DeliveryContext {
         Self { is_sent_on: self.is_sent_on, ..Self::new(self.completion.clone(), self.key.map(name)) }
     }
 
-    /// The context of an answer to a question that the input caused.
+    /// The context of the answer to a query that the input caused.
     pub fn answered(&self) -> Self {
         Self { turn: self.turn + 1, said: None, ..self.clone() }
     }
@@ -122,7 +122,7 @@ const WATCHED: usize = LOST >> 1;
 
 impl std::fmt::Debug for CompletionState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Open").field("state", &self.state).finish_non_exhaustive()
+        f.debug_struct("CompletionState").field("state", &self.state).finish_non_exhaustive()
     }
 }
 
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_receipt_is_settled_when_all_that_were_cloned_from_it_are() {
+    fn a_completion_is_settled_when_all_its_clones_are() {
         let told = Arc::new(AtomicUsize::new(0));
         let completion = |told: &Arc<AtomicUsize>| {
             let told = told.clone();

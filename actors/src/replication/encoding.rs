@@ -1,4 +1,5 @@
-//! Encodes the snapshot of a large machine on a thread for slow work. Meanwhile the entities on the thread of its owner go on.
+//! Encodes the snapshot of a large machine on a blocking thread, so that the other entities of its actor thread are not
+//! delayed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -81,7 +82,7 @@ impl Encoding {
         self.later.len() <= LATER_MAX
     }
 
-    /// Sends the snapshot and all that waits for it.
+    /// Sends the snapshot and the messages that wait for it.
     ///
     /// # Errors
     /// As [`NodeContext::send`].

@@ -100,7 +100,7 @@ pub struct JournalDelta {
 }
 
 impl Item {
-    /// The persistent form of an effect. Questions, and messages to sockets, have none.
+    /// The persistent form of an effect. Queries and messages to sockets have none.
     fn of<M: Machine>(effect: &Effect<M>) -> Option<Self> {
         Some(match effect {
             Effect::Route(stanza) => Self::Route(stanza.clone()),
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_go_round() {
+    fn numbers_wrap_around() {
         let mut journal = DeliveryJournal::default();
         let mut see = |number| journal.see(key(1, number), NOW);
         assert_eq!([u32::MAX, 0, 1, u32::MAX, 0].map(&mut see), [false, false, false, true, true]);
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_gets_the_notes_knows_the_same() {
+    fn a_replica_that_applies_the_deltas_has_the_same_journal() {
         let (mut owner, mut copy) = (DeliveryJournal::default(), DeliveryJournal::default());
         let route = |body: &str| {
             Effect::<Session>::Route(

@@ -33,7 +33,7 @@ struct Replica {
     epoch: u64,
     /// The number of the last applied change.
     lsn: u64,
-    /// The replica. If this node handed the machine over, `formers` are the nodes that keep the older replicas.
+    /// The replica. If this node handed the machine over, the snapshot also lists the nodes that keep the older replicas.
     known: EntitySnapshot,
     /// Since when the view no longer requires this replica. Another node may still need it.
     stale: Option<Instant>,
@@ -256,7 +256,7 @@ mod tests {
     use crate::replication::journal::DeliveryJournal;
 
     #[test]
-    fn a_copy_takes_the_next_change_and_no_later_one() {
+    fn a_replica_takes_the_next_change_and_no_later_one() {
         let (replicas, panic_guard) = (Replicas::default(), PanicGuard::new(None));
         let address = BareJid::new("juliet@capulet.lit").unwrap();
         let machine = Box::new(Session::new(address.clone(), vec![]));

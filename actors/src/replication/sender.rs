@@ -28,7 +28,7 @@ use crate::transport::message::{NodeMessage, ReplicaError};
 /// How long inputs are accepted while two copies are required and there is no backup.
 const ALONE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// After a failed snapshot the next one waits so many times as long as this one took: a machine that is too large for a link
+/// The pause after a failed snapshot, as a multiple of the time that the snapshot took. A machine that is too large for a link
 /// must not keep its thread busy.
 const PAUSE_TIMES: u32 = 50;
 
@@ -39,13 +39,13 @@ pub struct ReplicaSender {
     at: Option<u64>,
     /// Whether the replica is complete.
     is_whole: bool,
-    /// Nodes that keep, or may keep, an older replica until then.
+    /// Nodes that keep, or may keep, an older replica until the new one is complete.
     formers: Vec<u64>,
     /// The number of the last change in the last snapshot.
     whole: Lsn,
     /// The replica was lost and not replaced yet.
     lack: Option<MissingReplica>,
-    /// The snapshot for `at` is being encoded.
+    /// The snapshot for the backup is being encoded.
     encoding: Option<Box<Encoding>>,
     trouble: Option<Box<ReplicaFailure>>,
 }
@@ -103,7 +103,7 @@ impl ReplicaSender {
         changes: Vec<M::Change>,
         delta: JournalDelta,
     ) -> Lsn {
-        // Changes that were committed with one copy stay committed. These wait for the second copy.
+        // Changes that were committed with one copy stay committed. The new changes wait for the second copy.
         let committed = self.log.committed();
         // Changes that are not recorded count as one.
         let lsn = self.log.append(u64::try_from(changes.len()).unwrap_or(u64::MAX).max(1));
@@ -167,7 +167,7 @@ impl ReplicaSender {
         }
     }
 
-    /// Sends a snapshot to the slot's backup, if that has none.
+    /// Sends a snapshot to the slot's backup, if the backup has no replica.
     pub fn refresh<M: EntityKind>(
         &mut self,
         context: &Arc<NodeContext>,
@@ -206,7 +206,7 @@ impl ReplicaSender {
         self.copy_by(context, slot, backup, copied, committed, encoding::is_needed(copied.1, slot));
     }
 
-    /// Sends a snapshot. It is encoded on another thread if `apart` is set.
+    /// Sends a snapshot. It is encoded on another thread if `in_background` is set.
     fn copy_by<M: EntityKind>(
         &mut self,
         context: &Arc<NodeContext>,
@@ -265,7 +265,8 @@ impl ReplicaSender {
         let (began, committed) = (encoding.began, self.log.committed());
         match encoded.and_then(|encoded| encoding.send(context, at, encoded)) {
             Ok(()) => {}
-            // A node of an older version does not know one of the changes. No other one may come before the next snapshot.
+            // A node of an older version does not know one of the changes. No further change may be sent before the next
+            // snapshot.
             Err(Condition::FeatureNotImplemented) => {
                 self.copy_by(context, slot, at, copied, committed, false);
             }

@@ -103,8 +103,8 @@ impl System {
         }
     }
 
-    /// Waits until a process that started later has taken this node's name, and the clients here were sent away. Nothing more may be
-    /// done here but to end. Returns when this process counts as started.
+    /// Waits until a newer process has taken this node's name and the client connections are closed. The caller must then exit.
+    /// Returns the start time of this process, as an incarnation.
     ///
     /// # Errors
     /// Other nodes have taken the store instead of the name. This process must end, too.

@@ -133,7 +133,7 @@ impl Deliveries {
 }
 
 impl NodeContext {
-    /// Sends a message to the owner of its address by that table, and keeps it until the owner confirms it.
+    /// Sends a message to the owner of its address in that table, and keeps it until the owner confirms it.
     ///
     /// # Errors
     /// Gives the message back.
@@ -201,7 +201,8 @@ impl NodeContext {
         }
     }
 
-    /// Sends a message to another node, or answers it with an error. A message that the server owes waits for a full link.
+    /// Sends a message to another node, or answers it with an error. A message that must be delivered waits if the link is
+    /// full.
     pub fn deliver_or_refuse(
         self: &Arc<Self>,
         to: u64,
@@ -231,7 +232,7 @@ impl NodeContext {
     ) {
         match routed {
             RoutedMessage::Input(_, _, input) => self.refuse(input, condition, delivery),
-            // The other node cannot read the message, or has left the limit of messages unconfirmed.
+            // The other node cannot decode the message, or has too many unconfirmed messages.
             RoutedMessage::Fanout(..) => {
                 self.count_dropped("fanout");
                 delivery.completion.settle();
@@ -309,8 +310,7 @@ impl NodeContext {
         parcels.into_iter().for_each(|in_flight| in_flight.delivery.completion.settle());
     }
 
-    /// Applies a new table. Messages to dead nodes go to the new owners before any message that is sent by the new
-    /// table.
+    /// Applies a new table. Messages to dead nodes go to the new owners before any message that is routed with the new table.
     pub fn change_table(self: &Arc<Self>, new: &Arc<Table>, dead: &HashSet<u64>) {
         let is_new_here = self.table().view().member_of(Incarnation(self.me())).is_none();
         let (mut refused, mut void, mut exhausted) = (Vec::new(), Vec::new(), Vec::new());
@@ -349,7 +349,7 @@ impl NodeContext {
                 let attempt = if is_sent_on { Attempt::SentOnAgain } else { Attempt::Again };
                 let again = NodeMessage::Delivery { epoch: new.epoch(), number, key, attempt, routed };
                 if self.send(owner, again).is_err() {
-                    self.count_dropped("delivery"); // and sent again after a while
+                    self.count_dropped("delivery"); // the message is repeated later
                 }
             }
         }
@@ -365,7 +365,7 @@ impl NodeContext {
         }
     }
 
-    /// A message to a dead node belongs to this node now, which has the replica or loads the entity from the store.
+    /// Delivers a message for a dead node on this node, which is the new owner.
     fn hand_over_here(self: &Arc<Self>, in_flight: InFlight) {
         if let RoutedMessage::Input(kind, address, input) = in_flight.routed {
             self.call_here(kind, &address, Call::Input(input, in_flight.delivery));

@@ -125,7 +125,7 @@ pub enum NodeMessage {
         /// The reason.
         why: ReplicaError,
     },
-    /// The sender acts by the view of that epoch. Everything that it sent by an older one came before.
+    /// The sender has applied the view of that epoch. All messages that it sent with an older view have arrived.
     Acting {
         /// The epoch.
         epoch: u64,
@@ -135,7 +135,7 @@ pub enum NodeMessage {
         /// The account.
         account: String,
     },
-    /// The sender owns these slots by the view of that epoch, and requests what the receiver has of them.
+    /// The sender owns these slots in the view of that epoch, and requests the receiver's replicas of them.
     Awaited {
         /// The epoch.
         epoch: u64,
@@ -239,8 +239,8 @@ impl NodeMessage {
             | Self::Changes { epoch, .. }
             | Self::Awaited { epoch, .. }
             | Self::Acting { epoch } => Some(*epoch),
-            // The sender may know by its view that a node is dead. Other nodes discard messages of the dead node by the
-            // same view.
+            // The sender's view may show that a node is dead. The receiver must apply that view first, to discard the dead
+            // node's messages.
             Self::SlotsMoved { epoch, .. } => Some(*epoch),
             // These need no view, but earlier messages must be handled first.
             Self::Handover { .. } | Self::Orphan { .. } | Self::Forget { .. } => Some(0),

@@ -21,7 +21,7 @@ impl NodeContext {
             "Delivery" => {
                 let Some((_epoch, number)) = message.head::<(u64, u64)>() else { return };
                 if self.send(from, NodeMessage::Unreadable { number }).is_err() {
-                    self.count_dropped("unreadable"); // and delivered again after a while
+                    self.count_dropped("unreadable"); // the sender repeats the message later
                 }
             }
             "Input" => {
