@@ -371,7 +371,7 @@ impl<M: Message> Cluster<M> {
     /// remaining nodes would count the ended ones as dead voters.
     ///
     /// # Errors
-    /// The view could not be changed in time. The thread ends all the same.
+    /// The view could not be changed in time. The thread ends nevertheless.
     pub async fn leave(&self) -> Result<(), TransitionError> {
         let mut liveness = self.liveness();
         self.ask(Command::DesiredState(DesiredState::Gone))?;
@@ -402,7 +402,7 @@ impl<M: Message> Cluster<M> {
         answer.await.map_err(|_| TransitionError::Stopped)
     }
 
-    /// Removes a member from the view for good. The member must be down, or unreachable without ever having been up.
+    /// Removes a member from the view permanently. The member must be down, or unreachable without ever having been up.
     ///
     /// # Errors
     /// The node is no such member, or no view came in time.
@@ -438,7 +438,7 @@ impl<M: Message> Cluster<M> {
         *self.shared.load.lock().unwrap_or_else(PoisonError::into_inner) = load;
     }
 
-    /// Whether it is up in the view, knows the register, has links to a majority, and holds its lease.
+    /// Whether this node is up in the view, has read the register, has links to a majority, and holds its lease.
     pub fn is_ready(&self) -> bool {
         self.shared.ready.load(Ordering::Relaxed) && self.shared.holds_lease()
     }

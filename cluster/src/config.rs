@@ -14,14 +14,14 @@ pub struct Config {
     pub incarnation: Option<Incarnation>,
     /// When this process counts as started. Of two processes of one node, the later one stays. None: now.
     pub started: Option<Incarnation>,
-    /// The zone in which the machine stands. Owner and backup of a slot lie in different zones if possible. May be
+    /// The zone of the machine. Owner and backup of a slot lie in different zones if possible. May be
     /// empty.
     pub zone: String,
     /// The roles of the node. Default: all.
     pub roles: Roles,
     /// Its share of slots, in percent of a normal node's. Default 100; 0 owns nothing.
     pub weight: u16,
-    /// The software's version, told to others by gossip.
+    /// The software's version, published by gossip.
     pub version: String,
     /// The version of messages, see [`Message::VERSION`]. Default: that of the build. Tests of upgrades lower it.
     pub messages: u8,
@@ -115,7 +115,7 @@ impl std::fmt::Debug for Secret {
 /// a server's and as a client's. All nodes can share a certificate that carries the cluster's name.
 #[derive(Clone, Debug)]
 pub struct TlsMaterial {
-    /// The authority, or authorities, that issue the nodes' certificates.
+    /// The certificate authorities that issue the nodes' certificates.
     pub ca: Vec<u8>,
     /// The node's certificate, then its intermediates.
     pub chain: Vec<u8>,

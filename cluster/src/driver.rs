@@ -30,7 +30,7 @@ use gossiping::{gossip, gossip_entries};
 use register_calls::{claim, load, propose};
 use reporting::report;
 
-/// Interval at which time-outs are checked.
+/// Interval at which timeouts are checked.
 const TICK: Duration = Duration::from_millis(100);
 /// The same interval for a node without a network.
 const TICK_ALONE: Duration = Duration::from_millis(500);
@@ -447,7 +447,7 @@ impl<'a> MembershipDriver<'a> {
         self.resources.shared.missing.store(self.membership.missing(self.context.now()), Ordering::Relaxed);
     }
 
-    /// Refreshes the last sign of life of the peer that an event concerns, before the event is handled.
+    /// Refreshes the status of the peer that an event concerns, before the event is handled.
     fn sign(&mut self, event: &Event) {
         if let Event::Lost(peer) | Event::Said(_, Control::Ask { suspect: peer, .. }) = event
             && let Some(remote) = self.context.remotes.load().get(peer)
@@ -456,7 +456,7 @@ impl<'a> MembershipDriver<'a> {
         }
     }
 
-    /// The input only stores the sign. The next input decides with it.
+    /// [`Membership`] only stores this input, and uses it when it handles the next one.
     fn sign_of(&mut self, peer: Incarnation, remote: &Remote) {
         let facts = self.resources.shared.facts.load();
         let fact = facts.get(&remote.who.node).filter(|f| f.incarnation == peer);

@@ -96,18 +96,6 @@ pub enum SendError<M> {
     Unknown(M),
 }
 
-impl<M> SendError<M> {
-    /// The message.
-    pub fn into_message(self) -> M {
-        match self {
-            SendError::Full(m)
-            | SendError::Unreachable(m)
-            | SendError::TooLarge(m)
-            | SendError::Unknown(m) => m,
-        }
-    }
-}
-
 impl<M> std::fmt::Display for SendError<M> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {

@@ -61,7 +61,7 @@ pub(crate) struct GossipConfig<'a> {
 pub(crate) type NodeReports = HashMap<NodeId, GossipFacts>;
 
 impl Gossip {
-    /// Begins to gossip with nodes that greet this one, or that it greets.
+    /// Begins to gossip with nodes that contact this one, or that it contacts.
     ///
     /// # Errors
     /// The transport failed to open.
@@ -72,7 +72,7 @@ impl Gossip {
             cluster_id: setting.cluster.to_owned(),
             gossip_interval: INTERVAL,
             listen_addr: setting.advertise,
-            // It would resolve their names only once a minute.
+            // chitchat would resolve their names only once a minute.
             seed_nodes: Vec::new(),
             failure_detector_config: FailureDetectorConfig {
                 phi_threshold: PHI_MAX,
@@ -104,7 +104,7 @@ impl Gossip {
 
     /// Reports this node's epoch, load and missing links to the others.
     pub(crate) async fn tell(&self, epoch: u64, load: Load, missing: u16, register: bool) {
-        let load = serde_json::to_string(&load).expect("a load is numbers and a word");
+        let load = serde_json::to_string(&load).expect("a load has only numbers and a name");
         self.handle
             .with_chitchat(|chitchat| {
                 let state = chitchat.self_node_state();

@@ -80,7 +80,7 @@ pub(crate) enum Input {
     Asked { by: Incarnation, suspect: Incarnation },
     /// A peer that cannot reach the register asks this node to write a view.
     ProposedTo(View),
-    /// A peer answered a question about a suspect. The vote is valid for the view of that epoch.
+    /// A peer voted on a suspect. The vote is valid for the view of that epoch.
     Voted { by: Incarnation, epoch: u64, suspect: Incarnation, agree: bool },
     /// The desired state of this node changed.
     DesiredState(DesiredState),
@@ -112,17 +112,17 @@ pub(crate) enum Effect {
     Propose { expected: u64, view: View },
     /// Ask a peer to write the view, because this node cannot reach the register.
     ProposeBy { to: Incarnation, view: View },
-    /// This is the current view. If this node made it, all links are told.
+    /// This is the current view. If this node wrote it, this node sends it to all peers.
     Adopt { view: View, tell: bool },
     /// Ask all linked voters about a suspect.
     Ask { suspect: Incarnation },
-    /// Answer a question about a suspect.
+    /// Send a vote on a suspect.
     Answer { to: Incarnation, epoch: u64, suspect: Incarnation, agree: bool },
     /// Replace a silent link.
     Reset(Incarnation),
     /// This incarnation was removed from the cluster.
     Ousted,
-    /// The same, and another process that started later has this node's name.
+    /// This incarnation was removed, and another process that started later has this node's name.
     Replaced,
     /// The store belongs to other nodes. This process must end.
     Refused(Conflict),
@@ -270,7 +270,7 @@ impl Membership {
                 if answered > Duration::ZERO && !self.given_up.contains(&peer) {
                     self.lease.answered(peer, answered);
                 }
-                // Signs precede another input, and that input decides with them.
+                // Another input follows at once and causes the decision.
                 return;
             }
             Input::Knows(peer, epoch) => {
@@ -386,7 +386,7 @@ impl Membership {
         }
     }
 
-    /// This incarnation has no place in the cluster any more.
+    /// This incarnation is no longer a member.
     fn end(&mut self, end: Effect, out: &mut Vec<Effect>) {
         if self.wish == DesiredState::Gone {
             self.left = true;

@@ -14,7 +14,7 @@ const NICE_0: u8 = 48;
 /// Gives this thread a high priority. Without the permission for that (CAP_SYS_NICE) nothing changes.
 pub fn raise_priority() {
     if let Err(error) = setpriority_process(None, FIRST) {
-        tracing::debug!(%error, "this thread has no priority");
+        tracing::debug!(%error, "the priority of this thread cannot be raised");
     }
 }
 
@@ -27,7 +27,7 @@ pub fn lower_priority() {
         set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Crossplatform(priority), policy)
     });
     if !matches!(done, Ok(Ok(()))) {
-        tracing::debug!(?done, "this thread does not give way");
+        tracing::debug!(?done, "the priority of this thread cannot be lowered");
     }
     // The library changes the nice value, too. The value that was set for the whole process is restored.
     let _ = nice.and_then(|nice| setpriority_process(None, nice));

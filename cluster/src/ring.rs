@@ -1,6 +1,6 @@
 //! Computes the owner and the backup of each slot. Each role has a preference list of all members for each slot.
 //!
-//! The lists come from weighted rendezvous hashing: each member draws a number for each slot, and the lowest number
+//! The lists come from weighted rendezvous hashing: each member has a score for each slot, and the lowest score
 //! wins. Like a ring, it moves few slots when the membership changes. It spreads the slots of a lost member over all
 //! others. With ten nodes the largest share stays below 1.08 times the mean (the worst of a hundred sets of names); on
 //! a ring with 256 points per node the shares deviate by 6 %, and the largest by twice that.
@@ -15,7 +15,7 @@ use crate::{Incarnation, Member, NodeId, Role, Slot, State, View};
 
 const NOBODY: u16 = u16::MAX;
 
-/// The owner and the backup of every slot, for one view. A look-up takes nanoseconds.
+/// The owner and the backup of every slot, for one view. A lookup takes nanoseconds.
 #[derive(Debug)]
 pub struct Table {
     view: View,
@@ -154,7 +154,7 @@ impl Owners {
         Owners::highest(up, slot).unwrap_or_else(|| Owners::pick(view, draws, slot))
     }
 
-    /// The two draws with the highest hashes. None if there are no draws, or if their hashes are too close to decide
+    /// The two members with the highest hashes. None if there are no members, or if their hashes are too close to decide
     /// without the general version.
     fn highest<'a>(draws: impl Iterator<Item = &'a MemberSeed>, slot: Slot) -> Option<(u16, u16)> {
         let (mut first, mut second) = (None, None);
@@ -207,13 +207,13 @@ impl MemberSeed {
         view.members[usize::from(self.member)].state == State::Up
     }
 
-    /// Whether all members have the same weight and zone. Then the highest hash is the lowest number, and zones do not
+    /// Whether all members have the same weight and zone. Then the highest hash is the lowest score, and zones do not
     /// matter.
     fn are_even(draws: &[MemberSeed]) -> bool {
         draws.windows(2).all(|pair| pair[0].zone == pair[1].zone && pair[0].weight == pair[1].weight)
     }
 
-    /// The member's number for a slot. It is exponentially distributed with the weight as its rate, so a member wins
+    /// The member's score for a slot. It is exponentially distributed with the weight as its rate, so a member wins
     /// with a probability in proportion to its weight.
     fn number(&self, slot: Slot) -> f64 {
         minus_ln(self.hash(slot)) / self.weight
@@ -243,7 +243,7 @@ fn minus_ln(n: u64) -> f64 {
     f64::from(zeros + 1) * std::f64::consts::LN_2 - 2.0 * s * sum
 }
 
-/// Iterates over a slot's preference list: always the lowest remaining number, from another zone than the previous
+/// Iterates over a slot's preference list: always the lowest remaining score, from another zone than the previous
 /// member if possible.
 struct PreferenceIter {
     left: Vec<(f64, u16, u16)>,

@@ -122,14 +122,14 @@ pub enum LinkStatus {
     Up,
     /// The link is broken and is tried again.
     Lost,
-    /// It is not tried: the member is down.
+    /// No link is attempted, because the member is down.
     Idle,
 }
 
 /// The data that a node publishes by gossip.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct GossipFacts {
-    /// Whether gossip believes that it is alive: an opinion.
+    /// Whether the failure detector of gossip considers the node alive.
     pub alive: bool,
     /// Its incarnation.
     pub incarnation: Incarnation,

@@ -33,9 +33,9 @@ pub(crate) async fn start(
     let body = move || {
         // The thread has little work, but a node with late pings is considered dead.
         priority::raise_priority();
-        // Its tasks share its one thread, so they need not be fit for others.
+        // The tasks run on this one thread, so they need not be `Send`.
         LocalSet::new().block_on(&runtime, async move {
-            // Told also if this thread panics.
+            // The guard reports the end also if this thread panics.
             let end = StopGuard(shared.clone());
             let bound = match bind(&config).await {
                 Ok(bound) => bound,
@@ -50,14 +50,14 @@ pub(crate) async fn start(
             drop(resources);
             drop(end);
         });
-        // A name that is being resolved must not hold up the end.
+        // A name that is being resolved must not delay the shutdown.
         runtime.shutdown_background();
     };
     std::thread::Builder::new().name("muster-cluster".into()).spawn(body)?;
     answer.await.unwrap_or_else(|_| Err(StartError::Io(std::io::Error::other("its thread ended"))))
 }
 
-/// A node of a simulation, on the caller's own thread and in its local set; it ends with that.
+/// Runs a simulated node in the caller's local task set, until that set is dropped.
 pub(crate) fn simulate(
     config: Config,
     shared: Arc<Shared>,
@@ -108,7 +108,7 @@ async fn live(resources: &NodeResources, commands: &mut mpsc::UnboundedReceiver<
                 let next = Incarnation::after(own.max(known));
                 resources.shared.incarnation.store(next.0, Ordering::Release);
                 resources.shared.liveness.send_replace(Liveness::Member);
-                // The caller may have gone.
+                // The caller may no longer wait.
                 let _ = reply.send(next);
             }
         }

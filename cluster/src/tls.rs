@@ -1,4 +1,4 @@
-//! TLS of the links: version 1.3 only, with certificates of the cluster's own authority on both sides.
+//! TLS of the links: version 1.3 only, with certificates of the cluster's own certificate authority on both sides.
 
 use openssl::error::ErrorStack;
 use openssl::pkey::PKey;

@@ -70,7 +70,7 @@ pub struct Member {
     /// The first incarnation of its process. None: an older version, which does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<Incarnation>,
-    /// The zone in which the machine stands. Owner and backup of a slot lie in different zones if possible. May be
+    /// The zone of the machine. Owner and backup of a slot lie in different zones if possible. May be
     /// empty.
     #[serde(default)]
     pub zone: String,

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::net::lookup_host;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::{BoundSockets, NodeResources};
 use crate::gossip::{Gossip, GossipConfig, NodeReports};
@@ -18,7 +18,7 @@ use crate::{GossipFacts, Member, State, metrics as names};
 
 /// Interval between two exchanges with the gossip library.
 const GOSSIP_EVERY: Duration = Duration::from_millis(250);
-/// Nodes that are not heard are greeted this often.
+/// Silent nodes are contacted at this interval.
 const GREET_EVERY: Duration = Duration::from_secs(1);
 
 /// Gossips until the incarnation ends.
@@ -28,7 +28,7 @@ pub(super) fn gossip(
     me: &Member,
     context: Arc<LinkContext>,
 ) -> impl Future<Output = ()> + use<> {
-    let network = resources.config.network.clone().expect("what is bound is a network");
+    let network = resources.config.network.clone().expect("a node with bound sockets has a network");
     let (shared, quiet, me) = (resources.shared.clone(), resources.quiet.clone(), me.clone());
     let (version, advertise) = (resources.config.version.clone(), bound.gossip_address);
     let (socket, seal) = (bound.gossip.clone(), bound.seal.clone());
@@ -59,12 +59,11 @@ pub(super) fn gossip(
     }
 }
 
-/// Tells and asks.
+/// Publishes this node's report and reads the reports of others.
 async fn talk(gossip: &Gossip, shared: &Shared, context: &LinkContext) {
-    let mut turn = interval(GOSSIP_EVERY);
-    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = ticker(GOSSIP_EVERY);
     loop {
-        turn.tick().await;
+        ticks.tick().await;
         let known = context.epoch.load(Ordering::Relaxed);
         let load = *shared.load.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let missing = shared.missing.load(Ordering::Relaxed);
@@ -73,12 +72,11 @@ async fn talk(gossip: &Gossip, shared: &Shared, context: &LinkContext) {
     }
 }
 
-/// Greets the members of the view that gossip does not hear, at the addresses that the view has.
+/// Contacts the members of the view that gossip does not hear, at the addresses that the view has.
 async fn greet_members(shared: &Shared, me: &Member, greet: impl Fn(SocketAddr)) {
-    let mut turn = interval(GREET_EVERY);
-    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = ticker(GREET_EVERY);
     loop {
-        turn.tick().await;
+        ticks.tick().await;
         let (table, facts) = (shared.table.load(), shared.facts.load());
         let is_heard = |member: &Member| {
             facts.get(&member.node).is_some_and(|f| f.alive && f.incarnation == member.incarnation)
@@ -88,7 +86,7 @@ async fn greet_members(shared: &Shared, me: &Member, greet: impl Fn(SocketAddr))
     }
 }
 
-/// Greets all addresses of the seeds until another node is heard. DNS may not know the first nodes of a cluster when they start,
+/// Contacts all addresses of the seeds until another node is heard. DNS may not know the first nodes of a cluster when they start,
 /// so their names are resolved each time.
 async fn greet_seeds(
     shared: &Shared,
@@ -97,10 +95,9 @@ async fn greet_seeds(
     quiet: &LogThrottle,
     greet: impl Fn(SocketAddr),
 ) {
-    let mut turn = interval(GREET_EVERY);
-    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = ticker(GREET_EVERY);
     loop {
-        turn.tick().await;
+        ticks.tick().await;
         if shared.facts.load().iter().any(|(node, fact)| *node != me.node && fact.alive) {
             continue;
         }
@@ -133,10 +130,9 @@ pub(super) async fn gossip_entries(
     me: Member,
     context: Arc<LinkContext>,
 ) {
-    let mut turn = interval(GOSSIP_EVERY);
-    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = ticker(GOSSIP_EVERY);
     loop {
-        turn.tick().await;
+        ticks.tick().await;
         let epoch = context.epoch.load(Ordering::Relaxed);
         let load = *shared.load.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let (incarnation, link, version) = (me.incarnation, me.link, String::new());
@@ -145,4 +141,11 @@ pub(super) async fn gossip_entries(
         let mine = GossipFacts { alive: true, incarnation, version, epoch, link, load, missing, register };
         handle_received(environment.gossip(mine).into_iter().collect(), epoch, &shared, &context);
     }
+}
+
+/// An interval that does not catch up on missed ticks.
+fn ticker(period: Duration) -> Interval {
+    let mut ticks = interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
 }

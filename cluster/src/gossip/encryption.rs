@@ -101,7 +101,7 @@ impl DatagramCipher {
         let plain =
             decrypt_aead(Cipher::aes_256_gcm(), &key, Some(nonce), self.cluster.as_bytes(), cipher, tag)
                 .map_err(|_| "seal")?;
-        // The key is kept only after it has decrypted a datagram. So a stranger's salts cost no memory.
+        // The key is kept only after it has decrypted a datagram. So an attacker's salts cost no memory.
         if known.is_none() {
             if self.keys.len() == KEYS_MAX {
                 self.keys.clear();

@@ -20,7 +20,7 @@ use super::{Event, LinkContext, LinkError, Remote};
 use crate::simulation::Environment;
 use crate::wire::{Control, Hello, Refusal, Welcome};
 
-/// How long a stranger whose greeting failed keeps its place, so that an address makes few attempts in a second.
+/// How long a non-member keeps its permit after a failed handshake. This limits the attempts of its address.
 const STRANGER_PAUSE: Duration = Duration::from_secs(1);
 
 /// Accepts connections until the task ends. The connections end with it.
@@ -53,7 +53,7 @@ pub(crate) async fn listen(context: Arc<LinkContext>, listener: Arc<TcpListener>
     }
 }
 
-/// The same in a simulation.
+/// As [`listen`], in a simulation.
 pub(crate) async fn listen_to(context: Arc<LinkContext>, environment: Arc<dyn Environment>) {
     let handshakes = Arc::new(Semaphore::new(context.limits.handshakes_max));
     let mut connections = JoinSet::new();
@@ -95,10 +95,10 @@ async fn serve_tcp(context: Arc<LinkContext>, tcp: TcpStream, from: SocketAddr, 
         }
     };
     if !permit.is_member && greeted.is_err() {
-        // A handshake takes time on the thread that keeps the cluster together.
+        // A handshake takes processor time on the thread that renews the lease.
         tokio::time::sleep(STRANGER_PAUSE).await;
     }
-    // The peer has authenticated or was refused, so its place among the unauthenticated connections is free.
+    // The peer has authenticated or was refused, so it no longer counts as a pending handshake.
     drop(permit);
     serve(&context, greeted, from).await;
 }
@@ -179,7 +179,7 @@ async fn greet(context: &LinkContext, stream: Stream) -> Result<Option<Authentic
     }
 }
 
-/// Uses the information in the refused greeting of an authenticated node.
+/// Uses the information in the refused hello of an authenticated node.
 fn notice(context: &LinkContext, hello: &Hello, refusal: Refusal, remote: Option<&Remote>) {
     match refusal {
         Refusal::Stranger => context.tell(Event::Stranger),

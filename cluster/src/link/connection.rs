@@ -28,7 +28,7 @@ pub(super) struct BufferedStream {
     pub(super) buffer: BytesMut,
 }
 
-/// Reads one control frame of the greeting, before the peer is known.
+/// Reads one control frame of the handshake, before the peer is known.
 pub(super) async fn read_control(begun: &mut BufferedStream, max: usize) -> Result<Control, LinkError> {
     loop {
         match frame::split(&mut begun.buffer, max)? {

@@ -1,5 +1,5 @@
 //! Keeps the link with one incarnation. The node with the lower name dials. If the link is missing, the other node
-//! knocks: it connects briefly, which tells the first node to dial, and shows whether a process listens there.
+//! probes: it connects briefly. A probe makes the first node dial, and shows whether a process listens there.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,13 +23,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(40);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Shortest pause after a peer refused this node because it does not know it yet.
 const STRANGER_PAUSE: Duration = Duration::from_millis(160);
-/// How long the other node waits before its first knock. Each attempt costs a TLS handshake; if fifty nodes start
+/// How long the other node waits before its first probe. Each attempt costs a TLS handshake; if fifty nodes start
 /// together, useless attempts would dominate.
 const FIRST_KNOCK: Duration = Duration::from_secs(1);
 /// Largest answer to a hello, in bytes.
 pub(super) const GREETING_BYTES_MAX: usize = 4096;
 
-/// Dials or knocks until the task ends.
+/// Dials or probes until the task ends.
 pub(crate) async fn keep(context: Arc<LinkContext>, remote: Arc<Remote>) {
     let dials = handshake::dials(&context.me.node, &remote.who.node);
     let mut pause = PAUSE_MIN;
@@ -70,7 +70,7 @@ pub(crate) async fn keep(context: Arc<LinkContext>, remote: Arc<Remote>) {
 
 /// Establishes one link and runs it until it ends.
 async fn attempt(context: &LinkContext, remote: &Arc<Remote>, dials: bool) -> Result<(), LinkError> {
-    // A knock must not wait for the link that it requests.
+    // A probe must not wait for the link that it requests.
     let turn = if dials { Some(remote.turn.clone().lock_owned().await) } else { None };
     let opened = open(context, remote).await?;
     let greeting = timeout(context.limits.greeting_time_max, greet(context, remote, opened));

@@ -23,7 +23,7 @@ pub(crate) fn version(hello: &Hello) -> Option<u16> {
     (newest >= hello.version_min.max(VERSION_MIN)).then_some(newest)
 }
 
-/// Checks a greeting. `named` says whether the certificate contains the claimed name, `member` whether the view
+/// Checks a hello. `named` says whether the certificate contains the claimed name, `member` whether the view
 /// contains the incarnation.
 ///
 /// # Errors

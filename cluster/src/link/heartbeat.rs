@@ -14,10 +14,10 @@ const BEAT: u64 = 250_000;
 /// The interval with many peers.
 const BEAT_OF_MANY: u64 = 500_000;
 pub(crate) const PEERS_MANY: usize = 16;
-/// A peer that leaves so many pings in a row unanswered counts as deaf. This does not apply with many peers, whose
+/// A peer that leaves so many pings in a row unanswered counts as silent. This does not apply with many peers, whose
 /// answers may be late.
 const UNANSWERED_MAX: u32 = 4;
-/// Takes the place of the time of a ping: the ping was received, but its answer promises nothing.
+/// A pong carries this value in place of the time of the ping if it makes no promise.
 const NO_PROMISE: u64 = 0;
 /// A lane that confirms nothing for so long, although the peer answers pings, is replaced with its link.
 const STUCK_TIME_MAX: Duration = Duration::from_secs(10);

@@ -256,11 +256,11 @@ pub(crate) enum LinkError {
     Frame(#[from] FrameError),
     #[error(transparent)]
     Codec(#[from] CodecError),
-    #[error("a frame out of turn")]
+    #[error("an unexpected frame")]
     Turn,
-    #[error("a lane that nobody awaits any more")]
+    #[error("a lane that is no longer expected")]
     Late,
-    #[error("it refused: {0}")]
+    #[error("the peer refused: {0}")]
     Refused(Refusal),
     #[error("refused: {0}")]
     Refusing(Refusal),

@@ -1,7 +1,7 @@
 //! Limits the connections to the link listener whose peers have not authenticated yet.
 //!
-//! A connection that has said nothing makes way for a new one, and so does one that makes no progress: strangers who hold all
-//! places do not keep a member out. An address of no member has a few places only.
+//! At the limit, a new connection displaces one that has sent nothing or makes no progress. So attackers cannot lock a member out.
+//! An address that belongs to no member has a lower limit.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-/// Places for each address of no member.
+/// The limit for each address that belongs to no member.
 const STRANGER_PLACES: usize = 4;
-/// How long a greeting may take before it must make way. Between members it takes some milliseconds.
+/// A handshake can be displaced after this time. Between members a handshake takes some milliseconds.
 const PROGRESS_TIME: Duration = Duration::from_secs(1);
 
 /// All handshakes in progress.
@@ -26,7 +26,7 @@ struct PendingHandshake {
     source: IpAddr,
     since: Duration,
     has_sent_data: bool,
-    /// Tells the connection to make way. Its address identifies the place.
+    /// Closes the connection. The pointer identifies the handshake.
     displaced: Arc<Notify>,
 }
 
@@ -43,7 +43,7 @@ impl PendingHandshakes {
         Arc::new(PendingHandshakes { places: Mutex::default(), places_max })
     }
 
-    /// A place for a connection from there, if need be that of another connection.
+    /// A permit for a connection from that address. At the limit another connection is displaced, if possible.
     pub(super) fn enter(self: &Arc<Self>, source: IpAddr, is_member: bool, now: Duration) -> Option<Permit> {
         let mut places = self.lock();
         let of_source = places.iter().filter(|place| place.source == source).count();
@@ -67,7 +67,7 @@ impl PendingHandshakes {
     }
 }
 
-/// Takes the place of the oldest connection that has said nothing, or else of the oldest if that makes no progress.
+/// Displaces the oldest connection that has sent nothing, or else the oldest one that makes no progress.
 fn make_way(
     places: &mut Vec<PendingHandshake>,
     now: Duration,
@@ -82,7 +82,7 @@ fn make_way(
 }
 
 impl Permit {
-    /// The peer has said something.
+    /// Records that the peer has sent data.
     pub(super) fn has_sent_data(&self) {
         let mut places = self.handshakes.lock();
         if let Some(place) = places.iter_mut().find(|place| Arc::ptr_eq(&place.displaced, &self.displaced)) {
@@ -90,7 +90,7 @@ impl Permit {
         }
     }
 
-    /// Waits until the connection has to make way.
+    /// Waits until the connection is displaced.
     pub(super) async fn displaced(&self) {
         self.displaced.notified().await;
     }

@@ -141,9 +141,9 @@ impl Membership {
         self.register && (self.alone || is_first || is_heard)
     }
 
-    /// Whether this node gives way to a live peer to which it has no link. The node that gives way is, in this order:
-    /// one that leaves anyway, the one that lacks more links, the one that cannot reach the register, the one with the
-    /// higher name. While the view changes, no node gives way: many nodes that start at once on a busy machine are
+    /// Whether this node leaves because it has no link to a live peer. The node that leaves is, in this order:
+    /// one that drains, the one that lacks more links, the one that cannot reach the register, the one with the
+    /// higher name. While the view changes, no node leaves: many nodes that start at once on a busy machine are
     /// silent at times, and leaving would add load.
     fn yields(&self, state: State, now: Duration) -> bool {
         let missed_after = self.suspicion.missed_after();

@@ -8,14 +8,14 @@ use crate::link::PEERS_MANY;
 use crate::map::{HashMap, HashSet};
 use crate::{Incarnation, Member, State, View};
 
-/// Interval between two questions about a suspect. A vote is valid a few times as long.
+/// Interval between two requests for votes on a suspect. A vote is valid a few times as long.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 const VOTE_HOLDS: Duration = Duration::from_secs(1);
 /// If gossip considers a peer alive, its silent link may take this time to be replaced.
 const REDIAL_TIME_MAX: Duration = Duration::from_secs(1);
 /// A peer that other nodes hear and that has been silent to this node for so long counts as a missing link in gossip.
 pub(super) const MISSING_AFTER: Duration = Duration::from_secs(1);
-/// After this silence the link counts as broken for longer. Six pings fit into this time, and gossip has reached all
+/// After this silence the link counts as broken, and one of its two nodes leaves. Six pings fit into this time, and gossip has reached all
 /// nodes.
 const MISSED_AFTER: Duration = Duration::from_millis(1500);
 /// The same time with many peers: seven pings, and time to replace a silent link. Where many nodes share few cores,
@@ -136,7 +136,7 @@ impl Suspicion {
             && let Link::Up { heard } = *link
         {
             let silent = now.saturating_sub(heard) >= self.silence_max;
-            // A deaf peer breaks the link itself, and was lost before.
+            // A peer that receives nothing breaks the link itself, and was lost before.
             let since = if silent || are_many { now } else { heard };
             *link = Link::Lost { since, heard, gone: false, silent };
         }

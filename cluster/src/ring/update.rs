@@ -13,13 +13,13 @@ pub(super) struct ViewDiff<'a> {
     view: &'a View,
     draws: &'a [MemberSeed],
     before: &'a [(u16, u16)],
-    /// The draws of the previous members that are still up.
+    /// The seeds of the previous members that are still up.
     stays: Vec<Option<&'a MemberSeed>>,
     came: Vec<&'a MemberSeed>,
 }
 
 impl<'a> ViewDiff<'a> {
-    /// None if a complete computation is needed. All draws must be even.
+    /// None if a complete computation is needed. All members must have the same weight and zone.
     pub(super) fn between(
         before: &'a Table,
         role: Role,
