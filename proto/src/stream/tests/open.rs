@@ -83,13 +83,13 @@ fn a_stream_has_one_resource_and_a_session_is_nothing() {
 
 #[test]
 fn a_client_speaks_for_itself_only() {
-    for from in ["juliet@capulet.lit", "juliet@capulet.lit/balcony"] {
+    for from in ["juliet@capulet.lit", "juliet@capulet.lit/balcony", "juliet@capulet.lit/chamber"] {
         let mut scene = Scene::bound();
         scene.says(&format!("<message from='{from}' to='romeo@montague.lit'/>"));
         let Effect::Stanza(message) = scene.next() else { panic!() };
         assert_eq!(message.from, None);
     }
-    for from in ["romeo@montague.lit", "juliet@capulet.lit/chamber", "capulet.lit", "@", ""] {
+    for from in ["romeo@montague.lit", "nurse@capulet.lit/chamber", "capulet.lit", "@", ""] {
         for to in ["romeo@montague.lit", "@"] {
             let mut scene = Scene::bound();
             scene.says(&format!("<message from='{from}' to='{to}'/>"));
