@@ -3,6 +3,7 @@
 use std::fmt;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use hmac::digest::KeyInit;
 use hmac::{Hmac, Mac};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha1::Sha1;
@@ -68,23 +69,14 @@ impl Hash {
 
     /// `HMAC(key, bytes)`.
     pub fn hmac(self, key: &[u8], bytes: &[u8]) -> Vec<u8> {
-        const ANY_KEY: &str = "HMAC takes keys of any length";
+        fn mac<M: Mac + KeyInit>(key: &[u8], bytes: &[u8]) -> Vec<u8> {
+            let mac = <M as KeyInit>::new_from_slice(key).expect("HMAC takes keys of any length");
+            mac.chain_update(bytes).finalize().into_bytes().to_vec()
+        }
         match self {
-            Self::Sha1 => {
-                let mut mac = Hmac::<Sha1>::new_from_slice(key).expect(ANY_KEY);
-                mac.update(bytes);
-                mac.finalize().into_bytes().to_vec()
-            }
-            Self::Sha256 => {
-                let mut mac = Hmac::<Sha256>::new_from_slice(key).expect(ANY_KEY);
-                mac.update(bytes);
-                mac.finalize().into_bytes().to_vec()
-            }
-            Self::Sha512 => {
-                let mut mac = Hmac::<Sha512>::new_from_slice(key).expect(ANY_KEY);
-                mac.update(bytes);
-                mac.finalize().into_bytes().to_vec()
-            }
+            Self::Sha1 => mac::<Hmac<Sha1>>(key, bytes),
+            Self::Sha256 => mac::<Hmac<Sha256>>(key, bytes),
+            Self::Sha512 => mac::<Hmac<Sha512>>(key, bytes),
         }
     }
 

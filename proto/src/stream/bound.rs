@@ -7,7 +7,7 @@ use super::{Effect, Peer, Profile, State, Stream, StreamCondition, StreamError, 
 use crate::machine::Env;
 use crate::ns;
 use crate::sasl::tokens::is_device;
-use crate::session::{SessionRequest, SmEvent};
+use crate::session::SessionRequest;
 use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use crate::xml::{Build, el};
 
@@ -77,10 +77,7 @@ impl Stream {
             if stanza.lang.is_none() && self.lang.is_some() {
                 stanza.lang.clone_from(&self.lang);
             }
-            out.push(match self.count() {
-                Some(number) => Effect::SmEvent(SmEvent::Stanza(number, stanza)),
-                None => Effect::Stanza(stanza),
-            });
+            self.forward(stanza, out);
         }
         Ok(State::Open(jid))
     }

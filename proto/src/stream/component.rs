@@ -14,7 +14,7 @@ use super::management::SmCounters;
 use super::{AuthenticatedClient, Effect, Peer, Profile, State, Stream, StreamCondition, StreamError};
 use crate::machine::{Env, Resumption};
 use crate::sasl::Failure;
-use crate::session::{SessionRequest, SmEvent};
+use crate::session::SessionRequest;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::xml::reader::Header;
 
@@ -55,10 +55,7 @@ impl Stream {
             out.push(Effect::LogInFailed { account: Some(domain), mechanism: "handshake".into(), refusal });
             return Err(StreamCondition::NotAuthorized.into());
         }
-        if let Some(reader) = &mut self.reader {
-            reader.set_bytes_max(env.options.limits.stanza_bytes_max);
-            reader.skip_excess(self.profile);
-        }
+        self.raise_size_limit(env);
         self.peer = Peer::LoggedIn(AuthenticatedClient { account: domain, anonymous: false });
         out.push(Effect::Enter(SessionRequest::Component));
         Ok(State::Joining)
@@ -96,10 +93,7 @@ impl Stream {
         } else if stanza.to.is_none() {
             self.answer(stanza.error(Condition::BadRequest.text("This stanza has no `to`.")), &jid, out);
         } else {
-            out.push(match self.count() {
-                Some(number) => Effect::SmEvent(SmEvent::Stanza(number, stanza)),
-                None => Effect::Stanza(stanza),
-            });
+            self.forward(stanza, out);
         }
         Ok(State::Open(jid))
     }

@@ -152,8 +152,10 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// Closes our stream.
-    pub(super) fn close(&mut self) {
+    /// Closes the stream and the connection. Returns the final state.
+    pub(super) fn end(&mut self, reason: super::CloseReason) -> super::State {
         self.write(Framing::close);
+        self.push(Effect::Close(reason));
+        super::State::Closed
     }
 }

@@ -71,9 +71,7 @@ impl InlineRequests {
             answers: is_bad.then(|| failed(None, Condition::BadRequest)).into_iter().collect(),
         }
     }
-}
 
-impl InlineRequests {
     /// The name under which the client's tokens are stored.
     pub(super) fn client(&self) -> Option<String> {
         self.agent.as_deref().map(client_name)
@@ -90,10 +88,7 @@ impl Stream {
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> State {
-        if let Some(reader) = &mut self.reader {
-            reader.set_bytes_max(env.options.limits.stanza_bytes_max);
-            reader.skip_excess(self.profile);
-        }
+        self.raise_size_limit(env);
         let data = data.map(|data| el("additional-data", ns::SASL2).text_of(data));
         requests.answers.splice(0..0, data);
         let (wish, nonce) = (std::mem::take(&mut requests.token), self.nonces.draw(env));

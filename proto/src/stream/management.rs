@@ -120,22 +120,16 @@ impl SmCounters {
     }
 
     fn take(&mut self, short: AckElement, out: &mut Output<'_>) {
-        let short = match short {
-            AckElement::Has(h) => {
-                if let Some(egress) = &mut self.egress {
-                    self.base = self.base.wrapping_add(egress.acknowledge(h.wrapping_add(self.base)));
-                }
-                AckElement::Has(h.wrapping_add(self.base))
-            }
-            AckElement::Asks => AckElement::Asks,
+        let AckElement::Has(h) = short else {
+            return out.push(Effect::SmEvent(SmEvent::AckRequested(self.heard)));
         };
-        match short {
-            AckElement::Asks => out.push(Effect::SmEvent(SmEvent::AckRequested(self.heard))),
-            AckElement::Has(h) if h == self.acked => {}
-            AckElement::Has(h) => {
-                self.acked = h;
-                out.push(Effect::SmEvent(SmEvent::Acked(h)));
-            }
+        if let Some(egress) = &mut self.egress {
+            self.base = self.base.wrapping_add(egress.acknowledge(h.wrapping_add(self.base)));
+        }
+        let h = h.wrapping_add(self.base);
+        if h != self.acked {
+            self.acked = h;
+            out.push(Effect::SmEvent(SmEvent::Acked(h)));
         }
     }
 }
@@ -270,6 +264,14 @@ impl Stream {
     /// Counts a stanza of the client; its number, if the stream is managed.
     pub(super) fn count(&mut self) -> Option<u32> {
         self.numbers.as_mut().filter(|numbers| !numbers.is_silent).map(|numbers| numbers.count())
+    }
+
+    /// Passes a stanza of the peer to its session, with a number if the stream is managed.
+    pub(super) fn forward(&mut self, stanza: Stanza, out: &mut Output<'_>) {
+        out.push(match self.count() {
+            Some(number) => Effect::SmEvent(SmEvent::Stanza(number, stanza)),
+            None => Effect::Stanza(stanza),
+        });
     }
 
     /// The stream itself answers a stanza. Counted stanzas must pass the session, in both directions.

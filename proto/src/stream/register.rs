@@ -27,7 +27,7 @@ pub struct Registrant {
 
 impl std::fmt::Debug for Registrant {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Newcomer").field("account", &self.account).finish_non_exhaustive()
+        f.debug_struct("Registrant").field("account", &self.account).finish_non_exhaustive()
     }
 }
 

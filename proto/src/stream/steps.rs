@@ -172,6 +172,14 @@ impl Stream {
         is_complete
     }
 
+    /// The peer has authenticated, so it may send stanzas of the full size.
+    pub(super) fn raise_size_limit(&mut self, env: &Env<'_>) {
+        if let Some(reader) = &mut self.reader {
+            reader.set_bytes_max(env.options.limits.stanza_bytes_max);
+            reader.skip_excess(self.profile);
+        }
+    }
+
     fn new_reader(&self, env: &Env<'_>) -> Reader {
         let mut reader = match self.framing() {
             Framing::Document => Reader::new(&env.options.limits.xml()),
@@ -194,7 +202,7 @@ impl Stream {
     ) -> Result<State, StreamError> {
         match (state, event) {
             (state, Event::Header(header)) => self.opened(state, header, env, out),
-            (_, Event::End) => Ok(closed(out)),
+            (_, Event::End) => Ok(out.end(CloseReason::Closed)),
             (State::Open(jid), Event::Stanza(stanza)) if self.is_client() => self.stanza(jid, stanza, out),
             (State::Open(jid), Event::Stanza(stanza)) => self.remote_stanza(jid, stanza, env, out),
             (State::Open(jid), Event::Bad(stanza, error)) => self.refuse_stanza(jid, stanza, error, env, out),
@@ -234,7 +242,7 @@ impl Stream {
             (state, name @ ("open" | "close"), namespace) if self.framing() != Framing::Document => {
                 match (name, namespace) {
                     ("open", ns::FRAMING) => self.opened(state, messages::header(element), env, out),
-                    (_, ns::FRAMING) => Ok(closed(out)),
+                    (_, ns::FRAMING) => Ok(out.end(CloseReason::Closed)),
                     // RFC 7395 §3.3.2.
                     _ => Err(StreamCondition::InvalidNamespace.into()),
                 }
@@ -244,7 +252,7 @@ impl Stream {
                 Err(StreamError::because(StreamCondition::BadFormat, "a stream begins with <open/>"))
             }
             // The client says what we did wrong and leaves (RFC 6120 §4.9.1.1).
-            (_, "error", ns::STREAM) => Ok(closed(out)),
+            (_, "error", ns::STREAM) => Ok(out.end(CloseReason::Closed)),
             (State::Clear, "starttls", ns::TLS) => {
                 out.element(&Element::bare("proceed", ns::TLS));
                 out.push(Effect::StartTls);
@@ -252,9 +260,7 @@ impl Stream {
             }
             (_, "starttls", ns::TLS) => {
                 out.element(&Element::bare("failure", ns::TLS));
-                out.close();
-                out.push(Effect::Close(CloseReason::Failed(StreamCondition::UnsupportedFeature.into())));
-                Ok(State::Closed)
+                Ok(out.end(CloseReason::Failed(StreamCondition::UnsupportedFeature.into())))
             }
             (State::Proving(domain), "handshake", _) => self.prove(domain, &element.text(), env, out),
             (state @ (State::Clear | State::LogIn | State::Responding(_)), _, ns::SASL | ns::SASL2) => {
@@ -284,16 +290,7 @@ impl Stream {
         out.write(|framing, bytes| {
             framing.stream_element("error", bytes, |bytes| error.write_content(bytes))
         });
-        out.close();
-        out.push(Effect::Close(CloseReason::Failed(error)));
-        self.state = State::Closed;
+        self.state = out.end(CloseReason::Failed(error));
         (self.pending, self.reader) = (Vec::new(), None);
     }
-}
-
-/// The client closed the stream: so do we.
-fn closed(out: &mut Output<'_>) -> State {
-    out.close();
-    out.push(Effect::Close(CloseReason::Closed));
-    State::Closed
 }

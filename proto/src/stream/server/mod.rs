@@ -143,10 +143,8 @@ impl Stream {
             let text: String =
                 text.chars().filter(|char| !char.is_control()).take(REASON_CHARS_MAX).collect();
             let why = format!("the other server says: {condition} {text}");
-            out.close();
             let error = StreamError::because(StreamCondition::RemoteConnectionFailed, why);
-            out.push(Effect::Close(CloseReason::Failed(error)));
-            return Ok(State::Closed);
+            return Ok(out.end(CloseReason::Failed(error)));
         }
         match (&state, element.name(), &*element.ns()) {
             (State::Open(_), "a" | "r", ns::SM) => self.manage(state, element, out),
@@ -160,21 +158,14 @@ impl Stream {
         let wrote = self.wrote().unwrap_or_default();
         let before = std::mem::replace(&mut self.server().seen, wrote);
         match state {
-            State::Open(_) if self.is_outgoing() && before == wrote => {
-                out.close();
-                out.push(Effect::Close(CloseReason::Closed));
-                State::Closed
-            }
+            State::Open(_) if self.is_outgoing() && before == wrote => out.end(CloseReason::Closed),
             state => state,
         }
     }
 
     /// The other side is this domain and speaks to `ours`: its session must take the connection.
     fn enter(&mut self, domain: BareJid, ours: &str, env: &Env<'_>, out: &mut Output<'_>) -> State {
-        if let Some(reader) = &mut self.reader {
-            reader.set_bytes_max(env.options.limits.stanza_bytes_max);
-            reader.skip_excess(self.profile);
-        }
+        self.raise_size_limit(env);
         self.peer = Peer::LoggedIn(AuthenticatedClient { account: domain, anonymous: false });
         if let Channel::Tls(facts) = &mut self.channel {
             *facts = None;

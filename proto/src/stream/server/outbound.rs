@@ -49,9 +49,7 @@ impl Stream {
             },
             (State::Server(Step::Dialback), "verify", ns::DIALBACK) => {
                 out.push(Effect::Verified(element.attr("type") == Some("valid")));
-                out.close();
-                out.push(Effect::Close(CloseReason::Closed));
-                Ok(State::Closed)
+                Ok(out.end(CloseReason::Closed))
             }
             (State::Open(jid), "enabled", ns::SM) => {
                 self.start_counting();
