@@ -28,30 +28,30 @@ pub struct Identity {
     pub category: &'static str,
     /// Such as `im`.
     pub kind: &'static str,
-    /// For people; may be empty.
+    /// The display name. It may be empty.
     pub name: String,
 }
 
 impl Info {
-    /// An entity that is this.
+    /// An entity with one identity.
     pub fn new(category: &'static str, kind: &'static str, name: impl Into<String>) -> Self {
         let identity = Identity { category, kind, name: name.into() };
         Self { identities: vec![identity], ..Self::default() }
     }
 
-    /// And can do this.
+    /// Adds features.
     pub fn with<T: Into<String>>(mut self, features: impl IntoIterator<Item = T>) -> Self {
         self.features.extend(features.into_iter().map(Into::into));
         self
     }
 
-    /// And there is this to say of it.
+    /// Adds a form (XEP-0128).
     pub fn form(mut self, form: Form) -> Self {
         self.forms.push(form);
         self
     }
 
-    /// The `<query/>` that answers; the node is the one that was asked for.
+    /// The `<query/>` of the response. `node` is the requested node.
     pub fn to_element(&self, node: Option<&str>) -> Element {
         let identity = |identity: &Identity| {
             el("identity", ns::DISCO_INFO)

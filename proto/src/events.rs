@@ -126,7 +126,7 @@ fn is_text(stanza: &Stanza) -> bool {
     matches!(stanza.kind, Kind::Message(_)) && !is_error && stanza.facts.contains(Facts::BODY)
 }
 
-/// The event for programs that follows from an event of an account.
+/// Converts an event of an account to the event for external programs.
 fn of_account(cx: &Cx<'_, '_>, event: &Event<'_>) -> Option<(EventKind, Value)> {
     let client = || {
         let client = cx.sid.and_then(|sid| cx.session.resource(sid));

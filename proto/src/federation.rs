@@ -1,4 +1,4 @@
-//! Rules for communication with other servers: which domains are allowed, how they prove who they are, and how much they may send.
+//! Rules for communication with other servers: allowed domains, required authentication and rate limits.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -21,7 +21,7 @@ pub struct Federation(Arc<RwLock<Arc<Rules>>>);
 pub struct Rules {
     /// Whether servers are found by DNS. Otherwise only `peers` with an address are reached.
     pub dns: bool,
-    /// The name server to ask. `None`: those of the system.
+    /// The name server to query. `None`: the name servers of the system.
     pub name_server: Option<SocketAddr>,
     /// Networks that are not public, in which DNS may name servers.
     pub private_networks: Vec<IpNet>,
@@ -40,7 +40,7 @@ pub struct Rules {
 pub struct Peer {
     /// The domain.
     pub name: String,
-    /// Where its server listens. `None`: DNS says it.
+    /// The address of its server. `None`: the address is resolved by DNS.
     pub route: Option<Route>,
     /// The required proof and the limits.
     pub rule: Rule,
@@ -58,7 +58,7 @@ pub struct Route {
 /// The rules for a remote domain. Every limit is for the whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// Whether dialback does not suffice.
+    /// Whether the domain needs a valid certificate. Otherwise dialback is accepted too.
     pub certificate_required: bool,
     /// Simultaneous connections between the domain and this cluster.
     pub connections_max: usize,

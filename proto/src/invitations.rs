@@ -21,7 +21,7 @@ pub const LIFETIME: u64 = 7 * 24 * 60 * 60 * 1_000;
 pub const GRACE: u64 = 10 * 60 * 1_000;
 /// Invitations that one account can make in [`LIFETIME`], used or not.
 pub const OPEN_MAX: usize = 20;
-/// The same for an administrator, and for a domain.
+/// Invitations that an administrator or a domain can make in [`LIFETIME`].
 pub const OPEN_OF_ADMIN_MAX: usize = 1_000;
 
 /// Hexadecimal digits of the random part of a token: 96 bits.
@@ -40,7 +40,7 @@ pub struct Token {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Invitation {
-    /// When it ends.
+    /// The expiry time.
     pub expires: Timestamp,
     /// Whether it lets a newcomer make an account.
     pub account: bool,
@@ -55,12 +55,12 @@ pub struct Invitation {
     pub resource: Option<String>,
 }
 
-/// A user name that only an invitation gives.
+/// A user name that is reserved for the holder of an invitation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reservation {
     /// The name under which the invitation is stored.
     pub id: String,
-    /// When it ends.
+    /// The expiry time.
     pub expires: Timestamp,
 }
 
@@ -116,7 +116,7 @@ impl Invitation {
         serde_json::from_slice(json).ok()
     }
 
-    /// As it is stored.
+    /// The stored form.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("an invitation is text and numbers")
     }
@@ -177,7 +177,7 @@ pub fn reservations(domain: &str) -> Key {
     Key::new(collection::RESERVATIONS, domain)
 }
 
-/// An address as it stands in a URI (RFC 5122 §2.2).
+/// Percent-encodes an address for a URI (RFC 5122 §2.2).
 fn escaped(address: &str) -> String {
     const ENCODED: &AsciiSet = &uri::ENCODED.remove(b'@');
     utf8_percent_encode(address, ENCODED).to_string()

@@ -76,7 +76,7 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     /// Handles a timer. The machine compares its times with the clock itself, because the timer can be early.
     fn on_timer(&mut self, _env: &Env<'_>, _out: &mut Out<Self>) {}
 
-    /// A new owner has taken over the machine, and repeats this number of writes of the former owner. Called again when
+    /// Called after a failover, with the number of the former owner's writes that the new owner repeats. Called again when
     /// the number has decreased.
     fn on_takeover(&mut self, _writes: usize, _env: &Env<'_>, _out: &mut Out<Self>) {}
 
@@ -135,7 +135,7 @@ pub struct Out<M: Machine> {
     pub excess: Option<BudgetExcess>,
     /// An archive has lost entries because of its limits.
     pub expired: Option<ExpiredEntries>,
-    /// What has happened to push notifications.
+    /// Reports about push notifications, for metrics.
     pub pushes: Vec<PushReport>,
 }
 
@@ -159,7 +159,7 @@ pub struct BudgetExcess {
     pub limit: &'static str,
     /// The stanza was refused. Otherwise the sender is slowed down.
     pub is_refused: bool,
-    /// The log has not named the sender lately.
+    /// The excess is logged, because the log has no recent entry for the sender.
     pub is_logged: bool,
 }
 
@@ -189,7 +189,7 @@ pub enum Effect<M: Machine> {
     },
     /// Send a message to a connection.
     Socket(SocketId, ToSocket),
-    /// Ask the store or the provider of accounts. Answers arrive in order.
+    /// Query the store or the provider of accounts. Replies arrive in order.
     Ask(Read, OnReply<M>),
     /// Write to the store for a request. Continues with [`Reply::Done`], or with an error for the requester.
     Store(Vec<Write>, OnReply<M>),
@@ -201,12 +201,11 @@ pub enum Effect<M: Machine> {
     Order(BareJid, Order),
     /// Run an operation on an account.
     Operate(BareJid, Box<Operation>, OnOperated<M>),
-    /// Tell every node. Continues after the nodes have handled the message.
+    /// Broadcast a message to all nodes. Continues after the nodes have handled it.
     Tell(NodeBroadcast, OnBroadcast<M>),
     /// Count the accounts of a domain that are online, on all nodes.
     Census(Box<str>, OnCounted<M>),
-    /// Connect to another server. Either the connection enters the machine of its domain, or that machine gets
-    /// [`Order::Unreachable`].
+    /// Connect to another server. The machine of the remote domain gets either the connection or [`Order::Unreachable`].
     Connect(Connect),
 }
 
@@ -263,12 +262,12 @@ pub enum ToSocket {
     /// A stanza of the managed client was lost inside the cluster. Repeat all unhandled stanzas, starting with this
     /// number.
     Repeat(u32),
-    /// Another connection holds the requested session: ask again if that connection still exists.
+    /// Another connection holds the requested session. Repeat the request if this connection still exists.
     AskAgain(SocketId),
     /// Stored messages up to this id were sent. Tell the session when they are written to the socket. A managed client
     /// is asked for an acknowledgement instead.
     ReportWritten(u64),
-    /// The account is over its budget: read nothing from the client for so many milliseconds.
+    /// The account is over its budget: read nothing from the client for this number of milliseconds.
     SlowDown(u32),
     /// The session has received this number of the client's stanzas, but they wait for the store. The connection keeps
     /// them and reads more.
@@ -334,7 +333,7 @@ impl<M: Machine> Out<M> {
         }
     }
 
-    /// Asks the store or the provider of accounts, and continues with `then`.
+    /// Queries the store or the provider of accounts, and continues with `then`.
     pub fn ask<F>(&mut self, query: impl Into<Read>, then: F)
     where
         F: FnOnce(&mut M, Result<Reply, StoreError>, &Env<'_>, &mut Self) + Send + 'static,
@@ -366,7 +365,7 @@ impl<M: Machine> Out<M> {
         self.effects.push(Effect::Store(writes, Box::new(then)));
     }
 
-    /// Tells every node, and continues with `then`: see [`OnBroadcast`].
+    /// Broadcasts a message to all nodes, and continues with `then`: see [`OnBroadcast`].
     pub fn tell_nodes<F>(&mut self, what: NodeBroadcast, then: F)
     where
         F: FnOnce(&mut M, usize, &Env<'_>, &mut Self) + Send + 'static,

@@ -21,31 +21,31 @@ use crate::upload::Upload;
 /// The part of the configuration that the state machines need.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The domains that this cluster is.
+    /// The domains that this cluster hosts.
     pub domains: Vec<Domain>,
     /// Accounts with rights in the whole cluster.
     pub roles: ClusterRoles,
     /// Resource limits and rate limits.
     pub limits: Limits,
-    /// A secret of the whole domain, the same on every node: the salts shown for unknown users come from it.
+    /// A secret that all nodes share. The fake salts for unknown users are derived from it.
     pub sasl_secret: [u8; 32],
-    /// Rounds of PBKDF2 for new passwords, and pretended for unknown users. At least [`crate::sasl::ITERATIONS_MIN`].
+    /// PBKDF2 iterations for new passwords and for the fake keys of unknown users. At least [`crate::sasl::ITERATIONS_MIN`].
     pub sasl_iterations: u32,
-    /// A token for login without a password is good for so many days (XEP-0484); 0: there are none.
+    /// The lifetime of a login token in days (XEP-0484); 0: no tokens are issued.
     pub token_days_max: u64,
     /// Which messages accounts archive unless their users say otherwise (XEP-0441).
     pub archive: Preference,
-    /// Archived messages are removed after so many days; 0: never.
+    /// The age in days at which archived messages are removed; 0: no limit.
     pub archive_days_max: u64,
-    /// An archive keeps about so many messages, the newest; 0: all.
+    /// The approximate number of messages that an archive keeps; 0: no limit.
     pub archive_messages_max: u64,
-    /// An archive keeps about so many bytes of messages, the newest; 0: all.
+    /// The approximate size in bytes of the messages that an archive keeps; 0: no limit.
     pub archive_bytes_max: u64,
     /// Whether users can search archives for words (XEP-0431).
     pub archive_search: bool,
     /// The configuration of new rooms.
     pub rooms: Defaults,
-    /// Where people upload the files that they send (XEP-0363). `None`: nowhere.
+    /// The settings of file uploads (XEP-0363). `None`: uploads are disabled.
     pub upload: Option<Arc<Upload>>,
     /// STUN and TURN servers (XEP-0215).
     pub calls: Option<Arc<CallServers>>,
@@ -107,13 +107,13 @@ pub struct Domain {
     pub registration: bool,
     /// The minimum length of a password that a user chooses, in characters.
     pub password_chars_min: usize,
-    /// Whether people find each other by their vCards (XEP-0055).
+    /// Whether users can search for other users by their vCards (XEP-0055).
     pub search: bool,
     /// The users who may invite others to register an account (XEP-0401).
     pub invitations: Inviters,
-    /// Where browsers reach the HTTP listeners of the domain, such as `https://chat.example.org`. Empty: nowhere.
+    /// The public URL of the domain's HTTP listeners, such as `https://chat.example.org`. Empty if there is none.
     pub web_url: String,
-    /// Where people reach those who run it (XEP-0157): a purpose such as `abuse`, and URIs.
+    /// The contact addresses of the operators (XEP-0157): a purpose such as `abuse`, and URIs.
     pub contacts: Vec<(String, Vec<String>)>,
     /// The abilities of the provider of its accounts. The node sets them when it starts.
     pub provider: crate::accounts::Capabilities,
@@ -148,13 +148,13 @@ pub enum RoomCreators {
 /// The kind of a hosted name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HostKind {
-    /// Accounts live there.
+    /// A domain with accounts.
     Users,
-    /// Rooms live there.
+    /// A conference service.
     Rooms,
-    /// Publish-subscribe nodes live there.
+    /// A publish-subscribe service.
     PubSub,
-    /// People ask there where to upload files.
+    /// A file upload service.
     Upload,
 }
 
@@ -167,11 +167,11 @@ pub struct Component {
     pub secret: Vec<u8>,
     /// Further permissions.
     pub rights: Rights,
-    /// The fate of stanzas that a lost connection has not confirmed.
+    /// The policy for stanzas that a lost connection has not confirmed.
     pub unconfirmed: Unconfirmed,
 }
 
-/// The fate of stanzas that a lost connection of a component has not confirmed.
+/// The policy for stanzas that a lost connection of a component has not confirmed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Unconfirmed {
@@ -196,7 +196,7 @@ pub struct Rights {
     pub delegated: Vec<String>,
 }
 
-/// Reading and writing.
+/// The permitted types of IQ requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[allow(missing_docs)]
@@ -209,7 +209,7 @@ pub enum Access {
 }
 
 impl Access {
-    /// As protocols write it.
+    /// The name in XEP-0356.
     pub fn name(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -226,7 +226,7 @@ impl std::fmt::Debug for Component {
     }
 }
 
-/// Whether a domain is another one, or below it.
+/// Whether `name` is the domain `other` or one of its subdomains.
 pub fn is_at_or_below(name: &str, other: &str) -> bool {
     name.strip_suffix(other).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
@@ -374,7 +374,8 @@ impl Options {
         })
     }
 
-    /// Whether the server itself speaks: a hosted name that is no account. Clients and other servers cannot have such an address.
+    /// Whether the address is a hosted domain or service, without a local part. Clients and other servers cannot have such an
+    /// address.
     pub fn is_server(&self, jid: &Jid) -> bool {
         jid.node().is_none() && self.host(jid.domain().as_str()).is_some()
     }
@@ -384,12 +385,12 @@ impl Options {
         self.domains.iter().find(|domain| domain.name == name)
     }
 
-    /// The domain whose rooms live at this name.
+    /// The domain whose conference service has this name.
     pub fn conference(&self, name: &str) -> Option<&Domain> {
         self.domains.iter().find(|domain| domain.conference == name)
     }
 
-    /// The components' domain of this name.
+    /// The component with this domain name.
     pub fn component(&self, name: &str) -> Option<&Component> {
         self.components.iter().find(|component| component.name == name)
     }

@@ -1,17 +1,17 @@
-//! What accounts report about their push notifications, for metrics and the health page.
+//! Reports about push notifications, for metrics and the health page.
 
 use serde::{Deserialize, Serialize};
 
-/// One step in the life of a notification.
+/// A change in the status of a notification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PushReport {
     /// The domain of the app server.
     pub domain: Box<str>,
-    /// What has happened.
+    /// The new status.
     pub outcome: PushOutcome,
 }
 
-/// What has happened to a notification.
+/// The status of a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PushOutcome {
     /// The account has sent it, perhaps not for the first time.

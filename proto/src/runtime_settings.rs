@@ -37,9 +37,9 @@ pub struct Settings {
 /// A text, and when it was written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
-    /// For people.
+    /// The text for users.
     pub text: String,
-    /// When it was set: a later one is new to everybody.
+    /// The time at which the notice was set. Users who got an earlier notice get this one too.
     pub since: Timestamp,
 }
 
@@ -72,7 +72,7 @@ impl OnlineUsers {
         }
     }
 
-    /// Adds what another node has counted.
+    /// Adds the counts of another node.
     pub fn merge(&mut self, other: Self) {
         self.active += other.active;
         self.idle += other.idle;
@@ -81,7 +81,7 @@ impl OnlineUsers {
 }
 
 impl Settings {
-    /// Whether people of a domain must not talk with this address.
+    /// Whether the lists forbid communication between local users and this address.
     pub fn forbids(&self, jid: &Jid) -> bool {
         let bare = jid.to_bare();
         let is_in = |list: &BTreeSet<String>| {
@@ -97,7 +97,7 @@ pub struct LiveSettings(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// Whether any domain has a list of addresses: asked for each stanza.
+    /// Whether any domain has a list of addresses. This is read for each stanza.
     has_lists: AtomicBool,
     /// Whether any domain has [`Settings::admins`]. Rooms ask this for each stanza.
     has_admins: AtomicBool,
@@ -135,7 +135,7 @@ impl LiveSettings {
         domains.get(domain).map_or(0, |known| known.revision)
     }
 
-    /// Takes over one field.
+    /// Sets or removes one field.
     pub fn set(&self, domain: &str, name: &str, json: Option<&str>) {
         self.update(domain, |known| {
             known.revision += 1;
@@ -146,7 +146,8 @@ impl LiveSettings {
         });
     }
 
-    /// Takes over everything that is stored for a domain. The read began at `revision`; a later change makes it void.
+    /// Replaces all fields of a domain with the stored ones. Has no effect if the domain has changed since `revision`, when
+    /// the read began.
     pub fn replace(&self, domain: &str, revision: u64, stored: Vec<(String, Vec<u8>)>) {
         let read = |(name, json): (String, Vec<u8>)| Some((name, serde_json::from_slice(&json).ok()?));
         let stored = stored.into_iter().filter_map(read).collect();

@@ -11,7 +11,7 @@ use crate::options::Limits;
 use crate::stanza::Stanza;
 use crate::stream::error::{StreamCondition, StreamError};
 
-/// Another client has the message: see [`UnackedStanza::share`].
+/// The value of [`UnackedStanza::share`] after another client has acknowledged the message.
 const READ: u64 = u64::MAX;
 
 /// The capacity that the queue keeps for a client with little traffic.
@@ -51,7 +51,7 @@ pub struct SmQueue {
     pub pending: PendingInbound,
 }
 
-/// Received stanzas of a managed stream. They count as handled when all their effects are safe.
+/// Received stanzas of a managed stream. They count as handled when all their effects survive a failover.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PendingInbound {
     /// The number of the last stanza, if there are any.
@@ -136,7 +136,8 @@ impl SmQueue {
     /// The number of queued stanzas that an acknowledgement of `h` covers. Numbers wrap at 2^32, so a number less than
     /// half of that behind is old.
     ///
-    /// # Errors The client was sent fewer stanzas.
+    /// # Errors
+    /// The client was sent fewer stanzas.
     pub fn handled(&self, h: u32) -> Result<usize, AckTooHigh> {
         let more = h.wrapping_sub(self.acked());
         match usize::try_from(more) {
@@ -146,7 +147,7 @@ impl SmQueue {
         }
     }
 
-    /// The stanzas of the client up to that number are handled.
+    /// Records that the stanzas of the client up to `number` are handled.
     pub(crate) fn count(&mut self, number: u32) {
         self.heard = number;
         self.pending.last.take_if(|last| *last == number);
@@ -185,7 +186,7 @@ impl SmQueue {
         has
     }
 
-    /// Another client has the messages with these share numbers, which are in rising order.
+    /// Records that another client has the messages with these share numbers, which are in ascending order.
     pub(crate) fn mark_read(&mut self, shares: &[u64]) {
         for queued in &mut self.queue {
             if shares.binary_search(&queued.share).is_ok() {
@@ -234,7 +235,7 @@ impl SmQueue {
         self.pending.is_repeat_requested = true;
     }
 
-    /// Whether the stanzas up to `number` raise the count when they are safe. Those of an abandoned connection do not.
+    /// Whether the count of handled stanzas can advance to `number`. Stanzas of an abandoned connection are not counted.
     pub(crate) fn can_count(&self, number: u32) -> bool {
         is_ahead(number, self.heard) && !is_ahead(number, self.received())
     }
@@ -294,7 +295,8 @@ impl SmQueue {
         }
     }
 
-    /// Whether the queue exceeds its limits without this number of stanzas and bytes. See [`bytes_max`].
+    /// Whether the queue exceeds its limits. A disconnected peer is allowed `count` more stanzas, and a disconnected or
+    /// stalled peer `bytes` more bytes. See [`bytes_max`].
     pub(crate) fn overflows(&self, bytes_max: usize, (count, bytes): (usize, usize), env: &Env<'_>) -> bool {
         let count_max = env.options.limits.resume_queue_max;
         let is_long = match self.missed() {

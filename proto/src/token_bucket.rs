@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Rate {
     /// Tokens in a full bucket.
     pub tokens: u64,
-    /// The time in which so many come back.
+    /// The time in which an empty bucket is refilled.
     pub period: Duration,
 }
 
@@ -26,7 +26,7 @@ fn micros(time: Duration) -> u64 {
 }
 
 impl Rate {
-    /// The microseconds in which so many tokens come back.
+    /// The refill time for `tokens`, in microseconds.
     #[inline]
     fn micros(&self, tokens: u64) -> u64 {
         let micros = u128::from(micros(self.period)) * u128::from(tokens) / u128::from(self.tokens.max(1));
@@ -36,27 +36,27 @@ impl Rate {
 
 // Each read of a socket uses a bucket. With a constant rate, the inlined methods need no division.
 impl TokenBucket {
-    /// How long it takes until so many tokens are there. More than the bucket holds are there when it is full.
+    /// The time until `tokens` are available. A request above the capacity succeeds when the bucket is full.
     #[inline]
     pub fn wait(&self, tokens: u64, rate: &Rate, now: Duration) -> Duration {
         let spare = micros(rate.period).saturating_sub(rate.micros(tokens));
         Duration::from_micros(self.full_at.saturating_sub(micros(now)).saturating_sub(spare))
     }
 
-    /// Takes so many tokens, also those that come later.
+    /// Takes `tokens`, even if the bucket goes into debt.
     #[inline]
     pub fn charge(&mut self, tokens: u64, rate: &Rate, now: Duration) {
         self.full_at = self.full_at.max(micros(now)).saturating_add(rate.micros(tokens));
     }
 
-    /// Takes so many tokens, also those that come later. Returns the time until they are there.
+    /// Takes `tokens`, even if the bucket goes into debt. Returns the time until they are available.
     pub fn reserve(&mut self, tokens: u64, rate: &Rate, now: Duration) -> Duration {
         let wait = self.wait(tokens, rate, now);
         self.charge(tokens, rate, now);
         wait
     }
 
-    /// Takes so many tokens if they are there now.
+    /// Takes `tokens` if they are available now.
     pub fn take(&mut self, tokens: u64, rate: &Rate, now: Duration) -> bool {
         let is_there = self.wait(tokens, rate, now).is_zero();
         if is_there {
@@ -71,12 +71,12 @@ impl TokenBucket {
         self.full_at = self.full_at.saturating_sub(rate.micros(tokens));
     }
 
-    /// Whether nothing is missing: such a bucket need not be kept.
+    /// Whether the bucket is full. A full bucket need not be kept.
     pub fn is_full(&self, now: Duration) -> bool {
         self.full_at() <= now
     }
 
-    /// When nothing is missing.
+    /// The time at which the bucket is full.
     pub fn full_at(&self) -> Duration {
         Duration::from_micros(self.full_at)
     }

@@ -26,7 +26,7 @@ pub fn credentials(reply: Reply) -> Result<Option<Credentials>, StoreError> {
     stored.map(read).transpose().map_err(|error| StoreError::Failed(error.to_string()))
 }
 
-/// The data of a new account. The account begins empty, whatever an earlier account of that name may have left behind.
+/// The writes for a new account. They also erase any data of an earlier account with this name.
 pub fn creation(address: &BareJid) -> Vec<Write> {
     let mut writes: Vec<_> = erasure(address).collect();
     let (state, json) = NEW_ACCOUNT;

@@ -31,7 +31,7 @@ pub fn check(password: &str, chars_min: usize) -> Result<(), StanzaError> {
     Ok(())
 }
 
-/// The answer to who shows no valid invitation (XEP-0445 §4).
+/// The error for a client without a valid invitation (XEP-0445 §4).
 pub fn no_invitation() -> StanzaError {
     let text = "This invitation is not valid, or not any more. Please ask for a new one.";
     Condition::ItemNotFound.text(text)

@@ -67,11 +67,10 @@ pub trait Archiving: Machine {
     /// Whether a check of the archive's limits is in progress.
     fn is_checked(&mut self) -> &mut bool;
 
-    /// Charges the reading of some entries with this total size to the one who asked. A search for rare messages may read the whole
-    /// archive.
+    /// Charges the requester for reading entries of this total size. A search for rare messages may read the whole archive.
     fn charge_reading(&mut self, asker: Option<&Jid>, bytes: usize, env: &Env<'_>);
 
-    /// The long search of the one who asked. `None`: too many users search now.
+    /// The long search of the requester. `None`: too many users are searching.
     fn long_search(&mut self, asker: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch>;
 }
 

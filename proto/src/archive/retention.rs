@@ -10,7 +10,7 @@ use crate::machine::{Env, ExpiredEntries, Out};
 use crate::options::Options;
 use crate::store::{Key, Page, Query, Reply, Size, Write, collection};
 
-/// On average, one of so many messages causes a check. So an archive can exceed its limits by some messages.
+/// On average, one in this number of messages causes a check. So an archive can exceed its limits by some messages.
 pub const CHECKED_EVERY: u64 = 64;
 /// Entries that the store counts at once.
 const COUNTED_MAX: usize = 4_096;
@@ -43,7 +43,7 @@ impl StoredSize {
         Key::new(collection::ARCHIVE_SIZE, archive.owner.clone())
     }
 
-    /// Reads what is stored.
+    /// Parses the stored document. A missing or damaged document gives the default.
     pub fn read(document: Option<&[u8]>) -> Self {
         document.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
     }
@@ -91,9 +91,9 @@ struct Check {
 
 /// The entries that a check removes next.
 struct Excess {
-    /// The most entries.
+    /// The maximum number of entries.
     entries: u64,
-    /// The most bytes, unless it is a single entry.
+    /// The maximum size in bytes. A single entry may be larger.
     bytes: u64,
     /// Only entries with lower ids.
     before: u64,
@@ -180,7 +180,7 @@ impl Check {
         }
     }
 
-    /// Measures what is to be removed. If the oldest entries are larger than others, fewer of them are sufficient.
+    /// Measures the entries to remove. If the oldest entries are larger than average, fewer of them are removed.
     fn measure<M: Archiving>(mut self, excess: Excess, out: &mut Out<M>) {
         let limit = usize::try_from(excess.entries).unwrap_or(usize::MAX);
         let page = Page { before: Some(excess.before), limit, ..Page::default() };

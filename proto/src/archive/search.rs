@@ -61,14 +61,15 @@ pub struct Search {
     chunk: usize,
     /// The number of entries and bytes that were read.
     read: (usize, usize),
-    /// Exists as long as the search runs.
+    /// [`LongSearch`] has a weak reference to this value, and so notices the end of the search.
     running: Arc<()>,
     found: Vec<(u64, Vec<u8>)>,
     /// The number of matching entries, if only that is requested.
     count: u64,
 }
 
-/// A search that has read much. Each user has one at a time, because such searches would hold up each other and everybody else.
+/// A search that has read many entries. Each user can run one at a time, because long searches slow down the store for
+/// everybody.
 #[derive(Clone, Debug, Default)]
 pub struct LongSearch(Weak<()>);
 
@@ -78,7 +79,7 @@ impl LongSearch {
         self.0.strong_count() > 0
     }
 
-    /// Whether this search may go on: no other long one runs.
+    /// Whether this search may continue, because no other long search is running.
     fn admits(&mut self, search: &Arc<()>) -> bool {
         if !self.is_running() {
             self.0 = Arc::downgrade(search);

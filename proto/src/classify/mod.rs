@@ -10,7 +10,7 @@ use crate::ns;
 use crate::session::Session;
 use crate::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
 
-/// What a stanza contains. A stanza with several payloads has the class of the most important one.
+/// The class of a stanza's content. A stanza with several payloads has the class of the most important one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
     /// Content that a client shows: a body, an encrypted payload, a file or a mention. A correction has a body, too.
@@ -88,7 +88,7 @@ pub enum Urgency {
 /// A stanza with the class of its content.
 #[derive(Clone, Copy, Debug)]
 pub struct Class<'a> {
-    /// What the stanza contains.
+    /// The class of the content.
     pub content: Content,
     stanza: &'a Stanza,
 }

@@ -19,8 +19,8 @@ pub use requests::{Request, RequestChange};
 /// The character between the name of a connection and the id of its request. The answer brings both back, whichever node owns
 /// the domain by then.
 const ASKED_BY: char = '~';
-/// After a new connection has come, the stanzas of some addresses would go there. For this time they stay with another
-/// connection while it has unconfirmed stanzas of the same addresses, so that their order holds.
+/// A new connection takes over some pairs of addresses. During this time, a pair stays with a connection that has its
+/// unconfirmed stanzas. This preserves the order.
 const SETTLING_MILLIS: u64 = 60_000;
 
 /// The machine of a domain that external components serve.
@@ -59,7 +59,7 @@ impl Protocol for ComponentConnection {
         if env.options.component(domain.address.as_str()).is_none() {
             return out.socket(socket, ToSocket::Refused(Condition::NotAllowed.into()));
         }
-        // The socket has asked before, and the answer was lost with a node.
+        // The socket repeats its request if the answer was lost in a failover.
         let known = domain.connections.iter().find(|connection| connection.socket == socket);
         let sid = match known.or_else(|| domain.connections.iter().find(|it| !it.queue.is_attached())) {
             Some(connection) => connection.sid,

@@ -42,7 +42,7 @@ impl Requests {
         }
     }
 
-    /// All of them.
+    /// All open requests.
     pub fn all(&self) -> Vec<Request> {
         self.0.iter().cloned().collect()
     }

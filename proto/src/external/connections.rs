@@ -1,4 +1,4 @@
-//! The life of a connection to an external domain, and the stanzas that go out on it.
+//! The life cycle of a connection to an external domain, and its outgoing stanzas.
 
 use super::{Change, ExternalDomain, Protocol};
 use crate::machine::{Env, Machine, Out, SocketId, Timestamp, ToSocket};
@@ -89,7 +89,7 @@ impl<P: Protocol> ExternalDomain<P> {
         P::lost(self, sid, env, out);
     }
 
-    /// The selected sockets are gone.
+    /// Handles the loss of the selected sockets.
     pub(super) fn lose(&mut self, is_gone: impl Fn(SocketId) -> bool, env: &Env<'_>, out: &mut Out<Self>) {
         for sid in self.sids(|connection| connection.queue.is_attached() && is_gone(connection.socket)) {
             P::lost(self, sid, env, out);

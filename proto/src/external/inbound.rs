@@ -46,7 +46,7 @@ impl<P: Protocol> ExternalDomain<P> {
         }
     }
 
-    /// All effects of the stanzas of a connection up to that number are safe, so they count as handled.
+    /// Counts the stanzas of a connection up to `number` as handled. All their effects must survive a failover by now.
     pub fn count(&mut self, sid: u64, number: u32, out: &mut Out<Self>) {
         if self.connection(sid).is_some_and(|connection| connection.queue.can_count(number)) {
             self.commit(Change::InboundHandled(sid, number), out);

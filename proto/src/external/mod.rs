@@ -1,4 +1,4 @@
-//! The part that remote domains and components share: a domain outside this server, and its connections.
+//! The machine that remote domains and components share: a domain outside this server, and its connections.
 //!
 //! Each connection has an [`SmQueue`]. So stanzas for the domain are delivered in order, survive the death of a node, and
 //! wait for a while when the connection is lost. All stanzas from and to the domain pass here.
@@ -103,7 +103,7 @@ pub struct ExternalDomain<P: Protocol> {
 /// A connection of an [`ExternalDomain`].
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Connection<P> {
-    /// Its number: the time at which it came, in microseconds since 1970.
+    /// The number of the connection: its start time in microseconds since 1970.
     pub sid: u64,
     /// Its socket, or the last one.
     pub socket: SocketId,

@@ -23,25 +23,25 @@ pub use room::{RelayRule, RoomCx, RoomEvent, RoomFilter, RoomHookPoint};
 pub use state::{FeatureChange, State, States};
 pub use transient::Transient;
 
-/// Where a stanza is addressed to.
+/// The kind of address that a stanza is sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AddressKind {
-    /// A domain of ours.
+    /// A hosted domain.
     Host,
-    /// The conference service of a domain of ours.
+    /// The conference service of a hosted domain.
     Rooms,
-    /// The publish-subscribe service of a domain of ours. A request that names a node goes to that node instead.
+    /// The publish-subscribe service of a hosted domain. A request that names a node goes to that node instead.
     PubSub,
-    /// The file service of a domain of ours.
+    /// The file upload service of a hosted domain.
     Upload,
-    /// A bare JID of ours; answered by its own session.
+    /// A local account. Its session answers.
     Account,
     /// A room; answered by the room.
     Room,
 }
 
 impl AddressKind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Self; 6] =
         [Self::Host, Self::Rooms, Self::PubSub, Self::Upload, Self::Account, Self::Room];
     /// The kinds of hosts: a domain and its services.
@@ -59,7 +59,7 @@ impl From<HostKind> for AddressKind {
     }
 }
 
-/// Where a feature comes from.
+/// The specification that a feature implements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Spec {
     /// Such as `XEP-0199` or `RFC 6121 §2`.
@@ -79,7 +79,7 @@ impl Spec {
 
 /// A specification, implemented in one file.
 pub trait Feature: Send + Sync + 'static {
-    /// Where it comes from.
+    /// The specification that the feature implements.
     fn spec(&self) -> Spec;
 
     /// Registers announcements, request handlers and hooks.
@@ -93,7 +93,7 @@ pub enum Answer {
     Result(Option<Element>),
     /// An error.
     Error(StanzaError),
-    /// The feature answers by itself, after the store did.
+    /// The feature sends the answer later, for example after a query of the store.
     Later,
 }
 
@@ -103,16 +103,16 @@ impl<E: Into<StanzaError>> From<Result<Self, E>> for Answer {
     }
 }
 
-/// The access of a feature to an account. With another `M` it gives access to a host, or to a node of a service.
+/// The context of a hook at an account. With another `M`, the context at a host or at a node of a service.
 pub struct Cx<'a, 'e, M: Machine = Session> {
-    /// Where the stanza was sent to.
+    /// The kind of address that the stanza was sent to.
     pub place: AddressKind,
-    /// The account: the sender's for what a client sends and for requests to a domain of ours or one of its services; else the
-    /// addressee.
+    /// The machine that runs the hook. Stanzas from a client, and its requests to a host, run at the sender's session. Other
+    /// stanzas run at the receiver.
     pub session: &'a mut M,
     /// The client of this account that sends or receives; `None` if the stanza comes from elsewhere.
     pub sid: Option<u64>,
-    /// Time, chance, settings.
+    /// The time, random bits and settings.
     pub env: &'a Env<'e>,
     /// Changes and effects.
     pub out: &'a mut Out<M>,
@@ -160,7 +160,7 @@ impl Cx<'_, '_> {
         self.save_with::<S>(change, vec![], then);
     }
 
-    /// The same, with other writes that belong to the change: all are made, or none.
+    /// As [`Cx::save`], with further writes in the same atomic batch.
     pub fn save_with<S: State>(
         &mut self,
         change: &S::Change,

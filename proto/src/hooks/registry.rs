@@ -1,7 +1,6 @@
 //! The hook points of accounts, and the hooks that features have registered for each.
 //!
-//! Each moment has one list, in the order of the list of features. A moment that no feature takes part in costs the look at an
-//! empty list.
+//! Each hook point has one list of hooks, in the order of the features. A hook point without hooks costs almost nothing.
 
 use jid::BareJid;
 use minidom::Element;
@@ -21,7 +20,7 @@ use crate::store::Write;
 /// Where a feature may change, drop or refuse a stanza at an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Filter {
-    /// A client of ours sent it. `from` is set; [`Cx::place`] is what the address looks like.
+    /// A local client has sent the stanza. `from` is set, and [`Cx::place`] is the kind of the receiver's address.
     FromClient,
     /// The stanza has arrived at a local account and is not delivered yet.
     ToAccount,
@@ -67,19 +66,20 @@ pub enum HookPoint {
 /// An event of an account. If it concerns one client, that is [`Cx::sid`].
 #[derive(Clone, Copy, Debug)]
 pub enum Event<'a> {
-    /// A client's stanza has passed all filters and is on its way.
+    /// A client's stanza has passed all filters and is being routed.
     Sent(&'a Stanza),
-    /// A stanza that arrived was given to these clients; to none, if it was kept, refused or answered.
+    /// An incoming stanza was delivered to these clients. The list is empty if the stanza was stored, refused or answered.
     Delivered(&'a Stanza, &'a [u64]),
-    /// A message that has just arrived is kept for later under this id, because no client could take it.
+    /// An incoming message was stored offline under this id, because no client could take it.
     Kept(&'a Stanza, u64),
     /// A client has bound a resource.
     Bound,
-    /// A client has sent its first presence. Contacts are told, and the client has what its contacts say.
+    /// A client has sent its initial presence. The presence was broadcast, and the client was sent the presence of its
+    /// contacts.
     Available(&'a Stanza),
-    /// A client that was available is not any more; with its last presence.
+    /// A client has become unavailable, with this presence.
     Unavailable(&'a Stanza),
-    /// A managed client has lost its connection and may come back.
+    /// A managed client has lost its connection and may resume its session.
     Detached,
     /// The client has resumed its session.
     Resumed,
@@ -93,11 +93,11 @@ pub enum Event<'a> {
     Evicted(Option<&'a str>),
     /// A new subscription request waits for the user's answer. The available clients got it.
     Requested(&'a Stanza),
-    /// A client says whether its user looks at it (XEP-0352).
+    /// A client has become active (`true`) or inactive (XEP-0352).
     ClientState(bool),
     /// Clients have lost their access. Their sessions end after this event, unless they have logged out themselves.
     Revoked(&'a Revocation),
-    /// A time has come that a state has named ([`State::next_timer`]), or another one.
+    /// A timer has fired. It may belong to another feature, so the hook must check its own [`State::next_timer`].
     Timer,
 }
 
@@ -162,7 +162,7 @@ pub enum NodeChange {
     Configured,
 }
 
-/// A request: where it is sent to, whether it reads or writes, the payload's namespace and name.
+/// The key of a request handler: the kind of address, the IQ type, and the namespace and name of the payload.
 pub(super) type Request = (AddressKind, IqType, &'static str, &'static str);
 
 /// The registrations of all features.
@@ -190,12 +190,12 @@ pub struct Hooks {
 }
 
 impl Hooks {
-    /// disco#info names these there.
+    /// Adds features to disco#info of this kind of address.
     pub fn announce(&mut self, place: AddressKind, names: &[&'static str]) {
         self.announced.extend(names.iter().map(|name| (place, *name)));
     }
 
-    /// Adds a form to what disco#info says of a domain (XEP-0128).
+    /// Adds a form to disco#info of a domain (XEP-0128).
     pub fn describe(&mut self, form: impl Fn(&Domain) -> Option<Form> + Send + Sync + 'static) {
         self.descriptions.push(Box::new(form));
     }
@@ -250,7 +250,7 @@ impl Hooks {
         self.host_requests.push(((place, kind, ns, name), answer.at_host));
     }
 
-    /// Looks at each message and presence that arrives at a [`Host`], and may change, drop or refuse it.
+    /// Registers a filter for messages and presence that arrive at a [`Host`]. It may change, drop or refuse them.
     pub fn host_filter<F>(&mut self, hook: F)
     where
         F: Fn(&mut Cx<'_, '_, Host>, &mut Stanza) -> Verdict + Send + Sync + 'static,
@@ -258,7 +258,7 @@ impl Hooks {
         self.host_filters.push(Box::new(hook));
     }
 
-    /// Looks at each stanza there, and may change, drop or refuse it.
+    /// Registers a filter, which may change, drop or refuse each stanza.
     pub fn filter<F>(&mut self, filter: Filter, hook: F)
     where
         F: Fn(&mut Cx<'_, '_>, &mut Stanza) -> Verdict + Send + Sync + 'static,
@@ -266,13 +266,13 @@ impl Hooks {
         self.filters[filter as usize].push(Box::new(hook));
     }
 
-    /// Looks at each stanza from another server or a component, and may change, drop or refuse it. `from` and `to` are set.
-    /// The hook gets the budgets of the sender's domain.
+    /// Registers a filter for stanzas from other servers and components. `from` and `to` are set. The hook gets the budgets
+    /// of the sender's domain.
     pub fn filter_external(&mut self, hook: OnExternal) {
         self.external_filters.push(hook);
     }
 
-    /// Hears of each event of this kind.
+    /// Registers a hook for each event of this kind.
     pub fn on<F>(&mut self, moment: HookPoint, hook: F)
     where
         F: Fn(&mut Cx<'_, '_>, &Event<'_>) + Send + Sync + 'static,
@@ -280,22 +280,22 @@ impl Hooks {
         self.events[moment as usize].push(Box::new(hook));
     }
 
-    /// Says from which contacts the account's presence is hidden, though they are subscribed to it.
+    /// Registers a rule that hides the account's presence from a subscribed contact.
     pub fn hide_presence(&mut self, hides: impl Fn(&Session, &BareJid) -> bool + Send + Sync + 'static) {
         self.hides.push(Box::new(hides));
     }
 
-    /// Says which stanzas no client of the account may get any more. The rule also applies to stanzas that already wait.
+    /// Registers a rule that withholds stanzas from all clients of the account. The rule also applies to queued stanzas.
     pub fn withhold(&mut self, withholds: fn(&Session, &Stanza, &Env<'_>) -> bool) {
         self.withholds.push(withholds);
     }
 
-    /// Sees each request before the server answers it. `None`: the request continues.
+    /// Registers a hook that sees each request before its handler. If the hook returns `None`, the request continues.
     pub fn intercept_iq(&mut self, answer: Handler<Option<Answer>>) {
         self.interceptors.push(answer);
     }
 
-    /// Says which clients are inactive. An account with only such clients counts as idle.
+    /// Registers a rule that marks clients as inactive. An account with only inactive clients counts as idle.
     pub fn inactive_clients(&mut self, is_inactive: fn(&Resource) -> bool) {
         self.inactive.push(is_inactive);
     }
@@ -328,7 +328,7 @@ pub struct Features {
 }
 
 impl Features {
-    /// Indexes a list. The first of two that answer the same wins.
+    /// Registers these features. If two features handle the same request, the first one wins.
     pub fn new(all: Vec<Box<dyn Feature>>) -> Self {
         let mut hooks = Hooks::default();
         all.iter().for_each(|feature| feature.register(&mut hooks));
@@ -439,18 +439,18 @@ impl Features {
         first_decision(self.hooks.host_filters.iter().map(|hook| hook(cx, stanza)))
     }
 
-    /// Takes a stanza past a filter.
+    /// Runs the filters of one kind on a stanza.
     pub fn filter(&self, filter: Filter, cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         let verdicts = self.hooks.filters[filter as usize].iter().map(|hook| hook(cx, stanza));
         first_decision(verdicts)
     }
 
-    /// Takes a stanza from another server or a component past its filters.
+    /// Runs the filters for a stanza from another server or a component.
     pub fn filter_external(&self, env: &Env<'_>, budgets: &mut Budgets, stanza: &mut Stanza) -> Verdict {
         first_decision(self.hooks.external_filters.iter().map(|hook| hook(env, budgets, stanza)))
     }
 
-    /// Tells of an event.
+    /// Runs the hooks for an event.
     pub fn tell(&self, cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         self.hooks.events[event.moment() as usize].iter().for_each(|hook| hook(cx, event));
     }

@@ -12,11 +12,11 @@ use crate::room::config::Config;
 use crate::room::occupants::Occupant;
 use crate::stanza::{Facts, IqType, Stanza};
 
-/// The access of a feature to a room.
+/// The context of a hook at a room.
 pub struct RoomCx<'a, 'e> {
     /// The room.
     pub room: &'a mut Room,
-    /// Time, chance, settings.
+    /// The time, random bits and settings.
     pub env: &'a Env<'e>,
     /// Changes and effects.
     pub out: &'a mut Out<Room>,
@@ -70,7 +70,7 @@ pub enum RoomEvent<'a> {
     AccountRemoved(&'a BareJid),
     /// The room ends. Its state is cleared after this event.
     Destroying,
-    /// A time has come that a state has named ([`super::State::next_timer`]), or another one.
+    /// A timer has fired. It may belong to another feature, so the hook must check its own [`super::State::next_timer`].
     Timer,
 }
 
@@ -143,7 +143,7 @@ impl Hooks {
         self.room.requests.push(((AddressKind::Room, kind, ns, name), Box::new(answer)));
     }
 
-    /// Looks at each stanza there, and may change, drop or refuse it.
+    /// Registers a filter, which may change, drop or refuse each stanza.
     pub fn room_filter<F>(&mut self, filter: RoomFilter, hook: F)
     where
         F: Fn(&mut RoomCx<'_, '_>, &mut Stanza) -> Verdict + Send + Sync + 'static,
@@ -207,7 +207,7 @@ impl Features {
         Some(answer(cx, iq))
     }
 
-    /// Takes a stanza past a filter of a room.
+    /// Runs the filters of one kind on a stanza at a room.
     pub fn room_filter(&self, filter: RoomFilter, cx: &mut RoomCx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         let verdicts = self.hooks.room.filters[filter as usize].iter().map(|hook| hook(cx, stanza));
         first_decision(verdicts)

@@ -24,7 +24,7 @@ pub trait State:
     /// The name of the state, on links and in the store. It never changes.
     const NAME: &'static str;
 
-    /// The only code that changes it.
+    /// Applies a change. No other code changes the state.
     fn apply(&mut self, change: Self::Change);
 
     /// The time of the next [`HookPoint::Timer`](super::HookPoint::Timer), or of the same event of a room. An
@@ -33,21 +33,22 @@ pub trait State:
         None
     }
 
-    /// Builds it from fields that the feature writes to [`collection::FEATURES`](crate::store::collection::FEATURES) by itself,
-    /// so that a change of a large state writes little. Such a field is named [`State::NAME`], a line feed and the name here.
+    /// Builds the state from fields that the feature itself writes to
+    /// [`collection::FEATURES`](crate::store::collection::FEATURES). With such fields, a change of a large state writes
+    /// little. The stored name is [`State::NAME`], a line feed and the name given here.
     fn from_fields(_fields: &[(&str, &str)]) -> Self {
         Self::default()
     }
 }
 
-/// All state that features have of one account or client.
+/// The states of all features for one account, client or room.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct States(Vec<Entry>);
 
 #[derive(Clone, Debug, PartialEq)]
 enum Entry {
     Known(Box<dyn AnyState>),
-    /// Of a feature that this version does not have: name and JSON.
+    /// The name and JSON of a state that this version does not know.
     Unknown(Box<str>, Box<str>),
 }
 
@@ -62,7 +63,7 @@ pub struct FeatureChange {
 enum StateUpdate {
     /// [`State::Change`] as JSON.
     Change(Box<str>),
-    /// The whole state as JSON; `None`: as it was at the beginning.
+    /// The whole state as JSON; `None`: the default state.
     Replace(Option<Box<str>>),
 }
 
@@ -80,7 +81,7 @@ impl FeatureChange {
 }
 
 impl<'de> Deserialize<'de> for FeatureChange {
-    /// Fails if this version does not know the change: then it needs the state as a whole.
+    /// Fails if this version does not know the change. The replica then needs a snapshot.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         struct RawChange {
@@ -107,7 +108,7 @@ impl States {
         })
     }
 
-    /// The first time that one of them names.
+    /// The earliest timer of all states.
     pub(crate) fn next_timer(&self) -> Option<Timestamp> {
         let known = self.0.iter().filter_map(|entry| match entry {
             Entry::Known(state) => state.next_timer(),
@@ -116,7 +117,7 @@ impl States {
         known.min()
     }
 
-    /// Whether anything differs after a change.
+    /// Whether applying this change would modify the state.
     pub(crate) fn would_change(&self, change: &FeatureChange) -> bool {
         let before = Self(self.0.iter().filter(|entry| *entry.name() == *change.name).cloned().collect());
         let mut changed = before.clone();
@@ -124,7 +125,7 @@ impl States {
         changed != before
     }
 
-    /// Applies a change. State that is as it was at the beginning is not kept.
+    /// Applies a change. A state that equals its default is removed.
     pub(crate) fn apply(&mut self, FeatureChange { name, what }: FeatureChange) {
         let place = self.0.iter().position(|entry| *entry.name() == *name);
         let old = place.map(|place| self.0.remove(place));
@@ -137,7 +138,7 @@ impl States {
         }
     }
 
-    /// The state of this name as it is stored; `None` if it is as it was at the beginning.
+    /// The JSON of the state with this name; `None` for the default state.
     pub(crate) fn json(&self, name: &str) -> Option<String> {
         Some(self.0.iter().find(|entry| entry.name() == name)?.json())
     }
@@ -147,7 +148,7 @@ impl States {
         self.0.iter().map(|entry| (entry.name(), entry.json()))
     }
 
-    /// The state of this name as it is stored once a change is applied.
+    /// The JSON that the state would have after this change.
     pub(crate) fn json_after(&self, change: &FeatureChange) -> Option<String> {
         let mut changed = self.clone();
         changed.apply(change.clone());
@@ -162,7 +163,7 @@ impl States {
         Self::collect(&fields.iter().filter_map(text).collect::<Vec<_>>())
     }
 
-    /// From names and JSON. Fields of one state are put together; those of an unknown state are kept as they are.
+    /// Builds states from names and JSON. The fields of a known state are merged; those of an unknown state stay unchanged.
     fn collect(all: &[(Box<str>, Box<str>)]) -> Self {
         let mut entries = vec![];
         let mut parts: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
@@ -185,7 +186,7 @@ impl Entry {
         known.map_or_else(|| Self::Unknown(name.into(), json.into()), Self::Known)
     }
 
-    /// The change was read when it came, so it is known.
+    /// Applies a change, which was validated when it was decoded. `None`: the result is the default state.
     fn changed(old: Option<Self>, name: &str, change: &str) -> Option<Self> {
         let old = old.or_else(|| Some(Self::Known((kind(name)?.default)())))?;
         match old {
@@ -230,7 +231,7 @@ trait AnyState: Debug + Send + Sync {
     fn name(&self) -> &'static str;
     fn as_any(&self) -> &dyn Any;
     fn to_json(&self) -> String;
-    /// Whether the change is known.
+    /// Applies a change. Returns `false` if it cannot be decoded.
     fn apply_json(&mut self, change: &str) -> bool;
     fn is_default(&self) -> bool;
     fn boxed(&self) -> Box<dyn AnyState>;
@@ -287,7 +288,7 @@ impl PartialEq for Box<dyn AnyState> {
 /// [`State::from_fields`] of any feature.
 type FromFields = fn(&[(&str, &str)]) -> Box<dyn AnyState>;
 
-/// How to make the state of a feature.
+/// The constructors of a state type.
 #[derive(Clone, Copy)]
 pub(crate) struct StateKind {
     name: &'static str,

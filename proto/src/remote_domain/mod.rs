@@ -17,9 +17,9 @@ use crate::session::{Order, SessionRequest, Unreachable};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::stream::error::{StreamCondition, StreamError};
 
-/// In place of a socket: a connection is being made.
+/// A placeholder for the socket while a connection is being made.
 const NO_SOCKET: SocketId = SocketId { node: 0, number: 0 };
-/// After a failure no other attempt is made for so long.
+/// The backoff after a failed connection attempt.
 const PAUSE_MILLIS: u64 = 10_000;
 /// A stanza older than this is refused when its connection is lost, because the stanza may be the cause.
 const TRIED_MILLIS_MAX: u64 = 60_000;
@@ -145,7 +145,8 @@ impl Protocol for Direction {
     fn give_up(domain: &mut RemoteDomain, sid: u64, env: &Env<'_>, out: &mut Output<Self>) {
         let connection = domain.connection(sid);
         let from = connection.and_then(|connection| connection.state.sender()).unwrap_or_default();
-        // If no time limit has passed, the queue is full. Rooms must not take this for a server that is gone.
+        // If no timeout has passed, the queue is full. The error differs, so that rooms do not treat the server as
+        // unreachable.
         let queue =
             connection.map(|it| &it.queue).filter(|it| it.detached.is_none_or(|it| it.until > env.now));
         let oldest = queue.and_then(|it| it.queue.front());
@@ -204,7 +205,7 @@ impl RemoteDomain {
         env: &Env<'_>,
         out: &mut Output<Direction>,
     ) -> Result<u64, StanzaError> {
-        // The socket has asked before, and the answer was lost with a node.
+        // The socket repeats its request if the answer was lost in a failover.
         if let Some(known) = self.connections.iter().find(|connection| connection.socket == socket) {
             return Ok(known.sid);
         }

@@ -33,7 +33,8 @@ pub enum PasswordError {
 /// same. SASLprep only knows Unicode 3.2. Passwords that it refuses, for example with emoji, are prepared as
 /// OpaqueString (RFC 8265 §4.2).
 ///
-/// # Errors The password contains prohibited characters, or is empty after the preparation.
+/// # Errors
+/// The password contains prohibited characters, or is empty after the preparation.
 pub fn prepare(password: &str) -> Result<String, PasswordError> {
     let prepared = match stringprep::saslprep(password) {
         Ok(prepared) => prepared,
@@ -139,7 +140,8 @@ impl Credentials {
     /// Derives the keys of a password, which is slow on purpose. The salts come from `random`, which must come from a
     /// cryptographic generator.
     ///
-    /// # Errors The password contains prohibited characters or is empty.
+    /// # Errors
+    /// The password contains prohibited characters or is empty.
     pub fn derive(password: &str, random: [u8; 32], iterations: u32) -> Result<Self, PasswordError> {
         let password = prepare(password)?;
         let (first, second) = random.split_at(16);

@@ -24,7 +24,7 @@ pub struct SaslContext {
     pub binding_offered: bool,
     /// The mechanisms and channel bindings that were offered, as XEP-0474 §5.1 writes them. SCRAM proves this list to the client.
     pub offer: String,
-    /// The name of the client, if it says an id: see [`super::tokens::client_name`].
+    /// The name of the client, if it has sent an id: see [`super::tokens::client_name`].
     pub client: Option<String>,
     /// Fresh and unpredictable, printable ASCII: the server's part of a nonce, and the name of an anonymous user.
     pub nonce: String,
@@ -230,8 +230,8 @@ impl Exchange {
         self.or_failure(step)
     }
 
-    /// The keys that the account lacks and the client has to derive. Only a client that has proved to know the password
-    /// may do so: who has only a token must not be able to set keys.
+    /// The keys that the account lacks and the client has to derive. This requires a login with the password: a client with
+    /// only a token must not set keys.
     pub fn take_upgrade(&mut self) -> Option<Upgrade> {
         self.upgrade
             .take()

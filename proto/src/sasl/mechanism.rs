@@ -25,7 +25,7 @@ pub enum Mechanism {
 }
 
 impl Mechanism {
-    /// All of them, strongest first.
+    /// All mechanisms without tokens, strongest first.
     pub const ALL: [Self; 9] = [
         Self::External,
         Self::Scram { hash: Hash::Sha512, bound: true },

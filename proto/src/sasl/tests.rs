@@ -139,7 +139,7 @@ fn a_right_password_is_right_with_every_hash_and_binding() {
 }
 
 #[test]
-fn a_connection_between_us_is_noticed() {
+fn a_man_in_the_middle_is_detected() {
     let other = log_in(Hash::Sha256, "p=tls-exporter", &[9; 32], "juliet", "r0m30", juliet(), with_tls(&[]));
     assert_eq!(failure(&other), Failure::NotAuthorized);
     let downgraded = log_in(Hash::Sha256, "y", &[], "juliet", "r0m30", juliet(), with_tls(&[]));
@@ -267,7 +267,7 @@ fn a_plain_password_is_derived_and_compared() {
 }
 
 #[test]
-fn a_certificate_says_who_it_is() {
+fn a_certificate_identifies_the_account() {
     let start =
         |authzid: &str, at: SaslContext| Exchange::start(Mechanism::External, Some(authzid.as_bytes()), at);
     let (mut exchange, step) = start("", with_tls(&["juliet@capulet.lit", "juliet@other.lit"]));
@@ -283,14 +283,14 @@ fn a_certificate_says_who_it_is() {
 }
 
 #[test]
-fn a_store_that_is_away_fails_for_now() {
+fn an_unavailable_store_causes_a_temporary_failure() {
     let (mut exchange, _) = Exchange::start(Mechanism::Plain, Some(b"\0juliet\0r0m30"), at("s"));
     let step = exchange.found(Err(StoreError::Away("gone".into())));
     assert_eq!(failure(&step), Failure::TemporaryAuthFailure);
 }
 
 #[test]
-fn a_client_that_waits_is_asked() {
+fn a_client_without_an_initial_response_is_challenged() {
     let (mut exchange, step) = Exchange::start(Mechanism::Plain, None, at("s"));
     assert!(matches!(step, Step::Challenge(data) if data.is_empty()));
     assert!(matches!(exchange.respond(b"\0juliet\0r0m30"), Step::Lookup(_)));
@@ -311,7 +311,7 @@ fn stored_credentials_are_text_and_hold_no_password() {
 }
 
 #[test]
-fn only_who_knows_the_password_learns_that_the_account_is_disabled() {
+fn only_the_correct_password_reveals_a_disabled_account() {
     let disabled = juliet().map(|found| Credentials { disabled: true, ..found });
     for (password, why) in [("r0m30", Failure::AccountDisabled), ("paris", Failure::NotAuthorized)] {
         let step = log_in(Hash::Sha256, "n", &[], "juliet", password, disabled.clone(), at("s"));

@@ -62,7 +62,7 @@ pub struct TokenOwner {
 pub struct TokenRequest {
     /// A new token for this mechanism.
     pub request: Option<Mechanism>,
-    /// The end of the used token.
+    /// Whether to invalidate the used token.
     pub invalidate: bool,
     /// The name of the program.
     pub software: Option<String>,

@@ -43,7 +43,7 @@ impl Stream {
         std::mem::replace(&mut self.batching, Batching::AllButMessages) == Batching::All
     }
 
-    /// Whether a step that has parsed so many bytes must end.
+    /// Whether a step must end after it has parsed this number of bytes.
     pub(super) fn is_batch_full(&self, bytes: usize, out: &Output<'_>) -> bool {
         let is_full = match self.batching {
             Batching::Nothing => false,

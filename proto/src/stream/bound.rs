@@ -12,7 +12,7 @@ use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use crate::xml::{Build, el};
 
 impl Stream {
-    /// A client without a resource sent a stanza: it may only bind one.
+    /// Handles a stanza before resource binding. Only a bind request is allowed.
     pub(super) fn unbound(&mut self, stanza: Stanza, out: &mut Output<'_>) -> Result<State, StreamError> {
         let (Peer::LoggedIn(who), true) = (&self.peer, is_bind(&stanza)) else {
             return Err(StreamCondition::NotAuthorized.into());
@@ -38,7 +38,7 @@ impl Stream {
         }
     }
 
-    /// The resource is bound: tells the client its address.
+    /// Answers the bind request with the client's address.
     pub(super) fn bound(&mut self, iq: &Stanza, jid: FullJid, out: &mut Output<'_>) -> State {
         let name = el("jid", ns::BIND).text_of(jid.as_str());
         let mut answer = iq.result(Some(&el("bind", ns::BIND).child(name)));
@@ -56,7 +56,7 @@ impl Stream {
         is_answer
     }
 
-    /// A bound client sent a stanza.
+    /// Handles a stanza of a bound client.
     pub(super) fn stanza(
         &mut self,
         jid: FullJid,
@@ -82,7 +82,7 @@ impl Stream {
         Ok(State::Open(jid))
     }
 
-    /// Nothing came for a while: asks the client whether it is there, and gives it up if it was asked before.
+    /// Handles the idle timeout: pings the client, or ends the stream if the previous ping got no answer.
     pub(super) fn idle(
         &mut self,
         state: State,
@@ -142,7 +142,7 @@ fn own_domain(env: &Env<'_>) -> Option<Jid> {
     env.options.domains.first().and_then(|domain| Jid::stored(&domain.name).ok())
 }
 
-/// Whether it asks for a resource.
+/// Whether the stanza is a bind request.
 pub(super) fn is_bind(stanza: &Stanza) -> bool {
     asks(stanza, "bind", ns::BIND)
 }
@@ -157,13 +157,13 @@ fn asks(stanza: &Stanza, name: &str, ns: &str) -> bool {
     stanza.kind == Kind::Iq(IqType::Set) && is_that
 }
 
-/// The resource that a client wishes, if any. Profanity sends `<required/>` beside it, which says nothing.
+/// The requested resource, if any. Profanity also sends `<required/>`, which is ignored.
 fn resource(stanza: &Stanza, account: &BareJid) -> Result<Option<String>, StanzaError> {
     let bind = stanza.child("bind", ns::BIND).ok_or(Condition::BadRequest)?;
     let wish = bind.children().find(|child| child.is("resource", ns::BIND)).map(minidom::Element::text);
     match wish.filter(|wish| !wish.is_empty()) {
         None => Ok(None),
-        // Prepared here, so that nothing invalid is ever looked up (RFC 6120 §7.7.2.1).
+        // The resource is normalised here, so that an invalid one never reaches the session (RFC 6120 §7.7.2.1).
         Some(wish) => match account.with_resource_str(&wish) {
             Ok(jid) => Ok(Some(jid.resource().as_str().to_owned())),
             Err(error) => Err(StanzaError { condition: Condition::BadRequest, ..error.into() }),

@@ -18,9 +18,9 @@ use crate::session::SessionRequest;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::xml::reader::Header;
 
-/// How stanzas begin that come before the header.
+/// The prefixes of stanzas that can arrive before the header.
 const EARLY: [&[u8]; 3] = [b"<message", b"<presence", b"<iq"];
-/// How a header begins.
+/// The prefixes of a header.
 const HEADERS: [&[u8]; 2] = [b"<?xml", b"<stream:stream"];
 
 impl Stream {
@@ -39,7 +39,7 @@ impl Stream {
         Ok(State::Proving(domain))
     }
 
-    /// The component shows that it knows the secret: the hash of the stream's id and the secret (§3).
+    /// Checks the handshake: the hash of the stream's id and the secret (§3).
     pub(super) fn prove(
         &mut self,
         domain: BareJid,
@@ -61,7 +61,7 @@ impl Stream {
         Ok(State::Joining)
     }
 
-    /// The machine of the domain has taken the connection.
+    /// The machine of the domain has accepted the connection.
     pub(super) fn joined(&mut self, how: Resumption, env: &Env<'_>, out: &mut Output<'_>) -> State {
         match self.profile {
             Profile::Component => out.write(|_, bytes| bytes.extend_from_slice(b"<handshake/>")),
@@ -75,7 +75,7 @@ impl Stream {
         State::Open(how.jid)
     }
 
-    /// A stanza from an address at a remote domain.
+    /// Handles a stanza from another server or a component.
     pub(super) fn remote_stanza(
         &mut self,
         jid: FullJid,
@@ -89,7 +89,7 @@ impl Stream {
         }
         stanza.from.get_or_insert_with(|| jid.to_domain().into());
         if self.take_ping_reply(&stanza, out) || self.take_ping_answer(&stanza) {
-            // The other side is there.
+            // The answer to a ping is not routed.
         } else if stanza.to.is_none() {
             self.answer(stanza.error(Condition::BadRequest.text("This stanza has no `to`.")), &jid, out);
         } else {
@@ -99,10 +99,10 @@ impl Stream {
     }
 }
 
-/// Stanzas that a component sends before its header or its proof. biboumi keeps stanzas while it has no connection, and
-/// writes them first on the next one. They wait in `pending`, and are handled after the proof.
+/// Stanzas that a component sends before its header or its handshake. biboumi buffers stanzas while it is disconnected, and
+/// writes them first on the next connection. They wait in `pending` until after the handshake.
 impl Stream {
-    /// Whether `pending` holds it.
+    /// Whether `pending` must wait for the handshake of a component.
     pub(super) fn holds_early(&self) -> bool {
         self.profile == Profile::Component && matches!(self.state, State::Opening | State::Proving(_))
     }
@@ -123,7 +123,7 @@ impl Stream {
         }
     }
 
-    /// Keeps a stanza that comes before the proof.
+    /// Buffers a stanza that arrives before the handshake.
     pub(super) fn buffer_before_handshake(
         &mut self,
         domain: BareJid,
@@ -138,7 +138,7 @@ impl Stream {
     }
 }
 
-/// The machine of the domain has not taken the connection.
+/// The stream error after the machine of the domain has refused the connection.
 pub(super) fn refused(error: StanzaError) -> StreamError {
     let text = error.text.unwrap_or_else(|| error.condition.usual_text().to_owned());
     StreamError::because(StreamCondition::ResourceConstraint, text)

@@ -5,7 +5,7 @@ pub use muster_xml::stream::{StreamCondition, StreamError};
 /// How a stream ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CloseReason {
-    /// The client closed it in order (RFC 6120 §4.4).
+    /// The stream was closed cleanly (RFC 6120 §4.4).
     Closed,
     /// The connection broke.
     Lost,
@@ -14,7 +14,7 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
-    /// Whether a managed client may resume. Not if it closed the stream, or broke the rules (XEP-0198 §7).
+    /// Whether a managed client may resume its session. It may not after a clean close or a protocol violation (XEP-0198 §7).
     pub fn is_resumable(&self) -> bool {
         match self {
             Self::Closed => false,

@@ -39,7 +39,8 @@ impl Stream {
         let has_keys = |mechanism: &Mechanism| match (mechanism, &self.peer) {
             (Mechanism::Scram { hash, .. }, _) if !domain.provider.scram.contains(hash) => false,
             (Mechanism::Scram { hash, .. }, Peer::Named(named)) => named.hashes.contains(hash),
-            // Older passwords lack these keys. So the client must have said whose it is (XEP-0388 §2.1).
+            // Older passwords lack these keys. So the mechanism is offered only if the header names the account (XEP-0388
+            // §2.1).
             (Mechanism::Scram { hash: Hash::Sha512, .. }, _) => false,
             _ => true,
         };

@@ -1,5 +1,5 @@
-//! How the elements of a stream travel: in one XML document (RFC 6120 §4), each in a WebSocket message (RFC 7395), or
-//! one after another for a BOSH session (XEP-0206).
+//! The framing of a stream: one XML document (RFC 6120 §4), one WebSocket message for each element (RFC 7395), or a sequence
+//! of elements for a BOSH session (XEP-0206).
 
 use minidom::Element;
 
@@ -41,7 +41,7 @@ impl Framing {
         });
     }
 
-    /// Writes what `write` writes: one element, which declares its namespace.
+    /// Frames the output of `write`: one element, which declares its namespace.
     pub(super) fn enclose(self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
         match self {
             Self::Document => write(out),
@@ -53,7 +53,7 @@ impl Framing {
         }
     }
 
-    /// Writes an element of the namespace of streams: `features` or `error`. Its children are what `write` writes.
+    /// Writes `<stream:features/>` or `<stream:error/>`. `write` writes the children.
     pub(super) fn stream_element(self, name: &str, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
         self.enclose(out, |out| {
             out.extend_from_slice(b"<stream:");
@@ -69,7 +69,7 @@ impl Framing {
         });
     }
 
-    /// Opens our stream, whose stanzas are in the namespace `content`. `attributes` are those of the header that all framings have.
+    /// Writes the server's header. `content` is the namespace of stanzas, and `attributes` are common to all framings.
     pub(super) fn open(self, content: &str, attributes: &[(&str, &str)], out: &mut Vec<u8>) {
         self.enclose(out, |out| {
             match self {
@@ -90,7 +90,7 @@ impl Framing {
         });
     }
 
-    /// Closes our stream, and the WebSocket with it (RFC 7395 §3.6).
+    /// Closes the stream, and its WebSocket if it has one (RFC 7395 §3.6).
     pub(super) fn close(self, out: &mut Vec<u8>) {
         match self {
             Self::Document => out.extend_from_slice(b"</stream:stream>"),
@@ -114,7 +114,7 @@ impl<'a> Output<'a> {
         Self { framing, effects }
     }
 
-    /// Asks the world for something.
+    /// Appends an effect.
     pub(super) fn push(&mut self, effect: Effect) {
         self.effects.push(effect);
     }

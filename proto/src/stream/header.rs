@@ -12,13 +12,13 @@ use crate::store::StoreError;
 use crate::xml::reader::Header;
 use crate::xml::writer;
 
-/// The language of our own texts.
+/// The language of the server's texts.
 const LANG: &str = "en";
 /// The maximum length of the language of a stream, in bytes. Each stanza gets a copy.
 const LANG_BYTES_MAX: usize = 64;
 
 impl Stream {
-    /// The client opened the stream: answers with ours and what may be negotiated now.
+    /// Checks the peer's header, and answers with a header and the stream features.
     pub(super) fn opened(
         &mut self,
         state: State,
@@ -65,7 +65,7 @@ impl Stream {
         Ok(self.offers(next, env, out))
     }
 
-    /// The store has said what the account has that the client named in its header.
+    /// Continues after the lookup of the account that the client named in its header.
     pub(super) fn recognized(
         &mut self,
         account: BareJid,
@@ -83,19 +83,19 @@ impl Stream {
         self.offers(State::LogIn, env, out)
     }
 
-    /// Tells the client what may be negotiated now.
+    /// Writes the stream features for this state.
     pub(super) fn offers(&self, state: State, env: &Env<'_>, out: &mut Output<'_>) -> State {
         write_features(&self.features(&state, env), out);
         state
     }
 
-    /// Writes our header.
+    /// Writes the server's header.
     pub(super) fn greet(&mut self, to: Option<&BareJid>, env: &Env<'_>, out: &mut Output<'_>) {
         let id = self.nonces.draw(env);
         let number = u128::from_str_radix(&id, 16).expect("32 hexadecimal digits are 128 bits");
         self.id = number.to_be_bytes();
         let first = env.options.domains.first().map(|domain| domain.name.as_str());
-        // Of the client's language we say only what we speak ourselves (RFC 6120 §4.7.4).
+        // The header repeats the client's language only if the server has texts in it (RFC 6120 §4.7.4).
         let lang =
             self.lang.as_deref().filter(|lang| *lang == LANG || lang.starts_with("en-")).unwrap_or(LANG);
         let attributes = [
@@ -161,7 +161,7 @@ fn domain(header: &Header, env: &Env<'_>) -> Result<String, StreamError> {
     Ok(domain.name.clone())
 }
 
-/// RFC 6120 §4.7.5: no version is 0.9, which has neither SASL nor bind; a higher one is answered with ours.
+/// RFC 6120 §4.7.5: a missing version means 0.9, which has neither SASL nor binding. A higher version is answered with 1.0.
 fn check_version(version: Option<&str>) -> Result<(), StreamError> {
     let (major, minor) = version.and_then(|version| version.split_once('.')).unwrap_or(("0", "9"));
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());

@@ -22,17 +22,17 @@ use crate::xml::{self, Build, el, writer};
 pub(super) struct InlineRequests {
     /// The client's own stable id (XEP-0388 §2.3).
     agent: Option<String>,
-    /// To derive the keys that its account lacks (XEP-0480).
+    /// The client offers to derive the keys that its account lacks (XEP-0480).
     pub(super) upgrade: bool,
-    /// To get a token, or to end it (XEP-0484).
+    /// The request to issue or invalidate a token (XEP-0484).
     token: TokenRequest,
-    /// The token that it gets, once that is stored.
+    /// The new token. The client gets it after it is stored.
     given: Option<Element>,
-    /// The client ends its token.
+    /// The client invalidates its token.
     invalidates: bool,
-    /// To go on with the session of this id, after so many stanzas.
+    /// The id of the session to resume, and the number of stanzas that the client has handled.
     resume: Option<(String, u32)>,
-    /// To get a resource.
+    /// The request to bind a resource.
     bind: Option<Element>,
     /// The answers for `<success/>`.
     answers: Vec<Element>,
@@ -79,7 +79,7 @@ impl InlineRequests {
 }
 
 impl Stream {
-    /// The client has proved who it is. There is no new stream: more may be said on this one now.
+    /// Handles the inline requests after a successful authentication. SASL2 does not restart the stream.
     pub(super) fn logged_in(
         &mut self,
         mut requests: Box<InlineRequests>,
@@ -109,7 +109,7 @@ impl Stream {
         self.fulfil(requests, env, out)
     }
 
-    /// The tokens of the client are stored, or not. Then it gets none.
+    /// Continues after the tokens were written. If the write has failed, the client gets no new token.
     pub(super) fn saved(
         &mut self,
         mut requests: Box<InlineRequests>,
@@ -158,7 +158,7 @@ impl Stream {
         State::Entering(requests)
     }
 
-    /// The account's session has answered.
+    /// Handles the session's answer to an inline bind or resumption.
     pub(super) fn entered(
         &mut self,
         mut requests: Box<InlineRequests>,
@@ -187,7 +187,7 @@ impl Stream {
         }
     }
 
-    /// XEP-0198 §9.2: no features follow.
+    /// Completes a login that resumed a session. No stream features follow (XEP-0198 §9.2).
     fn goes_on(&mut self, mut requests: Box<InlineRequests>, how: Resumption, out: &mut Output<'_>) -> State {
         self.shown = None;
         let (previd, _) = requests.resume.take().unwrap_or_default();
@@ -207,7 +207,7 @@ impl Stream {
     ) -> State {
         self.shown = None;
         let answer = answer.unwrap_or_else(|| {
-            // An owner of the version before has bound the resource and done nothing else.
+            // An owner with the previous version binds the resource and ignores the other requests.
             let manages = requests.bind.as_ref().is_some_and(|bind| bind.has_child("enable", ns::SM));
             let failed = manages.then(|| failed(None, Condition::InternalServerError));
             el("bound", ns::BIND2).children_of(failed)
@@ -220,7 +220,7 @@ impl Stream {
         self.offers(State::Open(jid), env, out)
     }
 
-    /// The name of a resource (XEP-0386 §3.2.1): the same each time for the same client, which is known by its id.
+    /// The name of a resource (XEP-0386 §3.2.1). A client with a stable id always gets the same name.
     fn resource(&mut self, account: &BareJid, bind: &Element, agent: Option<&str>, env: &Env<'_>) -> String {
         let client = agent.map_or_else(|| self.nonces.draw(env), client_name);
         let id = resource_of(account.as_str(), &client, &env.options.sasl_secret);
@@ -231,7 +231,7 @@ impl Stream {
     }
 }
 
-/// The client is logged in as this address.
+/// Writes `<success/>` with this address and the answers to the inline requests.
 fn succeed(address: &str, answers: Vec<Element>, out: &mut Output<'_>) {
     let (mut before, mut after) = (vec![], vec![]);
     for answer in answers {

@@ -38,14 +38,14 @@ impl LoginState {
         self.exchange.take_upgrade().filter(|_| wants)
     }
 
-    /// The namespace of all that belongs to it.
+    /// The namespace of this login's elements.
     fn ns(&self) -> &'static str {
         if self.requests.is_some() { ns::SASL2 } else { ns::SASL }
     }
 }
 
 impl Stream {
-    /// The client sent an element of SASL.
+    /// Handles an element of SASL or SASL2.
     pub(super) fn sasl(
         &mut self,
         state: State,
@@ -138,7 +138,7 @@ impl Stream {
         Mechanism::token(name).filter(|chosen| offered.contains(chosen)).ok_or(Failure::InvalidMechanism)
     }
 
-    /// The world has answered what an exchange asked for.
+    /// Passes the result of a lookup or a password check to the exchange.
     pub(super) fn answered(
         &mut self,
         mut log_in: Box<LoginState>,
@@ -156,7 +156,7 @@ impl Stream {
         self.proceed(log_in, step, env, out)
     }
 
-    /// Does what an exchange asks for.
+    /// Performs the next step of an exchange.
     pub(super) fn proceed(
         &mut self,
         mut log_in: Box<LoginState>,
@@ -228,7 +228,7 @@ impl Stream {
         }
     }
 
-    /// Says why a login failed; the client may try again a few times (RFC 6120 §6.4.5).
+    /// Reports a failed login. The client may try again a few times (RFC 6120 §6.4.5).
     pub(super) fn refuse(
         &mut self,
         ns: &'static str,

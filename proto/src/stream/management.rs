@@ -18,18 +18,18 @@ use crate::stanza::{Condition, Stanza};
 use crate::xml::reader::Reader;
 use crate::xml::{Build, el};
 
-/// The client is asked for an acknowledgement after so many stanzas.
+/// The number of stanzas after which an acknowledgement is requested.
 const ASK_EVERY: u32 = 8;
 const ASK: &[u8] = b"<r xmlns='urn:xmpp:sm:3'/>";
 
-/// The state of a numbered stanza.
+/// The result of writing a numbered stanza.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
     /// The stanza was written now.
     Now,
     /// The stanza was written before.
     Before,
-    /// Something before it is missing.
+    /// The stanza was not written, because an earlier stanza is missing.
     NotYet,
     /// The stanza exceeds a limit of the other side and counts as written. The caller passes this error to the session, like
     /// [`Effect::Stanza`].
@@ -39,15 +39,15 @@ pub enum WriteOutcome {
 /// The counters of a managed stream, modulo 2^32.
 #[derive(Debug, Default)]
 pub(super) struct SmCounters {
-    /// Of the last stanza that came.
+    /// The number of the last received stanza.
     heard: u32,
-    /// Of the last stanza that was written.
+    /// The number of the last written stanza.
     pub(super) wrote: u32,
-    /// So many were written since the client was last asked.
+    /// Stanzas written since the last request for an acknowledgement.
     unasked: u32,
     /// The number that the client acknowledged last. An acknowledgement that repeats it costs the session nothing.
     pub(super) acked: u32,
-    /// The number of handled stanzas that the client was last informed of.
+    /// The highest number that this server has acknowledged.
     told: u32,
     /// The other side does not support stream management. Written stanzas count as acknowledged, and only the session
     /// counts.
@@ -58,7 +58,7 @@ pub(super) struct SmCounters {
     egress: Option<Box<Egress>>,
     /// The difference between the numbers of the session and the count of the other side.
     base: u32,
-    /// The number of its last stanza before those that it counts. Only another server does not count all.
+    /// The number of the last stanza that was received before the peer began to count. Only other servers begin late.
     heard_base: u32,
 }
 
@@ -72,13 +72,13 @@ enum AckElement {
 }
 
 impl SmCounters {
-    /// The numbers of a connection that resumes a session.
+    /// The counters of a connection that resumes a session.
     fn resumed(how: &Resumption) -> Self {
         let Resumption { heard, sent, .. } = *how;
         Self { heard, wrote: sent, acked: sent, told: heard, ..Self::default() }
     }
 
-    /// Those of a connection that serves a remote domain. Its other side counts from here on, if it counts at all.
+    /// The counters of a new connection of an external domain. A peer that acknowledges stanzas starts counting here.
     pub(super) fn joined(how: &Resumption, is_acknowledged: bool, egress: Egress) -> Self {
         let egress = Some(Box::new(egress));
         Self {
@@ -90,8 +90,8 @@ impl SmCounters {
         }
     }
 
-    /// The number for the client when its session reports handled stanzas. It never decreases, although a report of a
-    /// former owner may arrive after one of its successor.
+    /// The number to acknowledge when the session reports `h`. It never decreases, although the report of a former owner can
+    /// arrive late.
     fn tell(&mut self, h: u32) -> u32 {
         if is_ahead(h, self.told) {
             self.told = h;
@@ -105,12 +105,12 @@ impl SmCounters {
         self.heard
     }
 
-    /// Whether the other side says what it has read.
+    /// Whether the peer confirms stanzas, by acknowledgements or by answers to pings.
     fn is_answered(&self) -> bool {
         !self.is_silent || self.pings.as_ref().is_some_and(|pings| pings.are_answered)
     }
 
-    /// Asks what the other side has read.
+    /// Writes a request for an acknowledgement: `<r/>`, or a ping for a component.
     fn write_question(&mut self, bytes: &mut Vec<u8>) {
         self.unasked = 0;
         match &self.pings {
@@ -135,7 +135,7 @@ impl SmCounters {
 }
 
 impl Stream {
-    /// The client sent an element of stream management.
+    /// Handles an element of stream management.
     pub(super) fn manage(
         &mut self,
         state: State,
@@ -177,8 +177,8 @@ impl Stream {
         }
     }
 
-    /// Takes `<r/>` or `<a/>` from the front of what a managed client says, if it stands there in the words that nearly
-    /// all clients use: with every few stanzas comes one, and to read it as XML costs half as much as to read a stanza.
+    /// Consumes `<r/>` or `<a/>` in its usual spelling without the XML parser. These elements are frequent, and parsing one
+    /// costs half as much as a stanza.
     pub(super) fn take_ack_element(&mut self, bytes: &mut &[u8], out: &mut Output<'_>) -> bool {
         let (State::Open(_), Some(numbers)) = (&self.state, &mut self.numbers) else { return false };
         if numbers.is_silent {
@@ -191,7 +191,7 @@ impl Stream {
         true
     }
 
-    /// The session has answered, or time has passed.
+    /// Handles an answer of the session about stream management, or the timeout for an acknowledgement request.
     pub(super) fn managed(
         &mut self,
         state: State,
@@ -213,19 +213,19 @@ impl Stream {
                 self.ask(out);
                 state
             }
-            // Too late.
+            // The input is outdated.
             (state, _) => state,
         }
     }
 
-    /// The session counts from now on, and so does the stream.
+    /// Confirms `<enable/>` and starts counting.
     fn enabled(&mut self, jid: FullJid, id: Option<String>, max: u32, out: &mut Output<'_>) -> State {
         out.element(&enabled(id, max));
         self.numbers = Some(Box::default());
         State::Open(jid)
     }
 
-    /// The client wants to go on with a session that it had before (§5).
+    /// Handles `<resume/>` (§5).
     fn resume(element: &Element, out: &mut Output<'_>) -> State {
         let Some((id, h)) = session(element) else {
             return refuse(State::Unbound, Condition::BadRequest, out);
@@ -241,7 +241,7 @@ impl Stream {
         State::Open(jid)
     }
 
-    /// The same, returning the client's address and the element for the client.
+    /// Restores the counters of a resumed session. Returns the client's address and `<resumed/>`.
     pub(super) fn resumed_as(&mut self, previd: String, how: Resumption) -> (FullJid, Element) {
         self.numbers = Some(Box::new(SmCounters::resumed(&how)));
         (how.jid, el("resumed", ns::SM).with("previd", previd).with("h", how.heard.to_string()))
@@ -299,7 +299,7 @@ impl Stream {
         true
     }
 
-    /// Writes a numbered stanza of the session if it follows the last one, and asks for an acknowledgement now and then.
+    /// Writes a numbered stanza if it is the next one. Requests an acknowledgement after every few stanzas.
     pub fn write_counted(&mut self, number: u32, stanza: &Stanza, bytes: &mut Vec<u8>) -> WriteOutcome {
         let framing = self.framing();
         let Some(numbers) = self.numbers.as_mut() else { return WriteOutcome::NotYet };
@@ -327,7 +327,7 @@ impl Stream {
         wrote
     }
 
-    /// Writes how many of the client's stanzas were handled, by its session's word.
+    /// Writes `<a/>` with the number of stanzas that the session has handled.
     pub fn write_handled(&mut self, h: u32, bytes: &mut Vec<u8>) {
         let framing = self.framing();
         let Some(numbers) = &mut self.numbers else { return };
@@ -335,7 +335,7 @@ impl Stream {
         framing.enclose(bytes, |bytes| drop(write!(bytes, "<a xmlns='{}' h='{h}'/>", ns::SM)));
     }
 
-    /// The other server has requested an acknowledgement. From now on both sides count.
+    /// The other server has enabled stream management. From now on both sides count.
     pub(super) fn acknowledge(&mut self) {
         if let Some(numbers) = &mut self.numbers {
             (numbers.is_silent, numbers.base) = (false, numbers.wrote);
@@ -351,15 +351,15 @@ impl Stream {
         }
     }
 
-    /// The other side does not acknowledge anything after all.
+    /// The peer has refused stream management.
     pub(super) fn stop_counting(&mut self) {
         if let Some(numbers) = &mut self.numbers {
             numbers.is_silent = true;
         }
     }
 
-    /// All that was given to [`Stream::write_counted`] has left. The number of the last, if that is as much as the other side will
-    /// ever say of it, and is news.
+    /// Reports that all output of [`Stream::write_counted`] was flushed. For a peer without acknowledgements, returns the
+    /// number of the last stanza if it is new.
     pub fn has_left(&mut self) -> Option<u32> {
         let numbers = self.numbers.as_mut().filter(|it| !it.is_answered() && it.acked != it.wrote)?;
         numbers.acked = numbers.wrote;
@@ -371,7 +371,7 @@ impl Stream {
         self.numbers.as_ref().map(|numbers| numbers.wrote)
     }
 
-    /// Whether stanzas were written for which no acknowledgement was asked yet; see [`super::Timeout::Ack`].
+    /// Whether stanzas were written since the last request for an acknowledgement; see [`super::Timeout::Ack`].
     pub fn needs_ack_request(&self) -> bool {
         self.numbers.as_ref().is_some_and(|numbers| numbers.unasked > 0)
     }
@@ -442,7 +442,7 @@ fn write_failed(h: Option<u32>, condition: Condition, out: &mut Output<'_>) {
     out.element(&failed(h, condition));
 }
 
-/// Says that something was not done. The client learns how many of its stanzas were handled, if that is known.
+/// Builds `<failed/>`, with the number of the client's handled stanzas if it is known.
 pub(crate) fn failed(h: Option<u32>, condition: Condition) -> Element {
     let failed = el("failed", ns::SM).with_some("h", h.map(|h| h.to_string()));
     failed.child(el(condition.name(), ns::STANZAS))

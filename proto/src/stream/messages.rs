@@ -12,7 +12,7 @@ use crate::ns;
 use crate::xml::reader::Header;
 
 thread_local! {
-    /// Where the text of a frame is put, lent to whichever stream reads one.
+    /// A buffer for the text of a frame. All streams of a thread share it.
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
@@ -21,12 +21,12 @@ thread_local! {
 pub(super) struct MessageState {
     frames: Decoder,
     has_begun: bool,
-    /// Its element has come.
+    /// The element of the message was read completely.
     is_complete: bool,
 }
 
 impl Stream {
-    /// Takes bytes from the front of `bytes` until a piece of a message or a control frame has come.
+    /// Consumes `bytes` until a part of a message or a control frame is decoded.
     pub(super) fn receive_frame(&mut self, bytes: &mut &[u8], env: &Env<'_>, out: &mut Output<'_>) {
         let Some(messages) = &mut self.messages else { return };
         let mut text = SPARE.take();
@@ -38,7 +38,7 @@ impl Stream {
                 out.write(|_, bytes| websocket::write_pong(&ping, bytes));
                 Ok(())
             }
-            // §3.6: the stream is closed with it. A client that is managed may resume it.
+            // §3.6: the stream ends with the WebSocket. A managed client may resume its session.
             Ok(Some(Piece::Close)) => {
                 out.write(|_, bytes| websocket::write_close(bytes));
                 out.push(Effect::Close(CloseReason::Lost));
@@ -53,7 +53,7 @@ impl Stream {
         }
     }
 
-    /// Text of a message has come.
+    /// Parses a part of a message.
     fn receive_text(
         &mut self,
         mut text: &[u8],
@@ -92,7 +92,7 @@ fn bad_format(why: &str) -> StreamError {
     StreamError::because(StreamCondition::BadFormat, why)
 }
 
-/// `<open/>` says what the header of a stream says (§3.4).
+/// Converts `<open/>` to a stream header (§3.4).
 pub(super) fn header(open: &Element) -> Header {
     let attribute = |name: &str| open.attr(name).map(str::to_owned);
     Header {

@@ -50,7 +50,7 @@ pub enum Channel {
     Clear,
     /// No TLS ever, on a loopback listener: login by any mechanism is allowed.
     Plain,
-    /// TLS is active, by STARTTLS or from the first byte (XEP-0368). Its facts are only needed until the login.
+    /// TLS is active, by STARTTLS or from the first byte (XEP-0368). The [`TlsInfo`] is dropped after the login.
     Tls(Option<Box<TlsInfo>>),
 }
 
@@ -61,13 +61,13 @@ impl Channel {
     }
 }
 
-/// The facts of a TLS connection that the login needs.
+/// The properties of a TLS connection that the login needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsInfo {
     /// 32 bytes of keying material, label `EXPORTER-Channel-Binding`, empty context (RFC 9266); only with TLS 1.3, or with
     /// 1.2 and the extended master secret.
     pub exporter: Option<Vec<u8>>,
-    /// The hash of our certificate (RFC 5929 §4).
+    /// The hash of this server's certificate (RFC 5929 §4).
     pub server_end_point: Option<Vec<u8>>,
     /// The accounts that the client's verified certificate names (`id-on-xmppAddr`, RFC 6120 §13.7.1.4).
     pub client_identities: Vec<BareJid>,
@@ -78,13 +78,13 @@ pub struct TlsInfo {
 /// An input of a stream.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// Bytes came from the client.
+    /// Bytes from the peer.
     Bytes(&'a [u8]),
-    /// The connection stands that this side has made: see [`Stream::outgoing`].
+    /// The outgoing connection is established: see [`Stream::outgoing`].
     Connected,
     /// The answer to [`Effect::Verify`], or why there is none.
     Verified(Result<bool, Condition>),
-    /// TLS stands, as [`Effect::StartTls`] asked.
+    /// The answer to [`Effect::StartTls`]: TLS is established.
     Encrypted(TlsInfo),
     /// The answer to [`Effect::Lookup`].
     Credentials(Result<Option<Credentials>, StoreError>),
@@ -101,26 +101,27 @@ pub enum Input<'a> {
     /// The answer to [`SessionRequest::Bind`]: the resource is bound. It includes the results of the requests that came
     /// with it.
     Bound(FullJid, Option<Box<str>>),
-    /// The answer to [`SessionRequest::Bind`]: it is not.
+    /// The answer to [`SessionRequest::Bind`]: the session has refused the request.
     Refused(StanzaError),
     /// The answer to [`Effect::Register`].
     Registered(Result<(), StanzaError>),
     /// The answer to [`Effect::CheckInvitation`].
     Invited(Result<Token, StanzaError>),
-    /// The answer to [`SmEvent::Enable`]: the stream is managed, and can be resumed by this id for so many seconds.
+    /// The answer to [`SmEvent::Enable`]: the stream is managed.
     Enabled {
-        /// The id, if it can be resumed.
+        /// The id for resumption, if the stream can be resumed.
         id: Option<String>,
-        /// The seconds.
+        /// The time limit for resumption, in seconds.
         max: u32,
     },
-    /// The answer to [`SmEvent::Enable`]: it is not.
+    /// The answer to [`SmEvent::Enable`]: the session has refused the request.
     NotEnabled(Condition),
     /// The answer to [`SessionRequest::Resume`]: the session is resumed.
     Resumed(Resumption),
-    /// The answer to [`SessionRequest::Resume`]: it does not. So many of the client's stanzas were handled, if that is known.
+    /// The answer to [`SessionRequest::Resume`]: the resumption has failed. Contains the number of handled stanzas if it is
+    /// known.
     NotResumed(Option<u32>),
-    /// Time passed.
+    /// A timer has fired.
     Timeout(Timeout),
     /// The server ends the stream.
     End(StreamError),
@@ -128,15 +129,15 @@ pub enum Input<'a> {
     PeerClosed,
 }
 
-/// Time that passed. The caller measures it; limits are in [`crate::options::Limits`].
+/// The timers of a stream. The caller runs them, with the durations in [`crate::options::Limits`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timeout {
     /// `login_seconds_max` since the connection was made. Nothing happens if a resource is bound.
     Login,
-    /// `idle_seconds_max` since the last byte came. The first asks the client whether it is there; the second without a
-    /// byte between them ends the stream.
+    /// `idle_seconds_max` since the last received byte. The first timeout pings the client, and a second one in a row ends
+    /// the stream.
     Idle,
-    /// A while since a numbered stanza was written, and [`Stream::needs_ack_request`].
+    /// A short time since a numbered stanza was written, if [`Stream::needs_ack_request`].
     Ack,
 }
 
@@ -145,8 +146,7 @@ pub enum Timeout {
 pub enum Effect {
     /// Write these bytes.
     Write(Vec<u8>),
-    /// Start TLS as the server once everything before is written, drop every clear byte that was read, and say
-    /// [`Input::Encrypted`].
+    /// Flush the output, drop all unencrypted input, start TLS, and answer with [`Input::Encrypted`].
     StartTls,
     /// Look up the credentials of this account, and answer with [`Input::Credentials`].
     Lookup(BareJid),
@@ -157,18 +157,18 @@ pub enum Effect {
         /// The name under which they are stored.
         client: String,
     },
-    /// Store this of the tokens of a client, and say [`Input::TokensSaved`]: see [`crate::sasl::tokens::writes`].
+    /// Store the tokens of a client, and answer with [`Input::TokensSaved`]: see [`crate::sasl::tokens::writes`].
     SaveTokens {
         /// Its account.
         account: BareJid,
         /// The name under which they are stored.
         client: String,
-        /// `None`: it has none any more.
+        /// `None` removes the tokens of the client.
         tokens: Option<ClientTokens>,
     },
     /// Send an order to the session of this account.
     Order(BareJid, crate::session::Order),
-    /// Add keys to what is stored of this account's password, unless that has changed ([`NewKeys::add_to`]), and say
+    /// Add keys to the stored credentials, unless the password has changed ([`NewKeys::add_to`]). Answer with
     /// [`Input::KeysSaved`].
     SaveKeys {
         /// The account.
@@ -176,31 +176,30 @@ pub enum Effect {
         /// The keys.
         keys: NewKeys,
     },
-    /// Run [`Derivation::run`] where slow things run and say [`Input::Derived`].
+    /// Run [`Derivation::run`] on a thread for slow work, and answer with [`Input::Derived`].
     Derive(Derivation),
     /// Ask the provider of the account, and answer with [`Input::PasswordVerified`].
     VerifyPassword(PasswordCheck),
-    /// Ask the server of the claimed domain whether the key is valid, and say [`Input::Verified`].
+    /// Ask the server of the claimed domain whether the key is valid, and answer with [`Input::Verified`].
     Verify(server::DialbackClaim),
-    /// The other side has judged the key that this stream was opened for.
+    /// The peer has answered whether the dialback key is valid. The stream was opened only for this request.
     Verified(bool),
-    /// The client is this account.
+    /// The client has authenticated as this account.
     LoggedIn(BareJid),
     /// A login failed: for rate limits, metrics and the log.
     LogInFailed {
         /// The account, if the client has named it. It may not exist.
         account: Option<BareJid>,
-        /// As the client names it; perhaps none of ours.
+        /// The mechanism that the client requested. It may be unknown.
         mechanism: String,
-        /// Why.
+        /// The reason.
         refusal: Refusal,
     },
-    /// Look whether this is an invitation to make an account, and say [`Input::Invited`].
+    /// Check that this invitation permits a new account, and answer with [`Input::Invited`].
     CheckInvitation(Token),
-    /// Make this account, unless it is there, and say [`Input::Registered`].
+    /// Create this account unless it exists, and answer with [`Input::Registered`].
     Register(Registrant),
-    /// Ask the account that logged in for a session, and say [`Input::Bound`] or [`Input::Refused`], [`Input::Resumed`] or
-    /// [`Input::NotResumed`].
+    /// Request a session. Answer with [`Input::Bound`], [`Input::Refused`], [`Input::Resumed`] or [`Input::NotResumed`].
     Enter(SessionRequest),
     /// A bound client's stanza: `from` is checked and removed, `to` as sent.
     Stanza(Stanza),
@@ -228,23 +227,23 @@ pub struct Stream {
     nonces: nonce::NonceSource,
     /// The id of the last header that was sent.
     id: [u8; 16],
-    /// Made again for every stream that runs over the connection.
+    /// The XML reader. Each stream restart replaces it.
     reader: Option<Reader>,
     framing: Framing,
     /// The message that is being read, if the stream runs over a WebSocket.
     messages: Option<Box<messages::MessageState>>,
     state: State,
-    /// Bytes that came while an answer was waited for, or that follow a full batch.
+    /// Unparsed bytes. They arrived while the stream waited for an answer, or follow a full batch.
     pending: Vec<u8>,
     /// See [`Stream::in_batches`].
     batching: batches::Batching,
-    /// Whether our header is written for the present stream.
+    /// Whether the server's header was written since the last stream restart.
     greeted: bool,
     /// The domain that the client has addressed in its header.
     domain: Option<Box<str>>,
     /// The authenticated peer. It is kept after the end of the stream.
     peer: Peer,
-    /// The language of stanzas that do not say theirs (RFC 6120 §8.1.5).
+    /// The default language of stanzas (RFC 6120 §8.1.5).
     lang: Option<Box<str>>,
     /// Failed logins.
     failures: u32,
@@ -254,11 +253,11 @@ pub struct Stream {
     pings: u32,
     /// The client has not answered the last ping.
     is_pinged: bool,
-    /// The client was asked whether it is there, and no byte came since.
+    /// A keep-alive was sent, and no byte has arrived since.
     is_silent: bool,
-    /// Set once it is managed.
+    /// Set if the stream is managed.
     numbers: Option<Box<management::SmCounters>>,
-    /// Set if it is with another server.
+    /// Set if the peer is another server.
     server: Option<Box<server::Server>>,
 }
 
@@ -276,11 +275,11 @@ enum State {
     Greeting(Box<BareJid>),
     /// The client must log in.
     LogIn,
-    /// The world must make an account, which answers this IQ.
+    /// The caller must create an account or check an invitation. The result answers this IQ.
     Registering(Box<Stanza>),
     /// The client must send the next message of the exchange.
     Responding(Box<login::LoginState>),
-    /// The world must answer before it can.
+    /// The SASL exchange waits for a lookup or a password check.
     Asking(Box<login::LoginState>),
     /// The client has logged in and must do a task first.
     Tasked(Box<tasks::Task>),
@@ -294,28 +293,28 @@ enum State {
     Reopening,
     /// The client must bind a resource.
     Unbound,
-    /// Its account must agree, which answers this IQ.
+    /// The session must bind the resource. The result answers this IQ.
     Binding(Box<Stanza>),
     /// The session must accept the resumption by this id.
     Resuming(String),
     /// The client exchanges stanzas.
     Open(FullJid),
-    /// Its account must agree that its stream is managed.
+    /// The session must enable stream management.
     Enabling(FullJid),
-    /// A component must prove that it serves this domain.
+    /// A component must send the handshake for this domain.
     Proving(BareJid),
-    /// The session of the domain must take a component that has proved it.
+    /// The machine of the external domain must accept the authenticated connection.
     Joining,
-    /// Another server and this one find out who they are.
+    /// Two servers negotiate TLS and authenticate.
     Server(server::Step),
-    /// Nothing comes of it any more.
+    /// The stream has ended.
     Closed,
 }
 
 /// The identity of the client, as far as it is known.
 #[derive(Clone, Debug)]
 enum Peer {
-    /// Nothing.
+    /// The client has not named an account.
     Unknown,
     /// The client named its account in the header.
     Named(Box<ClaimedAccount>),
@@ -382,7 +381,7 @@ impl Stream {
         self
     }
 
-    /// How its elements travel.
+    /// The framing of the stream's elements.
     pub fn framing(&self) -> Framing {
         self.framing
     }
@@ -419,12 +418,12 @@ impl Stream {
         )
     }
 
-    /// Whether it is a client's.
+    /// Whether the peer is a client.
     pub fn is_client(&self) -> bool {
         self.profile == Profile::Client
     }
 
-    /// Whether the stream is over: nothing comes of it any more.
+    /// Whether the stream has ended.
     pub fn is_closed(&self) -> bool {
         matches!(self.state, State::Closed)
     }

@@ -1,7 +1,7 @@
-//! Pings by which a component confirms what it has read: XEP-0114 has no acknowledgements.
+//! Pings in place of acknowledgements, which components (XEP-0114) do not have.
 //!
-//! Every XMPP library answers pings (RFC 6120 §8.2.3), and in the order of the stream. So an answer says that the component has read
-//! all that was written before the ping. If it answers none, what has left counts as read.
+//! Every XMPP library answers pings in stream order (RFC 6120 §8.2.3). So an answer confirms all stanzas before the ping. If
+//! a component answers no pings, flushed stanzas count as confirmed.
 
 use std::io::Write as _;
 
@@ -13,13 +13,13 @@ use crate::session::SmEvent;
 use crate::sm_queue::is_ahead;
 use crate::stanza::{IqType, Kind, Stanza};
 
-/// How the id of such a ping begins. The number of the last stanza before it follows.
+/// The prefix of a ping's id. The number of the last written stanza follows.
 const ID: &str = "read-";
 
 /// The pings of a connection.
 #[derive(Debug)]
 pub(super) struct Pings {
-    /// The domain of ours that asks.
+    /// The local domain that sends the pings.
     from: Box<str>,
     /// The domain of the component.
     to: Box<str>,
@@ -28,7 +28,7 @@ pub(super) struct Pings {
 }
 
 impl Pings {
-    /// Asks whether all up to this stanza was read.
+    /// Writes a ping whose answer confirms the stanzas up to `number`.
     pub(super) fn write(&self, number: u32, bytes: &mut Vec<u8>) {
         let Self { from, to, .. } = self;
         let ping = ns::PING;
@@ -40,7 +40,7 @@ impl Pings {
 }
 
 impl Stream {
-    /// The component has been let in: finds out whether it answers pings.
+    /// Sends the first ping, which shows whether the component answers pings.
     pub(super) fn begin_pings(&mut self, env: &Env<'_>, out: &mut Output<'_>) {
         let (Some(numbers), Some(to), Some(own)) =
             (&mut self.numbers, &self.domain, env.options.domains.first())

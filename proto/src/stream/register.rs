@@ -17,7 +17,7 @@ use crate::xml::{Build, el};
 /// A client that wants to register an account.
 #[derive(Clone)]
 pub struct Registrant {
-    /// Which.
+    /// The requested address.
     pub account: BareJid,
     /// Its password.
     pub password: String,
@@ -103,7 +103,7 @@ impl Stream {
         }
     }
 
-    /// The world knows whether the client has an invitation.
+    /// Handles the result of [`Effect::CheckInvitation`].
     pub(super) fn invited(
         &mut self,
         iq: &Stanza,
@@ -120,7 +120,7 @@ impl Stream {
         State::LogIn
     }
 
-    /// The world has made the account, or not.
+    /// Handles the result of [`Effect::Register`].
     pub(super) fn registered(
         &mut self,
         iq: &Stanza,
@@ -144,7 +144,7 @@ fn without_content(mut iq: Stanza) -> Stanza {
     iq
 }
 
-/// Refuses a reserved name: a stranger who registered it would get its rights.
+/// Refuses a reserved name, because the new account would get the rights of that name.
 fn unreserved(wish: (BareJid, String), env: &Env<'_>) -> Result<(BareJid, String), StanzaError> {
     match env.options.is_reserved(&wish.0) {
         true => Err(Condition::Conflict.text("This user name is taken.")),

@@ -14,7 +14,7 @@ use crate::session::SmEvent;
 use crate::xml::reader::{Event, NONZA_BYTES_MAX, Reader};
 
 impl Stream {
-    /// Takes one step, appending what the world must do to `out`, in order.
+    /// Handles one input, and appends the effects to `out` in order.
     pub fn handle(&mut self, input: Input<'_>, env: &Env<'_>, out: &mut Vec<Effect>) {
         let out = &mut Output::new(self.framing(), out);
         // Consumed by each step: an error leaves the stream closed.
@@ -55,7 +55,7 @@ impl Stream {
         }
     }
 
-    /// The next state, for everything but bytes.
+    /// Returns the next state for any input except bytes.
     fn step(
         &mut self,
         state: State,
@@ -150,7 +150,7 @@ impl Stream {
         }
     }
 
-    /// Takes XML from the front of `bytes` until something is complete; whether it is.
+    /// Parses `bytes` up to the next XML event, and handles the event. Returns whether there was one.
     pub(super) fn advance(&mut self, bytes: &mut &[u8], env: &Env<'_>, out: &mut Output<'_>) -> bool {
         if self.take_ack_element(bytes, out) {
             return true;
@@ -247,11 +247,11 @@ impl Stream {
                     _ => Err(StreamCondition::InvalidNamespace.into()),
                 }
             }
-            // Only in messages: in a document nothing comes before the header.
+            // This happens only with WebSocket and BOSH. In an XML document, no element precedes the header.
             (State::Opening | State::Reopening, ..) => {
                 Err(StreamError::because(StreamCondition::BadFormat, "a stream begins with <open/>"))
             }
-            // The client says what we did wrong and leaves (RFC 6120 §4.9.1.1).
+            // The client reports a stream error and disconnects (RFC 6120 §4.9.1.1).
             (_, "error", ns::STREAM) => Ok(out.end(CloseReason::Closed)),
             (State::Clear, "starttls", ns::TLS) => {
                 out.element(&Element::bare("proceed", ns::TLS));
@@ -276,13 +276,13 @@ impl Stream {
         }
     }
 
-    /// Makes ready for a new stream over the same connection (RFC 6120 §4.3.3).
+    /// Prepares a stream restart on the same connection (RFC 6120 §4.3.3).
     pub(super) fn restart(&mut self) {
         self.reader = None;
         self.greeted = false;
     }
 
-    /// Ends the stream with an error, opening ours first if need be (RFC 6120 §4.9.1.2).
+    /// Ends the stream with an error. Writes the server's header first if necessary (RFC 6120 §4.9.1.2).
     pub(super) fn fail(&mut self, error: StreamError, env: &Env<'_>, out: &mut Output<'_>) {
         if !self.greeted {
             self.greet(None, env, out);

@@ -14,7 +14,7 @@ use crate::sasl::{Failure, Step};
 use crate::store::StoreError;
 use crate::xml::{Build, el};
 
-/// The client must do its task.
+/// A task in progress.
 #[derive(Debug)]
 pub(super) struct Task {
     log_in: Box<LoginState>,
@@ -85,8 +85,8 @@ impl Stream {
         self.refuse(ns::SASL2, failure.into(), TASK.to_owned(), account, env, out)
     }
 
-    /// The keys are stored. `Ok(false)`: the password has changed since the client proved to know it. A store that cannot be
-    /// reached costs the client nothing: it gets the task again when it logs in again.
+    /// Continues after the keys were written. `Ok(false)`: the password has changed during the login. If the store is
+    /// unavailable, the login succeeds, and the next login repeats the task.
     pub(super) fn completed(
         &mut self,
         log_in: Box<LoginState>,

@@ -1,7 +1,7 @@
 //! Decodes the client's WebSocket frames as their bytes arrive, and encodes the server's (RFC 6455 §5).
 //!
-//! Nothing waits until a frame is complete: its text goes to the XML reader as it comes. So the limits of the reader hold, however long
-//! a frame claims to be, and a frame costs no memory.
+//! Frames are not buffered: their text goes to the XML reader as it arrives. So the limits of the reader apply, whatever
+//! length a frame declares.
 
 /// Bytes of the longest header of a frame.
 const HEADER_BYTES_MAX: usize = 14;
@@ -38,7 +38,7 @@ pub(super) enum Piece {
 /// Reads a client's frames.
 #[derive(Debug, Default)]
 pub(super) struct Decoder {
-    /// The header of the next frame, as far as it has come.
+    /// The received part of the next frame's header.
     header: [u8; HEADER_BYTES_MAX],
     header_bytes: u8,
     frame: Option<Frame>,
@@ -50,21 +50,21 @@ pub(super) struct Decoder {
     empty_frames: u8,
 }
 
-/// A frame whose header has come.
+/// A frame whose header was read.
 #[derive(Clone, Copy, Debug)]
 struct Frame {
     opcode: u8,
     is_last: bool,
     bytes_left: u64,
-    /// The key of the next byte comes first.
+    /// The masking key, rotated so that its first byte applies to the next payload byte.
     mask: [u8; 4],
 }
 
 impl Decoder {
-    /// Takes bytes from the front of `input` until there is something to say; `None` when all are taken.
+    /// Consumes `input` until a [`Piece`] is decoded. `None`: more input is needed.
     ///
     /// # Errors
-    /// What the client did wrong. The connection cannot go on.
+    /// The protocol violation. The connection must end.
     pub(super) fn read(
         &mut self,
         input: &mut &[u8],
@@ -147,7 +147,7 @@ impl Decoder {
 }
 
 impl Frame {
-    /// Appends what has come of it to `out`, without its mask (§5.3); whether anything has.
+    /// Unmasks the available payload and appends it to `out` (§5.3). Returns whether there was any.
     fn unmask(&mut self, input: &mut &[u8], out: &mut Vec<u8>) -> bool {
         let taken = usize::try_from(self.bytes_left).unwrap_or(usize::MAX).min(input.len());
         let (now, later) = input.split_at(taken);
@@ -160,7 +160,7 @@ impl Frame {
     }
 }
 
-/// How many bytes the header has that begins with these.
+/// The size of the header that begins with these bytes.
 fn header_size(header: &[u8]) -> usize {
     match header.get(1).map(|second| second & !MASKED) {
         None => 2,
@@ -170,9 +170,9 @@ fn header_size(header: &[u8]) -> usize {
     }
 }
 
-/// Writes a message that holds what `write` writes.
+/// Writes a text message with the output of `write`.
 pub(super) fn write_text(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-    // Most stanzas have this length of header; others are moved.
+    // Most stanzas need a header of this size. For other sizes the payload is moved.
     const USUAL: usize = 4;
     let start = out.len();
     out.extend_from_slice(&[0; USUAL]);
@@ -193,7 +193,7 @@ pub(super) fn write_text(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     drop(out.splice(start..start + USUAL, header));
 }
 
-/// Asks the client whether it is there. A browser answers by itself.
+/// Writes a ping. A browser answers it automatically.
 pub(super) fn write_ping(out: &mut Vec<u8>) {
     out.extend_from_slice(&[FIN | PING, 0]);
 }

@@ -85,7 +85,7 @@ impl World {
             let Some(input) = input else { return machine.on_timer(env, out) };
             let counted = counted(&input);
             machine.handle(input, env, out);
-            // Here everything is safe at once.
+            // Effects are performed at once here, so the stanza counts as handled.
             counted.into_iter().for_each(|(sid, number)| machine.count(sid, number, out));
         });
         for effect in out.effects {

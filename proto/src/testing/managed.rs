@@ -1,4 +1,4 @@
-//! Clients of the world whose streams are managed (XEP-0198), and time that passes.
+//! Test clients with managed streams (XEP-0198), and the clock of the [`World`].
 
 use std::iter::repeat;
 
@@ -11,14 +11,14 @@ use crate::session::{self, SmEvent};
 /// The counters of a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SmCounts {
-    /// Stanzas that it said.
+    /// The number of sent stanzas.
     pub said: u32,
-    /// Stanzas that it heard.
+    /// The number of received stanzas.
     pub heard: u32,
 }
 
 impl World {
-    /// The client asks that its stream be managed; the id by which it may resume, and for how many seconds.
+    /// The client enables stream management. Returns the id and the time limit in seconds for resumption.
     pub fn enables(&mut self, client: Client, resume: bool, max: Option<u32>) -> (Option<String>, u32) {
         self.handle_sm_event(client, SmEvent::Enable { resume, max });
         let enabled = self.takes(client).into_iter().find_map(|told| match told {
@@ -54,12 +54,12 @@ impl World {
         self.comes_in(&account, session::SessionRequest::Resume { id: id.to_owned(), h })
     }
 
-    /// How the client's session went on: or, if it did not, how many of its stanzas were handled, if that was known.
+    /// The result of the resumption. The error contains the number of handled stanzas if it is known.
     pub fn resumed(&self, client: Client) -> Option<Result<Resumption, Option<u32>>> {
         self.sockets[client.0].resumed.clone()
     }
 
-    /// The client says something that is no stanza.
+    /// The client sends an element that is not a stanza.
     pub fn handle_sm_event(&mut self, client: Client, word: SmEvent) {
         let socket = &self.sockets[client.0];
         let (Some(account), Some((sid, _))) = (socket.address.clone(), &socket.bound) else {
@@ -69,7 +69,7 @@ impl World {
         self.happens(Event::Session(account, input));
     }
 
-    /// Everything that the client was told since it was last asked.
+    /// Takes all messages that the client's connection has received since the last call.
     pub fn takes(&mut self, client: Client) -> Vec<ToSocket> {
         std::mem::take(&mut self.sockets[client.0].told)
     }
@@ -85,7 +85,7 @@ impl World {
         self.sockets[client.0].is_slow = true;
     }
 
-    /// A session tells a connection something.
+    /// Delivers a message of a session to a connection.
     pub(super) fn tell(&mut self, socket_id: SocketId, what: ToSocket) {
         let socket = &mut self.sockets[usize::try_from(socket_id.number).expect("the world's own number")];
         socket.count(&what);
@@ -141,7 +141,7 @@ impl World {
 }
 
 impl Socket {
-    /// A managed client is told something: it counts.
+    /// Updates the counters and the resumption state for a message of the session.
     pub(super) fn count(&mut self, told: &ToSocket) {
         match told {
             ToSocket::Enabled { .. } => self.counted = Some(SmCounts::default()),

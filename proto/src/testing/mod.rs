@@ -36,11 +36,11 @@ use crate::store::{Reply, StoreError, Write, collection};
 use crate::stream::StreamError;
 use crate::write_queue::QueueState;
 
-/// A client of the world: its connection.
+/// The connection of a test client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Client(usize);
 
-/// Everything that a conversation needs.
+/// A server for tests: its machines, store, clock and connections.
 pub struct World {
     /// Settings; may be changed at any time.
     pub options: Options,
@@ -48,7 +48,7 @@ pub struct World {
     pub store: MemoryStore,
     /// The state of the queue of writes.
     pub queue: QueueState,
-    /// Now.
+    /// The current time.
     pub now: Timestamp,
     /// Stanzas for other domains, in order.
     pub outside: Vec<Stanza>,
@@ -74,7 +74,7 @@ pub struct World {
 #[derive(Default)]
 struct Socket {
     address: Option<BareJid>,
-    /// How it comes to its session.
+    /// The request that opened its session.
     ask: Option<session::SessionRequest>,
     bound: Option<(u64, FullJid)>,
     told: Vec<ToSocket>,
@@ -182,7 +182,7 @@ impl World {
         self.says_stanza(client, stanza(xml));
     }
 
-    /// The same, read already.
+    /// The same for a parsed stanza.
     pub fn says_stanza(&mut self, client: Client, stanza: Stanza) {
         let socket = &mut self.sockets[client.0];
         let (Some(account), Some((sid, _))) = (socket.address.clone(), &socket.bound) else {
@@ -257,13 +257,13 @@ impl World {
         self.arrives_stanza(stanza(xml));
     }
 
-    /// The same, read already.
+    /// The same for a parsed stanza.
     pub fn arrives_stanza(&mut self, stanza: Stanza) {
         self.route(stanza);
         self.run();
     }
 
-    /// Something happens to an account.
+    /// Passes an input to the session of an account.
     pub fn session_input(&mut self, account: &str, input: session::Input) {
         self.happens(Event::Session(BareJid::new(account).expect("the test's JID is valid"), input));
     }
@@ -298,7 +298,7 @@ impl World {
         self.answers = Some(VecDeque::new());
     }
 
-    /// The store's answers arrive, and from now on at once. Returns their number.
+    /// Delivers the delayed answers of the store, and stops delaying. Returns their number.
     pub fn store_answers(&mut self) -> usize {
         let answers = self.answers.take().unwrap_or_default();
         let count = answers.len();
@@ -323,7 +323,7 @@ impl World {
         self.run();
     }
 
-    /// Goes on until nothing happens any more, then puts idle machines away.
+    /// Handles events until none is left, then unloads idle machines.
     fn run(&mut self) {
         let mut steps = 0;
         while let Some(event) = self.events.pop_front() {
@@ -390,7 +390,7 @@ impl World {
         }
     }
 
-    /// A client that has just logged in wants a session.
+    /// A client that has just logged in requests a session.
     pub fn comes_in(&mut self, account: &BareJid, ask: session::SessionRequest) -> Client {
         let client = Client(self.sockets.len());
         let address = Some(account.clone());
@@ -402,7 +402,7 @@ impl World {
 }
 
 impl Client {
-    /// Where its connection is: every client of the world is on node 1.
+    /// The id of the connection. All test clients are on node 1.
     fn socket(self) -> SocketId {
         SocketId { node: 1, number: self.0 as u64 }
     }
@@ -428,7 +428,7 @@ fn derive(password: &str) -> crate::sasl::Credentials {
     crate::sasl::Credentials::derive(password, [7; 32], 1).expect("tests use simple passwords")
 }
 
-/// Whether it is a presence of that type: what scenes ask most.
+/// Whether the stanza is a presence of this type.
 pub fn is_presence(stanza: &Stanza, kind: PresenceType) -> bool {
     stanza.kind == Kind::Presence(kind)
 }

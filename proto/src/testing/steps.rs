@@ -13,7 +13,7 @@ impl World {
                 let counted = counted(&input);
                 self.session_step(address.clone(), |machine, env, out| {
                     machine.handle(input, env, out);
-                    // Here everything is safe at once.
+                    // Effects are performed at once here, so the stanza counts as handled.
                     counted.into_iter().for_each(|(sid, number)| machine.count(sid, number, out));
                 });
             }

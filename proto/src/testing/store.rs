@@ -10,7 +10,7 @@ use crate::store::{Collection, Key, Page, Query, Reply, Size, StoreError, Write}
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore {
     things: BTreeMap<(Collection, Box<str>), StoredValue>,
-    /// Whether every question and write fails with [`StoreError::Away`].
+    /// Whether every query and write fails with [`StoreError::Away`].
     pub away: bool,
 }
 
@@ -34,7 +34,7 @@ impl MemoryStore {
         }
     }
 
-    /// Answers a question.
+    /// Answers a query.
     ///
     /// # Errors
     /// [`StoreError::Away`] if it was told to fail.
@@ -141,7 +141,7 @@ impl MemoryStore {
         }
     }
 
-    /// The writes that make it.
+    /// The writes that recreate the content of the store.
     pub fn writes(&self) -> Vec<Write> {
         let of = |((collection, owner), thing): (&(Collection, Box<str>), &StoredValue)| {
             let key = || Key::new(collection, owner.clone());

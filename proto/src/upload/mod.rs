@@ -1,4 +1,4 @@
-//! Files that people send (XEP-0363): their addresses, and the permission to upload them.
+//! File uploads (XEP-0363): the URLs of files, and the permission to upload them.
 //!
 //! The address of a file names the day of its slot, an unpredictable id, and the file. The address for the upload also
 //! carries the agreed length and type, with a signature. So every node can take an upload, and no node remembers slots.
@@ -22,7 +22,7 @@ const SLOT_SECONDS: u64 = 300;
 const ID_BYTES: usize = 18;
 /// Bytes of the longest file name. A file system takes 255, the id included.
 const NAME_BYTES_MAX: usize = 200;
-/// Bytes of the longest ending that stays when a name is cut, the dot included.
+/// Bytes of the longest file extension that stays when a name is truncated, the dot included.
 const ENDING_BYTES_MAX: usize = 16;
 const MS_PER_DAY: u64 = 86_400_000;
 
@@ -49,7 +49,7 @@ const MEDIA: [(&str, &str); 19] = [
     ("ogv", "video/ogg"),
 ];
 
-/// Where files are, and how much people may upload.
+/// The settings of file uploads: storage and quotas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upload {
     /// The start of each file's address, without a slash at the end.
@@ -89,9 +89,9 @@ pub struct FileLocation {
 /// The two addresses of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slot {
-    /// For the upload.
+    /// The URL for the upload.
     pub put: String,
-    /// For everybody who shall see the file.
+    /// The URL for downloads.
     pub get: String,
     /// The file.
     pub place: FileLocation,
@@ -175,7 +175,7 @@ impl FileLocation {
         format!("{}-{}", self.id, self.name)
     }
 
-    /// The type of the file if a browser may show it, by the ending of its name.
+    /// The media type of the file's extension, if a browser may show that type.
     pub fn media_type(&self) -> Option<&'static str> {
         media_type_of(&self.name)
     }
@@ -187,7 +187,7 @@ impl FileLocation {
 }
 
 impl UploadRequest {
-    /// Whether an upload with this `Content-Type` is what the client has asked for. Parameters of the type do not matter.
+    /// Whether this `Content-Type` matches the requested type. Parameters of the type are ignored.
     pub fn is_of(&self, content_type: Option<&str>) -> bool {
         let essence = |kind: &str| kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
         let Some(media_type) = &self.media_type else { return true };
@@ -200,7 +200,7 @@ pub fn day(at: Timestamp) -> u64 {
     at.0 / MS_PER_DAY
 }
 
-/// The name of a file as its address has it: without a path, and with the ending of its type if it has no known ending.
+/// The file name for a URL, without a path. A name without a known extension gets the extension of its media type.
 fn file_name(name: &str, media_type: Option<&str>) -> String {
     let name = name.rsplit(['/', '\\']).next().unwrap_or_default();
     let mut name: String = name.chars().filter(|c| !c.is_control()).collect();
@@ -212,7 +212,7 @@ fn file_name(name: &str, media_type: Option<&str>) -> String {
         name = format!("{name}.{ending}");
     }
     if name.len() > NAME_BYTES_MAX {
-        // The ending stays, because clients tell pictures by it.
+        // The extension stays, because clients recognise pictures by it.
         let dot = name.rfind('.').filter(|dot| name.len() - dot <= ENDING_BYTES_MAX).unwrap_or(name.len());
         let ending = name.split_off(dot);
         name.truncate(name.floor_char_boundary(NAME_BYTES_MAX - ending.len()));

@@ -26,7 +26,7 @@ fn parts(url: &str) -> (FileLocation, &str) {
 }
 
 #[test]
-fn any_node_knows_what_was_agreed_and_nobody_can_change_it() {
+fn any_node_verifies_a_slot_and_refuses_a_changed_one() {
     let upload = upload();
     let slot = upload.slot("très cool.jpg", &wanted("image/jpeg"), "1", NOW);
     assert!(slot.get.ends_with("/tr%C3%A8s%20cool.jpg") && slot.put.starts_with(&slot.get), "{slot:?}");

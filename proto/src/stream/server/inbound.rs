@@ -14,7 +14,7 @@ use crate::xml::reader::Header;
 use crate::xml::{Build, el, writer};
 
 impl Stream {
-    /// Another server opened a stream: answers with ours and what may be negotiated now.
+    /// Answers the header of an inbound stream with a header and the stream features.
     pub(super) fn called(
         &mut self,
         state: State,
@@ -63,7 +63,7 @@ impl Stream {
         Ok(State::Server(next))
     }
 
-    /// A server that has opened a stream asks for something.
+    /// Handles a negotiation element on an inbound stream.
     pub(super) fn asked_by_server(
         &mut self,
         state: State,
@@ -111,7 +111,7 @@ impl Stream {
         }
     }
 
-    /// The server wants to prove by its certificate who it is (RFC 6120 §6, XEP-0178 §3).
+    /// Authenticates the peer by its certificate (RFC 6120 §6, XEP-0178 §3).
     fn external(
         &mut self,
         element: &Element,
@@ -136,7 +136,7 @@ impl Stream {
         Ok(State::Reopening)
     }
 
-    /// The server may try again, but not without end, because each claim can make this node connect to another server.
+    /// Counts a failed authentication. Attempts are limited, because each claim can make this node connect to another server.
     fn failed_to_prove(&mut self, env: &Env<'_>) -> Result<State, StreamError> {
         self.failures += 1;
         match self.failures >= env.options.limits.login_attempts_max {
@@ -157,7 +157,7 @@ impl Stream {
         })
     }
 
-    /// The server shows a key: the server of the domain that it claims to be must know it (XEP-0220 §2.2).
+    /// Handles a dialback key. The authoritative server of the claimed domain must confirm it (XEP-0220 §2.2).
     fn claimed(
         &mut self,
         element: &Element,
@@ -168,7 +168,7 @@ impl Stream {
         let refusal = match () {
             () if !is_served(env.options, &claim.to) => Condition::ItemNotFound,
             () if !is_welcome(env.options, &claim.from) => Condition::NotAllowed,
-            // A valid certificate says it without a question (XEP-0344 §2.1).
+            // A valid certificate makes the verification unnecessary (XEP-0344 §2.1).
             () if self.proves(&claim.from) => return Ok(self.believe(claim, env, out)),
             () => {
                 out.push(Effect::Verify(claim.clone()));
@@ -179,7 +179,7 @@ impl Stream {
         self.failed_to_prove(env)
     }
 
-    /// The server of the claimed domain has judged the key, or DNS the certificate, or neither could be asked.
+    /// Handles the result of [`Effect::Verify`]. `Err`: the claim could not be verified.
     pub(in super::super) fn verified(
         &mut self,
         claim: DialbackClaim,
@@ -206,7 +206,7 @@ impl Stream {
         self.enter(from, &to, env, out)
     }
 
-    /// Another server asks whether a key is ours (XEP-0220 §2.3). Any node can tell.
+    /// Answers a request to verify a key of this server (XEP-0220 §2.3). Every node can verify it.
     fn judge(&self, element: &Element, env: &Env<'_>, out: &mut Output<'_>) -> Result<(), StreamError> {
         let (from, to) = (domain_in(element.attr("from")), domain_in(element.attr("to")));
         let (Some(from), Some(to), Some(id)) = (from, to, element.attr("id")) else {
@@ -235,7 +235,7 @@ fn write_error(claim: &DialbackClaim, condition: Condition, out: &mut Output<'_>
     write("result", &[("from", &claim.to), ("to", claim.from.as_str()), ("type", "error")], &error, out);
 }
 
-/// Writes an element of dialback. Old servers know it by its prefix (XEP-0220 §2.1).
+/// Writes a dialback element. Old servers recognise it only by the prefix `db` (XEP-0220 §2.1).
 pub(super) fn write(name: &str, attributes: &[(&str, &str)], content: &str, out: &mut Output<'_>) {
     out.write(|_, bytes| {
         bytes.extend_from_slice(format!("<db:{name}").as_bytes());

@@ -1,4 +1,5 @@
-//! Streams between servers (RFC 6120): certificates (SASL EXTERNAL) or dialback (XEP-0220) prove which domain the other side is.
+//! Streams between servers (RFC 6120). The peer authenticates its domain by a certificate (SASL EXTERNAL) or by dialback
+//! (XEP-0220).
 //!
 //! Each direction has a stream of its own, on which the side that opened it writes stanzas and the other one reads them. If both
 //! sides know XEP-0288, they use one stream for both directions.
@@ -23,32 +24,32 @@ use crate::session::SessionRequest;
 use crate::xml::el;
 use crate::xml::reader::Header;
 
-/// So much of what another server gives as its reason is passed on.
+/// The maximum length of the peer's error text that is passed on, in characters.
 const REASON_CHARS_MAX: usize = 200;
 
 /// A stream that this server opens to another one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outgoing {
-    /// The domain of ours that speaks.
+    /// The local domain.
     pub from: Box<str>,
-    /// The domain that it speaks to.
+    /// The remote domain.
     pub to: BareJid,
-    /// Set if the stream is only to ask whether a key is valid.
+    /// Set if the stream only verifies a dialback key.
     pub claim: Option<DialbackClaim>,
 }
 
 /// The domain that a server claims, and the dialback key that proves the claim (XEP-0220).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DialbackClaim {
-    /// The domain that it says it is.
+    /// The domain that the peer claims.
     pub from: BareJid,
-    /// The domain of ours that it wants to speak to.
+    /// The local domain that the peer addresses.
     pub to: Box<str>,
     /// The id of the stream on which the other side sends the claim.
     pub id: Box<str>,
     /// The key.
     pub key: Box<str>,
-    /// Whether the key proves it. Otherwise only a certificate does.
+    /// Whether a valid key is sufficient. Otherwise the peer needs a valid certificate.
     pub key_suffices: bool,
 }
 
@@ -61,7 +62,7 @@ pub(super) struct Server {
     peer: Option<BareJid>,
     /// The id of the other side's header.
     peer_id: Box<str>,
-    /// Our certificate was accepted.
+    /// The peer has accepted the certificate of this server.
     is_proven: bool,
     /// The other side can acknowledge stanzas (XEP-0198).
     acknowledges: bool,
@@ -69,7 +70,7 @@ pub(super) struct Server {
     is_two_way: bool,
     /// The claim that is answered when the session has taken over the connection.
     claim: Option<DialbackClaim>,
-    /// The number of the last stanza when the connection was last looked at.
+    /// The number of the last written stanza at the previous idle timeout.
     seen: u32,
     /// The size of the largest stanza that the other side accepts, if it has announced one (XEP-0478).
     pub(super) bytes_max: Option<usize>,
@@ -78,22 +79,22 @@ pub(super) struct Server {
 /// The state of the negotiation.
 #[derive(Debug)]
 pub(super) enum Step {
-    /// The other side must prove which domain it is.
+    /// The peer must authenticate its domain.
     Unproven,
-    /// The server of that domain is asked whether the key is valid.
+    /// The authoritative server of the claimed domain is verifying the key.
     Verifying(Box<DialbackClaim>),
-    /// The other side must say what can be negotiated.
+    /// The peer must send its stream features.
     Features,
     /// The other side must agree to TLS.
     StartingTls,
-    /// The other side must verify our certificate.
+    /// The peer must verify the certificate of this server.
     External,
-    /// The other side must verify our key, or the key that we ask about.
+    /// The peer must verify a dialback key: the key of this server, or the key of a claim.
     Dialback,
 }
 
 impl Stream {
-    /// A stream that this side opens once the connection stands: see [`super::Input::Connected`].
+    /// An outgoing stream. It sends its header on [`super::Input::Connected`].
     pub fn outgoing(outgoing: Outgoing, channel: Channel, seed: [u8; 16]) -> Self {
         let mut stream = Self::with(super::Profile::Server, channel, seed);
         stream.domain = Some(outgoing.from.clone());
@@ -110,7 +111,7 @@ impl Stream {
         self.server.as_ref().is_some_and(|server| server.outgoing.is_some())
     }
 
-    /// The other side opened its stream.
+    /// Handles the stream header of another server.
     pub(super) fn server_opened(
         &mut self,
         state: State,
@@ -129,7 +130,7 @@ impl Stream {
         self.called(state, header, env, out)
     }
 
-    /// The other side sent an element that is no stanza.
+    /// Handles an element from another server that is not a stanza.
     pub(super) fn server_nonza(
         &mut self,
         state: State,
@@ -153,7 +154,7 @@ impl Stream {
         }
     }
 
-    /// Nothing came for a while. A stream that this side opened, and did not use meanwhile, is closed.
+    /// Handles the idle timeout. An outgoing stream is closed if it wrote no stanza since the previous timeout.
     pub(super) fn server_idle(&mut self, state: State, out: &mut Output<'_>) -> State {
         let wrote = self.wrote().unwrap_or_default();
         let before = std::mem::replace(&mut self.server().seen, wrote);
@@ -163,7 +164,7 @@ impl Stream {
         }
     }
 
-    /// The other side is this domain and speaks to `ours`: its session must take the connection.
+    /// The peer has authenticated as `domain`. Asks the machine of that domain to accept the connection.
     fn enter(&mut self, domain: BareJid, ours: &str, env: &Env<'_>, out: &mut Output<'_>) -> State {
         self.raise_size_limit(env);
         self.peer = Peer::LoggedIn(AuthenticatedClient { account: domain, anonymous: false });
@@ -174,7 +175,8 @@ impl Stream {
         State::Joining
     }
 
-    /// The session has taken the connection: what the other side waits for is written.
+    /// The machine of the domain has accepted the connection. Writes the dialback result, and enables stream management if it
+    /// was offered.
     pub(super) fn server_joined(&mut self, out: &mut Output<'_>) {
         let server = self.server();
         if let Some(claim) = server.claim.take() {
@@ -211,8 +213,8 @@ impl Stream {
         facts.server_names.iter().any(|name| covers(&name.to_lowercase(), &domain))
     }
 
-    /// Stanzas come only from the side that opened the stream, unless both agreed on more, and only for domains of ours: this server is
-    /// no relay.
+    /// Checks the addresses of a stanza. Only the initiating side may send, unless the stream is bidirectional. The receiver
+    /// must be local, because this server does not relay.
     pub(super) fn check_server_stanza(
         &self,
         jid: &FullJid,
@@ -235,12 +237,12 @@ impl Stream {
     }
 }
 
-/// Whether other servers reach this domain here.
+/// Whether this server hosts the domain, or a component serves it.
 fn is_served(options: &Options, domain: &str) -> bool {
     options.host(domain).is_some() || options.component(domain).is_some()
 }
 
-/// Whether this server talks to that one.
+/// Whether federation with this domain is allowed.
 fn is_welcome(options: &Options, domain: &BareJid) -> bool {
     domain.node().is_none() && options.remote(domain.as_str()) == Some(RemoteKind::Server)
 }
@@ -253,13 +255,13 @@ fn covers(pattern: &str, name: &str) -> bool {
     }
 }
 
-/// The key by which `from` proves to `to` that it has opened the stream `id` (XEP-0185). Every node makes the same.
+/// The dialback key for the stream `id` from `from` to `to` (XEP-0185). All nodes compute the same key.
 pub(super) fn key(options: &Options, to: &str, from: &str, id: &str) -> String {
     let secret = HEXLOWER.encode(&Hash::Sha256.hmac(&options.sasl_secret, b"dialback"));
     HEXLOWER.encode(&Hash::Sha256.hmac(secret.as_bytes(), format!("{to} {from} {id}").as_bytes()))
 }
 
-/// A domain in an attribute.
+/// Parses an attribute as a domain.
 fn domain_in(value: Option<&str>) -> Option<BareJid> {
     value.and_then(|value| BareJid::new(value).ok()).filter(|domain| domain.node().is_none())
 }

@@ -11,7 +11,7 @@ use crate::ns;
 use crate::xml::{Build, el};
 
 impl Stream {
-    /// The connection stands, or TLS does: opens the stream, if this side does that.
+    /// Sends the header of an outgoing stream, after the connection or TLS is established.
     pub(in super::super) fn call(&mut self, env: &Env<'_>, out: &mut Output<'_>) {
         let to = self.server.as_ref().and_then(|server| server.outgoing.as_ref()).map(|call| call.to.clone());
         if let Some(to) = to {
@@ -19,7 +19,7 @@ impl Stream {
         }
     }
 
-    /// The server that this side has called says something.
+    /// Handles a negotiation element on an outgoing stream.
     pub(super) fn answered_call(
         &mut self,
         state: State,
@@ -59,13 +59,13 @@ impl Stream {
                 self.stop_counting();
                 Ok(State::Open(jid))
             }
-            // The other side asks on the same stream about one of our keys. XEP-0220 §2.6.1 permits no answer.
+            // The peer asks on this stream to verify a key of this server. XEP-0220 §2.6.1 permits no answer.
             (state @ State::Open(_), "verify" | "result", ns::DIALBACK) => Ok(state),
             _ => Err(StreamCondition::UnsupportedStanzaType.into()),
         }
     }
 
-    /// The other side says what can be negotiated.
+    /// Handles the stream features of the peer.
     fn offered(
         &mut self,
         call: &Outgoing,
@@ -108,7 +108,7 @@ impl Stream {
         Ok(self.dial_back(call, env, out))
     }
 
-    /// Shows a key that only this domain can make (XEP-0220 §2.1).
+    /// Sends the dialback key of the local domain (XEP-0220 §2.1).
     fn dial_back(&mut self, call: &Outgoing, env: &Env<'_>, out: &mut Output<'_>) -> State {
         let key = key(env.options, call.to.as_str(), &call.from, &self.server().peer_id);
         inbound::write("result", &[("from", &call.from), ("to", call.to.as_str())], &key, out);

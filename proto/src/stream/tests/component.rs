@@ -112,7 +112,7 @@ fn proof(scene: &Scene) -> String {
 }
 
 #[test]
-fn what_a_component_says_too_early_is_handled_after_its_proof() {
+fn early_stanzas_of_a_component_are_handled_after_its_handshake() {
     let message = |number: u32| {
         format!(
             "<message from='nurse@gateway.capulet.lit' to='a@b' id='{number}'><body>{number}</body></message>"
@@ -140,7 +140,7 @@ fn what_a_component_says_too_early_is_handled_after_its_proof() {
 }
 
 #[test]
-fn what_strangers_say_too_early_is_forgotten_and_bounded() {
+fn early_stanzas_without_a_handshake_are_dropped_and_bounded() {
     let mut wrong = scene();
     wrong.says(&format!("<presence from='gateway.capulet.lit' to='a@b'/>{HEADER}"));
     wrong.hears();

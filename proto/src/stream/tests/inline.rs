@@ -40,7 +40,7 @@ fn binds(scene: &mut Scene) -> (String, String) {
 }
 
 #[test]
-fn a_log_in_without_wishes_goes_on_with_the_same_stream() {
+fn a_sasl2_login_without_inline_requests_does_not_restart_the_stream() {
     let mut scene = logs_in("");
     assert_eq!(
         scene.hears(),
@@ -79,7 +79,7 @@ fn a_resource_comes_with_the_log_in_and_is_the_same_each_time() {
 }
 
 #[test]
-fn a_session_goes_on_with_the_log_in_or_a_new_one_begins() {
+fn a_sasl2_login_resumes_a_session_or_binds_a_new_one() {
     let wish = "<resume xmlns='urn:xmpp:sm:3' previd='AAAA' h='3'/><bind xmlns='urn:xmpp:bind:0'/>";
     let mut scene = logs_in(wish);
     assert!(matches!(scene.next(), Effect::Enter(SessionRequest::Resume { id, h: 3 }) if id == "AAAA"));
@@ -101,7 +101,7 @@ fn a_session_goes_on_with_the_log_in_or_a_new_one_begins() {
 }
 
 #[test]
-fn a_failure_is_told_in_the_words_of_the_profile() {
+fn a_failure_uses_the_namespace_of_the_sasl_profile() {
     let mut scene = Scene::on(Channel::Plain);
     scene.says(HEADER);
     scene.effects.clear();

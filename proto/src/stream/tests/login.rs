@@ -120,7 +120,7 @@ fn an_exchange_can_be_aborted() {
 }
 
 #[test]
-fn a_store_that_is_away_is_not_a_wrong_password() {
+fn an_unavailable_store_is_not_a_wrong_password() {
     let mut scene = greeted(Channel::Plain);
     scene.says(&auth("PLAIN", b"\0juliet\0r0m30"));
     scene.next();
@@ -131,7 +131,7 @@ fn a_store_that_is_away_is_not_a_wrong_password() {
 }
 
 #[test]
-fn a_certificate_and_nobody_log_in_where_they_may() {
+fn external_and_anonymous_logins_work_where_they_are_allowed() {
     let juliet_cert = TlsInfo { client_identities: vec!["juliet@capulet.lit".parse().unwrap()], ..facts() };
     let mut scene = Scene::on(Channel::tls(juliet_cert));
     scene.says(HEADER);
@@ -163,7 +163,7 @@ fn a_certificate_and_nobody_log_in_where_they_may() {
 }
 
 #[test]
-fn the_new_stream_is_the_same_persons_at_the_same_domain() {
+fn a_restarted_stream_keeps_its_account_and_domain() {
     let log_in = || {
         let mut scene = greeted(Channel::Plain);
         scene.says(&auth("PLAIN", b"\0juliet\0r0m30"));
@@ -188,7 +188,7 @@ fn the_new_stream_is_the_same_persons_at_the_same_domain() {
 }
 
 #[test]
-fn little_is_read_of_a_stranger_and_much_of_a_user() {
+fn the_size_limit_is_lower_before_the_login() {
     let large = format!("<message><body>{}</body></message>", "a".repeat(100_000));
     let mut scene = greeted(Channel::Plain);
     scene.says(&large);
@@ -231,7 +231,7 @@ fn a_stranger_registers_where_that_is_allowed_and_then_logs_in() {
 }
 
 #[test]
-fn a_registration_that_cannot_be_says_why_without_repeating_the_password() {
+fn a_refused_registration_does_not_repeat_the_password() {
     let mut scene = open_to_strangers();
     for (fields, why) in [
         ("<username>nurse</username>", "not-acceptable"),

@@ -97,7 +97,7 @@ fn confirmed_events_are_not_repeated() {
 
 /// Most clients say `<r/>` and `<a/>` alike, and that is read faster, if it comes whole; it means the same.
 #[test]
-fn short_words_mean_the_same_however_they_are_written_and_come() {
+fn acknowledgements_are_read_in_any_spelling_and_fragmentation() {
     let words = [
         "<r xmlns='urn:xmpp:sm:3'/>",
         "<r xmlns=\"urn:xmpp:sm:3\" />",
@@ -141,7 +141,7 @@ fn management_can_be_enabled_without_resumption() {
 }
 
 #[test]
-fn out_of_turn_it_fails_and_the_stream_goes_on() {
+fn unexpected_management_elements_fail_without_ending_the_stream() {
     for early in
         ["<enable xmlns='urn:xmpp:sm:3'/>", "<r xmlns='urn:xmpp:sm:3'/>", "<a xmlns='urn:xmpp:sm:3' h='1'/>"]
     {
@@ -293,7 +293,7 @@ fn the_session_counts_answers_of_the_stream() {
 }
 
 #[test]
-fn only_an_end_in_order_or_a_broken_rule_is_an_end_for_ever() {
+fn only_a_clean_close_or_a_violation_prevents_resumption() {
     for (error, resumable) in [
         (StreamCondition::SystemShutdown, true),
         (StreamCondition::ResourceConstraint, true),
@@ -337,7 +337,7 @@ fn an_acknowledgement_of_too_much_says_how_many_there_were() {
 
 /// Elements that need no answer may be sent together with those that do (XEP-0305). Each waits for its turn.
 #[test]
-fn a_client_may_say_all_at_once() {
+fn a_client_may_pipeline_its_requests() {
     let mut scene = Scene::on(Channel::Plain);
     scene.says(&format!(
         "{HEADER}<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>AGp1bGlldAByMG0zMA==</auth>{HEADER}\

@@ -71,7 +71,7 @@ fn stanzas_are_refused_before_a_resource_is_bound() {
 }
 
 #[test]
-fn a_stream_has_one_resource_and_a_session_is_nothing() {
+fn a_second_bind_is_refused_and_a_session_request_has_no_effect() {
     let mut scene = Scene::bound();
     let bind = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>";
     scene.says(&format!("<iq type='set' id='b'>{bind}</iq>"));
@@ -82,7 +82,7 @@ fn a_stream_has_one_resource_and_a_session_is_nothing() {
 }
 
 #[test]
-fn a_client_speaks_for_itself_only() {
+fn a_client_cannot_send_from_another_account() {
     for from in ["juliet@capulet.lit", "juliet@capulet.lit/balcony", "juliet@capulet.lit/chamber"] {
         let mut scene = Scene::bound();
         scene.says(&format!("<message from='{from}' to='romeo@montague.lit'/>"));
@@ -145,7 +145,7 @@ fn unknown_elements_end_the_stream() {
 }
 
 #[test]
-fn a_silent_client_is_asked_once() {
+fn an_idle_client_is_pinged_once() {
     let mut scene = Scene::bound();
     scene.answers(Input::Timeout(Timeout::Login));
     assert!(scene.effects.is_empty());

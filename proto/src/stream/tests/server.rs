@@ -205,7 +205,7 @@ fn refused_and_unencrypted_servers_are_disconnected() {
 }
 
 #[test]
-fn both_sides_speak_on_one_stream() {
+fn a_bidirectional_stream_carries_stanzas_both_ways() {
     let (mut caller, mut called) = (Side::caller(None), Side::called());
     called.sees = &[OURS];
     meet(&mut caller, &mut called);
