@@ -104,9 +104,12 @@ impl Session {
         }
     }
 
-    /// Sends a client's presence again because the server has changed it.
+    /// Sends a client's presence again because the server has changed it. Does nothing if a newer presence is deferred,
+    /// because the old presence would follow and replace the newer one.
     pub fn repeat_presence(&mut self, sid: u64, presence: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        self.client(sid, presence, env, out);
+        if !self.has_deferred_broadcast(sid) {
+            self.client(sid, presence, env, out);
+        }
     }
 
     /// Tells a client of ours that its stanza was refused, unless it is an answer itself.

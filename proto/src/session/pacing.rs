@@ -199,6 +199,15 @@ impl Session {
         false
     }
 
+    /// Whether the client has a deferred presence that changes its availability.
+    pub(super) fn has_deferred_broadcast(&self, sid: u64) -> bool {
+        let Some(deferred) = self.deferred(sid) else { return false };
+        (0..deferred.stanzas.len()).filter_map(|index| deferred.stanza(index)).any(|stanza| {
+            matches!(stanza.kind, Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
+                && stanza.to.is_none()
+        })
+    }
+
     fn deferred(&self, sid: u64) -> Option<&DeferredWork> {
         self.resource(sid)?.features.get()
     }

@@ -180,6 +180,30 @@ fn requests_far_over_the_rate_limit_are_answered_later_and_in_order() {
 }
 
 #[test]
+fn a_new_avatar_does_not_revert_a_deferred_presence() {
+    let photo = "<PHOTO><TYPE>image/png</TYPE><BINVAL>iVBORw0KGgo=</BINVAL></PHOTO>";
+    for (presence, show) in
+        [("<presence type='unavailable'/>", None), ("<presence><show>dnd</show></presence>", Some("dnd"))]
+    {
+        let mut world = crate::testing::new_world();
+        world.options.limits.work_per_minute_max = 600;
+        let romeo = world.enter(ROMEO);
+        for number in 0..40 {
+            let payload = match number {
+                25 => format!("<vCard xmlns='vcard-temp'>{photo}</vCard>"),
+                _ => format!("<query xmlns='{}'><item jid='c{number}@denmark.lit'/></query>", ns::ROSTER),
+            };
+            world.says(romeo, &format!("<iq type='set' id='{number}'>{payload}</iq>"));
+        }
+        world.says(romeo, presence);
+        (0..300).for_each(|_| world.wait(1));
+        let current = world.session("romeo@montague.lit").unwrap().resources[0].presence.clone();
+        assert_eq!(current.as_ref().map(|it| it.child_text("show")), show.map(|show| Some(show.to_owned())));
+        assert!(current.is_none_or(|it| it.child("x", "vcard-temp:x:update").is_some()));
+    }
+}
+
+#[test]
 fn results_and_notifications_for_one_of_many_clients_are_not_limited_as_copies() {
     let mut world = crate::testing::new_world();
     world.options.limits.work_per_minute_max = 600;
