@@ -17,7 +17,7 @@ use crate::xml::{Build, el};
 
 /// Asks the owners of the node.
 pub(super) fn ask<C: NodeContainer>(session: &C, name: &str, subscriber: &Jid, out: &mut Out<C>) {
-    let Some(node) = session.nodes().and_then(|nodes| nodes.get(name)) else { return };
+    let Some(node) = session.node(name) else { return };
     let text = |var: &str, kind, value: &str| Field::new(kind, var).value(value);
     let form = Form::new(FormKind::Form, ns::PUBSUB_AUTHORIZATION)
         .title("Subscription request")
@@ -57,7 +57,7 @@ pub(super) fn answered<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, message: &Stanz
     else {
         return true;
     };
-    let node = cx.session.nodes().and_then(|nodes| nodes.get(name));
+    let node = cx.session.node(name);
     let is_pending = |node: &&super::nodes::Node| {
         node.subscribers.get(jid) == Some(&Subscription::Pending) && require_owner(cx, node, from).is_ok()
     };
@@ -90,7 +90,7 @@ pub(super) fn tell<C: NodeContainer>(
     env: &Env<'_>,
     out: &mut Out<C>,
 ) {
-    let Some(node) = session.nodes().and_then(|nodes| nodes.get(name)) else { return };
+    let Some(node) = session.node(name) else { return };
     for (jid, state) in subscribers {
         let event = notify::message(session, &node.config, &event(name, jid, *state));
         out.route(notify::for_subscriber(event).with_to(jid.clone()));
@@ -106,7 +106,7 @@ pub(super) fn changed<C: NodeContainer>(
     env: &Env<'_>,
     out: &mut Out<C>,
 ) {
-    let Some(node) = session.nodes().and_then(|nodes| nodes.get(name)) else { return };
+    let Some(node) = session.node(name) else { return };
     if node.config.notifies_subscriptions {
         let events = subscribers.iter().map(|(jid, state)| event(name, jid, *state));
         notify::Notifications::for_owners(session, env, node, events).send(session, env, out);

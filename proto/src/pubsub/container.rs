@@ -3,7 +3,7 @@
 use jid::{BareJid, Jid};
 
 use super::index::Usage;
-use super::nodes::{Change, Nodes};
+use super::nodes::{Change, Node, Nodes};
 use super::removal::{named_accounts, reference};
 use crate::hooks::{AccountOrService, FeatureChange};
 use crate::machine::{Env, Machine, Out};
@@ -19,6 +19,11 @@ pub trait NodeContainer: AccountOrService {
 
     /// The nodes. `None`: there is no node.
     fn nodes(&self) -> Option<&Nodes>;
+
+    /// The node with this name.
+    fn node(&self, name: &str) -> Option<&Node> {
+        self.nodes()?.get(name)
+    }
 
     /// Commits a change. Returns the writes that update the indexes outside the keys of this machine.
     fn change_node(&mut self, change: &Change, env: &Env<'_>, out: &mut Out<Self>) -> Vec<Write>;

@@ -41,8 +41,7 @@ fn find<'a, C: NodeContainer>(
     iq: &Stanza,
     name: &str,
 ) -> Result<&'a Node, StanzaError> {
-    let node = cx.session.nodes().and_then(|nodes| nodes.get(name));
-    let node = node.ok_or_else(|| not_found(name))?;
+    let node = cx.session.node(name).ok_or_else(|| not_found(name))?;
     may_read(cx.session, cx.env, node, sender(iq)?)?;
     Ok(node)
 }

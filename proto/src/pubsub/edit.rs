@@ -181,8 +181,7 @@ pub(super) fn save<C: NodeContainer>(
     let indexes = cx.session.change_node(&change, cx.env, cx.out);
     let entries: Vec<_> = indexes.iter().map(|write| write.key().clone()).collect();
     writes.extend(indexes);
-    let version =
-        |session: &C, name: &str| session.nodes().and_then(|nodes| nodes.get(name)).map(|node| node.version);
+    let version = |session: &C, name: &str| session.node(name).map(|node| node.version);
     let after = version(cx.session, &change.node);
     cx.out.store(writes, move |session, reply, env, out| {
         if let Some(creator) = new_creator {

@@ -38,8 +38,7 @@ pub(super) fn read<C: NodeContainer>(
     request: &Element,
 ) -> Result<Answer, StanzaError> {
     let name = super::requests::named(request, "node")?;
-    let node = cx.session.nodes().and_then(|nodes| nodes.get(&name));
-    let node = node.ok_or_else(|| not_found(&name))?;
+    let node = cx.session.node(&name).ok_or_else(|| not_found(&name))?;
     may_read(cx.session, cx.env, node, sender(iq)?)?;
     let wanted: BTreeSet<_> = request.children().filter_map(|item| item.attr("id")).collect();
     let current = node.current(cx.env.now.0);
@@ -148,7 +147,7 @@ pub fn contents<C: NodeContainer>(
     }
     let (key, _) = content(cx.session.key_owner(), node, "");
     let field = |item: &Item| content(cx.session.key_owner(), node, &item.id).1;
-    let config = cx.session.nodes().and_then(|nodes| nodes.get(node)).map(|node| &node.config);
+    let config = cx.session.node(node).map(|node| &node.config);
     let shown = |item: Item| {
         let by = config.and_then(|config| config.publisher(item.by.as_ref(), cx.session.address())).cloned();
         Item { by, ..item }

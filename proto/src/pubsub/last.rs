@@ -155,7 +155,7 @@ fn due<'a, C: NodeContainer>(
     to: &Jid,
     env: &Env<'_>,
 ) -> Option<(&'a Node, &'a Item)> {
-    let node = session.nodes()?.get(name)?;
+    let node = session.node(name)?;
     let is_silent = node.silent.contains(to) || node.silent.contains::<Jid>(&to.to_bare());
     let item = node.newest(env.now.0).filter(|_| !is_silent && may_be_notified(session, env, node, to))?;
     Some((node, item))
@@ -201,7 +201,7 @@ fn send_stored<C: NodeContainer>(
     out: &mut Out<C>,
 ) {
     let field = |(name, _): &(String, u64)| {
-        let item = session.nodes()?.get(name)?.items.last()?;
+        let item = session.node(name)?.items.last()?;
         Some(content(session.key_owner(), name, &item.id).1)
     };
     let query =

@@ -315,7 +315,7 @@ impl NodeContainer for PubsubNode {
     }
 
     fn change_node(&mut self, change: &Change, env: &Env<'_>, out: &mut Out<Self>) -> Vec<Write> {
-        let users = index::affected_users(self.nodes().and_then(|nodes| nodes.get(&change.node)), change);
+        let users = index::affected_users(self.node(&change.node), change);
         let entries =
             |node: &Self| Entries::of(&node.entity, node.nodes(), |who| users.contains(who), env.options);
         let before = entries(self);

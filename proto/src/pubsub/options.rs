@@ -40,8 +40,7 @@ fn subscription<'a, C: NodeContainer>(
     request: &Element,
 ) -> Result<(String, jid::Jid, &'a Node), StanzaError> {
     let (name, jid) = (named(request, "node")?, subscriber(iq, request)?);
-    let node = cx.session.nodes().and_then(|nodes| nodes.get(&name));
-    let node = node.ok_or_else(|| not_found(&name))?;
+    let node = cx.session.node(&name).ok_or_else(|| not_found(&name))?;
     match node.subscribers.contains_key(&jid) {
         true => Ok((name, jid, node)),
         false => Err(not_subscribed().of_type(ErrorType::Modify)),

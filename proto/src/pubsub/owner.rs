@@ -30,8 +30,7 @@ fn owned<'a, C: NodeContainer>(
     iq: &Stanza,
     name: &str,
 ) -> Result<&'a Node, StanzaError> {
-    let node = cx.session.nodes().and_then(|nodes| nodes.get(name));
-    let node = node.ok_or_else(|| not_found(name))?;
+    let node = cx.session.node(name).ok_or_else(|| not_found(name))?;
     require_owner(cx, node, sender(iq)?)?;
     Ok(node)
 }

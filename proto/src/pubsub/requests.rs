@@ -131,7 +131,7 @@ fn publish<C: NodeContainer>(
 ) -> Result<Answer, StanzaError> {
     let node = named(request, "node")?;
     let options = form_in(pubsub, "publish-options")?;
-    let config = match cx.session.nodes().and_then(|nodes| nodes.get(&node)) {
+    let config = match cx.session.node(&node) {
         Some(known) => {
             may_publish(cx, known, sender(iq)?)?;
             options.map_or(Ok(()), |options| known.config.meets(&options))?;
@@ -214,8 +214,7 @@ fn retract<C: NodeContainer>(
     if ids.is_empty() {
         return Err(invalid("item-required", "The request names no item."));
     }
-    let node = cx.session.nodes().and_then(|nodes| nodes.get(&name));
-    let node = node.ok_or_else(|| not_found(&name))?;
+    let node = cx.session.node(&name).ok_or_else(|| not_found(&name))?;
     let is_owner = affiliation(cx.session, cx.env, node, from) == Affiliation::Owner;
     if !is_owner {
         may_publish(cx, node, from)?;

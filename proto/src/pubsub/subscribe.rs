@@ -133,7 +133,7 @@ pub(super) fn unsubscribe<C: NodeContainer>(
     if cx.session.is_user(&jid) {
         return Ok(Answer::Result(None));
     }
-    let node = cx.session.nodes().and_then(|nodes| nodes.get(&name));
+    let node = cx.session.node(&name);
     if !node.ok_or_else(|| not_found(&name))?.subscribers.contains_key(&jid) {
         return Err(options::not_subscribed().of_type(ErrorType::Cancel));
     }

@@ -79,7 +79,7 @@ pub(super) fn start<C: NodeContainer>(
     env: &Env<'_>,
     out: &mut Out<C>,
 ) {
-    let Some(node) = session.nodes().and_then(|nodes| nodes.get(name)) else { return };
+    let Some(node) = session.node(name) else { return };
     let users: BTreeSet<_> =
         watched(node).filter(|who| only.is_none_or(|only| only == *who)).map(Jid::to_bare).collect();
     for user in users.iter().filter(|user| references::is_local(user, env.options) && !session.is_user(user))
@@ -180,7 +180,7 @@ pub(crate) fn at_service(presence: &Stanza, out: &mut Out<impl Machine>) {
 /// Applies the report of a subscriber or publisher to a node.
 pub(super) fn reported<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, state: &str, name: &str, from: &Jid) {
     let (user, is_remote) = (from.to_bare(), remote::is_remote(from, cx.env));
-    let node = cx.session.nodes().and_then(|nodes| nodes.get(name));
+    let node = cx.session.node(name);
     let Some(node) = node.filter(|node| watched(node).any(|who| who.to_bare() == user)) else {
         if !is_remote {
             cx.out.route(notice(STOP, name, cx.session.address(), &user));
@@ -209,7 +209,7 @@ pub(super) fn reported<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, state: &str, na
 
 /// Retracts the items of a publisher who has gone offline.
 fn purge<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, name: &str, publisher: &Jid) {
-    let items = cx.session.nodes().and_then(|nodes| nodes.get(name)).into_iter().flat_map(|node| &node.items);
+    let items = cx.session.node(name).into_iter().flat_map(|node| &node.items);
     let own = items.filter(|item| item.by.as_ref().unwrap_or(cx.session.address()) == publisher);
     let retracted: Vec<_> = own.map(|item| item.id.clone()).collect();
     if !retracted.is_empty() {

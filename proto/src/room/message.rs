@@ -57,13 +57,9 @@ impl Room {
     }
 
     fn message_bounced(&mut self, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let Some(Ok(from)) = stanza.from.clone().map(FullJid::try_from) else {
-            return self.invitation_bounced(stanza, out);
-        };
-        if self.occupants.at(&from).is_some() {
-            self.bounced(&from, stanza, env, out);
-        } else {
-            self.invitation_bounced(stanza, out);
+        match stanza.from.clone().map(FullJid::try_from) {
+            Some(Ok(from)) if self.has_client(&from) => self.bounced(&from, stanza, env, out),
+            _ => self.invitation_bounced(stanza, out),
         }
     }
 

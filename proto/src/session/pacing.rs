@@ -47,8 +47,8 @@ pub(super) fn is_archive_query(stanza: &Stanza) -> bool {
         && stanza.payload.as_ref().is_some_and(|payload| &*payload.ns == ns::MAM && &*payload.name == "query")
 }
 
-/// Whether the address is this bare address or one of its resources.
-fn belongs_to(jid: &Jid, bare: &BareJid) -> bool {
+/// Whether the address is this bare address or one of its resources. Compares text, so it allocates nothing.
+pub(super) fn belongs_to(jid: &Jid, bare: &BareJid) -> bool {
     jid.as_str().strip_prefix(bare.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 

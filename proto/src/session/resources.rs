@@ -3,6 +3,7 @@
 use jid::{FullJid, Jid};
 use serde::{Deserialize, Serialize};
 
+use super::pacing::belongs_to;
 use super::{Change, Session, SessionRequest, managed};
 use crate::accounts::AccountQuery;
 use crate::hooks::{Event, States};
@@ -96,9 +97,7 @@ impl Session {
 
     /// Whether `jid` is an address of this account.
     pub fn is_own(&self, jid: &Jid) -> bool {
-        // This is checked for each stanza, so it compares text and does not allocate a bare JID.
-        let rest = jid.as_str().strip_prefix(self.address.as_str());
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        belongs_to(jid, &self.address)
     }
 }
 

@@ -222,7 +222,8 @@ impl Session {
     /// Ends sessions whose time limit has passed, and removes old entries of ended ones.
     pub(super) fn expire_all(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         self.expire_requests(env, out);
-        for sid in self.due(|until| until <= env.now) {
+        let due = self.detached().filter(|(_, detached)| detached.until <= env.now);
+        for sid in due.map(|(sid, _)| sid).collect::<Vec<_>>() {
             self.expire(sid, env, out);
         }
         if self.ended.iter().any(|ended| ended.until <= env.now) {
@@ -254,10 +255,6 @@ impl Session {
         if let Some(sid) = first {
             self.expire(sid, env, out);
         }
-    }
-
-    fn due(&self, is_due: impl Fn(Timestamp) -> bool) -> Vec<u64> {
-        self.detached().filter(|(_, detached)| is_due(detached.until)).map(|(sid, _)| sid).collect()
     }
 
     /// The sessions without a connection. One whose stanzas wait for the store ends later, because its client would send

@@ -52,14 +52,13 @@ impl Session {
             return self.bounce(sid, &stanza, roster_full(env), env, out);
         }
         let request = if step.state.asked { self.requests.get(&contact).cloned() } else { None };
-        let (was_from, passes) = (before.from, step.passes);
-        if verb == Verb::Unsubscribed && was_from {
+        if verb == Verb::Unsubscribed && before.from {
             self.hide_from(&contact, out);
         }
-        if passes {
+        if step.passes {
             out.route(stanza.clone());
         }
-        if verb == Verb::Subscribed && passes {
+        if verb == Verb::Subscribed && step.passes {
             self.show_to(&contact, env, out);
         }
         self.persist(contact, item, request, env, out);

@@ -52,16 +52,6 @@ impl Verb {
             | PresenceType::Error => None,
         }
     }
-
-    /// Its presence type.
-    pub fn kind(self) -> PresenceType {
-        match self {
-            Self::Subscribe => PresenceType::Subscribe,
-            Self::Subscribed => PresenceType::Subscribed,
-            Self::Unsubscribe => PresenceType::Unsubscribe,
-            Self::Unsubscribed => PresenceType::Unsubscribed,
-        }
-    }
 }
 
 impl State {
