@@ -15,7 +15,7 @@ use crate::ns;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::xml::{Build, el};
 
-/// Asks the owners of the node.
+/// Sends the approval form to the owners of the node.
 pub(super) fn ask<C: NodeContainer>(session: &C, name: &str, subscriber: &Jid, out: &mut Out<C>) {
     let Some(node) = session.node(name) else { return };
     let text = |var: &str, kind, value: &str| Field::new(kind, var).value(value);
@@ -32,7 +32,7 @@ pub(super) fn ask<C: NodeContainer>(session: &C, name: &str, subscriber: &Jid, o
     }
 }
 
-/// An owner's answer, sent to the account itself. Clients do not get it.
+/// Handles an owner's answer that is addressed to the account. Clients do not get the message.
 pub fn at_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_own = || stanza.from.as_ref().is_some_and(|from| from.is_full() && cx.session.is_own(from));
     let is_answer = matches!(stanza.kind, Kind::Message(MessageType::Normal))
@@ -47,7 +47,7 @@ pub(super) fn form_in(message: &Stanza) -> Option<Form> {
     (form.form_type() == Some(ns::PUBSUB_AUTHORIZATION)).then_some(form)
 }
 
-/// Acts on an owner's answer; `false` if the message is none.
+/// Acts on an owner's answer; returns `false` if the message is not such an answer.
 pub(super) fn answered<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, message: &Stanza) -> bool {
     let Some(form) = form_in(message) else { return false };
     let (Some(name), Ok(jids)) = (form.value("pubsub#node"), form.jids("pubsub#subscriber_jid")) else {

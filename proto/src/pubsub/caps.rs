@@ -14,7 +14,7 @@ use crate::xml::{Build, el};
 const NOTIFY: &str = "+notify";
 /// The number of nodes for which a client can request notifications.
 const NODES_MAX: usize = 256;
-/// The length of their names together, in bytes.
+/// The total length of the requested node names, in bytes.
 const NODES_BYTES_MAX: usize = 16 * 1024;
 /// The length of a hash in Base64, for the largest function.
 const VER_BYTES_MAX: usize = 88;

@@ -204,7 +204,7 @@ const WHEN_FULL: [(&str, WhenFull); 3] = [
 ];
 const NORMAL_MESSAGES: [(&str, bool); 2] = [("headline", false), ("normal", true)];
 
-/// Texts: the name of the field, its label, and where it is.
+/// A text option: the name of the field, its label, and an accessor.
 type Text = (&'static str, &'static str, fn(&mut Config) -> &mut String);
 const TEXTS: [Text; 5] = [
     ("title", "Title", |config| &mut config.title),
@@ -214,7 +214,7 @@ const TEXTS: [Text; 5] = [
     ("dataform_xslt", "URL of an XSLT that converts an item to a form", |config| &mut config.dataform_xslt),
 ];
 
-/// Switches: the name of the field, its label, and where it is.
+/// A boolean option: the name of the field, its label, and an accessor.
 type Switch = (&'static str, &'static str, fn(&mut Config) -> &mut bool);
 const SWITCHES: [Switch; 10] = [
     ("persist_items", "Keep items", |config| &mut config.persist),
@@ -316,7 +316,7 @@ impl Config {
         self.item_reply.or(self.creator.as_ref().map(|_| ItemReply::Publisher))
     }
 
-    /// With the values of a form. Fields that the server does not know have no effect.
+    /// Applies the values of a form. Fields that the server does not know have no effect.
     ///
     /// # Errors
     /// `bad-request`, naming the field whose value is not possible. `not-acceptable` for an access model that needs a roster, at
@@ -400,12 +400,12 @@ impl Config {
         Err(error.text("The node is configured differently."))
     }
 
-    /// As a form to fill in.
+    /// The configuration form.
     pub fn form(&self) -> Form {
         self.form_with(std::iter::empty())
     }
 
-    /// As a form that offers these roster groups, and those that are selected.
+    /// The configuration form, with these roster groups and the selected ones as options.
     pub(super) fn form_with<'a>(&'a self, groups: impl Iterator<Item = &'a String>) -> Form {
         let text = |var: &str, label: &str, value: &dyn ToString| {
             Field::text(format!("pubsub#{var}")).label(label).value(value.to_string())

@@ -34,7 +34,7 @@ pub struct Edit {
     pub notifies_retract: bool,
 }
 
-/// Publishes and retracts. Goes on when all is durable, or with an error when nothing has changed.
+/// Publishes and retracts. Calls `then` when the change is stored, or with an error if it has failed.
 pub fn edit<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
     edit: Edit,
@@ -200,7 +200,7 @@ pub(super) fn save<C: NodeContainer>(
             let indexes = session.change_node(&undo, env, out);
             (rights(undo), indexes)
         } else {
-            // A later change of the node has taken this one into account, so it stays. The later write lacks its entries.
+            // A later change builds on the failed change, so the failed change stays. Its entries must be written again.
             let current = session.nodes().unwrap_or(&none).undo(&change);
             (rights(current), session.index_entries(&change.node, &entries, env))
         };

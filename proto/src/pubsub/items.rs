@@ -18,7 +18,7 @@ use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Query, Reply};
 use crate::xml::{self, Build, el, writer};
 
-/// An answer has so many bytes of content at most, or one item. So a client can take it at once.
+/// The maximum bytes of content in one answer. A larger item is returned alone.
 const PAGE_BYTES_MAX: usize = 512 * 1024;
 
 /// The bytes of content that one answer to this address can have.
@@ -68,7 +68,7 @@ pub(super) fn read<C: NodeContainer>(
     Ok(Answer::Later)
 }
 
-/// The items of one page, oldest first, and what XEP-0059 says of it. Without a page the newest items are wanted.
+/// The items of one page, oldest first, and its `<set/>` (XEP-0059). A request without `<set/>` gets the newest items.
 fn page(
     all: &[Item],
     newest: Option<usize>,

@@ -111,7 +111,7 @@ pub fn welcome_contact(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     }
 }
 
-/// Sends a client the last items of the nodes that it wants. `moment` is the least setting with which a node sends them.
+/// Sends a client the last items of the nodes that it wants. Only nodes whose setting includes this [`SendLast`] send them.
 pub fn to_client(cx: &mut Cx<'_, '_>, client: &Jid, wanted: &[String], moment: SendLast) {
     let wanted: BTreeSet<_> = wanted.iter().map(String::as_str).collect();
     if let Some(sid) = cx.session.resources.iter().find(|it| it.jid == *client).map(|it| it.sid) {

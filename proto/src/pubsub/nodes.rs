@@ -76,7 +76,7 @@ pub struct Nodes {
 /// The storage that nodes of a user take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageUsage {
-    /// How many there are.
+    /// The number of nodes.
     pub nodes: usize,
     /// Bytes in memory: names, members, subscribers and the index of items.
     pub memory: usize,
@@ -104,7 +104,7 @@ impl StorageUsage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Node {
-    /// How it is configured.
+    /// The configuration.
     pub config: Config,
     /// Affiliations that an owner has given.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -126,7 +126,7 @@ pub struct Node {
 /// An item. Its content is in the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
-    /// Its name.
+    /// The id of the item.
     pub id: String,
     /// The size of its content.
     pub bytes: usize,
@@ -141,7 +141,7 @@ pub struct Item {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Change {
-    /// Which node.
+    /// The name of the node.
     pub node: String,
     /// The new configuration. Creates the node if there is none.
     pub config: Option<Config>,
@@ -156,7 +156,7 @@ pub struct Change {
     pub removed: Vec<String>,
     /// New items, each in the place of an older one of the same id.
     pub added: Vec<Item>,
-    /// The content of the last item after this, if items are removed or added.
+    /// The content of the last item after the change, if items are removed or added.
     pub last: Option<String>,
     /// The node is deleted.
     pub is_deleted: bool,
@@ -207,7 +207,7 @@ impl Nodes {
         self.nodes.get(name)
     }
 
-    /// All of them, by name.
+    /// All nodes, ordered by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Node)> {
         self.nodes.iter().map(|(name, node)| (name.as_str(), node))
     }
@@ -241,7 +241,7 @@ impl Nodes {
         }
     }
 
-    /// The change that takes another one back, seen from before that one.
+    /// The inverse of a change. Call this before the change is applied.
     pub fn undo(&self, change: &Change) -> Change {
         let node = change.node.clone();
         let Some(old) = self.get(&node) else {
@@ -275,7 +275,7 @@ fn field(node: &str, kind: char, name: &str) -> String {
     format!("{}\n{node}\n{kind}{name}", Nodes::NAME)
 }
 
-/// Where the content of an item lies.
+/// The key and the field of an item's content in the store.
 pub fn content(owner: &BareJid, node: &str, id: &str) -> (Key, String) {
     (Key::new(collection::PUBSUB, owner.as_str()), format!("{node}\n{id}"))
 }
@@ -352,7 +352,7 @@ impl Change {
 }
 
 impl Node {
-    /// Bytes in memory, about.
+    /// The approximate size in memory, in bytes.
     fn memory(&self) -> usize {
         let by = |item: &Item| item.by.as_ref().map_or(0, |by| by.as_str().len());
         let items = self.items.iter().map(|item| 48 + item.id.len() + by(item));

@@ -1,7 +1,8 @@
 //! Notifications (XEP-0060 §7.1.2, XEP-0163 §4.3).
 //!
-//! An account notifies the user's clients, and local contacts by bare address: the session of each client passes on the events that the
-//! client's capabilities ask for. For remote contacts the account filters (`remote.rs`). Subscribers get all events of their node; a header tells that they asked for them.
+//! An account notifies the user's clients, and local contacts by bare address: the session of each client passes on the events
+//! that the client's capabilities ask for. For remote contacts the account filters (`remote.rs`). Subscribers get all events of
+//! their node, marked by a `SubID` header.
 
 use jid::{BareJid, Jid};
 use minidom::Element;
@@ -29,7 +30,7 @@ pub const UNFILTERED: &str = "unfiltered";
 /// The number of owners who are told about subscriptions. An owner can name any addresses as further owners.
 pub(super) const NOTIFIED_OWNERS_MAX: usize = 8;
 
-/// `<event/>` with something that happened to items of a node.
+/// An `<event/>` about items of a node.
 fn items(node: &str, child: Option<Element>) -> Element {
     el("event", ns::PUBSUB_EVENT).child(el("items", ns::PUBSUB_EVENT).with("node", node).children_of(child))
 }
@@ -119,7 +120,7 @@ impl Notifications {
         }
         let (session, env) = (&*cx.session, cx.env);
         let sees = |reader: &Jid| may_be_notified(session, env, node, reader);
-        // The node may be closed to those who subscribed before.
+        // A subscriber may have lost access since it subscribed.
         let subscribers = node.subscribers.iter().filter(|(jid, state)| {
             **state == Subscription::Subscribed && !node.silent.contains(*jid) && sees(jid)
         });
@@ -164,7 +165,7 @@ impl Notifications {
         }
     }
 
-    /// Charges the user who causes them. An account pays for its own.
+    /// Charges the user who causes the events. Events of the account's own user are charged when they are sent.
     ///
     /// # Errors
     /// `resource-constraint`: the user has sent too much to too many subscribers.
@@ -194,7 +195,7 @@ impl Notifications {
         self.events.iter().map(Stanza::content_bytes).sum()
     }
 
-    /// Notifies them.
+    /// Sends the events to their receivers.
     pub(super) fn send<C: NodeContainer>(mut self, session: &mut C, env: &Env<'_>, out: &mut Out<C>) {
         let Some((session, out)) = session.account_mut(out) else {
             return self.events.iter().for_each(|event| self.fan_out(event, out));
@@ -246,7 +247,7 @@ impl Notifications {
     }
 }
 
-/// Notifies clients of the user of an item that is a conversion of others: the client `sid`, or all.
+/// Sends an event with a converted item to the user's client `sid`, or to all clients.
 pub fn tell_own_clients(cx: &mut Cx<'_, '_>, sid: Option<u64>, node: &str, id: &str, content: Element) {
     let event = message(cx.session, &Config::default(), &item(node, Some(id), None, Some(content)));
     let clients = cx.session.available().filter(|client| sid.is_none_or(|sid| sid == client.sid));

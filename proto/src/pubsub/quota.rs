@@ -12,9 +12,9 @@ use crate::options::Limits;
 use crate::stanza::{Condition, StanzaError};
 use crate::token_bucket::Rate;
 
-/// Nodes of one user: at the account, and as many at the service.
+/// The maximum number of nodes of one user. It applies separately to the account and to the service.
 pub const NODES_MAX: usize = 256;
-/// Bytes that the nodes of one user may need in memory, so that a copy of the account stays small.
+/// Bytes that the nodes of one user may need in memory, so that the snapshot of the account stays small.
 const MEMORY_MAX: usize = 512 * 1024;
 /// Bytes that the items of one user may need in the store.
 const STORED_MAX: usize = 16 * 1024 * 1024;
@@ -44,7 +44,7 @@ pub(super) fn is_stranger<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, who
     cx.session.contact(who).is_none() && affiliation(cx.session, cx.env, node, who) <= Affiliation::None
 }
 
-/// Whether a user may add so much to the own nodes.
+/// Checks that an addition fits into the quota of the creator.
 pub(super) fn fits<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     creator: Option<&BareJid>,
@@ -67,8 +67,8 @@ pub(super) fn fits<C: NodeContainer>(
     Err(Condition::ResourceConstraint.text(text))
 }
 
-/// Whether `who` may add subscriptions or items of this size to a node. All strangers together have as much as the creator, and one
-/// origin a quarter of that. Contacts and affiliated users have half as much on top.
+/// Checks that another user may add subscriptions or items of this size to a node. All strangers share a quota as large as the
+/// creator's; one origin may use a quarter. Contacts and affiliated users may exceed it by 50 %.
 pub(super) fn fits_others<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     node: &Node,

@@ -31,7 +31,7 @@ const LISTS_BYTES_MAX: usize = 512 * 1024;
 const QUERIES_MAX: usize = 128;
 /// The number of open queries to one client. Each presence repeats an unanswered query.
 const OPEN_OF_CLIENT_MAX: usize = 3;
-/// A query names no longer node, in bytes.
+/// The maximum length of the node in a query, in bytes.
 const NODE_BYTES_MAX: usize = 1_024;
 /// A probe and a presence belong to the same login if they are at most this far apart, in milliseconds.
 const LOGIN_MILLIS: u64 = 3_000;

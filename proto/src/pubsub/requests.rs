@@ -1,4 +1,4 @@
-//! Publishing, retracting and creating (XEP-0060 §7, §8.1), and where each request of readers and publishers goes.
+//! Publishing, retracting and creating (XEP-0060 §7, §8.1), and the dispatch of the requests of readers and publishers.
 
 use std::collections::BTreeMap;
 
@@ -77,7 +77,7 @@ pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<An
     }
 }
 
-/// The form that stands beside a request, if there is one.
+/// The form in the sibling element of a request, if there is one.
 fn form_in(pubsub: &Element, name: &str) -> Result<Option<Form>, StanzaError> {
     Ok(pubsub.get_child(name, ns::PUBSUB).map(Form::inside).transpose()?.flatten())
 }

@@ -156,8 +156,8 @@ pub(super) fn require_owner<C: NodeContainer>(
     }
 }
 
-/// Whether the sender may create nodes: users at their accounts, and everybody with an account here at a service. Yields the
-/// creator that a node of a service has.
+/// Whether the sender may create nodes: users at their accounts, and everybody with an account here at a service. Returns the
+/// creator for a node of a service.
 pub(super) fn may_create<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     iq: &Stanza,

@@ -21,7 +21,7 @@ use crate::xml::{Build, el};
 /// Subscriptions of one user to one node, each for another client.
 const OF_ONE_MAX: usize = 8;
 
-/// The name of a subscription's state; of none if there is no subscription.
+/// The value of the `subscription` attribute.
 pub(super) fn state_name(subscription: Option<Subscription>) -> &'static str {
     match subscription {
         None => "none",

@@ -210,7 +210,7 @@ impl Room {
         let bans_domains = items.iter().any(|item| item.user().is_some_and(|user| user.node().is_none()));
         for item in items {
             let version = if are_few { self.version_if_wanted() } else { None };
-            // More people are not invited, because one request must not cause thousands of messages.
+            // A larger request invites nobody, because one request must not cause thousands of messages.
             if let Some(user) = self.new_member(&item, env).filter(|_| are_few) {
                 self.welcome(user, iq, env, out);
             }
@@ -287,7 +287,7 @@ impl Room {
         }
     }
 
-    /// Removes the occupants whose domain was banned. One look at each is enough for any number of domains.
+    /// Removes the occupants whose domain was banned. One pass covers any number of domains.
     fn remove_outcasts(
         &mut self,
         actor: Option<&String>,

@@ -90,7 +90,7 @@ impl Room {
             let entries = self.history.page(&page);
             return then(self, Ok(entries), env, out);
         }
-        // The key tells this room from a later one with the same address.
+        // The secret key distinguishes this room from a later room with the same address.
         let identity = self.digest(b"");
         out.ask(Query::Page(self.history_key(), page), move |room, reply, env, out| {
             let entries = match reply {
@@ -129,7 +129,7 @@ impl Room {
     }
 }
 
-/// The room has no message of this id.
+/// The error for a message id that the room does not have.
 pub fn forgotten() -> StanzaError {
     Condition::ItemNotFound.text("The room has no such message, or does not remember it any more.")
 }

@@ -41,8 +41,8 @@ impl Room {
             Some(Condition::NotAllowed) => {
                 env.options.is_foreign(&user) && env.options.remote(user.domain().as_str()).is_none()
             }
-            // Servers answer so for a client that is gone (RFC 6121 §8.5.3.2.1). Clients and servers answer the same to an unwanted
-            // private message. Local accounts name themselves in `by`; most other servers do not.
+            // Servers return this error for a client that is gone (RFC 6121 §8.5.3.2.1). Clients and servers answer the same to
+            // an unwanted private message. Local accounts name themselves in `by`; most other servers do not.
             Some(Condition::ServiceUnavailable) if error.attr("type") != Some("wait") => {
                 let by = error.attr("by").and_then(|by| Jid::new(by).ok());
                 by.map_or(!is_local(&user, env), |by| by.is_bare())
@@ -64,7 +64,7 @@ impl Room {
         }
     }
 
-    /// During a flood of private messages, each error can belong to one that the room has forgotten.
+    /// Whether the error can be the answer to a recent private message. While the list is full, this holds for every error.
     fn may_answer_private(&mut self, from: &BareJid, error: &Stanza, env: &Env<'_>) -> bool {
         let digest = self.private_digest(from, error);
         let Some(PrivateMessages(sent)) = self.transient.existing() else { return false };

@@ -24,9 +24,9 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 /// The name of the limit for presences.
 const PRESENCES_LIMIT: &str = "room_presences_per_minute_max";
 const LOGGED: Rate = Rate { tokens: 1, period: MINUTE };
-/// The common budget covers the presences of this time.
+/// The burst size of the common budget for presences, as the time in which it recovers.
 const PRESENCES_PERIOD: Duration = Duration::from_secs(10);
-/// A user can send the messages of this time at once.
+/// The burst size of the budgets for messages, as the time in which they recover.
 const SENT_PERIOD: Duration = Duration::from_secs(5);
 /// Messages above this size use a common budget of the room, too. One user can use half of it.
 const LARGE_BYTES: usize = 1_024;
@@ -120,7 +120,7 @@ impl Budget {
         is_known.then(|| self.users.entry(key.to_owned()).or_default())
     }
 
-    /// A user has exceeded a budget. The log names each user once a minute.
+    /// Reports that a user has exceeded a budget. Each user is logged at most once a minute.
     fn excess(&mut self, account: BareJid, limit: &'static str, env: &Env<'_>) -> Option<BudgetExcess> {
         let now = Duration::from_millis(env.now.0);
         let share = self.share(&account, env);
@@ -197,8 +197,8 @@ impl Room {
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }
 
-    /// Charges changes of so many occupants. All others are told of each. Removals are free, so that moderators can always
-    /// remove people.
+    /// Charges changes of this number of occupants, because each change is broadcast. Removals are free, so that moderators can
+    /// always remove people.
     ///
     /// # Errors
     /// `resource-constraint`: too many people were changed lately.
@@ -243,7 +243,7 @@ impl Room {
         self.charge_changes(people, user, env, out)
     }
 
-    /// The number of people of whom occupants are told because of these items, without those who are removed.
+    /// The number of broadcasts that these items cause, without removals.
     pub(super) fn changed_by(&self, items: &[Item]) -> usize {
         let are_absent_told = items.len() <= CHANGES_MAX;
         let changed = |item: &Item| match item {

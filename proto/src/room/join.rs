@@ -18,7 +18,7 @@ use crate::ns;
 use crate::stanza::{Condition, ErrorType, Facts, MessageType, PresenceType, Stanza, StanzaError};
 use crate::xml::{Build, el};
 
-/// From this number of connections on, the room keeps no large presences: a copy of the room must stay small.
+/// From this number of connections on, the room keeps no large presences: the snapshot of the room must stay small.
 const CROWD: usize = 100;
 /// A larger presence is shown without its content in such a room. Presences of ordinary clients have some hundred bytes.
 pub(super) const CROWD_PRESENCE_BYTES_MAX: usize = 4 * 1024;

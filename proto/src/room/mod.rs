@@ -319,7 +319,7 @@ impl Room {
         if (kind, payload) == (IqType::Set, Some((ns::INSPECTION, "room"))) && env.options.is_server(from) {
             return self.create_by_order(iq, env, out);
         }
-        // For everybody but its owner a locked room does not exist (§7.2.10).
+        // For everybody except its owner a locked room does not exist (§7.2.10).
         if !self.exists || (self.locked && self.affiliation(&user, env) < Affiliation::Owner) {
             return out.refuse(&iq, errors::no_room());
         }

@@ -54,7 +54,7 @@ impl Clone for NickIndex {
 }
 
 impl PartialEq for NickIndex {
-    /// All values are equal, because the index says nothing new.
+    /// All values are equal, because the index is derived from other state.
     fn eq(&self, _: &Self) -> bool {
         true
     }

@@ -51,7 +51,7 @@ impl Occupant {
 
     /// The connection whose presence is shown.
     pub fn shown(&self) -> &OccupantSession {
-        self.seats.last().expect("an occupant has a seat")
+        self.seats.last().expect("an occupant has a session")
     }
 
     /// The real JIDs of its connections.

@@ -14,7 +14,7 @@ use super::occupants::{Occupant, OccupantSession};
 use crate::hooks::State;
 use crate::machine::{Env, Out, Timestamp};
 
-/// The number of presences in one step. A step always tells of at least one person.
+/// The number of presences in one step. A step broadcasts at least one change.
 const STEP_PRESENCES: usize = 10_000;
 /// The time between two steps, in milliseconds.
 const STEP_MS: u64 = 1_000;
@@ -51,7 +51,7 @@ struct DepartedOccupant {
 /// One step of the pending broadcasts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BroadcastStep {
-    /// The number of people that the others were told of.
+    /// The number of changes that this step has broadcast.
     told: usize,
     added: BTreeMap<String, Option<DepartedOccupant>>,
     next: Timestamp,
@@ -77,7 +77,7 @@ impl OccupantUpdate {
         Self { who, notice: Notice::default(), was_shown, sees: false }
     }
 
-    /// The nickname, and what is needed to tell of a person who has left.
+    /// The entry for [`PendingBroadcasts`].
     fn for_later(self) -> (String, Option<DepartedOccupant>) {
         let nick = self.who.nick().to_owned();
         let jid = self.who.shown().jid.clone();
@@ -87,7 +87,7 @@ impl OccupantUpdate {
 }
 
 impl Room {
-    /// Tells the others about changed occupants.
+    /// Broadcasts the first changes, and queues the others.
     pub(super) fn announce(&mut self, news: Vec<OccupantUpdate>, env: &Env<'_>, out: &mut Out<Self>) {
         let mut news = news.into_iter();
         news.by_ref().take(self.people_in_step()).for_each(|change| self.tell_of_change(&change, env, out));
@@ -103,7 +103,7 @@ impl Room {
         }
     }
 
-    /// Tells the others about the next people.
+    /// Broadcasts the next queued changes when they are due.
     pub(super) fn announce_more(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(broadcasts) =
             self.features.get::<PendingBroadcasts>().filter(|broadcasts| broadcasts.next <= env.now)
@@ -141,7 +141,7 @@ impl Room {
         }
     }
 
-    /// Tells of somebody who changed in an earlier step, and may have changed again since then.
+    /// Broadcasts a queued change. The occupant may have changed again, so the current state is sent.
     fn tell_late(&self, nick: &str, gone: Option<&DepartedOccupant>, env: &Env<'_>, out: &mut Out<Self>) {
         match (self.occupants.named(nick), gone) {
             (Some(who), _) if self.config.broadcasts(who.role) => {

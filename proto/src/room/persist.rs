@@ -61,7 +61,7 @@ struct Document {
 /// Pending requests to the store. They are not part of the state and end with the process.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingStoreRequests {
-    /// The number of open questions.
+    /// The number of open queries and writes.
     pending: usize,
     /// A change of configuration or affiliations is being written. The next change waits, so that it is checked against
     /// the result.
@@ -219,7 +219,7 @@ impl Room {
         });
     }
 
-    /// Asks the store something that no request waits for.
+    /// Sends a query to the store without blocking later changes.
     pub(super) fn query_in_background<F>(&mut self, query: Query, out: &mut Out<Self>, then: F)
     where
         F: FnOnce(&mut Self, Result<Reply, StoreError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
@@ -256,7 +256,7 @@ impl Room {
         self.write_stale(out);
     }
 
-    /// Writes a new subject without waiting for the write of an earlier one, so that a successor can repeat the write.
+    /// Writes a new subject without waiting for the write of an earlier one, so that a new owner can repeat the write.
     pub(super) fn keep_subject(&mut self, out: &mut Out<Self>) {
         self.writing.refreshing = false;
         self.keep_document(out);

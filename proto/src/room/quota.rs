@@ -1,7 +1,7 @@
 //! Limits the number of persistent rooms of one account.
 //!
-//! A persistent room counts for the account that made it persistent, whoever owns it later. So other users cannot use
-//! up the rooms of an account. The room adds itself to a map of that account, and reads the size of the map before.
+//! A persistent room counts for the account that made it persistent, whoever owns it later. So other users cannot use up the
+//! rooms of an account. The room adds itself to a map of that account, after it has checked the size of the map.
 
 use jid::BareJid;
 use serde::{Deserialize, Serialize};

@@ -105,7 +105,7 @@ impl Room {
         revoked.map(item).collect()
     }
 
-    /// The users who have made themselves members.
+    /// The users who became members by registration.
     pub(super) fn self_registered(&self) -> impl Iterator<Item = &BareJid> {
         self.affiliations.iter().filter(|(_, entry)| entry.self_registered).map(|(user, _)| user)
     }

@@ -1,4 +1,5 @@
-//! Limits for users without an affiliation: new rooms, places and registrations. They cannot use up what members need.
+//! Limits for users without an affiliation: new rooms, places and registrations. These users cannot exhaust the capacity for
+//! members.
 
 use jid::BareJid;
 use minidom::Element;
@@ -58,7 +59,8 @@ impl Room {
         taken < max && (taken <= max / 2 || !env.options.is_foreign(user) || of_origin() <= max / 2)
     }
 
-    /// Whether one more stranger can register. Strangers have half as many entries as administrators, and one origin a quarter of those.
+    /// Whether one more stranger can register. Strangers may use half of `room_affiliations_max`, and one origin a quarter of
+    /// that half.
     pub(super) fn takes_registration(&self, user: &BareJid, env: &Env<'_>) -> bool {
         let (origin, max) = (env.options.origin(user), env.options.limits.room_affiliations_max / 2);
         let related = self.self_registered().filter(|other| env.options.origin(other) == origin);

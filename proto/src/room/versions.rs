@@ -21,8 +21,8 @@ use crate::xml::{Build, el};
 /// The number of users in one message.
 const ITEMS_MAX: usize = 500;
 
-/// The number of simultaneous changes that occupants are told. After more changes clients read the lists when they enter
-/// the next time.
+/// The maximum number of changes in one request that are broadcast. After more changes clients read the lists when they enter the
+/// next time.
 pub(super) const CHANGES_MAX: usize = 20;
 
 /// Whether a client in the room uses versions.

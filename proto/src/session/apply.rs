@@ -37,7 +37,7 @@ impl Session {
             | Change::EndedForgotten(_) => self.apply_managed(change),
             Change::Presence(sid, presence) => self.change(sid, |resource| {
                 if presence.is_none() {
-                    // Receivers of directed presence were told together with all others (RFC 6121 §4.6.3).
+                    // The unavailable presence has also gone to the receivers of directed presence (RFC 6121 §4.6.3).
                     resource.directed.clear();
                 }
                 let (stanza, priority) = presence.unzip();
@@ -138,7 +138,7 @@ impl Session {
         }
     }
 
-    /// Resets everything except the number of the last session, so that a late input for an old session finds nothing.
+    /// Resets the account but keeps the last session number, so that a late input for an old session matches no new one.
     fn forget(&mut self) {
         self.exists = false;
         self.anonymous = false;

@@ -25,11 +25,11 @@ use crate::stream::error::{StreamCondition, StreamError};
 use crate::token_bucket::{Rate, TokenBucket};
 
 const MINUTE: Duration = Duration::from_secs(60);
-/// The amount of work that an account can cause at once, as time in which the budget recovers.
+/// The burst size of the budget for work, as the time in which the budget recovers.
 const WORK_PERIOD: Duration = Duration::from_secs(5);
 /// If an account exceeds its budget by more than this, its stanzas are refused.
 const DEBT_MAX: Duration = Duration::from_secs(10);
-/// The maximum debt, unless the clock was set back.
+/// A longer debt means that the clock was set back. The budget is then reset.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// After a refusal, stanzas are accepted again when the budget divided by this number has recovered.
 const REFUSING_UNTIL: u64 = 30;
@@ -48,9 +48,9 @@ const CLIENTS_FREE: usize = 4;
 const CROWD_PRESENCE_BYTES_MAX: usize = 4 * 1_024;
 /// Bytes of unacknowledged stanzas that an account gets again because its clients resume their sessions.
 const REPLAYED: Rate = Rate { tokens: 32 * 1024 * 1024, period: Duration::from_secs(10) };
-/// The interval at which the log names the same account again.
+/// The minimum interval between two log lines about the same account.
 const LOG_AGAIN: Duration = MINUTE;
-/// The name of the budget for a day.
+/// The name of the daily limit.
 const PER_DAY: &str = "sent_bytes_per_day_max";
 /// The maximum length of a stanza id, in bytes.
 const ID_BYTES_MAX: usize = 1_024;
@@ -61,7 +61,7 @@ mod points {
     pub(super) const ARCHIVE: u64 = 40;
     /// A read of the directory of rooms.
     pub(super) const DIRECTORY: u64 = 50;
-    /// Entering a room: all occupants are told, and the new one gets the history. The room has its own budget.
+    /// A join of a room: all occupants get a presence, and the new occupant gets the history. The room has its own budget.
     pub(super) const ENTER: u64 = 25;
     /// The configuration of a room, which can create and store it.
     pub(super) const ROOM: u64 = 250;
@@ -69,14 +69,13 @@ mod points {
     pub(super) const PASSWORD: u64 = 100;
     /// A write to the store.
     pub(super) const WRITE: u64 = 10;
-    /// Bytes of an item in a list of people that a room stores, for one point.
+    /// Bytes of a request that changes the affiliations of a room, for one point.
     pub(super) const PERSON_BYTES: u64 = 64;
-    /// An answer that a room or a service has to collect.
+    /// A query to a room or a service, or a directed presence.
     pub(super) const COLLECT: u64 = 5;
-    /// The number of contacts that are told something for one point.
+    /// The number of contacts that get a broadcast for one point.
     pub(super) const CONTACTS: u64 = 10;
-    /// A contact who is asked for presence because a client comes online. Only the first contacts cost as much: who has thousands must be
-    /// able to come online.
+    /// A probe to one contact at login. Only the first contacts cost this much, so that a user with thousands can log in.
     pub(super) const CONTACT: u64 = 4;
     pub(super) const FIRST_CONTACTS: u64 = 100;
     /// Stanzas to clients of the account because of a request, for one point.
@@ -104,10 +103,10 @@ struct ExtraBudgets {
     replayed: TokenBucket,
     /// The reserve for entering rooms.
     reserve: TokenBucket,
-    /// What other users may still cause: publishers at nodes of the account, and contacts who get its last items.
+    /// The budgets of single users: publishers at nodes of the account, and contacts who get its last items.
     users: BTreeMap<String, TokenBucket>,
     refusals: TokenBucket,
-    /// The time after which the log names the account again.
+    /// The earliest time of the next log line about the account.
     logged: Duration,
     /// Whether all stanzas are refused until the budget has recovered: for messages, for work.
     is_refusing: [bool; 2],
@@ -145,7 +144,7 @@ impl Budget {
         self.messages.full_at().max(self.work.full_at())
     }
 
-    /// Describes who exceeds a budget. The log names somebody here only from time to time.
+    /// Reports that an account exceeds a budget. A refusal is logged at most once in [`LOG_AGAIN`].
     pub(crate) fn excess(
         &mut self,
         account: BareJid,
@@ -173,7 +172,7 @@ impl Budget {
         let now = Duration::from_millis(env.now.0);
         let refusals = &mut self.rare.get_or_insert_default().refusals;
         let is_flood = !refusals.take(1, &REFUSALS, now);
-        // The pause grows to eleven times as much while thousands are refused.
+        // The pause grows with the number of recent refusals, up to a factor of eleven.
         let times = 1 + refusals.full_at().saturating_sub(now).min(MINUTE).as_secs() / 6;
         let times = times.saturating_mul(connections as u64);
         out.socket(socket, pause(PAUSE_AFTER_REFUSAL * u32::try_from(times).unwrap_or(u32::MAX)));
@@ -217,7 +216,7 @@ impl Session {
         if let Some(charged) = self.charge_requester(stanza, env, out) {
             return charged;
         }
-        // Other answers count like messages. The server does not know whether anybody has asked for them.
+        // Other answers count like messages. The server does not track whether they belong to a request.
         let is_message = matches!(stanza.kind, Kind::Message(_) | Kind::Iq(IqType::Result | IqType::Error));
         let now = Duration::from_millis(env.now.0);
         let (cost, rate) = match is_message {
@@ -247,7 +246,7 @@ impl Session {
         self.exceeds(sid, limit, wait.max(wait_for_work), env, out)
     }
 
-    /// The account exceeds its budget, and will be within it after this time.
+    /// Slows down the client of an account that exceeds its budget, or refuses its stanza. The debt ends after `wait`.
     fn exceeds(
         &mut self,
         sid: u64,
@@ -269,7 +268,7 @@ impl Session {
         Ok(())
     }
 
-    /// A stanza was refused because of a limit. Thousands of them end the stream.
+    /// Counts a stanza that a limit has refused. Thousands of refusals end the stream.
     fn refused(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(socket) = self.resource(sid).map(|client| client.socket) else { return };
         if let Some(why) = self.transient.budget.count_refusal(socket, self.resources.len(), env, out) {
@@ -303,7 +302,7 @@ impl Session {
         &mut self.transient.budget.rare.get_or_insert_default().search
     }
 
-    /// Charges what the server writes to the store because of a change, which can be more than the client sent.
+    /// Charges the bytes that the server writes to the store because of a change, which can be more than the client sent.
     pub(crate) fn charge_writing(&mut self, bytes: usize, env: &Env<'_>) {
         let points = (bytes / points::WRITTEN_BYTES) as u64;
         if points > 0 {
@@ -311,7 +310,7 @@ impl Session {
         }
     }
 
-    /// Charges what the server sends to contacts of the account. Publish-subscribe charges its events itself.
+    /// Charges the stanzas that the server sends to contacts of the account. Publish-subscribe charges its events itself.
     pub(super) fn charge_fanout(&mut self, effects: &[Effect<Self>], env: &Env<'_>) {
         let bytes = |effect: &Effect<Self>| match effect {
             Effect::Fanout { stanza, .. }
@@ -334,8 +333,8 @@ impl Session {
         }
     }
 
-    /// Charges what the clients of the account are told because one of them has sent a stanza. For example a client that comes online gets
-    /// unanswered subscription requests and the last items of all nodes.
+    /// Charges the stanzas that the account's clients get because one of them has sent a stanza. For example a client that comes
+    /// online gets unanswered subscription requests and the last items of all nodes.
     pub(super) fn charge_notifications(&mut self, effects: &[Effect<Self>], env: &Env<'_>) {
         let told = effects.iter().filter_map(|effect| match effect {
             Effect::Socket(_, ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza)) => Some(stanza),
@@ -352,7 +351,7 @@ impl Session {
         }
     }
 
-    /// Charges an answer of the server to a client, and what the account tells all its clients because one has changed something. The
+    /// Charges an answer of the server to a client, and the notifications of a change that all clients of the account get. The
     /// server itself answers for domains, accounts and rooms.
     pub(super) fn charge_answer(&mut self, stanza: &Stanza, env: &Env<'_>) {
         let points = stanza.inner.len() as u64 / points::SENT_BYTES;
@@ -407,7 +406,7 @@ impl Session {
                     (IqType::Get, ns::ROSTER) => 1 + contacts,
                     (IqType::Set, ns::MUC_OWNER) => points::ROOM,
                     (IqType::Set, ns::REGISTER) => points::PASSWORD,
-                    // Every person in the list is stored.
+                    // The room stores each item of the request.
                     (IqType::Set, ns::MUC_ADMIN) => {
                         points::WRITE + stanza.content_bytes() as u64 / points::PERSON_BYTES
                     }
@@ -431,7 +430,7 @@ fn work(limits: &Limits) -> Rate {
     Rate { tokens, period: WORK_PERIOD }
 }
 
-/// A presence is stored as long as its client is available, and sent to all its receivers.
+/// Checks the length of the id, and the size of a presence. The server keeps a presence and sends it to many receivers.
 pub(crate) fn check_size(stanza: &Stanza, bytes_max: usize) -> Result<(), StanzaError> {
     if matches!(stanza.kind, Kind::Presence(_)) && stanza.content_bytes() > bytes_max {
         let text = format!("This presence is too large: {bytes_max} bytes are allowed.");

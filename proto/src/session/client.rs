@@ -15,23 +15,23 @@ use crate::write_queue;
 /// The destination of a stanza.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Destination {
-    /// To a domain of ours, or to one of its services.
+    /// To a hosted domain, or to one of its services.
     Host(HostKind),
     /// To this account or one of its resources.
     Own,
-    /// To the owner of another account.
+    /// To another account, a room, a component or another server.
     Away,
 }
 
 impl Session {
-    /// One of the account's clients has sent a stanza.
+    /// Handles a stanza from a client of the account, or defers it.
     pub(super) fn client(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         if let Some(stanza) = self.pace(sid, stanza, env, out) {
             self.client_now(sid, stanza, env, out);
         }
     }
 
-    /// Handles a stanza of a client that need not wait any longer.
+    /// Handles a client's stanza that flow control has admitted.
     pub(super) fn client_now(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let first = out.effects.len();
         self.handle_client(sid, stanza, env, out);
@@ -48,7 +48,7 @@ impl Session {
         if stanza.to.is_none() && !matches!(stanza.kind, Kind::Presence(_)) {
             stanza.to = Some(self.address.clone().into()); // RFC 6120 §10.3
         }
-        // RFC 6120 §8.2.3: a request has an id and asks something.
+        // RFC 6120 §8.2.3: a request has an id and a payload.
         if stanza.is_request() && (stanza.id.is_none() || stanza.payload.is_none()) {
             let text = "A request needs an id and a payload.";
             return self.bounce(sid, &stanza, Condition::BadRequest.text(text), env, out);
@@ -81,7 +81,7 @@ impl Session {
             }
             (Kind::Iq(_), Destination::Host(host)) => self.answer(host.into(), &stanza, env, out),
             (Kind::Message(kind), Destination::Host(_)) => {
-                // RFC 6121 §8.4: no person reads messages to a server.
+                // RFC 6121 §8.4: the server itself accepts no messages.
                 if !matches!(kind, MessageType::Error | MessageType::Headline) {
                     let text = "This address does not accept messages.";
                     let error = Condition::ServiceUnavailable.text(text);
@@ -112,7 +112,7 @@ impl Session {
         }
     }
 
-    /// Tells a client of ours that its stanza was refused, unless it is an answer itself.
+    /// Returns an error to the client that sent the stanza, unless the stanza is itself an answer.
     pub(super) fn bounce(
         &mut self,
         sid: u64,

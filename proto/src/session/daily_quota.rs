@@ -1,7 +1,7 @@
 //! Limits the bytes of messages that one account sends in a day, because servers store most messages for a long time.
 //!
-//! The use is stored some seconds after an account has sent much. So neither a new login nor another owner gives the account
-//! a new budget.
+//! The usage is stored some seconds after an account has sent much. So neither a new login nor another owner gives the account a
+//! new budget.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use crate::options::Limits;
 use crate::token_bucket::{Rate, TokenBucket};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// The use is stored when it has grown by this number of bytes. Most accounts never send so much.
+/// The usage is stored when it has grown by this number of bytes. Most accounts never send so much.
 const STORED_FROM: u64 = 64 * 1024;
-/// The time from then until it is stored, in milliseconds. A message must not change the account: see `ARCHITECTURE.md`.
+/// The delay before the usage is stored, in milliseconds. A message must not change the account: see `ARCHITECTURE.md`.
 const STORED_AFTER_MILLIS: u64 = 10_000;
 
 /// The stored budget of an account.
@@ -39,7 +39,7 @@ impl State for DailyUsage {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct UnstoredUsage {
     bytes: u64,
-    /// The time at which they are stored, if they are many.
+    /// The time at which the bytes are stored. Set when they reach [`STORED_FROM`].
     due: Option<Timestamp>,
 }
 

@@ -157,8 +157,8 @@ impl Session {
         let resource = stanza.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
         let delivered = match decide_delivery(stanza.kind, self.exists, resource, &self.resources) {
             DeliveryDecision::Deliver(sids) => {
-                // A client in no room gets this message of its predecessor, perhaps before its stream is managed. The replica
-                // must know that, or a new owner would deliver the message again.
+                // A client that is in no room can get a message for an earlier session, before its stream is managed. The replica
+                // must record the delivery, or a new owner would repeat it.
                 let is_in_no_room =
                     |sid: &u64| self.resource(*sid).is_some_and(|client| client.directed.is_empty());
                 // The same holds during an outage of the store, after which a room can repeat many messages.
@@ -272,7 +272,7 @@ impl Session {
     }
 }
 
-/// The message that an account got a copy of (XEP-0280); `None` if the account sent it itself.
+/// The message inside a carbon copy (XEP-0280). `None` if the account has sent that message.
 pub fn carbon_original(carbon: &Stanza, account: &jid::BareJid) -> Option<Stanza> {
     if carbon.from.as_ref().is_none_or(|from| *from != *account) {
         return None;

@@ -9,7 +9,7 @@ use crate::machine::{Env, Machine, Out};
 use crate::stanza::{Condition, Kind, PresenceType, Stanza};
 use crate::{ns, room};
 
-/// The maximum length of all addresses to which a client sends directed presence: a copy of the account must stay small.
+/// The maximum length of all addresses to which a client sends directed presence: the snapshot of the account must stay small.
 const ADDRESS_BYTES_MAX: usize = 128 * 1024;
 
 impl Session {
@@ -57,7 +57,7 @@ impl Session {
         }
     }
 
-    /// These rooms ended with their node. The clients are told, and can enter again (XEP-0045 §11.1).
+    /// Tells clients that their rooms were lost with a node, so that they can join again (XEP-0045 §11.1).
     pub(super) fn rooms_lost(&mut self, lost: &LostAddresses, env: &Env<'_>, out: &mut Out<Self>) {
         let is_lost =
             |jid: &&Jid| env.options.conference(jid.domain().as_str()).is_some() && lost(&jid.to_bare());

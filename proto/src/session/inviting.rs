@@ -12,7 +12,7 @@ use crate::stanza::{PresenceType, Stanza};
 use crate::store::{Query, Reply};
 
 impl Session {
-    /// The invitation of this account that a request for a subscription shows, if it does.
+    /// The token in a subscription request, if it belongs to an invitation of this account.
     pub(super) fn invitation_in(&self, stanza: &Stanza) -> Option<Token> {
         if stanza.inner.is_empty() {
             return None;

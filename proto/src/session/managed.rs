@@ -18,7 +18,7 @@ pub enum SmEvent {
     },
     /// A stanza and its number.
     Stanza(u32, Stanza),
-    /// The stream itself has handled the stanza with that number; this is its answer.
+    /// The connection has handled the stanza with this number, and has produced this answer.
     Answered(u32, Option<Stanza>),
     /// The client has handled the server's stanzas up to that number.
     Acked(u32),
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_read_as_it_was_written_and_nothing_else_is_one() {
+    fn an_id_round_trips_and_malformed_ids_are_rejected() {
         assert_eq!(read_id(&id(5, u64::MAX)), Some((5, u64::MAX)));
         for other in ["", "=", "AAAA", "juliet", &id(1, 2)[1..], &format!("{}AA", id(1, 2))] {
             assert_eq!(read_id(other), None, "{other}");

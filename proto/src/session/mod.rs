@@ -64,7 +64,7 @@ pub struct Session {
     pub anonymous: bool,
     /// Bound resources, oldest first.
     pub resources: Vec<Resource>,
-    /// Its contacts.
+    /// The contacts of the account.
     pub roster: Roster,
     /// Requests for a subscription that the user has not answered, by contact (RFC 6121 §3.1.3).
     pub requests: BTreeMap<BareJid, Stanza>,
@@ -72,11 +72,11 @@ pub struct Session {
     pub offline: Offline,
     /// The greatest number given to a session so far.
     pub sid_last: u64,
-    /// Managed sessions whose time was over a while ago.
+    /// Managed sessions that have expired recently.
     pub ended: Vec<managed::ExpiredResource>,
-    /// The last number of a message that went to several clients and may come back from one of them.
+    /// The last number given to a message with copies in the queues of several clients.
     pub shares: u64,
-    /// The greatest id that the account's archive has given (XEP-0313).
+    /// The id of the newest message in the account's archive (XEP-0313).
     pub archived: u64,
     /// The state of features for the account.
     pub features: States,
@@ -89,21 +89,21 @@ pub struct Session {
     pub(crate) transient: TransientState,
 }
 
-/// How a connection comes to a session.
+/// The request of an authenticated connection for a session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum SessionRequest {
     /// A request for a new resource.
     Bind {
         /// The resource that the client asked for; the server chooses if `None`.
         resource: Option<String>,
-        /// Logged in by SASL ANONYMOUS: the account exists only as long as this.
+        /// The client has logged in by SASL ANONYMOUS: the account ends with the session.
         anonymous: bool,
         /// Further requests of the client: its `<bind/>` as text (XEP-0386).
         inline: Option<Box<str>>,
     },
     /// A request to resume a session (XEP-0198 §5).
     Resume {
-        /// As [`ToSocket::Enabled`](crate::machine::ToSocket::Enabled) named it.
+        /// The id from [`ToSocket::Enabled`](crate::machine::ToSocket::Enabled).
         id: String,
         /// The client has handled our stanzas up to this number.
         h: u32,
@@ -119,9 +119,9 @@ pub enum SessionRequest {
 pub enum Input {
     /// A socket has logged in and wants a session.
     Enter {
-        /// Where it is.
+        /// The connection.
         socket: SocketId,
-        /// Which session.
+        /// The session.
         ask: SessionRequest,
         /// Another connection holds the requested session. The requesting connection was informed and has confirmed
         /// that it still exists ([`ToSocket::AskAgain`](crate::machine::ToSocket::AskAgain)).
@@ -129,41 +129,41 @@ pub enum Input {
     },
     /// A client of this account sent a stanza. `from` is not set yet.
     Client {
-        /// Which session.
+        /// The session.
         sid: u64,
         /// The stanza.
         stanza: Stanza,
     },
-    /// A client whose stream is managed, or shall be, said something (XEP-0198).
+    /// An event of stream management (XEP-0198) or client state.
     SmEvent {
-        /// Which session.
+        /// The session.
         sid: u64,
-        /// By which connection.
+        /// The connection.
         socket: SocketId,
-        /// The element.
+        /// The event.
         word: SmEvent,
     },
     /// The owner of this account has died, but the connection has not. It continues with the new owner.
     Reattach {
-        /// Which session.
+        /// The session.
         sid: u64,
-        /// Where it is.
+        /// The connection.
         socket: SocketId,
-        /// The number of the last stanza that it wrote, if its stream is managed.
+        /// The number of the last stanza that the connection has written, if its stream is managed.
         wrote: Option<u32>,
     },
-    /// A socket is gone.
+    /// A connection is closed.
     Closed {
-        /// Which one.
+        /// The connection.
         socket: SocketId,
-        /// Whether its client may come back.
+        /// Whether the client may resume its session.
         resumable: bool,
     },
     /// A stanza has arrived for this account or one of its resources.
     Stanza(Stanza),
     /// An order of an administrator, or of another account's session.
     Order(Order),
-    /// Every socket of that node is gone.
+    /// All connections of this node are lost.
     #[serde(skip)]
     NodeLost(u64),
     /// The sessions of these accounts, and these rooms, were lost with their nodes.
@@ -199,7 +199,7 @@ pub enum Order {
 /// Why a remote domain cannot be reached.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unreachable {
-    /// The domain of ours that wanted to speak to it.
+    /// The hosted domain that tried to connect.
     pub from: Box<str>,
     /// The error for the senders of waiting stanzas.
     pub error: StanzaError,
@@ -208,7 +208,7 @@ pub struct Unreachable {
 /// Records of a session's log. Variants are only appended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Change {
-    /// The account was made, after this machine had found none.
+    /// The account was created after this machine was loaded.
     Exists,
     /// A resource was bound; `true`: of an anonymous account.
     Bound(Resource, bool),
@@ -228,7 +228,7 @@ pub enum Change {
     Detached(u64, Detached),
     /// The client continues on this connection, and has handled the server's stanzas up to this number.
     Attached(u64, SocketId, u32),
-    /// Its time was over.
+    /// The time limit for resumption of a session has passed.
     Ended(managed::ExpiredResource),
     /// Sessions that ended before this time are removed from the list.
     EndedForgotten(Timestamp),
@@ -236,19 +236,19 @@ pub enum Change {
     Presence(u64, Option<(Stanza, i8)>),
     /// A resource has asked for the roster.
     Interested(u64),
-    /// A resource has sent directed presence there; `false`: has taken it back.
+    /// A resource has sent directed presence there; `false`: unavailable presence.
     Directed(u64, Jid, bool),
     /// A roster item was set or removed.
     Item(BareJid, Option<Item>),
     /// A request for a subscription waits, or was answered.
     Request(BareJid, Option<Stanza>),
-    /// A message was kept under this id.
+    /// A message was added to the offline store with this id.
     Kept(u64),
-    /// A kept message no longer waits: it was delivered before the store had written it.
+    /// An offline message was delivered from memory during an outage of the store, and is not counted any more.
     Lost,
-    /// So many kept messages, up to this id, were handed over.
+    /// This number of offline messages, up to this id, was sent to clients.
     Taken(u64, u64),
-    /// The account is no more.
+    /// The account was removed.
     Forgotten,
     /// A message was refused, or reached a client that did not expect it. The change only replicates its idempotency key.
     Refused,
@@ -258,9 +258,9 @@ pub enum Change {
     Feature(FeatureChange),
     /// The state of a feature for a client has changed.
     ClientFeature(u64, FeatureChange),
-    /// A client has the kept messages up to this id.
+    /// A client has confirmed the offline messages up to this id.
     Confirmed(u64),
-    /// No client has the kept messages after this id, though they were handed over: they wait again.
+    /// No client has confirmed the offline messages after this id, so they will be sent again.
     TakenBack(u64),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]

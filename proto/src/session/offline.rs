@@ -70,7 +70,7 @@ impl Offline {
     }
 }
 
-/// The accounts of this domain that stored messages wait for, for administrators.
+/// The key of the index of accounts with offline messages in this domain. Administrators read it.
 pub(crate) fn waiting(address: &BareJid) -> Key {
     Key::new(collection::WAITING, address.domain().as_str())
 }

@@ -40,11 +40,11 @@ pub(super) struct Delivery {
     failed_since: Timestamp,
     /// The delivery waits until a client has read most of its messages. These clients get the messages up to that id.
     paused: Option<(Vec<u64>, u64)>,
-    /// The number of bytes that were sent since a client had confirmed everything.
+    /// The number of bytes that were sent since all messages were last confirmed.
     bytes: usize,
     /// The mean size of a message on the last page, in bytes.
     message_bytes: usize,
-    /// Clients without stream management, each with the id of the last message whose writing it has to report.
+    /// Clients without stream management, each with the id of the last message that its connection must report as written.
     awaited: Vec<(u64, u64)>,
     /// The id of the message that is being delivered.
     pub(super) id: u64,
@@ -66,7 +66,7 @@ impl Delivery {
         self.unwritten.range(self.unwritten.partition_point(|(other, _)| *other <= id)..)
     }
 
-    /// The number of messages for the next page, so that it contains about as many bytes as a client may have to read.
+    /// The number of messages for the next page, so that the page has about [`AHEAD_BYTES`].
     fn page_messages(&self) -> usize {
         match self.message_bytes {
             0 => FIRST_PAGE_MESSAGES,
@@ -187,11 +187,11 @@ impl Session {
         let all = self.readers();
         let first: Vec<u64> = first.into_iter().filter(|sid| all.contains(sid)).collect();
         if first.is_empty() || self.offline.taken != after {
-            return self.hand_over(out); // gone again: it waits for others
+            return self.hand_over(out); // the readers or the position changed during the query
         }
         let Some((last, _)) = messages.last() else {
             if self.transient.is_storing() {
-                return; // handed over as soon as it is written
+                return; // the delivery continues when the write completes
             }
             let (count, taken) = (self.offline.count, self.offline.taken);
             return self.commit(Change::Taken(count, taken), out);

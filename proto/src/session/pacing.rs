@@ -31,7 +31,7 @@ const UNREPORTED_BYTES_MAX: usize = 256 * 1024;
 const UNACKED_SHARES: usize = 4;
 /// The bytes of all deferred stanzas of an account.
 const DEFERRED_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Their number is at most `limits.work_per_minute_max` divided by this number.
+/// The number of deferred stanzas is at most `limits.work_per_minute_max` divided by this number.
 const POINTS_PER_DEFERRED: usize = 4;
 
 /// Whether the stanza enters a room (XEP-0045 §7.2.1).
@@ -123,7 +123,7 @@ impl Session {
         }
     }
 
-    /// Takes a part of the client's window until a join or a query is answered.
+    /// Occupies a part of the client's window until a join or a query is answered.
     fn expect_answer(&mut self, sid: u64, stanza: &Stanza, env: &Env<'_>) {
         let expected = match &stanza.id {
             _ if is_join(stanza) => Expected::Greeting,
@@ -183,7 +183,7 @@ impl Session {
             && self.has_read_enough(sid, env, out)
     }
 
-    /// Whether few stanzas wait for the client. If not, its connection reports when that has changed.
+    /// Whether the client's backlog is small. Otherwise an acknowledgement or a report of the connection continues the work.
     fn has_read_enough(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) -> bool {
         let Some(Resource { socket, managed, .. }) = self.resource(sid) else { return false };
         if let Some(managed) = managed {

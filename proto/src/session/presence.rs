@@ -122,8 +122,8 @@ impl Session {
         self.return_unconfirmed(out);
     }
 
-    /// Whether a room confirms that a client has left which is gone. Another client may have its address by now, and would
-    /// believe that it has left the room. Prosody repeats the id for the other occupants too, who need that presence.
+    /// Whether a room confirms the leave of an ended session. A new session with the same address would take the confirmation as
+    /// its own. Prosody repeats the id for the other occupants too, who need that presence.
     pub(super) fn is_stale_leave_confirmation(stanza: &Stanza) -> bool {
         stanza.kind == Kind::Presence(PresenceType::Unavailable)
             && stanza.id.as_deref() == Some(FOR_GONE)

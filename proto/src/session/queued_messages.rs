@@ -23,8 +23,7 @@ pub struct QueuedMessages {
 }
 
 impl Session {
-    /// The unacknowledged messages (XEP-0198) of clients that are away or do not confirm what they get. `None`: there are
-    /// none.
+    /// The unacknowledged messages (XEP-0198) of clients that are disconnected or slow to acknowledge. `None`: there are none.
     pub fn waiting(&self, now: Timestamp) -> Option<QueuedMessages> {
         let (mut messages, mut since) = (0, now);
         for managed in self.resources.iter().filter_map(|resource| resource.managed.as_ref()) {

@@ -40,7 +40,7 @@ impl Session {
         }
     }
 
-    /// All clients have to log in again.
+    /// Ends all streams, so that the clients have to log in again.
     pub(super) fn end_streams(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         self.end_revoked(&Revocation::default(), env, out);
         self.tell_features(None, &Event::Evicted(None), env, out);
@@ -119,7 +119,7 @@ impl Session {
                 out.route(gone.with_to(room));
             }
         });
-        // The keys of the password were removed before (`records::closing`). Those that exist now belong to a new account.
+        // The keys of the password were removed before (`records::closing`). Keys that exist now belong to a new account.
         let mut writes: Vec<_> = records::erasure(&self.address).collect();
         writes.extend(pubsub::unindex(&Cx::of_account(self, env, out)));
         for (contact, _) in self.roster.iter().filter(|(it, _)| references::is_local(it, env.options)) {

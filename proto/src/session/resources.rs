@@ -58,7 +58,7 @@ pub(super) struct BindRequest {
     pub(super) anonymous: bool,
     /// The requests that the client sent with its login.
     pub(super) inline: Option<Box<str>>,
-    /// The first entry of the archive, if the client has to be told.
+    /// The id of the oldest archived message, for the answer to an inline request.
     pub(super) oldest: Option<u64>,
 }
 
@@ -103,9 +103,9 @@ impl Session {
 
 /// Binding of resources.
 impl Session {
-    /// A connection has logged in and requests a session. If another connection has the requested session, this
-    /// connection gets it only after the other one has confirmed that it still exists. Requests can be delayed, so the
-    /// client may have reconnected through another node since.
+    /// A connection has logged in and requests a session. If another connection has that session, the requesting connection must
+    /// first confirm that it is still open. Requests can be delayed, so the client may have reconnected through another node
+    /// since.
     pub(super) fn asked(
         &mut self,
         socket: SocketId,

@@ -8,10 +8,9 @@ use crate::sm_queue::{self, AckTooHigh, Detached, SmQueue, UnackedStanza};
 use crate::stanza::{Facts, Kind, Stanza};
 use crate::stream::error::{StreamCondition, StreamError};
 
-/// Time limits from this one on, in seconds, are extended by a random time of up to a tenth. So sessions that are lost
-/// together do not end together.
+/// Timeouts of at least this many seconds get up to 10 % jitter, so that sessions lost together do not expire together.
 const LONG_SECONDS: u64 = 60;
-/// The maximum extension, in milliseconds.
+/// The maximum jitter, in milliseconds.
 const MORE_MILLIS_MAX: u64 = 60_000;
 /// The extension for a session whose stanzas are not stored yet: six hours.
 const UNSTORED_MILLIS_MAX: u64 = 6 * 3_600_000;
@@ -178,7 +177,7 @@ impl Session {
         let Some(resource) = self.resources.iter().find(|resource| resource.socket == socket) else { return };
         let sid = resource.sid;
         match resource.managed.as_ref().map(|managed| managed.is_attached()) {
-            Some(false) => {} // known, or replaced
+            Some(false) => {} // the session is detached already
             Some(true) if resumable => self.lost(sid, env, out),
             Some(true) | None => self.close(sid, env, out),
         }
@@ -205,7 +204,7 @@ impl Session {
         self.tell_features(Some(sid), &Event::Detached, env, out);
     }
 
-    /// The time limit of a client has passed, or its queue has exceeded its limit.
+    /// Ends a session whose timeout has passed, or whose queue has exceeded its limit.
     pub(super) fn expire(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
         let Some((socket, managed)) = self.managed(sid) else { return };
         if managed.is_attached() {
@@ -257,7 +256,7 @@ impl Session {
         }
     }
 
-    /// The sessions without a connection. One whose stanzas wait for the store ends later, because its client would send
+    /// The sessions without a connection. A session whose stanzas wait for the store expires later, because its client would send
     /// them again in a new session.
     fn detached(&self) -> impl Iterator<Item = (u64, Detached)> {
         self.resources.iter().filter_map(|resource| {

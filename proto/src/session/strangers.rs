@@ -1,4 +1,4 @@
-//! The shares of strangers in the queues of an account. Strangers cannot use up what the user and the contacts need.
+//! The shares of strangers in the queues of an account. Strangers cannot exhaust the space for the user and the contacts.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::store::{Key, Write, collection};
 /// Bytes of the subscription requests that wait for the user's answer; each login brings them again. Requests for a full
 /// roster fit.
 const REQUESTS_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// One origin may have the subscription requests divided by this number.
+/// One origin may use [`REQUESTS_BYTES_MAX`] divided by this number.
 const REQUESTS_SHARES: usize = 8;
 /// In a full offline store, an origin may still have `offline_messages_max` divided by this number.
 const OFFLINE_SHARES: u64 = 100;
@@ -115,7 +115,7 @@ impl Session {
             .then_some(origin)
     }
 
-    /// Whether one more subscription request of this sender can wait for the user's answer. Contacts have half as much space more.
+    /// Whether one more subscription request of this sender can wait for the user's answer. Contacts have 50 % more space.
     pub(super) fn takes_request(&self, from: &Jid, env: &Env<'_>) -> bool {
         let (origin, count_max) = (env.options.origin(from), env.options.limits.roster_items_max);
         let (mut all, mut own) = (0, 0);

@@ -12,11 +12,11 @@ use crate::machine::{Env, Out};
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, PresenceType, Stanza, StanzaError};
 
-/// A larger request for a subscription is kept without what the contact wrote in it.
+/// A larger subscription request is stored without its content.
 const REQUEST_BYTES_MAX: usize = 2 * 1024;
 
 impl Session {
-    /// How the user and a contact stand to each other.
+    /// The subscription state between the user and a contact.
     pub fn state(&self, contact: &BareJid) -> State {
         let asked = self.requests.contains_key(contact);
         match self.roster.item(contact) {
@@ -27,7 +27,7 @@ impl Session {
         }
     }
 
-    /// A client of the user's says it to a contact.
+    /// Handles a subscription stanza from a client of the user to a contact.
     pub(super) fn subscription_out(
         &mut self,
         sid: u64,
@@ -74,7 +74,7 @@ impl Session {
         let state = self.state(&contact);
         let may_pass = |error: &minidom::Element| error.attr("type") == Some(ErrorType::Wait.name());
         if !state.ask || error.child("error", ns::CLIENT).as_ref().is_some_and(may_pass) {
-            return; // if it may pass, the request is repeated when the user comes again
+            return; // after a temporary error, the next login repeats the request
         }
         // The roster has no trace of a request that was not delivered, unless the user named the contact or put it into a group.
         let item = self.item_in(&contact, State { ask: false, ..state });
@@ -83,7 +83,7 @@ impl Session {
         self.persist(contact, item, request, env, out);
     }
 
-    /// A contact says it to the user.
+    /// Handles a subscription stanza from a contact to the user.
     pub(super) fn subscription_in(&mut self, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let crate::stanza::Kind::Presence(kind) = stanza.kind else { return };
         let (Some(verb), Some(from)) = (Verb::of(kind), &stanza.from) else { return };
@@ -101,7 +101,7 @@ impl Session {
         let before = self.state(&contact);
         let step = before.receives(verb);
         if step.state == before {
-            // Nothing new: at most the server says again what the contact seems not to know (§3.1.3).
+            // The state is unchanged. The server only repeats an earlier approval (§3.1.3).
             return if step.approves {
                 self.approve(&contact, out)
             };
@@ -143,13 +143,13 @@ impl Session {
         self.persist(contact, item, None, env, out);
     }
 
-    /// The server says `subscribed` for the user.
+    /// Sends `subscribed` on behalf of the user.
     pub(super) fn approve(&mut self, contact: &BareJid, out: &mut Out<Self>) {
         let yes = Stanza::presence(PresenceType::Subscribed).with_from(self.address.clone());
         out.route(yes.with_to(contact.clone()));
     }
 
-    /// Requests go to available resources (§3.1.3); what changes the roster goes to interested ones too (§3.1.6).
+    /// Requests go to available resources (§3.1.3); the other types also go to interested resources (§3.1.6).
     fn tell_subscription(&mut self, verb: Verb, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let is_for_roster = verb != Verb::Subscribe;
         let hears = self
@@ -162,7 +162,7 @@ impl Session {
         }
     }
 
-    /// The roster item that goes with a state; `None` if there is none and nothing to note.
+    /// The roster item that goes with a state; `None` if no item exists and the state needs none.
     pub(super) fn item_in(&self, contact: &BareJid, state: State) -> Option<Item> {
         let known = self.roster.item(contact);
         if known.is_none() && !(state.to || state.from || state.ask || state.approved) {
@@ -173,7 +173,7 @@ impl Session {
     }
 }
 
-/// The answer to who wants one more contact than the server allows.
+/// The error for a new contact in a full roster.
 pub(super) fn roster_full(env: &Env<'_>) -> StanzaError {
     let (items, bytes) = (env.options.limits.roster_items_max, env.options.limits.roster_bytes_max);
     let text = format!(

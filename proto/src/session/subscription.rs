@@ -55,7 +55,7 @@ impl Verb {
 }
 
 impl State {
-    /// The user sends it to the contact (RFC 6121 §A.2).
+    /// The transition for an outbound stanza (RFC 6121 §A.2).
     pub fn sends(self, verb: Verb) -> Step {
         let (state, passes) = match verb {
             Verb::Subscribe => (Self { ask: !self.to, ..self }, true),
@@ -72,7 +72,7 @@ impl State {
         Step { state, passes, approves: false }
     }
 
-    /// The contact sends it to the user (RFC 6121 §A.3).
+    /// The transition for an inbound stanza (RFC 6121 §A.3).
     pub fn receives(self, verb: Verb) -> Step {
         let approves = verb == Verb::Subscribe && (self.from || self.approved);
         let (state, passes) = match verb {
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_may_already_see_or_is_approved_is_answered_by_the_server() {
+    fn the_server_approves_only_subscribed_or_pre_approved_contacts() {
         for state in ALL {
             assert_eq!(state.receives(Verb::Subscribe).approves, state.from, "{state:?}");
             let approved = State { approved: true, ..state };
@@ -260,6 +260,6 @@ mod tests {
         assert_eq!(NONE.sends(Verb::Subscribed).state, approved);
         assert_eq!(approved.sends(Verb::Unsubscribed), Step { state: NONE, passes: false, approves: false });
         assert_eq!(approved.receives(Verb::Subscribe).state, FROM);
-        assert_eq!(FROM.sends(Verb::Subscribed).state, FROM, "who is approved needs no pre-approval");
+        assert_eq!(FROM.sends(Verb::Subscribed).state, FROM, "a subscribed contact needs no pre-approval");
     }
 }

@@ -21,7 +21,7 @@ pub(crate) struct TransientState {
     pub(super) writes_again: usize,
     /// The remaining budget of the account for messages.
     pub(super) budget: Budget,
-    /// The bytes that are missing in the stored budget for a day.
+    /// The usage of the daily quota that is not stored yet.
     pub(super) unstored: UnstoredUsage,
     /// The delivery of stored messages.
     pub(super) delivery: Delivery,
@@ -89,7 +89,7 @@ impl Session {
         self.transient.archived = Some(id);
     }
 
-    /// Examines the effects of this step, starting with number `first`.
+    /// Ends a step whose effects start at index `first`: charges broadcasts, delivers local answers and counts pending queries.
     pub(super) fn settle(&mut self, first: usize, env: &Env<'_>, out: &mut Out<Self>) {
         self.deliver_unwritten(env, out);
         self.end_overflowing(env, out);
@@ -140,7 +140,7 @@ impl Session {
         self.resources.iter().find(|resource| resource.jid == *to).map(|resource| resource.sid)
     }
 
-    /// Counts a question until it is answered, and ends the step that the answer causes.
+    /// Counts a query until it is answered, and ends the step that the answer causes.
     fn counted<A: 'static>(&mut self, then: Continuation<A>) -> Continuation<A> {
         self.transient.questions += 1;
         Box::new(move |session, answer, env, out| {

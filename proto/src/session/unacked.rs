@@ -23,8 +23,8 @@ pub(super) struct SharedDelivery {
 }
 
 impl Session {
-    /// Marks everything that `give` delivers as copies of one message. If one client has a copy, the copies of
-    /// disconnected clients are not delivered again.
+    /// Marks everything that the closure delivers as copies of one message. If one client has a copy, the copies of disconnected
+    /// clients are not delivered again.
     pub(super) fn together<T>(
         &mut self,
         out: &mut Out<Self>,
@@ -89,7 +89,7 @@ impl Session {
         self.commit(Change::Managed(sid, shorter), out);
     }
 
-    /// The bytes that a client may leave unacknowledged while it is away.
+    /// The bytes that a client may leave unacknowledged while it is disconnected.
     pub(super) fn unacked_bytes_max(&self, env: &Env<'_>) -> usize {
         let clients = self.resources.iter().filter(|resource| resource.managed.is_some()).count();
         sm_queue::bytes_max(clients, &env.options.limits)
@@ -103,7 +103,7 @@ impl Session {
         })
     }
 
-    /// The stanzas and bytes of strangers that do not count against the limit of a queue. They are at most as much as the limit.
+    /// The stanzas and bytes of strangers that do not count against the limit of a queue. The result is capped at that limit.
     fn share_of_strangers(&self, managed: &SmQueue, env: &Env<'_>) -> (usize, usize) {
         // Strangers are not refused while the client is connected, so the plain limit applies to their stanzas then.
         let is_flooded = managed.is_attached()

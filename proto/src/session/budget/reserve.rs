@@ -1,4 +1,4 @@
-//! The rate limit for work, as deferred stanzas see it, and its reserve for clients that enter many rooms at once.
+//! The rate limit for work as it applies to deferred stanzas, and a reserve for clients that join many rooms at once.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::token_bucket::{Rate, TokenBucket};
 /// The time in which an empty reserve recovers.
 const RESERVE_PERIOD: Duration = Duration::from_secs(30 * 60);
 
-/// The reserve lets each of some clients look at all its rooms, enter them and query their archives.
+/// The reserve lets [`CLIENTS_FREE`] clients each discover and join the maximum number of rooms, and query their archives.
 fn reserve(limits: &Limits) -> Rate {
     let rooms = (CLIENTS_FREE * limits.directed_presence_max) as u64;
     Rate { tokens: rooms * (points::COLLECT + points::ENTER + points::ARCHIVE), period: RESERVE_PERIOD }

@@ -1,4 +1,4 @@
-//! Budgets of other users at an account. The account does not pay for what they cause.
+//! Budgets of other users at an account. The account is not charged for the work that these users cause.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::token_bucket::{Rate, TokenBucket};
 
 /// Other users with their own budget at an account.
 const USERS_MAX: usize = 10_000;
-/// Bytes of last items that an account sends to one contact who comes online again and again. Fewer bytes at once are not counted.
+/// Bytes of last items that an account sends to one contact. A batch below [`ITEMS_FREE`] is not counted.
 const ITEMS: Rate = Rate { tokens: 4 * 1024 * 1024, period: MINUTE };
 const ITEMS_FREE: usize = 8 * 1024;
 
@@ -65,7 +65,7 @@ impl Session {
         self.transient.budget.work = before;
     }
 
-    /// Charges the answer of a client to those who have sent requests. `None`: the account pays for this stanza.
+    /// Charges a client's answer to the budget of the requester. `None`: the account pays for this stanza.
     pub(super) fn charge_requester(
         &mut self,
         answer: &Stanza,

@@ -42,12 +42,12 @@ pub(super) enum Precedes {
     Requests,
 }
 
-/// A probe that some contacts have not got yet.
+/// A probe that was not sent to all contacts yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::session) struct DeferredProbe {
     pub(super) xml: String,
     pub(super) scope: ProbeScope,
-    /// The last contact that has got it.
+    /// The last contact that the probe was sent to.
     pub(super) after: Option<BareJid>,
 }
 
@@ -57,7 +57,7 @@ pub(in crate::session) enum DeferredChange {
     Push(DeferredStanza),
     /// The stanza at this index is handled.
     Remove(usize),
-    /// A probe begins. An equal one begins again.
+    /// Adds a probe. An equal probe in progress is restarted.
     Probe(DeferredProbe),
     /// The first probe was sent up to this contact. `None`: to all contacts.
     Probed(Option<BareJid>),

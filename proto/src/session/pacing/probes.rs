@@ -14,9 +14,9 @@ use crate::stanza::{PresenceType, Stanza};
 /// The receivers of a probe, among the contacts that the user is subscribed to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProbeScope {
-    /// All of them, who answer with their presence. Contacts outside the hosted domains get the probe without its payload.
+    /// All contacts. They answer with their presence. Contacts outside the hosted domains get the probe without its payload.
     All,
-    /// Those in hosted domains, except these. They may have nothing to answer.
+    /// The contacts in hosted domains, except these. They may send no answer.
     HostedExcept(BTreeSet<Jid>),
 }
 

@@ -15,7 +15,7 @@ const QUERY_LOAD: usize = WINDOW / 12;
 const JOIN_LOAD: usize = WINDOW / 3;
 /// A request to a hosted domain leaves the window after this time without an answer, in milliseconds.
 const CERTAIN_ANSWER_MILLIS: u64 = 5_000;
-/// The same for requests that often get no answer.
+/// The timeout for requests that often get no answer, in milliseconds.
 const UNCERTAIN_ANSWER_MILLIS: u64 = 1_000;
 
 /// The stanza that completes a request.
@@ -80,7 +80,7 @@ impl Window {
         self.timer = Some(self.timer.map_or(time, |timer| timer.min(time)));
     }
 
-    /// Removes the requests whose time is over, and sets the timer for the others.
+    /// Removes the requests that have timed out, and sets the timer for the others.
     pub(super) fn begin_release(&mut self, now: Timestamp) {
         self.open.retain(|request| request.until > now);
         self.timer = self.open.iter().map(|request| request.until).min();
@@ -142,7 +142,7 @@ impl Windows {
         }
     }
 
-    /// The connection of a client has written everything that it had when it was asked.
+    /// Handles the report of a connection that it has written its backlog.
     pub(in crate::session) fn written(&mut self, sid: u64) {
         if let Some(window) = self.0.iter_mut().find(|window| window.sid == sid) {
             (window.unreported, window.awaits_report) = (0, false);

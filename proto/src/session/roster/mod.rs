@@ -17,7 +17,7 @@ pub(crate) use query::element;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
     items: BTreeMap<BareJid, Item>,
-    /// The exclusive or of a digest of each item: equal rosters have equal versions, whatever happened to them.
+    /// The XOR of the digests of all items. Equal rosters have equal versions, whatever their history.
     digest: u64,
 }
 
@@ -27,7 +27,7 @@ pub struct Roster {
 pub struct Item {
     /// The name that the user gave the contact.
     pub name: Option<String>,
-    /// The groups it is in.
+    /// The groups of the contact.
     pub groups: BTreeSet<String>,
     /// The user gets the contact's presence.
     pub to: bool,

@@ -15,21 +15,21 @@ use crate::xml::{Build, el};
 
 /// Longest name of a contact or group, in bytes.
 const NAME_BYTES_MAX: usize = 1023;
-/// Most groups of one contact.
+/// The maximum number of groups of one contact.
 const GROUPS_MAX: usize = 100;
 
 /// The requested content of an item.
 struct RosterUpdate {
     contact: BareJid,
-    /// `None`: it shall go.
+    /// The name and the groups. `None` removes the item.
     kept: Option<(Option<String>, BTreeSet<String>)>,
 }
 
 impl Session {
     /// A roster get or set.
     pub(in crate::session) fn roster_iq(&mut self, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        // §2.3.3: only the account's own clients may read or change it; besides, privileged components, and administrators through the
-        // server itself.
+        // §2.3.3: only the account's clients, privileged components and the server (for administrators) may read or change the
+        // roster.
         let sid = self.sid_of_sender(iq);
         let is_server = self.exists && iq.from.as_ref().is_some_and(|from| env.options.is_server(from));
         let rights = env.options.component_rights(iq.from.as_ref());
@@ -96,7 +96,7 @@ impl Session {
         }
         let version = self.roster.version();
         if query.attr("ver") == Some(&version) {
-            return out.route(iq.result(None)); // §2.6.3: it is what the client has
+            return out.route(iq.result(None)); // §2.6.3: the client has this version
         }
         let items = self.roster.iter().map(|(contact, item)| element(contact, Some(item)));
         let roster = el("query", ns::ROSTER).with("ver", version).children_of(items);
@@ -133,7 +133,7 @@ impl Session {
         self.save(contact, None, None, env, out, move |_, done, _, out| answer(&iq, done, out));
     }
 
-    /// Tells the interested resources how an item is now (§2.1.6).
+    /// Sends a roster push to the interested resources (§2.1.6).
     pub(in crate::session) fn push(&mut self, contact: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
         let item = element(contact, self.roster.item(contact));
         let query = el("query", ns::ROSTER).with("ver", self.roster.version()).child(item);
@@ -161,7 +161,7 @@ fn subscription(query: &Element) -> Option<(bool, bool)> {
     }
 }
 
-/// Answers a set when it is stored, or cannot be.
+/// Answers a roster set with the result of the write.
 fn answer(iq: &Stanza, done: Result<(), StanzaError>, out: &mut Out<Session>) {
     match done {
         Ok(()) => out.route(iq.result(None)),
