@@ -152,10 +152,10 @@ fn arrived(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     archive::stamp(message, &cx.session.address, Some(id));
     if id == new {
         store(cx, id, message);
-        return Verdict::Pass;
+    } else {
+        // The change replicates the idempotency key of the copy, as the change for a new entry does.
+        cx.commit(Change::Archived(cx.session.archived));
     }
-    // The change replicates the idempotency key of the copy, as the change for a new entry does.
-    cx.commit(Change::Archived(cx.session.archived));
     Verdict::Pass
 }
 

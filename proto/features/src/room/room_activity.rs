@@ -183,13 +183,11 @@ fn register(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
             here.sort_by_key(|room| !bookmarks.contains(room.as_str()));
             here.truncate(ROOMS_MAX);
         }
-        let mut count = 0;
+        session.charge_work(here.len() as u64, env);
         for room in here {
             let iq = Stanza::iq(IqType::Set, "watch", Some(&payload)).with_from(session.address.clone());
             out.route(iq.with_to(room));
-            count += 1;
         }
-        session.charge_work(count, env);
     });
 }
 

@@ -3,16 +3,15 @@
 use jid::{BareJid, Jid};
 use muster_proto::accounts::Operation;
 use muster_proto::accounts::registration;
-use muster_proto::form::{Field, FieldKind, Form, FormKind};
+use muster_proto::form::{Field, FieldKind, Form};
 use muster_proto::hooks::{Cx, Responder};
 use muster_proto::machine::{Effect, Env};
-use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::session::Order;
 use muster_proto::stanza::StanzaError;
 
 use super::call::Call;
-use super::{Command, bad, sequence};
+use super::{Command, accounts_field, bad, form, sequence};
 
 /// Makes an account.
 pub(super) struct AddUser;
@@ -26,16 +25,8 @@ pub(super) struct ChangePassword;
 /// Ends the streams of accounts.
 pub(super) struct EndSession;
 
-fn form(title: &str, instructions: &str) -> Form {
-    Form::new(FormKind::Form, ns::ADMIN).title(title).instructions(instructions)
-}
-
 fn one_account(label: &str) -> Field {
     Field::new(FieldKind::JidSingle, "accountjid").label(label).required()
-}
-
-fn many_accounts(label: &str) -> Field {
-    Field::new(FieldKind::JidMulti, "accountjids").label(label).required()
 }
 
 fn password_field(var: &str, label: &str) -> Field {
@@ -114,7 +105,7 @@ impl<M: Responder> Command<M> for DeleteUser {
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let form = form("Deleting a User", "Fill out this form to delete a user.");
-        Some(form.field(many_accounts("The Jabber ID(s) to delete")))
+        Some(form.field(accounts_field("The Jabber ID(s) to delete")))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
@@ -172,7 +163,7 @@ impl<M: Responder> Command<M> for EndSession {
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let form = form("Ending a User Session", "Fill out this form to end a user's session.");
-        Some(form.field(many_accounts("The Jabber ID(s) for which to end sessions")))
+        Some(form.field(accounts_field("The Jabber ID(s) for which to end sessions")))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {

@@ -2,26 +2,20 @@
 //! no client can log in to it.
 
 use muster_proto::accounts::Operation;
-use muster_proto::form::{Field, FieldKind, Form, FormKind};
+use muster_proto::form::Form;
 use muster_proto::hooks::{Cx, Responder};
 use muster_proto::machine::Env;
-use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::stanza::StanzaError;
 
 use super::call::Call;
-use super::{Command, accounts, bad, sequence};
+use super::{Command, accounts, accounts_field, bad, form, sequence};
 
 /// Disables accounts.
 pub(super) struct DisableUser;
 
 /// Enables accounts again.
 pub(super) struct EnableUser;
-
-fn form(title: &str, instructions: &str, label: &str) -> Option<Form> {
-    let form = Form::new(FormKind::Form, ns::ADMIN).title(title).instructions(instructions);
-    Some(form.field(Field::new(FieldKind::JidMulti, "accountjids").label(label).required()))
-}
 
 impl<M: Responder> Command<M> for DisableUser {
     fn node(&self) -> &'static str {
@@ -33,8 +27,8 @@ impl<M: Responder> Command<M> for DisableUser {
     }
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let instructions = "Fill out this form to disable a user.";
-        form("Disabling a User", instructions, "The Jabber ID(s) to disable")
+        let form = form("Disabling a User", "Fill out this form to disable a user.");
+        Some(form.field(accounts_field("The Jabber ID(s) to disable")))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
@@ -57,8 +51,8 @@ impl<M: Responder> Command<M> for EnableUser {
     }
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let instructions = "Fill out this form to re-enable a user.";
-        form("Re-enabling a User", instructions, "The Jabber ID(s) to re-enable")
+        let form = form("Re-enabling a User", "Fill out this form to re-enable a user.");
+        Some(form.field(accounts_field("The Jabber ID(s) to re-enable")))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 use jid::BareJid;
 use muster_proto::authorization::{Principal, Scope, Target};
-use muster_proto::form::{Form, FormKind};
+use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
 use muster_proto::machine::Env;
@@ -178,6 +178,16 @@ pub fn find<M: Responder>(
         true => Ok(command),
         false => Err(Condition::Forbidden.into()),
     }
+}
+
+/// An empty form of XEP-0133.
+fn form(title: &str, instructions: &str) -> Form {
+    Form::new(FormKind::Form, ns::ADMIN).title(title).instructions(instructions)
+}
+
+/// The required field for a list of accounts.
+fn accounts_field(label: &str) -> Field {
+    Field::new(FieldKind::JidMulti, "accountjids").label(label).required()
 }
 
 /// `bad-request` with a condition of XEP-0050 §4.4.

@@ -8,67 +8,40 @@ use muster_proto::runtime_settings::{NOTICE_BYTES_MAX, NodeBroadcast, Notice};
 use muster_proto::stanza::StanzaError;
 
 use super::call::Call;
-use super::settings::{change, form};
-use super::{Command, bad};
+use super::settings::change;
+use super::{Command, bad, form};
 use crate::admin::notices;
 
 /// Sends a notice to all connected users.
 pub(super) struct Announce;
 
-/// Sets a notice.
-pub(super) struct Set {
+/// Sets or deletes a notice.
+pub(super) struct EditNotice {
     node: &'static str,
     name: &'static str,
+    /// The name of the field, in the form and in the settings.
     var: &'static str,
-    label: &'static str,
+    /// The label of the field. `None`: the command has no form, and deletes the notice.
+    label: Option<&'static str>,
 }
 
-/// Removes a notice.
-pub(super) struct Delete {
-    node: &'static str,
-    name: &'static str,
-    var: &'static str,
+macro_rules! notices {
+    ($($name:ident $node:literal $title:literal $var:literal $label:expr;)*) => {
+        $(pub(super) static $name: EditNotice =
+            EditNotice { node: concat!("http://jabber.org/protocol/admin#", $node), name: $title, var: $var, label: $label };)*
+    };
 }
 
-/// §4.24.
-pub(super) static SET_MOTD: Set = Set {
-    node: "http://jabber.org/protocol/admin#set-motd",
-    name: "Set Message of the Day",
-    var: "motd",
-    label: "Message of the day",
-};
+// §4.24 to §4.28.
+notices! {
+    SET_MOTD "set-motd" "Set Message of the Day" "motd" Some("Message of the day");
+    EDIT_MOTD "edit-motd" "Edit Message of the Day" "motd" Some("Message of the day");
+    DELETE_MOTD "delete-motd" "Delete Message of the Day" "motd" None;
+    SET_WELCOME "set-welcome" "Set Welcome Message" "welcome" Some("Welcome message");
+    DELETE_WELCOME "delete-welcome" "Delete Welcome Message" "welcome" None;
+}
 
-/// §4.25.
-pub(super) static EDIT_MOTD: Set = Set {
-    node: "http://jabber.org/protocol/admin#edit-motd",
-    name: "Edit Message of the Day",
-    var: "motd",
-    label: "Message of the day",
-};
-
-/// §4.26.
-pub(super) static DELETE_MOTD: Delete = Delete {
-    node: "http://jabber.org/protocol/admin#delete-motd",
-    name: "Delete Message of the Day",
-    var: "motd",
-};
-
-/// §4.27.
-pub(super) static SET_WELCOME: Set = Set {
-    node: "http://jabber.org/protocol/admin#set-welcome",
-    name: "Set Welcome Message",
-    var: "welcome",
-    label: "Welcome message",
-};
-
-/// §4.28.
-pub(super) static DELETE_WELCOME: Delete = Delete {
-    node: "http://jabber.org/protocol/admin#delete-welcome",
-    name: "Delete Welcome Message",
-    var: "welcome",
-};
-
-/// The text of a field: its lines.
+/// The lines of a field as one text.
 fn text(form: &Form, var: &str) -> Result<String, StanzaError> {
     let text = form.values(var).join("\n");
     match text.trim() {
@@ -109,7 +82,7 @@ impl<M: Responder> Command<M> for Announce {
     }
 }
 
-impl<M: Responder> Command<M> for Set {
+impl<M: Responder> Command<M> for EditNotice {
     fn node(&self) -> &'static str {
         self.node
     }
@@ -124,37 +97,18 @@ impl<M: Responder> Command<M> for Set {
             "motd" => settings.motd.as_ref().map(|notice| notice.text.as_str()),
             _ => settings.welcome.as_deref(),
         };
-        let field = Field::new(FieldKind::TextMulti, self.var).label(self.label).required();
+        let field = Field::new(FieldKind::TextMulti, self.var).label(self.label?).required();
         let field = field.values(now.unwrap_or_default().lines());
         Some(form(self.name, "Fill out this form to set the text.").field(field))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let text = text(form, self.var)?;
-        let json = match self.var {
-            "motd" => serde_json::to_string(&Notice { text, since: cx.env.now }),
-            _ => serde_json::to_string(&text),
-        };
-        change(call, self.var, json.ok(), None, cx.out);
-        Ok(())
-    }
-}
-
-impl<M: Responder> Command<M> for Delete {
-    fn node(&self) -> &'static str {
-        self.node
-    }
-
-    fn name(&self) -> &'static str {
-        self.name
-    }
-
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        None
-    }
-
-    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, _: &Form) -> Result<(), StanzaError> {
-        change(call, self.var, None, None, cx.out);
+        let text = self.label.map(|_| text(form, self.var)).transpose()?;
+        let json = text.and_then(|text| match self.var {
+            "motd" => serde_json::to_string(&Notice { text, since: cx.env.now }).ok(),
+            _ => serde_json::to_string(&text).ok(),
+        });
+        change(call, self.var, json, None, cx.out);
         Ok(())
     }
 }

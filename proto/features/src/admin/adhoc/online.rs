@@ -5,11 +5,12 @@ use muster_proto::hooks::{Cx, Responder};
 use muster_proto::machine::{Effect, Env, Out};
 use muster_proto::ns;
 use muster_proto::options::Domain;
-use muster_proto::runtime_settings::{LIST_MAX, OnlineUsers};
+use muster_proto::runtime_settings::OnlineUsers;
 use muster_proto::stanza::StanzaError;
 
+use super::Command;
 use super::call::Call;
-use super::{Command, bad};
+use super::reports::{list_form, max_items};
 
 /// The accounts that a command counts or lists.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -85,20 +86,15 @@ impl<M: Responder> Command<M> for Online {
     }
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        self.lists.then(|| super::reports::list_form(self.name))
+        self.lists.then(|| list_form(self.name))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let most = match form.value("max_items") {
-            None | Some("" | "none") => LIST_MAX,
-            Some(number) => {
-                number.parse().map_err(|_| bad("bad-payload").text("max_items is not a number"))?
-            }
-        };
+        let most = max_items(form)?;
         let this = *self;
         let domain = call.domain().into();
         let then = Box::new(move |_: &mut M, census: OnlineUsers, _: &Env<'_>, out: &mut Out<M>| {
-            let result = Form::new(FormKind::Result, ns::ADMIN).field(this.field(census, most.min(LIST_MAX)));
+            let result = Form::new(FormKind::Result, ns::ADMIN).field(this.field(census, most));
             call.report(result.to_element(), out);
         });
         cx.out.effects.push(Effect::Census(domain, then));

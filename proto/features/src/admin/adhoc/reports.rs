@@ -8,70 +8,49 @@ use muster_proto::hooks::{Cx, Responder};
 use muster_proto::machine::{Env, Read};
 use muster_proto::ns;
 use muster_proto::options::Domain;
+use muster_proto::runtime_settings::LIST_MAX;
 use muster_proto::session::Item;
 use muster_proto::stanza::StanzaError;
 use muster_proto::store::{FieldRange, Key, Query, Reply, StoreError, collection};
 use muster_proto::xml::{Build, el};
 
 use super::call::Call;
-use super::{Command, accounts, bad};
+use super::{Command, accounts, accounts_field, bad, form};
 
-/// Most accounts in one list: it goes out as one stanza.
-const LIST_MAX: usize = 1_000;
-
-/// Tells how many accounts the domain has.
-pub(super) struct Count {
+/// Counts or lists the stored accounts of the domain.
+pub(super) struct StoredAccounts {
     node: &'static str,
     name: &'static str,
     selection: Selection,
+    lists: bool,
     var: &'static str,
     label: &'static str,
 }
 
-/// Lists the accounts of the domain.
-pub(super) struct List {
-    node: &'static str,
-    name: &'static str,
-    selection: Selection,
-    var: &'static str,
-    label: &'static str,
+macro_rules! stored {
+    ($($name:ident $node:literal $title:literal $selection:ident $lists:literal $var:literal $label:literal;)*) => {
+        $(pub(super) static $name: StoredAccounts = StoredAccounts {
+            node: concat!("http://jabber.org/protocol/admin#", $node),
+            name: $title,
+            selection: Selection::$selection,
+            lists: $lists,
+            var: $var,
+            label: $label,
+        };)*
+    };
 }
 
-/// §4.13.
-pub(super) static REGISTERED_COUNT: Count = Count {
-    node: "http://jabber.org/protocol/admin#get-registered-users-num",
-    name: "Get Number of Registered Users",
-    selection: Selection::All,
-    var: "registeredusersnum",
-    label: "The number of registered users",
-};
-
-/// §4.14.
-pub(super) static DISABLED_COUNT: Count = Count {
-    node: "http://jabber.org/protocol/admin#get-disabled-users-num",
-    name: "Get Number of Disabled Users",
-    selection: Selection::Disabled,
-    var: "disabledusersnum",
-    label: "The number of disabled users",
-};
-
-/// §4.18.
-pub(super) static REGISTERED_LIST: List = List {
-    node: "http://jabber.org/protocol/admin#get-registered-users-list",
-    name: "Get List of Registered Users",
-    selection: Selection::All,
-    var: "registereduserjids",
-    label: "The list of all users",
-};
-
-/// §4.19.
-pub(super) static DISABLED_LIST: List = List {
-    node: "http://jabber.org/protocol/admin#get-disabled-users-list",
-    name: "Get List of Disabled Users",
-    selection: Selection::Disabled,
-    var: "disableduserjids",
-    label: "The list of all disabled users",
-};
+// §4.13, §4.14, §4.18, §4.19.
+stored! {
+    REGISTERED_COUNT "get-registered-users-num" "Get Number of Registered Users" All false
+        "registeredusersnum" "The number of registered users";
+    DISABLED_COUNT "get-disabled-users-num" "Get Number of Disabled Users" Disabled false
+        "disabledusersnum" "The number of disabled users";
+    REGISTERED_LIST "get-registered-users-list" "Get List of Registered Users" All true
+        "registereduserjids" "The list of all users";
+    DISABLED_LIST "get-disabled-users-list" "Get List of Disabled Users" Disabled true
+        "disableduserjids" "The list of all disabled users";
+}
 
 /// Shows a roster.
 pub(super) struct ShowRoster;
@@ -80,8 +59,15 @@ pub(super) struct ShowRoster;
 pub(super) fn list_form(title: &str) -> Form {
     let options = ["25", "50", "100", "200", "500", "1000"].map(|number| (number, number));
     let number = Field::choice("max_items", &options).label("Maximum number of items to show").value("100");
-    let form = Form::new(FormKind::Form, ns::ADMIN).title(title);
-    form.instructions("Fill out this form to request the list.").field(number)
+    form(title, "Fill out this form to request the list.").field(number)
+}
+
+/// The number of items that the submitted form asks for. It is limited, because the list is sent as one stanza.
+pub(super) fn max_items(form: &Form) -> Result<usize, StanzaError> {
+    let Some(number) = form.value("max_items").filter(|it| !matches!(*it, "" | "none")) else {
+        return Ok(LIST_MAX);
+    };
+    Ok(LIST_MAX.min(number.parse().map_err(|_| bad("bad-payload").text("max_items is not a number"))?))
 }
 
 fn result() -> Form {
@@ -96,7 +82,7 @@ fn report(
     show: impl FnOnce(Reply) -> Option<Element> + Send + 'static,
 ) {
     cx.out.ask(query, move |_, reply, _, out| {
-        let unexpected = || StoreError::Failed("an answer of another shape".into());
+        let unexpected = || StoreError::Failed("unexpected type of reply".into());
         match reply.and_then(|reply| show(reply).ok_or_else(unexpected)) {
             Ok(result) => call.report(result, out),
             Err(error) => call.away(&error, out),
@@ -104,7 +90,7 @@ fn report(
     });
 }
 
-impl<M: Responder> Command<M> for Count {
+impl<M: Responder> Command<M> for StoredAccounts {
     fn node(&self) -> &'static str {
         self.node
     }
@@ -114,47 +100,27 @@ impl<M: Responder> Command<M> for Count {
     }
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        None
-    }
-
-    fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, _: &Form) -> Result<(), StanzaError> {
-        let field = Field::text(self.var).label(self.label);
-        let query = AccountQuery::Count(call.domain().to_owned(), self.selection);
-        report(cx, call, query, move |reply| {
-            let Reply::Count(count) = reply else { return None };
-            Some(result().field(field.value(count.to_string())).to_element())
-        });
-        Ok(())
-    }
-}
-
-impl<M: Responder> Command<M> for List {
-    fn node(&self) -> &'static str {
-        self.node
-    }
-
-    fn name(&self) -> &'static str {
-        self.name
-    }
-
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        Some(list_form(self.name))
+        self.lists.then(|| list_form(self.name))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let most = match form.value("max_items") {
-            None | Some("" | "none") => LIST_MAX,
-            Some(number) => {
-                number.parse().map_err(|_| bad("bad-payload").text("max_items is not a number"))?
-            }
+        let domain = call.domain().to_owned();
+        let names = FieldRange { limit: max_items(form)?, ..FieldRange::default() };
+        let (field, query) = match self.lists {
+            true => (
+                Field::new(FieldKind::TextMulti, self.var),
+                AccountQuery::List(domain, self.selection, names),
+            ),
+            false => (Field::text(self.var), AccountQuery::Count(domain, self.selection)),
         };
-        let field = Field::new(FieldKind::TextMulti, self.var).label(self.label);
-        let names = FieldRange { limit: most.min(LIST_MAX), ..FieldRange::default() };
-        let query = AccountQuery::List(call.domain().to_owned(), self.selection, names);
+        let field = field.label(self.label);
         report(cx, call, query, move |reply| {
-            let Reply::Map(accounts) = reply else { return None };
-            let jids = accounts.into_iter().map(|(jid, _)| jid);
-            Some(result().field(field.values(jids)).to_element())
+            let field = match reply {
+                Reply::Count(count) => field.value(count.to_string()),
+                Reply::Map(accounts) => field.values(accounts.into_iter().map(|(jid, _)| jid)),
+                _ => return None,
+            };
+            Some(result().field(field).to_element())
         });
         Ok(())
     }
@@ -174,10 +140,9 @@ impl<M: Responder> Command<M> for ShowRoster {
     }
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let field = Field::new(FieldKind::JidMulti, "accountjids");
-        let form = Form::new(FormKind::Form, ns::ADMIN).title("Getting a User's Roster");
-        let form = form.instructions("Fill out this form to get a user's roster: one at a time.");
-        Some(form.field(field.label("The Jabber ID for which to retrieve the roster").required()))
+        let form =
+            form("Getting a User's Roster", "Fill out this form to get a user's roster: one at a time.");
+        Some(form.field(accounts_field("The Jabber ID for which to retrieve the roster")))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {

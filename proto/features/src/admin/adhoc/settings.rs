@@ -13,7 +13,7 @@ use muster_proto::stanza::StanzaError;
 use muster_proto::store::{Key, Write, collection};
 
 use super::call::Call;
-use super::{Command, bad};
+use super::{Command, bad, form};
 
 /// Edits a list of addresses.
 pub(super) struct EditList {
@@ -57,13 +57,8 @@ pub(super) static ADMINS: EditList = EditList {
     get: |settings| &settings.admins,
 };
 
-/// An empty form of these commands.
-pub(super) fn form(title: &str, instructions: &str) -> Form {
-    Form::new(FormKind::Form, ns::ADMIN).title(title).instructions(instructions)
-}
-
 /// The answer of a command that has set a field.
-pub(super) fn result(var: &str, values: impl IntoIterator<Item = String>) -> Option<Element> {
+fn result(var: &str, values: impl IntoIterator<Item = String>) -> Option<Element> {
     let field = Field::new(FieldKind::JidMulti, var).values(values);
     (!field.values.is_empty()).then(|| Form::new(FormKind::Result, ns::ADMIN).field(field).to_element())
 }
@@ -123,13 +118,13 @@ impl<M: Responder> Command<M> for EditList {
             return Err(bad("bad-payload").text(format!("The list may have {LIST_MAX} entries.")));
         }
         let list: BTreeSet<String> = match self.field {
-            "admins" => {
-                let accounts = jids.iter().map(|jid| call.account(jid)).collect::<Result<Vec<_>, _>>()?;
-                accounts.iter().map(ToString::to_string).collect()
-            }
+            "admins" => jids
+                .iter()
+                .map(|jid| Ok(call.account(jid)?.to_string()))
+                .collect::<Result<_, StanzaError>>()?,
             _ => jids.iter().map(ToString::to_string).collect(),
         };
-        if self.field == "blocked" && list.iter().any(|entry| *entry == call.domain()) {
+        if self.field == "blocked" && list.contains(call.domain()) {
             return Err(bad("bad-payload").text("This is the server's own domain."));
         }
         // An administrator from the configuration is not stored, and so loses the right when the operator removes the name.

@@ -16,7 +16,7 @@ use muster_proto::store::{Key, Query, Reply, collection};
 use muster_proto::xml::{Build, el};
 
 use super::call::Call;
-use super::{ACCOUNT_FIELDS, Command, accounts, bad};
+use super::{ACCOUNT_FIELDS, Command, accounts, accounts_field, bad, form};
 use crate::account::last_activity;
 
 /// Accounts whose last login is told at once.
@@ -87,9 +87,9 @@ impl<M: Responder> Command<M> for LastLogin {
     }
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let field = Field::new(FieldKind::JidMulti, "accountjids").label("The accounts").required();
-        let form = Form::new(FormKind::Form, ns::ADMIN).title("Getting a User's Last Login Time");
-        Some(form.instructions("Fill out this form to get a user's last login time.").field(field))
+        let form =
+            form("Getting a User's Last Login Time", "Fill out this form to get a user's last login time.");
+        Some(form.field(accounts_field("The accounts")))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
@@ -145,15 +145,11 @@ impl<M: Responder> Command<M> for Statistics {
     }
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let form = Form::new(FormKind::Form, ns::ADMIN).title("Getting User Statistics");
+        let form = form("Getting User Statistics", "Fill out this form to gather user statistics.");
         let account = Field::new(FieldKind::JidSingle, "accountjid").label("The Jabber ID for statistics");
         // XEP-0133 §4.10 names the first field. Some clients fill in the second one, as in the other commands.
         let alternative = Field::new(FieldKind::JidMulti, "accountjids").label("Or enter it here");
-        Some(
-            form.instructions("Fill out this form to gather user statistics.")
-                .field(account)
-                .field(alternative),
-        )
+        Some(form.field(account).field(alternative))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
