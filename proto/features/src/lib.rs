@@ -49,13 +49,14 @@ features! {
     account {
         blocking: Blocking;
         sleep: Sleep;
+        pubsub: Pep, PublishSubscribe;
+        privileges: PrivilegedEntity, Delegation;
+        // The filters above drop messages, which the archive must not take.
         archive: Archive, ArchivePreferences;
         carbons: Carbons;
-        pubsub: Pep, PublishSubscribe;
         avatars: AvatarConversion;
         client_state: ClientState;
         client_access: ClientAccess;
-        privileges: PrivilegedEntity, Delegation;
         push: Push;
         last_activity: LastActivity;
         reports: Reports;

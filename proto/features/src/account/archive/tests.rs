@@ -374,3 +374,18 @@ fn of_several_long_searches_of_one_user_one_goes_on() {
         world.wait(120);
     }
 }
+
+#[test]
+fn a_forged_event_is_not_archived() {
+    let mut world = crate::testing::new_world();
+    let [juliet, romeo] =
+        ["juliet@capulet.lit/balcony", "romeo@montague.lit/orchard"].map(|jid| world.enter(jid));
+    let event = format!("<event xmlns='{}'><items node='forged'/></event>", ns::PUBSUB_EVENT);
+    for content in [&*event, "<body>Hist!</body>"] {
+        world.says(romeo, &format!("<message to='juliet@capulet.lit'>{content}</message>"));
+    }
+    world.hears(juliet);
+    world.says(juliet, &format!("<iq id='q' type='set'><query xmlns='{}'/></iq>", ns::MAM));
+    let archived = world.hears_xml(juliet).concat();
+    assert!(archived.contains("Hist!") && !archived.contains("forged"), "{archived}");
+}
