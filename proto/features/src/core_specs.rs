@@ -73,7 +73,7 @@ macro_rules! elsewhere {
             }
         )*
 
-        /// All of them.
+        /// All features of this file.
         pub(super) fn all() -> Vec<Box<dyn Feature>> {
             vec![Box::new(StreamManagement), Box::new(StreamLimits), $(Box::new($name)),*]
         }
@@ -96,33 +96,33 @@ elsewhere! {
     AffiliationVersions "XEP-0463" "0.2.0" "MUC Affiliations Versioning" at Room &[ns::MUC_AFFILIATIONS];
     /// Streams over HTTP: see the HTTP listeners.
     Bosh "XEP-0124" "1.11.2" "Bidirectional-streams Over Synchronous HTTP (BOSH)";
-    /// XMPP in them: see the HTTP listeners.
+    /// XMPP streams over BOSH: see the HTTP listeners.
     XmppOverBosh "XEP-0206" "1.4" "XMPP Over BOSH";
-    /// Where browsers connect: see the HTTP listeners.
+    /// Discovery of the WebSocket and BOSH endpoints: see the HTTP listeners.
     Discovery "XEP-0156" "1.4.0" "Discovering Alternative XMPP Connection Methods";
-    /// Keys by which servers prove who they are: see [`muster_proto::stream::server`].
+    /// The keys of Server Dialback: see [`muster_proto::stream::server`].
     DialbackKeys "XEP-0185" "1.0" "Dialback Key Generation and Validation";
     /// Servers verify each other's domains: see [`muster_proto::stream::server`].
     Dialback "XEP-0220" "1.1.1" "Server Dialback";
-    /// Servers that speak both ways on one stream: see [`muster_proto::stream::server`].
+    /// Server streams that carry stanzas in both directions: see [`muster_proto::stream::server`].
     TwoWayStreams "XEP-0288" "1.0.1" "Bidirectional Server-to-Server Connections";
     /// Direct TLS: see the listeners.
     DirectTls "XEP-0368" "1.1.0" "SRV records for XMPP over TLS";
-    /// The login says what else the client wants: see [`muster_proto::stream`].
+    /// A login can include further requests of the client: see [`muster_proto::stream`].
     ExtensibleSasl "XEP-0388" "1.0.4" "Extensible SASL Profile";
-    /// A login completes the keys that an account lacks: see [`muster_proto::sasl::upgrade`].
+    /// A login adds the SCRAM keys that an account lacks: see [`muster_proto::sasl::upgrade`].
     SaslUpgrades "XEP-0480" "0.2.0" "SASL Upgrade Tasks";
     /// Login with a token: see [`muster_proto::sasl::tokens`].
     Tokens "XEP-0484" "0.2.0" "Fast Authentication Streamlining Tokens";
     /// SCRAM protects the list of offered mechanisms: see [`muster_proto::sasl`].
     DowngradeProtection "XEP-0474" "0.5.0" "SASL SCRAM Downgrade Protection";
-    /// Which channel bindings there are: see [`muster_proto::stream`].
+    /// The server announces its types of channel binding: see [`muster_proto::stream`].
     ChannelBindings "XEP-0440" "1.0.0" "SASL Channel-Binding Type Capability";
     /// Invitations pass from client to client, and are copied: see [`crate::account::carbons`].
     Invitations "XEP-0249" "1.2" "Direct MUC Invitations";
     /// Calls ring at all clients, and are archived, as any message that asks to be stored: see [`crate::account::carbons`].
     Calls "XEP-0353" "0.8.0" "Jingle Message Initiation";
-    /// Links that bring newcomers to an account: see [`crate::admin::adhoc`] and [`muster_proto::invitations`].
+    /// Invitation links for new accounts: see [`crate::admin::adhoc`] and [`muster_proto::invitations`].
     AccountInvitations "XEP-0401" "0.6.0" "Ad-hoc Account Invitation Generation";
     /// An invitation opens registration: see [`muster_proto::stream`].
     InvitedRegistration "XEP-0445" "0.2.0" "Pre-Authenticated In-Band Registration";

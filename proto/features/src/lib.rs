@@ -82,7 +82,7 @@ features! {
     }
 }
 
-/// All that the server implements: what the machines themselves are, then the features in order of number.
+/// All specifications that the server implements: first the core RFCs, then the features, sorted by name.
 pub fn table() -> Vec<Spec> {
     let mut specs: Vec<_> = all().iter().map(|feature| feature.spec()).collect();
     specs.sort_by_key(|spec| spec.name);

@@ -1,6 +1,6 @@
 //! Message Archive Management (XEP-0313) for accounts, with stable ids (XEP-0359) and preferences (XEP-0441).
 //!
-//! The log entry leaves with the step that delivers the message, and the store has it before the message is acknowledged.
+//! The step that delivers a message also writes its archive entry. The entry is stored before the message is acknowledged.
 
 mod copies;
 
@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::is_own;
 
-/// Addresses in the lists of one account's preferences.
+/// The maximum number of addresses in each list of an account's preferences.
 const LISTED_MAX: usize = 1_000;
 
 /// XEP-0313.
@@ -35,7 +35,7 @@ pub struct ArchivePreferences;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Preferences {
-    /// As the domain has it, if `None`.
+    /// `None`: the default of the server applies.
     default: Option<Preference>,
     always: Vec<Jid>,
     never: Vec<Jid>,
@@ -178,7 +178,7 @@ fn store(cx: &mut Cx<'_, '_>, id: u64, message: &Stanza) {
     archive::keep_limits(cx.session, key(cx.session), last, id, cx.env, cx.out);
 }
 
-/// XEP-0441 §2: the lists go before the default.
+/// XEP-0441 §2: the lists take precedence over the default.
 fn wants(cx: &Cx<'_, '_>, peer: Option<&Jid>) -> bool {
     let Some(peer) = peer.filter(|_| cx.session.exists && !cx.session.anonymous) else { return false };
     let preferences = cx.session.features.get::<Preferences>();

@@ -39,7 +39,7 @@ impl Feature for AvatarConversion {
 struct Avatar {
     /// The SHA-1 of the picture, which is also the id of its item.
     id: String,
-    /// Such as `image/png`.
+    /// The media type, such as `image/png`.
     kind: String,
 }
 

@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 use super::reports;
 use crate::is_own;
 
-/// Addresses that one account may block.
+/// The maximum number of addresses that one account may block.
 const BLOCKED_MAX: usize = 1_000;
-/// Bytes of all these addresses: the list is copied with the account, and written with each change.
+/// The maximum size of the list, in bytes. The list is replicated with the account and written at each change.
 const BLOCKED_BYTES_MAX: usize = 128 * 1024;
 /// The unblocked contacts that are probed at once. For more, each client probes all contacts with flow control, as at a login.
 const PROBES_MAX: usize = 100;
@@ -64,8 +64,8 @@ impl State for Blocked {
 }
 
 impl Blocked {
-    /// §3.7, §6: a domain covers all of its addresses, a bare JID all of its resources. An account asks this for each contact, so it must be
-    /// fast.
+    /// §3.7, §6: a domain covers all of its addresses, a bare JID all of its resources. An account asks this for each contact, so
+    /// it must be fast.
     fn blocks(&self, jid: &Jid) -> bool {
         if self.0.is_empty() {
             return false;
@@ -134,7 +134,7 @@ fn is_from_blocked(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
     })
 }
 
-/// Stanzas that arrived before the block are not delivered. Answers are, because the server gives them in the name of the
+/// Stanzas that arrived before the block are not delivered. Responses are delivered, because the server sends them for the
 /// blocked address.
 fn is_withheld(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
     if session.features.get::<Blocked>().is_none() || stanza.is_answer() {
@@ -299,7 +299,7 @@ fn payload<'a>(name: &'static str, addresses: impl IntoIterator<Item = &'a Jid>)
     el(name, ns::BLOCKING).children_of(addresses.into_iter().map(item))
 }
 
-/// §3.3: all clients that have asked for the list.
+/// §3.3: sends a change to all clients that have requested the list.
 fn tell_clients(session: &mut Session, push: &Element, env: &Env<'_>, out: &mut Out<Session>) {
     let following = session.resources.iter().filter(|client| client.features.get::<WantsPushes>().is_some());
     let following: Vec<_> = following.map(|client| (client.sid, client.jid.clone())).collect();

@@ -1,5 +1,5 @@
-//! Bookmarks (XEP-0402): each is an item of a private node. Older clients keep them as one element, in private XML (XEP-0049) or in a
-//! node of its own (XEP-0048 §3.1). That element is a view of the same items: see [`super::conversion`].
+//! Bookmarks (XEP-0402): each is an item of a private node. Older clients keep them as one element, in private XML (XEP-0049) or
+//! in a node of its own (XEP-0048 §3.1). That element is a view of the same items: see [`super::conversion`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +39,7 @@ impl Feature for Bookmarks {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        // The last one says the same of the two older ways (XEP-0411).
+        // The last feature announces the conversion between the two older formats (XEP-0411).
         let conversions = [
             "urn:xmpp:bookmarks:1#compat",
             "urn:xmpp:bookmarks:1#compat-pep",
@@ -72,7 +72,7 @@ fn document(account: &BareJid, storage: &Element) -> Write {
     }
 }
 
-/// The room of a child of that element. `None`: the child is something else, for example the bookmark of a web page.
+/// The room of a child of `<storage/>`. `None`: the child is something else, for example the bookmark of a web page.
 fn room_of(child: &Element) -> Option<Jid> {
     Jid::new(child.attr("jid").filter(|_| child.is("conference", ns::STORAGE_BOOKMARKS))?).ok()
 }
@@ -132,7 +132,7 @@ fn view(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Element {
     with_children(stored, known.into_iter().chain(rooms(cx).filter_map(|(room, _)| bookmark(room, None))))
 }
 
-/// Reads all bookmarks at the user's expense.
+/// Reads all bookmarks, and charges the work to the user's rate limit.
 fn load(
     cx: &mut Cx<'_, '_>,
     then: impl FnOnce(&mut Cx<'_, '_>, Result<Snapshot, StanzaError>) + Send + 'static,

@@ -105,7 +105,7 @@ fn is_eligible(message: &Stanza, side: Side, options: &Options) -> bool {
         MessageType::Chat => true,
         MessageType::Normal => is_im || content.is_conversation(),
         MessageType::Headline => is_im || content == Content::Invitation,
-        // Whether the message was eligible shows in what the error repeats of it.
+        // An error repeats parts of its message. These parts show whether the message was eligible.
         MessageType::Error => facts.contains(Facts::BODY) || is_im,
     }
 }
@@ -119,7 +119,7 @@ fn was_refused(message: &Stanza, served: &[u64]) -> bool {
     cannot_wait && served.is_empty()
 }
 
-/// Whether it is a private message from a room's occupant (XEP-0045 §7.5).
+/// Whether the message is a private message from an occupant of a room (XEP-0045 §7.5).
 fn is_from_occupant(message: &Stanza, options: &Options) -> bool {
     let from = message.from.as_ref().filter(|from| from.resource().is_some());
     from.is_some_and(|from| {

@@ -13,9 +13,9 @@ use muster_proto::{datetime, ns};
 
 use crate::is_own;
 
-/// How the ids of clients begin that have no token: the name of the resource follows.
+/// The prefix of the id of a client without a token. The resource follows it.
 const SESSION: &str = "session/";
-/// No client with a token has a longer id.
+/// The maximum length of the id of a client with a token, in bytes.
 const ID_BYTES_MAX: usize = 64;
 
 /// XEP-0494.
@@ -62,7 +62,7 @@ fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
     Answer::Later
 }
 
-/// Clients with tokens, then sessions of others.
+/// Lists the clients with tokens, and then the sessions of all other clients.
 fn clients(session: &Session, tokens: &[(String, ClientTokens)], env: &Env<'_>) -> Vec<Element> {
     let mut others: Vec<&Resource> = session.resources.iter().collect();
     let mut clients = vec![];

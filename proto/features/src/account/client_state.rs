@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 /// The number of stanzas that are held back for one client. One more stanza causes the delivery of all.
 const DELAYED_MAX: usize = 256;
-/// The same limit for their size, in bytes.
+/// The maximum size of the stanzas that are held back for one client, in bytes.
 const DELAYED_BYTES_MAX: usize = 256 * 1024;
 
 /// The stanzas that are held back for an inactive client, oldest first.
@@ -95,7 +95,7 @@ fn switch(cx: &mut Cx<'_, '_>, is_active: bool) {
     }
 }
 
-/// Whether the user does not look at a client.
+/// Whether a client has declared itself inactive.
 pub(crate) fn is_inactive(client: &Resource) -> bool {
     client.features.get::<Inactive>().is_some()
 }

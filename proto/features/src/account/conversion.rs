@@ -180,7 +180,8 @@ pub(super) fn save(
     });
 }
 
-/// Stores what follows from a change of a node, so that other formats and exports do not keep deleted data. No request waits.
+/// Stores the data that is derived from a changed node, so that other formats and exports keep no deleted data. No request waits
+/// for it.
 pub(super) fn update(cx: &mut Cx<'_, '_>, edit: Option<Edit>, writes: Vec<Write>) {
     if !cx.session.exists {
         return;
@@ -225,7 +226,7 @@ pub(super) fn with_children(element: &Element, children: impl IntoIterator<Item 
     new.children_of(children)
 }
 
-/// An element as the store has it.
+/// Serializes an element for the store.
 pub(super) fn to_xml(element: &Element) -> Vec<u8> {
     let mut bytes = vec![];
     writer::element(element, "", &mut bytes);

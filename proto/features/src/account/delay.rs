@@ -35,7 +35,7 @@ fn remove_forged(env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
     Verdict::Pass
 }
 
-/// Whether a stamp names an address of ours that is not the sender's own: the server, a room, another account.
+/// Whether a stamp names a local address other than the sender: the server, a room or another account.
 fn is_foreign(env: &Env<'_>, delay: &Element, sender: Option<&BareJid>) -> bool {
     let Some(from) = delay.attr("from") else { return false };
     let Ok(from) = Jid::new(from) else { return true };
@@ -47,7 +47,7 @@ fn is_foreign(env: &Env<'_>, delay: &Element, sender: Option<&BareJid>) -> bool 
 mod tests {
 
     #[test]
-    fn a_client_speaks_of_delays_for_itself_only() {
+    fn delay_stamps_in_the_name_of_other_local_addresses_are_removed() {
         let mut world = crate::testing::new_world();
         let (romeo, juliet) =
             (world.enter("romeo@montague.lit/orchard"), world.enter("juliet@capulet.lit/balcony"));

@@ -30,7 +30,7 @@ pub struct LastLogout {
 }
 
 impl LastLogout {
-    /// When, in seconds since 1970.
+    /// The time of the logout, in seconds since 1970.
     pub(crate) fn seconds(&self) -> u64 {
         self.at
     }
@@ -84,12 +84,12 @@ fn last(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
     }
 }
 
-/// When a session was bound: its number is made of that time.
+/// The time at which a session was bound. The session number is derived from that time.
 fn bound_at(sid: u64) -> Timestamp {
     Timestamp(sid / 1_000)
 }
 
-/// When the account was last logged in to, if that is known.
+/// The time of the last login, if it is known.
 pub(crate) fn last_login(session: &Session) -> Option<Timestamp> {
     let now = session.resources.iter().map(|client| bound_at(client.sid)).max();
     let before = || session.features.get::<LastLogout>().filter(|left| left.log_in > 0);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_says_how_long_it_runs() {
+    fn the_server_reports_its_uptime() {
         let mut world = crate::testing::new_world();
         world.options.started = Timestamp(world.now.0 - 5_000);
         let juliet = world.enter("juliet@capulet.lit/balcony");

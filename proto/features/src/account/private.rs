@@ -13,7 +13,7 @@ use super::bookmarks;
 use super::conversion::to_xml;
 use crate::is_own;
 
-/// Kinds of element that one account may store. With the bound of one stanza, this bounds the whole.
+/// The maximum number of elements of one account. Together with the stanza size limit, it limits the stored bytes.
 const FIELDS_MAX: u64 = 64;
 
 /// XEP-0049.
@@ -39,7 +39,7 @@ impl Feature for Private {
     }
 }
 
-/// Only the user, and only one with an account.
+/// Only the owner of the account has access. Anonymous users have none.
 fn may_use(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
     match () {
         () if !is_own(cx, iq) => Err(StanzaError::from(Condition::Forbidden).of_type(ErrorType::Cancel)),
@@ -130,7 +130,7 @@ pub(crate) fn key(account: &str) -> Key {
     Key::new(collection::PRIVATE, account)
 }
 
-/// A namespace has no spaces, so the two cannot run into each other.
+/// The field name of an element. It is unambiguous, because a namespace has no spaces.
 pub(crate) fn field(element: &Element) -> String {
     format!("{} {}", element.name(), element.ns())
 }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn unloaded_machines_are_restored() {
+    fn a_stored_element_is_read_back() {
         let mut world = crate::testing::new_world();
         let hamlet = world.enter("hamlet@capulet.lit/denmark");
         let empty = "<query xmlns='jabber:iq:private'><exodus xmlns='exodus:prefs'/></query></iq>";
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_without_sense_are_refused() {
+    fn malformed_requests_are_refused() {
         let mut world = crate::testing::new_world();
         let hamlet = world.enter("hamlet@capulet.lit/denmark");
         assert!(asks(&mut world, hamlet, "get", "", "").contains("<bad-request"));
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bound_holds_for_writes_that_come_together() {
+    fn the_limit_holds_for_concurrent_writes() {
         let mut world = crate::testing::new_world();
         let hamlet = world.enter("hamlet@capulet.lit/denmark");
         let fields = |first: u64, count: u64| -> String {
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_an_end_to_it_but_what_is_there_can_be_changed() {
+    fn a_full_storage_refuses_new_elements_but_replaces_existing_ones() {
         let mut world = crate::testing::new_world();
         let hamlet = world.enter("hamlet@capulet.lit/denmark");
         for number in 0..FIELDS_MAX {

@@ -1,5 +1,5 @@
-//! Components that act for users, or in place of the server, as far as the configuration allows it: Privileged Entity (XEP-0356) and
-//! Namespace Delegation (XEP-0355).
+//! Components that act for users, or in place of the server, as far as the configuration allows it: Privileged Entity (XEP-0356)
+//! and Namespace Delegation (XEP-0355).
 
 use jid::{BareJid, Jid};
 use minidom::Element;
@@ -56,7 +56,7 @@ fn inner(outer: &Element, name: &str) -> Option<Result<Stanza, StanzaError>> {
     Some(Stanza::parse(String::from_utf8_lossy(&bytes).replacen(ns::COMPONENT, ns::CLIENT, 1).as_bytes()))
 }
 
-/// The message inside a privileged one, and the account or domain in whose name it is.
+/// The message inside `<privilege/>`, and the account or domain on whose behalf it is sent.
 fn forwarded(message: &Stanza) -> Option<Result<(BareJid, Stanza), StanzaError>> {
     let privilege = message.child("privilege", ns::PRIVILEGE)?;
     let inner = inner(privilege.get_child("forwarded", ns::FORWARD)?, "message")?;
@@ -70,8 +70,8 @@ fn forwarded(message: &Stanza) -> Option<Result<(BareJid, Stanza), StanzaError>>
     Some(read())
 }
 
-/// A component sends a message to a domain of ours: the session of the account in whose name it is sends the message itself, so that
-/// it is archived and copied as any other.
+/// Redirects a privileged message to the account on whose behalf it is sent. The session sends it, so it is archived and copied
+/// as usual.
 fn message_of_component(env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
     let is_message = matches!(stanza.kind, Kind::Message(_));
     let to = stanza.to.as_ref().filter(|to| is_message && to.node().is_none());
@@ -96,7 +96,7 @@ fn message_of_component(env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
     }
 }
 
-/// The session of the account has got it.
+/// Sends a privileged message that has arrived at the session of its account.
 fn message_for_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_message = matches!(stanza.kind, Kind::Message(_));
     if !is_message
@@ -114,7 +114,7 @@ fn message_for_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     }
 }
 
-/// A component asks something in the name of the account (XEP-0356 §4.3).
+/// Sends the request of a component on behalf of the account (XEP-0356 §4.3).
 fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let outer = iq.child("privileged_iq", ns::PRIVILEGE).ok_or(Condition::BadRequest)?;
     let inner = inner(&outer, "iq").ok_or(Condition::Forbidden)??;
@@ -152,7 +152,7 @@ fn delegate<'a>(env: &Env<'a>, place: AddressKind, iq: &Stanza) -> Option<&'a Co
     (!asks).then_some(component)
 }
 
-/// Has a component answer a request.
+/// Forwards a request to a component, and relays the response.
 fn hand_over(cx: &mut Cx<'_, '_, impl Responder>, to: &Component, iq: &Stanza) {
     let Ok(component) = Jid::new(&to.name) else { return cx.out.refuse(iq, Condition::ServiceUnavailable) };
     let forwarded = el("forwarded", ns::FORWARD).child(iq.to_element());

@@ -1,6 +1,6 @@
 //! In-Band Registration (XEP-0077) after login: a user changes the password or removes the account.
 //!
-//! Making accounts before logging in belongs to the stream.
+//! The stream handles registration before login.
 
 use jid::BareJid;
 use minidom::Element;
@@ -24,7 +24,7 @@ impl Feature for Register {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::REGISTER]);
-        // Without `to`, it is the account that is asked (RFC 6120 §10.3.3).
+        // A request without `to` goes to the account (RFC 6120 §10.3.3).
         for place in [AddressKind::Host, AddressKind::Account] {
             hooks.iq_get(place, ns::REGISTER, "query", answer);
             hooks.iq_set(place, ns::REGISTER, "query", answer);

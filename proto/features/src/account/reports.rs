@@ -1,8 +1,8 @@
 //! Blocking Command Reports (XEP-0377): a user who blocks an address can report the reason to the administrators.
 //!
-//! If the user agrees (`<report-origin/>`, §5), the server of the reported address gets the report as well, without the user's name: a
-//! message from this domain to the contact address for abuse (XEP-0157). Reports from other servers are such messages, too. Sent to a
-//! domain of ours, they reach its administrators.
+//! If the user agrees (`<report-origin/>`, §5), the server of the reported address gets the report as well, without the user's
+//! name: a message from this domain to the contact address for abuse (XEP-0157). Reports from other servers are such messages,
+//! too. Sent to a domain of ours, they reach its administrators.
 
 use std::time::Duration;
 
@@ -21,9 +21,9 @@ use muster_proto::upload::day;
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
-/// Reports that administrators get from one account in a day.
+/// The maximum number of reports of one account in a day.
 const REPORTS_MAX: u32 = 20;
-/// Characters of a report's text that administrators get.
+/// The maximum length of a report's text, in characters.
 const TEXT_CHARS_MAX: usize = 2_000;
 /// Reports that one remote domain may send.
 const FROM_DOMAIN: Rate = Rate { tokens: 20, period: Duration::from_secs(3_600) };
@@ -108,7 +108,7 @@ pub(crate) fn tell_admins(session: &mut Session, block: &Element, env: &Env<'_>,
             jid.domain() != session.address.domain() && !session.is_isolated_from(&jid, env)
         });
         if is_elsewhere && report.has_child("report-origin", ns::REPORTING) {
-            // The domain sends it on, so that its receiver does not learn who reports.
+            // The domain forwards the report, so that the receiver does not learn the reporting user.
             let own = Stanza::message(MessageType::Normal).with_id(&id).with(report).with(&address(reported));
             out.route(own.with_from(session.address.clone()).with_to(session.address.to_domain()));
         }
@@ -141,7 +141,7 @@ fn arrived(domain: &mut Host, message: &Stanza, report: Element, env: &Env<'_>, 
     }
 }
 
-/// Sends a report to the domain of the reported address, if its server says where.
+/// Sends a report to the domain of the reported address. A remote domain must announce a contact address for abuse.
 fn send_on(domain: &mut Host, reported: Jid, report: Element, env: &Env<'_>, out: &mut Out<Host>) {
     let id = format!("report-{:x}", env.random);
     let begin = format!("A user of {} has blocked {reported} and reports this address", domain.address);
@@ -159,7 +159,8 @@ fn send_on(domain: &mut Host, reported: Jid, report: Element, env: &Env<'_>, out
     });
 }
 
-/// The contact address for abuse that a server announces. It cannot make this server write to its own users.
+/// The contact address for abuse that a server announces. Local addresses are ignored, so a remote server cannot cause messages
+/// to them.
 fn contact(info: &Element, options: &Options) -> Option<Jid> {
     let forms = info.children().filter_map(|form| Form::parse(form).ok());
     let form = forms.into_iter().find(|form| form.form_type() == Some(ns::SERVER_INFO))?;

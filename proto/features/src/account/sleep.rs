@@ -62,7 +62,7 @@ struct Schedule {
     is_woken: bool,
 }
 
-/// The sleepers of an account, oldest first. The store has them too, but only the list is kept up to date there.
+/// The sleepers of an account, oldest first. Only additions and removals of sleepers are written to the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Sleepers(Vec<Sleeper>);
 
@@ -181,7 +181,7 @@ fn fall_asleep(cx: &mut Cx<'_, '_>) {
     cx.persist::<Sleepers>(&Change::Add(Sleeper { sid, jid, registration, occupancies, until, schedule }));
 }
 
-/// Brings the sleepers in line with the registrations, the clients and the time.
+/// Updates the sleepers after a change of the registrations or the clients, and runs their timers.
 pub(crate) fn review(cx: &mut Cx<'_, '_>) {
     for sid in select(cx.session, |_| true) {
         leave_unwanted(cx, sid);

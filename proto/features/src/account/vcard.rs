@@ -103,7 +103,7 @@ fn listing(cx: &Cx<'_, '_>, profile: Option<Element>, nick: Option<String>) -> O
 }
 
 fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
-    // Whether the account has no vCard, hides it or does not exist looks the same to others (§3.3).
+    // Other users get the same error for a missing vCard, a hidden vCard and a missing account (§3.3).
     let none = if is_own(cx, iq) { Condition::ItemNotFound } else { Condition::ServiceUnavailable };
     let reader = Reader::of(cx, iq.from.as_ref().ok_or(Condition::BadRequest)?);
     let picture_for = Some(reader.clone()).filter(|_| !user_search::is_check(iq));
@@ -172,8 +172,8 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     Ok(Answer::Later)
 }
 
-/// Moves the nickname of a saved vCard to its node, if the user has one. That node can have fewer readers than the profile. So the
-/// profile takes the nickname only if it had the previous one. Returns the published nickname, and its edit.
+/// Moves the nickname of a saved vCard to its node, if the user has one. That node can have fewer readers than the profile. So
+/// the profile takes the nickname only if it had the previous one. Returns the published nickname, and its edit.
 fn take_nickname(
     cx: &Cx<'_, '_>,
     snapshot: &Snapshot,
@@ -251,7 +251,7 @@ mod tests {
     const GET: &str = "<iq id='g' type='get'><vCard xmlns='vcard-temp'/></iq>";
 
     #[test]
-    fn all_stores_of_a_file_read_each_others_writes() {
+    fn a_saved_vcard_is_readable_by_its_owner_and_by_others() {
         let mut world = crate::testing::new_world();
         let juliet = world.enter("juliet@capulet.lit/balcony");
         assert!(asks(&mut world, juliet, GET).contains("item-not-found"));
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn private_storage_is_limited_and_only_for_its_user() {
+    fn a_vcard_has_a_size_limit_and_only_its_owner_writes_it() {
         let mut world = crate::testing::new_world();
         world.account("juliet@capulet.lit");
         let romeo = world.enter("romeo@montague.lit/orchard");

@@ -1,5 +1,5 @@
-//! vCard4 (XEP-0292), a personal event. Clients that know only vcard-temp (XEP-0054) get the same profile, and the other way round
-//! (XEP-0292 §6). Pictures are avatars: see [`super::avatars`].
+//! vCard4 (XEP-0292), a personal event. Clients that know only vcard-temp (XEP-0054) get the same profile, and the other way
+//! round (XEP-0292 §6). Pictures are avatars: see [`super::avatars`].
 //!
 //! The access model of the vCard4 applies to both formats: see [`super::conversion`]. A first vcard-temp creates a public vCard4.
 
@@ -146,7 +146,7 @@ fn field_of(new: &Element) -> Option<Element> {
     })
 }
 
-/// What both formats can express of a field or a property, in a form that can be compared.
+/// The part of a field or a property that both formats can express, normalized for comparison.
 fn shared(entry: &Element) -> Option<Vec<u8>> {
     property_of(field_of(entry).as_ref().unwrap_or(entry)).map(|property| to_xml(&property))
 }

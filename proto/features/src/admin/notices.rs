@@ -55,7 +55,7 @@ pub(crate) fn register(hooks: &mut Hooks) {
     });
 }
 
-/// A message of the domain to people.
+/// A notice from the domain to its users.
 pub(crate) fn message(domain: &str, subject: &str, text: &str) -> Stanza {
     let mut message = Stanza::message(MessageType::Headline);
     message.from = Jid::new(domain).ok();

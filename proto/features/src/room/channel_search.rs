@@ -1,5 +1,5 @@
-//! The rooms that everybody may find: the list of a conference domain (XEP-0045 §6.3) and the search in it (XEP-0433). Both
-//! answer page by page (XEP-0059), so that a client can take each answer at once.
+//! Public rooms: the list of a conference domain (XEP-0045 §6.3) and the search in it (XEP-0433). Both return pages (XEP-0059),
+//! so that no response is too large for a client.
 
 mod occupants;
 
@@ -16,9 +16,9 @@ use muster_proto::stanza::{Condition, ErrorType, IqType, Stanza, StanzaError};
 use muster_proto::store::{Key, Query, Reply, collection};
 use muster_proto::xml::{Build, el};
 
-/// Rooms on one page.
+/// The maximum number of rooms on one page.
 const PAGE_MAX: usize = 1_000;
-/// Bytes of one page, about.
+/// The approximate maximum size of one page, in bytes.
 const PAGE_BYTES_MAX: usize = 128 * 1024;
 /// Rooms in the directory that are read for one point of `limits.work_per_minute_max`.
 const ROOMS_PER_POINT: usize = 20;
@@ -41,11 +41,11 @@ struct PublicRoom {
     listing: Listing,
     /// Only searches read the number of occupants, and only open rooms show it.
     occupants: usize,
-    /// Lists are in the order of this text, and pages name their ends by it.
+    /// The sort key. A page names its first and last room by this key.
     position: String,
 }
 
-/// Which part of a list is asked for (XEP-0059 §2).
+/// The requested part of a list (XEP-0059 §2).
 struct Page {
     max: usize,
     after: Option<String>,
@@ -83,7 +83,7 @@ impl Page {
         })
     }
 
-    /// The page, and where in the list it begins. The list is in order of positions.
+    /// The index of the first room of the page, and its rooms. The list must be sorted.
     fn cut<'a>(&self, all: &'a [PublicRoom]) -> (usize, &'a [PublicRoom]) {
         let start =
             self.after.as_ref().map_or(0, |after| all.partition_point(|room| room.position <= *after));
@@ -104,7 +104,7 @@ impl Page {
     }
 }
 
-/// Which page an answer has.
+/// The `<set/>` element that describes a page (XEP-0059).
 fn set((start, page): (usize, &[PublicRoom]), all: usize) -> Element {
     let ends = [("first", page.first()), ("last", page.last())];
     let end = |(name, room): (&'static str, Option<&PublicRoom>)| {
@@ -116,7 +116,7 @@ fn set((start, page): (usize, &[PublicRoom]), all: usize) -> Element {
         .child(el("count", ns::RSM).text_of(all.to_string()))
 }
 
-/// Reads the directory, and the numbers of occupants if `counts`. Answers with what `write` makes of the public rooms.
+/// Reads the directory, and the numbers of occupants if `counts`. `write` builds the response from the public rooms.
 fn answer<M: Responder>(
     cx: &mut Cx<'_, '_, M>,
     iq: &Stanza,
@@ -166,7 +166,7 @@ fn read<M: Responder>(
     });
 }
 
-/// The list of rooms as disco#items has it. A client that does not ask for pages gets the first.
+/// Lists the rooms for disco#items. A client that requests no page gets the first one.
 pub fn list(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let query = iq.child("query", ns::DISCO_ITEMS);
     let asked = query.as_ref().and_then(|query| query.get_child("set", ns::RSM));

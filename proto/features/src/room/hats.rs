@@ -21,13 +21,13 @@ use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-/// Hats of one room.
+/// The maximum number of hats of one room.
 const HATS_MAX: usize = 50;
-/// People of one room who wear hats.
+/// The maximum number of users with hats in one room.
 const WEARERS_MAX: usize = 1_000;
 /// Longest title, URI or hue, in bytes.
 const TEXT_BYTES_MAX: usize = 256;
-/// The reason in the index by which the removal of an account finds its hats.
+/// The kind of reference in the index by which the removal of an account finds its hats.
 const REFERENCE: &str = "hat";
 
 /// XEP-0317.
@@ -112,7 +112,7 @@ impl RoomHats {
     }
 }
 
-/// The commands of a room (§4), and what each is called.
+/// The nodes and names of the commands of a room (§4).
 const COMMANDS: [(&str, &str); 6] = [
     ("urn:xmpp:hats:commands:create", "Create a hat, or change it"),
     ("urn:xmpp:hats:commands:destroy", "Destroy a hat"),
@@ -170,7 +170,7 @@ fn index(cx: &RoomCx<'_, '_>, mut room_hats: RoomHats, change: &HatChange) -> Ve
     users.iter().filter(|user| references::is_local(user, cx.env.options)).map(write).collect()
 }
 
-/// Removes all hats of a room from that index.
+/// Removes all hats of a room from the index of references to accounts.
 fn unindex(cx: &mut RoomCx<'_, '_>, _: &RoomEvent<'_>) {
     if let Some(room_hats) = cx.room.features.get::<RoomHats>().filter(|room_hats| !room_hats.worn.is_empty())
     {
@@ -187,7 +187,7 @@ fn details(room: &Room, with_content: bool) -> Option<Field> {
     Some(Field::text("hats#hash").label("Hats hash").value(hash))
 }
 
-/// All forms have one step, so a command needs no memory of the one before.
+/// Executes a command. All commands have one form, so the room keeps no state between requests.
 fn command(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let command = iq.child("command", ns::COMMANDS).ok_or(Condition::BadRequest)?;
     let node = command.attr("node").unwrap_or_default();

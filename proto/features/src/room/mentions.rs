@@ -41,7 +41,7 @@ impl Feature for Mentions {
     }
 }
 
-/// Tells the members who are mentioned (XEP-0372) and not there. A member can be named by the address or by the nickname that is
+/// Notifies absent members who are mentioned (XEP-0372). A mention names the address of a member, or the nickname that is
 /// registered with the room.
 fn forward(room: &Room, said: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
     let children = said.children();

@@ -49,7 +49,7 @@ fn refuse_forged(stanza: &Stanza) -> Verdict {
     }
 }
 
-/// Looks at all levels, and at all versions of the namespaces.
+/// Checks all descendants, and all versions of the namespaces.
 fn is_forged(element: &Element) -> bool {
     let is_related = |it: String| it.starts_with("urn:xmpp:message-") || it.starts_with("urn:xmpp:fasten:");
     matches!(element.name(), "moderate" | "moderated" | "retracted") && is_related(element.ns())
@@ -102,7 +102,7 @@ fn request(iq: &Stanza) -> Result<(String, Option<String>), StanzaError> {
     Ok((id, request.get_child("reason", reason).map(Element::text)))
 }
 
-/// Leaves tombstones (§4), and tells the occupants (§3.1).
+/// Writes tombstones (§4), and notifies the occupants (§3.1).
 fn retract(
     cx: &mut RoomCx<'_, '_>,
     named: u64,

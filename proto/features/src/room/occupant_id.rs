@@ -67,7 +67,7 @@ fn add_generation(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     Verdict::Pass
 }
 
-/// Notes the generation of a local user who enters a room.
+/// Records the generation of a local user who enters a room.
 fn joining(RoomCx { room, env, out }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let RoomEvent::Joining(user, presence) = *event else { return };
     if !presence.facts.contains(Facts::OCCUPANT) || !references::is_local(user, env.options) {
@@ -88,7 +88,7 @@ pub fn of(room: &Room, user: &BareJid) -> String {
     }
 }
 
-/// The element. An id has nothing to escape.
+/// The `<occupant-id/>` element as XML. An id needs no escaping.
 fn to_xml(id: &str) -> String {
     format!("<occupant-id xmlns='{}' id='{id}'/>", ns::OCCUPANT_ID)
 }

@@ -21,16 +21,16 @@ use muster_proto::{datetime, ns};
 
 use crate::is_own;
 
-/// The newest messages of an account among which a message that its user retracts is looked for. Messages of rooms are found by
-/// their id.
+/// The number of archived messages that are searched when the user retracts a message. Rooms find messages by their id.
 const SEARCHED_MAX: usize = 2_000;
-/// The same for a message that a contact retracts: the contact causes the work, and the user's account bears it.
+/// The number of archived messages that are searched when a contact retracts a message. It is lower, because the user's account
+/// does the work.
 const SEARCHED_FOR_CONTACTS_MAX: usize = 500;
 /// Messages that are read from the store at once.
 const CHUNK: usize = 250;
 /// How often a failed query of an archive is repeated.
 const RETRIES_MAX: u8 = 8;
-/// Reads of an account's archive because contacts retract messages. The user does not pay for them.
+/// The rate limit for archive reads that the retractions of contacts cause. They do not count toward the user's own limit.
 const CONTACT_READS: Rate = Rate { tokens: 120, period: Duration::from_secs(60) };
 
 /// The remaining budget for [`CONTACT_READS`].
@@ -60,8 +60,8 @@ pub fn retracted(by: Option<&str>, at: Timestamp) -> Element {
     el("retracted", ns::RETRACT).with_some("id", by).with("stamp", datetime::stamp(at))
 }
 
-/// The remains of a retracted message: its head, and the ids that a server gave it. `None` if the message is a
-/// tombstone or a retraction itself, because those stay (§6).
+/// The tombstone of a retracted message: its attributes, and the ids that a server gave it. `None` if the message is a tombstone
+/// or a retraction itself, because those stay (§6).
 fn tombstone(message: &Stanza, retracted: &Element) -> Option<Stanza> {
     let children = message.children();
     if message.facts.contains(Facts::RETRACT)
@@ -75,7 +75,7 @@ fn tombstone(message: &Stanza, retracted: &Element) -> Option<Stanza> {
     Some(tombstone)
 }
 
-/// Strangers retract nothing from the archive: a search costs more than a message.
+/// Retractions of strangers do not change the archive, because a search costs more than a message.
 fn arrived(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     if message.facts.contains(Facts::RETRACT) {
         let from = message.from.as_ref().map(Jid::to_bare);
@@ -136,7 +136,8 @@ struct Search {
 }
 
 impl Search {
-    /// Without enough budget the message stays in the archive. Clients hide it all the same, because the retraction is archived, too.
+    /// Without enough budget the message stays in the archive. Clients hide it all the same, because the retraction is archived,
+    /// too.
     fn run(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
         let may_read = match self.is_of_contact {
             true => session.transient().value::<ContactReads>().0.take(
@@ -153,7 +154,7 @@ impl Search {
         let conversation = conversation::between(&self.key.owner, self.from.as_str(), self.to.as_str());
         out.ask(Query::Tagged(self.key.clone(), page, conversation), move |session, reply, env, out| {
             let Ok(Reply::Page(entries)) = reply else {
-                // The store is available again when it has the retraction itself.
+                // The search is repeated when the earlier writes are stored, because then the store is available again.
                 self.retries += 1;
                 if self.retries <= RETRIES_MAX {
                     out.persist_then(vec![], move |session, env, out| self.run(session, env, out));
@@ -203,7 +204,7 @@ impl Search {
         }
     }
 
-    /// Whether the same user has sent it in the same conversation (§6).
+    /// Whether an archived message has the same sender and receiver as the retraction (§6).
     fn is_of_author(&self, xml: &[u8]) -> bool {
         let is = |name, user: &BareJid| {
             attribute(xml, name).is_some_and(|address| address.split('/').next() == Some(user.as_str()))

@@ -49,7 +49,7 @@ pub struct Watcher {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Client {
     resource: Box<str>,
-    /// Whether the client knows that there is something new.
+    /// Whether the client was notified of new messages.
     told: bool,
 }
 
@@ -58,9 +58,9 @@ struct Client {
 pub enum Change {
     /// The clients of a user; `None`: the user may not read the room any more.
     Set(BareJid, Option<Watcher>),
-    /// These clients know that there is something new.
+    /// These clients were notified of new messages.
     Told(Vec<Jid>),
-    /// The room forgets all.
+    /// Removes all watchers.
     Reset,
 }
 
@@ -229,7 +229,7 @@ fn watch(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Answer {
     Answer::Result(None)
 }
 
-/// A message was added to the history of a room. Clients that are not in the room are told, once (§4).
+/// A message was added to the history of a room. Notifies the clients that are not in the room, once (§4).
 fn tell(room: &mut Room, env: &Env<'_>, out: &mut Out<Room>) {
     let Some(watchers) = room.features.get::<Watchers>() else { return };
     let (mut told, mut gone) = (vec![], vec![]);
@@ -249,7 +249,7 @@ fn tell(room: &mut Room, env: &Env<'_>, out: &mut Out<Room>) {
     }
 }
 
-/// A client of this user has left the room. All that was said is known now, so that the next message is news.
+/// A client of this user has left the room. The user has seen all messages so far, so the next one causes a notification.
 fn left(room: &mut Room, user: &BareJid, out: &mut Out<Room>) {
     let known = room.features.get::<Watchers>().and_then(|watchers| watchers.0.get(user));
     if let Some(mut watcher) = known.cloned() {
@@ -274,7 +274,7 @@ fn indicator(room: &Room) -> Stanza {
     let activity = el("activity", ns::RAI).text_of(room.address.as_str());
     let from = room.address.to_domain();
     let message = Stanza::message(MessageType::Normal).with_from(from);
-    // It means nothing later, so no archive keeps it.
+    // An old indicator is useless, so it is not stored.
     message.with(&el("rai", ns::RAI).child(activity)).with(&el("no-store", ns::HINTS))
 }
 

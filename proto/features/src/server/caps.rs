@@ -11,7 +11,7 @@ use muster_proto::xml::{Build, el};
 
 use super::interests;
 
-/// Says which software this is; clients treat it as opaque.
+/// Identifies the software. Clients treat it as opaque.
 const NODE: &str = "urn:muster:server";
 
 /// XEP-0115.
@@ -41,7 +41,7 @@ pub fn host(domain: &Domain, env: &Env<'_>) -> Info {
     env.features.descriptions(domain).into_iter().fold(info, Info::form)
 }
 
-/// The node that means what the server can do now (§6.2).
+/// The disco node of the current capabilities of the server (§6.2).
 pub fn node(domain: &Domain, env: &Env<'_>) -> String {
     format!("{NODE}#{}", host(domain, env).ver())
 }

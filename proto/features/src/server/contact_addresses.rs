@@ -33,7 +33,7 @@ fn form(domain: &Domain) -> Option<Form> {
 mod tests {
 
     #[test]
-    fn a_domain_names_those_who_run_it() {
+    fn a_domain_lists_its_contact_addresses() {
         let mut world = crate::testing::new_world();
         let juliet = world.enter("juliet@capulet.lit/balcony");
         let ask = "<iq id='d' type='get' to='capulet.lit'><query xmlns='http://jabber.org/protocol/disco#info'/></iq>";

@@ -142,7 +142,7 @@ fn account_info(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Elem
     Ok(info.with(cx.env.features.announced(AddressKind::Account)).with(full_text).to_element(None))
 }
 
-/// Strangers get an empty list, whatever they ask for (§8).
+/// Strangers get an empty list for any node (§8).
 fn account_items(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Element {
     match node {
         _ if !trusts(cx, iq) => items(node, []),

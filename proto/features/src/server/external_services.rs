@@ -85,7 +85,7 @@ fn not_local() -> StanzaError {
     Condition::Forbidden.text("These services are for the users of this server.")
 }
 
-/// Some of the servers, for a client that gets new credentials before these expire.
+/// The selected servers. If they have credentials, a renewal is scheduled for the client.
 fn offered(cx: &mut Cx<'_, '_>, is_wanted: impl Fn(&CallServer) -> bool) -> Vec<Element> {
     let Some(calls) = cx.env.options.calls.clone() else { return vec![] };
     let wanted = calls.servers.iter().filter(|server| is_wanted(server));
@@ -96,7 +96,7 @@ fn offered(cx: &mut Cx<'_, '_>, is_wanted: impl Fn(&CallServer) -> bool) -> Vec<
     services
 }
 
-/// A quarter of their time before the credentials expire.
+/// The time of the renewal: after three quarters of the lifetime of the credentials.
 fn renewal(env: &Env<'_>) -> Timestamp {
     Timestamp(env.now.0 + CREDENTIAL_SECONDS * 750)
 }
@@ -109,7 +109,7 @@ fn service(server: &CallServer, calls: &CallServers, session: &Session, env: &En
         .with("transport", &*server.transport);
     let Some(secret) = calls.secret.as_ref().filter(|_| server.is_relay()) else { return service };
     let until = env.now.0 / 1_000 + CREDENTIAL_SECONDS;
-    // The relay can tell its users apart, and does not learn who they are.
+    // The relay can distinguish its users, but does not learn their addresses.
     let user = Hash::Sha256.hmac(secret, session.address.as_str().as_bytes());
     let user = HEXLOWER.encode(&user[..8]);
     let name = format!("{until}:{user}");

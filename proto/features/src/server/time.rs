@@ -1,4 +1,4 @@
-//! Entity Time (XEP-0202): what time it is at the server, in UTC.
+//! Entity Time (XEP-0202): the time of the server, in UTC.
 
 use muster_proto::datetime;
 use muster_proto::handler;

@@ -33,7 +33,7 @@ pub struct UploadUsage(Vec<(u64, u64)>);
 #[derive(Clone, Debug, Default)]
 struct ComponentUsage(BTreeMap<String, UploadUsage>);
 
-/// A slot was given.
+/// A slot was granted.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct SlotGranted {
     /// The day.
@@ -149,7 +149,7 @@ fn grant(
     let (Some(name), Some(bytes), Some(from)) = (request.attr("filename"), bytes, &iq.from) else {
         return Err(Condition::BadRequest.text("The request must name a file and its size."));
     };
-    // A file for another purpose would have to live longer, or less long, than the others (§5).
+    // A file for another purpose would need another retention time (§5).
     if request.children().any(|child| child.ns() == ns::UPLOAD_PURPOSE && child.name() != "message") {
         let text = "This server keeps files for messages only.";
         return Err(Condition::FeatureNotImplemented.text(text));

@@ -87,7 +87,7 @@ impl Feature for UserSearch {
     }
 }
 
-/// Where the people of a domain are listed.
+/// The key of the user directory of a domain.
 fn directory(domain: &str) -> Key {
     Key::new(collection::DIRECTORY, domain)
 }

@@ -1,4 +1,4 @@
-//! Software Version (XEP-0092). The operating system is not said: it would only help an attacker (§5).
+//! Software Version (XEP-0092). The response omits the operating system, which would only help an attacker (§5).
 
 use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
@@ -32,7 +32,7 @@ fn answer(_: &mut Cx<'_, '_, impl Responder>, _: &Stanza) -> Answer {
 mod tests {
 
     #[test]
-    fn the_server_says_what_it_runs() {
+    fn the_server_reports_its_name_and_version() {
         let mut world = crate::testing::new_world();
         let juliet = world.enter("juliet@capulet.lit/balcony");
         world.says(juliet, "<iq id='v' type='get' to='capulet.lit'><query xmlns='jabber:iq:version'/></iq>");

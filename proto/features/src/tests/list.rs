@@ -35,7 +35,7 @@ fn every_feature_comes_from_another_specification() {
 }
 
 #[test]
-fn no_question_has_two_answers() {
+fn no_request_has_two_handlers() {
     let mut seen = HashSet::new();
     for request in Features::new(all()).requests() {
         assert!(seen.insert(request), "{request:?}");

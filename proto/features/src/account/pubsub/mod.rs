@@ -36,7 +36,7 @@ impl Feature for Pep {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Account, &ACCOUNT);
-        // Some clients look at the domain for what its accounts can do before they use OMEMO or keep secrets.
+        // Some clients check the features of the domain before they use OMEMO or store private data.
         for features in [&[ns::PUBSUB][..], &BOTH, &BOTH_LISTS, &ACCOUNT] {
             hooks.announce(AddressKind::Host, features);
         }
@@ -84,7 +84,7 @@ impl Feature for PublishSubscribe {
     }
 }
 
-/// Users without an account get a new address with each login, so nothing at the service could be theirs.
+/// Anonymous users get a new address at each login, so they cannot own anything at the service.
 fn refuse_anonymous(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_refused =
         cx.place == AddressKind::PubSub && cx.session.anonymous && stanza.kind == Kind::Iq(IqType::Set);

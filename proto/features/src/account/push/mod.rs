@@ -24,13 +24,13 @@ use super::{client_state, sleep};
 use outbox::Budget;
 
 const DAY_MILLIS: u64 = 86_400_000;
-/// An event does not name a longer stanza id, in bytes.
+/// The longest stanza id that an event includes, in bytes.
 const ID_BYTES_MAX: usize = 256;
 
 /// XEP-0357.
 pub struct Push;
 
-/// What a stanza is, in the event for programs.
+/// The kind of a stanza in the event for programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum AlertKind {
@@ -165,7 +165,7 @@ pub(super) fn registrations_of(session: &Session, jid: &FullJid, number: u64) ->
     own.map(|known| known.number).collect()
 }
 
-/// Notifies such a device of a stanza from one of its rooms, if the stanza needs a notification.
+/// Notifies a sleeping device of a stanza from one of its rooms, if the stanza needs a notification.
 pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, stanza: &Stanza) {
     let Some(alert) = Alert::of(stanza, cx.session) else { return };
     needed(cx, Some(jid.resource().as_str()), Reason::Asleep, &alert);
@@ -175,7 +175,7 @@ pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, st
     }
 }
 
-/// Sends such a device a notification without an alert, so that its app logs in.
+/// Sends a sleeping device a notification without an alert, so that its app logs in.
 pub(super) fn wake_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64) {
     registrations_of(cx.session, jid, number)
         .into_iter()
@@ -192,7 +192,7 @@ pub fn needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reason, alert: 
     );
 }
 
-/// A new stanza has arrived at the account. The clients in `served` got it.
+/// Handles a new stanza for the account. The last argument lists the clients that got the stanza.
 fn arrived(cx: &mut Cx<'_, '_>, stanza: &Stanza, served: &[u64]) {
     let has_receivers = events::is_wanted(cx, EventKind::PushNeeded);
     if !has_receivers && !has_registrations(cx.session) {

@@ -46,7 +46,7 @@ const PERMANENT: [Condition; 10] = [
     Condition::SubscriptionRequired,
 ];
 
-/// The budget that pays for a notification. Each combination has its own, so that no flood delays the call of a contact.
+/// Selects the rate limit of a notification. Each combination has its own limit, so that no flood delays the call of a contact.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
     pub(super) sender: Relation,
@@ -212,7 +212,7 @@ pub(super) fn answered(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
     Verdict::Drop
 }
 
-/// The meaning of an error.
+/// Classifies the error response of an app server.
 fn failure(answer: &Stanza, target: &Registration, options: &Options) -> PushFailure {
     let domain = target.service.domain().as_str();
     // This server has made the error itself, so it says nothing about the registration.

@@ -1,8 +1,8 @@
 //! The important stanzas that a connected, active client has not confirmed yet.
 //!
-//! A managed client confirms a stanza by its acknowledgement (XEP-0198). Any other client gets a ping (XEP-0199) after the stanza.
-//! The answer or any other stanza of that client shows that it is awake, and counts as the confirmation.
-//! The list is replicated, so its deadlines survive a failover.
+//! A managed client confirms a stanza by its acknowledgement (XEP-0198). Any other client gets a ping (XEP-0199) after the
+//! stanza. The answer or any other stanza of that client shows that it is awake, and counts as the confirmation. The list is
+//! replicated, so its deadlines survive a failover.
 
 use muster_proto::hooks::{Cx, State};
 use muster_proto::machine::{Timestamp, ToSocket};
@@ -17,7 +17,7 @@ use super::Alert;
 
 /// The time in which a client must confirm a stanza, in milliseconds.
 const CONFIRM_MILLIS: u64 = 5_000;
-/// The same for a call.
+/// The time in which a client must confirm a call, in milliseconds.
 const CALL_CONFIRM_MILLIS: u64 = 2_000;
 /// The number of entries of one client. The last entry stands for all further stanzas.
 const ENTRIES_MAX: usize = 32;
@@ -31,7 +31,8 @@ pub(super) struct Entry {
     due: Timestamp,
 }
 
-/// The entries of a client, oldest first. Acknowledged entries stay until the next entry or timer, so an acknowledgement costs nothing.
+/// The entries of a client, oldest first. Acknowledged entries stay until the next entry or timer, so an acknowledgement costs
+/// nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Unconfirmed(Vec<Entry>);
 

@@ -18,7 +18,7 @@ use super::{Change, Sleepers, push, review, sleepers};
 
 /// The id of a query for the type of a room.
 const TYPE_ID: &str = "sleep-type";
-/// The id of a query whether an address that gets directed presence is a room.
+/// The id of a query that checks whether a receiver of directed presence is a room.
 const PROBE_ID: &str = "sleep-probe";
 
 /// A device as an occupant of a room.
@@ -180,7 +180,7 @@ pub(super) fn sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     }
 }
 
-/// Learns from a stanza to the account. Returns whether the stanza was the answer to a query of this module.
+/// Updates the occupancies from a stanza to the account. Returns whether the stanza answers a query of this module.
 pub(super) fn arrived(cx: &mut Cx<'_, '_>, stanza: &Stanza) -> bool {
     let Some(from) = &stanza.from else { return false };
     let is_of_room = stanza.facts.contains(Facts::MUC_USER);

@@ -13,7 +13,7 @@ use muster_proto::stanza::StanzaError;
 use super::call::Call;
 use super::{Command, accounts_field, bad, form, sequence};
 
-/// Makes an account.
+/// Creates an account.
 pub(super) struct AddUser;
 
 /// Removes accounts.
@@ -55,7 +55,7 @@ pub(super) fn accounts_in(call: &Call, form: &Form) -> Result<Vec<BareJid>, Stan
     Ok(accounts)
 }
 
-/// The password that a form gives, twice if it has the second field.
+/// The password in a form. If the form has `password-verify`, both values must be equal.
 fn password_in(form: &Form) -> Result<Box<str>, StanzaError> {
     let password = form.value("password").filter(|password| !password.is_empty());
     let password = password.ok_or_else(|| bad("bad-payload").text("password is missing"))?;
@@ -170,7 +170,7 @@ impl<M: Responder> Command<M> for EndSession {
         // A full JID names one session, a bare one all of that account.
         let jids = jids_in(form)?;
         let accounts = jids.iter().map(|jid| call.account(jid)).collect::<Result<Vec<_>, _>>()?;
-        // The answer goes first: one's own session may be among them.
+        // The response is sent first, because the requester's session may be one of those that end.
         call.done("The sessions are being ended.", cx.out);
         for (account, jid) in accounts.into_iter().zip(jids) {
             let order = jid.resource().map(|name| Order::EndResource(name.as_str().into()));

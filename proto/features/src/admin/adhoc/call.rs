@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use super::bad;
 
-/// How long a form may lie on the desk, in milliseconds.
+/// The time in which a client must submit a form, in milliseconds.
 const LIFETIME_MS: u64 = 10 * 60 * 1000;
 
-/// Forms of one client that are open at once; the oldest is given up first.
+/// The maximum number of open forms of one client. A new form replaces the oldest.
 const OPEN_MAX: usize = 8;
 
 /// An execution of a command.
@@ -66,13 +66,13 @@ impl State for OpenCommands {
 }
 
 impl Call {
-    /// The first step.
+    /// Starts an execution with a new session id.
     pub(super) fn begin(env: &Env<'_>, iq: &Stanza, node: &'static str, domain: &str) -> Self {
         Self { iq: iq.clone(), node, session: session_id(env, iq), domain: domain.to_owned() }
     }
 
-    /// The second step: this client was asked for the form of this command lately, and has not completed it. A host keeps no
-    /// sessions and accepts any id. That grants nothing, because each step checks the permission.
+    /// Continues an execution. The client must have an open form of this command that has not expired. A host keeps no sessions
+    /// and accepts any id. That grants nothing, because each step checks the permission.
     pub(super) fn resume(
         cx: &Cx<'_, '_, impl Responder>,
         iq: &Stanza,
@@ -98,17 +98,17 @@ impl Call {
         &self.domain
     }
 
-    /// Whether these are accounts of the domain.
+    /// The account of an address in the administered domain.
     ///
     /// # Errors
-    /// `bad-payload`, naming the first that is not.
+    /// `bad-payload`, if the address is not an account of the domain.
     pub(super) fn account(&self, jid: &Jid) -> Result<BareJid, StanzaError> {
         let is_account = jid.node().is_some() && jid.domain().as_str() == self.domain;
         let refusal = || bad("bad-payload").text(format!("{jid} is not an account of {}", self.domain));
         is_account.then(|| jid.to_bare()).ok_or_else(refusal)
     }
 
-    /// Asks for a form.
+    /// Sends the client a form to fill in.
     pub(super) fn ask(&self, form: &Form, cx: &mut Cx<'_, '_, impl Responder>) {
         let until = Timestamp(cx.env.now.0 + LIFETIME_MS);
         let command = OpenCommand { session: self.session.clone(), node: self.node.to_owned(), until };
@@ -120,32 +120,32 @@ impl Call {
         self.answer("executing", [actions, form.to_element()], cx.out);
     }
 
-    /// Gives up.
+    /// Confirms that the command is canceled.
     pub(super) fn cancel(&self, out: &mut Out<impl Machine>) {
         self.answer("canceled", [], out);
     }
 
-    /// Done, with a word for people.
+    /// Completes the command with a note for the user.
     pub(super) fn done(&self, text: &str, out: &mut Out<impl Machine>) {
         self.answer("completed", [note("info", text)], out);
     }
 
-    /// Completed, with a warning (§3.6).
+    /// Completes the command with a warning (§3.6).
     pub(super) fn warn(&self, text: &str, out: &mut Out<impl Machine>) {
         self.answer("completed", [note("warn", text)], out);
     }
 
-    /// Completed, with the requested report.
+    /// Completes the command with a result.
     pub(super) fn report(&self, result: Element, out: &mut Out<impl Machine>) {
         self.answer("completed", [result], out);
     }
 
-    /// The command failed (§3.6).
+    /// Completes the command with an error note (§3.6).
     pub(super) fn failed(&self, text: &str, out: &mut Out<impl Machine>) {
         self.answer("completed", [note("error", text)], out);
     }
 
-    /// The store did not do as it was asked.
+    /// Refuses the request because the store has failed.
     pub(super) fn away(&self, error: &StoreError, out: &mut Out<impl Machine>) {
         out.refuse(&self.iq, store_error(error));
     }
@@ -177,7 +177,7 @@ fn session_id(env: &Env<'_>, iq: &Stanza) -> String {
     HEXLOWER.encode(&digest[..16])
 }
 
-/// The command of this session is over: its id cannot be used again.
+/// Ends the session of a command, so that its id cannot be used again.
 pub(super) fn end(cx: &mut Cx<'_, '_, impl Responder>, session: &str) {
     if let (Some(sid), Some(mut cx)) = (cx.sid, cx.as_account()) {
         cx.change_client::<OpenCommands>(sid, &OpenChange::Ended(session.to_owned()));

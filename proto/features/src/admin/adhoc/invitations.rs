@@ -26,7 +26,7 @@ pub(super) struct Invite;
 /// Invites a person to register an account. The inviting user may choose its name.
 pub(super) struct CreateAccount;
 
-/// Whether an account may invite newcomers to have an account.
+/// Whether an account may invite people to register.
 fn may_give_accounts(domain: &Domain, account: &BareJid, env: &Env<'_>) -> bool {
     match domain.invitations {
         Inviters::Nobody => false,

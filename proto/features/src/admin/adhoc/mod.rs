@@ -37,7 +37,7 @@ pub trait Command<M: Responder> {
     /// The name that clients show.
     fn name(&self) -> &'static str;
 
-    /// Whether this account may run it at that domain. Administrators may, unless a command says something else.
+    /// Whether this account may run the command at that domain. By default, only administrators may.
     fn is_for(&self, account: &BareJid, domain: &Domain, env: &Env<'_>) -> bool {
         env.options.administers(account, &domain.name)
     }
@@ -52,7 +52,8 @@ pub trait Command<M: Responder> {
 
     /// Runs the command, which answers through `call`.
     ///
-    /// # Errors A fault of the form. The requester may try again.
+    /// # Errors
+    /// The form is invalid. The requester may try again.
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError>;
 }
 
@@ -270,7 +271,7 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
             Ok(())
         }
         (Some(_), None) => Err(bad("bad-payload")),
-        // A form of another kind than asked for; one that does not say is taken at its word (XEP-0068 §3.1).
+        // The form has the wrong type. A form without a type is accepted (XEP-0068 §3.1).
         (Some(asked), Some(form)) if form.form_type().is_some_and(|it| Some(it) != asked.form_type()) => {
             Err(bad("bad-payload"))
         }

@@ -20,7 +20,7 @@ enum UserFilter {
     Idle,
 }
 
-/// Tells how many there are, or lists them.
+/// Counts or lists the connected users.
 #[derive(Clone, Copy)]
 pub(super) struct Online {
     node: &'static str,

@@ -1,4 +1,4 @@
-//! Commands that tell about accounts (XEP-0133 §4.8, §4.13, §4.14, §4.18, §4.19).
+//! Commands that report on stored accounts (XEP-0133 §4.8, §4.13, §4.14, §4.18, §4.19).
 
 use minidom::Element;
 use muster_proto::accounts::{AccountQuery, Selection};
@@ -55,7 +55,7 @@ stored! {
 /// Shows a roster.
 pub(super) struct ShowRoster;
 
-/// Asks how many items a list may have.
+/// The form that asks for the maximum length of a list.
 pub(super) fn list_form(title: &str) -> Form {
     let options = ["25", "50", "100", "200", "500", "1000"].map(|number| (number, number));
     let number = Field::choice("max_items", &options).label("Maximum number of items to show").value("100");
@@ -74,7 +74,7 @@ fn result() -> Form {
     Form::new(FormKind::Result, ns::ADMIN)
 }
 
-/// Completes the command with what `show` makes of the store's reply. `show` returns `None` for a reply of another shape.
+/// Queries the store, and completes the command with the result of `show`. `show` returns `None` for an unexpected type of reply.
 fn report(
     cx: &mut Cx<'_, '_, impl Responder>,
     call: Call,

@@ -19,13 +19,13 @@ use super::call::Call;
 use super::{ACCOUNT_FIELDS, Command, accounts, accounts_field, bad, form};
 use crate::account::last_activity;
 
-/// Accounts whose last login is told at once.
+/// The maximum number of accounts in one request for last logins.
 const ACCOUNTS_MAX: usize = 25;
 
 /// Reports the last login of accounts.
 pub(super) struct LastLogin;
 
-/// Tells about one account.
+/// Reports the statistics of one account.
 pub(super) struct Statistics;
 
 /// Reports the last login and the clients of an account (see [`ns::ACCOUNT`]). The request comes from the session of a local
@@ -62,7 +62,7 @@ fn ask<M: Responder>(
     let question = Element::bare("account", ns::ACCOUNT);
     session.request(IqType::Get, account.clone().into(), &question, env, out, |session, answer, env, out| {
         let account = answer.and_then(|answer| answer.child("account", ns::ACCOUNT));
-        // An error repeats the question, which has no attribute and no child either.
+        // An error repeats the request, which looks like an empty report.
         let account =
             account.filter(|_| answer.is_some_and(|answer| answer.kind == Kind::Iq(IqType::Result)));
         let told = account.map(|account| AccountReport {

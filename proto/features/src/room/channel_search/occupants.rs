@@ -8,10 +8,11 @@ use muster_proto::store::{Key, QueueState, Write, collection};
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use serde::{Deserialize, Serialize};
 
-/// The writes of one room. Further changes are written together after [`DELAY_MS`].
+/// The rate limit for the writes of one room. Further changes are written together after [`DELAY_MS`].
 const WRITES: Rate = Rate { tokens: 12, period: Duration::from_secs(60) };
 const DELAY_MS: u64 = 5_000;
-/// A number counts for this time, because the room can end with its nodes. A room writes it again after half of the time.
+/// A stored number expires after this time, because a room can be lost with its nodes. A room writes it again after half of the
+/// time.
 const VALID_MS: u64 = 3_600_000;
 
 /// The stored number of one room.
@@ -21,7 +22,7 @@ struct Count {
     until: Timestamp,
 }
 
-/// The writing of a room that has a number in the store, or will have one.
+/// The rate limit and the time of the next write of a room.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Schedule {
     writes: TokenBucket,

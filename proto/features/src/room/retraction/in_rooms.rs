@@ -93,7 +93,7 @@ fn retract(cx: &mut RoomCx<'_, '_>, target: Target, retracted: Element, retries:
     versions::find(cx, target.clone(), move |cx, found| match found {
         Ok((_, versions)) => drop(remove(cx, versions, &retracted)),
         Err(error) if error.condition == Condition::ItemNotFound || retries == 0 => {}
-        // The store is available again when it has the retraction itself.
+        // The search is repeated when the earlier writes are stored, because then the store is available again.
         Err(_) => cx.out.persist_then(vec![], move |room, env, out| {
             retract(&mut RoomCx { room, env, out }, target, retracted, retries - 1);
         }),

@@ -1,7 +1,7 @@
 //! Finds all versions of a message in the archive of a room: the original and its corrections (XEP-0308).
 //!
-//! A correction names an earlier message of its author. Some clients name the original, others the previous correction. The archive has
-//! no index of these references, so the search reads back to the original and then forward to the newest message.
+//! A correction names an earlier message of its author. Some clients name the original, others the previous correction. The
+//! archive has no index of these references, so the search reads back to the original and then forward to the newest message.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -32,7 +32,7 @@ pub struct Version {
     pub names: Vec<String>,
     /// The message that it corrects, as a [`reference`].
     pub corrects: Option<String>,
-    /// What its tombstone keeps. `None`: it is a tombstone already, or a notice of the room.
+    /// The parts that its tombstone keeps. `None`: the message is a tombstone already, or a notice of the room.
     pub remains: Option<Stanza>,
 }
 
@@ -43,7 +43,7 @@ pub struct Target {
     pub id: String,
     /// The [`author`] that the message must have, unless a moderator asks.
     pub author: Option<String>,
-    /// The user who pays for the search.
+    /// The user whose rate limit is charged for the search.
     pub requester: Jid,
 }
 
@@ -57,7 +57,7 @@ pub fn author(message: &Element) -> &str {
     id.or(message.attr("from")).unwrap_or_default()
 }
 
-/// A short text for an id of a message of this author. Other authors can use the same id.
+/// A hash of a message id and its author. Other authors can use the same id.
 pub fn reference(room: &Room, author: &str, id: &str) -> String {
     room.digest(format!("{author}\n{id}").as_bytes())
 }

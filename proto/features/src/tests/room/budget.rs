@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn who_enters_again_and_again_has_to_wait_and_others_do_not() {
+fn repeated_joins_are_rate_limited_for_each_user() {
     let mut scene = Scene::open(&[]);
     scene.world.options.limits.room_presences_per_minute_max = 24;
     let comes_and_goes = |scene: &mut Scene| {

@@ -136,7 +136,7 @@ fn the_form_names_administrators_and_owners() {
 }
 
 #[test]
-fn a_room_is_destroyed_with_a_word_to_each() {
+fn each_occupant_is_notified_when_a_room_is_destroyed() {
     let mut scene = Scene::open(&[]);
     scene.enter(HAG, "third");
     let destroy = "<query xmlns='http://jabber.org/protocol/muc#owner'><destroy jid='cave@conference.montague.lit'>\

@@ -85,7 +85,7 @@ fn occupants_of_a_lost_room_are_told_and_can_enter_again() {
 }
 
 #[test]
-fn a_ghost_leaves_at_the_first_word() {
+fn a_stale_occupant_is_removed_at_the_first_message() {
     let (mut world, romeo, juliet) = hall();
     // No connection has this resource, so the account's server returns an error for the subject.
     world.arrives(&format!(

@@ -42,7 +42,7 @@ fn searches_wait_for_the_budget() {
 }
 
 #[test]
-fn who_goes_on_after_thousands_of_refusals_is_cut() {
+fn a_client_is_disconnected_after_thousands_of_refusals() {
     let mut world = crate::testing::new_world();
     world.options.limits.work_per_minute_max = 60;
     let romeo = world.enter(ROMEO);

@@ -354,7 +354,7 @@ fn a_gap_is_not_acknowledged_and_its_socket_must_say_it_again() {
 }
 
 #[test]
-fn numbers_go_round_in_a_session_too() {
+fn sequence_numbers_wrap_around_in_a_session() {
     let mut world = crate::testing::new_world();
     let (romeo, juliet, id) = managed_lovers(&mut world);
     world.leaves(juliet);
@@ -457,7 +457,7 @@ fn a_connection_that_was_never_managed_costs_a_pointer() {
 }
 
 #[test]
-fn those_who_are_lost_at_once_do_not_end_at_once() {
+fn sessions_that_disconnect_together_expire_at_different_times() {
     let mut world = crate::testing::new_world();
     let all: Vec<String> = (0..10).map(|number| format!("guest{number}@capulet.lit")).collect();
     for account in &all {

@@ -77,7 +77,7 @@ fn items_that_are_named_one_by_one_fit_a_page_too() {
 }
 
 #[test]
-fn all_items_are_read_with_one_question_to_the_store() {
+fn all_items_are_read_with_one_store_query() {
     let mut world = crate::testing::new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");
     for id in ["b", "a", "c"] {

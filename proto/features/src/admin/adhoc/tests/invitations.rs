@@ -13,7 +13,7 @@ fn link(answer: &Stanza) -> String {
 }
 
 #[test]
-fn who_shows_an_invitation_becomes_a_contact_once() {
+fn an_invitation_adds_one_contact() {
     let mut office = AdminFixture::new();
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
     let uri = link(&office.says(juliet, &format!("node='{INVITE}'"), ""));

@@ -156,7 +156,7 @@ fn accounts_are_deleted_with_their_streams_and_subscriptions() {
 }
 
 #[test]
-fn an_administrator_does_not_delete_the_ground_under_his_feet() {
+fn administrators_cannot_delete_their_own_account() {
     let mut office = AdminFixture::new();
     let answer = office.runs(DELETE, &[("accountjids", &["admin@capulet.lit"])]);
     assert_eq!(conditions(&answer), ["bad-request", "bad-payload"]);
@@ -164,7 +164,7 @@ fn an_administrator_does_not_delete_the_ground_under_his_feet() {
 }
 
 #[test]
-fn a_password_is_changed_and_who_was_logged_in_is_logged_out() {
+fn a_password_change_ends_the_sessions() {
     let mut office = AdminFixture::new();
     let tybalt = office.world.enter("tybalt@capulet.lit/street");
     let before = credentials(&office.world, TYBALT);
@@ -210,7 +210,7 @@ fn a_roster_is_shown() {
 }
 
 #[test]
-fn others_may_not() {
+fn other_users_cannot_run_administrative_commands() {
     let mut office = AdminFixture::new();
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
     let montague = office.world.enter("admin@montague.lit/desk");

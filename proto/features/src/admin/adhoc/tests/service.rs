@@ -58,7 +58,7 @@ fn a_new_user_is_welcomed_once() {
 }
 
 #[test]
-fn who_is_online_is_told_and_hears_announcements() {
+fn online_users_are_listed_and_get_announcements() {
     let mut office = AdminFixture::new();
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
     let nurse = office.world.enter("nurse@capulet.lit/hall");
@@ -76,7 +76,7 @@ fn who_is_online_is_told_and_hears_announcements() {
 }
 
 #[test]
-fn nobody_talks_with_who_is_on_the_blacklist() {
+fn the_blacklist_blocks_stanzas() {
     let mut office = AdminFixture::new();
     office.sets("edit-blacklist", "blacklistjids", &["montague.lit", "tybalt@capulet.lit"]);
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
@@ -110,7 +110,7 @@ fn an_administrator_makes_others_administrators() {
 }
 
 #[test]
-fn the_last_log_in_and_the_clients_of_an_account_are_told() {
+fn the_last_login_and_the_clients_of_an_account_are_reported() {
     let mut office = AdminFixture::new();
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
     let told = |office: &mut AdminFixture, node: &str, var: &str, field: &str| {
