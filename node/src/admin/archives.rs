@@ -218,10 +218,10 @@ impl Archives {
     }
 
     async fn account(&self, address: &str) -> Result<BareJid, ArchiveError> {
-        if self.archive_of(address)?.collection != collection::ARCHIVE {
-            return Err(ArchiveError::Room(BareJid::new(address).map_err(|_| unknown(address))?));
-        }
         let account = BareJid::new(address).map_err(|_| unknown(address))?;
+        if self.archive_of(address)?.collection != collection::ARCHIVE {
+            return Err(ArchiveError::Room(account));
+        }
         match self.providers.exists(&account).await?.is_some() {
             true => Ok(account),
             false => Err(ArchiveError::Unknown(account)),

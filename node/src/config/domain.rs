@@ -12,38 +12,24 @@ use super::error::ConfigErrors;
 use super::sections::Sections;
 use super::upload::Store;
 
-/// A domain (virtual host).
+/// A `[[domain]]` entry before validation. [`options::Domain`] documents the fields.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Domain {
-    /// Its name.
-    pub name: String,
-    /// Where its rooms are; `conference.<name>` if empty.
-    pub conference: String,
-    /// Where its publish-subscribe service is; `pubsub.<name>` if empty.
-    pub pubsub: String,
-    /// Where people ask for a place for their files; `upload.<name>` if empty.
-    pub upload: String,
-    /// Accounts that may administer it.
-    pub admins: Vec<String>,
-    /// Whether clients may log in without an account (SASL ANONYMOUS).
-    pub anonymous: bool,
-    /// Whether clients without an account may exchange stanzas with other servers.
-    pub anonymous_federation: bool,
-    /// The users who may create rooms.
-    pub room_creators: RoomCreators,
-    /// Whether clients may register an account.
-    pub registration: bool,
-    /// The minimum length of a password that a user chooses, in characters.
-    pub password_chars_min: usize,
-    /// Whether people find each other by their vCards.
-    pub search: bool,
-    /// The users who may invite others to register an account.
-    pub invitations: Inviters,
-    /// Where browsers reach the HTTP listeners of the domain.
-    pub web_url: String,
-    /// Where people reach those who run it: a purpose such as `abuse`, and URIs.
-    pub contacts: BTreeMap<String, Vec<String>>,
+pub(super) struct Domain {
+    name: String,
+    conference: String,
+    pubsub: String,
+    upload: String,
+    admins: Vec<String>,
+    anonymous: bool,
+    anonymous_federation: bool,
+    room_creators: RoomCreators,
+    registration: bool,
+    password_chars_min: usize,
+    search: bool,
+    invitations: Inviters,
+    web_url: String,
+    contacts: BTreeMap<String, Vec<String>>,
 }
 
 impl Default for Domain {

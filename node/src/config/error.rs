@@ -24,13 +24,6 @@ pub struct ConfigError {
     pub faults: Vec<ConfigIssue>,
 }
 
-impl ConfigError {
-    /// An error with a single fault.
-    pub fn one(fault: ConfigIssue) -> Self {
-        Self { faults: vec![fault] }
-    }
-}
-
 impl fmt::Display for ConfigError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, fault) in self.faults.iter().enumerate() {
@@ -70,16 +63,8 @@ impl ConfigErrors {
 
     /// Adds a fault of this key, or of the nearest enclosing section that was written.
     pub(super) fn at(&mut self, path: &str, what: impl Into<String>, fix: impl Into<String>) {
-        let mut around = path;
-        let origin = loop {
-            if let Some(origin) = self.origins.get(around) {
-                break Some(origin.clone());
-            }
-            match around.rsplit_once('.') {
-                Some((parent, _)) => around = parent,
-                None => break None,
-            }
-        };
+        let mut ancestors = std::iter::successors(Some(path), |path| Some(path.rsplit_once('.')?.0));
+        let origin = ancestors.find_map(|path| self.origins.get(path).cloned());
         let (order, place) = match origin {
             Some(Origin::Line(line)) => (line, format!("{}:{line}", self.file)),
             Some(Origin::Variable(name)) => (usize::MAX, format!("environment variable {name}")),

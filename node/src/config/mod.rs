@@ -28,7 +28,6 @@ use std::path::{Path, PathBuf};
 
 pub use admin::Admin;
 pub use calls::Calls;
-pub use domain::Domain;
 pub use error::{ConfigError, ConfigIssue};
 pub use peers::{Certificates, Component, Federation, Peer};
 pub use receivers::{RedisStream, Webhook, receivers};
@@ -99,11 +98,12 @@ impl Config {
     /// Every fault found, with its place and its fix.
     pub fn load_with(file: &Path, environment: &[(String, String)]) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(file).map_err(|error| {
-            ConfigError::one(ConfigIssue {
+            let issue = ConfigIssue {
                 place: file.display().to_string(),
                 what: format!("cannot be read: {error}"),
                 fix: "name an existing, readable file with --config".into(),
-            })
+            };
+            ConfigError { faults: vec![issue] }
         })?;
         Self::parse(file, &text, environment)
     }

@@ -16,23 +16,20 @@ pub(super) enum Origin {
 
 /// Notes the line of every key: `node.id`, `listener.0.address`.
 pub(super) fn note_lines(text: &str, table: &DeTable<'_>, faults: &mut ConfigErrors) {
-    let lines = Lines::new(text);
+    note_table(&Lines::new(text), "", table, faults);
+}
+
+fn note_table(lines: &Lines, prefix: &str, table: &DeTable<'_>, faults: &mut ConfigErrors) {
     for (key, value) in table.iter() {
-        let name = key.get_ref().as_ref();
-        faults.came_from(name, Origin::Line(lines.of(key.span().start)));
-        note_value(&lines, name, value, faults);
+        let path = format!("{prefix}{}", key.get_ref());
+        faults.came_from(&path, Origin::Line(lines.of(key.span().start)));
+        note_value(lines, &path, value, faults);
     }
 }
 
 fn note_value(lines: &Lines, path: &str, value: &Spanned<DeValue<'_>>, faults: &mut ConfigErrors) {
     match value.get_ref() {
-        DeValue::Table(table) => {
-            for (key, value) in table.iter() {
-                let path = format!("{path}.{}", key.get_ref());
-                faults.came_from(&path, Origin::Line(lines.of(key.span().start)));
-                note_value(lines, &path, value, faults);
-            }
-        }
+        DeValue::Table(table) => note_table(lines, &format!("{path}."), table, faults),
         DeValue::Array(array) => {
             for (index, value) in array.iter().enumerate() {
                 let path = format!("{path}.{index}");

@@ -135,10 +135,7 @@ async fn refuse_other_names(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    let is_for_us = match request.app_data::<Data<Site>>() {
-        Some(site) => site.is_for_us(request.head()),
-        None => false,
-    };
+    let is_for_us = request.app_data::<Data<Site>>().is_some_and(|site| site.is_for_us(request.head()));
     if is_for_us || matches!(request.path(), "/live" | "/ready") {
         return Ok(next.call(request).await?.map_into_boxed_body());
     }

@@ -9,7 +9,6 @@ use muster_actors::System;
 use super::api::{Access, SentMessages};
 use crate::admin::AdminState;
 use crate::config::{Config, Node};
-use crate::runtime::error::StartError;
 
 /// How long the event loop may be silent before `/live` says that it hangs.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -36,8 +35,8 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(config: &Config, token: String) -> Result<Self, StartError> {
-        Ok(Self {
+    pub(crate) fn new(config: &Config, token: String) -> Self {
+        Self {
             system: OnceLock::new(),
             since: Instant::now(),
             heard_ms: AtomicU64::new(0),
@@ -48,7 +47,7 @@ impl Shared {
             sent: SentMessages::default(),
             admin: Arc::default(),
             node: config.node.clone(),
-        })
+        }
     }
 
     /// The actors run.

@@ -163,14 +163,11 @@ pub async fn accept_all<A: AdmissionPolicy>(listener: TcpListener, admission: A)
                 wait_for_node(&*admission).await;
                 admission.take(socket, permit);
             }
-            Err(error) => {
-                if !is_exhaustion(&error) {
-                    counter!("muster_accept_errors_total").increment(1);
-                    continue;
-                }
+            Err(error) if is_exhaustion(&error) => {
                 complain(&error);
                 tokio::time::sleep(PAUSE).await;
             }
+            Err(_) => counter!("muster_accept_errors_total").increment(1),
         }
     }
 }

@@ -96,13 +96,13 @@ fn acceptor(tls: &Tls, protocol: &'static [u8]) -> Result<SslAcceptorBuilder, Tl
     })
 }
 
-/// The TLS context for connections with other servers, in both directions. `ca` is a file of authorities that are
-/// trusted beside those of the system.
+/// The TLS context for connections with other servers, in both directions. It trusts the authorities of the system and
+/// of `federation.ca`.
 ///
 /// # Errors As for [`context`].
-pub fn server_context(tls: &Tls, ca: Option<&Path>) -> Result<SslContext, TlsError> {
-    let mut acceptor = acceptor(tls, SERVERS)?;
-    trust_servers(&mut acceptor, ca).map_err(|error| TlsError::Refused {
+pub fn server_context(config: &Config) -> Result<SslContext, TlsError> {
+    let mut acceptor = acceptor(&config.tls, SERVERS)?;
+    trust_servers(&mut acceptor, config.federation.ca.as_deref()).map_err(|error| TlsError::Refused {
         what: "the certificate authorities for federation cannot be used".into(),
         error,
     })?;

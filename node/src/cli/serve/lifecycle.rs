@@ -118,8 +118,7 @@ async fn follow(
                     reload_settings(config);
                 }
                 Some(Command::Stop) => {
-                    let more = async { while orders.recv().await.is_some_and(|more| more == Command::Reload) {} };
-                    return drain::leave(system, &config.node, more).await;
+                    return drain::leave(system, &config.node, until_stop(orders)).await;
                 }
                 Some(Command::Kill) | None => return system.kill(),
             },
@@ -134,9 +133,8 @@ fn reload_certificates(
     system: &System,
 ) {
     if config.tls.certificate.is_some() {
-        let servers = || tls::server_context(&config.tls, config.federation.ca.as_deref());
         let contexts = tls::context(&config.tls)
-            .and_then(|xmpp| Ok((xmpp, tls::web_context(&config.tls)?, servers()?)))
+            .and_then(|xmpp| Ok((xmpp, tls::web_context(&config.tls)?, tls::server_context(config)?)))
             .map_err(StartError::from)
             .and_then(|contexts| uploads.reload(config).map(|()| contexts));
         match contexts {
@@ -264,7 +262,7 @@ fn federation(config: &Config) -> Result<Option<Federation>, StartError> {
     if !config.federates() {
         return Ok(None);
     }
-    let context = tls::server_context(&config.tls, config.federation.ca.as_deref())?;
+    let context = tls::server_context(config)?;
     let outgoing = |tls| {
         let listener = ClientListener::new(tls, false, Some(context.clone()));
         Arc::new(listener.with_profile(Profile::Server))
@@ -291,10 +289,8 @@ struct ClientListeners(Vec<(Kind, TcpListener, Arc<ClientListener>)>);
 impl ClientListeners {
     fn bind(config: &Config) -> Result<Self, StartError> {
         let context = context(config, &[Kind::Client, Kind::Component], tls::context)?;
-        let servers = match config.listeners(Kind::Server).next() {
-            Some(_) => Some(tls::server_context(&config.tls, config.federation.ca.as_deref())?),
-            None => None,
-        };
+        let servers =
+            config.listeners(Kind::Server).next().map(|_| tls::server_context(config)).transpose()?;
         tls::concerns(config).iter().for_each(|concern| tracing::error!("{concern}"));
         let bound = streams(config).map(|(listener, profile)| {
             let tls = match listener.encryption() {

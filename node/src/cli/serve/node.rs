@@ -48,7 +48,7 @@ impl Node {
         let (commands, orders) = mpsc::unbounded_channel();
         let (bound, is_bound) = oneshot::channel();
         let folder = DataDir::open(&config)?;
-        let shared = Arc::new(Shared::new(&config, folder.token.clone())?);
+        let shared = Arc::new(Shared::new(&config, folder.token.clone()));
         let thread = std::thread::Builder::new().name(format!("node {}", config.node.id));
         let inside = shared.clone();
         let thread = thread
@@ -150,8 +150,5 @@ impl Drop for Running {
 }
 
 fn finish(thread: JoinHandle<Result<(), StartError>>) -> Result<(), StartError> {
-    match thread.join() {
-        Ok(end) => end,
-        Err(panic) => std::panic::resume_unwind(panic),
-    }
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::Jid;
-use muster_actors::{NodeStatus, RingSample, RingStatus, Status, System, keep_longest};
+use muster_actors::{NodeStatus, RingSample, RingStatus, Status, keep_longest};
 use muster_cluster::{LinkStatus, Load, NodeId, State, TransitionError};
 use muster_proto::session;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::caller::Caller;
 use super::error::ApiError;
-use super::{Answer, Done, WithStatus, processes};
+use super::{Answer, Done, WithStatus, processes, system};
 use crate::admin::health::{self, NodeHealth, Warning};
 use crate::admin::member_events::{self, Event};
 use crate::admin::queued_messages;
@@ -145,10 +145,6 @@ fn by_node<T: ToSchema>() -> ObjectBuilder {
     let answer = OneOfBuilder::new().item(Object::with_type(Type::Null)).item(T::schema());
     let map = ObjectBuilder::new().additional_properties(Some(RefOr::<Schema>::from(answer)));
     map.description(Some("The answer of each node by its name; null if the node does not answer."))
-}
-
-fn system(shared: &Shared) -> Result<System, ApiError> {
-    shared.system().ok_or_else(ApiError::starting)
 }
 
 pub(super) async fn status(shared: Data<Shared>) -> Answer<ClusterStatus> {

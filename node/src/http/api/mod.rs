@@ -25,10 +25,12 @@ use actix_web::http::header::CACHE_CONTROL;
 use actix_web::middleware::{DefaultHeaders, from_fn};
 use actix_web::web::{self, Json, JsonConfig, PathConfig, PayloadConfig, QueryConfig, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse, Resource, Responder, Route};
+use muster_actors::System;
 use muster_proto::authorization::Scope;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::http::state::Shared;
 pub(crate) use access::Access;
 pub use accounts::NewAccount;
 use error::ApiError;
@@ -184,6 +186,11 @@ static OPERATIONS: &[Operation] = operations! {
     /// Sends a message to an account or a room. Answers when it is replicated, stored or delivered; a refusal is an error.
     post "/messages" by_handler(Scope::Messages) => messages::send;
 };
+
+/// The actors of this node, or status 503 while the node starts.
+fn system(shared: &Shared) -> Result<System, ApiError> {
+    shared.system().ok_or_else(ApiError::starting)
+}
 
 /// The routes.
 pub(crate) fn routes(app: &mut ServiceConfig) {

@@ -2,7 +2,6 @@
 
 use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::BareJid;
-use muster_actors::System;
 use muster_actors::storage::Pending;
 use muster_proto::ns;
 use muster_proto::room::Listing;
@@ -15,7 +14,7 @@ use utoipa::ToSchema;
 use super::accounts::{Address, PageQuery, inspect};
 use super::caller::Caller;
 use super::error::{ApiError, accepted};
-use super::{Answer, Created, Done, WithStatus};
+use super::{Answer, Created, Done, WithStatus, system};
 use crate::http::state::Shared;
 
 /// A new room.
@@ -72,10 +71,6 @@ struct Occupant {
     role: String,
     affiliation: String,
     clients: u64,
-}
-
-fn system(shared: &Shared) -> Result<System, ApiError> {
-    shared.system().ok_or_else(ApiError::starting)
 }
 
 pub(super) fn room(shared: &Shared, jid: &str) -> Result<BareJid, ApiError> {

@@ -45,7 +45,7 @@ pub(super) async fn current(
 }
 
 #[derive(Deserialize, ToSchema)]
-pub(super) struct LogIn {
+pub(super) struct LoginRequest {
     /// The address, or its part before the @.
     jid: String,
     password: String,
@@ -72,7 +72,7 @@ pub(super) async fn log_in(
     request: HttpRequest,
     shared: Data<Shared>,
     site: Data<Site>,
-    given: Json<LogIn>,
+    given: Json<LoginRequest>,
 ) -> WithCookie<Session> {
     let peer = request.peer_addr().map(|peer| peer.ip());
     let peer = peer.filter(|peer| site.serves(Service::Dashboard) && (site.is_secure || peer.is_loopback()));
@@ -80,7 +80,7 @@ pub(super) async fn log_in(
         let why = "passwords are not accepted here: the listener needs TLS and \"dashboard\" in serves";
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     };
-    let LogIn { jid, password } = given.into_inner();
+    let LoginRequest { jid, password } = given.into_inner();
     let jid = if jid.contains('@') { jid } else { format!("{jid}@{}", shared.domains[0]) };
     let account = BareJid::new(&jid).map_err(|_| wrong())?;
     let system = shared.system().ok_or_else(ApiError::starting)?;

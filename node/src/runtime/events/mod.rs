@@ -55,7 +55,7 @@ pub(crate) fn describe() {
 
 /// Where events go.
 enum Receiver {
-    Webhook(Webhook),
+    Webhook(Arc<Webhook>),
     RedisStream(RedisStream),
 }
 
@@ -96,15 +96,12 @@ impl Receiver {
     }
 
     /// Sends events and waits until they are accepted.
-    async fn send(self: &Arc<Self>, events: &Arc<Vec<Event>>) -> Result<(), String> {
-        match &**self {
+    async fn send(&self, events: &Arc<Vec<Event>>) -> Result<(), String> {
+        match self {
             Self::RedisStream(stream) => stream.send(events).await,
-            Self::Webhook(_) => {
-                let (receiver, events) = (self.clone(), events.clone());
-                let send = move || match &*receiver {
-                    Self::Webhook(webhook) => events.iter().try_for_each(|event| webhook.send(event)),
-                    Self::RedisStream(_) => Ok(()),
-                };
+            Self::Webhook(webhook) => {
+                let (webhook, events) = (webhook.clone(), events.clone());
+                let send = move || events.iter().try_for_each(|event| webhook.send(event));
                 tokio::task::spawn_blocking(send).await.unwrap_or_else(|panic| Err(panic.to_string()))
             }
         }
@@ -113,7 +110,7 @@ impl Receiver {
 
 /// Sends events as long as the node runs.
 pub(crate) fn start(system: &System, config: &Config) {
-    let webhooks = config.webhooks.iter().filter_map(Webhook::new).map(Receiver::Webhook);
+    let webhooks = config.webhooks.iter().filter_map(Webhook::new).map(Arc::new).map(Receiver::Webhook);
     let streams = config.redis_streams.iter().filter_map(RedisStream::new).map(Receiver::RedisStream);
     for receiver in webhooks.chain(streams).map(Arc::new) {
         for number in 0..QUEUES {
@@ -160,7 +157,7 @@ impl RetrySchedule {
 /// Sends the events of a queue, in order for each address.
 async fn send_queue(
     system: &System,
-    receiver: &Arc<Receiver>,
+    receiver: &Receiver,
     queue: &Key,
     waiting: &mut RetrySchedule,
 ) -> Result<(), StoreError> {
@@ -206,7 +203,7 @@ async fn read(
 /// Sends events, and removes them from the queue when they are accepted or too old.
 async fn send(
     system: &System,
-    receiver: &Arc<Receiver>,
+    receiver: &Receiver,
     queue: &Key,
     events: Vec<Event>,
     waiting: &mut RetrySchedule,
