@@ -44,7 +44,9 @@ impl Webhook {
             .header("webhook-id", &id)
             .header("webhook-timestamp", &seconds)
             .header("webhook-signature", format!("v1,{signature}"));
-        request.send(&event.json[..]).map(drop).map_err(|error| error.to_string())
+        let status = request.send(&event.json[..]).map_err(|error| error.to_string())?.status();
+        // ureq does not report a redirect as an error.
+        if status.is_success() { Ok(()) } else { Err(format!("http status: {}", status.as_u16())) }
     }
 
     fn sign(&self, id: &str, seconds: &str, event: &[u8]) -> Result<String, openssl::error::ErrorStack> {
@@ -53,5 +55,33 @@ impl Webhook {
         signer.update(format!("{id}.{seconds}.").as_bytes())?;
         signer.update(event)?;
         Ok(STANDARD.encode(signer.sign_to_vec()?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+
+    use super::*;
+
+    #[test]
+    fn a_redirect_does_not_accept_an_event() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let server = std::thread::spawn(move || {
+            for status in [204, 301] {
+                let (mut tcp, _) = listener.accept().unwrap();
+                BufReader::new(&tcp).lines().map(Result::unwrap).find(|line| line == "{}").unwrap();
+                let headers = "location: /new\r\nconnection: close\r\ncontent-length: 0";
+                write!(tcp, "HTTP/1.1 {status} -\r\n{headers}\r\n\r\n").unwrap();
+            }
+        });
+        let mut secret = tempfile::NamedTempFile::new().unwrap();
+        secret.write_all(&[b'A'; 32]).unwrap();
+        let config = config::Webhook { url, secret_file: Some(secret.path().into()), ..Default::default() };
+        let webhook = Webhook::new(&config).unwrap();
+        let event = Event { field: "1".into(), address: "a".into(), is_old: false, json: b"{}\n".into() };
+        assert_eq!([webhook.send(&event), webhook.send(&event)], [Ok(()), Err("http status: 301".into())]);
+        server.join().unwrap();
     }
 }
