@@ -2,7 +2,7 @@
 
 use muster::assets::{Assets, Page};
 
-/// All of them. `build.rs` lists the files of the chat.
+/// All embedded files. `build.rs` lists the files of the chat.
 pub const ASSETS: Assets =
     Assets { manual: PAGES, dashboard: FILES, chat: include!(concat!(env!("OUT_DIR"), "/chat.rs")) };
 

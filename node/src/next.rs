@@ -1,4 +1,4 @@
-//! The muster binary with the records of the version to come (feature `next-version`), for tests of upgrades only.
+//! The muster binary with the record formats of a future version (feature `next-version`), for tests of upgrades only.
 
 use std::process::ExitCode;
 

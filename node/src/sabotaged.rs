@@ -1,4 +1,4 @@
-//! The muster binary, built so that it can be broken on purpose (feature `sabotage`): for `muster-chaos prove` only.
+//! The muster binary with switchable deliberate bugs (feature `sabotage`), for `muster-chaos prove` only.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! Archives as an operator sees them: their sizes, the data of one person as a file, and their removal.
+//! Administration of archives: their sizes, the export of an account's data, and their removal.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -15,29 +15,29 @@ use muster_proto::store::{
 use muster_proto::{archive, datetime, export};
 use serde_json::{Value, json};
 
-/// Questions that are sent to the store without waiting for answers.
+/// The number of concurrent queries to the store.
 const ASKED_AT_ONCE: usize = 256;
-/// Messages that are read at once.
+/// The number of messages in one read.
 const PAGE: usize = 500;
-/// Messages that the store measures at once.
+/// The number of messages in one size query.
 const MEASURED_AT_ONCE: usize = 4_096;
 
-/// Why something was not done with an archive.
+/// The error of an operation on an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// No account or room can have this address.
     #[error("{0:?} is not the address of an account or a room of this server")]
     Address(String),
-    /// Only accounts have more than an archive.
+    /// The address is that of a room. Only accounts can be exported.
     #[error("{0} is not an account")]
     Room(BareJid),
     /// The account does not exist.
     #[error("{0} does not exist")]
     Unknown(BareJid),
-    /// The store.
+    /// The store has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The output.
+    /// The output cannot be written.
     #[error("the output cannot be written: {0}")]
     Output(#[from] std::io::Error),
 }
@@ -47,7 +47,7 @@ pub enum ArchiveError {
 pub struct ArchiveSize {
     /// The account or the room.
     pub address: String,
-    /// Its messages: their number, their bytes as XML, and the ids of the first and the last. Ids tell the time.
+    /// The stored messages: their number, their bytes as XML, and the first and the last id. An id contains a timestamp.
     pub kept: Size,
     /// The number of messages that were removed because of the limits of the configuration.
     pub removed: u64,
@@ -55,7 +55,7 @@ pub struct ArchiveSize {
 
 /// The archives of some domains.
 pub struct Archives {
-    /// Where they are.
+    /// The store.
     pub storage: Arc<dyn Storage>,
     /// The accounts.
     pub providers: Arc<AccountProviders>,
@@ -67,7 +67,7 @@ impl Archives {
     /// The size of each archive of an account or a room, the one with the most bytes first. Empty archives are left out.
     ///
     /// # Errors
-    /// The store.
+    /// The store has failed.
     pub async fn all(&self) -> Result<Vec<ArchiveSize>, ArchiveError> {
         let mut sizes = vec![];
         for domain in &self.domains {
@@ -92,7 +92,7 @@ impl Archives {
     /// The size of one archive.
     ///
     /// # Errors
-    /// The address, or the store.
+    /// The address is invalid, or the store has failed.
     pub async fn size(&self, address: &str) -> Result<ArchiveSize, ArchiveError> {
         self.measure(self.archive_of(address)?).await
     }
@@ -119,17 +119,17 @@ impl Archives {
     /// Removes all messages of an archive.
     ///
     /// # Errors
-    /// The address, or the store.
+    /// The address is invalid, or the store has failed.
     pub async fn erase(&self, address: &str) -> Result<(), ArchiveError> {
         let archive = self.archive_of(address)?;
         let size = StoredSize::key(&archive);
         Ok(self.storage.write(Batch::unfenced(vec![Change::Remove(archive), Change::Remove(size)])).await?)
     }
 
-    /// Writes everything that is stored of an account, but its password keys: a line of JSON for each thing.
+    /// Writes all stored data of an account except its password keys, as one line of JSON for each record.
     ///
     /// # Errors
-    /// The address, the store, or the output.
+    /// The address is invalid, the store has failed, or the output cannot be written.
     pub async fn export_json(&self, address: &str, out: &mut dyn Write) -> Result<(), ArchiveError> {
         let account = self.account(address).await?;
         for name in collection::OF_ACCOUNT {
@@ -155,10 +155,10 @@ impl Archives {
         Ok(())
     }
 
-    /// Writes an account as other servers can read it (XEP-0227).
+    /// Writes an account in the portable format of XEP-0227.
     ///
     /// # Errors
-    /// The address, the store, or the output.
+    /// The address is invalid, the store has failed, or the output cannot be written.
     pub async fn export_xml(&self, address: &str, out: &mut dyn Write) -> Result<(), ArchiveError> {
         let account = self.account(address).await?;
         let mut stored = export::Stored::new();
@@ -179,7 +179,7 @@ impl Archives {
         Ok(out.write_all(export::END)?)
     }
 
-    /// Goes through a log, the oldest entry first.
+    /// Calls a function for each entry of a log, oldest first.
     async fn each(
         &self,
         log: Key,
@@ -228,7 +228,7 @@ impl Archives {
         }
     }
 
-    /// Where the messages of an account or a room are.
+    /// The key of the archive of an account or a room.
     fn archive_of(&self, address: &str) -> Result<Key, ArchiveError> {
         let jid =
             BareJid::new(address).ok().filter(|jid| jid.node().is_some()).ok_or_else(|| unknown(address))?;
@@ -246,7 +246,7 @@ fn unknown(address: &str) -> ArchiveError {
     ArchiveError::Address(address.to_owned())
 }
 
-/// JSON as it is; XML as text.
+/// Parses stored JSON. Other content, such as XML, becomes a string.
 fn value(content: &[u8]) -> Value {
     serde_json::from_slice(content)
         .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(content).into_owned()))

@@ -1,9 +1,9 @@
-//! SCRAM keys as text (RFC 5803 §3): accounts of another server move without their passwords being known.
+//! SCRAM keys as text (RFC 5803 §3), for importing accounts of another server without their passwords.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_proto::sasl::{Credentials, Keys};
 
-/// The most PBKDF2 iterations of imported keys. Each login with PLAIN runs them on the server.
+/// The maximum number of PBKDF2 iterations of imported keys. Each login with PLAIN runs them on the server.
 const ITERATIONS_MAX: u32 = 1_000_000;
 
 /// Whether a text looks like SCRAM keys or another common password hash. Such a text must never become a password.
@@ -39,7 +39,7 @@ pub(crate) fn looks_like_keys(text: &str) -> bool {
         || has_two_keys(&text)
 }
 
-/// Whether a text has two hashes in Base64, as the stored key and the server key are in the tables of other servers.
+/// Whether a text has two hashes in Base64. Other servers keep the stored key and the server key in this form.
 fn has_two_keys(text: &str) -> bool {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"+/=".contains(c));
     words.filter(|word| matches!(word.len(), 28 | 44 | 88) && word.ends_with('=')).count() >= 2

@@ -14,17 +14,17 @@ pub(crate) const ACCOUNTS_FILE: &str = "accounts";
 /// The users that the start page can open without a password. The administrator is not one of them.
 pub(crate) const DEMO_USERS: [&str; 2] = ["romeo", "juliet"];
 
-/// How long a process may take to end by itself.
+/// The time between SIGTERM and SIGKILL.
 const END_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// The directories of servers that end after the nodes.
+/// The directories of the store servers, which are stopped after the nodes.
 const STORES: [&str; 2] = ["redis", "postgres"];
 
 /// Starts a process with its log and its pid file in this directory.
 pub(crate) fn spawn(folder: &Path, mut command: Command) -> io::Result<Child> {
     let out = OpenOptions::new().create(true).append(true).open(folder.join("log"))?;
     let err = out.try_clone()?;
-    // In a process group of its own, so that Ctrl-C reaches it once, in order, through us.
+    // The child has its own process group, so Ctrl-C reaches only the parent. The parent stops its children in order.
     let child = command.stdin(Stdio::null()).stdout(out).stderr(err).process_group(0).spawn()?;
     std::fs::write(folder.join("pid"), format!("{}\n", child.id()))?;
     Ok(child)
@@ -40,14 +40,14 @@ pub(crate) fn launch(folder: &Path) -> io::Result<Child> {
 /// The path of this program.
 pub(crate) fn program() -> PathBuf {
     let path = std::env::current_exe().unwrap_or_else(|_| "muster".into());
-    // The kernel says this of a program whose file was replaced by a newer build.
+    // The kernel appends this suffix if a newer build has replaced the file.
     match path.to_string_lossy().strip_suffix(" (deleted)") {
         Some(path) => path.into(),
         None => path,
     }
 }
 
-/// The running processes of a cluster, each with its directory. It does not matter who started them.
+/// The running processes of a cluster, each with its directory. This includes processes that `muster up` did not start.
 ///
 /// A node is identified by its configuration file, so one that was started by hand is found, too. The servers of the
 /// store are identified by their working directories.
@@ -60,7 +60,7 @@ pub(crate) fn running(dir: &Path) -> Vec<(Pid, PathBuf)> {
     found
 }
 
-/// The directory in `dir` that a process runs for.
+/// The subdirectory of `dir` that belongs to a process.
 fn folder_of(pid: i32, dir: &Path) -> Option<PathBuf> {
     let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let command = String::from_utf8_lossy(&command);
@@ -81,7 +81,7 @@ fn folder_of(pid: i32, dir: &Path) -> Option<PathBuf> {
     (real(folder.parent()?)? == real(dir)?).then_some(folder)
 }
 
-/// A process of this cluster that runs.
+/// The id of any running process of this cluster.
 pub(crate) fn any_running(dir: &Path) -> Option<i32> {
     running(dir).first().map(|(pid, _)| pid.as_raw_pid())
 }
@@ -97,7 +97,7 @@ pub(crate) async fn stop_all(dir: &Path) -> usize {
     stopped
 }
 
-/// Returns how many of the processes ended. Those of other users do not.
+/// Stops processes and returns their number. Processes of other users cannot be stopped and do not count.
 async fn stop(mut group: Vec<(Pid, PathBuf)>, dir: &Path) -> usize {
     group.retain(|(pid, _)| kill_process(*pid, Signal::TERM).is_ok());
     let deadline = Instant::now() + END_TIME_MAX;

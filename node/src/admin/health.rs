@@ -12,7 +12,7 @@ use super::settings;
 use crate::config::Config;
 use crate::runtime::{metrics, tls};
 
-/// The share of file descriptors from which on there is a warning, in percent.
+/// The share of used file descriptors that causes a warning, in percent.
 const DESCRIPTORS_WARN: u64 = 80;
 
 /// The state that a node reports of itself.
@@ -83,7 +83,7 @@ fn warning(level: Severity, what: String, fix: &str) -> Warning {
     Warning { level, what, fix: fix.to_owned() }
 }
 
-/// Whether two nodes of one version have different settings. A newer version may have more of them.
+/// Whether two nodes of one version have different settings. Versions are not compared, because they can have different keys.
 fn settings_differ(nodes: &[&NodeHealth]) -> bool {
     nodes
         .iter()

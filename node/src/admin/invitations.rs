@@ -1,4 +1,4 @@
-//! Invitations that an operator makes, through a node or straight in the store.
+//! Invitations that an operator creates, through a node or directly in the store.
 
 use jid::BareJid;
 use muster_actors::AccountProviders;
@@ -26,25 +26,25 @@ pub struct NewInvitation {
     pub from: Option<String>,
     /// The domain, if there are several.
     pub domain: Option<String>,
-    /// Days for which it is valid.
+    /// The number of days for which the invitation is valid.
     pub days: u16,
 }
 
 /// The links of an invitation.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Links {
-    /// For apps.
+    /// The `xmpp:` URI, for apps.
     pub uri: String,
-    /// For everybody, if the domain has a web page.
+    /// The URL of the landing page, if the domain has a `web_url`.
     pub page: Option<String>,
-    /// Until when they are valid.
+    /// The expiry time of the links.
     pub expires: String,
 }
 
-/// Makes an invitation to have an account. It ends when its `issuer`, an administrator, loses access.
+/// Creates an invitation to register an account. The invitation ends when its `issuer`, an administrator, loses access.
 ///
 /// # Errors
-/// It names no domain or account of the configuration, or an account that exists.
+/// The request names an unknown domain or account, or reserves the name of an existing account.
 pub(crate) async fn make(
     providers: &AccountProviders,
     options: &Options,
@@ -132,7 +132,7 @@ pub(crate) async fn find(
     Ok(None)
 }
 
-/// Removes what has expired.
+/// The writes that remove expired invitations. Fails if the owner has too many valid ones.
 async fn forget_old(
     storage: &dyn Storage,
     collection: Collection,

@@ -27,7 +27,7 @@ pub(crate) struct Event {
     pub(crate) incarnation: u64,
     pub(crate) what: EventKind,
     /// The duration in milliseconds: from the loss of the link until other nodes had taken over, or until all slots had
-    /// moved. Not set while that lasts.
+    /// moved. Not set while slots are moving.
     pub(crate) took_ms: Option<u64>,
 }
 
@@ -39,7 +39,7 @@ pub(crate) enum EventKind {
     Joined,
     /// The node hands over its slots.
     Drains,
-    /// The node stopped in order.
+    /// The node shut down gracefully.
     Left,
     /// The node died, and other nodes took over its slots.
     Failed,
@@ -127,7 +127,7 @@ impl Events {
         events.drain(..surplus);
     }
 
-    /// All slots have arrived.
+    /// Sets the duration of all unfinished events, after all slots have moved.
     fn moved(&self, took: Duration) {
         for event in self.events().iter_mut().filter(|event| event.took_ms.is_none()) {
             event.took_ms = Some(millis(took));

@@ -13,7 +13,7 @@ pub(crate) mod settings;
 pub(crate) mod traffic;
 pub(crate) mod users;
 
-/// What one node remembers for administrators.
+/// The state that one node keeps in memory for administrators.
 #[derive(Default)]
 pub(crate) struct AdminState {
     /// The metrics of the last hour.

@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 
 /// The maximum number of sessions in an answer.
 pub(crate) const SESSIONS_MAX: usize = 100;
-/// A node asks its sessions at most once in this time, however many administrators look.
+/// The lifetime of a cached answer. It limits how often a node queries its sessions.
 const INTERVAL_MIN: Duration = Duration::from_secs(2);
 
 /// The last answer of this node.

@@ -55,7 +55,7 @@ impl Topic {
     }
 }
 
-/// Records the figures of this node, and answers the requests of all nodes.
+/// Records the metrics and member events of this node, and answers the requests of all nodes.
 pub(crate) async fn answer_nodes(system: System, state: Arc<AdminState>, config: Config) {
     actix_rt::spawn(traffic::sample(state.clone()));
     actix_rt::spawn(member_events::follow(system.clone(), state.clone()));
@@ -106,7 +106,7 @@ pub(crate) async fn ask_all<T: DeserializeOwned>(
     system: &System,
     topic: Topic,
 ) -> BTreeMap<String, Option<T>> {
-    /// The maximum delay that a node which has just died causes.
+    /// The timeout of a request. A node that has just died causes this delay.
     const TIME_MAX: Duration = Duration::from_secs(2);
     let members = system.members().into_iter().map(|seen| seen.member);
     let asked = members.filter(|member| member.state != State::Down).map(|member| async move {

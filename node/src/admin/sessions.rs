@@ -78,7 +78,7 @@ impl fmt::Display for SessionToken {
 #[derive(Clone, Serialize, Deserialize)]
 struct Session {
     expires: Timestamp,
-    /// The fingerprint of the credentials at login. It also ends a session whose login overlapped a change of password.
+    /// The fingerprint of the credentials at login. Any later change of password ends the session, even one during the login.
     credentials: Option<String>,
 }
 

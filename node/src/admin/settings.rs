@@ -12,7 +12,7 @@ use crate::config::{Config, Setting, Source};
 /// Sections that should be the same at all nodes.
 const COMMON: [&str; 7] =
     ["admin.admins", "admin.viewers", "archive.", "component.", "domain.", "limits.", "rooms."];
-/// Keys in them that depend on the machine.
+/// Keys in these sections that can differ between machines.
 const OWN: [&str; 4] = [".secret_file", ".web_url", ".logins_per_second_max", ".logins_at_once_max"];
 
 /// The answer of a node.
@@ -64,7 +64,7 @@ pub(crate) fn fingerprint(config: &Config) -> String {
     HEXLOWER.encode(&hash[..8])
 }
 
-/// Joins equal values. The settings stay in the order of the first node.
+/// Groups the nodes by value. The settings stay in the order of the first node.
 fn merged(nodes: impl Iterator<Item = (String, Vec<Setting>)>) -> Vec<ClusterSetting> {
     let (mut all, mut places) = (Vec::<ClusterSetting>::new(), HashMap::new());
     for (node, settings) in nodes {

@@ -1,4 +1,4 @@
-//! Figures of the last hour of this node, from the counters of `/metrics`.
+//! Time series of this node's last hour, sampled from `/metrics`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,16 +15,16 @@ const STEP: Duration = Duration::from_secs(10);
 /// The number of samples in an hour.
 const SAMPLES: usize = 360;
 
-/// The calculation of a figure from a metric.
+/// How a sample is derived from a metric.
 #[derive(Clone, Copy)]
 enum Figure {
-    /// The value itself.
+    /// The current value.
     Level,
-    /// Its increase in a second.
+    /// The increase per second.
     Rate,
 }
 
-/// The figures: name, metric with label, and calculation.
+/// The series: name, metric with label, and kind.
 const FIGURES: [(&str, &str, Figure); 13] = [
     ("messages", "muster_stanzas_total{kind=\"message\"", Figure::Rate),
     ("presences", "muster_stanzas_total{kind=\"presence\"", Figure::Rate),

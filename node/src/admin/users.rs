@@ -16,12 +16,12 @@ use tokio::sync::Semaphore;
 
 use crate::admin::auth_password;
 
-/// Accounts derived and written at once by an import.
+/// The number of accounts that an import processes concurrently.
 const CHUNK: usize = 512;
 /// The interval at which a node continues unfinished operations on accounts.
 const RESUME_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Why something was not done to an account.
+/// The error of an operation on an account.
 #[derive(Debug, thiserror::Error)]
 pub enum UserError {
     /// The address is not that of an account.
@@ -59,7 +59,7 @@ pub enum UserError {
     /// The account has the maximum of valid invitations.
     #[error("{0} has {1} invitations that are valid; please wait until some have expired")]
     TooMany(BareJid, usize),
-    /// The store.
+    /// The store has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
@@ -68,17 +68,17 @@ pub enum UserError {
 pub struct Users {
     /// Runs the operations.
     pub host: AccountHost,
-    /// Which domains.
+    /// The domains whose accounts can be changed.
     pub domains: Vec<String>,
     /// Rounds of PBKDF2 for new passwords.
     pub iterations: u32,
 }
 
 impl Users {
-    /// All of them, sorted.
+    /// The addresses of all accounts, sorted.
     ///
     /// # Errors
-    /// The store cannot be asked.
+    /// The store is unavailable.
     pub async fn list(&self) -> Result<Vec<String>, UserError> {
         let mut all = Vec::new();
         for domain in &self.domains {
@@ -88,10 +88,10 @@ impl Users {
         Ok(all)
     }
 
-    /// Adds one.
+    /// Creates an account.
     ///
     /// # Errors
-    /// It exists, or its address or password cannot be used.
+    /// The account exists, or its address or password is invalid.
     pub async fn add(&self, jid: &str, password: &str) -> Result<BareJid, UserError> {
         let jid = self.account(jid)?;
         if self.exists(&jid).await? {
@@ -101,10 +101,10 @@ impl Users {
         self.run(jid, Operation::Create(credentials)).await
     }
 
-    /// Gives one another password.
+    /// Sets the password of an account.
     ///
     /// # Errors
-    /// It does not exist, or the password cannot be used.
+    /// The account does not exist, or the password is invalid.
     pub async fn set_password(&self, jid: &str, password: &str) -> Result<BareJid, UserError> {
         let jid = self.existing(jid).await?;
         let credentials = self.derive(&jid, password).await?;
@@ -127,7 +127,8 @@ impl Users {
         self.run(self.account(jid)?, Operation::Remove).await
     }
 
-    /// Adds the accounts that [`lines`] has read, or sets their passwords. The last line of an account counts. Returns the number of lines.
+    /// Creates the accounts that [`lines`] has read, or sets their passwords. The last line of an account wins. Returns the
+    /// number of lines.
     ///
     /// # Errors
     /// One account cannot be imported. Other accounts may have been imported.
@@ -169,7 +170,7 @@ impl Users {
     /// The address of an account that exists.
     ///
     /// # Errors
-    /// It does not exist, or is not of these domains.
+    /// The account does not exist, or belongs to another domain.
     pub async fn existing(&self, jid: &str) -> Result<BareJid, UserError> {
         let jid = self.account(jid)?;
         if self.exists(&jid).await? { Ok(jid) } else { Err(UserError::Unknown(jid)) }
@@ -213,7 +214,7 @@ impl Users {
     }
 }
 
-/// Runs slow work on a thread of its own. At most one such thread runs for each core.
+/// Runs CPU-bound work on a blocking thread. At most one such thread runs for each core.
 async fn on_free_core<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     static CORES: LazyLock<Semaphore> =
         LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)));

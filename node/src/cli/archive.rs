@@ -1,4 +1,4 @@
-//! `muster archive`: works on the store itself. Only `erase` asks a running node, for its audit log.
+//! `muster archive`: accesses the store directly. Only `erase` uses a running node, so that the audit log records it.
 
 use std::io::{BufWriter, Write};
 
@@ -11,7 +11,7 @@ use crate::admin::archives::{ArchiveError, ArchiveSize, Archives};
 
 #[derive(Subcommand)]
 pub(super) enum Command {
-    /// The size of each archive, the largest first; or the size of one archive
+    /// Show the size of each archive, largest first, or the size of one archive
     Size {
         /// The address of an account or a room
         address: Option<String>,
@@ -22,7 +22,7 @@ pub(super) enum Command {
     Export {
         /// The address of the account
         address: String,
-        /// The format
+        /// The output format
         #[arg(long, value_enum, default_value_t = Format::Json)]
         format: Format,
         #[command(flatten)]
@@ -30,7 +30,7 @@ pub(super) enum Command {
     },
     /// Remove all archived messages of an account or a room
     Erase {
-        /// Its address
+        /// The address of the account or the room
         address: String,
         #[command(flatten)]
         file: ConfigFile,

@@ -15,17 +15,17 @@ use crate::runtime::{data_dir, setup};
 
 #[derive(Subcommand)]
 pub(super) enum Command {
-    /// Nodes, their state, their slots and their load
+    /// Show the nodes with their state, slots and load
     Status {
-        /// Everything, as JSON
+        /// Print the full status as JSON
         #[arg(long)]
         json: bool,
         #[command(flatten)]
         file: ConfigFile,
     },
-    /// The slot of an account or a room, its owner, and who would own it next
+    /// Show the slot of an account or a room, its owner, and the nodes that would take over
     Ring {
-        /// Its address
+        /// The address of the account or the room
         jid: String,
         #[command(flatten)]
         file: ConfigFile,
@@ -43,7 +43,7 @@ pub(super) enum Command {
 
 #[derive(Subcommand)]
 pub(super) enum NodeCommand {
-    /// Move everything to the other nodes; the node stays, empty and not ready, until it is stopped
+    /// Move all sessions and rooms to other nodes. The node keeps running, not ready, until it is stopped
     Drain {
         #[command(flatten)]
         file: ConfigFile,
@@ -128,7 +128,7 @@ fn nodes_down(status: &Value) -> Vec<String> {
     members.filter(|member| member["state"] == "down").map(|member| text(&member["node"])).collect()
 }
 
-/// How to start a node that is down. `muster up` keeps the configurations of all nodes beside each other.
+/// Instructions to restart a node that is down. `muster up` keeps the configurations of all nodes in sibling directories.
 fn way_back(own_config: &Path, node: &str) -> String {
     let beside = own_config.parent().and_then(Path::parent).map(|dir| dir.join(node).join("muster.toml"));
     match beside.filter(|config| config.is_file()) {
@@ -151,7 +151,7 @@ const COLUMNS: [&str; 11] = [
     "ROOMS",
 ];
 
-/// The cluster for people.
+/// Formats the status as a table.
 fn table(status: &Value) -> String {
     let mut rows = vec![COLUMNS.map(str::to_owned).to_vec()];
     for node in status["nodes"].as_array().into_iter().flatten() {

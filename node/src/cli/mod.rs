@@ -1,7 +1,6 @@
 //! The command line: its commands, help texts and exit codes.
 
-/// Prints a line. The reader may have closed the pipe (`
-///  head`) or the terminal, which must not interrupt the command.
+/// Prints a line and ignores errors. A closed pipe or terminal must not interrupt the command.
 macro_rules! say {
     ($($words:tt)*) => {{
         use std::io::Write as _;
@@ -63,13 +62,13 @@ enum Command {
     Node(cluster::NodeCommand),
     /// Start a cluster for development on this machine, with certificates and accounts of its own
     Up(up::Up),
-    /// Stop what `muster up --detach` started
+    /// Stop a cluster that `muster up --detach` started
     Down(up::Down),
     /// Print the version
     Version,
 }
 
-/// Which configuration.
+/// The option `--config`.
 #[derive(Args)]
 pub struct ConfigFile {
     /// The configuration file
@@ -88,7 +87,7 @@ enum Failure {
     Refused(String),
 }
 
-/// Does what the command line says.
+/// Runs the command, and returns its exit code.
 pub fn run(cli: Cli) -> ExitCode {
     let done = match cli.command {
         Command::Serve(file) => serve::serve(&file),
@@ -128,7 +127,7 @@ impl ConfigFile {
     }
 }
 
-/// Any failure as words for people.
+/// Converts any error into a failure with its message.
 fn refused(error: impl std::fmt::Display) -> Failure {
     Failure::Refused(error.to_string())
 }

@@ -8,7 +8,7 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use super::{Failure, refused};
 
-/// Where the password is.
+/// The source of a password.
 #[derive(Args)]
 pub(super) struct PasswordSource {
     /// Read the password from the first line of this file instead of standard input
@@ -17,7 +17,7 @@ pub(super) struct PasswordSource {
 }
 
 impl PasswordSource {
-    /// The password.
+    /// Reads the password.
     pub(super) fn read(&self) -> Result<String, Failure> {
         let mut line = String::new();
         match &self.password_file {
@@ -42,7 +42,7 @@ impl PasswordSource {
     }
 }
 
-/// A terminal that does not show the typed text, until dropped.
+/// Disables the echo of the terminal until it is dropped.
 struct EchoGuard(Option<rustix::termios::Termios>);
 
 impl EchoGuard {
@@ -51,7 +51,7 @@ impl EchoGuard {
         let before = tcgetattr(std::io::stdin()).ok();
         if let Some(mut quiet) = before.clone() {
             quiet.local_modes.remove(LocalModes::ECHO);
-            // A terminal that cannot be silenced shows the password; that is no reason to refuse it.
+            // If the echo cannot be disabled, the password is still read.
             let _ = tcsetattr(std::io::stdin(), OptionalActions::Flush, &quiet);
         }
         Self(before)

@@ -14,7 +14,7 @@ use super::{ConfigFile, Failure, refused, shell};
 use crate::config::Config;
 use crate::http::api::{PATH, Refusal};
 
-/// How long a node may take to do something; a drain or a large import takes longest.
+/// The timeout of a request. A drain or a large import takes longest.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(600);
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -29,7 +29,7 @@ pub(super) struct Remote {
 pub(super) enum Answer {
     /// The request succeeded.
     Done(Value),
-    /// The request failed: HTTP status, and an explanation for people.
+    /// The request failed: the HTTP status, and the error message.
     Not(u16, String),
 }
 
@@ -76,7 +76,7 @@ impl Remote {
     fn behind(socket: &Path, token: &str) -> Self {
         let connector = UnixConnector(socket.to_path_buf());
         let agent = ureq::Agent::with_parts(settings(), connector, DefaultResolver::default());
-        // The address is only what the request says that it is for.
+        // The address only fills the `Host` header.
         Self { agent, base: format!("http://127.0.0.1{PATH}"), authorization: format!("Bearer {token}") }
     }
 

@@ -9,7 +9,7 @@ pub(super) fn serve(config: &Path) -> String {
     format!("{} serve --config {}", word(&program()), word(config))
 }
 
-/// A path as one word for a shell.
+/// Quotes a path for a shell.
 pub(super) fn word(path: &Path) -> String {
     let text = path.to_string_lossy();
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-+=:,@%".contains(&byte));

@@ -9,7 +9,7 @@ use ureq::unversioned::transport::{
     Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, Transport,
 };
 
-/// Connects to one socket, whatever the URL says.
+/// Connects to a fixed socket, and ignores the URL.
 #[derive(Debug)]
 pub(super) struct UnixConnector(pub(super) PathBuf);
 
@@ -27,7 +27,7 @@ impl Connector for UnixConnector {
     }
 }
 
-/// A connection to it.
+/// A connection to the socket.
 #[derive(Debug)]
 pub(super) struct UnixTransport {
     stream: UnixStream,

@@ -22,7 +22,7 @@ use crate::runtime::file_store;
 pub(super) enum Command {
     /// Add an account; its password is read from standard input
     Add {
-        /// Its address, such as romeo@example.org
+        /// The address of the account, such as romeo@example.org
         jid: String,
         #[command(flatten)]
         password: PasswordSource,
@@ -31,14 +31,14 @@ pub(super) enum Command {
     },
     /// Remove an account and all its data; its sessions end
     Remove {
-        /// Its address
+        /// The address of the account
         jid: String,
         #[command(flatten)]
         file: ConfigFile,
     },
     /// Set the password of an account, read from standard input; its sessions end
     Password {
-        /// Its address
+        /// The address of the account
         jid: String,
         #[command(flatten)]
         password: PasswordSource,
@@ -150,7 +150,7 @@ fn list(config: &Config) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads page after page.
+/// Reads all pages of the list of accounts.
 fn all_of(node: &Remote) -> Result<Vec<String>, Failure> {
     let (mut all, mut after) = (Vec::new(), String::new());
     loop {
@@ -180,7 +180,7 @@ fn import(config: &Config, file: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Works on the accounts of the store itself, as no node runs here.
+/// Runs an operation on accounts directly in the store, for when no local node runs.
 fn in_store<T>(config: &Config, work: impl AsyncFnOnce(Users) -> Result<T, UserError>) -> Result<T, Failure> {
     let domains = config.options.domains.iter().map(|domain| domain.name.clone()).collect();
     let iterations = config.auth.iterations;
@@ -193,7 +193,7 @@ fn in_store<T>(config: &Config, work: impl AsyncFnOnce(Users) -> Result<T, UserE
     })
 }
 
-/// Works on the store itself.
+/// Opens the store, runs a function, and closes the store.
 pub(super) fn with_store<T>(
     config: &Config,
     work: impl AsyncFnOnce(Arc<dyn Storage>) -> Result<T, Failure>,

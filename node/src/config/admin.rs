@@ -13,9 +13,9 @@ use super::tokens;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Admin {
-    /// A Unix socket that the API answers on, for its user alone; beside the HTTP listeners that have it.
+    /// A Unix socket for the API, in addition to HTTP listeners. Only the node's user can connect.
     pub socket: Option<PathBuf>,
-    /// File of the tokens of programs: a name, scopes and a secret on each line.
+    /// The file of API tokens: a name, scopes and a secret on each line.
     pub tokens_file: Option<PathBuf>,
     /// Accounts that administer the cluster: its nodes and all domains.
     pub admins: Vec<String>,
@@ -36,7 +36,7 @@ impl Admin {
     }
 
     pub(super) fn check(&self, faults: &mut ConfigErrors) {
-        // The kernel keeps 108 bytes of a socket's path.
+        // The path of a socket has at most 108 bytes, including the final zero.
         if self.socket.as_ref().is_some_and(|path| path.as_os_str().len() > 107) {
             let fix = "name a shorter path, such as /run/muster/admin";
             faults.at("admin.socket", "is longer than 107 bytes", fix);

@@ -1,4 +1,4 @@
-//! Conditions between several keys. Each rule reports a fault and how to repair it. All rules are checked.
+//! Validates the configuration. Each rule reports an error with its fix. All rules are checked.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -19,7 +19,7 @@ use super::sections::{Kind, Listener, ListenerTls, Sections};
 use super::service::Service;
 use super::upload;
 
-/// Checks everything and returns the domains as XMPP knows them.
+/// Checks all sections, and returns the options of the domains.
 pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) -> Vec<options::Domain> {
     node(sections, faults);
     listeners(sections, faults);
@@ -185,7 +185,7 @@ fn tls(sections: &Sections, faults: &mut ConfigErrors) {
     peers::check(&sections.federation, &sections.peer, faults);
 }
 
-/// A certificate and its key: both there, readable, and made for each other.
+/// Checks that a certificate and its key are configured, are readable, and match.
 fn pair(
     section: &str,
     wanted: bool,
@@ -365,7 +365,7 @@ fn numbers(sections: &Sections, faults: &mut ConfigErrors) {
         let fix = "10000 is the least that RFC 6120 §13.12 allows; 262144 is the default";
         faults.at("limits.stanza_bytes_max", "is too small", fix);
     }
-    // Every limit is finite and none is nothing, or the server would refuse everybody.
+    // A limit of 0 would refuse every client. Only two keys give 0 a meaning.
     if let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(limits) {
         for (key, value) in fields {
             let allows_zero = ["logins_per_second_max", "registrations_per_address_max"].contains(&&*key);

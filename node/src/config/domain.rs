@@ -53,7 +53,7 @@ impl Default for Domain {
     }
 }
 
-/// Checks all domains and returns them as XMPP knows them.
+/// Checks all domains, and returns their options.
 pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) -> Vec<options::Domain> {
     let mut names = HashMap::new();
     let mut domains = Vec::new();
@@ -73,7 +73,7 @@ pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) -> Vec<optio
         let all =
             [("name", &domain.name), ("conference", &conference), ("pubsub", &pubsub), ("upload", &upload)];
         for (key, name) in all {
-            // A parsed JID is in the form that comparisons need (RFC 7622 §3.2).
+            // Parsing normalises the name for comparisons (RFC 7622 §3.2).
             match BareJid::new(name) {
                 Ok(jid) if jid.node().is_none() => names_of.push(jid.domain().to_string()),
                 _ => faults.at(

@@ -11,7 +11,7 @@ use super::origin::Origin;
 pub struct ConfigIssue {
     /// File and line, or the environment variable.
     pub place: String,
-    /// The description of the fault.
+    /// The description of the error.
     pub what: String,
     /// The solution.
     pub fix: String,
@@ -20,7 +20,7 @@ pub struct ConfigIssue {
 /// All errors of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct ConfigError {
-    /// At least one fault, ordered by place.
+    /// At least one error, ordered by location.
     pub faults: Vec<ConfigIssue>,
 }
 
@@ -61,7 +61,7 @@ impl ConfigErrors {
         self.origins.contains_key(path)
     }
 
-    /// Adds a fault of this key, or of the nearest enclosing section that was written.
+    /// Adds an error at the location of this key, or of the nearest enclosing section that was written.
     pub(super) fn at(&mut self, path: &str, what: impl Into<String>, fix: impl Into<String>) {
         let mut ancestors = std::iter::successors(Some(path), |path| Some(path.rsplit_once('.')?.0));
         let origin = ancestors.find_map(|path| self.origins.get(path).cloned());
@@ -74,13 +74,13 @@ impl ConfigErrors {
         self.found.push((order, ConfigIssue { place, what, fix: fix.into() }));
     }
 
-    /// Adds a fault of the file itself.
+    /// Adds a syntax error at a line of the file.
     pub(super) fn at_line(&mut self, line: usize, what: impl Into<String>, fix: impl Into<String>) {
         let place = format!("{}:{line}", self.file);
         self.found.push((line, ConfigIssue { place, what: what.into(), fix: fix.into() }));
     }
 
-    /// Adds a fault of a variable.
+    /// Adds an error in an environment variable.
     pub(super) fn at_variable(&mut self, name: &str, what: impl Into<String>, fix: impl Into<String>) {
         let place = format!("environment variable {name}");
         self.found.push((usize::MAX, ConfigIssue { place, what: what.into(), fix: fix.into() }));

@@ -59,7 +59,7 @@ pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mu
 
 /// `MUSTER_NODE__ID=a` sets `node.id`; `MUSTER_LISTENER__0__ADDRESS` sets a key of the first listener.
 fn override_by(environment: &[(String, String)], table: &mut Table, faults: &mut ConfigErrors) {
-    // Variables with single underscores are not ours: Kubernetes makes MUSTER_SERVICE_HOST of a service's name.
+    // Variables without a double underscore are ignored: Kubernetes derives MUSTER_SERVICE_HOST from the name of a service.
     let ours = environment.iter().filter(|(name, _)| name.starts_with("MUSTER_") && name.contains("__"));
     for (name, value) in ours {
         let path = name["MUSTER_".len()..].to_lowercase();
@@ -127,7 +127,7 @@ fn list<T: Serialize + DeserializeOwned + Default>(
     list
 }
 
-/// Tries each key by itself, then takes all that are good.
+/// Deserialises each key separately to report all errors, then builds the section from the valid keys.
 fn keys<T: Serialize + DeserializeOwned + Default>(
     section: Table,
     path: &str,
@@ -155,7 +155,7 @@ fn keys<T: Serialize + DeserializeOwned + Default>(
     }
 }
 
-/// A value as the section takes it. Variables are text, so text that is not taken is tried as TOML.
+/// Checks the value of a key. Environment variables are strings, so a refused string is parsed as TOML and checked again.
 fn accept<T: DeserializeOwned>(key: &str, value: Value) -> Result<Value, String> {
     let attempt = |value: &Value| {
         let table = Table::from_iter([(key.to_owned(), value.clone())]);

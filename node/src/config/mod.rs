@@ -1,7 +1,7 @@
 //! The configuration: a TOML file, overridden by environment variables. All errors are reported together.
 //!
-//! [`Config::load`] turns both into values that need no further checking. A refusal names the file, the line and the
-//! fix. `muster.toml` at the root documents every key.
+//! [`Config::load`] turns both into validated values. An error names the file, the line and the fix. `muster.toml` at the root
+//! documents every key.
 
 mod admin;
 mod calls;
@@ -41,42 +41,42 @@ use muster_actors::storage::Config as Storage;
 use muster_proto::federation::Federation as Federated;
 use muster_proto::options::{Limits, Options};
 
-/// Everything that the administrator decides, checked.
+/// The validated configuration of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The file it was read from.
+    /// The configuration file.
     pub file: PathBuf,
     /// All settings with their sources, for administrators.
     pub settings: Vec<Setting>,
     /// The identity of this node.
     pub node: Node,
-    /// The domains, and what one user may cost.
+    /// The domains, the limits and the other options of the protocol.
     pub options: Options,
     /// Domains that external components serve.
     pub components: Vec<Component>,
-    /// Which other servers are talked to.
+    /// The rules for federation.
     pub federation: Federation,
-    /// Where the servers of some domains are.
+    /// Addresses and rules for specific remote domains.
     pub peers: Vec<Peer>,
-    /// Where it listens.
+    /// The listeners.
     pub listeners: Vec<Listener>,
     /// Certificates for clients.
     pub tls: Tls,
-    /// How users prove who they are.
+    /// The settings of authentication.
     pub auth: Auth,
-    /// Where things are kept.
+    /// The settings of the store.
     pub storage: Storage,
-    /// The other nodes.
+    /// The settings of the cluster.
     pub cluster: Cluster,
     /// The settings of the log.
     pub log: Log,
     /// The admin API.
     pub admin: Admin,
-    /// Where people upload files.
+    /// The settings of file uploads.
     pub upload: Upload,
     /// STUN and TURN servers.
     pub calls: Calls,
-    /// Programs that are told by HTTP what happens.
+    /// HTTP endpoints that receive events.
     pub webhooks: Vec<Webhook>,
     /// Streams of Redis that events are added to.
     pub redis_streams: Vec<RedisStream>,
@@ -86,7 +86,7 @@ impl Config {
     /// Reads a file and the environment.
     ///
     /// # Errors
-    /// Every fault found, with its place and its fix.
+    /// All errors, each with its location and its fix.
     pub fn load(file: &Path) -> Result<Self, ConfigError> {
         let environment = std::env::vars().collect::<Vec<_>>();
         Self::load_with(file, &environment)
@@ -95,7 +95,7 @@ impl Config {
     /// Reads a file and these variables.
     ///
     /// # Errors
-    /// Every fault found, with its place and its fix.
+    /// All errors, each with its location and its fix.
     pub fn load_with(file: &Path, environment: &[(String, String)]) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(file).map_err(|error| {
             let issue = ConfigIssue {
@@ -111,7 +111,7 @@ impl Config {
     /// Reads this text as if it were in `file`: paths in it are relative to that file's directory.
     ///
     /// # Errors
-    /// Every fault found, with its place and its fix.
+    /// All errors, each with its location and its fix.
     pub fn parse(file: &Path, text: &str, environment: &[(String, String)]) -> Result<Self, ConfigError> {
         let mut faults = error::ConfigErrors::new(file);
         let mut sections = load::sections(text, environment, &mut faults);
@@ -161,7 +161,7 @@ impl Config {
         })
     }
 
-    /// Whether other servers are talked to.
+    /// Whether federation is enabled.
     pub fn federates(&self) -> bool {
         self.federation.dns || !self.peers.is_empty()
     }
@@ -171,12 +171,12 @@ impl Config {
         self.listeners.iter().filter(move |listener| listener.kind == kind)
     }
 
-    /// Where this node's admin API listens, if it does.
+    /// The listener at which the command line reaches the admin API, if there is one.
     pub fn admin_listener(&self) -> Option<&Listener> {
         self.listeners(Kind::Http).find(|listener| listener.has_admin())
     }
 
-    /// The file that opens the admin API.
+    /// The file with the node's token for the admin API.
     pub fn admin_token_file(&self) -> PathBuf {
         self.node.data.join("admin-token")
     }
@@ -192,7 +192,7 @@ impl Config {
         self.node.data.join(secret::GENERATED)
     }
 
-    /// Limits for the cost of each user.
+    /// The resource limits for users.
     pub fn limits(&self) -> &Limits {
         &self.options.limits
     }

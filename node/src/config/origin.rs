@@ -14,7 +14,7 @@ pub(super) enum Origin {
     Variable(String),
 }
 
-/// Notes the line of every key: `node.id`, `listener.0.address`.
+/// Records the line of every key, such as `node.id` or `listener.0.address`.
 pub(super) fn note_lines(text: &str, table: &DeTable<'_>, faults: &mut ConfigErrors) {
     note_table(&Lines::new(text), "", table, faults);
 }

@@ -20,7 +20,7 @@ pub struct Federation {
     pub dns: bool,
     /// The name server to ask, `address:port`, instead of those of the system. Muster trusts its DNSSEC validation.
     pub name_server: Option<SocketAddr>,
-    /// Networks that are not public, in which DNS may name servers.
+    /// Private networks in which DNS records of other servers may point.
     pub private_networks: Vec<IpNet>,
     /// The required authentication of other servers.
     pub certificates: Certificates,
@@ -73,7 +73,7 @@ pub enum Certificates {
 pub struct Peer {
     /// The domain, including its subdomains.
     pub name: String,
-    /// Host and port. Empty: DNS says it.
+    /// Host and port. If empty, the server is looked up in DNS.
     pub address: String,
     /// When TLS starts.
     pub tls: ListenerTls,
@@ -136,13 +136,13 @@ pub(super) fn rules(federation: &Federation, peers: &[Peer]) -> Rules {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Component {
-    /// Its name.
+    /// The domain.
     pub name: String,
-    /// File of the secret that a component shows, the same on every node.
+    /// The file of the secret with which a component authenticates. It is the same on every node.
     pub secret_file: Option<PathBuf>,
     /// Its permissions to act for accounts and for the server.
     pub rights: Rights,
-    /// The fate of stanzas that a lost connection has not confirmed.
+    /// The handling of unconfirmed stanzas after a connection is lost.
     pub unconfirmed: Unconfirmed,
 }
 

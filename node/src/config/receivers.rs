@@ -14,19 +14,19 @@ use super::read_secret;
 /// The minimum length of a webhook's key, in bytes.
 const KEY_BYTES_MIN: usize = 24;
 
-/// A program that is told by HTTP what happens.
+/// An HTTP endpoint that receives events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Webhook {
     /// Its name, for the log and the queue of its events.
     pub name: String,
-    /// Where events are sent to.
+    /// The URL to which events are posted.
     pub url: String,
-    /// File of the secret that signs them, in base64.
+    /// The file of the key that signs events, in base64.
     pub secret_file: Option<PathBuf>,
-    /// Which events.
+    /// The kinds of events to send.
     pub events: Vec<EventKind>,
-    /// Those of which accounts, rooms and domains; `*` is all.
+    /// The accounts, rooms and domains whose events are sent; `*` means all.
     pub addresses: Vec<String>,
 }
 
@@ -51,7 +51,7 @@ impl Webhook {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RedisStream {
-    /// Its name, for the log and the queue of its events. No webhook has the same.
+    /// Its name, for the log and the queue of its events. It differs from the names of all webhooks.
     pub name: String,
     /// The server: `redis://` or `rediss://`, host, port, and perhaps a user and the number of a database.
     pub url: String,
@@ -59,11 +59,11 @@ pub struct RedisStream {
     pub password_file: Option<PathBuf>,
     /// The key of the stream.
     pub key: String,
-    /// About so many events stay in the stream. Redis removes older ones.
+    /// The approximate maximum number of events in the stream. Redis removes older ones.
     pub length_max: u64,
-    /// Which events.
+    /// The kinds of events to send.
     pub events: Vec<EventKind>,
-    /// Those of which accounts, rooms and domains; `*` is all.
+    /// The accounts, rooms and domains whose events are sent; `*` means all.
     pub addresses: Vec<String>,
 }
 
@@ -136,7 +136,7 @@ pub(super) fn check(webhooks: &[Webhook], streams: &[RedisStream], faults: &mut 
     check_filters(&receivers(webhooks, streams), webhooks.len(), faults);
 }
 
-/// Checks what all receivers have. So many of them are webhooks.
+/// Checks the keys that all receivers have. The first `webhooks` entries are webhooks, and the others are streams.
 fn check_filters(receivers: &[Receiver], webhooks: usize, faults: &mut ConfigErrors) {
     for (index, receiver) in receivers.iter().enumerate() {
         let path = |key: &str| match index.checked_sub(webhooks) {

@@ -30,7 +30,7 @@ pub enum SecretError {
 /// Reads a file that holds a secret.
 ///
 /// # Errors
-/// It cannot be read, or it can be read by everybody.
+/// The file cannot be read, or all users can read it.
 pub fn read_secret(path: &Path) -> Result<Vec<u8>, SecretError> {
     let unreadable = |error| SecretError::Unreadable { path: path.to_path_buf(), error };
     let mode = std::fs::metadata(path).map_err(unreadable)?.permissions().mode() & 0o777;
@@ -40,7 +40,7 @@ pub fn read_secret(path: &Path) -> Result<Vec<u8>, SecretError> {
     std::fs::read(path).map_err(unreadable)
 }
 
-/// How to repair the fault.
+/// The advice that resolves an error.
 pub(super) fn fix(error: &SecretError) -> String {
     match error {
         SecretError::Unreadable { .. } => "create it, or let the user that runs muster read it".into(),

@@ -1,4 +1,4 @@
-//! The sections of the configuration file, with their defaults. `muster.toml` at the root says what each key costs.
+//! The sections of the configuration file, with their defaults. `muster.toml` at the root documents each key.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -48,7 +48,7 @@ pub(super) struct Sections {
 pub struct Node {
     /// Its name, stable over restarts and unique in the cluster. Empty in the file: the host name.
     pub id: String,
-    /// Its failure domain: copies are kept in another zone where there is one.
+    /// Its failure domain. Replicas are placed in another zone if there is one.
     pub zone: String,
     /// The node's roles.
     pub roles: Vec<Role>,
@@ -58,7 +58,7 @@ pub struct Node {
     pub data: PathBuf,
     /// Threads that run sessions, rooms and sockets; 0 is one per core.
     pub threads: usize,
-    /// Seconds before a drain in which the node is not ready and still serves.
+    /// The delay before a drain, in seconds. Meanwhile the node reports that it is not ready, but still serves clients.
     pub drain_delay_seconds: u64,
     /// Seconds that a drain may take before the node stops anyway.
     pub drain_seconds_max: u64,
@@ -68,13 +68,13 @@ pub struct Node {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Holds sockets.
+    /// Accepts connections.
     Edge,
-    /// Holds sessions and rooms.
+    /// Hosts sessions and rooms.
     Core,
-    /// Holds sessions.
+    /// Hosts sessions.
     Sessions,
-    /// Holds rooms.
+    /// Hosts rooms.
     Rooms,
 }
 
@@ -82,13 +82,13 @@ pub enum Role {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Archive {
-    /// Which messages accounts archive unless their users say otherwise.
+    /// The archiving preference of accounts that have not set their own.
     pub default: Preference,
-    /// Archived messages are removed after so many days; 0: never.
+    /// The number of days after which archived messages are removed; 0: never.
     pub days_max: u64,
-    /// An archive keeps about so many messages, the newest; 0: all.
+    /// The approximate maximum number of messages in an archive; 0: no limit. The oldest are removed.
     pub messages_max: u64,
-    /// An archive keeps about so many bytes of messages, the newest; 0: all.
+    /// The approximate maximum size of an archive, in bytes; 0: no limit. The oldest messages are removed.
     pub bytes_max: u64,
     /// Whether users can search archives for words (XEP-0431).
     pub search: bool,
@@ -104,7 +104,7 @@ pub struct Listener {
     pub kind: Kind,
     /// IP address and port.
     pub address: SocketAddr,
-    /// How it is encrypted. Links and gossip always are.
+    /// The TLS mode. Links and gossip are always encrypted.
     pub tls: Option<ListenerTls>,
     /// Whether the limits for each IP address and `limits.logins_per_second_max` apply.
     pub rate_limited: bool,
@@ -114,11 +114,11 @@ pub struct Listener {
     pub threads: usize,
     /// The services of the listener. Only for HTTP.
     pub serves: Option<Vec<Service>>,
-    /// Names, beside those of the domains, that browsers may know it by. Only for HTTP.
+    /// Accepted host names in addition to the domains. Only for HTTP.
     pub hosts: Vec<String>,
-    /// Other web sites whose pages may connect to it, such as `https://chat.example.org`. Only for HTTP.
+    /// Other origins whose pages may connect, such as `https://chat.example.org`. Only for HTTP.
     pub origins: Vec<String>,
-    /// WebSockets of other nodes, to which the chat turns if this node is gone. Only for HTTP.
+    /// The WebSocket URLs of other nodes, to which the web chat fails over. Only for HTTP.
     pub websockets: Vec<String>,
 }
 
@@ -152,7 +152,7 @@ pub enum ListenerTls {
     StartTls,
     /// Connections begin with TLS (XEP-0368).
     Direct,
-    /// Never.
+    /// Connections are not encrypted.
     None,
 }
 
@@ -160,15 +160,15 @@ pub enum ListenerTls {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Tls {
-    /// PEM file: the certificate, then those between it and its authority.
+    /// PEM file: the certificate, followed by its intermediate certificates.
     pub certificate: Option<PathBuf>,
     /// PEM file: its private key.
     pub key: Option<PathBuf>,
     /// PEM file: authorities whose client certificates are accepted (SASL EXTERNAL).
     pub client_ca: Option<PathBuf>,
-    /// The oldest version of TLS that is spoken.
+    /// The minimum version of TLS.
     pub version_min: TlsVersion,
-    /// Seconds between looks at the files; a change is taken up without a restart.
+    /// The interval at which the files are checked, in seconds. Changed files are reloaded without a restart.
     pub reload_seconds: u64,
 }
 
@@ -183,7 +183,7 @@ pub enum TlsVersion {
     V1_3,
 }
 
-/// How users prove who they are.
+/// The settings of authentication.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Auth {
@@ -191,21 +191,21 @@ pub struct Auth {
     pub secret_file: Option<PathBuf>,
     /// Rounds of PBKDF2 for passwords that are set from now on.
     pub iterations: u32,
-    /// Days for which a token for login without a password is good; 0: there are none.
+    /// The lifetime of a login token, in days; 0 disables tokens.
     pub token_days_max: u64,
-    /// Accounts whose keys are remembered, so that they can log in while the store is away.
+    /// The number of accounts whose keys are cached, so that they can log in while the store is unavailable.
     pub credential_cache_max: usize,
-    /// Seconds after the store confirmed them that their keys may be used without it.
+    /// The time for which cached keys are valid after the store last confirmed them, in seconds.
     pub credential_cache_seconds_max: u64,
 }
 
-/// The other nodes.
+/// The settings of the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cluster {
-    /// Its name; nodes of another name are not heard.
+    /// The name of the cluster. Nodes with another cluster name are ignored.
     pub name: String,
-    /// File of the key that seals gossip: at least 32 bytes, the same on every node.
+    /// The file of the key that encrypts gossip: at least 32 bytes, the same on every node.
     pub key_file: Option<PathBuf>,
     /// PEM file: authorities of the other nodes.
     pub ca: Option<PathBuf>,
@@ -213,11 +213,11 @@ pub struct Cluster {
     pub certificate: Option<PathBuf>,
     /// PEM file: its private key.
     pub key: Option<PathBuf>,
-    /// Gossip addresses to begin with: `host:port`, where a host may be a DNS name of many nodes.
+    /// The gossip addresses of seed nodes: `host:port`. A DNS name can resolve to many nodes.
     pub seeds: Vec<String>,
-    /// The address that others reach this node at; that of its listeners if absent.
+    /// The address at which other nodes reach this node. The default is the address of its listeners.
     pub advertise: Option<IpAddr>,
-    /// Seconds that clients are kept while this node is cut off from most others.
+    /// The time for which clients stay connected while this node is cut off from the majority, in seconds.
     pub fenced_seconds_max: u64,
     /// The number of nodes that must hold acknowledged data. With 1, the cluster continues with one copy if there is no
     /// second node. With 2, it waits.
@@ -228,11 +228,11 @@ pub struct Cluster {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Log {
-    /// For people or for programs.
+    /// Text or JSON.
     pub format: LogFormat,
     /// A level, or a list of `target=level` with commas.
     pub level: String,
-    /// Whether addresses of users are written.
+    /// Whether addresses of users are logged.
     pub jids: bool,
 }
 
@@ -240,9 +240,9 @@ pub struct Log {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Plain text.
     Text,
-    /// For programs: one object a line.
+    /// One JSON object on each line.
     Json,
 }
 
@@ -265,7 +265,7 @@ impl Default for Listener {
     fn default() -> Self {
         Self {
             kind: Kind::Client,
-            // Refused by the check, so that no listener is without an address of its own.
+            // Validation refuses this address, so each listener must set its own.
             address: SocketAddr::from(([0, 0, 0, 0], 0)),
             tls: None,
             rate_limited: true,
@@ -331,7 +331,7 @@ impl Listener {
         self.connections_max.unwrap_or(if self.kind == Kind::Upload { 512 } else { 1_024 })
     }
 
-    /// How it is encrypted. By default clients begin with STARTTLS, files travel over HTTPS, and the rest is in the clear.
+    /// The TLS mode. The default is STARTTLS for clients and servers, direct TLS for uploads, and no TLS otherwise.
     pub fn encryption(&self) -> ListenerTls {
         self.tls.unwrap_or(match self.kind {
             Kind::Client | Kind::Server => ListenerTls::StartTls,
@@ -362,7 +362,7 @@ impl Listener {
 }
 
 impl Sections {
-    /// An empty zone is none: a label of a machine may be missing.
+    /// Replaces an empty zone with the default. The zone can come from a label that a machine does not have.
     pub(super) fn name_zone(&mut self) {
         if self.node.zone.is_empty() {
             self.node.zone = Node::default().zone;

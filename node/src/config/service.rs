@@ -18,14 +18,14 @@ pub enum Service {
     Admin,
     /// The dashboard, and login to the API with an administrator's password.
     Dashboard,
-    /// Everything that is measured, for Prometheus.
+    /// Metrics for Prometheus.
     Metrics,
-    /// Whether the node lives and takes clients.
+    /// The liveness and readiness probes.
     Health,
 }
 
 impl Service {
-    /// All of them.
+    /// All services.
     pub const ALL: [Self; 8] = [
         Self::Chat,
         Self::Websocket,
@@ -37,7 +37,7 @@ impl Service {
         Self::Health,
     ];
 
-    /// Whether people log in by it, so that it needs encryption.
+    /// Whether users log in through this service, so that it needs encryption.
     pub fn is_for_users(self) -> bool {
         matches!(self, Self::Chat | Self::Websocket | Self::Bosh)
     }

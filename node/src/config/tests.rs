@@ -17,7 +17,7 @@ fn a_short_file_is_enough() {
 }
 
 #[test]
-fn every_fault_is_told_at_once_with_its_line_and_a_fix() {
+fn all_errors_are_reported_together_each_with_its_line_and_a_fix() {
     let text = "[node]\nid = \"A B\"\nwieght = 2\nweight = \"x\"\n\n[[listener]]\nkind = \"client\"\n\
                 address = \"0.0.0.0:5222\"\ntls = \"none\"\n[limits]\nstanza_bytes_max = 10\n[nodes]\n";
     let faults = parse(text, &[]).unwrap_err().faults;
@@ -36,7 +36,7 @@ fn text_that_is_not_toml_is_refused_with_its_line() {
 }
 
 #[test]
-fn the_environment_goes_over_the_file() {
+fn the_environment_overrides_the_file() {
     let config = parse(
         LEAST,
         &[

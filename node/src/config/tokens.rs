@@ -45,7 +45,7 @@ fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 
 /// Checks a file of tokens.
 ///
-/// # Errors The first fault, as a text for people.
+/// # Errors The description of the first invalid line, or of an unusable file.
 pub(super) fn check(file: &Path) -> Result<(), String> {
     let text = read_secret(file).map_err(|error| error.to_string())?;
     let text = String::from_utf8(text).map_err(|_| "it is not UTF-8".to_owned())?;

@@ -8,20 +8,20 @@ use serde::{Deserialize, Serialize};
 use super::error::ConfigErrors;
 use super::sections::Sections;
 
-/// Most days that files can be kept: the server counts the uploads of each account for so long.
+/// The maximum retention of files, in days. The server counts the uploads of each account for this time.
 const DAYS_MAX: u64 = 3_650;
 
-/// Where files are kept, and how much people may upload.
+/// The storage and the quotas of uploaded files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Upload {
-    /// The place where files are stored.
+    /// The kind of storage.
     pub store: Store,
-    /// The beginning of each file's URL.
+    /// The base URL of files.
     pub url: Option<String>,
     /// The directory, for [`Store::Directory`].
     pub directory: PathBuf,
-    /// Bytes of the largest file.
+    /// The maximum size of a file, in bytes.
     pub file_bytes_max: u64,
     /// Bytes that one account may upload in `days_max` days.
     pub account_bytes_max: u64,
@@ -31,9 +31,9 @@ pub struct Upload {
     pub days_max: u64,
     /// The address of the bucket, for [`Store::S3`].
     pub bucket_url: Option<String>,
-    /// Its region.
+    /// The region of the bucket.
     pub region: String,
-    /// The id of the key that may read and write it.
+    /// The id of the access key for the bucket.
     pub access_key: Option<String>,
     /// The file of that key's secret.
     pub secret_key_file: Option<PathBuf>,
@@ -43,7 +43,7 @@ pub struct Upload {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Store {
-    /// Nothing: people cannot upload files.
+    /// Uploads are disabled.
     Off,
     /// A directory that all nodes share.
     Directory,

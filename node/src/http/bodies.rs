@@ -1,4 +1,4 @@
-//! Limits for the bodies of requests. Their sizes are limited where they are read.
+//! Timeouts for the bodies of requests. The handlers limit their sizes.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// The time limit for a small body.
 const TIME_MAX: Duration = Duration::from_secs(20);
-/// A large body has one second more for each of these bytes.
+/// The minimum transfer rate. Each such number of received bytes extends the timeout by one second.
 const BYTES_PER_SECOND: u64 = 16 * 1024;
 
 type Body = Rc<RefCell<Payload>>;
@@ -41,8 +41,8 @@ pub(super) async fn limit<B: MessageBody + 'static>(
     Ok(response.map_body(|_, response| BoxBody::new(Response { body: Box::pin(response), _request: body })))
 }
 
-/// The body of a response, with that of its request. actix-web reads the rest of a chunked request without end if its body was dropped.
-/// It closes the connection if the body still exists when the response is written.
+/// A response body that keeps the request body alive. If the request body were dropped, actix-web would read the rest of a
+/// chunked request without limit. If it is alive when the response is written, actix-web closes the connection.
 struct Response<B> {
     body: Pin<Box<B>>,
     _request: Body,

@@ -98,7 +98,7 @@ pub(super) async fn page(request: HttpRequest, site: Data<Site>) -> HttpResponse
     )
 }
 
-/// One of its files.
+/// A file of the chat.
 pub(super) async fn file(request: HttpRequest, site: Data<Site>, name: Path<String>) -> HttpResponse {
     find(&request, &site, &name).unwrap_or_else(|| HttpResponse::NotFound().finish())
 }

@@ -16,14 +16,13 @@ use tokio_openssl::SslStream;
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// A connection.
 pub(crate) enum Connection {
     Clear(TcpStream),
     Tls(Box<SslStream<TcpStream>>),
 }
 
 impl Connection {
-    /// Begins with the handshake, if the listener is encrypted.
+    /// Performs the TLS handshake, if the listener is encrypted.
     pub(crate) async fn open(tcp: TcpStream, tls: Option<Arc<SslContext>>) -> io::Result<Self> {
         tcp.set_nodelay(true)?;
         let Some(context) = tls else { return Ok(Self::Clear(tcp)) };
@@ -41,7 +40,7 @@ impl Connection {
         }
     }
 
-    /// The connection as the actors take it.
+    /// Converts the connection into a stream for the actors.
     pub(super) fn into_wire(self) -> io::Result<AcceptedStream> {
         Ok(match self {
             Self::Clear(tcp) => AcceptedStream::Tcp(tcp.into_std()?),

@@ -12,7 +12,7 @@ pub(super) async fn page(request: HttpRequest, site: Data<Site>) -> HttpResponse
     answer(&request, &site, "index.html")
 }
 
-/// One of its files.
+/// A file of the dashboard.
 pub(super) async fn file(request: HttpRequest, site: Data<Site>, name: Path<String>) -> HttpResponse {
     answer(&request, &site, &name)
 }

@@ -1,4 +1,4 @@
-//! `/.well-known/host-meta`: where the domain's clients in browsers connect (XEP-0156).
+//! `/.well-known/host-meta`: the WebSocket and BOSH endpoints of the domain (XEP-0156).
 
 use actix_web::http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE};
 use actix_web::web::Data;
@@ -12,7 +12,7 @@ use crate::config::Service;
 /// The ways to connect: the relation of each link, and its address.
 fn links(request: &HttpRequest, site: &Site) -> Vec<(&'static str, String)> {
     let Some(host) = site::host(request.head()) else { return vec![] };
-    // §2.2: never without TLS. Where this listener has none, a proxy before it has, but on the machine itself.
+    // §2.2 requires TLS. If this listener has none, a proxy is assumed to provide it, unless the host is local.
     let is_local = site::name(Some(host)).is_none_or(|name| site::is_local(&name));
     let secure = if site.is_secure || !is_local { "s" } else { "" };
     let mut links = vec![];
@@ -25,7 +25,7 @@ fn links(request: &HttpRequest, site: &Site) -> Vec<(&'static str, String)> {
     links
 }
 
-/// As XML, which every client can read.
+/// The links as XML (XRD), which every client can read.
 pub(super) async fn xrd(request: HttpRequest, site: Data<Site>) -> HttpResponse {
     let links = links(&request, &site);
     // The host was compared with the names of this server, so it needs no escaping.
@@ -41,7 +41,7 @@ pub(super) async fn xrd(request: HttpRequest, site: Data<Site>) -> HttpResponse 
     )
 }
 
-/// As JSON.
+/// The links as JSON (JRD).
 pub(super) async fn jrd(request: HttpRequest, site: Data<Site>) -> HttpResponse {
     let links = links(&request, &site);
     let links: Vec<_> =
@@ -49,7 +49,7 @@ pub(super) async fn jrd(request: HttpRequest, site: Data<Site>) -> HttpResponse 
     answer("application/json", json!({ "links": links }).to_string())
 }
 
-/// Web pages of other sites may read it: their users have accounts here.
+/// A response that any origin may read, because web clients on other sites can serve users of this domain.
 fn answer(kind: &str, body: String) -> HttpResponse {
     HttpResponse::Ok()
         .insert_header((CONTENT_TYPE, kind))

@@ -16,12 +16,12 @@ pub(crate) async fn metrics(shared: Data<Shared>) -> HttpResponse {
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(metrics::render())
 }
 
-/// Whether the event loop runs. If not, the process should be restarted.
+/// The liveness probe: whether the event loop runs. If not, the process should be restarted.
 pub(crate) async fn live(shared: Data<Shared>) -> HttpResponse {
     respond(liveness(&shared))
 }
 
-/// Whether the node accepts clients. If not, it should not be restarted.
+/// The readiness probe: whether the node accepts clients. A failure is no reason to restart the process.
 pub(crate) async fn ready(shared: Data<Shared>) -> HttpResponse {
     respond(readiness(&shared))
 }

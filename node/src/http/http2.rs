@@ -27,9 +27,9 @@ use tokio::time::timeout;
 
 use super::connection::Connection;
 
-/// Requests of one connection at the same time. Browsers send about ten.
+/// The maximum number of concurrent requests on one connection. Browsers send about ten.
 const STREAMS_MAX: u32 = 64;
-/// Streams that a client may reset before the node has looked at them. One more ends the connection.
+/// The number of streams that a client may reset before the node has accepted them. One more closes the connection.
 const RESETS_MAX: usize = 32;
 /// The size of the headers of one request, in bytes. Each header counts 32 bytes more than its text (RFC 9113 §6.5.2).
 const HEAD_BYTES_MAX: u32 = 32 * 1024;
@@ -63,7 +63,7 @@ where
     loop {
         let next = poll_fn(|cx| {
             while let Poll::Ready(Some(())) = answers.poll_next_unpin(cx) {}
-            // A reset stream no longer counts for the protocol, but its answer may still be in work.
+            // A reset stream no longer counts for the protocol, but its handler may still be running.
             match answers.len() < STREAMS_MAX as usize {
                 true => streams.poll_accept(cx),
                 false => streams.poll_closed(cx).map(|closed| closed.err().map(Err)),
@@ -77,7 +77,7 @@ where
             Ok(None) => return Ok(()),
             Err(_) if !answers.is_empty() => {}
             Err(_) if is_ending => return Ok(()),
-            // The connection ends when the client has heard that it needs a new one.
+            // The connection closes after the client has received GOAWAY.
             Err(_) => {
                 streams.graceful_shutdown();
                 is_ending = true;
@@ -121,7 +121,7 @@ async fn answer<S, B>(
     };
 }
 
-/// The request as the pages take it. `None`: it does not say whom it is for, or says two things (RFC 9113 §8.3.1).
+/// Converts a request for actix-web. `None`: `:authority` is missing, or differs from `Host` (RFC 9113 §8.3.1).
 fn read(request: ::http::Request<RecvStream>, peer: Option<SocketAddr>) -> Option<Request> {
     let (parts, body) = request.into_parts();
     let authority = parts.uri.authority()?.as_str();
@@ -152,7 +152,7 @@ async fn write<B: MessageBody>(
     let mut head = ::http::Response::new(());
     *head.status_mut() = response.status();
     for (name, value) in response.headers() {
-        // The others are about the connection and not allowed (RFC 9113 §8.2.2).
+        // HTTP/2 forbids connection-specific headers (RFC 9113 §8.2.2).
         if !matches!(name.as_str(), "connection" | "transfer-encoding" | "upgrade" | "keep-alive") {
             head.headers_mut().append(name, value.clone());
         }
@@ -182,7 +182,7 @@ async fn write<B: MessageBody>(
     stream.send_data(Bytes::new(), true)
 }
 
-/// Sends bytes as fast as the client reads them. Returns whether it did read them.
+/// Sends bytes under flow control. Returns `false` if the client stops reading.
 async fn send(stream: &mut SendStream<Bytes>, mut part: Bytes) -> Result<bool, h2::Error> {
     while !part.is_empty() {
         stream.reserve_capacity(part.len());

@@ -36,7 +36,7 @@ pub(super) async fn page(name: Path<String>) -> HttpResponse {
     html(&format!("{} – Muster manual", page.title), &body)
 }
 
-/// The text with links to other files of the sources turned into links to their pages.
+/// Parses Markdown, and rewrites links to source files into links to pages of the manual.
 fn events<'a>(text: &'a str, pages: &[Page]) -> Vec<Event<'a>> {
     let mut in_dead_link = false;
     let mut events = Vec::new();
@@ -55,7 +55,7 @@ fn events<'a>(text: &'a str, pages: &[Page]) -> Vec<Event<'a>> {
     events
 }
 
-/// Where a link leads from a page of the manual, if it leads anywhere.
+/// The URL of a link within the manual. `None`: the manual has no page for the target.
 fn address<'a>(target: &str, pages: &[Page]) -> Option<CowStr<'a>> {
     if target.contains("://") || target.starts_with('#') {
         return Some(target.to_owned().into());

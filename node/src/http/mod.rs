@@ -40,10 +40,10 @@ pub(crate) use connection::Connection;
 pub(crate) use site::Site;
 use state::Shared;
 
-/// Bytes that a BOSH request may have beside one large stanza.
+/// The bytes that a BOSH request may have in addition to one stanza of maximum size.
 const BOSH_BYTES_MORE: usize = 64 * 1024;
 
-/// Serves on these listeners, and administration on the Unix socket.
+/// Starts a server for each TCP listener, and the admin API on the Unix socket.
 pub(crate) fn serve(
     listeners: Vec<(Arc<Site>, TcpListener)>,
     socket: Option<UnixListener>,
@@ -64,7 +64,7 @@ pub(crate) fn serve(
     Ok(servers.into_iter().map(start).collect())
 }
 
-/// Everything that a listener answers.
+/// The routes and the middleware of a listener.
 fn app(
     site: Arc<Site>,
     shared: Arc<Shared>,

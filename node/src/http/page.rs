@@ -49,7 +49,7 @@ const CARDS: &[Card] = &[
     },
 ];
 
-/// A route that is only read.
+/// A route for GET and HEAD.
 pub(super) fn route() -> Route {
     web::route().guard(guard::Any(guard::Get()).or(guard::Head()))
 }
@@ -85,7 +85,7 @@ pub(super) fn escaped(text: &str) -> String {
     text.chars().map(escape).collect()
 }
 
-/// Says what answers here, and where everything else is.
+/// The start page: the state of this node, and links to the services of this listener.
 pub(super) async fn start(request: HttpRequest, shared: Data<Shared>, site: Data<Site>) -> HttpResponse {
     let (class, state) = match shared.is_ready() {
         Ok(()) => ("state ready", "ready for clients"),

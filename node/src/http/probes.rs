@@ -1,6 +1,6 @@
-//! Health probes on a thread of their own. No other request can take their place, and a busy node still answers.
+//! Health probes on a dedicated thread. Other requests cannot crowd them out, and a busy node still answers.
 //!
-//! This is as much of HTTP/1.1 as a probe needs: one request on each connection, `GET` or `HEAD`, and a short answer.
+//! This file implements only the HTTP/1.1 that probes need: one `GET` or `HEAD` request on each connection.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,11 +18,11 @@ use tokio::time::timeout;
 use super::health;
 use crate::http::state::Shared;
 
-/// How long a request may take to come.
+/// The timeout for a request and its response.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(2);
 /// Largest request, in bytes.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
-/// Connections at once. A new one replaces the oldest connection of the address that has the most.
+/// The maximum number of connections. A new one evicts the oldest connection of the address that has the most.
 const CONNECTIONS_MAX: usize = 64;
 
 /// The thread that answers probes; it ends when this is dropped.
@@ -68,7 +68,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
                 }
                 let shared = shared.clone();
                 let connection = connections.spawn(async move {
-                    // A probe that has left needs no answer.
+                    // Errors and timeouts concern only this probe.
                     drop(timeout(REQUEST_TIME_MAX, answer(socket, &shared)).await);
                 });
                 in_order.push_back((network(peer.ip()), connection));

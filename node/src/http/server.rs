@@ -19,9 +19,9 @@ use super::site::Site;
 use super::{app, http2, websocket};
 use crate::http::state::Shared;
 
-/// How long the head of a request may take to come.
+/// The timeout for the head of a request.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(2);
-/// How long a connection may take to close.
+/// The timeout for closing a connection.
 const CLOSING_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Serves a TCP listener. Its threads share one limit of connections.

@@ -12,12 +12,12 @@ use url::{Position, Url};
 use super::{bosh, chat};
 use crate::config::{Config, Listener, ListenerTls, Service};
 
-/// An HTTP listener, as its pages know it.
+/// The state of an HTTP listener that its handlers share.
 pub(crate) struct Site {
     services: Vec<Service>,
-    /// The names that a browser may know it by, in lower case.
+    /// The accepted host names, in lower case.
     names: Vec<String>,
-    /// Other web sites whose pages may connect to it.
+    /// Other origins whose pages may connect.
     origins: Vec<String>,
     /// Whether its connections are encrypted.
     pub(crate) is_secure: bool,
@@ -25,9 +25,9 @@ pub(crate) struct Site {
     pub(super) limits: Limits,
     /// The settings of the listener.
     pub(super) settings: Listener,
-    /// The BOSH sessions that were made here.
+    /// The BOSH sessions of this listener.
     pub(super) sessions: bosh::Sessions,
-    /// Other nodes, to which the dashboard turns if this one is gone.
+    /// The origins of other nodes, to which the dashboard fails over.
     pub(crate) others: Vec<String>,
     /// The settings of the chat page.
     pub(super) chat: chat::Settings,
@@ -57,7 +57,7 @@ impl Site {
         }
     }
 
-    /// A Unix socket for administration.
+    /// The site for the Unix socket of the admin API.
     pub(crate) fn administration() -> Self {
         Self {
             services: vec![Service::Admin, Service::Metrics, Service::Health],
@@ -82,13 +82,13 @@ impl Site {
     pub(super) fn is_for_us(&self, head: &RequestHead) -> bool {
         match name(host(head)) {
             Some(name) => is_local(&name) || self.names.contains(&name),
-            // HTTP/1.0 has no names, and no browser speaks it.
+            // HTTP/1.0 needs no `Host` header, and no browser uses that version.
             None => head.headers().get(HOST).is_none() && head.uri.authority().is_none(),
         }
     }
 
-    /// Whether the web page that sends the request, if one does, may connect: it is of this server, of one of its domains, or of a site
-    /// that the operator named.
+    /// Whether the `Origin` of the request is allowed: this server, one of its domains, or a configured origin. A request without
+    /// `Origin` is allowed.
     pub(super) fn admits_page(&self, head: &RequestHead) -> bool {
         let Some(origin) = head.headers().get(ORIGIN) else { return true };
         let origin = origin.to_str().unwrap_or_default().to_lowercase();
@@ -119,7 +119,7 @@ pub(super) fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// Whether only this machine is meant, or an address: no page of a stranger has such a name.
+/// Whether a name is `localhost` or an IP address. An attacker cannot use such a name for DNS rebinding.
 pub(super) fn is_local(name: &str) -> bool {
     name == "localhost" || name.ends_with(".localhost") || name.parse::<IpAddr>().is_ok()
 }

@@ -10,7 +10,7 @@ use super::api::{Access, SentMessages};
 use crate::admin::AdminState;
 use crate::config::{Config, Node};
 
-/// How long the event loop may be silent before `/live` says that it hangs.
+/// The time without a heartbeat after which `/live` reports that the event loop hangs.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// State that the node's main thread and its HTTP threads share.
@@ -18,19 +18,19 @@ pub(crate) struct Shared {
     system: OnceLock<System>,
     since: Instant,
     heard_ms: AtomicU64,
-    /// Opens the admin API.
+    /// The node's token for the admin API.
     pub(crate) token: String,
-    /// The domains that accounts may be of.
+    /// The domains of accounts.
     pub(crate) domains: Vec<String>,
-    /// Where rooms are.
+    /// The domains of rooms.
     pub(crate) conferences: Vec<String>,
     /// Authorisation of API requests.
     pub(crate) access: Access,
-    /// Messages that the API has sent.
+    /// The idempotency keys of messages that the API has sent.
     pub(crate) sent: SentMessages,
-    /// What this node remembers for administrators.
+    /// The state that this node keeps for administrators.
     pub(crate) admin: Arc<AdminState>,
-    /// How long a drain may take, among others.
+    /// The `[node]` settings, for the timeouts of a drain.
     pub(crate) node: Node,
 }
 
@@ -50,7 +50,7 @@ impl Shared {
         }
     }
 
-    /// The actors run.
+    /// Makes the started actors available to the HTTP threads.
     pub(crate) fn run(&self, system: System) {
         // The system is set once in the life of a node.
         let _ = self.system.set(system);
@@ -60,7 +60,7 @@ impl Shared {
         self.system.get().cloned()
     }
 
-    /// Whether clients may be sent here.
+    /// Whether the node accepts clients, or the reason why it does not.
     pub(crate) fn is_ready(&self) -> Result<(), &'static str> {
         match self.system.get() {
             Some(system) => system.is_ready(),
@@ -68,13 +68,13 @@ impl Shared {
         }
     }
 
-    /// The event loop turns.
+    /// Records a heartbeat of the event loop.
     pub(crate) fn beat(&self) {
         let now = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.heard_ms.store(now, Ordering::Relaxed);
     }
 
-    /// Whether the event loop has turned lately.
+    /// Whether the last heartbeat is recent.
     pub(crate) fn is_live(&self) -> bool {
         let heard = Duration::from_millis(self.heard_ms.load(Ordering::Relaxed));
         self.since.elapsed().saturating_sub(heard) < SILENCE_MAX

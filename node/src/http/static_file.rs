@@ -8,7 +8,7 @@ use data_encoding::HEXLOWER;
 
 use super::site::text;
 
-/// Answers with a file, unless the browser has it. `policy` says what the page may load.
+/// Responds with a file, or with 304 if the browser has cached it. `policy` is the content security policy.
 pub(super) fn answer(
     request: &HttpRequest,
     name: &str,
@@ -29,7 +29,7 @@ pub(super) fn answer(
     response
         .insert_header((CONTENT_TYPE, kind(name)))
         .insert_header((CONTENT_SECURITY_POLICY, policy))
-        // Asked for each time, and sent only if it has changed: another version of the server may have answered before.
+        // The browser revalidates each time, because its copy can come from another version of the server.
         .insert_header((CACHE_CONTROL, "no-cache"))
         .insert_header((ETAG, tag));
     if is_compressed {

@@ -1,4 +1,4 @@
-//! `/xmpp-websocket`: the handshake of a WebSocket (RFC 6455 §4.2). After it the connection is one of a client, like any other.
+//! `/xmpp-websocket`: the handshake of a WebSocket (RFC 6455 §4.2). Afterwards the actors handle it as a client connection.
 
 use std::io;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::config::Service;
 use crate::http::state::Shared;
 use crate::runtime::listen;
 
-/// Where clients find it.
+/// The path of the endpoint.
 pub(super) const PATH: &str = "/xmpp-websocket";
 /// The subprotocol (RFC 7395 §3.1).
 const XMPP: &str = "xmpp";
@@ -31,7 +31,7 @@ const GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// How long a client may take to read the answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// An HTTP status and the reason, in words for people.
+/// An HTTP status and an error message.
 type Refusal = (&'static str, &'static str);
 
 /// Answers a request for a WebSocket and gives the connection to the thread of an arbiter.
@@ -72,12 +72,12 @@ pub(super) async fn upgrade(
     }
 }
 
-/// The actors, if there is a place for one more client.
+/// The actors, if they run and the connection limit allows one more client.
 pub(super) fn place(shared: &Shared) -> Option<System> {
     shared.system().filter(|system| system.connections() < listen::connections_max())
 }
 
-/// The value of `Sec-WebSocket-Accept`, or the reason to refuse the handshake.
+/// The response that completes the handshake, or the reason to refuse it.
 fn accept(head: &RequestHead, site: &Site) -> Result<String, Refusal> {
     let headers = head.headers();
     if head.uri.path() != PATH || !site.serves(Service::Websocket) {

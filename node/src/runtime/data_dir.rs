@@ -23,7 +23,7 @@ pub(crate) struct DataDir {
 impl DataDir {
     /// Creates and locks the directory, and writes a new admin token. Generates the node's secret if none exists.
     pub(crate) fn open(config: &Config) -> Result<Self, StartError> {
-        Self::prepare(config).map_err(|error| StartError::Data { folder: config.node.data.clone(), error })
+        Self::prepare(config).map_err(|error| StartError::Data { directory: config.node.data.clone(), error })
     }
 
     fn prepare(config: &Config) -> io::Result<Self> {
@@ -56,7 +56,7 @@ impl Drop for DataDir {
     }
 }
 
-/// The lock of the directory for a command that starts no node. The command does not keep the lock.
+/// Tests the lock of the directory, for a command that starts no node. The lock is released at once.
 pub(crate) fn inspect_lock(config: &Config) -> Option<ProcessLock> {
     let is_held = File::open(&config.node.data).ok()?.try_lock().is_ok();
     Some(ProcessLock { id: lock_id(config)?, is_held })

@@ -1,4 +1,4 @@
-//! The orderly stop of a node, with time limits: its slots move to other nodes, and then it leaves the cluster.
+//! The graceful shutdown of a node, with timeouts: its slots move to other nodes, and then it leaves the cluster.
 
 use std::future::Future;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::config::Node;
 /// the same time do so one after the other.
 const LEAVE_TIME_MAX: Duration = Duration::from_secs(25);
 
-/// Moves everything to other nodes. The time for load balancers does not count.
+/// Moves all slots to other nodes. The timeout starts after the delay for load balancers.
 ///
 /// # Errors The time limit was exceeded; the move continues.
 pub(crate) async fn drain(system: &System, node: &Node) -> Result<(), Elapsed> {
@@ -20,7 +20,7 @@ pub(crate) async fn drain(system: &System, node: &Node) -> Result<(), Elapsed> {
     tokio::time::timeout(Duration::from_secs(node.drain_seconds_max), system.drain()).await
 }
 
-/// Moves everything, leaves the cluster and closes the store. `hurry` ends the wait early.
+/// Drains the node, leaves the cluster and closes the store. The last argument is a future that cuts the drain short.
 pub(crate) async fn leave(system: &System, node: &Node, hurry: impl Future<Output = ()>) {
     tokio::select! {
         drained = drain(system, node) => if drained.is_err() {
@@ -29,7 +29,7 @@ pub(crate) async fn leave(system: &System, node: &Node, hurry: impl Future<Outpu
                 "the drain took longer than node.drain_seconds_max; this node stops now"
             );
         },
-        () = hurry => tracing::warn!("told to stop again: not waiting for the drain"),
+        () = hurry => tracing::warn!("second stop signal: not waiting for the drain"),
     }
     if tokio::time::timeout(LEAVE_TIME_MAX, system.stop()).await.is_err() {
         tracing::warn!("leaving the cluster took too long; other nodes will detect it");

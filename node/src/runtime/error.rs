@@ -12,42 +12,42 @@ pub enum StartError {
     /// An address cannot be listened on.
     #[error("cannot listen on {address} for {kind:?}: {error}{hint}", hint = hint(error))]
     Bind {
-        /// Which address.
+        /// The address.
         address: SocketAddr,
         /// The purpose of the listener.
         kind: Kind,
-        /// The system's message.
+        /// The error of the operating system.
         error: std::io::Error,
     },
     /// The socket of the admin API cannot be listened on.
     #[error("admin.socket: cannot listen on {path}: {error}{hint}", path = path.display(), hint = socket_hint(error))]
     Socket {
-        /// Which file.
+        /// The path of the socket.
         path: std::path::PathBuf,
-        /// The system's message.
+        /// The error of the operating system.
         error: std::io::Error,
     },
-    /// The certificate of clients.
+    /// The certificate for clients cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// A file of the configuration.
+    /// A file that the configuration names cannot be used.
     #[error(transparent)]
     Setup(#[from] SetupError),
     /// The data directory, or the directory for uploads, cannot be written.
-    #[error("the directory {folder} cannot be used: {error} (create it, and let the user that runs muster write to it)", folder = folder.display())]
+    #[error("the directory {directory} cannot be used: {error} (create it, and let the user that runs muster write to it)", directory = directory.display())]
     Data {
-        /// Which directory.
-        folder: std::path::PathBuf,
-        /// The system's message.
+        /// The directory.
+        directory: std::path::PathBuf,
+        /// The error of the operating system.
         error: std::io::Error,
     },
-    /// The store, the cluster, or a thread.
+    /// The store, the cluster or a thread of the actors has failed to start.
     #[error(transparent)]
     Actors(muster_actors::StartError),
     /// The store belongs to other nodes.
     #[error(transparent)]
     Conflict(muster_cluster::Conflict),
-    /// A thread of this crate.
+    /// A thread of this crate has failed to start.
     #[error("a thread could not be started: {0}")]
     Thread(std::io::Error),
     /// A process that started later has the same name.
@@ -56,7 +56,7 @@ pub enum StartError {
          to keep this process, stop the other one and start this one again)"
     )]
     Replaced(String),
-    /// The node was told to stop before it was ready.
+    /// The node was stopped before it was ready.
     #[error("stopped while it was starting")]
     Stopped,
 }

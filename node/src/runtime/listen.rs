@@ -23,17 +23,17 @@ use crate::runtime::error::StartError;
 const BACKLOG: u32 = 4096;
 /// File descriptors that clients cannot use: for HTTP connections and for links to up to a hundred nodes.
 const RESERVE: usize = 896;
-/// The pause after an error for want of file descriptors.
+/// The pause after `accept` has failed for lack of file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The size of the kernel's send buffer for each client, in bytes. It takes about twice as much memory.
 const SEND_BUFFER_BYTES: usize = 128 * 1024;
-/// The time without traffic after which the kernel checks the peer.
+/// The idle time before the first TCP keep-alive probe.
 const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(120);
-/// The interval between two checks.
+/// The interval between two keep-alive probes.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// A random extension of these times, up to this number of seconds. It depends on the port of the peer.
+/// The maximum jitter of both keep-alive times, in seconds. The port of the peer determines the jitter.
 const KEEP_ALIVE_SPREAD_SECONDS: u16 = 31;
-/// The number of unanswered checks after which the connection is closed.
+/// The number of unanswered probes after which the connection is closed.
 const KEEP_ALIVE_COUNT: u32 = 4;
 /// The interval at which the same error is logged again.
 const LOG_EVERY: Duration = Duration::from_secs(60);
@@ -70,7 +70,7 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     // A restarted node takes its port back while old connections linger in TIME_WAIT.
     socket.set_reuseaddr(true)?;
-    // Accepted connections inherit it. If it cannot be set, the kernel's own limit holds.
+    // Accepted connections inherit the buffer size. If it cannot be set, the kernel's default applies.
     let _ = sockopt::set_socket_send_buffer_size(&socket, SEND_BUFFER_BYTES);
     socket.bind(address)?;
     socket.listen(BACKLOG)
@@ -143,7 +143,7 @@ pub async fn accept_all<A: AdmissionPolicy>(listener: TcpListener, admission: A)
         while delayed.try_join_next().is_some() {}
         match listener.accept().await.and_then(|(socket, peer)| Ok((socket.into_std()?, peer))) {
             Ok(_) if admission.is_full(delayed.len()) => {
-                complain(&"as many clients as there are descriptors for")
+                complain(&"clients use all available file descriptors")
             }
             Ok((socket, peer)) => {
                 let Some((permit, wait)) = admission.admit(peer) else { continue };
@@ -182,8 +182,8 @@ async fn wait_for_node(admission: &impl AdmissionPolicy) {
 /// Turns on TCP keep-alive, which detects vanished peers within three to five and a half minutes. It does not wake this
 /// process, and does not use a phone's radio while other data is sent.
 ///
-/// The kernel groups distant timers, and would check thousands of clients at the same moment. That exceeds the packet
-/// queue, and the dropped checks would be repeated together. So each connection has its own interval.
+/// The kernel coalesces distant timers, and would probe thousands of clients at the same moment. That overflows the packet queue,
+/// and the dropped probes would be repeated together. So each connection has its own interval.
 fn keep_alive(socket: &TcpStream, peer: SocketAddr) -> rustix::io::Result<()> {
     let spread = spread(peer);
     sockopt::set_tcp_keepidle(socket, KEEP_ALIVE_IDLE + spread)?;
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_kernel_asks_whether_a_silent_client_is_there() {
+    async fn accepted_connections_have_tcp_keep_alive_with_jitter() {
         let test = async {
             let (address, mut accepted) = listening(false, Duration::from_millis(10));
             let client = TcpStream::connect(address).unwrap();
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn want_of_descriptors_is_waited_out_and_a_lost_connection_is_not() {
+    fn only_a_lack_of_resources_pauses_the_listener() {
         assert!(is_exhaustion(&io::Error::from(Errno::MFILE)));
         assert!(!is_exhaustion(&io::Error::from(Errno::CONNABORTED)));
         assert_eq!((without_reserve(80), without_reserve(1024)), (40, 512));

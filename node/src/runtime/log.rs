@@ -19,7 +19,7 @@ static LEVEL: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 pub fn start(log: &Log, node: &str) {
     let (level, handle) = reload::Layer::new(filter(&log.level));
     let node = node.to_owned();
-    // A log on a full disk loses lines. Told to complain, the layer would write that to the same disk, and panic.
+    // A log on a full disk loses lines. If the layer reported that error, it would write to the same disk and panic.
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
     let started = match log.format {
         LogFormat::Text => {
@@ -35,7 +35,7 @@ pub fn start(log: &Log, node: &str) {
         }
     };
     if started.is_ok() {
-        // The first handle is that of the subscriber in use.
+        // Only the first handle belongs to the installed subscriber.
         LEVEL.get_or_init(|| handle);
     }
 }
@@ -47,8 +47,7 @@ pub fn set_level(level: &str) {
     }
 }
 
-/// The HTTP server tells at length that it starts and ends, and gossip whatever comes out of turn; only their trouble
-/// matters here.
+/// The HTTP server and the gossip library are verbose, so only their warnings and errors are logged.
 fn filter(level: &str) -> EnvFilter {
     EnvFilter::new(format!("actix_server=warn,chitchat=warn,{level}"))
 }

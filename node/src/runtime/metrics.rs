@@ -46,7 +46,7 @@ fn describe() {
     describe_gauge!("process_open_fds", Unit::Count, "Open file descriptors.");
 }
 
-/// Everything measured, in Prometheus' text format.
+/// All metrics, in Prometheus' text format.
 pub fn render() -> String {
     let mut text = HANDLE.get().and_then(Option::as_ref).map(PrometheusHandle::render).unwrap_or_default();
     if let Some((cpu, resident, files)) = process() {
@@ -71,7 +71,7 @@ pub async fn upkeep() {
     }
 }
 
-/// Seconds of processor time, bytes resident, open files.
+/// The CPU time in seconds, the resident memory in bytes, and the number of open files.
 #[allow(clippy::cast_precision_loss)] // metrics are floating point
 fn process() -> Option<(f64, u64, u64)> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
@@ -84,13 +84,13 @@ fn process() -> Option<(f64, u64, u64)> {
     Some((cpu, pages * rustix::param::page_size() as u64, open_files()?))
 }
 
-/// File descriptors that are open, and the most that may be. Zeros if the system does not say.
+/// The number of open file descriptors, and their limit. An unknown value is 0.
 pub fn descriptors() -> (u64, u64) {
     let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     (open_files().unwrap_or(0), most.unwrap_or(0))
 }
 
-/// Linux tells it as the directory's size since 6.2. To read the directory makes the system keep a kibibyte for each file.
+/// Since 6.2, Linux reports the number as the size of the directory. Listing the directory costs 1 KiB of kernel memory per file.
 fn open_files() -> Option<u64> {
     let folder = std::path::Path::new("/proc/self/fd");
     match folder.metadata().ok()?.len() {
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_process_tells_its_memory_and_files() {
+    fn the_process_reports_its_memory_and_files() {
         let (_, resident, files) = process().unwrap();
         assert!(resident > 100_000 && files > 2);
     }

@@ -1,7 +1,7 @@
 //! Handles two processes with the same node id: the one that started later stays.
 //!
-//! A supervisor may start the other one again. So that it does not replace its successor in turn, a file in its data directory says
-//! since when it counts as started. In a container that directory lives as long as the pod.
+//! A supervisor may restart the replaced process, which must not replace its successor in turn. So the process keeps its original
+//! start time in a file in its data directory. In a container that directory lives as long as the pod.
 
 use std::path::PathBuf;
 
@@ -14,12 +14,12 @@ fn file(config: &Config) -> PathBuf {
     config.node.data.join("replaced")
 }
 
-/// Since when this process counts as started, if a later one has replaced it before.
+/// The original start time of this process, if a later process has replaced it before.
 pub(crate) fn started(config: &Config) -> Option<Incarnation> {
     std::fs::read_to_string(file(config)).ok()?.trim().parse().ok().map(Incarnation)
 }
 
-/// Remembers it, and says why the process ends.
+/// Stores the start time of this replaced process, and returns the error with which it exits.
 pub(crate) fn remember(config: &Config, started: Incarnation) -> StartError {
     let file = file(config);
     if let Err(error) = std::fs::write(&file, format!("{started}\n")) {

@@ -15,28 +15,28 @@ use openssl::sha::sha256;
 use crate::config::{Config, Kind, Role, SecretError, read_secret, receivers};
 use crate::runtime::replaced;
 
-/// Why the configuration cannot be acted on: it changed since it was checked.
+/// An error in the configuration, or in a file that has changed since the configuration was checked.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
-    /// node.id.
+    /// `node.id` is invalid.
     #[error("node.id: {0}")]
     NodeId(#[from] NodeIdError),
-    /// A file that holds a secret.
+    /// A secret file cannot be used.
     #[error(transparent)]
     Secret(#[from] SecretError),
-    /// Another file.
+    /// Another file cannot be read.
     #[error("{path} cannot be read: {error}", path = path.display())]
     Unreadable {
-        /// Which file.
+        /// The file.
         path: std::path::PathBuf,
-        /// The system's message.
+        /// The error of the operating system.
         error: std::io::Error,
     },
 }
 
 /// Reads secrets and certificates from their files.
 ///
-/// # Errors One of them cannot be read.
+/// # Errors A file cannot be read.
 pub fn setup(config: &Config) -> Result<Setup, SetupError> {
     let mut options = config.options.clone();
     options.components = components(config)?;
@@ -139,7 +139,7 @@ fn components(config: &Config) -> Result<Vec<Component>, SetupError> {
     config.components.iter().map(component).collect()
 }
 
-/// The secrets of uploads: the one that signs slots, and the one of the bucket's key.
+/// Adds the secrets of uploads: the key that signs slots, and the secret key of the bucket.
 fn with_secrets(upload: &Upload, config: &Config) -> Result<Arc<Upload>, SetupError> {
     let mut upload = upload.clone();
     upload.secret = common_secret(config, "upload")?;
@@ -157,7 +157,7 @@ pub(crate) fn common_secret(config: &Config, purpose: &str) -> Result<[u8; 32], 
     Ok(sha256(&text))
 }
 
-/// A file written by hand ends with a line end that is no part of the secret.
+/// Removes trailing line ends, which editors add to a file.
 fn trimmed(mut secret: Vec<u8>) -> Vec<u8> {
     while secret.last().is_some_and(|byte| b"\r\n".contains(byte)) {
         secret.pop();

@@ -28,13 +28,13 @@ const SERVERS: &[u8] = b"\x0bxmpp-server";
 const HTTP: &[u8] = b"\x08http/1.1";
 /// The ALPN protocols of browsers, the best first (RFC 9113 §3.2).
 const WEB: &[u8] = b"\x02h2\x08http/1.1";
-/// Days before the end of a certificate from which on its end is announced.
+/// The number of days before the expiry of a certificate at which warnings begin.
 const WARN_DAYS: i32 = 14;
 
 /// Why the certificate of clients cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A listener needs it and it is not named.
+    /// A listener needs a certificate, but none is configured.
     #[error("tls.certificate and tls.key must name files: a client listener needs them")]
     Missing,
     /// The key cannot be read.
@@ -43,9 +43,9 @@ pub enum TlsError {
     /// The certificate cannot be read.
     #[error("{path} cannot be read: {error}", path = path.display())]
     Unreadable {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// The system's message.
+        /// The error of the operating system.
         error: std::io::Error,
     },
     /// A file is invalid, or certificate and key do not belong together.
@@ -115,14 +115,14 @@ fn build(
     chain: Vec<X509>,
     key_pem: &[u8],
 ) -> Result<SslAcceptorBuilder, ErrorStack> {
-    // Connections with other servers are made both ways.
+    // In federation this node is both TLS client and TLS server.
     let method = if protocol == SERVERS { SslMethod::tls() } else { SslMethod::tls_server() };
     let mut builder = SslAcceptor::mozilla_intermediate_v5(method)?;
     builder.set_min_proto_version(Some(match tls.version_min {
         TlsVersion::V1_2 => SslVersion::TLS1_2,
         TlsVersion::V1_3 => SslVersion::TLS1_3,
     }))?;
-    // Idle connections give their buffers back: about 34 KiB each otherwise.
+    // Idle connections release their buffers, which saves about 34 KiB each.
     builder.set_mode(SslMode::RELEASE_BUFFERS | SslMode::ACCEPT_MOVING_WRITE_BUFFER);
     // One read takes all received bytes, instead of one read for the head and one for the body of each record.
     builder.set_read_ahead(true);
@@ -138,11 +138,11 @@ fn build(
     let key = PKey::private_key_from_pem(key_pem)?;
     builder.set_private_key(&key)?;
     builder.check_private_key()?;
-    // A client that wants another protocol is told so (RFC 7301 §3.2), which also stops cross-protocol attacks.
+    // A client that offers only other protocols gets an alert (RFC 7301 §3.2). This also stops cross-protocol attacks.
     builder.set_alpn_select_callback(move |_, offered| {
         select_next_proto(protocol, offered).ok_or(AlpnError::ALERT_FATAL)
     });
-    // A browser would ask its user for a certificate.
+    // Only XMPP listeners request a client certificate, because a browser would prompt its user for one.
     if let Some(ca) = tls.client_ca.as_ref().filter(|_| protocol == XMPP) {
         let authorities = chain_of(ca)?;
         let mut store = X509StoreBuilder::new()?;
@@ -189,7 +189,7 @@ fn chain_of(path: &Path) -> Result<Vec<X509>, ErrorStack> {
     X509::stack_from_pem(&std::fs::read(path).unwrap_or_default())
 }
 
-/// Faults that clients will notice, but that do not prevent the start. Each sentence names the fix.
+/// Warnings about the certificate that do not prevent the start. Each warning names its fix.
 pub fn concerns(config: &Config) -> Vec<String> {
     let Some(file) = &config.tls.certificate else { return Vec::new() };
     let Ok(Some(leaf)) = chain(file).map(|chain| chain.into_iter().next()) else { return Vec::new() };
@@ -229,20 +229,20 @@ pub fn concerns(config: &Config) -> Vec<String> {
     concerns
 }
 
-/// The host of the addresses of files, if this node serves them.
+/// The host name in the URLs of uploaded files, if this node serves them.
 fn upload_host(config: &Config) -> Option<String> {
     config.listeners(Kind::Upload).next()?;
     let url = Url::parse(config.upload.url.as_deref()?).ok().filter(|url| url.scheme() == "https")?;
     url.domain().map(str::to_owned)
 }
 
-/// When a certificate expires.
+/// The expiry of a certificate.
 pub struct Expiry {
-    /// Its file.
+    /// The file of the certificate.
     pub file: PathBuf,
     /// The clients that see the certificate.
     pub purpose: &'static str,
-    /// The time, as text.
+    /// The expiry time, as text.
     pub until: String,
     /// Days from now; negative when it has expired.
     pub days: i32,
@@ -275,7 +275,7 @@ fn days_left(until: &Asn1TimeRef) -> i32 {
         .map_or(0, |left| if left.secs < 0 { left.days - 1 } else { left.days })
 }
 
-/// When the files last changed.
+/// The modification times of all certificate and key files.
 pub fn changed_at(config: &Config) -> Vec<Option<SystemTime>> {
     let (tls, cluster) = (&config.tls, &config.cluster);
     [&tls.certificate, &tls.key, &tls.client_ca, &cluster.ca, &cluster.certificate, &cluster.key]

@@ -26,7 +26,7 @@ use crate::runtime::{drain, events, file_store, listen, log, metrics, replaced, 
 type CommandReceiver = mpsc::UnboundedReceiver<Command>;
 type AddressSender = oneshot::Sender<Vec<(Kind, SocketAddr)>>;
 
-/// Lives.
+/// Runs a node from the binding of its ports to its shutdown.
 pub(crate) async fn live(
     config: Config,
     extend: Box<dyn FnOnce(&mut muster_actors::Setup) + Send>,
@@ -74,8 +74,8 @@ pub(crate) async fn live(
     events::start(&system, &config);
     actix_rt::spawn(rpc::answer_nodes(system.clone(), shared.admin.clone(), config.clone()));
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
-    // This thread accepts all waiting connections at once, so it gives way to the others. Threads that it has started
-    // before keep their priority.
+    // This thread accepts bursts of connections, so it gets a lower priority than the others. Threads that it has already started
+    // keep their priority.
     priority::lower_priority();
     listeners.extend(clients.accept(&system));
     let end = tokio::select! {
@@ -93,7 +93,7 @@ pub(crate) async fn live(
     end
 }
 
-/// Does as told until the end.
+/// Executes commands and reloads changed certificates, until the node is stopped.
 async fn follow(
     config: &Config,
     listeners: &[Arc<ClientListener>],
@@ -170,7 +170,7 @@ fn reload_settings(config: &Config) {
             match config.federates() {
                 _ if rules == before => {}
                 true => {
-                    // The actors have the same handle.
+                    // The actors share this handle, so they see the new rules.
                     config.options.federation.replace(Rules::clone(&rules));
                     tracing::info!("the rules for other servers were reloaded");
                 }
@@ -220,7 +220,7 @@ fn bind_all(config: &Config, kind: Kind) -> Result<Vec<StdListener>, StartError>
 struct Acceptor {
     system: System,
     listener: Arc<ClientListener>,
-    /// How many clients there may be.
+    /// The maximum number of connections.
     most: usize,
 }
 
@@ -257,7 +257,7 @@ fn context(
     Ok(is_encrypted.then(|| build(&config.tls)).transpose()?)
 }
 
-/// How other servers are reached, if they are.
+/// The TLS settings of outgoing server connections, if federation is enabled.
 fn federation(config: &Config) -> Result<Option<Federation>, StartError> {
     if !config.federates() {
         return Ok(None);
@@ -273,7 +273,7 @@ fn federation(config: &Config) -> Result<Option<Federation>, StartError> {
     }))
 }
 
-/// The listeners for streams, and who connects to them.
+/// The listeners for XMPP streams, each with its profile: client, component or server.
 fn streams(config: &Config) -> impl Iterator<Item = (&Listener, Profile)> {
     config.listeners.iter().filter_map(|listener| match listener.kind {
         Kind::Client => Some((listener, Profile::Client)),

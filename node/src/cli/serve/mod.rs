@@ -18,7 +18,7 @@ pub use node::{Command, Node, Running};
 pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
     let config = file.load()?;
     log::start(&config.log, &config.node.id);
-    // Signals are caught before the node starts, so that none ends it half-way.
+    // Signal handlers are installed first, so that no signal kills the node during its start.
     let signals = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(refused)?;
     let (mut term, mut int, mut hup) = signals.block_on(async {
         let caught = |kind| signal(kind).map_err(refused);
@@ -46,7 +46,7 @@ pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
         }
     });
     match running.wait() {
-        // The node was told to stop.
+        // A signal stopped the node during its start.
         Err(StartError::Stopped) => Ok(()),
         ended => Ok(ended?),
     }

@@ -19,7 +19,7 @@ use crate::runtime::error::StartError;
 pub enum Command {
     /// Read certificates and the log level again.
     Reload,
-    /// Hand everything over, then end.
+    /// Drain the node, then stop it.
     Stop,
     /// End at once without informing other nodes, as a killed process does.
     Kill,
@@ -65,7 +65,7 @@ impl Node {
     }
 }
 
-/// A node that runs. Dropping it kills it.
+/// A running node. Dropping it kills the node.
 pub struct Running {
     addresses: Vec<(Kind, SocketAddr)>,
     commands: mpsc::UnboundedSender<Command>,
@@ -74,22 +74,22 @@ pub struct Running {
 }
 
 impl Running {
-    /// The addresses of its TCP listeners, in the order of the configuration; those of port 0 have their real one.
+    /// The bound addresses of the listeners of a kind, in the order of the configuration.
     pub fn addresses(&self, kind: Kind) -> Vec<SocketAddr> {
         self.addresses.iter().filter(|(of, _)| *of == kind).map(|(_, address)| *address).collect()
     }
 
-    /// Its actors, once they run.
+    /// The actors, after they have started.
     pub fn system(&self) -> Option<System> {
         self.shared.system()
     }
 
-    /// Whether clients may be sent here.
+    /// Whether the node accepts clients.
     pub fn is_ready(&self) -> bool {
         self.shared.is_ready().is_ok()
     }
 
-    /// Waits until it is ready, has ended, or the time is over.
+    /// Waits until the node is ready. Returns `false` if it ends or the timeout passes first.
     pub fn wait_until_ready(&self, most: Duration) -> bool {
         let deadline = Instant::now() + most;
         while !self.is_ready() {
@@ -101,28 +101,28 @@ impl Running {
         true
     }
 
-    /// Whether its thread is over.
+    /// Whether the thread of the node has finished.
     pub fn has_ended(&self) -> bool {
         self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
-    /// A way to tell it things from elsewhere.
+    /// A sender of commands, for other threads.
     pub fn commands(&self) -> mpsc::UnboundedSender<Command> {
         self.commands.clone()
     }
 
-    /// Waits until it ends by itself or by a command.
+    /// Waits until the node ends.
     ///
     /// # Errors
-    /// What it did not start for.
+    /// The node failed to start, or another process replaced it.
     pub fn wait(mut self) -> Result<(), StartError> {
         self.thread.take().map_or(Ok(()), finish)
     }
 
-    /// Hands everything over and ends.
+    /// Drains the node, and waits until it ends.
     ///
     /// # Errors
-    /// What it did not start for.
+    /// The node failed to start, or another process replaced it.
     pub fn stop(self) -> Result<(), StartError> {
         self.tell(Command::Stop);
         self.wait()
@@ -133,9 +133,9 @@ impl Running {
         drop(self);
     }
 
-    /// Tells it something.
+    /// Sends a command to the node.
     pub fn tell(&self, command: Command) {
-        // An ended node has nothing left to do.
+        // A node that has ended ignores commands.
         let _ = self.commands.send(command);
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn create(plan: &Plan, with_demo: bool) -> Result<Vec<(String, String
         }
     }
     let ours = |jid: &str| jid.rsplit_once('@').is_some_and(|(_, domain)| domain == plan.domain);
-    // Those of another domain that was started here before are kept, last.
+    // Accounts of a domain that used this directory before are kept at the end of the file.
     accounts.sort_by_key(|(jid, _)| !ours(jid));
     let lines: String = accounts.iter().map(|(jid, password)| format!("{jid} {password}\n")).collect();
     write_secret(&file, lines.as_bytes())?;

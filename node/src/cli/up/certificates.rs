@@ -12,7 +12,7 @@ use super::directory::{write_public, write_secret};
 use super::plan::Plan;
 use super::{Failure, refused};
 
-/// Makes everything that is not there yet.
+/// Creates the missing authorities, and issues all certificates.
 pub(super) fn make(plan: &Plan) -> Result<(), Failure> {
     let clients = authority(&plan.dir, "ca", "Muster development CA")?;
     let domain = jid::dns_name(&plan.domain);
@@ -28,7 +28,7 @@ pub(super) fn make(plan: &Plan) -> Result<(), Failure> {
     Ok(())
 }
 
-/// An authority: read if it is there, else made.
+/// Loads a certificate authority, or creates it.
 fn authority(dir: &Path, file: &str, name: &str) -> Result<Issuer<'static, KeyPair>, Failure> {
     let (certificate, key) = (dir.join(format!("{file}.pem")), dir.join(format!("{file}.key")));
     let mut params = CertificateParams::new(Vec::new()).map_err(refused)?;
@@ -70,7 +70,7 @@ fn sign(
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let now = std::time::SystemTime::now();
     let day = std::time::Duration::from_secs(24 * 3600);
-    // Made again at each start, and short enough for those who refuse long ones (825 days at Apple).
+    // Apple clients refuse certificates that are valid for more than 825 days.
     (params.not_before, params.not_after) = ((now - day).into(), (now + day * 820).into());
     let signed = params.signed_by(&pair, issuer).map_err(refused)?;
     write_secret(&folder.join(format!("{file}.key")), pair.serialize_pem().as_bytes())?;

@@ -9,7 +9,7 @@ pub(super) fn file(name: &str) -> String {
     format!("component-{name}.secret")
 }
 
-/// Makes the secrets that are missing, and the list of all: a name and a secret on each line.
+/// Creates the missing secrets, and a file with a name and a secret on each line.
 pub(super) fn make(plan: &Plan) -> Result<(), Failure> {
     let mut list = String::new();
     for name in &plan.components {

@@ -47,7 +47,7 @@ pub(super) fn write_public(path: &Path, content: &[u8]) -> Result<(), Failure> {
 }
 
 fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), Failure> {
-    // A file keeps the mode it was made with, so it is made again.
+    // The mode applies only to a new file, so an existing file is removed first.
     let _ = std::fs::remove_file(path);
     let opened = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     opened

@@ -1,4 +1,4 @@
-//! `muster up`: a whole cluster on this machine for development, and `muster down`, its end.
+//! `muster up` starts a development cluster on this machine, and `muster down` stops it.
 
 mod accounts;
 mod certificates;
@@ -28,16 +28,16 @@ use plan::Plan;
 
 /// The `[storage]` section for one file that all nodes share.
 const SQLITE: &str = "[storage]\npath = \"../muster.db\"\n";
-/// How long the store may take to start before the nodes are started all the same.
+/// The timeout for opening the store. After it the nodes are started anyway.
 const STORE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Start a cluster for development.
 #[derive(Args)]
 pub(super) struct Up {
-    /// How many nodes
+    /// The number of nodes
     #[arg(long, default_value_t = 3)]
     nodes: u16,
-    /// Where accounts and messages are kept
+    /// The store for accounts and messages
     #[arg(long, value_enum, default_value_t = Store::Sqlite)]
     store: Store,
     /// The domain of the accounts
@@ -67,7 +67,7 @@ pub(super) struct Up {
     /// Write certificates, keys and configuration files, and start nothing
     #[arg(long, conflicts_with = "detach")]
     prepare: bool,
-    /// The first port for clients; node k uses this + 10k, and all others follow it
+    /// The first client port. Node k uses this port + 10k, and its other ports are derived from that
     #[arg(long, default_value_t = 5222)]
     port: u16,
 }
@@ -153,7 +153,7 @@ async fn stop(plan: &Plan, nodes: &mut Nodes) {
     nodes.reap();
 }
 
-/// Writes what `up` would start with.
+/// Writes the certificates and configuration files, and starts nothing.
 fn prepare(up: &Up, plan: &Plan) -> Result<(), Failure> {
     if up.store != Store::Sqlite {
         return Err(refused(
@@ -201,7 +201,7 @@ async fn recover(plan: &Plan, storage: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Stops by what the directory says.
+/// Stops the processes that belong to the directory.
 pub(super) fn down(down: &Down) -> Result<(), Failure> {
     let dir = std::path::absolute(&down.dir).map_err(refused)?;
     if !dir.is_dir() {

@@ -10,7 +10,7 @@ use super::{Failure, refused};
 use crate::admin::dev_cluster::{any_running, launch, spawn};
 use crate::cli::shell;
 
-/// How long the cluster may take to become ready, and how much longer for each node: each is a change of the view for all.
+/// The timeout for the cluster to become ready. It grows with each node, because each join changes the view.
 const READY_TIME_MAX: Duration = Duration::from_secs(90);
 const READY_TIME_PER_NODE: Duration = Duration::from_secs(5);
 /// Lines of a log that are shown when its process ends too early.
@@ -65,7 +65,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Fails if any has ended.
+    /// Fails if any process has exited.
     pub(super) fn check(&mut self) -> Result<(), Failure> {
         for started in &mut self.0 {
             if let Ok(Some(status)) = started.child.try_wait() {
@@ -83,7 +83,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Tells of each that ends, until none is left, also of those that were started again.
+    /// Reports each process that exits. Returns when no process is left, including restarted ones.
     pub(super) async fn watch(&mut self, dir: &Path) -> Failure {
         let mut ended = vec![false; self.0.len()];
         while ended.iter().any(|ended| !ended) || any_running(dir).is_some() {
@@ -105,7 +105,7 @@ impl Nodes {
     /// Waits for processes that have ended, so that none is left as a zombie.
     pub(super) fn reap(&mut self) {
         for mut started in self.0.drain(..) {
-            // Its exit status says nothing new.
+            // The exit status is not needed.
             let _ = started.child.wait();
         }
     }

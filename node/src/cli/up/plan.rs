@@ -20,11 +20,11 @@ pub(super) struct Plan {
     pub(super) plaintext: bool,
     /// The domains of components.
     pub(super) components: Vec<String>,
-    /// Other domains, and where their servers are.
+    /// Remote domains, each with the address of its server.
     pub(super) peers: Vec<(String, String)>,
     /// More settings for all nodes, in TOML.
     pub(super) settings: String,
-    /// Where all nodes take files.
+    /// The upload address that all nodes share.
     pub(super) upload: SocketAddr,
     pub(super) nodes: Vec<NodePlan>,
 }
@@ -106,7 +106,7 @@ impl Plan {
     }
 }
 
-/// A domain, and where its server is.
+/// Parses `DOMAIN=HOST:PORT`.
 fn peer(text: &str) -> Result<(String, String), Failure> {
     match text.split_once('=') {
         Some((domain, address)) => Ok((domain.to_owned(), address.to_owned())),
@@ -114,12 +114,12 @@ fn peer(text: &str) -> Result<(String, String), Failure> {
     }
 }
 
-/// Whether all ports of so many nodes are valid if the first node starts at this one.
+/// Whether all ports of this number of nodes are valid if the first node starts at `port`.
 fn has_room(port: u16, nodes: usize) -> bool {
     port >= PORT_MIN && usize::from(port) + nodes * 10 + 58 <= usize::from(u16::MAX)
 }
 
-/// The port that all nodes of a cluster share for files. No node has a port of its own that ends like it.
+/// The upload address that all nodes share. Its last digit differs from that of all other ports.
 fn upload_at(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port + 6))
 }

@@ -9,10 +9,10 @@ use super::nodes::Nodes;
 use super::plan::Plan;
 use super::{Failure, refused};
 
-/// How long it may take to answer: it reads its data first.
+/// The timeout for the start of the server, which loads its data first.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Starts it, and returns the `[storage]` section of the nodes.
+/// Starts the server, and returns the `[storage]` section of the nodes.
 pub(super) async fn start(plan: &Plan, nodes: &mut Nodes) -> Result<String, Failure> {
     let folder = plan.dir.join("redis");
     std::fs::create_dir_all(&folder).map_err(|error| refused(format!("{}: {error}", folder.display())))?;

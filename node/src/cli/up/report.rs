@@ -6,7 +6,7 @@ use super::plan::{NodePlan, Plan};
 use crate::admin::dev_cluster;
 use crate::cli::shell;
 
-/// Prints it.
+/// Prints the report.
 pub(super) fn print(plan: &Plan, accounts: &[(String, String)]) {
     let width = accounts.iter().map(|(jid, _)| jid.len()).max().unwrap_or(0);
     say!("\n{} is up: {} nodes, one domain. Connect to any of them.\n", plan.domain, plan.nodes.len());
@@ -46,7 +46,7 @@ pub(super) fn print_link(plan: &Plan) {
     }
 }
 
-/// How to use the command line, and to start a killed node again.
+/// Prints how to use the command line, and how to kill and restart a node.
 fn print_commands(first: &NodePlan, last: &NodePlan) {
     let config = |node: &NodePlan| node.folder.join("muster.toml");
     let program = dev_cluster::program();

@@ -25,16 +25,16 @@ use super::{Operation, Scope, ScopeLevel, sessions};
 use crate::config::{Config, tokens};
 use crate::http::state::Shared;
 
-/// The number of requests of one caller, at once and in each second.
+/// The rate limit of each caller: 200 requests per second, with a burst of the same size.
 const RATE: Rate = Rate { tokens: 200, period: Duration::from_secs(1) };
-/// The number of callers with their own limit.
+/// The number of token buckets above which those of idle callers are removed.
 const CALLERS_MAX: usize = 10_000;
 
 /// The configuration of access.
 pub(crate) struct Access {
     /// The file with the tokens of programs.
     tokens: Option<PathBuf>,
-    /// The roles of accounts. This copy shares the settings that commands change with the actors.
+    /// The roles of accounts. This copy and the actors share the settings that commands change.
     pub(super) options: Arc<Options>,
     /// The directory of a development cluster.
     pub(crate) cluster_directory: Option<PathBuf>,

@@ -155,7 +155,7 @@ impl PageQuery {
         let limit = self.limit.unwrap_or(PAGE).clamp(1, PAGE_MAX);
         let domain = self.domain;
         let mut found = Vec::new();
-        // Each directory is sorted. One entry more than requested is read from each.
+        // Each list is sorted. One extra entry is read from each, to detect a further page.
         for name in names.into_iter().filter(|name| domain.as_ref().is_none_or(|domain| domain == name)) {
             let (prefix, after) = (self.prefix.to_lowercase(), self.after.clone());
             let names = FieldRange { prefix, after, limit: limit + 1 };

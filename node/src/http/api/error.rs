@@ -93,7 +93,7 @@ impl From<AskError> for ApiError {
     }
 }
 
-/// The payload of an answer.
+/// Passes a result stanza through, and converts an error stanza into an HTTP error.
 ///
 /// # Errors
 /// The answer is an error (RFC 6120 §8.3).

@@ -67,7 +67,7 @@ pub(super) async fn invite(
     Ok(WithStatus(links))
 }
 
-/// The order of the list: the newest end comes first.
+/// The sort key of the list: the latest expiry comes first.
 fn place((token, invitation): &(Token, Invitation)) -> (Reverse<u64>, String) {
     (Reverse(invitation.expires.0), token.to_string())
 }

@@ -27,8 +27,7 @@ use super::error::{ApiError, accepted};
 use super::openapi::{Argument, Description, text_parameter};
 use crate::http::state::Shared;
 
-/// The time for which this node remembers the key of a message. The receiver's owner and its backup remember it as
-/// long.
+/// The time for which this node keeps an idempotency key. The recipient's owner and its replica keep it equally long.
 const REMEMBERED: Duration = Duration::from_secs(600);
 /// The number of remembered keys. Beyond it the oldest are removed.
 const KEYS_MAX: usize = 10_000;
@@ -74,7 +73,7 @@ impl Argument for IdempotencyKey {
     }
 }
 
-/// Messages that were sent before.
+/// The idempotency keys of recently sent messages.
 #[derive(Default)]
 pub(crate) struct SentMessages(Mutex<HashMap<String, Instant>>);
 

@@ -76,7 +76,7 @@ struct Operation {
     describe: fn(&mut openapi::Description<'_>),
 }
 
-/// Where the caller needs the scope of an operation.
+/// The extent in which the caller needs the scope of an operation.
 #[derive(Clone, Copy)]
 enum ScopeLevel {
     /// In the whole cluster.
@@ -121,7 +121,7 @@ static OPERATIONS: &[Operation] = operations! {
     get "/session" by_handler(Scope::Read) => sessions::show;
     /// Logs out. The session ends on all nodes.
     delete "/session" by_handler(Scope::Read) => sessions::log_out;
-    /// Everything that this node knows of the cluster.
+    /// The status of the cluster as this node sees it.
     get "/status" READ => cluster::status;
     /// The slot of an address and its owner.
     get "/ring" READ => cluster::ring;

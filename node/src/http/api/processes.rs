@@ -8,7 +8,7 @@ use actix_web::http::StatusCode;
 use super::error::ApiError;
 use crate::admin::dev_cluster::{launch, running};
 
-/// The delay before this process kills itself, so that its answer can leave.
+/// The delay before this process kills itself, so that its response is sent first.
 const LAST_WORDS: Duration = Duration::from_millis(300);
 
 fn failed(error: impl std::fmt::Display) -> ApiError {

@@ -8,7 +8,7 @@ use muster_proto::{Element, ns, xml};
 /// The `<body/>` of a request.
 pub(super) struct Body {
     tag: Element,
-    /// Its elements. Each is a document of its own.
+    /// The child elements, each as a separate XML document.
     pub(super) payloads: Vec<Vec<u8>>,
 }
 
@@ -20,7 +20,7 @@ impl Body {
         reader.skip_excess(Profile::Client);
         let Some(Event::Header(header)) = reader.read(&mut rest).ok()? else { return None };
         let mut tag = bytes[..bytes.len() - rest.len()].to_vec();
-        // No value of an attribute holds a bare <, so this is where the tag begins, behind an XML declaration.
+        // Attribute values cannot contain <, so the last < starts the tag. An XML declaration before it is dropped.
         tag.drain(..tag.iter().rposition(|byte| *byte == b'<')?);
         if !header.is_empty {
             tag.truncate(tag.len() - 1);
@@ -52,7 +52,7 @@ impl Body {
     }
 }
 
-/// An answer without anything in it that ends the session, and says why.
+/// An empty response that terminates the session, with an optional error condition.
 pub(super) fn terminate(condition: Option<&str>) -> String {
     let condition = condition.map(|condition| format!(" condition='{condition}'")).unwrap_or_default();
     format!("<body xmlns='{}' type='terminate'{condition}/>", ns::HTTP_BIND)

@@ -1,6 +1,6 @@
 //! `/http-bind`: XMPP over BOSH (XEP-0124, XEP-0206), for clients that have only HTTP.
 //!
-//! A session lives in the node that made it, and ends with it. It exchanges whole elements with its stream
+//! A session exists only on the node that created it, and ends with that node. It exchanges whole elements with its stream
 //! through a pipe (`Framing::Elements`).
 
 mod body;
@@ -30,11 +30,11 @@ use crate::http::state::Shared;
 use body::Body;
 use session::{Call, Session};
 
-/// Where clients find it.
+/// The path of the endpoint.
 pub(super) const PATH: &str = "/http-bind";
-/// Bytes that may be on the way between a session and its stream, each way.
+/// The capacity of the pipe between a session and its stream in each direction, in bytes.
 const PIPE_BYTES: usize = 16 * 1024;
-/// Requests that may wait for a session's attention.
+/// The capacity of a session's request queue.
 const CALLS_MAX: usize = 8;
 
 /// The sessions of a listener, by id.
@@ -47,7 +47,7 @@ impl Sessions {
     }
 }
 
-/// A request of a client. The answer may take as long as the client waits.
+/// Handles a request. The response can be delayed up to the client's `wait` time.
 pub(super) async fn request(
     request: HttpRequest,
     bytes: Bytes,
@@ -83,7 +83,7 @@ pub(super) async fn options(request: HttpRequest, site: Data<Site>) -> HttpRespo
     }
 }
 
-/// An answer that the page behind a request can read, if the page may connect.
+/// A response with CORS headers. `None`: the origin of the request is not allowed.
 fn response(request: &HttpRequest, site: &Site) -> Option<HttpResponseBuilder> {
     if !site.admits_page(request.head()) {
         return None;
@@ -96,7 +96,7 @@ fn response(request: &HttpRequest, site: &Site) -> Option<HttpResponseBuilder> {
     Some(response)
 }
 
-/// Makes a session and its stream (XEP-0124 §7).
+/// Creates a session and its stream (XEP-0124 §7).
 fn open(
     request: &HttpRequest,
     body: &Body,
@@ -105,7 +105,7 @@ fn open(
 ) -> Result<mpsc::Sender<Call>, &'static str> {
     let place = websocket::place(shared).zip(request.peer_addr());
     let (system, peer) = place.ok_or("system-shutdown")?;
-    // Clients that connect too fast do not wait here: their login does.
+    // The delay of the connection rate limit is not applied here. The login is delayed instead.
     let (admission, _) = system.admit(peer, &site.listener).ok_or("policy-violation")?;
     let mut id = [0; 16];
     openssl::rand::rand_bytes(&mut id).map_err(|_| "internal-server-error")?;

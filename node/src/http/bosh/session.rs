@@ -16,25 +16,25 @@ use tokio::time::{Instant, sleep_until};
 
 use super::body::{Body, terminate};
 
-/// Seconds that a request may wait for an answer.
+/// The maximum time for which a request is held, in seconds.
 const WAIT_SECONDS_MAX: u64 = 60;
-/// Requests that may wait at once.
+/// The maximum number of held requests.
 const HOLD_MAX: u64 = 2;
-/// Seconds without a request after which a client is gone.
+/// The time without a request after which the session ends, in seconds.
 const INACTIVITY_SECONDS: u64 = 60;
-/// Bytes that may wait for the next request. Beyond that the stream waits.
+/// The maximum of bytes buffered for the client. Above it, the session stops reading from the stream.
 const OUTBOX_BYTES_MAX: usize = 256 * 1024;
-/// Bytes that may wait for the stream, which reads busy clients more slowly. Beyond that requests wait.
+/// The maximum of bytes buffered for the stream, which throttles busy clients. Above it, the session stops taking requests.
 const GOING_BYTES_MAX: usize = 256 * 1024;
-/// Answers that are kept for repeated requests, as long as they fit into [`OUTBOX_BYTES_MAX`]. The session always keeps as many as
-/// the client may have requests (§14.3).
+/// The number of responses cached for repeated requests, as far as they fit into [`OUTBOX_BYTES_MAX`]. The cache always holds one
+/// response for each concurrent request that the client may make (§14.3).
 const ANSWERED_MAX: usize = 16;
 /// The highest id of a request (XEP-0124 §14.1).
 const RID_MAX: u64 = (1 << 53) - 1;
 /// The attribute of the answer to a request that the client has repeated meanwhile (§17.3).
 const RECOVERABLE: &str = " type='error'";
 
-/// A request and the way to answer it.
+/// A request, with the channel for its response.
 pub(super) struct Call {
     pub(super) body: Body,
     pub(super) answer: oneshot::Sender<String>,
@@ -47,7 +47,6 @@ struct HeldRequest {
     answer: oneshot::Sender<String>,
 }
 
-/// A session.
 pub(super) struct Session {
     /// The attributes of the first answer. Empty afterwards.
     introduction: String,
@@ -56,7 +55,7 @@ pub(super) struct Session {
     hold: usize,
     /// The id of the request that comes next.
     next: u64,
-    /// Requests that came before their turn.
+    /// Requests that arrived out of order.
     early: BTreeMap<u64, Call>,
     held: VecDeque<HeldRequest>,
     /// The last answers, for clients that did not get them (§14.3).
@@ -67,17 +66,17 @@ pub(super) struct Session {
     going: BytesMut,
     /// Bytes from the stream.
     came: BytesMut,
-    /// Since when no request waits.
+    /// The time of the last response.
     idle_since: Instant,
-    /// The stream is over.
+    /// The stream has closed.
     is_closed: bool,
     has_failed: bool,
-    /// The client knows that the session is over, or broke the rules.
+    /// The client has received the termination, or has violated the protocol.
     is_over: bool,
 }
 
 impl Session {
-    /// The session that a first request asks for.
+    /// Creates a session from the client's first request.
     pub(super) fn new(id: String, body: &Body) -> Option<Self> {
         let next = body.number("rid").filter(|rid| *rid <= RID_MAX)?;
         let domain = body.attribute("to")?.to_owned();
@@ -108,7 +107,7 @@ impl Session {
         })
     }
 
-    /// Carries elements both ways until one side ends it.
+    /// Forwards elements in both directions until the client or the stream ends the session.
     pub(super) async fn run(mut self, mut calls: mpsc::Receiver<Call>, stream: DuplexStream) {
         let (mut reader, mut writer) = tokio::io::split(stream);
         self.open();
@@ -136,7 +135,7 @@ impl Session {
         }
     }
 
-    /// Until when nothing happens by itself.
+    /// The next timeout: that of the oldest held request, or that of inactivity.
     fn deadline(&self) -> Instant {
         match self.held.front() {
             Some(held) => held.until,
@@ -156,13 +155,13 @@ impl Session {
         self.going.extend_from_slice(&bytes);
     }
 
-    /// Takes a request, and all that waited for it (§14.2).
+    /// Processes a request, and the later requests that arrived before it (§14.2).
     fn take(&mut self, call: Call) {
         let Some(rid) = call.body.number("rid") else { return self.end(call.answer, "bad-request") };
         if rid < self.next {
             return self.repeat(rid, call.answer);
         }
-        // As many as may wait, and one that ends the session (§11).
+        // The window has `hold` requests, plus one that terminates the session (§11).
         if rid - self.next > self.hold as u64 + 1 {
             return self.end(call.answer, "item-not-found");
         }
@@ -184,7 +183,7 @@ impl Session {
         }
     }
 
-    /// A request came again, because its connection broke (§14.3).
+    /// Handles a request that the client repeats after a broken connection (§14.3).
     fn repeat(&mut self, rid: u64, answer: oneshot::Sender<String>) {
         if let Some((_, text)) = self.answered.iter().find(|(answered, _)| *answered == rid) {
             send(answer, text.clone());
@@ -196,7 +195,7 @@ impl Session {
         }
     }
 
-    /// The client broke the rules.
+    /// Terminates the session after a protocol violation.
     fn end(&mut self, answer: oneshot::Sender<String>, condition: &str) {
         send(answer, terminate(Some(condition)));
         self.is_over = true;
@@ -247,7 +246,7 @@ impl Session {
         }
     }
 
-    /// An answer with everything that there is to say.
+    /// Builds a response with all buffered elements.
     fn answer(&mut self) -> String {
         let introduction = std::mem::take(&mut self.introduction);
         let end = match (self.is_closed, self.has_failed) {

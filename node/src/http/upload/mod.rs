@@ -27,7 +27,7 @@ const SWEEP_EVERY: Duration = Duration::from_secs(3_600);
 /// The listeners, bound and not yet answering.
 pub(crate) struct BoundListeners(Vec<(TcpListener, Listener)>);
 
-/// The listeners that answer.
+/// The running listeners.
 pub(crate) struct RunningListeners {
     servers: Vec<ServerHandle>,
     context: Option<CurrentContext>,
@@ -36,11 +36,11 @@ pub(crate) struct RunningListeners {
 /// Resources that requests need.
 struct Files {
     upload: Arc<Upload>,
-    /// `None` if a store of another kind has the files.
+    /// `None` if the files are in a bucket.
     folder: Option<FileDirectory>,
 }
 
-/// Tells the recorder what each metric means.
+/// Registers the metrics of uploads.
 pub(crate) fn describe() {
     describe_counter!("muster_uploads_total", Unit::Count, "Files that users have uploaded to this node.");
     describe_counter!(
@@ -62,8 +62,8 @@ pub(crate) fn bind(config: &Config) -> Result<BoundListeners, StartError> {
     Ok(BoundListeners(bound.collect::<Result<_, StartError>>()?))
 }
 
-/// Nodes of one machine can have the same address: the kernel spreads connections over them, and a file's address stays valid when
-/// one of them is gone.
+/// Binds with `SO_REUSEPORT`, so the nodes of one machine can share an address. The URL of a file then stays valid when a node
+/// dies.
 fn bind_shared(address: SocketAddr) -> std::io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
@@ -73,12 +73,12 @@ fn bind_shared(address: SocketAddr) -> std::io::Result<TcpListener> {
 }
 
 impl BoundListeners {
-    /// Where they listen.
+    /// The bound addresses.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (Kind, SocketAddr)> {
         self.0.iter().filter_map(|(socket, _)| Some((Kind::Upload, socket.local_addr().ok()?)))
     }
 
-    /// Answers from now on.
+    /// Starts the servers, and the removal of expired files.
     ///
     /// # Errors
     /// The certificate, the directory or a thread cannot be used.
@@ -113,10 +113,10 @@ impl BoundListeners {
 }
 
 impl RunningListeners {
-    /// Uses the certificate that is in the files now for new connections.
+    /// Reloads the certificate for new connections.
     ///
     /// # Errors
-    /// It cannot be used; the old one stays.
+    /// The new certificate cannot be used. The old one stays in use.
     pub(crate) fn reload(&self, config: &Config) -> Result<(), StartError> {
         if let Some(context) = &self.context {
             context.store(Arc::new(tls::http_context(&config.tls)?));

@@ -53,7 +53,7 @@ async fn upload(files: Data<Files>, address: Address, request: HttpRequest, body
     }
 }
 
-/// Takes a file if it is what the slot says; yields its length.
+/// Stores a file if it matches its upload slot, and returns its length.
 async fn receive(
     files: &Files,
     address: &Address,

@@ -53,7 +53,7 @@ pub(crate) fn describe() {
     );
 }
 
-/// Where events go.
+/// A destination of events.
 enum Receiver {
     Webhook(Arc<Webhook>),
     RedisStream(RedisStream),
@@ -72,7 +72,7 @@ struct Event {
 }
 
 impl Event {
-    /// The same each time that the event is sent to this receiver: 32 hexadecimal digits.
+    /// The id of the event for this receiver: 32 hexadecimal digits. It is the same in each attempt.
     fn id(&self, receiver: &str) -> String {
         let hash = sha256(format!("{receiver}-{}", self.field).as_bytes());
         HEXLOWER.encode(&hash[..16])
@@ -87,7 +87,7 @@ impl Receiver {
         }
     }
 
-    /// The number of events that the receiver takes at once. It accepts all of them or none.
+    /// The number of events in one batch. The receiver accepts all of them or none.
     fn together(&self) -> usize {
         match self {
             Self::Webhook(_) => 1,
@@ -136,8 +136,7 @@ async fn send_all(system: System, me: String, receiver: Arc<Receiver>, number: u
     }
 }
 
-/// Addresses whose events wait because the receiver has refused one: the number of attempts, and the time of the next
-/// one.
+/// The backoff of each address with a refused event: the number of attempts, and the time of the next attempt.
 #[derive(Default)]
 struct RetrySchedule(HashMap<String, (u32, Instant)>);
 
@@ -179,7 +178,7 @@ async fn send_queue(
     }
 }
 
-/// Reads those events whose addresses do not wait.
+/// Reads events, except those of addresses in backoff.
 async fn read(
     system: &System,
     queue: &Key,

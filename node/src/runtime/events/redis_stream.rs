@@ -5,7 +5,6 @@ use muster_actors::redis_stream;
 use super::{ANSWER_TIME_MAX, Event};
 use crate::config;
 
-/// One stream.
 pub(super) struct RedisStream {
     pub(super) name: String,
     stream: redis_stream::RedisStream,
@@ -13,8 +12,10 @@ pub(super) struct RedisStream {
 
 impl RedisStream {
     pub(super) fn new(stream: &config::RedisStream) -> Option<Self> {
-        let opened =
-            stream.client().map_err(|error| tracing::error!(error, "a stream gets no events")).ok()?;
+        let opened = stream
+            .client()
+            .map_err(|error| tracing::error!(error, "a redis_stream cannot be used and gets no events"))
+            .ok()?;
         Some(Self { name: stream.name.clone(), stream: opened })
     }
 

@@ -11,7 +11,6 @@ use ureq::tls::{RootCerts, TlsConfig, TlsProvider};
 use super::{ANSWER_TIME_MAX, Event};
 use crate::config;
 
-/// One webhook.
 pub(super) struct Webhook {
     pub(super) name: String,
     url: String,
@@ -21,7 +20,10 @@ pub(super) struct Webhook {
 
 impl Webhook {
     pub(super) fn new(webhook: &config::Webhook) -> Option<Self> {
-        let key = webhook.key().map_err(|error| tracing::error!(error, "a webhook gets no events")).ok()?;
+        let key = webhook
+            .key()
+            .map_err(|error| tracing::error!(error, "a webhook cannot be used and gets no events"))
+            .ok()?;
         let tls =
             TlsConfig::builder().provider(TlsProvider::NativeTls).root_certs(RootCerts::PlatformVerifier);
         let agent = ureq::Agent::config_builder()

@@ -17,12 +17,12 @@ use crate::runtime::error::StartError;
 
 /// The directory of uploads that are not complete.
 const INCOMING: &str = "incoming";
-/// An upload without progress for so long was left behind by a node that died.
+/// An upload without progress for this time was left behind by a node that died.
 const ABANDONED: Duration = Duration::from_secs(3_600);
-/// The time for which a revoked slot is marked.
+/// The lifetime of the marker of a revoked upload slot.
 const REVOKED: Duration = Duration::from_secs(86_400);
 
-/// The directory.
+/// The directory of uploaded files.
 #[derive(Clone)]
 pub(crate) struct FileDirectory {
     path: Arc<Path>,
@@ -45,13 +45,13 @@ impl Drop for PartialUpload {
 }
 
 impl FileDirectory {
-    /// Makes the directory if there is none.
+    /// Creates the directory if it does not exist.
     ///
     /// # Errors
     /// This user cannot write there.
     pub(crate) fn open(path: &Path, days_max: u64) -> Result<Self, StartError> {
         let made = fs::create_dir_all(path.join(INCOMING));
-        made.map_err(|error| StartError::Data { folder: path.to_path_buf(), error })?;
+        made.map_err(|error| StartError::Data { directory: path.to_path_buf(), error })?;
         Ok(Self::at(path, days_max))
     }
 
@@ -60,7 +60,7 @@ impl FileDirectory {
         Self { path: path.into(), days_max }
     }
 
-    /// An empty directory marks a revoked slot. It lies among the incomplete uploads, and is removed after a day.
+    /// The marker of a revoked slot: an empty directory among the incomplete uploads. It is removed after a day.
     fn revocation_of(&self, place: &FileLocation) -> PathBuf {
         self.path.join(INCOMING).join(format!("revoked-{}", place.id()))
     }
@@ -101,10 +101,12 @@ impl FileDirectory {
             let of_day = name.to_str().and_then(|name| name.parse::<u64>().ok());
             if of_day.is_some_and(|of_day| of_day + self.days_max < day(now)) {
                 match fs::remove_dir_all(entry.path()) {
-                    Ok(()) => tracing::info!(folder = %entry.path().display(), "expired files were removed"),
+                    Ok(()) => {
+                        tracing::info!(directory = %entry.path().display(), "expired files were removed")
+                    }
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     Err(error) => {
-                        tracing::error!(%error, folder = %entry.path().display(), "expired files could not be removed");
+                        tracing::error!(%error, directory = %entry.path().display(), "expired files could not be removed");
                     }
                 }
             }
