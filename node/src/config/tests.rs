@@ -175,7 +175,7 @@ fn the_reference_shows_every_key_and_its_default() {
         }
     }
     let lists = [
-        ("domain", load::keys_of::<Domain>()),
+        ("domain", load::keys_of::<domain::Domain>()),
         ("component", load::keys_of::<Component>()),
         ("peer", load::keys_of::<Peer>()),
         ("listener", load::keys_of::<Listener>()),

@@ -34,7 +34,10 @@ pub enum StartError {
     #[error(transparent)]
     Setup(#[from] SetupError),
     /// The data directory, or the directory for uploads, cannot be written.
-    #[error("the directory {directory} cannot be used: {error} (create it, and let the user that runs muster write to it)", directory = directory.display())]
+    #[error(
+        "the directory {directory} cannot be used: {error} (create it, and let the user that runs muster write to it)",
+        directory = directory.display()
+    )]
     Data {
         /// The directory.
         directory: std::path::PathBuf,
