@@ -56,7 +56,7 @@ pub(crate) fn describe() {
 /// A destination of events.
 enum Receiver {
     Webhook(Arc<Webhook>),
-    RedisStream(RedisStream),
+    RedisStream(Box<RedisStream>),
 }
 
 /// An event that waits in a queue.
@@ -111,7 +111,8 @@ impl Receiver {
 /// Sends events as long as the node runs.
 pub(crate) fn start(system: &System, config: &Config) {
     let webhooks = config.webhooks.iter().filter_map(Webhook::new).map(Arc::new).map(Receiver::Webhook);
-    let streams = config.redis_streams.iter().filter_map(RedisStream::new).map(Receiver::RedisStream);
+    let streams =
+        config.redis_streams.iter().filter_map(RedisStream::new).map(Box::new).map(Receiver::RedisStream);
     for receiver in webhooks.chain(streams).map(Arc::new) {
         for number in 0..QUEUES {
             actix_rt::spawn(send_all(system.clone(), config.node.id.clone(), receiver.clone(), number));
