@@ -8,17 +8,19 @@ fn main() -> std::io::Result<()> {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-env-changed=MUSTER_WEB");
     let mut list = "&[\n".to_owned();
-    if let Some(folder) = std::env::var_os("MUSTER_WEB").map(PathBuf::from).filter(|folder| folder.is_dir()) {
-        println!("cargo:rerun-if-changed={}", folder.display());
-        add(&folder, &folder, &mut list)?;
+    if let Some(directory) =
+        std::env::var_os("MUSTER_WEB").map(PathBuf::from).filter(|directory| directory.is_dir())
+    {
+        println!("cargo:rerun-if-changed={}", directory.display());
+        add(&directory, &directory, &mut list)?;
     }
     list.push(']');
     let out = std::env::var_os("OUT_DIR").map(PathBuf::from).unwrap_or_default();
     std::fs::write(out.join("chat.rs"), list)
 }
 
-fn add(root: &Path, folder: &Path, list: &mut String) -> std::io::Result<()> {
-    for entry in std::fs::read_dir(folder)? {
+fn add(root: &Path, directory: &Path, list: &mut String) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() {
             add(root, &path, list)?;

@@ -20,15 +20,15 @@ fn envelope(c: &mut Criterion) {
     c.bench_function("envelope: into a frame", |b| {
         b.iter(|| {
             frame.clear();
-            bench::put(black_box(&stanza), &mut frame)
+            bench::encode_into(black_box(&stanza), &mut frame)
         });
     });
     frame.clear();
-    bench::put(&stanza, &mut frame);
+    bench::encode_into(&stanza, &mut frame);
     let begin =
-        (0..frame.len()).find(|at| bench::take::<Stanza>(&frame[*at..]).as_ref() == Some(&stanza)).unwrap();
+        (0..frame.len()).find(|at| bench::decode::<Stanza>(&frame[*at..]).as_ref() == Some(&stanza)).unwrap();
     c.bench_function("envelope: out of a frame", |b| {
-        b.iter(|| bench::take::<Stanza>(black_box(&frame[begin..])));
+        b.iter(|| bench::decode::<Stanza>(black_box(&frame[begin..])));
     });
 }
 

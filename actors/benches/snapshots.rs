@@ -58,8 +58,12 @@ fn account(contacts: usize, name_bytes: usize, clients: u64, messages: usize, by
         session.apply(session::Change::Bound(client, false));
         session.apply(session::Change::Managed(sid, SmQueue::default()));
         for _ in 0..messages {
-            let queued =
-                UnackedStanza { stanza: stanza("message", bytes), at: Timestamp(1), share: 0, kept: 0 };
+            let queued = UnackedStanza {
+                stanza: stanza("message", bytes),
+                at: Timestamp(1),
+                copy_group: 0,
+                offline_id: 0,
+            };
             session.apply(session::Change::Sent(sid, queued));
         }
     }
@@ -76,7 +80,7 @@ fn room(occupants: usize, bytes: usize) -> Room {
             user: user.to_bare(),
             affiliation: Affiliation::None,
             role: Role::Participant,
-            seats: vec![OccupantSession { jid: user, presence: stanza("presence", bytes) }],
+            sessions: vec![OccupantSession { jid: user, presence: stanza("presence", bytes) }],
         }));
     }
     room
@@ -92,14 +96,14 @@ fn best<T>(run: impl Fn() -> T) -> Duration {
 }
 
 fn measure<M: Machine + Clone>(name: &str, machine: &M) {
-    let Some(frames) = bench::put_all(machine) else { return println!("{name}: too large for a link") };
+    let Some(frames) = bench::encode_frames(machine) else { return println!("{name}: too large for a link") };
     let millis = |time: Duration| time.as_secs_f64() * 1_000.0;
     println!(
         "{name}: {:.1} MB; clone {:.1} ms, into frames {:.1} ms, out of frames {:.1} ms",
         frames.len() as f64 / 1e6,
         millis(best(|| machine.clone())),
-        millis(best(|| bench::put_all(machine))),
-        millis(best(|| bench::take_all::<M>(&frames))),
+        millis(best(|| bench::encode_frames(machine))),
+        millis(best(|| bench::decode_frames::<M>(&frames))),
     );
 }
 

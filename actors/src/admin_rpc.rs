@@ -22,11 +22,11 @@ use crate::system::System;
 use crate::transport::message::NodeMessage;
 
 /// The time limit for an answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(10);
 /// The number of waiting requests of the administration API. Later ones get no answer.
 const WAITING_MAX: usize = 64;
 /// The prefix of the JID resources that receive responses.
-const RESOURCE: &str = "muster-";
+const RESOURCE_PREFIX: &str = "muster-";
 
 /// A request to a node itself, not to an account or a room.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub enum Request {
     Admin(Box<str>),
 }
 
-/// The response to a [`Request`], or to a stanza of [`System::ask`].
+/// The response to a [`Request`], or to a stanza of [`System::request`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Response {
     /// The barrier has passed.
@@ -55,13 +55,13 @@ pub enum Response {
 
 /// The reason why a request has no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AskError {
+pub enum RequestError {
     /// The node cannot be reached, or runs a version that does not know requests.
     #[error("the node cannot be reached now, or runs an older version")]
     Unreachable,
     /// No answer came in time.
     #[error("no answer came in time; please try again")]
-    Late,
+    Timeout,
 }
 
 /// A request that a node has sent to this node's administration API.
@@ -110,9 +110,9 @@ impl PendingRequest {
         Self { context: context.clone(), id, response }
     }
 
-    async fn wait(mut self, time_max: Duration) -> Result<Response, AskError> {
+    async fn wait(mut self, time_max: Duration) -> Result<Response, RequestError> {
         let response = tokio::time::timeout(time_max, &mut self.response).await;
-        response.ok().and_then(Result::ok).ok_or(AskError::Late)
+        response.ok().and_then(Result::ok).ok_or(RequestError::Timeout)
     }
 }
 
@@ -127,19 +127,19 @@ impl Response {
         Self::Text(String::from_utf8_lossy(&stanza.to_xml()).into())
     }
 
-    fn into_text(self) -> Result<Box<str>, AskError> {
-        let Self::Text(text) = self else { return Err(AskError::Unreachable) };
+    fn into_text(self) -> Result<Box<str>, RequestError> {
+        let Self::Text(text) = self else { return Err(RequestError::Unreachable) };
         Ok(text)
     }
 
-    fn into_stanza(self) -> Result<Stanza, AskError> {
-        Stanza::parse(self.into_text()?.as_bytes()).map_err(|_| AskError::Unreachable)
+    fn into_stanza(self) -> Result<Stanza, RequestError> {
+        Stanza::parse(self.into_text()?.as_bytes()).map_err(|_| RequestError::Unreachable)
     }
 }
 
 /// The node and the id of the request in this address.
-fn asked_from(jid: &Jid) -> Option<(u64, u64)> {
-    let (node, number) = jid.resource()?.as_str().strip_prefix(RESOURCE)?.split_once('-')?;
+fn parse_request_address(jid: &Jid) -> Option<(u64, u64)> {
+    let (node, number) = jid.resource()?.as_str().strip_prefix(RESOURCE_PREFIX)?.split_once('-')?;
     Some((node.parse().ok()?, number.parse().ok()?))
 }
 
@@ -148,9 +148,9 @@ impl NodeContext {
     ///
     /// # Errors
     /// Returns the stanza if it has another receiver.
-    pub fn take_answer(self: &Arc<Self>, stanza: Stanza) -> Result<(), Stanza> {
+    pub fn take_response(self: &Arc<Self>, stanza: Stanza) -> Result<(), Stanza> {
         let ours = stanza.to.as_ref().filter(|to| self.options.host(to.domain().as_str()).is_some());
-        let Some((node, id)) = ours.and_then(asked_from) else { return Err(stanza) };
+        let Some((node, id)) = ours.and_then(parse_request_address) else { return Err(stanza) };
         if stanza.is_answer() {
             self.respond(node, id, Response::of_stanza(&stanza));
         }
@@ -178,7 +178,7 @@ impl NodeContext {
         node: u64,
         request: Request,
         time_max: Duration,
-    ) -> impl Future<Output = Result<Response, AskError>> + use<> {
+    ) -> impl Future<Output = Result<Response, RequestError>> + use<> {
         let pending = PendingRequest::new(self);
         let is_sent = if node == self.me() {
             self.handle_request(node, pending.id, request);
@@ -186,7 +186,7 @@ impl NodeContext {
         } else {
             self.send(node, NodeMessage::Request { id: pending.id, request }).is_ok()
         };
-        async move { if is_sent { pending.wait(time_max).await } else { Err(AskError::Unreachable) } }
+        async move { if is_sent { pending.wait(time_max).await } else { Err(RequestError::Unreachable) } }
     }
 
     /// Handles a request of a node.
@@ -202,12 +202,12 @@ impl NodeContext {
                 passed.settle();
             }
             Request::Notify(what) => {
-                self.told(what);
+                self.handle_broadcast(what);
                 self.handle_request(from, id, Request::Barrier);
             }
             Request::OnlineUsers(domain) => {
-                let report = move |census| context.respond(from, id, Response::OnlineUsers(census));
-                self.count_here(&domain, Box::new(report));
+                let report = move |users| context.respond(from, id, Response::OnlineUsers(users));
+                self.count_online_users(&domain, Box::new(report));
             }
             Request::Admin(text) => {
                 let request = AdminRequest { text, id, from, context: Arc::downgrade(self) };
@@ -234,7 +234,7 @@ impl NodeContext {
 }
 
 impl System {
-    /// The requests that nodes send by [`System::ask_node`], this one included. Only the first call gets them.
+    /// The requests that nodes send by [`System::request_node`], this one included. Only the first call gets them.
     pub fn admin_requests(&self) -> mpsc::Receiver<AdminRequest> {
         let (sender, requests) = mpsc::channel(WAITING_MAX);
         let _ = self.context().requests.admin.set(sender);
@@ -245,23 +245,23 @@ impl System {
     ///
     /// # Errors
     /// There is no answer.
-    pub async fn ask_node(&self, node: u64, text: &str) -> Result<Box<str>, AskError> {
-        self.context().request(node, Request::Admin(text.into()), ANSWER_TIME_MAX).await?.into_text()
+    pub async fn request_node(&self, node: u64, text: &str) -> Result<Box<str>, RequestError> {
+        self.context().request(node, Request::Admin(text.into()), RESPONSE_TIME_MAX).await?.into_text()
     }
 
     /// Sends a request in the name of the server, and returns the answer.
     ///
     /// # Errors
     /// There is no answer.
-    pub async fn ask(&self, request: Stanza) -> Result<Stanza, AskError> {
+    pub async fn request(&self, request: Stanza) -> Result<Stanza, RequestError> {
         let context = self.context();
         let pending = PendingRequest::new(context);
         let domain =
-            context.options.domains.first().map(|domain| &*domain.name).ok_or(AskError::Unreachable)?;
-        let from = format!("{domain}/{RESOURCE}{}-{}", context.me(), pending.id);
-        let from = Jid::new(&from).map_err(|_| AskError::Unreachable)?;
+            context.options.domains.first().map(|domain| &*domain.name).ok_or(RequestError::Unreachable)?;
+        let from = format!("{domain}/{RESOURCE_PREFIX}{}-{}", context.me(), pending.id);
+        let from = Jid::new(&from).map_err(|_| RequestError::Unreachable)?;
         context.route(request.with_from(from).with_id(&pending.id.to_string()), DeliveryContext::default());
-        pending.wait(ANSWER_TIME_MAX).await?.into_stanza()
+        pending.wait(RESPONSE_TIME_MAX).await?.into_stanza()
     }
 
     /// Sends a message from a hosted domain or a local account, and waits until it is replicated, stored or refused.
@@ -270,7 +270,7 @@ impl System {
     ///
     /// # Errors
     /// It is not known whether the message was accepted.
-    pub async fn send(&self, mut message: Stanza, key: Option<&str>) -> Result<Option<Stanza>, AskError> {
+    pub async fn send(&self, mut message: Stanza, key: Option<&str>) -> Result<Option<Stanza>, RequestError> {
         let context = self.context();
         let mut pending = PendingRequest::new(context);
         message.trace = Trace(pending.id);
@@ -284,7 +284,7 @@ impl System {
     ///
     /// # Errors
     /// It is not known whether the order was carried out.
-    pub async fn order(&self, account: &BareJid, order: Order) -> Result<(), AskError> {
+    pub async fn order(&self, account: &BareJid, order: Order) -> Result<(), RequestError> {
         until_safe(|completion| self.context().order(account, order, DeliveryContext::new(completion, None)))
             .await
     }
@@ -302,15 +302,15 @@ impl System {
 }
 
 /// Starts a delivery and waits for its completion.
-pub async fn until_safe(deliver: impl FnOnce(Completion)) -> Result<(), AskError> {
+pub async fn until_safe(deliver: impl FnOnce(Completion)) -> Result<(), RequestError> {
     let (done, safe) = oneshot::channel();
     deliver(Completion::new(move || {
         // The sending task may have ended.
         let _ = done.send(());
     }));
-    match tokio::time::timeout(ANSWER_TIME_MAX, safe).await {
+    match tokio::time::timeout(RESPONSE_TIME_MAX, safe).await {
         Ok(Ok(())) => Ok(()),
-        _ => Err(AskError::Late),
+        _ => Err(RequestError::Timeout),
     }
 }
 
@@ -323,26 +323,29 @@ mod tests {
         actix::System::new().block_on(async {
             let features = muster_proto::hooks::Features::new(vec![]);
             let context = crate::testing::context(features, Default::default()).await;
-            let request = |request| context.request(context.me(), request, ANSWER_TIME_MAX);
+            let request = |request| context.request(context.me(), request, RESPONSE_TIME_MAX);
             let change =
                 NodeBroadcast::Changed("capulet.lit".into(), "welcome".into(), Some("\"Hi\"".into()));
             let notified = request(Request::Notify(change));
-            assert_eq!(context.options.live.of("capulet.lit").welcome.as_deref(), Some("Hi"));
+            assert_eq!(
+                context.options.runtime_settings.for_domain("capulet.lit").welcome.as_deref(),
+                Some("Hi")
+            );
             assert!(matches!(notified.await, Ok(Response::Done)));
             let users = request(Request::OnlineUsers("capulet.lit".into())).await;
             assert!(matches!(users, Ok(Response::OnlineUsers(census)) if census == OnlineUsers::default()));
             // Nobody receives requests of the administration API here, and the node has no cluster.
             let unanswered = context.request(context.me(), Request::Admin("health".into()), Duration::ZERO);
-            assert_eq!(unanswered.await.err(), Some(AskError::Late));
-            let unsent = context.request(context.me() + 1, Request::Barrier, ANSWER_TIME_MAX);
-            assert_eq!(unsent.await.err(), Some(AskError::Unreachable));
+            assert_eq!(unanswered.await.err(), Some(RequestError::Timeout));
+            let unsent = context.request(context.me() + 1, Request::Barrier, RESPONSE_TIME_MAX);
+            assert_eq!(unsent.await.err(), Some(RequestError::Unreachable));
             assert!(context.requests.pending().is_empty());
         });
     }
 
     #[test]
     fn the_address_of_a_request_names_its_node_and_id() {
-        let asked = |jid: &str| asked_from(&Jid::new(jid).unwrap());
+        let asked = |jid: &str| parse_request_address(&Jid::new(jid).unwrap());
         assert_eq!(asked("capulet.lit/muster-1700000000000001-7"), Some((1_700_000_000_000_001, 7)));
         assert_eq!(asked("capulet.lit/muster-x-7"), None);
         assert_eq!(asked("capulet.lit/orchard"), None);

@@ -216,7 +216,7 @@ impl NodeContext {
     }
 
     /// Whether `table` is still the current table.
-    pub fn acts_by(&self, table: &Arc<Table>) -> bool {
+    pub fn is_current_table(&self, table: &Arc<Table>) -> bool {
         Arc::ptr_eq(table, &self.table.load())
     }
 
@@ -259,7 +259,7 @@ impl NodeContext {
     }
 
     /// From now on, informs other nodes when credentials change, because they may have cached old ones.
-    pub fn tell_changed_keys(self: &Arc<Self>) {
+    pub fn broadcast_credential_changes(self: &Arc<Self>) {
         let context = Arc::downgrade(self);
         self.providers.cache.on_change(move |account| {
             let Some(context) = context.upgrade() else { return };
@@ -279,5 +279,5 @@ impl NodeContext {
 
 /// The wall clock, for timestamps.
 pub fn now() -> Timestamp {
-    Timestamp(u64::try_from(simulation::wall().as_millis()).unwrap_or(u64::MAX))
+    Timestamp(u64::try_from(simulation::wall_clock().as_millis()).unwrap_or(u64::MAX))
 }

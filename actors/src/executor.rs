@@ -14,7 +14,7 @@ pub enum Executor {
     /// A thread.
     Arbiter(ArbiterHandle),
     /// The current local task set.
-    Here,
+    Local,
 }
 
 impl Executor {
@@ -22,12 +22,12 @@ impl Executor {
     pub fn run(&self, work: impl FnOnce() + Send + 'static) {
         match self {
             Self::Arbiter(arbiter) => drop(arbiter.spawn_fn(work)),
-            Self::Here => drop(actix_rt::spawn(async move { work() })),
+            Self::Local => drop(actix_rt::spawn(async move { work() })),
         }
     }
 
     /// Completes when everything that is queued now has run. The duration shows how busy the thread is.
-    pub fn turn(&self) -> impl Future<Output = ()> + use<> {
+    pub fn barrier(&self) -> impl Future<Output = ()> + use<> {
         let (done, turned) = oneshot::channel();
         // The sender is dropped when the function runs, or when the thread ends.
         self.run(move || drop::<oneshot::Sender<()>>(done));
@@ -37,9 +37,9 @@ impl Executor {
     /// The runtime of its thread, if it has its own.
     pub async fn thread(&self) -> Option<Handle> {
         let Self::Arbiter(arbiter) = self else { return None };
-        let (tell, told) = oneshot::channel();
-        arbiter.spawn_fn(move || drop(tell.send(Handle::current())));
-        told.await.ok()
+        let (sender, receiver) = oneshot::channel();
+        arbiter.spawn_fn(move || drop(sender.send(Handle::current())));
+        receiver.await.ok()
     }
 
     /// Starts an actor that knows its address.
@@ -49,7 +49,7 @@ impl Executor {
     {
         match self {
             Self::Arbiter(arbiter) => A::start_in_arbiter(arbiter, |ctx| make(ctx.address())),
-            Self::Here => A::create(|ctx| make(ctx.address())),
+            Self::Local => A::create(|ctx| make(ctx.address())),
         }
     }
 }

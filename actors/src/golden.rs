@@ -43,7 +43,7 @@ impl Record {
         Self {
             message,
             encode: Box::new(move |message| bench::payload(&(message, &body))),
-            reencode: |payload| bench::payload(&bench::take::<(NodeMessage, B)>(payload)?),
+            reencode: |payload| bench::payload(&bench::decode::<(NodeMessage, B)>(payload)?),
         }
     }
 
@@ -79,7 +79,7 @@ fn records(version: u8) -> String {
 fn enums(text: &mut String) {
     fn list<T: DeserializeOwned>(text: &mut String) {
         let name = std::any::type_name::<T>().replace("muster_", "");
-        writeln!(text, "{name}: {}", bench::names::<T>().join(" ")).unwrap();
+        writeln!(text, "{name}: {}", bench::variant_names::<T>().join(" ")).unwrap();
     }
 
     list::<NodeMessage>(text);
@@ -167,7 +167,7 @@ fn the_configuration_of_a_room_keeps_its_settings_on_links() {
         NodeMessage::with_version(version, || {
             let payload = bench::payload(&config).unwrap();
             assert!(payload.ends_with(&[20, 1]), "{payload:?}");
-            assert_eq!(bench::take::<room::config::Config>(&payload).unwrap(), config);
+            assert_eq!(bench::decode::<room::config::Config>(&payload).unwrap(), config);
         });
     }
 }
@@ -186,8 +186,10 @@ fn nodes_of_version_5_have_no_common_version() {
 fn every_variant_has_a_sample() {
     fn covers<T: Serialize + DeserializeOwned>(samples: &[T]) {
         let names: Vec<String> = samples.iter().map(name).collect();
-        let missing: Vec<_> =
-            bench::names::<T>().iter().filter(|name| !names.iter().any(|known| known == *name)).collect();
+        let missing: Vec<_> = bench::variant_names::<T>()
+            .iter()
+            .filter(|name| !names.iter().any(|known| known == *name))
+            .collect();
         assert!(missing.is_empty(), "{}: {missing:?}", std::any::type_name::<T>());
     }
 
@@ -215,11 +217,11 @@ fn snapshots_are_read_as_they_were() {
     for version in supported() {
         NodeMessage::with_version(version, || {
             let payload = bench::payload(&session).unwrap();
-            let read: Session = bench::take(&payload).unwrap();
+            let read: Session = bench::decode(&payload).unwrap();
             assert_eq!(bench::payload(&read).unwrap(), payload);
             // An older version lacks new fields.
             assert!(version < VERSION || read == session);
-            let read: Room = bench::take(&bench::payload(&room).unwrap()).unwrap();
+            let read: Room = bench::decode(&bench::payload(&room).unwrap()).unwrap();
             assert_eq!(format!("{read:?}"), format!("{room:?}"));
         });
     }

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::task::{JoinError, spawn_blocking};
 
 /// Derivations that run at once: half of the cores, at least one. Others wait.
-static TURNS: LazyLock<Semaphore> =
+static PERMITS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(available_parallelism().map_or(1, usize::from).div_ceil(2)));
 
 /// Derives credentials for both hashes, with new salts.
@@ -31,13 +31,13 @@ pub async fn is_password(
     iterations: u32,
 ) -> Result<bool, StoreError> {
     let password = password.to_owned();
-    let compared = apart(move || sasl::is_password(&password, found.as_ref(), iterations)).await;
+    let compared = offload(move || sasl::is_password(&password, found.as_ref(), iterations)).await;
     compared.map_err(|error| StoreError::Failed(error.to_string()))
 }
 
 /// Unpredictable bytes.
 pub fn seed<const N: usize>() -> [u8; N] {
-    if !simulation::is_on() {
+    if !simulation::is_active() {
         return rand::random();
     }
     std::array::from_fn(|_| simulation::random().to_le_bytes()[0])
@@ -46,23 +46,23 @@ pub fn seed<const N: usize>() -> [u8; N] {
 /// Runs a key derivation on a blocking thread when a permit is free.
 ///
 /// # Errors
-/// As [`in_turn`].
-pub async fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
-    in_turn(&TURNS, work).await
+/// As [`offload_with`].
+pub async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+    offload_with(&PERMITS, work).await
 }
 
 /// Runs slow work on a blocking thread when the semaphore has a permit. A simulation, which has one thread, runs it at once.
 ///
 /// # Errors
 /// The work panicked, or the runtime ends.
-pub async fn in_turn<T: Send + 'static>(
-    turns: &Semaphore,
+pub async fn offload_with<T: Send + 'static>(
+    permits: &Semaphore,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    if simulation::is_on() {
+    if simulation::is_active() {
         return Ok(work());
     }
-    let _turn = turns.acquire().await;
+    let _permit = permits.acquire().await;
     spawn_blocking(work).await
 }
 

@@ -36,7 +36,7 @@ mod transport;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use accounts::{AccountHost, AccountProviders, Accounts, CacheLimits, FileDeleter};
-pub use admin_rpc::{AdminRequest, AskError};
+pub use admin_rpc::{AdminRequest, RequestError};
 pub use connection::AcceptedStream;
 pub use connection::listener::{ClientListener, ListenerTls};
 pub use context::now;

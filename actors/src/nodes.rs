@@ -18,7 +18,7 @@ use crate::kinds::EntityKind;
 use crate::replication::completion::DeliveryContext;
 
 /// The time limit for nodes to report their online users.
-const CENSUS_TIME_MAX: Duration = Duration::from_secs(5);
+const ONLINE_USERS_TIME_MAX: Duration = Duration::from_secs(5);
 /// The time limit for other nodes to confirm a message.
 const CONFIRM_TIME_MAX: Duration = Duration::from_secs(3);
 /// The interval at which settings are read again, in case a node has missed a change.
@@ -29,26 +29,26 @@ pub type Report = Box<dyn FnOnce(OnlineUsers) + Send>;
 
 /// Counts the sessions of this node, and reports after the last one.
 struct SessionCounter {
-    census: Mutex<OnlineUsers>,
+    users: Mutex<OnlineUsers>,
     report: Mutex<Option<Report>>,
 }
 
 impl Drop for SessionCounter {
     fn drop(&mut self) {
-        let census = std::mem::take(self.census.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let users = std::mem::take(self.users.get_mut().unwrap_or_else(PoisonError::into_inner));
         let report = self.report.get_mut().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(report) = report {
-            report(census);
+            report(users);
         }
     }
 }
 
 impl NodeContext {
     /// Sends a message to this node and all others. The future gives the number of nodes that have not confirmed it in time.
-    pub fn tell_nodes(self: &Arc<Self>, what: NodeBroadcast) -> impl Future<Output = usize> + use<> {
+    pub fn broadcast(self: &Arc<Self>, what: NodeBroadcast) -> impl Future<Output = usize> + use<> {
         let notify = |node| self.request(node, Request::Notify(what.clone()), CONFIRM_TIME_MAX);
         let responses = join_all(self.others().into_iter().map(notify).collect::<Vec<_>>());
-        self.told(what);
+        self.handle_broadcast(what);
         async { responses.await.iter().filter(|response| response.is_err()).count() }
     }
 
@@ -59,7 +59,7 @@ impl NodeContext {
     }
 
     /// Handles a message of an entity to all nodes.
-    pub fn told(self: &Arc<Self>, what: NodeBroadcast) {
+    pub fn handle_broadcast(self: &Arc<Self>, what: NodeBroadcast) {
         match what {
             NodeBroadcast::Announce(domain, message) => self.kinds.of::<Session>().call_each(|address| {
                 let message = || message.clone().with_to(address.clone());
@@ -67,7 +67,7 @@ impl NodeContext {
                     .then(|| Call::Input(session::Input::Stanza(message()), DeliveryContext::default()))
             }),
             NodeBroadcast::Changed(domain, name, json) => {
-                self.options.live.set(&domain, &name, json.as_deref());
+                self.options.runtime_settings.set(&domain, &name, json.as_deref());
                 // Changes by two administrators can arrive in any order. The store knows the last one.
                 self.settings_outdated.notify_one();
             }
@@ -76,13 +76,13 @@ impl NodeContext {
 
     /// The online users of a domain on all nodes that answer in time.
     pub fn online_users(self: &Arc<Self>, domain: &str) -> impl Future<Output = OnlineUsers> + use<> {
-        let ask = |node| self.request(node, Request::OnlineUsers(domain.into()), CENSUS_TIME_MAX);
+        let ask = |node| self.request(node, Request::OnlineUsers(domain.into()), ONLINE_USERS_TIME_MAX);
         let requests: Vec<_> = [self.me()].into_iter().chain(self.others()).map(ask).collect();
         async {
             let mut all = OnlineUsers::default();
             for response in join_all(requests).await {
-                if let Ok(Response::OnlineUsers(census)) = response {
-                    all.merge(census);
+                if let Ok(Response::OnlineUsers(users)) = response {
+                    all.merge(users);
                 }
             }
             all
@@ -90,15 +90,15 @@ impl NodeContext {
     }
 
     /// Counts the online users of a domain at this node.
-    pub fn count_here(self: &Arc<Self>, domain: &str, report: Report) {
+    pub fn count_online_users(self: &Arc<Self>, domain: &str, report: Report) {
         let context = self.clone();
-        let counting = SessionCounter { census: Mutex::default(), report: Mutex::new(Some(report)) };
-        self.look_at(
+        let counting = SessionCounter { users: Mutex::default(), report: Mutex::new(Some(report)) };
+        self.inspect(
             |address| address.domain().as_str() == domain,
             move |session: &Session| {
                 if session.sessions() > 0 {
-                    let mut census = counting.census.lock().unwrap_or_else(PoisonError::into_inner);
-                    census.add(session.address.as_str(), context.features.is_in_use(session));
+                    let mut users = counting.users.lock().unwrap_or_else(PoisonError::into_inner);
+                    users.add(session.address.as_str(), context.features.is_in_use(session));
                 }
             },
         );
@@ -107,9 +107,11 @@ impl NodeContext {
     async fn read_settings(&self) {
         for domain in &self.options.domains {
             let key = Key::new(collection::SETTINGS, domain.name.as_str());
-            let revision = self.options.live.revision(&domain.name);
+            let revision = self.options.runtime_settings.revision(&domain.name);
             match self.storage.query(Query::Map(key)).await {
-                Ok(Reply::Map(fields)) => self.options.live.replace(&domain.name, revision, fields),
+                Ok(Reply::Map(fields)) => {
+                    self.options.runtime_settings.replace(&domain.name, revision, fields)
+                }
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "the settings of administrators could not be read"),
             }

@@ -10,7 +10,7 @@ use crate::context::now;
 use crate::system::System;
 
 /// The time limit for all sessions to answer. A busy one is left out.
-const LOOK_TIME_MAX: Duration = Duration::from_secs(1);
+const INSPECT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Keeps only the sessions with the most messages.
 pub fn keep_longest(found: &mut Vec<QueuedMessages>, limit: usize) {
@@ -21,20 +21,20 @@ pub fn keep_longest(found: &mut Vec<QueuedMessages>, limit: usize) {
 impl System {
     /// The sessions that this node owns and that have the most waiting messages, at most `limit`. It asks every session
     /// once, which takes about a microsecond for each.
-    pub async fn waiting(&self, limit: usize) -> Vec<QueuedMessages> {
+    pub async fn longest_queues(&self, limit: usize) -> Vec<QueuedMessages> {
         let (found, mut reports) = mpsc::unbounded_channel();
         let now = now();
         // The channel closes when the last session has answered.
-        self.context().look_at(
+        self.context().inspect(
             |_| true,
             move |session: &Session| {
-                if let Some(waiting) = session.waiting(now) {
+                if let Some(waiting) = session.queued_messages(now) {
                     // The receiver may have gone after the time limit.
                     let _ = found.send(waiting);
                 }
             },
         );
-        let deadline = Instant::now() + LOOK_TIME_MAX;
+        let deadline = Instant::now() + INSPECT_TIME_MAX;
         let mut longest = Vec::new();
         while let Ok(Some(waiting)) = timeout_at(deadline, reports.recv()).await {
             longest.push(waiting);

@@ -33,19 +33,19 @@ impl NodeContext {
     /// The error for the new user.
     pub async fn register(
         self: &Arc<Self>,
-        newcomer: Registrant,
+        registrant: Registrant,
         from: Option<IpAddr>,
     ) -> Result<(), StanzaError> {
         // An administrator may invite a whole school, which has one address.
         let from =
-            from.filter(|_| !newcomer.invitation.as_ref().is_some_and(|token| self.is_official(token)));
+            from.filter(|_| !registrant.invitation.as_ref().is_some_and(|token| self.is_official(token)));
         if let Some(peer) = from.filter(|peer| !self.rate_limits.register(*peer)) {
             metrics::counter!("muster_registrations_refused_total").increment(1);
             tracing::info!(%peer, "too many accounts were registered from one address");
             let text = "Too many accounts were created from your address. Please try again tomorrow.";
             return Err(Condition::ResourceConstraint.text(text));
         }
-        let made = self.make(newcomer).await;
+        let made = self.create_account(registrant).await;
         if let (Err(_), Some(peer)) = (&made, from) {
             self.rate_limits.refund_registration(peer);
         }
@@ -57,15 +57,15 @@ impl NodeContext {
         token.owner.node().is_none() || self.options.administers(&token.owner, token.owner.domain().as_str())
     }
 
-    async fn make(self: &Arc<Self>, newcomer: Registrant) -> Result<(), StanzaError> {
-        let Registrant { account, password, invitation } = newcomer;
+    async fn create_account(self: &Arc<Self>, registrant: Registrant) -> Result<(), StanzaError> {
+        let Registrant { account, password, invitation } = registrant;
         self.check_reservation(&account, invitation.as_ref()).await?;
         // The creation checks this again under a lock. This check saves the derivation.
         if self.providers.exists(&account).await.map_err(|error| store_error(&error))?.is_some() {
             return Err(AccountError::Exists.into());
         }
         let rounds = self.options.sasl_iterations;
-        let derived = key_derivation::apart(move || key_derivation::derive(&password, rounds)).await;
+        let derived = key_derivation::offload(move || key_derivation::derive(&password, rounds)).await;
         let credentials =
             derived.map_err(|_| Condition::InternalServerError)?.map_err(|_| Condition::NotAcceptable)?;
         match invitation {

@@ -30,7 +30,7 @@ impl NodeContext {
             self.report_awaited_refusal(&stanza);
         }
         let stanza = match stanza.to.as_ref().is_some_and(|to| to.node().is_none()) {
-            true => match self.take_answer(stanza) {
+            true => match self.take_response(stanza) {
                 Ok(()) => return delivery.completion.settle(),
                 Err(stanza) => stanza,
             },
@@ -59,7 +59,7 @@ impl NodeContext {
         delivery: &DeliveryContext,
     ) {
         if let Some(error) = stanza.error(error) {
-            self.route(error, delivery.then(REFUSED, 0));
+            self.route(error, delivery.for_effect(REFUSED, 0));
         }
     }
 
@@ -131,10 +131,10 @@ impl NodeContext {
             };
             let owner = owner.incarnation.0;
             if owner != self.me() {
-                let goes_to = self.handovers.goes_to((kind.role, slot.0)).filter(|to| !self.is_dead(*to));
-                return self.call_elsewhere(goes_to.unwrap_or(owner), &table, kind.id, address, call);
+                let goes_to = self.handovers.destination((kind.role, slot.0)).filter(|to| !self.is_dead(*to));
+                return self.call_remote(goes_to.unwrap_or(owner), &table, kind.id, address, call);
             }
-            match registry.call(self, slot.0, address, call, false, || self.acts_by(&table)) {
+            match registry.call(self, slot.0, address, call, false, || self.is_current_table(&table)) {
                 Ok(()) => return,
                 Err((full, true)) => return self.refuse_call(full, Condition::ResourceConstraint),
                 Err((again, false)) => call = again,
@@ -150,7 +150,7 @@ impl NodeContext {
         let (table, slot) = (self.table(), Slot::of(address.as_str().as_bytes()));
         let owner = table.owner(registry.kind.role, slot).map(|owner| owner.incarnation.0);
         if let Some(other) = owner.filter(|owner| *owner != self.me()) {
-            return self.call_elsewhere(other, &table, kind, address, call);
+            return self.call_remote(other, &table, kind, address, call);
         }
         if registry.call(self, slot.0, address, call, true, || true).is_err() {
             self.count_dropped("parked");
@@ -158,7 +158,7 @@ impl NodeContext {
     }
 
     /// Calls an entity on this node, which is about to own the address.
-    pub fn call_here(self: &Arc<Self>, kind: KindId, address: &BareJid, call: Call) {
+    pub fn call_local(self: &Arc<Self>, kind: KindId, address: &BareJid, call: Call) {
         let Some(registry) = self.kinds.get(kind) else {
             return self.refuse_call(call, Condition::FeatureNotImplemented);
         };
@@ -172,7 +172,7 @@ impl NodeContext {
         }
     }
 
-    fn call_elsewhere(
+    fn call_remote(
         self: &Arc<Self>,
         owner: u64,
         table: &Arc<Table>,
@@ -190,7 +190,9 @@ impl NodeContext {
             }
             // Each node tells its own entities.
             Input::NodeLost(_) | Input::AddressesLost(_) => return,
-            input => NodeMessage::Input { epoch: self.epoch(), said: delivery.said, kind, address, input },
+            input => {
+                NodeMessage::Input { epoch: self.epoch(), origin: delivery.origin, kind, address, input }
+            }
         };
         match self.send(owner, message) {
             Ok(()) => {}
@@ -205,28 +207,28 @@ impl NodeContext {
 
     fn refuse_call(self: &Arc<Self>, call: Call, condition: Condition) {
         let Call::Input(input, delivery) = call else { return };
-        let said = delivery.said;
+        let origin = delivery.origin;
         self.refuse(input, condition, delivery);
-        if let Some((socket, handled)) = said {
-            self.tell(socket, ToSocket::Handled(handled));
+        if let Some((socket, handled)) = origin {
+            self.send_to_socket(socket, ToSocket::Handled(handled));
         }
     }
 
     /// Sends a message to a socket on any node.
-    pub fn tell(self: &Arc<Self>, socket: SocketId, message: ToSocket) {
+    pub fn send_to_socket(self: &Arc<Self>, socket: SocketId, message: ToSocket) {
         if socket.node == self.me() {
-            return self.sockets.tell(self, socket, message);
+            return self.sockets.send(self, socket, message);
         }
         if let Err((message, _)) = self.send(socket.node, NodeMessage::Socket { socket, message }) {
             self.count_dropped("to_socket");
             if let NodeMessage::Socket { message, .. } = message {
-                self.undo(socket, &message);
+                self.undo_attach(socket, &message);
             }
         }
     }
 
     /// Detaches a session that was bound or resumed for a connection that has ended meanwhile.
-    pub fn undo(self: &Arc<Self>, socket: SocketId, message: &ToSocket) {
+    pub fn undo_attach(self: &Arc<Self>, socket: SocketId, message: &ToSocket) {
         let account = match message {
             ToSocket::Bound { jid, .. } => jid.to_bare(),
             ToSocket::Resumed(how) => how.jid.to_bare(),
@@ -249,7 +251,7 @@ impl NodeContext {
     /// `policy-violation`: the message is too large.
     pub fn send(&self, to: u64, message: NodeMessage) -> Result<(), (NodeMessage, Condition)> {
         let Some(cluster) = self.cluster() else { return Err((message, Condition::RecipientUnavailable)) };
-        let sent = match message.begins() {
+        let sent = match message.is_new_work() {
             true => cluster.offer(Incarnation(to), message),
             false => cluster.send(Incarnation(to), message),
         };

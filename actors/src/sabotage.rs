@@ -45,7 +45,7 @@ pub fn is_on(what: &str) -> bool {
 
 /// Breaks everything that this thread runs from now on. A simulation runs on one thread.
 #[cfg(feature = "sabotage")]
-pub fn ask(what: &'static str) {
+pub fn enable(what: &'static str) {
     HERE.set(what);
 }
 

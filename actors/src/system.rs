@@ -134,14 +134,14 @@ impl System {
         }
         let dispatcher = Arc::new(Dispatcher::default());
         dispatcher.open(&context);
-        context.tell_changed_keys();
+        context.broadcast_credential_changes();
         let mut threads = Vec::new();
         for executor in &context.executors {
             threads.extend(executor.thread().await);
         }
         let cluster = Cluster::start(setup.cluster, storage.register(), dispatcher, threads).await?;
         context.connect(cluster.clone());
-        Ok(Self { context, cluster, arbiters: Arc::new(arbiters), since: Instant::now() }.begin())
+        Ok(Self { context, cluster, arbiters: Arc::new(arbiters), since: Instant::now() }.spawn_tasks())
     }
 
     /// As [`System::start`], for a simulation. The node runs in the caller's local task set and on its thread.
@@ -163,7 +163,7 @@ impl System {
             more_kinds,
             storage: storage.clone(),
             providers: AccountProviders::new(storage.clone(), HashMap::new(), limits),
-            executors: vec![Executor::Here],
+            executors: vec![Executor::Local],
             fenced_time_max: FENCED_TIME_MAX,
             copies_min: 1,
             log_jids: true,
@@ -173,17 +173,17 @@ impl System {
         dispatcher.open(&context);
         let cluster = Cluster::simulate(config, storage.register(), dispatcher, environment)?;
         context.connect(cluster.clone());
-        Ok(Self { context, cluster, arbiters: Arc::default(), since: Instant::now() }.begin())
+        Ok(Self { context, cluster, arbiters: Arc::default(), since: Instant::now() }.spawn_tasks())
     }
 
     pub(crate) fn context(&self) -> &Arc<NodeContext> {
         &self.context
     }
 
-    fn begin(self) -> Self {
+    fn spawn_tasks(self) -> Self {
         actix_rt::spawn(self.clone().follow_tables());
         actix_rt::spawn(self.clone().follow_liveness());
-        actix_rt::spawn(self.clone().look_after());
+        actix_rt::spawn(self.clone().run_periodic_tasks());
         actix_rt::spawn(self.clone().join());
         actix_rt::spawn(follow_settings(
             Arc::downgrade(&self.context),
@@ -198,8 +198,10 @@ impl System {
         let Some((admission, _)) = self.context.rate_limits.admit(peer, false) else { return };
         if !self.context.draining.load(Ordering::Relaxed) {
             let listener = listener.clone();
-            let wire = AcceptedStream::Simulated(pipe);
-            self.context.sockets.open(&self.context, Connection { wire, listener, admission, attempt: None });
+            let transport = AcceptedStream::Simulated(pipe);
+            self.context
+                .sockets
+                .open(&self.context, Connection { transport, listener, admission, attempt: None });
         }
     }
 
@@ -216,7 +218,7 @@ impl System {
     /// Accepts a connection. Drops it if the node is draining.
     pub fn accept(
         &self,
-        wire: impl Into<AcceptedStream>,
+        transport: impl Into<AcceptedStream>,
         admission: Admission,
         listener: &Arc<ClientListener>,
     ) {
@@ -224,7 +226,7 @@ impl System {
             return;
         }
         let connection =
-            Connection { wire: wire.into(), listener: listener.clone(), admission, attempt: None };
+            Connection { transport: transport.into(), listener: listener.clone(), admission, attempt: None };
         self.context.sockets.open(&self.context, connection);
     }
 
@@ -266,8 +268,8 @@ impl System {
     ///
     /// # Errors
     /// The reason, for the new user.
-    pub async fn register(&self, newcomer: Registrant, from: Option<IpAddr>) -> Result<(), StanzaError> {
-        self.context.register(newcomer, from).await
+    pub async fn register(&self, registrant: Registrant, from: Option<IpAddr>) -> Result<(), StanzaError> {
+        self.context.register(registrant, from).await
     }
 
     /// Uses other certificates for new links.
@@ -314,7 +316,7 @@ impl System {
     fn is_settled(&self) -> bool {
         let status = self.cluster.status();
         let has_copies = |seen: &MemberStatus| {
-            seen.gossip.as_ref().is_some_and(|facts| facts.load.has_copies(status.epoch))
+            seen.gossip.as_ref().is_some_and(|facts| facts.load.is_replicated(status.epoch))
         };
         let others_have =
             status.members.iter().filter(|seen| self.is_other_up_member(&seen.member)).all(has_copies);
@@ -399,7 +401,7 @@ impl System {
         let mut tables = self.cluster.watch();
         loop {
             let table = tables.borrow_and_update().clone();
-            self.context.adopt_table(table);
+            self.context.apply_table(table);
             // Only members are told of a change, and a node that died may have told only some of them.
             self.context.settings_outdated.notify_one();
             if tables.changed().await.is_err() {
@@ -419,13 +421,13 @@ impl System {
                 Liveness::Stopped => return,
                 Liveness::Replaced | Liveness::Refused => {
                     self.context.draining.store(true, Ordering::Relaxed);
-                    return self.forget_all("this node was replaced; please connect again");
+                    return self.discard_state("this node was replaced; please connect again");
                 }
-                Liveness::Ousted => {
+                Liveness::Evicted => {
                     tracing::error!(
                         "this node was declared down; it closes its client connections and joins again"
                     );
-                    self.forget_all("this node was cut off; please connect again");
+                    self.discard_state("this node was cut off; please connect again");
                     match self.cluster.rejoin().await {
                         Ok(incarnation) => self.context.set_me(incarnation.0),
                         Err(TransitionError::Stopped) => return,
@@ -440,31 +442,31 @@ impl System {
     }
 
     /// Drops all entities and replicas, and closes the client connections.
-    fn forget_all(&self, why: &str) {
-        self.context.kinds.iter().for_each(|registry| registry.forget_all());
-        self.context.deliveries.forget_all();
-        self.context.handovers.forget();
+    fn discard_state(&self, why: &str) {
+        self.context.kinds.iter().for_each(|registry| registry.discard_all());
+        self.context.deliveries.clear();
+        self.context.handovers.clear();
         self.context.kinds.iter().for_each(|registry| registry.replicas.clear());
-        let why = StreamError::because(StreamCondition::SystemShutdown, why);
-        self.context.sockets.end_some(usize::MAX, &why);
+        let why = StreamError::with_text(StreamCondition::SystemShutdown, why);
+        self.context.sockets.close_up_to(usize::MAX, &why);
     }
 
-    async fn look_after(self) {
+    async fn run_periodic_tasks(self) {
         let mut tick = tokio::time::interval(TICK);
         let mut before = 0;
         while *self.cluster.liveness().borrow() != Liveness::Stopped {
             tick.tick().await;
-            self.context.handovers.give_up_waiting(&self.context);
+            self.context.handovers.check_timeouts(&self.context);
             self.context.drop_unclaimed_replicas();
             self.context.report_queue_state();
-            self.context.deliver_again();
+            self.context.resend_unconfirmed();
             self.context.update_fence();
-            self.context.sockets.look();
+            self.context.sockets.check_idle();
             self.context.send_missing_snapshots();
             // Missing replicas are reported for the new view after all entities have applied it.
             let load = Load { epoch: before, ..self.load() };
             before = self.context.epoch();
-            self.context.login_admission.look(tokio::time::Instant::now());
+            self.context.login_admission.expire(tokio::time::Instant::now());
             metrics::gauges(&self.context, load);
             self.cluster.report_load(load);
         }
@@ -481,7 +483,7 @@ impl System {
             connections: number(self.context.sockets.count()),
             sessions: number(self.context.kinds.iter().map(|registry| registry.sessions()).sum()),
             rooms: number(self.context.kinds.of::<Room>().count()),
-            lacking: number(self.context.repair.lacking_count()),
+            lacking: number(self.context.repair.under_replicated_slots()),
             epoch: self.context.epoch(),
             phase,
         }

@@ -77,8 +77,9 @@ pub fn connection_to(context: &Arc<NodeContext>, listener: ClientListener) -> (S
     let (tcp, address) = port.accept().unwrap();
     let (admission, _) = context.rate_limits.admit(address.ip(), false).unwrap();
     let listener = Arc::new(listener);
-    context
-        .sockets
-        .open(context, Connection { wire: AcceptedStream::Tcp(tcp), listener, admission, attempt: None });
+    context.sockets.open(
+        context,
+        Connection { transport: AcceptedStream::Tcp(tcp), listener, admission, attempt: None },
+    );
     (SocketId { node: 7, number: 1 }, client)
 }

@@ -50,13 +50,13 @@ pub async fn serve(address: SocketAddr) -> anyhow::Result<()> {
         let waiting = waiting.clone();
         tokio::task::spawn_local(async move {
             // A broken connection needs no answer.
-            let _ = greet(stream, &waiting).await;
+            let _ = pair_socket(stream, &waiting).await;
         });
     }
 }
 
 /// Reads the name of a socket's pair. The second socket of a pair starts the relay.
-async fn greet(stream: TcpStream, waiting: &UnpairedSockets) -> anyhow::Result<()> {
+async fn pair_socket(stream: TcpStream, waiting: &UnpairedSockets) -> anyhow::Result<()> {
     stream.set_nodelay(true)?;
     let (read, write) = stream.into_split();
     let side = Rc::new(Side { write, rest: RefCell::default(), more: Notify::new() });

@@ -136,7 +136,7 @@ fn run_plan(plan: &Plan, place: PathArgs) -> anyhow::Result<bool> {
     let place = TrialPaths { muster: place.muster, other: place.other, out: place.out };
     std::fs::create_dir_all(&place.out).with_context(|| place.out.display().to_string())?;
     let history = trial::run(plan, &place)?;
-    Ok(verdict::pass(plan, &history, &place.out)?.is_empty())
+    Ok(verdict::judge_and_report(plan, &history, &place.out)?.is_empty())
 }
 
 impl Run {
@@ -191,15 +191,19 @@ impl Run {
 fn list(out: &mut impl Write) -> std::io::Result<()> {
     writeln!(out, "Faults:")?;
     for fault in faults::all() {
-        writeln!(out, "  {:<18} {}", fault.name, fault.what)?;
+        writeln!(out, "  {:<18} {}", fault.name, fault.description)?;
     }
     writeln!(out, "\nLoads:")?;
     for kind in &traffic::ALL {
-        writeln!(out, "  {:<18} {}", kind.name, kind.what)?;
+        writeln!(out, "  {:<18} {}", kind.name, kind.description)?;
     }
     writeln!(out, "\nInvariants:")?;
     for invariant in invariants::ALL {
-        writeln!(out, "  {:<24} {}\n  {:<24} ({})", invariant.name, invariant.what, "", invariant.source)?;
+        writeln!(
+            out,
+            "  {:<24} {}\n  {:<24} ({})",
+            invariant.name, invariant.description, "", invariant.source
+        )?;
     }
     Ok(())
 }

@@ -6,21 +6,21 @@ use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{SignalKind, signal};
 
-static ASKED: AtomicBool = AtomicBool::new(false);
+static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 /// Whether this process has been asked to end.
-pub(crate) fn is_asked() -> bool {
-    ASKED.load(Ordering::Relaxed)
+pub(crate) fn is_interrupted() -> bool {
+    INTERRUPTED.load(Ordering::Relaxed)
 }
 
 /// Lets time pass, unless this process is asked to end.
 ///
 /// # Errors
 /// It was asked to end.
-pub(crate) fn rest(time: Duration) -> anyhow::Result<()> {
+pub(crate) fn sleep(time: Duration) -> anyhow::Result<()> {
     let until = Instant::now() + time;
     while Instant::now() < until {
-        if is_asked() {
+        if is_interrupted() {
             anyhow::bail!("interrupted");
         }
         thread::sleep(until.saturating_duration_since(Instant::now()).min(Duration::from_millis(20)));
@@ -44,7 +44,7 @@ pub(crate) fn catch() -> anyhow::Result<()> {
                 _ = int.recv() => {}
             }
         });
-        ASKED.store(true, Ordering::Relaxed);
+        INTERRUPTED.store(true, Ordering::Relaxed);
     })?;
     Ok(())
 }

@@ -20,7 +20,7 @@ const SCRAM_ROUNDS: u32 = 10_000;
 /// The nodes that run.
 pub(crate) struct Nodes {
     program: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
     /// Where clients connect in the clear.
     pub(crate) plain: Vec<SocketAddr>,
     /// Where they connect with TLS.
@@ -37,12 +37,12 @@ impl Nodes {
     /// Starts `count` nodes with these settings over the default ones, and waits until they are ready.
     pub(crate) fn start(
         program: &Path,
-        folder: &Path,
+        directory: &Path,
         count: u16,
         domain: &str,
         settings: &[(&str, &str)],
     ) -> anyhow::Result<Self> {
-        Self::start_with(program, folder, count, domain, settings, &[])
+        Self::start_with(program, directory, count, domain, settings, &[])
     }
 
     /// The first ports of two clusters with one node each.
@@ -54,7 +54,7 @@ impl Nodes {
     /// The same with more arguments for `muster up`. `--port` and its value may only be the first two.
     pub(crate) fn start_with(
         program: &Path,
-        folder: &Path,
+        directory: &Path,
         count: u16,
         domain: &str,
         settings: &[(&str, &str)],
@@ -67,7 +67,7 @@ impl Nodes {
         let mut up = Command::new(program);
         up.args(["up", "--plaintext", "--detach", "--domain", domain, "--nodes", &count.to_string()])
             .args(["--port", &port.to_string(), "--dir"])
-            .arg(folder)
+            .arg(directory)
             .args(arguments)
             .envs(settings.iter().copied())
             .stdout(Stdio::null());
@@ -80,7 +80,7 @@ impl Nodes {
         };
         let mut nodes = Self {
             program: program.to_owned(),
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             plain: at(-1),
             direct: at(1),
             websockets: at(58),
@@ -92,7 +92,7 @@ impl Nodes {
             bail!("`muster up` failed");
         }
         for node in 0..count {
-            let pid = std::fs::read_to_string(folder.join(format!("node-{node}")).join("pid"))?;
+            let pid = std::fs::read_to_string(directory.join(format!("node-{node}")).join("pid"))?;
             nodes.pids.push(pid.trim().parse()?);
         }
         Ok(nodes)
@@ -101,14 +101,14 @@ impl Nodes {
     /// Imports accounts: through the first node if it runs, otherwise directly into the store.
     pub(crate) fn import(
         program: &Path,
-        folder: &Path,
+        directory: &Path,
         accounts: &Accounts,
         count: usize,
     ) -> anyhow::Result<()> {
-        let file = folder.join("bench-accounts");
+        let file = directory.join("bench-accounts");
         accounts.write(&file, count, &scram_keys(&accounts.password, SCRAM_ROUNDS)?)?;
         let mut import = Command::new(program);
-        import.args(["user", "import"]).arg(&file).arg("--config").arg(folder.join("node-0/muster.toml"));
+        import.args(["user", "import"]).arg(&file).arg("--config").arg(directory.join("node-0/muster.toml"));
         if !import.stdout(Stdio::null()).status()?.success() {
             bail!("`muster user import` failed");
         }
@@ -119,7 +119,7 @@ impl Nodes {
 impl Drop for Nodes {
     fn drop(&mut self) {
         let mut down = Command::new(&self.program);
-        let down = down.arg("down").arg("--dir").arg(&self.folder).stdout(Stdio::null()).status();
+        let down = down.arg("down").arg("--dir").arg(&self.directory).stdout(Stdio::null()).status();
         if let Err(error) = down {
             eprintln!("muster could not be stopped: {error}");
         }

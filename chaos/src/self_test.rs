@@ -75,7 +75,7 @@ pub fn prove(muster: &Path, out: &Path, seed: u64, minutes: f64) -> anyhow::Resu
         let place = TrialPaths { muster: muster.to_owned(), other: None, out: out.join(sabotage.name) };
         std::fs::create_dir_all(&place.out).with_context(|| place.out.display().to_string())?;
         let history = trial::run(&plan, &place)?;
-        let broken = verdict::pass(&plan, &history, &place.out)?;
+        let broken = verdict::judge_and_report(&plan, &history, &place.out)?;
         let caught: Vec<_> = sabotage.caught_by.iter().filter(|name| broken.contains(name)).collect();
         if caught.is_empty() {
             eprintln!("NOT CAUGHT: {}", sabotage.name);

@@ -47,7 +47,7 @@ fn append(c: &mut Criterion) {
     c.bench_function("slot: append, and hear from the backup", |b| {
         b.iter(|| {
             let lsn = log.append(black_box(1));
-            log.backed(lsn)
+            log.confirm(lsn)
         });
     });
 }

@@ -46,7 +46,7 @@ pub async fn admit(config: &Config, register: &dyn ViewRegister) -> Result<(), S
 
 /// Returns false if another node changed the view meanwhile.
 async fn try_admit(config: &Config, register: &dyn ViewRegister) -> Result<bool, StartError> {
-    let view = examine(config, register, load(register).await?).await?;
+    let view = checked_view(config, register, load(register).await?).await?;
     let is_obsolete = |member: &Member| member.link.is_none() || config.network.is_none();
     let members = view.members.iter().cloned().filter_map(|member| match is_obsolete(&member) {
         // The node's own entry stays, because the next incarnation must be higher.
@@ -66,11 +66,15 @@ pub async fn check(config: &Config, register: &dyn ViewRegister) -> Result<(), S
     if has_same_lock(config, &view) {
         view.members.retain(|member| member.node != config.node);
     }
-    examine(config, register, view).await.map(drop)
+    checked_view(config, register, view).await.map(drop)
 }
 
 /// Returns a view that admits the node. A stand-alone member of this view is dead.
-async fn examine(config: &Config, register: &dyn ViewRegister, mut view: View) -> Result<View, StartError> {
+async fn checked_view(
+    config: &Config,
+    register: &dyn ViewRegister,
+    mut view: View,
+) -> Result<View, StartError> {
     if let Some(network) = &config.network {
         Tls::new(&network.tls, &config.node, &network.cluster_id)?;
         if view.identity.is_none() {
@@ -109,12 +113,12 @@ fn is_locked(config: &Config, view: &View) -> bool {
 
 /// Older versions store no identity. Their running members answer gossip only if key and name are equal.
 async fn compare_by_gossip(network: &Network, view: &View) -> Result<(), StartError> {
-    let seal = DatagramCipher::new(&network.gossip_key, &network.cluster_id)?;
+    let cipher = DatagramCipher::new(&network.gossip_key, &network.cluster_id)?;
     let mut members: Vec<_> =
-        view.members.iter().filter(|m| m.acts() && m.gossip.is_some()).cloned().collect();
+        view.members.iter().filter(|m| m.is_active() && m.gossip.is_some()).cloned().collect();
     for _ in 0..GOSSIP_ATTEMPTS {
         let addresses: Vec<_> = members.iter().filter_map(|member| member.gossip).collect();
-        if members.is_empty() || gossip::is_answered(&seal, network.gossip.bind.ip(), &addresses).await? {
+        if members.is_empty() || gossip::is_answered(&cipher, network.gossip.bind.ip(), &addresses).await? {
             return Ok(());
         }
         members = probe::listening(members).await;
@@ -136,12 +140,13 @@ pub async fn recover(
 ) -> Result<Vec<NodeId>, RecoverError> {
     let names = |members: &[Member]| members.iter().map(|member| member.node.clone()).collect::<Vec<_>>();
     let identity = Identity::of(config);
-    let probe::ProbeResult { view, alive } = probe::ask(register, Member::acts).await?;
+    let probe::ProbeResult { view, alive } = probe::ask(register, Member::is_active).await?;
     if let Some(paused) = view.stand_alone().filter(|_| is_locked(config, &view)) {
         return Err(RecoverError::Alive(vec![paused.node.clone()]));
     }
     let may_stay = identity.conflict(&view).is_none();
-    let (waiting, old): (Vec<_>, Vec<_>) = alive.into_iter().partition(|member| may_stay && !member.acts());
+    let (waiting, old): (Vec<_>, Vec<_>) =
+        alive.into_iter().partition(|member| may_stay && !member.is_active());
     if !old.is_empty() {
         return Err(RecoverError::Alive(names(&old)));
     }
@@ -149,7 +154,7 @@ pub async fn recover(
     if !is_copy {
         // A new node may have the address of an old member.
         let may_listen =
-            |member: &&Member| member.acts() && waiting.iter().all(|new| new.link != member.link);
+            |member: &&Member| member.is_active() && waiting.iter().all(|new| new.link != member.link);
         let listening = probe::listening(gone.iter().filter(may_listen).cloned().collect()).await;
         if !listening.is_empty() {
             return Err(RecoverError::Listening(names(&listening)));

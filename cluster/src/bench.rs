@@ -8,37 +8,37 @@ use crate::wire::frame::{self, HEADER, PAYLOAD_MAX};
 use crate::wire::{codec, variants};
 
 /// Appends a message to `out` as a whole frame. Returns whether it fits one.
-pub fn put<M: Serialize>(message: &M, out: &mut Vec<u8>) -> bool {
-    codec::put_message(out, 1, message, PAYLOAD_MAX).is_ok()
+pub fn encode_into<M: Serialize>(message: &M, out: &mut Vec<u8>) -> bool {
+    codec::encode_message(out, 1, message, PAYLOAD_MAX).is_ok()
 }
 
 /// The payload of the message's frame, if it can be encoded.
 pub fn payload<M: Serialize>(message: &M) -> Option<Vec<u8>> {
     let mut frame = Vec::new();
-    put(message, &mut frame).then(|| frame.split_off(HEADER))
+    encode_into(message, &mut frame).then(|| frame.split_off(HEADER))
 }
 
 /// A message as frames, however many it takes. `None`: it is too large for a link.
-pub fn put_all<M: Serialize>(message: &M) -> Option<Vec<u8>> {
+pub fn encode_frames<M: Serialize>(message: &M) -> Option<Vec<u8>> {
     let mut frames = Vec::new();
-    codec::put_message(&mut frames, 1, message, codec::MESSAGE_MAX).ok().map(|_| frames)
+    codec::encode_message(&mut frames, 1, message, codec::MESSAGE_MAX).ok().map(|_| frames)
 }
 
 /// Reads a message from all of its frames.
-pub fn take_all<M: DeserializeOwned>(frames: &[u8]) -> Option<M> {
+pub fn decode_frames<M: DeserializeOwned>(frames: &[u8]) -> Option<M> {
     let (mut buffer, mut whole) = (BytesMut::from(frames), Vec::new());
     while let Ok(Some((_, part))) = frame::split(&mut buffer, PAYLOAD_MAX) {
         whole.extend_from_slice(&part);
     }
-    codec::take_message(&whole).ok()
+    codec::decode_message(&whole).ok()
 }
 
 /// Reads a message from the frame's payload.
-pub fn take<M: DeserializeOwned>(payload: &[u8]) -> Option<M> {
-    codec::take(payload).ok()
+pub fn decode<M: DeserializeOwned>(payload: &[u8]) -> Option<M> {
+    codec::decode(payload).ok()
 }
 
 /// The names of an enum's variants, in order.
-pub fn names<M: DeserializeOwned>() -> &'static [&'static str] {
+pub fn variant_names<M: DeserializeOwned>() -> &'static [&'static str] {
     variants::<M>()
 }

@@ -40,7 +40,7 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
 impl Message for u64 {}
 
 /// After a large message, the sender's buffer shrinks to this size, in bytes.
-const FRAME_KEPT_MAX: usize = 64 << 10;
+const FRAME_BUFFER_BYTES_MAX: usize = 64 << 10;
 /// The interval at which the removal of a member is requested, because another view can come first.
 const FORGET_EVERY: Duration = Duration::from_millis(250);
 
@@ -114,7 +114,7 @@ struct DecodingSink<M>(Arc<dyn Inbox<M>>);
 impl<M: Message> DecodingSink<M> {
     fn message(&self, version: u8, payload: &[u8]) -> Result<M, CodecError> {
         M::with_version(version, || {
-            let (mut message, length) = codec::take_prefix(payload)?;
+            let (mut message, length) = codec::decode_prefix(payload)?;
             self.0.decode_body(&mut message, Body(&payload[length..])).map_err(|error| error.0)?;
             Ok(message)
         })
@@ -122,7 +122,7 @@ impl<M: Message> DecodingSink<M> {
 }
 
 impl<M: Message> Sink for DecodingSink<M> {
-    fn take<'a>(&self, from: &Peer, version: u8, payload: &'a [u8]) -> Result<(), Unreadable<'a>> {
+    fn deliver<'a>(&self, from: &Peer, version: u8, payload: &'a [u8]) -> Result<(), Unreadable<'a>> {
         match self.message(version, payload) {
             Ok(message) => {
                 self.0.receive(from, message);
@@ -149,7 +149,7 @@ impl<M: Message> Cluster<M> {
     /// The time limit of [`Cluster::leave`], which may have to wait for other nodes that leave or join.
     pub const LEAVING_TIME_MAX: Duration = Duration::from_secs(20);
 
-    /// Binds the listeners, starts the cluster's thread, and begins to enter the view as [`State::Joining`]. The call
+    /// Binds the listeners, starts the cluster's thread, and begins to enter the view as [`State::AwaitingDomain`]. The call
     /// does not wait for the register; an unreachable store is tried again. Each peer's messages are read and written
     /// on one of `threads`, or on the cluster's own thread if the list is empty.
     ///
@@ -165,8 +165,9 @@ impl<M: Message> Cluster<M> {
         let config = config.with_messages::<M>();
         let shared = Arc::new(Shared::new(&config)?);
         let (commands, receiver) = mpsc::unbounded_channel();
-        let ends = Receivers { sink: Arc::new(DecodingSink(inbox)), lanes: Arc::new(Lanes::new(threads)) };
-        let addresses = thread::start(config, shared.clone(), register, ends, receiver).await?;
+        let receivers =
+            Receivers { sink: Arc::new(DecodingSink(inbox)), lanes: Arc::new(Lanes::new(threads)) };
+        let addresses = thread::start(config, shared.clone(), register, receivers, receiver).await?;
         Ok(Cluster { shared, commands, addresses, message: std::marker::PhantomData })
     }
 
@@ -183,8 +184,9 @@ impl<M: Message> Cluster<M> {
         let config = config.with_messages::<M>();
         let shared = Arc::new(Shared::new(&config)?);
         let (commands, receiver) = mpsc::unbounded_channel();
-        let ends = Receivers { sink: Arc::new(DecodingSink(inbox)), lanes: Arc::new(Lanes::new(Vec::new())) };
-        thread::simulate(config, shared.clone(), register, ends, receiver, environment);
+        let receivers =
+            Receivers { sink: Arc::new(DecodingSink(inbox)), lanes: Arc::new(Lanes::new(Vec::new())) };
+        thread::simulate(config, shared.clone(), register, receivers, receiver, environment);
         Ok(Cluster { shared, commands, addresses: None, message: std::marker::PhantomData })
     }
 
@@ -268,7 +270,7 @@ impl<M: Message> Cluster<M> {
         let version = self.shared.remotes.load().get(&to).and_then(|remote| remote.version);
         let Some(version) = version else { return Err(SendError::Unreachable(message)) };
         let (mut frames, bytes_max) = (Vec::new(), self.shared.message_bytes_max);
-        let put = || codec::put_message(&mut frames, version, &(&message, body), bytes_max);
+        let put = || codec::encode_message(&mut frames, version, &(&message, body), bytes_max);
         match M::with_version(version, put) {
             Ok(count) => Ok(Encoded { version, frames, count }),
             Err(CodecError::Oversized(_)) => Err(SendError::TooLarge(message)),
@@ -316,9 +318,9 @@ impl<M: Message> Cluster<M> {
         // Encoding happens before the outbox is locked, so that senders encode in parallel.
         FRAME.with_borrow_mut(|frame| {
             frame.clear();
-            frame.shrink_to(FRAME_KEPT_MAX);
+            frame.shrink_to(FRAME_BUFFER_BYTES_MAX);
             let bytes_max = self.shared.message_bytes_max;
-            let put = || codec::put_message(frame, version, &(&message, body), bytes_max);
+            let put = || codec::encode_message(frame, version, &(&message, body), bytes_max);
             let count = match M::with_version(version, put) {
                 Ok(count) => count,
                 Err(CodecError::Oversized(_)) => return Err(SendError::TooLarge(message)),
@@ -352,7 +354,7 @@ impl<M: Message> Cluster<M> {
     /// # Errors
     /// The node was removed from the cluster or stopped meanwhile.
     pub async fn join(&self) -> Result<(), TransitionError> {
-        self.ask(Command::DesiredState(DesiredState::Up))?;
+        self.send_command(Command::DesiredState(DesiredState::Up))?;
         self.wait(|view, me| view.member_of(me).is_some_and(|m| m.state == State::Up)).await
     }
 
@@ -362,8 +364,9 @@ impl<M: Message> Cluster<M> {
     /// # Errors
     /// The node was removed or stopped, or no view came in time.
     pub async fn drain(&self) -> Result<(), TransitionError> {
-        self.ask(Command::DesiredState(DesiredState::Draining))?;
-        self.wait_in_time(|view, me| view.member_of(me).is_some_and(|m| m.state == State::Draining)).await
+        self.send_command(Command::DesiredState(DesiredState::Draining))?;
+        self.wait_with_timeout(|view, me| view.member_of(me).is_some_and(|m| m.state == State::Draining))
+            .await
     }
 
     /// Leaves the cluster: waits until the peers have confirmed all messages, sets this member to [`State::Down`],
@@ -374,13 +377,13 @@ impl<M: Message> Cluster<M> {
     /// The view could not be changed in time. The thread ends nevertheless.
     pub async fn leave(&self) -> Result<(), TransitionError> {
         let mut liveness = self.liveness();
-        self.ask(Command::DesiredState(DesiredState::Gone))?;
+        self.send_command(Command::DesiredState(DesiredState::Gone))?;
         let mut views = self.watch();
         let until = Instant::now() + Self::LEAVING_TIME_MAX;
         loop {
             views.mark_unchanged();
-            let patience = Self::AGREEMENT_TIME_MAX.min(until.saturating_duration_since(Instant::now()));
-            let has_left = timeout(patience, liveness.wait_for(|f| *f == Liveness::Stopped)).await.is_ok();
+            let time_max = Self::AGREEMENT_TIME_MAX.min(until.saturating_duration_since(Instant::now()));
+            let has_left = timeout(time_max, liveness.wait_for(|f| *f == Liveness::Stopped)).await.is_ok();
             if has_left {
                 return Ok(());
             }
@@ -391,14 +394,14 @@ impl<M: Message> Cluster<M> {
         }
     }
 
-    /// After [`Liveness::Ousted`]: enters the view again as a new incarnation, and returns it. If the old incarnation had
+    /// After [`Liveness::Evicted`]: enters the view again as a new incarnation, and returns it. If the old incarnation had
     /// joined, the new one goes up by itself.
     ///
     /// # Errors
     /// The cluster was stopped.
     pub async fn rejoin(&self) -> Result<Incarnation, TransitionError> {
         let (reply, answer) = oneshot::channel();
-        self.ask(Command::Rejoin(reply))?;
+        self.send_command(Command::Rejoin(reply))?;
         answer.await.map_err(|_| TransitionError::Stopped)
     }
 
@@ -414,7 +417,7 @@ impl<M: Message> Cluster<M> {
         }
         let until = Instant::now() + Self::AGREEMENT_TIME_MAX;
         while Instant::now() < until {
-            self.ask(Command::Forget(node.clone()))?;
+            self.send_command(Command::Forget(node.clone()))?;
             if let Ok(done) = timeout(FORGET_EVERY, self.wait(|view, _| view.member(node).is_none())).await {
                 return done;
             }
@@ -425,7 +428,7 @@ impl<M: Message> Cluster<M> {
     /// Ends the thread and closes all sockets at once without telling other nodes. To them, this process died.
     pub fn stop(&self) {
         // An error means that the thread has ended already.
-        let _ = self.ask(Command::Stop);
+        let _ = self.send_command(Command::Stop);
     }
 
     /// The state of the cluster as this node sees it.
@@ -460,23 +463,26 @@ impl<M: Message> Cluster<M> {
         Ok(())
     }
 
-    fn ask(&self, command: Command) -> Result<(), TransitionError> {
+    fn send_command(&self, command: Command) -> Result<(), TransitionError> {
         self.commands.send(command).map_err(|_| TransitionError::Stopped)
     }
 
-    async fn wait_in_time(&self, is_so: impl Fn(&View, Incarnation) -> bool) -> Result<(), TransitionError> {
-        timeout(Self::AGREEMENT_TIME_MAX, self.wait(is_so)).await.unwrap_or(Err(TransitionError::Timeout))
+    async fn wait_with_timeout(
+        &self,
+        condition: impl Fn(&View, Incarnation) -> bool,
+    ) -> Result<(), TransitionError> {
+        timeout(Self::AGREEMENT_TIME_MAX, self.wait(condition)).await.unwrap_or(Err(TransitionError::Timeout))
     }
 
-    async fn wait(&self, is_so: impl Fn(&View, Incarnation) -> bool) -> Result<(), TransitionError> {
+    async fn wait(&self, condition: impl Fn(&View, Incarnation) -> bool) -> Result<(), TransitionError> {
         let (mut watch, mut liveness) = (self.watch(), self.liveness());
         tokio::select! {
             biased;
-            seen = watch.wait_for(|table| is_so(table.view(), self.incarnation())) => {
+            seen = watch.wait_for(|table| condition(table.view(), self.incarnation())) => {
                 seen.map(|_| ()).map_err(|_| TransitionError::Stopped)
             }
             seen = liveness.wait_for(|f| *f != Liveness::Member) => Err(match seen.as_deref() {
-                Ok(Liveness::Ousted) => TransitionError::Ousted,
+                Ok(Liveness::Evicted) => TransitionError::Evicted,
                 _ => TransitionError::Stopped,
             }),
         }

@@ -44,7 +44,7 @@ pub struct ProcessLock {
 
 impl Config {
     /// The configuration of a single node: all roles, no network.
-    pub fn alone(node: NodeId) -> Config {
+    pub fn stand_alone(node: NodeId) -> Config {
         Config {
             node,
             incarnation: None,
@@ -138,7 +138,7 @@ pub struct Limits {
     /// Connections to the link listener that have not authenticated yet. Default 64.
     pub handshakes_max: usize,
     /// Time limit for the authentication of such a connection. Default 5 s.
-    pub greeting_time_max: Duration,
+    pub handshake_time_max: Duration,
     /// Silence after which a peer counts as dead. Default 2.5 s.
     pub silence_max: Duration,
 }
@@ -150,7 +150,7 @@ impl Default for Limits {
             outbox_bytes_max: 128 << 20,
             outbox_messages_max: 262_144,
             handshakes_max: 64,
-            greeting_time_max: Duration::from_secs(5),
+            handshake_time_max: Duration::from_secs(5),
             silence_max: Duration::from_millis(2500),
         }
     }

@@ -26,14 +26,14 @@ use crate::{
     Config, Identity, Incarnation, Liveness, Member, NodeId, Peer, Roles, State, Table, View, ViewRegister,
     metrics as names,
 };
-use gossiping::{gossip, gossip_entries};
+use gossiping::{gossip, simulated_gossip};
 use register_calls::{claim, load, propose};
 use reporting::report;
 
 /// Interval at which timeouts are checked.
 const TICK: Duration = Duration::from_millis(100);
 /// The same interval for a node without a network.
-const TICK_ALONE: Duration = Duration::from_millis(500);
+const TICK_STAND_ALONE: Duration = Duration::from_millis(500);
 /// How long a leaving node waits for its peers to confirm its messages.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -60,7 +60,7 @@ pub(crate) struct BoundSockets {
     pub(crate) gossip: Arc<UdpSocket>,
     pub(crate) link_address: SocketAddr,
     pub(crate) gossip_address: SocketAddr,
-    pub(crate) seal: DatagramCipher,
+    pub(crate) cipher: DatagramCipher,
 }
 
 /// Everything that outlives incarnations.
@@ -68,11 +68,11 @@ pub(crate) struct NodeResources {
     pub(crate) config: Config,
     pub(crate) shared: Arc<Shared>,
     pub(crate) register: Arc<dyn ViewRegister>,
-    pub(crate) ends: Receivers,
+    pub(crate) receivers: Receivers,
     pub(crate) bound: Option<BoundSockets>,
     /// The network of a simulation, in place of bound sockets.
     pub(crate) environment: Option<Arc<dyn Environment>>,
-    pub(crate) quiet: Arc<LogThrottle>,
+    pub(crate) log_throttle: Arc<LogThrottle>,
 }
 
 /// Runs the [`Membership`] of one incarnation.
@@ -85,10 +85,10 @@ pub(crate) struct MembershipDriver<'a> {
     calls: JoinSet<Input>,
     tasks: JoinSet<()>,
     dials: HashMap<Incarnation, AbortHandle>,
-    wish: DesiredState,
-    leaving: Option<Instant>,
+    desired_state: DesiredState,
+    leaving_since: Option<Instant>,
     /// Whether the lease held at the last check.
-    held: bool,
+    had_lease: bool,
     /// Number of ticks so far.
     ticks: u32,
     /// Number of ticks since the lease last held.
@@ -96,7 +96,7 @@ pub(crate) struct MembershipDriver<'a> {
 }
 
 impl NodeResources {
-    fn is_alone(&self) -> bool {
+    fn is_stand_alone(&self) -> bool {
         self.bound.is_none() && self.environment.is_none()
     }
 
@@ -126,7 +126,7 @@ impl<'a> MembershipDriver<'a> {
     pub(crate) fn begin(
         resources: &'a NodeResources,
         me: Incarnation,
-        wish: DesiredState,
+        desired_state: DesiredState,
     ) -> MembershipDriver<'a> {
         let shared = &resources.shared;
         let me = resources.member(me);
@@ -140,25 +140,25 @@ impl<'a> MembershipDriver<'a> {
             remotes: shared.remotes.clone(),
             epoch: Arc::new(AtomicU64::new(0)),
             events: sender,
-            ends: resources.ends.clone(),
-            awaited: Arc::default(),
-            quiet: resources.quiet.clone(),
+            receivers: resources.receivers.clone(),
+            expected_lanes: Arc::default(),
+            log_throttle: resources.log_throttle.clone(),
             environment: resources.environment.clone(),
         });
-        if !resources.is_alone() {
+        if !resources.is_stand_alone() {
             shared.set_lease(Duration::ZERO);
         }
         let mut tasks = JoinSet::new();
-        if !resources.is_alone() {
-            tasks.spawn_local(link::beat(context.clone()));
+        if !resources.is_stand_alone() {
+            tasks.spawn_local(link::send_pings(context.clone()));
         }
         if let Some(bound) = &resources.bound {
             tasks.spawn_local(link::listen(context.clone(), bound.links.clone()));
             tasks.spawn_local(gossip(resources, bound, &me, context.clone()));
         }
         if let Some(environment) = &resources.environment {
-            tasks.spawn_local(link::listen_to(context.clone(), environment.clone()));
-            tasks.spawn_local(gossip_entries(
+            tasks.spawn_local(link::listen_simulated(context.clone(), environment.clone()));
+            tasks.spawn_local(simulated_gossip(
                 environment.clone(),
                 shared.clone(),
                 me.clone(),
@@ -167,17 +167,22 @@ impl<'a> MembershipDriver<'a> {
         }
         let identity = resources.environment.is_none().then(|| Identity::of(&resources.config));
         MembershipDriver {
-            membership: Membership::new(me, wish, resources.is_alone(), &resources.config.limits)
-                .with_identity(identity),
+            membership: Membership::new(
+                me,
+                desired_state,
+                resources.is_stand_alone(),
+                &resources.config.limits,
+            )
+            .with_identity(identity),
             resources,
             context,
             events,
             calls: JoinSet::new(),
             tasks,
             dials: HashMap::default(),
-            wish,
-            leaving: None,
-            held: false,
+            desired_state,
+            leaving_since: None,
+            had_lease: false,
             ticks: 0,
             ticks_without_lease: 0,
         }
@@ -185,54 +190,55 @@ impl<'a> MembershipDriver<'a> {
 
     /// Runs until a command or a new view ends the incarnation.
     pub(crate) async fn run(mut self, commands: &mut mpsc::UnboundedReceiver<Command>) -> ExitReason {
-        let mut tick = interval(if self.resources.is_alone() { TICK_ALONE } else { TICK });
+        let mut tick = interval(if self.resources.is_stand_alone() { TICK_STAND_ALONE } else { TICK });
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let input = tokio::select! {
                 // A fixed order lets a simulation repeat the run. Links bound the number of events.
                 biased;
                 Some(event) = self.events.recv() => {
-                    self.sign(&event);
+                    self.refresh_peer_of(&event);
                     self.translate(event)
                 }
-                Some(answer) = self.calls.join_next() => Some(answer.unwrap_or(Input::Away)),
+                Some(answer) = self.calls.join_next() => Some(answer.unwrap_or(Input::RegisterUnavailable)),
                 _ = tick.tick() => {
-                    self.bury();
-                    self.signs();
+                    self.reap_tasks();
+                    self.refresh_all_peers();
                     self.step(Input::Tick);
-                    self.tell_operator();
+                    self.update_metrics();
                     None
                 }
                 command = commands.recv() => match command {
                     Some(Command::DesiredState(DesiredState::Gone)) => {
-                        self.leaving.get_or_insert_with(Instant::now);
+                        self.leaving_since.get_or_insert_with(Instant::now);
                         None
                     }
-                    Some(Command::DesiredState(wish)) => {
-                        self.wish = wish;
-                        Some(Input::DesiredState(wish))
+                    Some(Command::DesiredState(desired_state)) => {
+                        self.desired_state = desired_state;
+                        Some(Input::DesiredState(desired_state))
                     }
                     Some(Command::Forget(node)) => Some(Input::Forget(node)),
-                    Some(Command::Rejoin(reply)) => return self.end(ExitReason::Rejoin(reply, self.wish)),
+                    Some(Command::Rejoin(reply)) => return self.end(ExitReason::Rejoin(reply, self.desired_state)),
                     Some(Command::Stop) | None => return self.end(ExitReason::Stop),
                 },
             };
             if let Some(input) = input {
                 self.step(input);
             }
-            if self.leaving.is_some_and(|since| since.elapsed() >= FLUSH_TIME_MAX || self.is_flushed()) {
-                self.leaving = None;
+            if self.leaving_since.is_some_and(|since| since.elapsed() >= FLUSH_TIME_MAX || self.is_flushed())
+            {
+                self.leaving_since = None;
                 self.step(Input::DesiredState(DesiredState::Gone));
             }
             if self.membership.left() {
-                self.part().await;
+                self.flush_control_frames().await;
                 return self.end(ExitReason::Stop);
             }
         }
     }
 
     fn end(&self, end: ExitReason) -> ExitReason {
-        self.part_from_all();
+        self.close_links();
         end
     }
 
@@ -243,13 +249,13 @@ impl<'a> MembershipDriver<'a> {
         self.resources.shared.ready.store(self.membership.is_ready(), Ordering::Relaxed);
         self.resources.shared.set_lease(self.membership.lease());
         for (peer, remote) in self.context.remotes.load().iter() {
-            remote.promises(self.membership.promises(*peer, self.context.now()));
+            remote.set_promises(self.membership.promises(*peer, self.context.now()));
         }
         for effect in effects {
             self.perform(effect);
         }
-        let register = self.membership.register();
-        if self.resources.shared.register.swap(register, Ordering::Relaxed) != register {
+        let register = self.membership.is_register_up();
+        if self.resources.shared.is_register_up.swap(register, Ordering::Relaxed) != register {
             tracing::info!(reached = register, "the view register");
             metrics::gauge!(names::REGISTER_UP).set(f64::from(u8::from(register)));
         }
@@ -265,46 +271,48 @@ impl<'a> MembershipDriver<'a> {
                 let register = self.resources.register.clone();
                 self.calls.spawn_local(async move { propose(&*register, expected, view).await });
             }
-            Effect::ProposeBy { to, view } => self.tell(to, &Control::Propose { bytes: view.to_bytes() }),
-            Effect::Adopt { view, tell } => self.adopt(view, tell),
-            Effect::Ask { suspect } => {
+            Effect::ForwardProposal { to, view } => {
+                self.send_control(to, &Control::Propose { bytes: view.to_bytes() })
+            }
+            Effect::Adopt { view, broadcast } => self.adopt(view, broadcast),
+            Effect::RequestVotes { suspect } => {
                 let epoch = self.membership.view().epoch;
-                self.tell_all(&Control::Ask { epoch, suspect });
+                self.broadcast_control(&Control::RequestVote { epoch, suspect });
             }
-            Effect::Claim { epoch, asked } => {
+            Effect::Claim { epoch, requested_at } => {
                 let (register, me) = (self.resources.register.clone(), self.context.me.incarnation);
-                self.calls.spawn_local(async move { claim(&*register, me, epoch, asked).await });
+                self.calls.spawn_local(async move { claim(&*register, me, epoch, requested_at).await });
             }
-            Effect::Answer { to, epoch, suspect, agree } => {
-                self.tell(to, &Control::Vote { epoch, suspect, agree });
+            Effect::Vote { to, epoch, suspect, agree } => {
+                self.send_control(to, &Control::Vote { epoch, suspect, agree });
             }
             Effect::Reset(peer) => {
                 if let Some(remote) = self.context.remotes.load().get(&peer) {
-                    tracing::info!(peer = %remote.who.node, "a link is silent and is opened again");
+                    tracing::info!(peer = %remote.peer.node, "a link is silent and is opened again");
                     remote.reset();
                 }
             }
-            Effect::Ousted => {
+            Effect::Evicted => {
                 tracing::warn!(incarnation = %self.context.me.incarnation, "this node was removed from the cluster");
-                self.part_from_all();
-                self.resources.shared.liveness.send_replace(Liveness::Ousted);
+                self.close_links();
+                self.resources.shared.liveness.send_replace(Liveness::Evicted);
             }
             Effect::Replaced => {
                 let view = self.membership.view();
                 let address = view.member(&self.context.me.node).and_then(|other| other.link);
                 tracing::error!(?address, "another process, which started later, has this node's name");
-                self.part_from_all();
+                self.close_links();
                 self.resources.shared.liveness.send_replace(Liveness::Replaced);
             }
             Effect::Refused(conflict) => {
-                self.part_from_all();
+                self.close_links();
                 self.resources.shared.conflict.get_or_init(|| conflict);
                 self.resources.shared.liveness.send_replace(Liveness::Refused);
             }
         }
     }
 
-    fn adopt(&mut self, view: View, tell: bool) {
+    fn adopt(&mut self, view: View, broadcast: bool) {
         let shared = &self.resources.shared;
         let before = shared.table.load_full();
         for member in &view.members {
@@ -314,11 +322,11 @@ impl<'a> MembershipDriver<'a> {
             }
         }
         self.context.epoch.store(view.epoch, Ordering::Relaxed);
-        self.link_with(&view);
-        if tell {
-            self.tell_all(&Control::View { bytes: view.to_bytes() });
+        self.update_links(&view);
+        if broadcast {
+            self.broadcast_control(&Control::View { bytes: view.to_bytes() });
         }
-        self.tell_all(&Control::Known { epoch: self.context.epoch.load(Ordering::Relaxed) });
+        self.broadcast_control(&Control::Known { epoch: self.context.epoch.load(Ordering::Relaxed) });
         let table = Arc::new(if before.epoch() == 0 { Table::new(view) } else { before.next(view) });
         report(&table, self.context.me.incarnation);
         shared.table.store(table.clone());
@@ -326,7 +334,7 @@ impl<'a> MembershipDriver<'a> {
     }
 
     /// Keeps links with all members that are not down, and with no other node.
-    fn link_with(&mut self, view: &View) {
+    fn update_links(&mut self, view: &View) {
         let mine = self.context.me.incarnation;
         let me = self.resources.member(mine);
         let own_end = view.member_of(mine).is_some_and(|m| m.state == State::Down) && !self.membership.left();
@@ -344,41 +352,41 @@ impl<'a> MembershipDriver<'a> {
         for member in view.members.iter().filter(|m| wanted(m)) {
             let Some(address) = member.link else { continue };
             remotes.entry(member.incarnation).or_insert_with(|| {
-                let who = Peer { node: member.node.clone(), incarnation: member.incarnation };
+                let peer = Peer { node: member.node.clone(), incarnation: member.incarnation };
                 let version = me.common_version(member);
                 if version.is_none() {
                     let (theirs, ours) = (member.messages, me.messages);
                     tracing::error!(member = %member.node, theirs, ours, "the versions of two nodes are too far apart for a link; stop all nodes of the older version");
                 }
-                let remote = Arc::new(Remote::new(who, address, version, &self.context.limits));
+                let remote = Arc::new(Remote::new(peer, address, version, &self.context.limits));
                 fresh.push(remote.clone());
                 remote
             });
         }
         self.context.remotes.store(Arc::new(remotes));
-        if !self.resources.is_alone() {
+        if !self.resources.is_stand_alone() {
             for remote in fresh {
-                let incarnation = remote.who.incarnation;
-                let task = self.tasks.spawn_local(link::keep(self.context.clone(), remote));
+                let incarnation = remote.peer.incarnation;
+                let task = self.tasks.spawn_local(link::maintain(self.context.clone(), remote));
                 self.dials.insert(incarnation, task);
             }
         }
     }
 
-    fn part_from_all(&self) {
+    fn close_links(&self) {
         for remote in self.context.remotes.swap(Arc::default()).values() {
             remote.end();
         }
         self.resources.shared.ready.store(false, Ordering::Relaxed);
-        if !self.resources.is_alone() {
+        if !self.resources.is_stand_alone() {
             self.resources.shared.set_lease(Duration::ZERO);
         }
     }
 
     /// Waits until the last view has reached the peers.
-    async fn part(&self) {
+    async fn flush_control_frames(&self) {
         let told = async {
-            while self.context.remotes.load().values().any(|r| r.is_up() && r.words.has_control()) {
+            while self.context.remotes.load().values().any(|r| r.is_up() && r.control_outbox.has_control()) {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
@@ -389,15 +397,15 @@ impl<'a> MembershipDriver<'a> {
         self.context.remotes.load().values().all(|r| r.outbox.bytes() == 0)
     }
 
-    fn tell(&self, to: Incarnation, control: &Control) {
+    fn send_control(&self, to: Incarnation, control: &Control) {
         if let Some(remote) = self.context.remotes.load().get(&to) {
-            remote.say(control);
+            remote.send_control(control);
         }
     }
 
-    fn tell_all(&self, control: &Control) {
+    fn broadcast_control(&self, control: &Control) {
         for remote in self.context.remotes.load().values() {
-            remote.say(control);
+            remote.send_control(control);
         }
     }
 
@@ -407,29 +415,33 @@ impl<'a> MembershipDriver<'a> {
             Event::Up(peer) => {
                 let view = self.membership.view();
                 if view.epoch > 0 {
-                    self.tell(peer, &Control::View { bytes: view.to_bytes() });
+                    self.send_control(peer, &Control::View { bytes: view.to_bytes() });
                 }
                 Some(Input::Up(peer))
             }
             Event::Lost(peer) => Some(Input::Lost(peer)),
             Event::Gone(peer) => Some(Input::Gone(peer)),
             Event::Epoch(epoch) => Some(Input::Epoch(epoch)),
-            Event::Stranger => Some(Input::Stranger),
-            Event::Said(_, Control::View { bytes }) => View::from_bytes(&bytes).ok().map(Input::Heard),
-            Event::Said(_, Control::Propose { bytes }) => {
-                View::from_bytes(&bytes).ok().map(Input::ProposedTo)
+            Event::UnknownNode => Some(Input::UnknownNode),
+            Event::Control(_, Control::View { bytes }) => {
+                View::from_bytes(&bytes).ok().map(Input::ViewReported)
             }
-            Event::Said(by, Control::Ask { suspect, .. }) => Some(Input::Asked { by, suspect }),
-            Event::Said(by, Control::Vote { epoch, suspect, agree }) => {
+            Event::Control(_, Control::Propose { bytes }) => {
+                View::from_bytes(&bytes).ok().map(Input::ProposalForwarded)
+            }
+            Event::Control(by, Control::RequestVote { suspect, .. }) => {
+                Some(Input::VoteRequested { by, suspect })
+            }
+            Event::Control(by, Control::Vote { epoch, suspect, agree }) => {
                 Some(Input::Voted { by, epoch, suspect, agree })
             }
-            Event::Said(by, Control::Known { epoch }) => Some(Input::Knows(by, epoch)),
-            Event::Said(..) => None,
+            Event::Control(by, Control::Known { epoch }) => Some(Input::EpochKnown(by, epoch)),
+            Event::Control(..) => None,
         }
     }
 
     /// Removes finished tasks and logs those that panicked.
-    fn bury(&mut self) {
+    fn reap_tasks(&mut self) {
         while let Some(ended) = self.tasks.try_join_next() {
             if let Err(error) = ended
                 && error.is_panic()
@@ -440,28 +452,28 @@ impl<'a> MembershipDriver<'a> {
     }
 
     /// Reports to [`Membership`] when each peer was last heard, and what gossip says of it.
-    fn signs(&mut self) {
+    fn refresh_all_peers(&mut self) {
         for (peer, remote) in self.context.remotes.load_full().iter() {
-            self.sign_of(*peer, remote);
+            self.refresh_peer(*peer, remote);
         }
         self.resources.shared.missing.store(self.membership.missing(self.context.now()), Ordering::Relaxed);
     }
 
     /// Refreshes the status of the peer that an event concerns, before the event is handled.
-    fn sign(&mut self, event: &Event) {
-        if let Event::Lost(peer) | Event::Said(_, Control::Ask { suspect: peer, .. }) = event
+    fn refresh_peer_of(&mut self, event: &Event) {
+        if let Event::Lost(peer) | Event::Control(_, Control::RequestVote { suspect: peer, .. }) = event
             && let Some(remote) = self.context.remotes.load().get(peer)
         {
-            self.sign_of(*peer, remote);
+            self.refresh_peer(*peer, remote);
         }
     }
 
     /// [`Membership`] only stores this input, and uses it when it handles the next one.
-    fn sign_of(&mut self, peer: Incarnation, remote: &Remote) {
-        let facts = self.resources.shared.facts.load();
-        let fact = facts.get(&remote.who.node).filter(|f| f.incarnation == peer);
+    fn refresh_peer(&mut self, peer: Incarnation, remote: &Remote) {
+        let facts = self.resources.shared.reports.load();
+        let fact = facts.get(&remote.peer.node).filter(|f| f.incarnation == peer);
         let gossiped = fact.map(|f| GossipEntry { alive: f.alive, missing: f.missing, register: f.register });
-        let signs = Input::Signs { peer, heard: remote.heard(), answered: remote.answered(), gossiped };
+        let signs = Input::PeerStatus { peer, heard: remote.heard(), answered: remote.answered(), gossiped };
         let mut effects = Vec::new();
         self.membership.handle(signs, self.context.now(), &mut effects);
         effects.into_iter().for_each(|effect| self.perform(effect));

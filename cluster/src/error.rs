@@ -114,7 +114,7 @@ impl<M: std::fmt::Debug> std::error::Error for SendError<M> {}
 pub enum TransitionError {
     /// Other nodes declared this incarnation down, or a newer one took its place.
     #[error("this incarnation was removed from the cluster")]
-    Ousted,
+    Evicted,
     /// The cluster was stopped.
     #[error("the cluster is stopped")]
     Stopped,

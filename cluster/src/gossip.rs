@@ -16,14 +16,14 @@ pub(crate) use encryption::{DatagramCipher, is_answered};
 
 use crate::log_throttle::LogThrottle;
 use crate::map::{HashMap, HashSet};
-use crate::{GossipFacts, Incarnation, Load, Member, NodeId};
+use crate::{GossipReport, Incarnation, Load, Member, NodeId};
 
 /// How often a node gossips, each time with three others.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The phi value above which a node counts as dead: one to two seconds after its last heartbeat.
 const PHI_MAX: f64 = 8.0;
 /// How long dead nodes are remembered.
-const DEAD_KEPT: Duration = Duration::from_secs(3600);
+const DEAD_NODE_RETENTION: Duration = Duration::from_secs(3600);
 
 const ZONE: &str = "zone";
 const ROLES: &str = "roles";
@@ -52,13 +52,13 @@ pub(crate) struct GossipConfig<'a> {
     /// The socket, which was bound at the start of the process.
     pub(crate) socket: Arc<UdpSocket>,
     /// Encrypts and decrypts datagrams.
-    pub(crate) seal: DatagramCipher,
+    pub(crate) cipher: DatagramCipher,
     /// Limits log lines about dropped datagrams.
-    pub(crate) quiet: Arc<LogThrottle>,
+    pub(crate) log_throttle: Arc<LogThrottle>,
 }
 
 /// The last report of each node, from its highest incarnation.
-pub(crate) type NodeReports = HashMap<NodeId, GossipFacts>;
+pub(crate) type NodeReports = HashMap<NodeId, GossipReport>;
 
 impl Gossip {
     /// Begins to gossip with nodes that contact this one, or that it contacts.
@@ -78,10 +78,10 @@ impl Gossip {
                 phi_threshold: PHI_MAX,
                 // The default of five seconds would delay the first judgement of a new node.
                 initial_interval: INTERVAL,
-                dead_node_grace_period: DEAD_KEPT,
+                dead_node_grace_period: DEAD_NODE_RETENTION,
                 ..FailureDetectorConfig::default()
             },
-            marked_for_deletion_grace_period: DEAD_KEPT,
+            marked_for_deletion_grace_period: DEAD_NODE_RETENTION,
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
@@ -91,19 +91,20 @@ impl Gossip {
             (VERSION.to_owned(), setting.version.to_owned()),
         ];
         keys.extend(me.link.map(|link| (LINK.to_owned(), link.to_string())));
-        let transport = encryption::EncryptedSocket::new(setting.socket, setting.seal, setting.quiet);
+        let transport =
+            encryption::EncryptedSocket::new(setting.socket, setting.cipher, setting.log_throttle);
         let handle = spawn_chitchat(config, keys, &transport).await.map_err(std::io::Error::other)?;
         Ok(Gossip { handle })
     }
 
     /// Contacts the node at that address now.
-    pub(crate) fn greet(&self, address: SocketAddr) {
+    pub(crate) fn contact(&self, address: SocketAddr) {
         // This fails only after gossip has ended.
         let _ = self.handle.gossip(address);
     }
 
     /// Reports this node's epoch, load and missing links to the others.
-    pub(crate) async fn tell(&self, epoch: u64, load: Load, missing: u16, register: bool) {
+    pub(crate) async fn publish(&self, epoch: u64, load: Load, missing: u16, register: bool) {
         let load = serde_json::to_string(&load).expect("a load has only numbers and a name");
         self.handle
             .with_chitchat(|chitchat| {
@@ -117,7 +118,7 @@ impl Gossip {
     }
 
     /// The reports of all nodes, including this one.
-    pub(crate) async fn facts(&self) -> NodeReports {
+    pub(crate) async fn reports(&self) -> NodeReports {
         self.handle
             .with_chitchat(|chitchat| {
                 let mut facts = NodeReports::default();
@@ -126,7 +127,7 @@ impl Gossip {
                     let Ok(node) = NodeId::new(&id.node_id) else { continue };
                     let incarnation = Incarnation(id.generation_id);
                     // Gossip still lists older incarnations of the same node.
-                    if facts.get(&node).is_none_or(|f: &GossipFacts| f.incarnation < incarnation) {
+                    if facts.get(&node).is_none_or(|f: &GossipReport| f.incarnation < incarnation) {
                         facts.insert(node, read(state, incarnation, alive.contains(id)));
                     }
                 }
@@ -142,8 +143,8 @@ impl Drop for Gossip {
     }
 }
 
-fn read(state: &NodeState, incarnation: Incarnation, alive: bool) -> GossipFacts {
-    GossipFacts {
+fn read(state: &NodeState, incarnation: Incarnation, alive: bool) -> GossipReport {
+    GossipReport {
         alive,
         incarnation,
         version: state.get(VERSION).unwrap_or_default().to_owned(),

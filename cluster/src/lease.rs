@@ -17,24 +17,24 @@ pub(crate) const LEASE: Duration = Duration::from_secs(2);
 /// speed.
 pub(crate) const PROMISE: Duration = Duration::from_millis(2500);
 /// This node asks for the store's key when the answers of its peers last for less than this.
-const KEY_EARLY: Duration = Duration::from_secs(1);
+const KEY_CLAIM_MARGIN: Duration = Duration::from_secs(1);
 /// Interval between two requests for the key.
-const KEY_EVERY: Duration = Duration::from_millis(400);
+const KEY_CLAIM_EVERY: Duration = Duration::from_millis(400);
 
 /// The state from which this node derives its lease.
 #[derive(Debug)]
 pub(crate) struct Lease {
     me: Incarnation,
     /// The node has no network, so no other node can be an owner.
-    alone: bool,
+    is_stand_alone: bool,
     epoch: u64,
     voters: Vec<Incarnation>,
     /// The epoch of the last view that changed the number of voters.
-    resized: Option<u64>,
+    resized_in_epoch: Option<u64>,
     peers: HashMap<Incarnation, Peer>,
     /// When the store was last asked for the key, and when the last successful request was made.
-    asked: Option<Duration>,
-    key: Option<Duration>,
+    key_requested_at: Option<Duration>,
+    key_granted_at: Option<Duration>,
 }
 
 #[derive(Debug, Default)]
@@ -42,22 +42,31 @@ struct Peer {
     /// When the last answered ping was sent.
     answered: Option<Duration>,
     /// The highest epoch that the peer has reported.
-    knows: u64,
+    known_epoch: u64,
     /// Since when the peer is known to be dead.
-    dead: Option<Duration>,
+    dead_since: Option<Duration>,
 }
 
 impl Lease {
-    pub(crate) fn new(me: Incarnation, alone: bool) -> Lease {
+    pub(crate) fn new(me: Incarnation, is_stand_alone: bool) -> Lease {
         let (voters, peers) = (Vec::new(), HashMap::default());
-        Lease { me, alone, epoch: 0, voters, resized: None, peers, asked: None, key: None }
+        Lease {
+            me,
+            is_stand_alone,
+            epoch: 0,
+            voters,
+            resized_in_epoch: None,
+            peers,
+            key_requested_at: None,
+            key_granted_at: None,
+        }
     }
 
     /// The current view has changed.
-    pub(crate) fn view(&mut self, view: &View) {
+    pub(crate) fn set_view(&mut self, view: &View) {
         let voters: Vec<_> = view.voters().map(|m| m.incarnation).collect();
         if self.epoch > 0 && voters.len() != self.voters.len() {
-            self.resized = Some(view.epoch);
+            self.resized_in_epoch = Some(view.epoch);
         }
         (self.epoch, self.voters) = (view.epoch, voters);
         self.peers.retain(|peer, _| view.member_of(*peer).is_some());
@@ -66,15 +75,15 @@ impl Lease {
     /// A peer that knew no newer view has answered the ping that was sent at that time.
     pub(crate) fn answered(&mut self, peer: Incarnation, sent: Duration) {
         let peer = self.peers.entry(peer).or_default();
-        if peer.dead.is_none_or(|since| sent > since) {
-            peer.dead = None;
+        if peer.dead_since.is_none_or(|since| sent > since) {
+            peer.dead_since = None;
             peer.answered = peer.answered.max(Some(sent));
         }
     }
 
     /// A peer has reported that it knows the view of that epoch.
-    pub(crate) fn knows(&mut self, peer: Incarnation, epoch: u64) {
-        let known = &mut self.peers.entry(peer).or_default().knows;
+    pub(crate) fn set_known_epoch(&mut self, peer: Incarnation, epoch: u64) {
+        let known = &mut self.peers.entry(peer).or_default().known_epoch;
         *known = epoch.max(*known);
     }
 
@@ -83,41 +92,47 @@ impl Lease {
     pub(crate) fn gone(&mut self, peer: Incarnation, now: Duration) {
         let peer = self.peers.entry(peer).or_default();
         peer.answered = None;
-        peer.dead = Some(now);
+        peer.dead_since = Some(now);
     }
 
     /// The store was asked for the key at that time, and gave it or refused.
-    pub(crate) fn claimed(&mut self, asked: Duration, given: bool) {
-        self.key = if given { Some(asked) } else { None };
+    pub(crate) fn claimed(&mut self, asked: Duration, granted: bool) {
+        self.key_granted_at = if granted { Some(asked) } else { None };
     }
 
     /// The time until which this node may act. [`Duration::MAX`]: no limit.
     pub(crate) fn until(&self) -> Duration {
-        if self.alone {
+        if self.is_stand_alone {
             return Duration::MAX;
         }
-        let key = self.key.filter(|_| self.is_even() && self.is_settled()).map(|asked| asked + LEASE);
+        let key =
+            self.key_granted_at.filter(|_| self.is_even() && self.is_settled()).map(|asked| asked + LEASE);
         self.nth_vote(self.peers_votes().chain(key).collect())
     }
 
     /// Whether this node holds the store's key, and its vote counts.
     pub(crate) fn has_key(&self, now: Duration) -> bool {
-        self.is_even() && self.is_settled() && self.key.is_some_and(|asked| now < asked + LEASE)
+        self.is_even() && self.is_settled() && self.key_granted_at.is_some_and(|asked| now < asked + LEASE)
     }
 
     /// Whether to ask the store for its key now: this node will soon need the key for its lease, or needs it to remove
     /// a peer. If so, the request counts as made.
-    pub(crate) fn claims(&mut self, needs: bool, now: Duration) -> bool {
-        let recently = self.asked.is_some_and(|asked| now < asked + KEY_EVERY);
-        if self.alone || recently || !self.is_even() || !self.is_settled() || !self.voters.contains(&self.me)
+    pub(crate) fn should_claim(&mut self, needs: bool, now: Duration) -> bool {
+        let recently = self.key_requested_at.is_some_and(|asked| now < asked + KEY_CLAIM_EVERY);
+        if self.is_stand_alone
+            || recently
+            || !self.is_even()
+            || !self.is_settled()
+            || !self.voters.contains(&self.me)
         {
             return false;
         }
         let fresh = self.peers_votes().filter(|until| *until > now).count();
-        let tips = fresh + 1 >= self.majority();
-        let claims = needs || (tips && self.nth_vote(self.peers_votes().collect()) < now + KEY_EARLY);
+        let key_decides = fresh + 1 >= self.majority();
+        let claims =
+            needs || (key_decides && self.nth_vote(self.peers_votes().collect()) < now + KEY_CLAIM_MARGIN);
         if claims {
-            self.asked = Some(now);
+            self.key_requested_at = Some(now);
         }
         claims
     }
@@ -125,10 +140,11 @@ impl Lease {
     /// Whether a majority of the voters knows the current number of voters. Before that, others may still count by the
     /// previous view, and two majorities might share no member.
     pub(crate) fn is_settled(&self) -> bool {
-        let Some(resized) = self.resized else { return true };
+        let Some(resized) = self.resized_in_epoch else { return true };
         let knows = |voter: &&Incarnation| {
             let peer = self.peers.get(voter);
-            **voter == self.me || peer.is_some_and(|peer| peer.knows >= resized || peer.dead.is_some())
+            **voter == self.me
+                || peer.is_some_and(|peer| peer.known_epoch >= resized || peer.dead_since.is_some())
         };
         2 * self.voters.iter().filter(knows).count() > self.voters.len()
     }
@@ -188,7 +204,7 @@ mod tests {
 
     fn lease(voters: u64) -> Lease {
         let mut lease = Lease::new(ME, false);
-        lease.view(&view(1, voters));
+        lease.set_view(&view(1, voters));
         lease
     }
 
@@ -217,18 +233,18 @@ mod tests {
         assert_eq!(Lease::new(ME, true).until(), Duration::MAX);
         assert_eq!(Lease::new(ME, false).until(), Duration::ZERO);
         let mut stranger = Lease::new(Incarnation(9), false);
-        stranger.view(&view(1, 1));
+        stranger.set_view(&view(1, 1));
         assert_eq!(stranger.until(), Duration::ZERO);
     }
 
     #[test]
     fn a_node_without_a_vote_has_it_while_half_of_the_voters_answer() {
         let mut edge = Lease::new(Incarnation(9), false);
-        edge.view(&view(1, 2));
+        edge.set_view(&view(1, 2));
         assert_eq!(edge.until(), Duration::ZERO);
         edge.answered(Incarnation(2), at(100));
         assert_eq!(edge.until(), at(2100));
-        edge.view(&view(2, 3));
+        edge.set_view(&view(2, 3));
         assert_eq!(edge.until(), Duration::ZERO, "one of three is less than half");
     }
 
@@ -236,9 +252,9 @@ mod tests {
     fn of_two_nodes_the_one_with_the_vote_of_the_store_continues() {
         let mut lease = lease(2);
         lease.answered(Incarnation(2), at(1000));
-        assert!(!lease.claims(false, at(1500)), "there is time");
-        assert!(lease.claims(false, at(2001)));
-        assert!(!lease.claims(false, at(2100)), "it has just been asked");
+        assert!(!lease.should_claim(false, at(1500)), "there is time");
+        assert!(lease.should_claim(false, at(2001)));
+        assert!(!lease.should_claim(false, at(2100)), "it has just been asked");
         lease.claimed(at(2001), true);
         assert_eq!(lease.until(), at(4001));
         assert!(lease.has_key(at(4000)) && !lease.has_key(at(4001)));
@@ -249,34 +265,34 @@ mod tests {
     #[test]
     fn the_key_is_not_taken_by_one_whom_it_does_not_help() {
         let mut lease = lease(4);
-        assert!(!lease.claims(false, at(1000)), "two votes of five are none");
+        assert!(!lease.should_claim(false, at(1000)), "two votes of five are none");
         lease.answered(Incarnation(2), at(900));
-        assert!(lease.claims(false, at(1000)));
+        assert!(lease.should_claim(false, at(1000)));
     }
 
     #[test]
     fn the_key_does_not_count_until_a_majority_knows_that_there_are_more_of_them() {
         let mut lease = lease(3);
-        lease.view(&view(2, 4));
+        lease.set_view(&view(2, 4));
         lease.answered(Incarnation(2), at(1000));
-        assert!(!lease.claims(true, at(1000)));
-        lease.knows(Incarnation(4), 2);
+        assert!(!lease.should_claim(true, at(1000)));
+        lease.set_known_epoch(Incarnation(4), 2);
         assert!(!lease.is_settled());
         lease.gone(Incarnation(3), at(1100));
-        assert!(lease.is_settled() && lease.claims(false, at(1000)));
+        assert!(lease.is_settled() && lease.should_claim(false, at(1000)));
     }
 
     #[test]
     fn the_key_does_not_count_until_a_majority_knows_that_there_are_fewer_of_them() {
         let mut lease = lease(5);
-        lease.view(&view(2, 4));
+        lease.set_view(&view(2, 4));
         lease.answered(Incarnation(2), at(1000));
-        lease.knows(Incarnation(2), 2);
+        lease.set_known_epoch(Incarnation(2), 2);
         assert!(
-            !lease.claims(true, at(1000)),
+            !lease.should_claim(true, at(1000)),
             "three of the five before may not know it, and go on without the store"
         );
-        lease.knows(Incarnation(3), 2);
-        assert!(lease.claims(true, at(1000)));
+        lease.set_known_epoch(Incarnation(3), 2);
+        assert!(lease.should_claim(true, at(1000)));
     }
 }

@@ -39,7 +39,7 @@ pub use register::{MemoryRegister, RegisterError, ViewRegister};
 pub use ring::{Share, Table};
 pub use shared::Addresses;
 pub use slot::{CommitIndex, Lsn, Slot, hash64};
-pub use status::{GossipFacts, LinkStatus, Liveness, Load, MemberStatus, Phase, Status};
+pub use status::{GossipReport, LinkStatus, Liveness, Load, MemberStatus, Phase, Status};
 pub use view::{Member, Role, Roles, State, View};
 pub use view_history::ViewChange;
 pub use wire::{Body, BodyError, Unreadable};

@@ -36,11 +36,12 @@ mod tests {
 
     #[test]
     fn a_thousand_causes_make_two_lines_in_a_minute_and_a_bit() {
-        let quiet = LogThrottle::default();
+        let log_throttle = LogThrottle::default();
         let start = Instant::now();
-        let lines: Vec<u64> =
-            (0..1000).filter_map(|n| quiet.due_at("tls", start + Duration::from_millis(61 * n))).collect();
+        let lines: Vec<u64> = (0..1000)
+            .filter_map(|n| log_throttle.due_at("tls", start + Duration::from_millis(61 * n)))
+            .collect();
         assert_eq!(lines, [1, 984]);
-        assert_eq!(quiet.due_at("frame", start), Some(1));
+        assert_eq!(log_throttle.due_at("frame", start), Some(1));
     }
 }

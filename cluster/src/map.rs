@@ -21,7 +21,7 @@ impl Default for KeyedHasher {
     fn default() -> Self {
         // The standard library draws its keys at random.
         let key = || *KEY.get_or_init(|| RandomState::new().hash_one(0_u8));
-        Self(if simulation::is_on() { 0 } else { key() })
+        Self(if simulation::is_active() { 0 } else { key() })
     }
 }
 

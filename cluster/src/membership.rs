@@ -48,13 +48,13 @@ pub(crate) enum Input {
     /// The register accepted the proposal, or had a newer view.
     Proposed(bool),
     /// The register could not be reached.
-    Away,
+    RegisterUnavailable,
     /// A peer reported the current view.
-    Heard(View),
+    ViewReported(View),
     /// A node reported a view of that epoch.
     Epoch(u64),
     /// A node that is not in the view claims to be a member.
-    Stranger,
+    UnknownNode,
     /// The link to the peer was established.
     Up(Incarnation),
     /// The link to the peer broke.
@@ -62,7 +62,7 @@ pub(crate) enum Input {
     /// No process listens at the peer's address, or a newer incarnation does.
     Gone(Incarnation),
     /// The current information about a peer.
-    Signs {
+    PeerStatus {
         /// The peer.
         peer: Incarnation,
         /// When its link last received anything.
@@ -73,13 +73,13 @@ pub(crate) enum Input {
         gossiped: Option<GossipEntry>,
     },
     /// A peer reported that it knows the view of that epoch.
-    Knows(Incarnation, u64),
+    EpochKnown(Incarnation, u64),
     /// The store was asked for its key at that time, and gave it or refused.
-    Claimed { asked: Duration, given: bool },
+    Claimed { requested_at: Duration, granted: bool },
     /// A peer asks whether this node has lost the suspect, too.
-    Asked { by: Incarnation, suspect: Incarnation },
+    VoteRequested { by: Incarnation, suspect: Incarnation },
     /// A peer that cannot reach the register asks this node to write a view.
-    ProposedTo(View),
+    ProposalForwarded(View),
     /// A peer voted on a suspect. The vote is valid for the view of that epoch.
     Voted { by: Incarnation, epoch: u64, suspect: Incarnation, agree: bool },
     /// The desired state of this node changed.
@@ -107,21 +107,21 @@ pub(crate) enum Effect {
     /// Read the register.
     Load,
     /// Ask the store for its key, for the view of that epoch.
-    Claim { epoch: u64, asked: Duration },
+    Claim { epoch: u64, requested_at: Duration },
     /// Compare-and-set the register.
     Propose { expected: u64, view: View },
     /// Ask a peer to write the view, because this node cannot reach the register.
-    ProposeBy { to: Incarnation, view: View },
+    ForwardProposal { to: Incarnation, view: View },
     /// This is the current view. If this node wrote it, this node sends it to all peers.
-    Adopt { view: View, tell: bool },
+    Adopt { view: View, broadcast: bool },
     /// Ask all linked voters about a suspect.
-    Ask { suspect: Incarnation },
+    RequestVotes { suspect: Incarnation },
     /// Send a vote on a suspect.
-    Answer { to: Incarnation, epoch: u64, suspect: Incarnation, agree: bool },
+    Vote { to: Incarnation, epoch: u64, suspect: Incarnation, agree: bool },
     /// Replace a silent link.
     Reset(Incarnation),
     /// This incarnation was removed from the cluster.
-    Ousted,
+    Evicted,
     /// This incarnation was removed, and another process that started later has this node's name.
     Replaced,
     /// The store belongs to other nodes. This process must end.
@@ -134,61 +134,66 @@ pub(crate) struct Membership {
     /// This node's entry in the view.
     me: Member,
     /// The node has no network, so no other node can be up.
-    alone: bool,
+    is_stand_alone: bool,
     /// The identity that this node writes into the view. None in a simulation.
     identity: Option<Identity>,
-    wish: DesiredState,
+    desired_state: DesiredState,
     view: View,
     /// When this node received the view.
-    since: Duration,
+    view_received_at: Duration,
     suspicion: Suspicion,
     lease: Lease,
     /// Members against which this node has voted in this view. It does not answer their pings. If the set contains this
     /// node, it no longer acts as an owner.
-    given_up: HashSet<Incarnation>,
+    voted_against: HashSet<Incarnation>,
     /// When this node proposed to lose its own vote, if the view has not changed since.
     resigned: Option<Duration>,
     /// The running call to the register, and the view that it proposes.
-    calling: Option<Option<View>>,
+    register_call: Option<Option<View>>,
     /// When that call began.
-    called: Duration,
+    register_called_at: Duration,
     /// A view that a peer asked this node to write.
-    of_peer: Option<View>,
+    forwarded_proposal: Option<View>,
     /// When a peer may next be asked to write a view.
-    ask_peer_at: Duration,
+    forward_at: Duration,
     /// The view that was last read is the current one, so a proposal can succeed.
     loaded: bool,
     /// The register answered the last call.
-    register: bool,
+    is_register_up: bool,
     load_at: Duration,
     forget: Option<NodeId>,
-    ousted: bool,
+    is_evicted: bool,
     /// This node left the cluster by its own decision.
     left: bool,
 }
 
 impl Membership {
-    pub(crate) fn new(me: Member, wish: DesiredState, alone: bool, limits: &Limits) -> Membership {
+    pub(crate) fn new(
+        me: Member,
+        desired_state: DesiredState,
+        is_stand_alone: bool,
+        limits: &Limits,
+    ) -> Membership {
         Membership {
             suspicion: Suspicion::new(limits.silence_max),
-            lease: Lease::new(me.incarnation, alone),
-            given_up: HashSet::default(),
+            lease: Lease::new(me.incarnation, is_stand_alone),
+            voted_against: HashSet::default(),
             me,
-            alone,
+            is_stand_alone,
             identity: None,
-            wish,
+            desired_state,
             view: View::default(),
-            since: Duration::ZERO,
-            calling: None,
-            called: Duration::ZERO,
-            of_peer: None,
+            view_received_at: Duration::ZERO,
+            register_call: None,
+            register_called_at: Duration::ZERO,
+            forwarded_proposal: None,
             resigned: None,
-            ask_peer_at: Duration::ZERO,
+            forward_at: Duration::ZERO,
             loaded: false,
-            register: false,
+            is_register_up: false,
             load_at: Duration::ZERO,
             forget: None,
-            ousted: false,
+            is_evicted: false,
             left: false,
         }
     }
@@ -204,14 +209,18 @@ impl Membership {
     }
 
     /// Whether the register answered the last call.
-    pub(crate) fn register(&self) -> bool {
-        self.register
+    pub(crate) fn is_register_up(&self) -> bool {
+        self.is_register_up
     }
 
     /// The time until which this node may act as an owner. [`Duration::MAX`]: no limit.
     pub(crate) fn lease(&self) -> Duration {
-        let gave_up = self.given_up.contains(&self.me.incarnation);
-        if (self.ousted || self.left || gave_up) && !self.alone { Duration::ZERO } else { self.lease.until() }
+        let gave_up = self.voted_against.contains(&self.me.incarnation);
+        if (self.is_evicted || self.left || gave_up) && !self.is_stand_alone {
+            Duration::ZERO
+        } else {
+            self.lease.until()
+        }
     }
 
     /// Whether answers to this peer's pings contain a promise. A node that has proposed to lose its own vote may be out
@@ -219,7 +228,7 @@ impl Membership {
     /// [`crate::lease::PROMISE`] after the voters have changed; that is longer than a lease plus this delay.
     pub(crate) fn promises(&self, peer: Incarnation, now: Duration) -> bool {
         let may_be_out = self.resigned.is_some_and(|at| now.saturating_sub(at) >= RESIGNED_FOR);
-        !self.given_up.contains(&peer) && !may_be_out
+        !self.voted_against.contains(&peer) && !may_be_out
     }
 
     /// The number of members that are up and whose links have been missing for a while.
@@ -238,7 +247,7 @@ impl Membership {
         let up = self.view.member_of(self.me.incarnation).is_some_and(|m| m.state == State::Up);
         let (linked, voters) = self.linked();
         // With an even number of voters the register counts as one more.
-        up && self.loaded && (2 * linked > voters || (2 * linked == voters && self.register))
+        up && self.loaded && (2 * linked > voters || (2 * linked == voters && self.is_register_up))
     }
 
     /// Handles one input and appends the resulting actions to `out`, in order.
@@ -248,15 +257,15 @@ impl Membership {
         match input {
             Input::Loaded(view) => self.loaded(view, now, out),
             Input::Proposed(agreed) => self.proposed(agreed, now, out),
-            Input::Away => {
-                self.calling = None;
-                self.register = false;
+            Input::RegisterUnavailable => {
+                self.register_call = None;
+                self.is_register_up = false;
                 self.load_at = now + RETRY_AFTER;
             }
-            Input::Heard(view) if view.epoch > self.view.epoch => self.adopt(view, false, now, out),
-            Input::Heard(_) => {}
-            Input::Epoch(epoch) => self.heard_of(epoch, now),
-            Input::Stranger => self.load_at = now,
+            Input::ViewReported(view) if view.epoch > self.view.epoch => self.adopt(view, false, now, out),
+            Input::ViewReported(_) => {}
+            Input::Epoch(epoch) => self.note_epoch(epoch, now),
+            Input::UnknownNode => self.load_at = now,
             Input::Up(peer) => self.suspicion.up(peer, now),
             Input::Lost(peer) => self.suspicion.lost(peer, now),
             Input::Gone(peer) => {
@@ -264,59 +273,59 @@ impl Membership {
                     self.lease.gone(peer, now);
                 }
             }
-            Input::Signs { peer, heard, answered, gossiped } => {
-                self.suspicion.signs(peer, heard, gossiped, now, out);
+            Input::PeerStatus { peer, heard, answered, gossiped } => {
+                self.suspicion.update_peer(peer, heard, gossiped, now, out);
                 // This node has voted against the peer, which may be out of the view. Its answers do not count.
-                if answered > Duration::ZERO && !self.given_up.contains(&peer) {
+                if answered > Duration::ZERO && !self.voted_against.contains(&peer) {
                     self.lease.answered(peer, answered);
                 }
                 // Another input follows at once and causes the decision.
                 return;
             }
-            Input::Knows(peer, epoch) => {
-                self.lease.knows(peer, epoch);
-                self.heard_of(epoch, now);
+            Input::EpochKnown(peer, epoch) => {
+                self.lease.set_known_epoch(peer, epoch);
+                self.note_epoch(epoch, now);
             }
-            Input::Claimed { asked, given } => self.claimed(asked, given, now),
-            Input::Asked { by, suspect } => self.asked(by, suspect, now, out),
-            Input::ProposedTo(view) => self.of_peer = Some(view),
+            Input::Claimed { requested_at, granted } => self.claimed(requested_at, granted, now),
+            Input::VoteRequested { by, suspect } => self.vote(by, suspect, now, out),
+            Input::ProposalForwarded(view) => self.forwarded_proposal = Some(view),
             Input::Voted { by, epoch, suspect, agree } if epoch == self.view.epoch => {
                 self.suspicion.voted(by, suspect, agree, now);
             }
             Input::Voted { .. } => {}
-            Input::DesiredState(wish) => self.wish = wish,
+            Input::DesiredState(desired_state) => self.desired_state = desired_state,
             Input::Forget(node) => self.forget = Some(node),
             Input::Tick => {}
         }
         self.act(now, out);
     }
 
-    fn heard_of(&mut self, epoch: u64, now: Duration) {
+    fn note_epoch(&mut self, epoch: u64, now: Duration) {
         if epoch > self.view.epoch {
             self.load_at = now;
         }
     }
 
-    fn asked(&mut self, by: Incarnation, suspect: Incarnation, now: Duration, out: &mut Vec<Effect>) {
+    fn vote(&mut self, by: Incarnation, suspect: Incarnation, now: Duration, out: &mut Vec<Effect>) {
         // A peer that asks about this node has not heard yet that it is back.
         let agree = suspect != self.me.incarnation && self.suspicion.agrees(suspect, now);
         if agree {
-            self.given_up.insert(suspect);
+            self.voted_against.insert(suspect);
         }
-        out.push(Effect::Answer { to: by, epoch: self.view.epoch, suspect, agree });
+        out.push(Effect::Vote { to: by, epoch: self.view.epoch, suspect, agree });
     }
 
-    fn claimed(&mut self, asked: Duration, given: bool, now: Duration) {
-        self.lease.claimed(asked, given);
-        if !given {
+    fn claimed(&mut self, asked: Duration, granted: bool, now: Duration) {
+        self.lease.claimed(asked, granted);
+        if !granted {
             // There may be a newer view.
             self.load_at = now;
         }
     }
 
     fn loaded(&mut self, view: Option<View>, now: Duration, out: &mut Vec<Effect>) {
-        self.calling = None;
-        self.register = true;
+        self.register_call = None;
+        self.is_register_up = true;
         self.load_at = now + POLL_EVERY;
         let view = view.unwrap_or_default();
         if view.epoch >= self.view.epoch {
@@ -337,8 +346,8 @@ impl Membership {
     }
 
     fn proposed(&mut self, agreed: bool, now: Duration, out: &mut Vec<Effect>) {
-        self.register = true;
-        match self.calling.take().flatten() {
+        self.is_register_up = true;
+        match self.register_call.take().flatten() {
             Some(view) if agreed => {
                 self.loaded = true;
                 self.load_at = now + POLL_EVERY;
@@ -354,23 +363,24 @@ impl Membership {
         }
     }
 
-    fn adopt(&mut self, view: View, tell: bool, now: Duration, out: &mut Vec<Effect>) {
+    fn adopt(&mut self, view: View, broadcast: bool, now: Duration, out: &mut Vec<Effect>) {
         if view.member_of(self.me.incarnation).is_some_and(|m| m.node != self.me.node) {
             // Another node started in the same microsecond, and both have the same incarnation.
-            return self.end(Effect::Ousted, out);
+            return self.end(Effect::Evicted, out);
         }
         let is_absent = view.member_of(self.me.incarnation).is_none();
         if is_absent && let Some(conflict) = self.identity.as_ref().and_then(|mine| mine.conflict(&view)) {
             return self.end(Effect::Refused(conflict), out);
         }
         // A paused node can miss the view in which it was down. Its state is outdated all the same.
-        let was_removed = is_absent && self.view.member_of(self.me.incarnation).is_some_and(Member::acts);
-        (self.view, self.since) = (view, now);
+        let was_removed =
+            is_absent && self.view.member_of(self.me.incarnation).is_some_and(Member::is_active);
+        (self.view, self.view_received_at) = (view, now);
         self.suspicion.members(&self.view, self.me.incarnation, now);
-        self.lease.view(&self.view);
-        self.given_up.clear();
+        self.lease.set_view(&self.view);
+        self.voted_against.clear();
         self.resigned = None;
-        out.push(Effect::Adopt { view: self.view.clone(), tell });
+        out.push(Effect::Adopt { view: self.view.clone(), broadcast });
         let end = self.view.member(&self.me.node).and_then(|mine| {
             if mine.replaces(&self.me) {
                 return Some(Effect::Replaced);
@@ -379,26 +389,26 @@ impl Membership {
                 true => mine.state == State::Down,
                 false => mine.incarnation > self.me.incarnation,
             };
-            is_out.then_some(Effect::Ousted)
+            is_out.then_some(Effect::Evicted)
         });
-        if let Some(end) = end.or(was_removed.then_some(Effect::Ousted)) {
+        if let Some(end) = end.or(was_removed.then_some(Effect::Evicted)) {
             self.end(end, out);
         }
     }
 
     /// This incarnation is no longer a member.
     fn end(&mut self, end: Effect, out: &mut Vec<Effect>) {
-        if self.wish == DesiredState::Gone {
+        if self.desired_state == DesiredState::Gone {
             self.left = true;
-        } else if !self.ousted {
-            self.ousted = true;
+        } else if !self.is_evicted {
+            self.is_evicted = true;
             out.push(end);
         }
     }
 
-    fn majority(&self) -> bool {
+    fn reaches_majority(&self) -> bool {
         let (linked, voters) = self.linked();
-        voters == 0 || 2 * linked > voters || self.alone
+        voters == 0 || 2 * linked > voters || self.is_stand_alone
     }
 
     /// How many voters this node reaches, including itself if it is one, and how many there are.

@@ -97,7 +97,7 @@ pub struct Incarnation(pub u64);
 impl Incarnation {
     /// An incarnation that begins now.
     pub fn now() -> Incarnation {
-        Incarnation((simulation::wall().as_micros() as u64) & ((1 << 53) - 1))
+        Incarnation((simulation::wall_clock().as_micros() as u64) & ((1 << 53) - 1))
     }
 
     /// An incarnation that begins now, and is higher than `last` even if the clock went back.

@@ -7,13 +7,13 @@ use thread_priority::{
 };
 
 /// The nice value of threads with a high priority.
-const FIRST: i32 = -10;
+const HIGH_PRIORITY_NICE: i32 = -10;
 /// The library's number for nice 0.
 const NICE_0: u8 = 48;
 
 /// Gives this thread a high priority. Without the permission for that (CAP_SYS_NICE) nothing changes.
 pub fn raise_priority() {
-    if let Err(error) = setpriority_process(None, FIRST) {
+    if let Err(error) = setpriority_process(None, HIGH_PRIORITY_NICE) {
         tracing::debug!(%error, "the priority of this thread cannot be raised");
     }
 }

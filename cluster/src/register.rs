@@ -40,22 +40,22 @@ pub struct RegisterError(pub String);
 /// A register in memory, for one node without a store, and for tests.
 #[derive(Debug, Default)]
 pub struct MemoryRegister {
-    held: Mutex<RegisterState>,
+    state: Mutex<RegisterState>,
 }
 
 #[derive(Debug, Default)]
 struct RegisterState {
     epoch: u64,
     view: Option<Vec<u8>>,
-    away: bool,
+    is_unavailable: bool,
     /// The holder of the lease key, and when its time ends.
     key: Option<(u64, Duration)>,
 }
 
 impl MemoryRegister {
     /// Simulates a store that cannot be reached.
-    pub fn set_unavailable(&self, away: bool) {
-        self.lock().away = away;
+    pub fn set_unavailable(&self, is_unavailable: bool) {
+        self.lock().is_unavailable = is_unavailable;
     }
 
     /// Restores an older view, as an asynchronous failover of a store does.
@@ -66,12 +66,12 @@ impl MemoryRegister {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, RegisterState> {
-        self.held.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     fn reached(&self) -> Result<std::sync::MutexGuard<'_, RegisterState>, RegisterError> {
         let held = self.lock();
-        if held.away { Err(RegisterError("unavailable".into())) } else { Ok(held) }
+        if held.is_unavailable { Err(RegisterError("unavailable".into())) } else { Ok(held) }
     }
 }
 

@@ -13,7 +13,7 @@ use crate::map::HashMap;
 use crate::slot::hash64;
 use crate::{Incarnation, Member, NodeId, Role, Slot, State, View};
 
-const NOBODY: u16 = u16::MAX;
+const NO_MEMBER: u16 = u16::MAX;
 
 /// The owner and the backup of every slot, for one view. A lookup takes nanoseconds.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub struct Share {
 /// Owners and backups by slot. Members are indexes into the view.
 #[derive(Debug)]
 struct Owners {
-    draws: Vec<MemberSeed>,
+    seeds: Vec<MemberSeed>,
     pairs: Box<[(u16, u16)]>,
 }
 
@@ -71,7 +71,7 @@ impl Table {
 
     /// All members with the role, including those that are down, in the order in which they would own the slot.
     pub fn preference(&self, role: Role, slot: Slot) -> Vec<&Member> {
-        PreferenceIter::new(&self.owners(role).draws, slot)
+        PreferenceIter::new(&self.owners(role).seeds, slot)
             .map(|i| &self.view.members[usize::from(i)])
             .collect()
     }
@@ -117,49 +117,49 @@ impl Table {
 impl Owners {
     /// `alike` is the result for another role. It is reused if the same members have both roles.
     fn build(view: &View, role: Role, before: Option<&Table>, alike: Option<&Owners>) -> Owners {
-        let draws = MemberSeed::all(view, role);
-        let pairs = match alike.filter(|other| other.draws == draws) {
+        let seeds = MemberSeed::all(view, role);
+        let pairs = match alike.filter(|other| other.seeds == seeds) {
             Some(other) => other.pairs.clone(),
-            None => Owners::pairs(view, role, before, &draws),
+            None => Owners::pairs(view, role, before, &seeds),
         };
-        Owners { draws, pairs }
+        Owners { seeds, pairs }
     }
 
-    fn pairs(view: &View, role: Role, before: Option<&Table>, draws: &[MemberSeed]) -> Box<[(u16, u16)]> {
-        if !MemberSeed::are_even(draws) {
-            return Slot::all().map(|slot| Owners::pick(view, draws, slot)).collect();
+    fn pairs(view: &View, role: Role, before: Option<&Table>, seeds: &[MemberSeed]) -> Box<[(u16, u16)]> {
+        if !MemberSeed::are_uniform(seeds) {
+            return Slot::all().map(|slot| Owners::pick(view, seeds, slot)).collect();
         }
-        match before.and_then(|before| ViewDiff::between(before, role, view, draws)) {
+        match before.and_then(|before| ViewDiff::between(before, role, view, seeds)) {
             Some(step) => Slot::all().map(|slot| step.pick(slot)).collect(),
-            None => Slot::all().map(|slot| Owners::pick_even(view, draws, slot)).collect(),
+            None => Slot::all().map(|slot| Owners::pick_uniform(view, seeds, slot)).collect(),
         }
     }
 
-    fn pick(view: &View, draws: &[MemberSeed], slot: Slot) -> (u16, u16) {
+    fn pick(view: &View, seeds: &[MemberSeed], slot: Slot) -> (u16, u16) {
         let state = |i: u16| view.members[usize::from(i)].state;
-        let mut up = PreferenceIter::new(draws, slot).filter(|i| state(*i) == State::Up);
+        let mut up = PreferenceIter::new(seeds, slot).filter(|i| state(*i) == State::Up);
         match up.next() {
-            Some(owner) => (owner, up.next().unwrap_or(NOBODY)),
+            Some(owner) => (owner, up.next().unwrap_or(NO_MEMBER)),
             None => (
-                PreferenceIter::new(draws, slot).find(|i| state(*i) == State::Draining).unwrap_or(NOBODY),
-                NOBODY,
+                PreferenceIter::new(seeds, slot).find(|i| state(*i) == State::Draining).unwrap_or(NO_MEMBER),
+                NO_MEMBER,
             ),
         }
     }
 
     /// A faster version for members with the same weight and zone. With fifty members the general version takes a tenth
     /// of a second for each new view.
-    fn pick_even(view: &View, draws: &[MemberSeed], slot: Slot) -> (u16, u16) {
-        let up = draws.iter().filter(|d| d.is_up(view));
-        Owners::highest(up, slot).unwrap_or_else(|| Owners::pick(view, draws, slot))
+    fn pick_uniform(view: &View, seeds: &[MemberSeed], slot: Slot) -> (u16, u16) {
+        let up = seeds.iter().filter(|d| d.is_up(view));
+        Owners::highest(up, slot).unwrap_or_else(|| Owners::pick(view, seeds, slot))
     }
 
     /// The two members with the highest hashes. None if there are no members, or if their hashes are too close to decide
     /// without the general version.
-    fn highest<'a>(draws: impl Iterator<Item = &'a MemberSeed>, slot: Slot) -> Option<(u16, u16)> {
+    fn highest<'a>(seeds: impl Iterator<Item = &'a MemberSeed>, slot: Slot) -> Option<(u16, u16)> {
         let (mut first, mut second) = (None, None);
-        for draw in draws {
-            let hash = draw.hash(slot);
+        for seed in seeds {
+            let hash = seed.hash(slot);
             // Hashes that are this close may have the same logarithm.
             let near =
                 |best: Option<(u64, u16)>| best.is_some_and(|(best, _)| best.abs_diff(hash) >> 20 == 0);
@@ -167,12 +167,12 @@ impl Owners {
                 return None;
             }
             if first.is_none_or(|(best, _)| hash > best) {
-                (first, second) = (Some((hash, draw.member)), first);
+                (first, second) = (Some((hash, seed.member)), first);
             } else if second.is_none_or(|(best, _)| hash > best) {
-                second = Some((hash, draw.member));
+                second = Some((hash, seed.member));
             }
         }
-        first.map(|(_, owner)| (owner, second.map_or(NOBODY, |(_, backup)| backup)))
+        first.map(|(_, owner)| (owner, second.map_or(NO_MEMBER, |(_, backup)| backup)))
     }
 }
 
@@ -188,7 +188,7 @@ struct MemberSeed {
 impl MemberSeed {
     fn all(view: &View, role: Role) -> Vec<MemberSeed> {
         let mut zones: HashMap<&str, u16> = HashMap::default();
-        let members = view.members.iter().enumerate().take(usize::from(NOBODY));
+        let members = view.members.iter().enumerate().take(usize::from(NO_MEMBER));
         let with_role = members.filter(|(_, m)| m.roles.contains(role.flag()) && m.weight > 0);
         with_role
             .map(|(i, m)| {
@@ -209,13 +209,13 @@ impl MemberSeed {
 
     /// Whether all members have the same weight and zone. Then the highest hash is the lowest score, and zones do not
     /// matter.
-    fn are_even(draws: &[MemberSeed]) -> bool {
-        draws.windows(2).all(|pair| pair[0].zone == pair[1].zone && pair[0].weight == pair[1].weight)
+    fn are_uniform(seeds: &[MemberSeed]) -> bool {
+        seeds.windows(2).all(|pair| pair[0].zone == pair[1].zone && pair[0].weight == pair[1].weight)
     }
 
     /// The member's score for a slot. It is exponentially distributed with the weight as its rate, so a member wins
     /// with a probability in proportion to its weight.
-    fn number(&self, slot: Slot) -> f64 {
+    fn score(&self, slot: Slot) -> f64 {
         minus_ln(self.hash(slot)) / self.weight
     }
 
@@ -251,11 +251,8 @@ struct PreferenceIter {
 }
 
 impl PreferenceIter {
-    fn new(draws: &[MemberSeed], slot: Slot) -> PreferenceIter {
-        PreferenceIter {
-            left: draws.iter().map(|d| (d.number(slot), d.member, d.zone)).collect(),
-            zone: None,
-        }
+    fn new(seeds: &[MemberSeed], slot: Slot) -> PreferenceIter {
+        PreferenceIter { left: seeds.iter().map(|d| (d.score(slot), d.member, d.zone)).collect(), zone: None }
     }
 }
 

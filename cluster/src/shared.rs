@@ -32,10 +32,10 @@ pub(crate) struct Shared {
     pub(crate) conflict: OnceLock<Conflict>,
     pub(crate) remotes: Arc<Remotes>,
     pub(crate) tls: Arc<ArcSwap<Option<Tls>>>,
-    pub(crate) facts: ArcSwap<NodeReports>,
+    pub(crate) reports: ArcSwap<NodeReports>,
     pub(crate) load: Mutex<Load>,
     pub(crate) ready: AtomicBool,
-    pub(crate) register: AtomicBool,
+    pub(crate) is_register_up: AtomicBool,
     /// The time until which this node may act as an owner, in microseconds of [`crate::clock`]. The highest number
     /// means no limit.
     pub(crate) lease: AtomicU64,
@@ -63,10 +63,10 @@ impl Shared {
             conflict: OnceLock::new(),
             remotes: Arc::default(),
             tls: Arc::new(ArcSwap::from_pointee(tls)),
-            facts: ArcSwap::default(),
+            reports: ArcSwap::default(),
             load: Mutex::default(),
             ready: AtomicBool::new(false),
-            register: AtomicBool::new(false),
+            is_register_up: AtomicBool::new(false),
             // A single node has an unlimited lease.
             lease: AtomicU64::new(if config.network.is_none() { u64::MAX } else { 0 }),
             missing: AtomicU16::new(0),
@@ -91,7 +91,7 @@ impl Shared {
     pub(crate) fn status(&self) -> Status {
         let table = self.table.load();
         let remotes = self.remotes.load();
-        let facts = self.facts.load();
+        let facts = self.reports.load();
         let incarnation = self.incarnation();
         let members = table.view().members.iter().map(|member| {
             let remote = remotes.get(&member.incarnation);
@@ -112,7 +112,7 @@ impl Shared {
             epoch: table.epoch(),
             me: self.node.clone(),
             incarnation,
-            register: self.register.load(Ordering::Relaxed),
+            register: self.is_register_up.load(Ordering::Relaxed),
             members: members.collect(),
         }
     }

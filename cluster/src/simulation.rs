@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::{GossipFacts, NodeId};
+use crate::{GossipReport, NodeId};
 
 /// One end of a connection that carries bytes in order.
 pub trait Pipe: AsyncRead + AsyncWrite + Send + Unpin + 'static {
@@ -32,7 +32,7 @@ pub trait Environment: Send + Sync + 'static {
     fn now(&self) -> Duration;
 
     /// Its wall clock: the time since 1970.
-    fn wall(&self) -> Duration;
+    fn wall_clock(&self) -> Duration;
 
     /// A random number.
     fn random(&self) -> u64;
@@ -48,7 +48,7 @@ pub trait Environment: Send + Sync + 'static {
     fn commits(&self, kind: &'static str, address: &str, epoch: u64);
 
     /// Publishes this node's gossip and returns what has arrived from others.
-    fn gossip(&self, mine: GossipFacts) -> Vec<(NodeId, GossipFacts)>;
+    fn gossip(&self, mine: GossipReport) -> Vec<(NodeId, GossipReport)>;
 }
 
 /// Whether this process runs a simulation. Other processes need not look up the current node.
@@ -72,7 +72,7 @@ fn node<T>(ask: impl FnOnce(&dyn Environment) -> T) -> Option<T> {
 }
 
 /// Whether this thread currently belongs to a simulated node.
-pub fn is_on() -> bool {
+pub fn is_active() -> bool {
     node(|_| ()).is_some()
 }
 
@@ -87,8 +87,8 @@ pub fn now() -> Option<Duration> {
 }
 
 /// The time since 1970: the simulated node's, or the system's.
-pub fn wall() -> Duration {
-    node(Environment::wall)
+pub fn wall_clock() -> Duration {
+    node(Environment::wall_clock)
         .unwrap_or_else(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 

@@ -29,7 +29,7 @@ pub struct Load {
 
 impl Load {
     /// Whether every entity that the node owns by the view of that epoch has a replica.
-    pub fn has_copies(&self, epoch: u64) -> bool {
+    pub fn is_replicated(&self, epoch: u64) -> bool {
         self.epoch >= epoch && self.lacking == 0
     }
 }
@@ -54,7 +54,7 @@ pub enum Liveness {
     Member,
     /// Others declared this incarnation down, or a newer one took its place: it must stop acting as an owner.
     /// [`Cluster::rejoin`](crate::Cluster::rejoin) takes a new incarnation.
-    Ousted,
+    Evicted,
     /// Another process, which started later, has this node's name. This process must end.
     Replaced,
     /// The store belongs to other nodes; [`Cluster::conflict`](crate::Cluster::conflict) says why. This process must end.
@@ -102,7 +102,7 @@ pub struct MemberStatus {
     /// Bytes that wait for it.
     pub outbox_bytes: usize,
     /// The member's entry in gossip, if it has one.
-    pub gossip: Option<GossipFacts>,
+    pub gossip: Option<GossipReport>,
 }
 
 impl MemberStatus {
@@ -128,7 +128,7 @@ pub enum LinkStatus {
 
 /// The data that a node publishes by gossip.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct GossipFacts {
+pub struct GossipReport {
     /// Whether the failure detector of gossip considers the node alive.
     pub alive: bool,
     /// Its incarnation.
@@ -154,8 +154,8 @@ mod tests {
     #[test]
     fn nodes_that_have_not_checked_a_view_may_lack_replicas() {
         let load = |epoch, lacking| Load { epoch, lacking, ..Load::default() };
-        assert!(load(7, 0).has_copies(7) && load(8, 0).has_copies(7));
-        assert!(!load(7, 1).has_copies(7));
-        assert!(!load(6, 0).has_copies(7), "by the view before it lacked none");
+        assert!(load(7, 0).is_replicated(7) && load(8, 0).is_replicated(7));
+        assert!(!load(7, 1).is_replicated(7));
+        assert!(!load(6, 0).is_replicated(7), "by the view before it lacked none");
     }
 }

@@ -25,7 +25,7 @@ pub(crate) async fn start(
     config: Config,
     shared: Arc<Shared>,
     register: Arc<dyn ViewRegister>,
-    ends: Receivers,
+    receivers: Receivers,
     mut commands: mpsc::UnboundedReceiver<Command>,
 ) -> Result<Option<Addresses>, StartError> {
     let (started, answer) = oneshot::channel();
@@ -44,9 +44,10 @@ pub(crate) async fn start(
             let addresses =
                 bound.as_ref().map(|b| Addresses { gossip: b.gossip_address, link: b.link_address });
             let _ = started.send(Ok(addresses));
-            let quiet = Arc::new(LogThrottle::default());
-            let resources = NodeResources { config, shared, register, ends, bound, environment: None, quiet };
-            live(&resources, &mut commands).await;
+            let log_throttle = Arc::new(LogThrottle::default());
+            let resources =
+                NodeResources { config, shared, register, receivers, bound, environment: None, log_throttle };
+            run_incarnations(&resources, &mut commands).await;
             drop(resources);
             drop(end);
         });
@@ -62,23 +63,23 @@ pub(crate) fn simulate(
     config: Config,
     shared: Arc<Shared>,
     register: Arc<dyn ViewRegister>,
-    ends: Receivers,
+    receivers: Receivers,
     mut commands: mpsc::UnboundedReceiver<Command>,
     environment: Arc<dyn Environment>,
 ) {
-    let quiet = Arc::new(LogThrottle::default());
+    let log_throttle = Arc::new(LogThrottle::default());
     let resources = NodeResources {
         config,
         shared: shared.clone(),
         register,
-        ends,
+        receivers,
         bound: None,
         environment: Some(environment),
-        quiet,
+        log_throttle,
     };
     tokio::task::spawn_local(async move {
         let _end = StopGuard(shared);
-        live(&resources, &mut commands).await;
+        run_incarnations(&resources, &mut commands).await;
     });
 }
 
@@ -93,14 +94,14 @@ impl Drop for StopGuard {
     }
 }
 
-async fn live(resources: &NodeResources, commands: &mut mpsc::UnboundedReceiver<Command>) {
-    let mut wish = DesiredState::Joining;
+async fn run_incarnations(resources: &NodeResources, commands: &mut mpsc::UnboundedReceiver<Command>) {
+    let mut desired_state = DesiredState::Joining;
     loop {
-        let driver = MembershipDriver::begin(resources, resources.shared.incarnation(), wish);
+        let driver = MembershipDriver::begin(resources, resources.shared.incarnation(), desired_state);
         match driver.run(commands).await {
             ExitReason::Stop => return,
             ExitReason::Rejoin(reply, same) => {
-                wish = same;
+                desired_state = same;
                 // The clock may have gone back since an earlier run of this node.
                 let own = resources.shared.incarnation();
                 let table = resources.shared.table.load();
@@ -117,7 +118,7 @@ async fn live(resources: &NodeResources, commands: &mut mpsc::UnboundedReceiver<
 
 async fn bind(config: &Config) -> Result<Option<BoundSockets>, StartError> {
     let Some(network) = &config.network else { return Ok(None) };
-    let seal = DatagramCipher::new(&network.gossip_key, &network.cluster_id)?;
+    let cipher = DatagramCipher::new(&network.gossip_key, &network.cluster_id)?;
     let Network { link, gossip, .. } = network;
     let links = TcpListener::bind(link.bind).await.map_err(|error| refused("links", link.bind, error))?;
     let socket = UdpSocket::bind(gossip.bind).await.map_err(|error| refused("gossip", gossip.bind, error))?;
@@ -126,7 +127,7 @@ async fn bind(config: &Config) -> Result<Option<BoundSockets>, StartError> {
         gossip_address: advertised("gossip", gossip, socket.local_addr()?)?,
         links: Arc::new(links),
         gossip: Arc::new(socket),
-        seal,
+        cipher,
     }))
 }
 

@@ -31,24 +31,24 @@ impl Tls {
     pub(crate) fn new(material: &TlsMaterial, node: &NodeId, cluster: &str) -> Result<Tls, StartError> {
         let chain = certificates("certificate chain", &material.chain)?;
         let own = chain.first().expect("certificates() returns at least one");
-        if !names(own, node, cluster) {
+        if !is_valid_for(own, node, cluster) {
             return Err(StartError::CertificateName(node.clone(), cluster.to_owned()));
         }
         let authorities = certificates("certificate authority", &material.ca)?;
-        let key = PKey::private_key_from_pem(&material.key.0).map_err(because("private key"))?;
+        let key = PKey::private_key_from_pem(&material.key.0).map_err(tls_error("private key"))?;
 
-        let mut store = X509StoreBuilder::new().map_err(because("certificate authority"))?;
+        let mut store = X509StoreBuilder::new().map_err(tls_error("certificate authority"))?;
         for authority in authorities {
-            store.add_cert(authority).map_err(because("certificate authority"))?;
+            store.add_cert(authority).map_err(tls_error("certificate authority"))?;
         }
-        let mut builder = basics().map_err(because("settings"))?;
+        let mut builder = context_builder().map_err(tls_error("settings"))?;
         builder.set_cert_store(store.build());
-        builder.set_certificate(own).map_err(because("certificate chain"))?;
+        builder.set_certificate(own).map_err(tls_error("certificate chain"))?;
         for issuer in &chain[1..] {
-            builder.add_extra_chain_cert(issuer.clone()).map_err(because("certificate chain"))?;
+            builder.add_extra_chain_cert(issuer.clone()).map_err(tls_error("certificate chain"))?;
         }
-        builder.set_private_key(&key).map_err(because("private key"))?;
-        builder.check_private_key().map_err(because("private key does not fit the certificate"))?;
+        builder.set_private_key(&key).map_err(tls_error("private key"))?;
+        builder.check_private_key().map_err(tls_error("private key does not fit the certificate"))?;
         Ok(Tls { context: builder.build() })
     }
 
@@ -58,7 +58,7 @@ impl Tls {
     }
 }
 
-fn basics() -> Result<SslContextBuilder, ErrorStack> {
+fn context_builder() -> Result<SslContextBuilder, ErrorStack> {
     let mut builder = SslContextBuilder::new(SslMethod::tls())?;
     builder.set_min_proto_version(Some(SslVersion::TLS1_3))?;
     builder.set_verify(SslVerifyMode::PEER | SslVerifyMode::FAIL_IF_NO_PEER_CERT);
@@ -78,12 +78,12 @@ fn basics() -> Result<SslContextBuilder, ErrorStack> {
 
 /// Whether the verified certificate of the peer is valid for the node.
 pub(crate) fn peer_is(ssl: &SslRef, node: &NodeId, cluster: &str) -> bool {
-    ssl.peer_certificate().is_some_and(|certificate| names(&certificate, node, cluster))
+    ssl.peer_certificate().is_some_and(|certificate| is_valid_for(&certificate, node, cluster))
 }
 
 /// A certificate names its node, or the cluster. All nodes can share one that names the cluster. Only exact DNS names in the
 /// subjectAltName count. Wildcards and common names do not.
-fn names(certificate: &X509Ref, node: &NodeId, cluster: &str) -> bool {
+fn is_valid_for(certificate: &X509Ref, node: &NodeId, cluster: &str) -> bool {
     let is_valid = |name: &str| [node.as_str(), cluster].iter().any(|own| name.eq_ignore_ascii_case(own));
     certificate
         .subject_alt_names()
@@ -91,13 +91,13 @@ fn names(certificate: &X509Ref, node: &NodeId, cluster: &str) -> bool {
 }
 
 fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<X509>, StartError> {
-    let chain = X509::stack_from_pem(pem).map_err(because(what))?;
+    let chain = X509::stack_from_pem(pem).map_err(tls_error(what))?;
     if chain.is_empty() {
         return Err(StartError::Tls { what, reason: "holds no certificate in PEM form".to_owned() });
     }
     Ok(chain)
 }
 
-fn because(what: &'static str) -> impl Fn(ErrorStack) -> StartError {
+fn tls_error(what: &'static str) -> impl Fn(ErrorStack) -> StartError {
     move |error| StartError::Tls { what, reason: error.to_string() }
 }

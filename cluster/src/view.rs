@@ -103,7 +103,7 @@ impl Member {
     }
 
     /// Whether the member can own slots.
-    pub fn owns(&self) -> bool {
+    pub fn can_own(&self) -> bool {
         self.roles.intersects(Roles::CORE) && self.weight > 0
     }
 
@@ -120,7 +120,7 @@ impl Member {
     /// The member in that state, with the vote that belongs to the state.
     pub(crate) fn in_state(self, state: State) -> Member {
         let voter = match state {
-            State::Up => self.owns(),
+            State::Up => self.can_own(),
             State::Down => false,
             State::Joining | State::Draining => self.voter,
         };
@@ -128,7 +128,7 @@ impl Member {
     }
 
     /// Whether the member is up or draining.
-    pub fn acts(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         matches!(self.state, State::Up | State::Draining)
     }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Member, NodeId, View};
 
 /// The number of views that a node can miss and still catch up.
-const TRAIL_MAX: usize = 16;
+const HISTORY_MAX: usize = 16;
 
 /// The change that one view made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ impl View {
         let was = self.members.iter().filter(changed).cloned().collect();
         let is_new = |m: &&Member| self.member(&m.node).is_none();
         let came = members.iter().filter(is_new).map(|m| m.node.clone()).collect();
-        let before = self.trail.iter().take(TRAIL_MAX - 1).cloned();
+        let before = self.trail.iter().take(HISTORY_MAX - 1).cloned();
         let trail = std::iter::once(ViewChange { was, came }).chain(before).collect();
         View { epoch: self.epoch + 1, members, trail, identity: self.identity.clone() }
     }
@@ -87,6 +87,6 @@ mod tests {
         for incarnation in 2..100 {
             view = view.with(member("a", incarnation));
         }
-        assert_eq!(std::iter::successors(Some(view), View::before).count(), TRAIL_MAX + 1);
+        assert_eq!(std::iter::successors(Some(view), View::before).count(), HISTORY_MAX + 1);
     }
 }

@@ -145,13 +145,13 @@ fn a_certificate_is_taken_up_on_sighup_and_on_change_and_a_wrong_one_is_not() {
     };
 
     let second = x509(authority.server(folder.path()));
-    running.tell(Command::Reload);
+    running.send(Command::Reload);
     comes(&second);
 
     // A key that was made for another certificate.
     let (_, key) = authority.client("juliet@capulet.lit");
     write(folder.path(), "tls.key", &key);
-    running.tell(Command::Reload);
+    running.send(Command::Reload);
     assert_eq!(served(address), second);
 
     let third = x509(authority.server(folder.path()));

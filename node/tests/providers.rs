@@ -30,7 +30,7 @@ struct Directory {
 impl Directory {
     fn answer<T>(&self, answer: T) -> Result<T, StoreError> {
         match self.is_unavailable.load(Ordering::SeqCst) {
-            true => Err(StoreError::Away("the directory does not answer".into())),
+            true => Err(StoreError::Unavailable("the directory does not answer".into())),
             false => Ok(answer),
         }
     }
@@ -53,7 +53,7 @@ impl Accounts for Directory {
         selection: Selection,
         names: FieldRange,
     ) -> Result<Vec<String>, StoreError> {
-        let selected = USERS.into_iter().filter(|user| selection == Selection::All && names.has(user));
+        let selected = USERS.into_iter().filter(|user| selection == Selection::All && names.contains(user));
         self.answer(selected.take(names.limit).map(str::to_owned).collect())
     }
 }

@@ -139,7 +139,7 @@ impl Options {
     }
 
     fn is_domain_admin(&self, account: &BareJid, domain: &Domain) -> bool {
-        domain.admins.contains(account) || self.live.is_admin(&domain.name, account.as_str())
+        domain.admins.contains(account) || self.runtime_settings.is_admin(&domain.name, account.as_str())
     }
 
     /// The domain that has this name, or a service of this name.

@@ -40,13 +40,13 @@ impl Info {
     }
 
     /// Adds features.
-    pub fn with<T: Into<String>>(mut self, features: impl IntoIterator<Item = T>) -> Self {
+    pub fn with_features<T: Into<String>>(mut self, features: impl IntoIterator<Item = T>) -> Self {
         self.features.extend(features.into_iter().map(Into::into));
         self
     }
 
     /// Adds a form (XEP-0128).
-    pub fn form(mut self, form: Form) -> Self {
+    pub fn with_form(mut self, form: Form) -> Self {
         self.forms.push(form);
         self
     }
@@ -100,10 +100,10 @@ pub(crate) fn hashed_parts<'a>(
     parts
 }
 
-fn sorted<T: Ord>(things: &[T]) -> Vec<&T> {
-    let mut things: Vec<_> = things.iter().collect();
-    things.sort();
-    things
+fn sorted<T: Ord>(items: &[T]) -> Vec<&T> {
+    let mut items: Vec<_> = items.iter().collect();
+    items.sort();
+    items
 }
 
 /// An item: address, node and name.
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn the_simple_example_of_the_specification_is_summed_up_rightly() {
-        let info = Info::new("client", "pc", "Exodus 0.9.1").with(FEATURES);
+        let info = Info::new("client", "pc", "Exodus 0.9.1").with_features(FEATURES);
         assert_eq!(info.ver(), "QgayPKawpkPSDYmwT/WM94uAlu0=");
     }
 
@@ -138,11 +138,14 @@ mod tests {
         };
         let os = Field::text("os").value("Mac");
         let ip = |values: [&str; 2]| Field::new(FieldKind::TextMulti, "ip_version").values(values);
-        let one =
-            Info::new("client", "pc", "Psi").with(FEATURES).form(form([ip(["ipv4", "ipv6"]), os.clone()]));
-        let other = Info::new("client", "pc", "Psi").with(FEATURES).form(form([os, ip(["ipv6", "ipv4"])]));
+        let one = Info::new("client", "pc", "Psi")
+            .with_features(FEATURES)
+            .with_form(form([ip(["ipv4", "ipv6"]), os.clone()]));
+        let other = Info::new("client", "pc", "Psi")
+            .with_features(FEATURES)
+            .with_form(form([os, ip(["ipv6", "ipv4"])]));
         assert_eq!(one.ver(), other.ver());
-        assert_ne!(one.ver(), Info::new("client", "pc", "Psi").with(FEATURES).ver());
+        assert_ne!(one.ver(), Info::new("client", "pc", "Psi").with_features(FEATURES).ver());
         // From the string that §5.3 prints, without its languages.
         let text = "client/pc//Psi<http://jabber.org/protocol/caps<http://jabber.org/protocol/disco#info<\
                     http://jabber.org/protocol/disco#items<http://jabber.org/protocol/muc<\

@@ -65,10 +65,10 @@ fn queue_of(address: &BareJid) -> u8 {
 
 impl Receiver {
     fn wants(&self, kind: EventKind, address: &BareJid) -> bool {
-        let is_it = |name: &String| {
+        let matches = |name: &String| {
             name == "*" || name == address.as_str() || is_at_or_below(address.domain().as_str(), name)
         };
-        self.kinds.contains(&kind) && self.addresses.iter().any(is_it)
+        self.kinds.contains(&kind) && self.addresses.iter().any(matches)
     }
 }
 
@@ -121,24 +121,26 @@ fn message(stanza: &Stanza) -> Value {
     })
 }
 
-fn is_text(stanza: &Stanza) -> bool {
+fn is_direct_message_with_body(stanza: &Stanza) -> bool {
     let is_error = matches!(stanza.kind, Kind::Message(MessageType::Error | MessageType::Groupchat));
     matches!(stanza.kind, Kind::Message(_)) && !is_error && stanza.facts.contains(Facts::BODY)
 }
 
 /// Converts an event of an account to the event for external programs.
-fn of_account(cx: &Cx<'_, '_>, event: &Event<'_>) -> Option<(EventKind, Value)> {
+fn external_event(cx: &Cx<'_, '_>, event: &Event<'_>) -> Option<(EventKind, Value)> {
     let client = || {
         let client = cx.sid.and_then(|sid| cx.session.resource(sid));
         json!({ "client": client.map(|client| client.jid.resource().as_str()) })
     };
     Some(match event {
-        Event::Delivered(stanza, clients) if !clients.is_empty() && is_text(stanza) => {
+        Event::Delivered(stanza, clients) if !clients.is_empty() && is_direct_message_with_body(stanza) => {
             (EventKind::Message, message(stanza))
         }
-        Event::Kept(stanza, _) if is_text(stanza) => (EventKind::Message, message(stanza)),
+        Event::StoredOffline(stanza, _) if is_direct_message_with_body(stanza) => {
+            (EventKind::Message, message(stanza))
+        }
         Event::Bound => (EventKind::Connected, client()),
-        Event::Gone => (EventKind::Disconnected, client()),
+        Event::Closed => (EventKind::Disconnected, client()),
         Event::Available(_) => (EventKind::Available, client()),
         Event::Unavailable(_) => (EventKind::Unavailable, client()),
         Event::Subscription(contact, _) => {
@@ -158,27 +160,27 @@ impl Feature for Events {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        let moments = [
+        let points = [
             HookPoint::Delivered,
-            HookPoint::Kept,
+            HookPoint::StoredOffline,
             HookPoint::Bound,
-            HookPoint::Gone,
+            HookPoint::Closed,
             HookPoint::Available,
             HookPoint::Unavailable,
             HookPoint::Subscription,
         ];
         hooks.receivers.clone_from(&self.0);
-        for moment in moments {
-            hooks.on(moment, |cx, event| {
-                let Some((kind, details)) = of_account(cx, event) else { return };
+        for point in points {
+            hooks.on(point, |cx, event| {
+                let Some((kind, details)) = external_event(cx, event) else { return };
                 emit(cx, kind, || details);
             });
         }
         let receivers = self.0.clone();
-        hooks.room_filter(RoomFilter::OutOf, move |cx, said| {
-            if said.facts.contains(Facts::BODY) {
+        hooks.room_filter(RoomFilter::Outgoing, move |cx, stanza| {
+            if stanza.facts.contains(Facts::BODY) {
                 let id = cx.room.next_message_id(cx.env.now);
-                write(&receivers, EventKind::RoomMessage, (&cx.room.address, id), || message(said), cx.out);
+                write(&receivers, EventKind::RoomMessage, (&cx.room.address, id), || message(stanza), cx.out);
             }
             Verdict::Pass
         });
@@ -203,11 +205,11 @@ mod tests {
         for number in 0..QUEUES {
             let key = queue(receiver, number);
             let names = FieldRange { limit: 100, ..FieldRange::default() };
-            let Ok(Reply::Map(fields)) = world.store.ask(&Query::Names(key.clone(), names)) else {
+            let Ok(Reply::Map(fields)) = world.store.query(&Query::Names(key.clone(), names)) else {
                 panic!("a map")
             };
             for (field, _) in fields {
-                let Ok(Reply::Document(Some(event))) = world.store.ask(&Query::Field(key.clone(), field))
+                let Ok(Reply::Document(Some(event))) = world.store.query(&Query::Field(key.clone(), field))
                 else {
                     panic!("an event")
                 };

@@ -30,7 +30,7 @@ pub struct Rules {
     /// These domains and their subdomains are refused.
     pub deny: Vec<String>,
     /// The rule for domains without an entry in `peers`.
-    pub others: Rule,
+    pub default_rule: Rule,
     /// Domains with rules of their own.
     pub peers: Vec<Peer>,
 }
@@ -52,7 +52,7 @@ pub struct Route {
     /// `host:port`.
     pub address: String,
     /// Whether connections begin with TLS.
-    pub direct: bool,
+    pub direct_tls: bool,
 }
 
 /// The rules for a remote domain. Every limit is for the whole cluster.
@@ -116,8 +116,8 @@ impl Rules {
     }
 
     /// The rule for a domain.
-    pub fn of(&self, domain: &str) -> &Rule {
-        self.peer(domain).map_or(&self.others, |peer| &peer.rule)
+    pub fn rule_for(&self, domain: &str) -> &Rule {
+        self.peer(domain).map_or(&self.default_rule, |peer| &peer.rule)
     }
 
     /// Whether the lists allow a domain.
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     fn peer(name: &str, address: Option<&str>, stanzas_per_minute_max: u64) -> Peer {
-        let route = address.map(|address| Route { address: address.into(), direct: false });
+        let route = address.map(|address| Route { address: address.into(), direct_tls: false });
         Peer { name: name.into(), route, rule: Rule { stanzas_per_minute_max, ..Rule::default() } }
     }
 
@@ -226,7 +226,7 @@ mod tests {
             ("bb.example", 1),
             ("other", 120_000),
         ] {
-            assert_eq!(rules.of(domain).stanzas_per_minute_max, stanzas, "{domain}");
+            assert_eq!(rules.rule_for(domain).stanzas_per_minute_max, stanzas, "{domain}");
         }
         assert!(rules.reaches("rooms.b.example") && !rules.reaches("a.example"));
     }

@@ -52,23 +52,23 @@ impl Machine for Host {
     }
 
     fn handle(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let Some(place) = env.options.host(self.address.as_str()).map(AddressKind::from) else {
+        let Some(address_kind) = env.options.host(self.address.as_str()).map(AddressKind::from) else {
             return out.refuse(&stanza, env.options.refusal(self.address.as_str()));
         };
-        let mut cx = Cx { place, session: self, sid: None, env, out };
+        let mut cx = Cx { address_kind, session: self, sid: None, env, out };
         match stanza.kind {
-            Kind::Iq(_) if stanza.is_answer() => self.answered(&stanza, env, out),
+            Kind::Iq(_) if stanza.is_answer() => self.handle_response(&stanza, env, out),
             Kind::Iq(_) if !hooks::is_well_formed(&stanza) => out.refuse(&stanza, Condition::BadRequest),
             Kind::Iq(_) => hooks::respond(env.features.answer_at_host(&mut cx, &stanza), &stanza, out),
             kind => match (env.features.filter_at_host(&mut cx, &mut stanza), kind) {
                 (Verdict::Refuse(error), _) => out.refuse(&stanza, error),
                 (Verdict::Pass, Kind::Presence(PresenceType::Unsubscribed))
-                    if place == AddressKind::PubSub =>
+                    if address_kind == AddressKind::PubSub =>
                 {
                     pubsub::service::forget_sender(stanza, QUERY_RETRIES_MAX, out);
                 }
                 (Verdict::Pass, Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
-                    if place == AddressKind::PubSub =>
+                    if address_kind == AddressKind::PubSub =>
                 {
                     pubsub::watch::at_service(&stanza, out);
                 }
@@ -83,12 +83,12 @@ impl Machine for Host {
     }
 
     fn next_timer(&self) -> Option<Timestamp> {
-        self.requests.next_timeout().into_iter().chain(self.budgets.until).min()
+        self.requests.next_timeout().into_iter().chain(self.budgets.full_at).min()
     }
 
     fn on_timer(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         self.expire_requests(env, out);
-        self.budgets.until.take_if(|until| *until <= env.now);
+        self.budgets.full_at.take_if(|until| *until <= env.now);
     }
 
     fn is_idle(&self) -> bool {

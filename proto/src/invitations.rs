@@ -122,7 +122,7 @@ impl Invitation {
     }
 
     /// The writes that create it.
-    pub fn creation(&self, token: &Token) -> Vec<Write> {
+    pub fn creation_writes(&self, token: &Token) -> Vec<Write> {
         let reservation = self.name.as_ref().map(|name| {
             let reservation = Reservation { id: token.id.clone(), expires: self.expires };
             let json = serde_json::to_vec(&reservation).expect("a reservation is text and numbers");
@@ -133,7 +133,7 @@ impl Invitation {
     }
 
     /// The writes that mark it as used.
-    pub fn usage(&self, token: &Token, by: &BareJid) -> Vec<Write> {
+    pub fn usage_writes(&self, token: &Token, by: &BareJid) -> Vec<Write> {
         let used = Self { used_by: Some(by.to_string()), ..self.clone() };
         let domain = token.owner.domain().as_str();
         let reservation = self.name.iter().map(|name| Write::RemoveField(reservations(domain), name.clone()));
@@ -142,7 +142,7 @@ impl Invitation {
     }
 
     /// The writes after its owner or an administrator has revoked it.
-    pub fn removal(&self, token: &Token) -> Vec<Write> {
+    pub fn removal_writes(&self, token: &Token) -> Vec<Write> {
         let domain = token.owner.domain().as_str();
         let reservation = self.name.iter().map(|name| Write::RemoveField(reservations(domain), name.clone()));
         [Write::RemoveField(token.key(), token.id.clone())].into_iter().chain(reservation).collect()

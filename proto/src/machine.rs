@@ -132,7 +132,7 @@ pub struct Out<M: Machine> {
     /// The effects, to be performed after the changes are committed.
     pub effects: Vec<Effect<M>>,
     /// An account or a room is over its budget.
-    pub excess: Option<BudgetExcess>,
+    pub budget_excess: Option<BudgetExcess>,
     /// An archive has lost entries because of its limits.
     pub expired: Option<ExpiredEntries>,
     /// Reports about push notifications, for metrics.
@@ -190,21 +190,21 @@ pub enum Effect<M: Machine> {
     /// Send a message to a connection.
     Socket(SocketId, ToSocket),
     /// Query the store or the provider of accounts. Replies arrive in order.
-    Ask(Read, OnReply<M>),
+    Query(Read, OnReply<M>),
     /// Write to the store for a request. Continues with [`Reply::Done`], or with an error for the requester.
     Store(Vec<Write>, OnReply<M>),
     /// Write to the store for an accepted input. The write is repeated until it succeeds.
     Persist(Vec<Write>, Option<OnPersisted<M>>),
     /// Derive keys from a password, on a thread for slow work.
-    Derive(Box<str>, OnDerived<M>),
+    DeriveKeys(Box<str>, OnDerived<M>),
     /// Send an order to the session of another account.
     Order(BareJid, Order),
     /// Run an operation on an account.
     Operate(BareJid, Box<Operation>, OnOperated<M>),
     /// Broadcast a message to all nodes. Continues after the nodes have handled it.
-    Tell(NodeBroadcast, OnBroadcast<M>),
+    Broadcast(NodeBroadcast, OnBroadcast<M>),
     /// Count the accounts of a domain that are online, on all nodes.
-    Census(Box<str>, OnCounted<M>),
+    CountOnlineUsers(Box<str>, OnCounted<M>),
     /// Connect to another server. The machine of the remote domain gets either the connection or [`Order::Unreachable`].
     Connect(Connect),
 }
@@ -217,7 +217,7 @@ pub struct Connect {
     /// The remote domain.
     pub to: BareJid,
     /// A connection was lost a moment ago, so this one is delayed.
-    pub again: bool,
+    pub is_reconnect: bool,
 }
 
 /// A message of an owner to a connection.
@@ -263,7 +263,7 @@ pub enum ToSocket {
     /// number.
     Repeat(u32),
     /// Another connection holds the requested session. Repeat the request if this connection still exists.
-    AskAgain(SocketId),
+    HeldBy(SocketId),
     /// Stored messages up to this id were sent. Tell the session when they are written to the socket. A managed client
     /// is asked for an acknowledgement instead.
     ReportWritten(u64),
@@ -285,7 +285,7 @@ pub struct Resumption {
     /// The full JID.
     pub jid: jid::FullJid,
     /// The number of handled stanzas of the client.
-    pub heard: u32,
+    pub handled: u32,
     /// The client has the server's stanzas up to this number. The others follow.
     pub sent: u32,
     /// The size of those stanzas, in bytes.
@@ -300,7 +300,7 @@ impl<M: Machine> Default for Out<M> {
             counted: false,
             is_unrecorded: false,
             effects: Vec::new(),
-            excess: None,
+            budget_excess: None,
             expired: None,
             pushes: Vec::new(),
         }
@@ -334,11 +334,11 @@ impl<M: Machine> Out<M> {
     }
 
     /// Queries the store or the provider of accounts, and continues with `then`.
-    pub fn ask<F>(&mut self, query: impl Into<Read>, then: F)
+    pub fn query<F>(&mut self, query: impl Into<Read>, then: F)
     where
         F: FnOnce(&mut M, Result<Reply, StoreError>, &Env<'_>, &mut Self) + Send + 'static,
     {
-        self.effects.push(Effect::Ask(query.into(), Box::new(then)));
+        self.effects.push(Effect::Query(query.into(), Box::new(then)));
     }
 
     /// Writes the data of an accepted input. The write cannot fail: it is repeated until the store has it, also by the
@@ -366,11 +366,11 @@ impl<M: Machine> Out<M> {
     }
 
     /// Broadcasts a message to all nodes, and continues with `then`: see [`OnBroadcast`].
-    pub fn tell_nodes<F>(&mut self, what: NodeBroadcast, then: F)
+    pub fn broadcast<F>(&mut self, what: NodeBroadcast, then: F)
     where
         F: FnOnce(&mut M, usize, &Env<'_>, &mut Self) + Send + 'static,
     {
-        self.effects.push(Effect::Tell(what, Box::new(then)));
+        self.effects.push(Effect::Broadcast(what, Box::new(then)));
     }
 
     /// Runs an operation on an account, and continues with `then`.
@@ -382,18 +382,18 @@ impl<M: Machine> Out<M> {
     }
 
     /// Derives keys from a password, and continues with `then`.
-    pub fn derive<F>(&mut self, password: impl Into<Box<str>>, then: F)
+    pub fn derive_keys<F>(&mut self, password: impl Into<Box<str>>, then: F)
     where
         F: FnOnce(&mut M, Credentials, &Env<'_>, &mut Self) + Send + 'static,
     {
-        self.effects.push(Effect::Derive(password.into(), Box::new(then)));
+        self.effects.push(Effect::DeriveKeys(password.into(), Box::new(then)));
     }
 }
 
 /// The error for a client when the store has failed: it should try again.
 pub fn store_error(error: &StoreError) -> StanzaError {
     let condition = match error {
-        StoreError::Away(_) | StoreError::Stale => Condition::ResourceConstraint,
+        StoreError::Unavailable(_) | StoreError::Stale => Condition::ResourceConstraint,
         StoreError::Failed(_) => Condition::InternalServerError,
     };
     let text = "The server cannot read or save this now. Please try again later.";

@@ -56,7 +56,7 @@ pub struct Options {
     /// The rules for communication with other servers.
     pub federation: Federation,
     /// Settings that administrators change while the server runs.
-    pub live: LiveSettings,
+    pub runtime_settings: LiveSettings,
 }
 
 impl Default for Options {
@@ -79,7 +79,7 @@ impl Default for Options {
             started: Timestamp(0),
             components: Vec::new(),
             federation: Federation::default(),
-            live: LiveSettings::default(),
+            runtime_settings: LiveSettings::default(),
         }
     }
 }
@@ -376,7 +376,7 @@ impl Options {
 
     /// Whether the address is a hosted domain or service, without a local part. Clients and other servers cannot have such an
     /// address.
-    pub fn is_server(&self, jid: &Jid) -> bool {
+    pub fn is_host_address(&self, jid: &Jid) -> bool {
         jid.node().is_none() && self.host(jid.domain().as_str()).is_some()
     }
 
@@ -410,7 +410,7 @@ impl Options {
     }
 
     /// The name under which quotas count a sender. Another server can invent users and subdomains, so they all count together.
-    pub(crate) fn origin<'a>(&self, jid: &'a Jid) -> &'a str {
+    pub(crate) fn quota_key<'a>(&self, jid: &'a Jid) -> &'a str {
         match self.is_foreign(jid) {
             true => parent_domain(jid.domain().as_str()),
             false => jid.as_str().split('/').next().unwrap_or_default(),

@@ -114,7 +114,7 @@ struct DomainEntry {
 
 impl LiveSettings {
     /// The settings of a domain.
-    pub fn of(&self, domain: &str) -> Arc<Settings> {
+    pub fn for_domain(&self, domain: &str) -> Arc<Settings> {
         let domains = self.0.domains.read().unwrap_or_else(PoisonError::into_inner);
         domains.get(domain).map(|known| known.settings.clone()).unwrap_or_default()
     }
@@ -126,7 +126,7 @@ impl LiveSettings {
 
     /// Whether a command has made this account an administrator of the domain.
     pub(crate) fn is_admin(&self, domain: &str, account: &str) -> bool {
-        self.0.has_admins.load(Ordering::Relaxed) && self.of(domain).admins.contains(account)
+        self.0.has_admins.load(Ordering::Relaxed) && self.for_domain(domain).admins.contains(account)
     }
 
     /// The number of calls of [`LiveSettings::set`] for a domain.
@@ -190,16 +190,19 @@ mod tests {
     #[test]
     fn lists_hold_for_addresses_accounts_and_domains() {
         let live = LiveSettings::default();
-        assert!(!live.has_lists() && !live.of("capulet.lit").forbids(&Jid::new("a@b.c").unwrap()));
+        assert!(!live.has_lists() && !live.for_domain("capulet.lit").forbids(&Jid::new("a@b.c").unwrap()));
         live.set("capulet.lit", "blocked", Some(r#"["tybalt@b.c","d.e"]"#));
         live.set("capulet.lit", "motd", Some(r#"{"text":"Hello","since":5}"#));
-        let settings = live.of("capulet.lit");
+        let settings = live.for_domain("capulet.lit");
         let forbids = |settings: &Settings, jid| settings.forbids(&Jid::new(jid).unwrap());
         assert!(live.has_lists() && forbids(&settings, "tybalt@b.c/x") && forbids(&settings, "x@d.e"));
-        assert!(!forbids(&settings, "juliet@b.c") && !forbids(&live.of("montague.lit"), "x@d.e"));
+        assert!(!forbids(&settings, "juliet@b.c") && !forbids(&live.for_domain("montague.lit"), "x@d.e"));
         live.set("capulet.lit", "blocked", None);
-        assert!(!live.has_lists() && live.of("capulet.lit").motd.is_some());
+        assert!(!live.has_lists() && live.for_domain("capulet.lit").motd.is_some());
         live.set("capulet.lit", "allowed", Some(r#"["b.c"]"#));
-        assert!(forbids(&live.of("capulet.lit"), "x@d.e") && !forbids(&live.of("capulet.lit"), "x@b.c"));
+        assert!(
+            forbids(&live.for_domain("capulet.lit"), "x@d.e")
+                && !forbids(&live.for_domain("capulet.lit"), "x@b.c")
+        );
     }
 }

@@ -11,18 +11,18 @@ use crate::options::Limits;
 use crate::stanza::Stanza;
 use crate::stream::error::{StreamCondition, StreamError};
 
-/// The value of [`UnackedStanza::share`] after another client has acknowledged the message.
-const READ: u64 = u64::MAX;
+/// The value of [`UnackedStanza::copy_group`] after another client has acknowledged the message.
+const DELIVERED_ELSEWHERE: u64 = u64::MAX;
 
 /// The capacity that the queue keeps for a client with little traffic.
-const FEW: usize = 8;
+const CAPACITY_MIN: usize = 8;
 
 /// A connected peer can have this many times more unacknowledged stanzas than a disconnected one. It is asked for
 /// acknowledgements, but thousands of contacts or occupants can send their presence at once.
-const ATTACHED_TIMES: usize = 32;
+const ATTACHED_FACTOR: usize = 32;
 /// The same factor for bytes, if the peer acknowledges stanzas from time to time: the answer to one request can be
 /// large.
-const ATTACHED_BYTES_TIMES: usize = 2;
+const ATTACHED_BYTES_FACTOR: usize = 2;
 /// From this number of queues on, an entity shares the limit for unacknowledged bytes among them. So its snapshot stays
 /// small enough to be sent to another node.
 const QUEUES_WITH_OWN_LIMIT: usize = 4;
@@ -35,9 +35,9 @@ pub struct SmQueue {
     /// The secret part of the id for resumption.
     pub nonce: u64,
     /// The time limit for resumption in seconds; 0: the stream cannot be resumed.
-    pub seconds_max: u32,
+    pub resume_seconds_max: u32,
     /// The number of handled stanzas of the client, modulo 2^32.
-    pub heard: u32,
+    pub inbound_handled: u32,
     /// The number of the last stanza for the client.
     pub sent: u32,
     /// The stanzas that the client has not acknowledged, newest last.
@@ -78,18 +78,18 @@ pub struct UnackedStanza {
     pub at: Timestamp,
     /// A number that all copies of one message to several clients of the account share; 0: only one client got the
     /// message.
-    pub share: u64,
+    pub copy_group: u64,
     /// The id of a stored message, which stays in the store until it is acknowledged; 0: the message was not stored.
-    pub kept: u64,
+    pub offline_id: u64,
 }
 
 /// The result of an acknowledgement.
 #[derive(Debug, Default)]
 pub(crate) struct AckResult {
     /// The share numbers of messages that other clients got too.
-    pub(crate) shares: Vec<u64>,
+    pub(crate) copy_groups: Vec<u64>,
     /// The highest id of a stored message.
-    pub(crate) kept: u64,
+    pub(crate) offline_id: u64,
 }
 
 /// A queue without a connection.
@@ -107,15 +107,15 @@ pub struct AckTooHigh;
 
 impl UnackedStanza {
     /// Whether another client of the account has the message for certain.
-    pub fn is_read(&self) -> bool {
-        self.share == READ
+    pub fn is_delivered_elsewhere(&self) -> bool {
+        self.copy_group == DELIVERED_ELSEWHERE
     }
 }
 
 impl SmQueue {
     /// Whether the resource waits for a new connection after it has lost its own.
     pub fn is_resumable(&self) -> bool {
-        self.seconds_max > 0
+        self.resume_seconds_max > 0
     }
 
     /// Whether the resource has a connection.
@@ -138,7 +138,7 @@ impl SmQueue {
     ///
     /// # Errors
     /// The client was sent fewer stanzas.
-    pub fn handled(&self, h: u32) -> Result<usize, AckTooHigh> {
+    pub fn newly_acked(&self, h: u32) -> Result<usize, AckTooHigh> {
         let more = h.wrapping_sub(self.acked());
         match usize::try_from(more) {
             Ok(more) if more <= self.queue.len() => Ok(more),
@@ -148,8 +148,8 @@ impl SmQueue {
     }
 
     /// Records that the stanzas of the client up to `number` are handled.
-    pub(crate) fn count(&mut self, number: u32) {
-        self.heard = number;
+    pub(crate) fn set_inbound_handled(&mut self, number: u32) {
+        self.inbound_handled = number;
         self.pending.last.take_if(|last| *last == number);
     }
 
@@ -162,19 +162,20 @@ impl SmQueue {
 
     /// Removes acknowledged stanzas.
     pub(crate) fn trim(&mut self, h: u32) -> AckResult {
-        let count = self.handled(h).unwrap_or_default();
-        let AckResult { mut shares, mut kept } = AckResult::default();
+        let count = self.newly_acked(h).unwrap_or_default();
+        let AckResult { mut copy_groups, mut offline_id } = AckResult::default();
         for queued in self.queue.drain(..count) {
             // A node of an older version counted fewer bytes.
             self.bytes = self.bytes.saturating_sub(queued.stanza.bytes());
-            kept = kept.max(queued.kept);
-            shares.extend(Some(queued.share).filter(|share| *share != 0 && *share != READ));
+            offline_id = offline_id.max(queued.offline_id);
+            copy_groups
+                .extend(Some(queued.copy_group).filter(|share| *share != 0 && *share != DELIVERED_ELSEWHERE));
         }
         // A client that acknowledged many stanzas at once will soon have many again, so the queue keeps its capacity.
-        if self.queue.is_empty() && count < FEW {
-            self.queue.shrink_to(FEW);
+        if self.queue.is_empty() && count < CAPACITY_MIN {
+            self.queue.shrink_to(CAPACITY_MIN);
         }
-        AckResult { shares, kept }
+        AckResult { copy_groups, offline_id }
     }
 
     /// Resumes with a client that has handled stanzas up to `h`. If the client has lost a later acknowledgement, the
@@ -187,25 +188,28 @@ impl SmQueue {
     }
 
     /// Records that another client has the messages with these share numbers, which are in ascending order.
-    pub(crate) fn mark_read(&mut self, shares: &[u64]) {
+    pub(crate) fn mark_delivered_elsewhere(&mut self, shares: &[u64]) {
         for queued in &mut self.queue {
-            if shares.binary_search(&queued.share).is_ok() {
-                queued.share = READ;
+            if shares.binary_search(&queued.copy_group).is_ok() {
+                queued.copy_group = DELIVERED_ELSEWHERE;
             }
         }
     }
 
     /// Whether the client may still get the message with this share number.
     pub(crate) fn holds(&self, share: u64) -> bool {
-        share != 0 && self.queue.iter().any(|queued| queued.share == share)
+        share != 0 && self.queue.iter().any(|queued| queued.copy_group == share)
     }
 }
 
 /// Stanzas from the peer.
 impl SmQueue {
-    /// The number of the last stanza that was received in order. It is [`Self::heard`] or higher.
+    /// The number of the last stanza that was received in order. It is [`Self::inbound_handled`] or higher.
     pub(crate) fn received(&self) -> u32 {
-        self.pending.last.filter(|last| !is_ahead(self.heard, *last)).unwrap_or(self.heard)
+        self.pending
+            .last
+            .filter(|last| !is_ahead(self.inbound_handled, *last))
+            .unwrap_or(self.inbound_handled)
     }
 
     /// Whether this is the next stanza. A repeated stanza is not handled again. After a gap no stanza is handled, and
@@ -223,7 +227,7 @@ impl SmQueue {
 
     /// Answers a request for an acknowledgement. The connection has read `number` stanzas.
     pub(crate) fn acknowledge<M: Machine>(&mut self, number: u32, socket: SocketId, out: &mut Out<M>) {
-        out.socket(socket, ToSocket::Ack(self.heard));
+        out.socket(socket, ToSocket::Ack(self.inbound_handled));
         if is_ahead(number, self.received()) {
             // The former request for a repetition may have been lost.
             self.request_repeat(socket, out);
@@ -237,7 +241,7 @@ impl SmQueue {
 
     /// Whether the count of handled stanzas can advance to `number`. Stanzas of an abandoned connection are not counted.
     pub(crate) fn can_count(&self, number: u32) -> bool {
-        is_ahead(number, self.heard) && !is_ahead(number, self.received())
+        is_ahead(number, self.inbound_handled) && !is_ahead(number, self.received())
     }
 }
 
@@ -258,7 +262,8 @@ impl SmQueue {
         stanza: impl Fn(&UnackedStanza) -> Stanza,
         out: &mut Out<M>,
     ) {
-        let resumption = Resumption { sid, jid, heard: self.heard, sent: self.acked(), bytes: self.bytes };
+        let resumption =
+            Resumption { sid, jid, handled: self.inbound_handled, sent: self.acked(), bytes: self.bytes };
         out.socket(socket, ToSocket::Resumed(Box::new(resumption)));
         self.resend(self.acked(), socket, stanza, out);
     }
@@ -271,7 +276,7 @@ impl SmQueue {
         out: &mut Out<M>,
     ) -> bool {
         // Without a number, the answer to the request for management is still on its way.
-        let continues = self.is_attached() && wrote.is_none_or(|wrote| self.handled(wrote).is_ok());
+        let continues = self.is_attached() && wrote.is_none_or(|wrote| self.newly_acked(wrote).is_ok());
         if let Some(wrote) = wrote.filter(|_| continues) {
             self.resend(wrote, socket, |queued| queued.stanza.clone(), out);
         }
@@ -301,12 +306,12 @@ impl SmQueue {
         let count_max = env.options.limits.resume_queue_max;
         let is_long = match self.missed() {
             Some(missed) => missed.saturating_sub(count) > count_max,
-            None => self.queue.len() > count_max.saturating_mul(ATTACHED_TIMES),
+            None => self.queue.len() > count_max.saturating_mul(ATTACHED_FACTOR),
         };
         let oldest = self.queue.front().map_or(env.now, |queued| queued.at);
         let is_moving = self.is_attached() && env.now.0.saturating_sub(oldest.0) < PROGRESS_MILLIS;
         let bytes_max = match is_moving {
-            true => bytes_max.saturating_mul(ATTACHED_BYTES_TIMES),
+            true => bytes_max.saturating_mul(ATTACHED_BYTES_FACTOR),
             false => bytes_max.saturating_add(bytes),
         };
         is_long || self.bytes > bytes_max
@@ -324,12 +329,12 @@ pub(crate) fn bytes_max(queues: usize, limits: &Limits) -> usize {
 /// Ends a connection that cannot continue after a failover.
 pub(crate) fn interruption() -> ToSocket {
     let why = "the node that held this session is gone; please reconnect";
-    ToSocket::Interrupt(StreamError::because(StreamCondition::SystemShutdown, why))
+    ToSocket::Interrupt(StreamError::with_text(StreamCondition::SystemShutdown, why))
 }
 
 /// Ends a connection whose queue exceeds its limits.
 pub(crate) fn overflow() -> ToSocket {
-    ToSocket::End(StreamError::because(StreamCondition::PolicyViolation, "too many unacknowledged stanzas"))
+    ToSocket::End(StreamError::with_text(StreamCondition::PolicyViolation, "too many unacknowledged stanzas"))
 }
 
 /// Whether a number is higher than another; numbers wrap at 2^32.
@@ -346,7 +351,7 @@ mod tests {
         let mut managed = SmQueue { sent, ..SmQueue::default() };
         for _ in 0..queued {
             let stanza = Stanza::message(MessageType::Chat);
-            managed.push(UnackedStanza { stanza, at: Timestamp(1), share: 0, kept: 0 });
+            managed.push(UnackedStanza { stanza, at: Timestamp(1), copy_group: 0, offline_id: 0 });
         }
         managed
     }
@@ -355,17 +360,17 @@ mod tests {
     fn an_acknowledgement_counts_from_what_is_known() {
         let managed = managed(7, 3);
         assert_eq!((managed.acked(), managed.sent), (7, 10));
-        assert_eq!([7, 8, 10].map(|h| managed.handled(h)), [Ok(0), Ok(1), Ok(3)]);
-        assert_eq!([0, 6].map(|h| managed.handled(h)), [Ok(0), Ok(0)], "old news");
-        assert_eq!([11, 1_000_000].map(|h| managed.handled(h)), [Err(AckTooHigh), Err(AckTooHigh)]);
+        assert_eq!([7, 8, 10].map(|h| managed.newly_acked(h)), [Ok(0), Ok(1), Ok(3)]);
+        assert_eq!([0, 6].map(|h| managed.newly_acked(h)), [Ok(0), Ok(0)], "old news");
+        assert_eq!([11, 1_000_000].map(|h| managed.newly_acked(h)), [Err(AckTooHigh), Err(AckTooHigh)]);
     }
 
     #[test]
     fn numbers_go_round() {
         let mut managed = managed(u32::MAX - 1, 4);
         assert_eq!((managed.acked(), managed.sent), (u32::MAX - 1, 2));
-        assert_eq!([u32::MAX, 0, 2].map(|h| managed.handled(h)), [Ok(1), Ok(2), Ok(4)]);
-        assert_eq!(managed.handled(3), Err(AckTooHigh));
+        assert_eq!([u32::MAX, 0, 2].map(|h| managed.newly_acked(h)), [Ok(1), Ok(2), Ok(4)]);
+        assert_eq!(managed.newly_acked(3), Err(AckTooHigh));
         managed.trim(1);
         assert_eq!((managed.queue.len(), managed.acked()), (1, 1));
         assert_eq!(managed.bytes, managed.queue[0].stanza.bytes());

@@ -38,7 +38,7 @@ impl Rate {
 impl TokenBucket {
     /// The time until `tokens` are available. A request above the capacity succeeds when the bucket is full.
     #[inline]
-    pub fn wait(&self, tokens: u64, rate: &Rate, now: Duration) -> Duration {
+    pub fn wait_time(&self, tokens: u64, rate: &Rate, now: Duration) -> Duration {
         let spare = micros(rate.period).saturating_sub(rate.micros(tokens));
         Duration::from_micros(self.full_at.saturating_sub(micros(now)).saturating_sub(spare))
     }
@@ -51,14 +51,14 @@ impl TokenBucket {
 
     /// Takes `tokens`, even if the bucket goes into debt. Returns the time until they are available.
     pub fn reserve(&mut self, tokens: u64, rate: &Rate, now: Duration) -> Duration {
-        let wait = self.wait(tokens, rate, now);
+        let wait = self.wait_time(tokens, rate, now);
         self.charge(tokens, rate, now);
         wait
     }
 
     /// Takes `tokens` if they are available now.
     pub fn take(&mut self, tokens: u64, rate: &Rate, now: Duration) -> bool {
-        let is_there = self.wait(tokens, rate, now).is_zero();
+        let is_there = self.wait_time(tokens, rate, now).is_zero();
         if is_there {
             self.charge(tokens, rate, now);
         }
@@ -92,7 +92,7 @@ mod tests {
     fn a_bucket_gives_what_it_holds_and_then_what_comes_back() {
         let (mut bucket, now) = (TokenBucket::default(), Duration::from_secs(1_000));
         assert_eq!((0..100).filter(|_| bucket.take(1, &RATE, now)).count(), 10);
-        assert_eq!(bucket.wait(1, &RATE, now), Duration::from_secs(6));
+        assert_eq!(bucket.wait_time(1, &RATE, now), Duration::from_secs(6));
         assert!(!bucket.take(1, &RATE, now + Duration::from_secs(5)));
         assert!(bucket.take(1, &RATE, now + Duration::from_secs(6)));
         bucket.refund(1, &RATE);
@@ -105,7 +105,7 @@ mod tests {
     fn more_than_the_bucket_holds_needs_a_full_one_and_is_paid_later() {
         let (mut bucket, now) = (TokenBucket::default(), Duration::from_secs(1_000));
         assert!(bucket.take(30, &RATE, now));
-        assert_eq!(bucket.wait(1, &RATE, now), Duration::from_secs(126));
-        assert_eq!(bucket.wait(30, &RATE, now), Duration::from_secs(180));
+        assert_eq!(bucket.wait_time(1, &RATE, now), Duration::from_secs(126));
+        assert_eq!(bucket.wait_time(30, &RATE, now), Duration::from_secs(180));
     }
 }

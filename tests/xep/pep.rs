@@ -11,7 +11,7 @@ const DISCO: &str = "http://jabber.org/protocol/disco#info";
 
 /// The features of a client that wants the events of [`POEMS`] (§4.2).
 fn features() -> Info {
-    Info::new("client", "pc", "").with([format!("{}+notify", POEMS.name)])
+    Info::new("client", "pc", "").with_features([format!("{}+notify", POEMS.name)])
 }
 
 /// Announces [`features`] under this hash, and returns the beginning of an answer to the server's query.

@@ -11,7 +11,7 @@ use muster_proto::sasl::Credentials;
 use muster_proto::store::StoreError;
 
 /// Called with the account whose credentials have changed.
-type Changed = Box<dyn Fn(&str) + Send + Sync>;
+type ChangeListener = Box<dyn Fn(&str) + Send + Sync>;
 
 /// The limits of the credential cache. By default nothing is cached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct CacheLimits {
 pub(crate) struct CredentialCache {
     limits: CacheLimits,
     generations: Mutex<CacheGenerations>,
-    changed: OnceLock<Changed>,
+    listener: OnceLock<ChangeListener>,
     revision: AtomicU64,
 }
 
@@ -44,8 +44,8 @@ pub(super) struct Invalidation<'a>(&'a CredentialCache, Box<str>);
 impl Drop for Invalidation<'_> {
     fn drop(&mut self) {
         let Self(cache, account) = self;
-        cache.forget(account);
-        cache.changed.get().into_iter().for_each(|changed| changed(account));
+        cache.evict(account);
+        cache.listener.get().into_iter().for_each(|changed| changed(account));
     }
 }
 
@@ -56,7 +56,7 @@ impl CredentialCache {
 
     /// Calls `changed` from now on with each account that this node changes. Only the first call has an effect.
     pub(crate) fn on_change(&self, changed: impl Fn(&str) + Send + Sync + 'static) {
-        drop(self.changed.set(Box::new(changed)));
+        drop(self.listener.set(Box::new(changed)));
     }
 
     /// A number that rises whenever any node changes credentials.
@@ -65,7 +65,7 @@ impl CredentialCache {
     }
 
     /// A node has changed or removed these credentials.
-    pub(crate) fn forget(&self, account: &str) {
+    pub(crate) fn evict(&self, account: &str) {
         let mut generations = self.generations();
         generations.remove(account);
         self.revision.fetch_add(1, Ordering::AcqRel);
@@ -73,7 +73,7 @@ impl CredentialCache {
 
     /// Begins a change of an account. The result must live until the change has ended.
     pub(super) fn invalidate(&self, account: &str) -> Invalidation<'_> {
-        self.forget(account);
+        self.evict(account);
         Invalidation(self, account.into())
     }
 
@@ -94,7 +94,7 @@ impl CredentialCache {
             }
             Ok(Some(found)) if is_complete(found) => generations.remove(account),
             Ok(None) => generations.remove(account),
-            Err(StoreError::Away(_)) => {
+            Err(StoreError::Unavailable(_)) => {
                 let cached = generations.young.get(account).or_else(|| generations.old.get(account));
                 if let Some((found, _)) = cached.filter(|(_, at)| at.elapsed() < self.limits.time_max) {
                     metrics::counter!("muster_keys_recalled_total").increment(1);

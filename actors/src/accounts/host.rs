@@ -56,9 +56,9 @@ impl NodeContext {
     }
 
     /// Runs an operation that an account has requested, and writes the audit log.
-    pub(crate) async fn operate(
+    pub(crate) async fn run_operation(
         self: Arc<Self>,
-        who: BareJid,
+        requester: BareJid,
         account: BareJid,
         operation: Operation,
     ) -> Outcome {
@@ -73,16 +73,16 @@ impl NodeContext {
         };
         let outcome = operation.run(&self.accounts(), &account).await;
         if let Some(change) = change {
-            self.audit(&who, &account, change, &outcome);
+            self.audit(&requester, &account, change, &outcome);
         }
         outcome
     }
 
     /// Writes a change of an account to the audit log. An operation that has failed may still have taken effect.
-    pub(crate) fn audit(&self, who: &BareJid, account: &BareJid, change: &str, outcome: &Outcome) {
-        let (who, account) = (self.redacted(who), self.redacted(account));
+    pub(crate) fn audit(&self, requester: &BareJid, account: &BareJid, change: &str, outcome: &Outcome) {
+        let (requester, account) = (self.redacted(requester), self.redacted(account));
         let confirmed = outcome.is_ok();
-        tracing::info!(target: "muster::audit", %who, %account, change, confirmed, "change of an account");
+        tracing::info!(target: "muster::audit", %requester, %account, change, confirmed, "change of an account");
     }
 }
 
@@ -158,7 +158,7 @@ impl Host for AccountHost {
             match message {
                 Message::Barrier => context.await_nodes().await,
                 // A node that does not confirm reads the settings from the store later.
-                Message::Nodes(what) => _ = context.tell_nodes(what).await,
+                Message::Broadcast(what) => _ = context.broadcast(what).await,
                 Message::Order(..) | Message::Stanza(_) => routed.push(message),
             }
         }
@@ -168,7 +168,7 @@ impl Host for AccountHost {
                 match message {
                     Message::Order(account, order) => context.order(&account, order, delivery),
                     Message::Stanza(stanza) => context.route(stanza, delivery),
-                    Message::Barrier | Message::Nodes(_) => delivery.completion.settle(),
+                    Message::Barrier | Message::Broadcast(_) => delivery.completion.settle(),
                 }
             })
         };

@@ -20,7 +20,7 @@ pub use providers::AccountProviders;
 
 /// A source of the accounts of a domain. The defaults describe a read-only provider that can only verify passwords.
 ///
-/// Every method must answer within a limited time. An unavailable provider answers [`StoreError::Away`], never "no".
+/// Every method must answer within a limited time. An unavailable provider answers [`StoreError::Unavailable`], never "no".
 ///
 /// A change comes with `related` writes to the store, for example the record of a revocation. A provider that writes to the
 /// store takes them into its batch. The caller stores the remaining writes after a successful change.

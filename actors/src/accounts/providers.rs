@@ -44,7 +44,7 @@ impl AccountProviders {
         &*self.stored.0
     }
 
-    pub(super) fn of(&self, domain: &str) -> &dyn Accounts {
+    pub(super) fn provider_of(&self, domain: &str) -> &dyn Accounts {
         match self.by_domain.get(domain) {
             Some(provider) => &**provider,
             None => &self.stored,
@@ -53,25 +53,32 @@ impl AccountProviders {
 
     /// The abilities of the provider of a domain.
     pub(crate) fn capabilities(&self, domain: &str) -> Capabilities {
-        Capabilities { scram: self.of(domain).mechanisms(), is_read_only: self.of(domain).is_read_only() }
+        Capabilities {
+            scram: self.provider_of(domain).mechanisms(),
+            is_read_only: self.provider_of(domain).is_read_only(),
+        }
     }
 
     /// See [`Accounts::exists`]. The cache answers while the provider is unavailable.
     pub async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
-        let found = self.of(address.domain().as_str()).exists(address);
+        let found = self.provider_of(address.domain().as_str()).exists(address);
         // An answer without keys can be incomplete, so it must not serve a later login.
         self.cache.read(address.as_str(), found, Credentials::has_keys).await
     }
 
     /// See [`Accounts::scram_keys`]. The cache answers while the provider is unavailable.
     pub async fn scram_keys(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
-        let found = self.of(address.domain().as_str()).scram_keys(address);
+        let found = self.provider_of(address.domain().as_str()).scram_keys(address);
         self.cache.read(address.as_str(), found, |_| true).await
     }
 
     /// Whether the account is disabled. This bypasses the cache, so that long lists do not displace active accounts.
     pub async fn is_disabled(&self, address: &BareJid) -> Result<bool, StoreError> {
-        Ok(self.of(address.domain().as_str()).exists(address).await?.is_some_and(|found| found.disabled))
+        Ok(self
+            .provider_of(address.domain().as_str())
+            .exists(address)
+            .await?
+            .is_some_and(|found| found.disabled))
     }
 
     /// See [`Accounts::verify_password`]. An empty password is wrong, because LDAP would accept it (RFC 4513 §5.1.2).
@@ -81,7 +88,7 @@ impl AccountProviders {
         password: &str,
     ) -> Result<bool, StoreError> {
         Ok(!password.is_empty()
-            && self.of(address.domain().as_str()).verify_password(address, password).await?)
+            && self.provider_of(address.domain().as_str()).verify_password(address, password).await?)
     }
 
     /// The credentials of an enabled account, if this is its password. An unknown account costs `iterations` of PBKDF2.
@@ -101,7 +108,7 @@ impl AccountProviders {
 
     /// The addresses of all accounts of a domain, sorted.
     pub async fn all(&self, domain: &str) -> Result<Vec<String>, StoreError> {
-        self.of(domain)
+        self.provider_of(domain)
             .list(domain, Selection::All, FieldRange { limit: usize::MAX, ..FieldRange::default() })
             .await
     }
@@ -131,11 +138,11 @@ impl AccountProviders {
                 },
             )),
             AccountQuery::List(domain, selection, names) => {
-                let addresses = self.of(&domain).list(&domain, selection, names).await?;
+                let addresses = self.provider_of(&domain).list(&domain, selection, names).await?;
                 Reply::Map(addresses.into_iter().map(|address| (address, vec![])).collect())
             }
             AccountQuery::Count(domain, selection) => {
-                Reply::Count(self.of(&domain).count(&domain, selection).await?)
+                Reply::Count(self.provider_of(&domain).count(&domain, selection).await?)
             }
         })
     }
@@ -147,7 +154,7 @@ impl AccountProviders {
         change: Change<'_>,
         mut related: Vec<Write>,
     ) -> Outcome {
-        let provider = self.of(address.domain().as_str());
+        let provider = self.provider_of(address.domain().as_str());
         if provider.is_read_only() {
             return Err(AccountError::ReadOnly);
         }

@@ -76,13 +76,15 @@ fn missing_keys() -> NewKeys {
     };
     let (mut exchange, _) = Exchange::start(Mechanism::Plain, Some(b"\0juliet\0old"), at);
     let found = Credentials { sha256: None, sha512: None, ..keys("old") };
-    let Step::Derive(derivation) = exchange.found(Ok(Some(found))) else { panic!("PLAIN derives keys") };
-    exchange.derived(derivation.run());
+    let Step::Derive(derivation) = exchange.handle_credentials(Ok(Some(found))) else {
+        panic!("PLAIN derives keys")
+    };
+    exchange.handle_derived(derivation.run());
     exchange.take_new_keys().unwrap()
 }
 
 async fn reads_hold(providers: &AccountProviders) {
-    let provider = providers.of(DOMAIN);
+    let provider = providers.provider_of(DOMAIN);
     for (name, disabled) in [("juliet", Some(false)), ("tybalt", Some(true)), ("paris", None)] {
         let address = jid(name);
         assert_eq!(provider.exists(&address).await.unwrap().map(|found| found.disabled), disabled);
@@ -116,7 +118,7 @@ async fn reads_hold(providers: &AccountProviders) {
 
 /// Each change has its outcome, and its related write is stored only if the change succeeds.
 async fn changes_hold(providers: &AccountProviders) {
-    let provider = providers.of(DOMAIN);
+    let provider = providers.provider_of(DOMAIN);
     let (new, added) = (keys("new"), missing_keys());
     let tybalt = provider.exists(&jid("tybalt")).await.unwrap().unwrap();
     let cases = [
@@ -163,11 +165,11 @@ async fn every_provider_keeps_the_contract_with_and_without_the_cache() {
         reads_hold(&providers).await;
         changes_hold(&providers).await;
         providers.storage().close().await;
-        let (provider, juliet) = (providers.of(DOMAIN), jid("juliet"));
-        assert!(matches!(provider.exists(&juliet).await, Err(StoreError::Away(_))));
-        assert!(matches!(provider.scram_keys(&juliet).await, Err(StoreError::Away(_))));
-        assert!(matches!(provider.verify_password(&juliet, "old").await, Err(StoreError::Away(_))));
-        assert!(matches!(providers.all(DOMAIN).await, Err(StoreError::Away(_))));
+        let (provider, juliet) = (providers.provider_of(DOMAIN), jid("juliet"));
+        assert!(matches!(provider.exists(&juliet).await, Err(StoreError::Unavailable(_))));
+        assert!(matches!(provider.scram_keys(&juliet).await, Err(StoreError::Unavailable(_))));
+        assert!(matches!(provider.verify_password(&juliet, "old").await, Err(StoreError::Unavailable(_))));
+        assert!(matches!(providers.all(DOMAIN).await, Err(StoreError::Unavailable(_))));
     }
 }
 
@@ -187,7 +189,7 @@ async fn only_current_keys_that_were_read_lately_are_known_while_the_provider_is
     providers.storage().write(Batch::unfenced(vec![removal])).await.unwrap();
     assert_eq!(providers.scram_keys(&jid("paris")).await, Ok(None));
     let changed_meanwhile = async {
-        providers.cache.forget(jid("tybalt").as_str());
+        providers.cache.evict(jid("tybalt").as_str());
         Ok(Some(keys("old")))
     };
     providers.cache.read(jid("tybalt").as_str(), changed_meanwhile, |_| true).await.unwrap();
@@ -196,7 +198,7 @@ async fn only_current_keys_that_were_read_lately_are_known_while_the_provider_is
     for name in ["nurse", "paris", "tybalt", "juliet"] {
         assert!(providers.scram_keys(&jid(name)).await.is_err(), "{name}");
     }
-    providers.cache.forget(jid("romeo").as_str());
+    providers.cache.evict(jid("romeo").as_str());
     assert!(providers.scram_keys(&jid("romeo")).await.is_err(), "another node has changed the keys");
 }
 

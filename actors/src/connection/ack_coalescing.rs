@@ -23,7 +23,7 @@ struct AckCoalescer {
     /// A connection was read in this pass.
     is_busy: bool,
     /// The flush task is running.
-    is_watched: bool,
+    is_task_running: bool,
 }
 
 struct DelayedAck {
@@ -37,7 +37,7 @@ struct DelayedAck {
 pub struct QueuePosition(u64);
 
 /// A connection was read.
-pub fn read() {
+pub fn note_read() {
     COALESCER.with_borrow_mut(|coalescer| coalescer.is_busy = true);
 }
 
@@ -54,9 +54,10 @@ impl QueuePosition {
     }
 
     /// The acknowledgement has left with other data.
-    pub fn leave(&mut self) {
+    pub fn cancel(&mut self) {
         if self.0 > 0 {
-            COALESCER.with_borrow_mut(|coalescer| coalescer.take(self.0).map(|waiting| waiting.waker.take()));
+            COALESCER
+                .with_borrow_mut(|coalescer| coalescer.entry(self.0).map(|waiting| waiting.waker.take()));
             self.0 = 0;
         }
     }
@@ -64,28 +65,28 @@ impl QueuePosition {
 
 impl AckCoalescer {
     const fn new() -> Self {
-        Self { waiting: VecDeque::new(), first: 1, is_busy: false, is_watched: false }
+        Self { waiting: VecDeque::new(), first: 1, is_busy: false, is_task_running: false }
     }
 
     /// Continues to wait. Returns the new number, or 0 if the delay is over.
     fn wait(&mut self, number: u64, waker: &Waker) -> u64 {
         if number != QueuePosition::WANTED.0 {
-            let waiting = self.take(number).map(|waiting| waiting.waker = Some(waker.clone()));
+            let waiting = self.entry(number).map(|waiting| waiting.waker = Some(waker.clone()));
             return waiting.map_or(0, |()| number);
         }
-        if !std::mem::replace(&mut self.is_watched, true) {
-            actix_rt::spawn(watch(FlushTaskGuard));
+        if !std::mem::replace(&mut self.is_task_running, true) {
+            actix_rt::spawn(flush_due_acks(FlushTaskGuard));
         }
         self.waiting.push_back(DelayedAck { since: Instant::now(), waker: Some(waker.clone()) });
         self.first + self.waiting.len() as u64 - 1
     }
 
-    fn take(&mut self, number: u64) -> Option<&mut DelayedAck> {
+    fn entry(&mut self, number: u64) -> Option<&mut DelayedAck> {
         self.waiting.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
     /// The connections whose delay is over; all of them if no connection was read since the last pass.
-    fn turn(&mut self, now: Instant) -> Vec<Waker> {
+    fn take_due(&mut self, now: Instant) -> Vec<Waker> {
         let is_busy = std::mem::take(&mut self.is_busy);
         let waits = |waiting: &DelayedAck| is_busy && now.saturating_duration_since(waiting.since) < WAIT_MAX;
         let count = self.waiting.iter().take_while(|waiting| !waits(waiting)).count();
@@ -101,21 +102,21 @@ impl Drop for FlushTaskGuard {
     /// The task has ended, so no connection can wait for it.
     fn drop(&mut self) {
         let all = COALESCER.with_borrow_mut(|coalescer| {
-            (coalescer.is_watched, coalescer.is_busy) = (false, false);
-            coalescer.turn(Instant::now())
+            (coalescer.is_task_running, coalescer.is_busy) = (false, false);
+            coalescer.take_due(Instant::now())
         });
         all.into_iter().for_each(Waker::wake);
     }
 }
 
 /// Wakes the due connections after each pass of the scheduler, until no connection waits.
-async fn watch(_watch: FlushTaskGuard) {
+async fn flush_due_acks(_watch: FlushTaskGuard) {
     COALESCER.with_borrow_mut(|coalescer| coalescer.is_busy = false);
     loop {
         // All other ready tasks run first.
         tokio::task::yield_now().await;
         let (due, is_over) = COALESCER.with_borrow_mut(|coalescer| {
-            let due = coalescer.turn(Instant::now());
+            let due = coalescer.take_due(Instant::now());
             (due, coalescer.waiting.is_empty())
         });
         due.into_iter().for_each(Waker::wake);
@@ -145,7 +146,7 @@ mod tests {
 
     /// Waiting connections, and how often each was woken.
     fn waiting(coalescer: &mut AckCoalescer, count: usize) -> Vec<(u64, Arc<WakeCounter>)> {
-        coalescer.is_watched = true;
+        coalescer.is_task_running = true;
         let wait = |_| {
             let count = Arc::<WakeCounter>::default();
             (coalescer.wait(QueuePosition::WANTED.0, &Waker::from(count.clone())), count)
@@ -155,7 +156,7 @@ mod tests {
 
     fn turn(coalescer: &mut AckCoalescer, is_busy: bool, after: Duration) {
         coalescer.is_busy = is_busy;
-        coalescer.turn(coalescer.waiting[0].since + after).into_iter().for_each(Waker::wake);
+        coalescer.take_due(coalescer.waiting[0].since + after).into_iter().for_each(Waker::wake);
     }
 
     fn woken(all: &[(u64, Arc<WakeCounter>)]) -> Vec<usize> {
@@ -181,7 +182,7 @@ mod tests {
     fn coalesced_acknowledgements_are_not_woken() {
         let mut coalescer = AckCoalescer::new();
         let all = waiting(&mut coalescer, 3);
-        coalescer.take(all[1].0).expect("it waits").waker = None;
+        coalescer.entry(all[1].0).expect("it waits").waker = None;
         turn(&mut coalescer, false, Duration::ZERO);
         assert_eq!(woken(&all), [1, 0, 1]);
     }
@@ -197,7 +198,7 @@ mod tests {
         assert!(COALESCER.with_borrow(|coalescer| coalescer.waiting.is_empty()));
         let mut place = QueuePosition::WANTED;
         assert!(!place.has_waited(Waker::noop()), "and so does the next one");
-        place.leave();
+        place.cancel();
         assert!(place.has_waited(Waker::noop()));
     }
 }

@@ -21,7 +21,7 @@ const AHEAD_BYTES: usize = 64 * 1024;
 /// If more than `limits.unsent_bytes_max` waits for a client, it must read something within this time.
 const PROGRESS_TIME: Duration = Duration::from_secs(10);
 /// The factor by which a client that reads can exceed `limits.unsent_bytes_max`.
-const TIMES_MAX: usize = 16;
+const OVERSHOOT_FACTOR_MAX: usize = 16;
 /// When this number of bytes waits on the node, no client can exceed `limits.unsent_bytes_max`.
 const NODE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
@@ -36,7 +36,7 @@ pub(super) struct Backlog {
     /// The number of messages that were written.
     written: u64,
     /// A timer checks whether the client reads.
-    is_watched: bool,
+    is_timer_set: bool,
 }
 
 impl Backlog {
@@ -96,7 +96,7 @@ impl Socket {
     }
 
     /// The number of bytes that wait for the client.
-    pub(super) fn waiting(&self) -> usize {
+    pub(super) fn unsent_bytes(&self) -> usize {
         self.unsent.len() + self.backlog.as_ref().map_or(0, |backlog| backlog.bytes)
     }
 
@@ -109,7 +109,7 @@ impl Socket {
                 break;
             }
             match backlog.pop() {
-                Some(message) => self.told_now(message, ctx),
+                Some(message) => self.handle_session_message(message, ctx),
                 None => self.backlog = None,
             }
         }
@@ -121,7 +121,7 @@ impl Socket {
         while self.unsent.len() < self.context.options.limits.unsent_bytes_max
             && let Some(message) = self.backlog.as_mut().and_then(|backlog| backlog.pop())
         {
-            self.told_now(message, ctx);
+            self.handle_session_message(message, ctx);
         }
         self.backlog = None;
     }
@@ -131,44 +131,45 @@ impl Socket {
         match self.stream.is_managed() {
             true if self.stream.needs_ack_request() => self.feed(Input::Timeout(Timeout::Ack), ctx),
             true => {}
-            false => self.say(SessionEvent::SmEvent(SmEvent::Written(id))),
+            false => self.send_event(SessionEvent::SmEvent(SmEvent::Written(id))),
         }
     }
 
     fn check_backlog(&mut self, ctx: &mut Context<Self>) {
         let bytes_max = self.context.options.limits.unsent_bytes_max;
-        let waiting = self.waiting();
+        let waiting = self.unsent_bytes();
         if waiting <= bytes_max {
             return;
         }
-        let times = if NODE_BYTES.load(Ordering::Relaxed) > NODE_BYTES_MAX { 1 } else { TIMES_MAX };
+        let times =
+            if NODE_BYTES.load(Ordering::Relaxed) > NODE_BYTES_MAX { 1 } else { OVERSHOOT_FACTOR_MAX };
         if waiting > bytes_max.saturating_mul(times) {
-            return self.cut_off(ctx);
+            return self.close_slow_client(ctx);
         }
         let Some(backlog) = &mut self.backlog else { return };
-        if !std::mem::replace(&mut backlog.is_watched, true) {
+        if !std::mem::replace(&mut backlog.is_timer_set, true) {
             let before = (backlog.written, self.unsent.progress());
             ctx.run_later(PROGRESS_TIME, move |socket, ctx| {
                 let progress = socket.unsent.progress();
                 let Some(backlog) = &mut socket.backlog else { return };
-                backlog.is_watched = false;
+                backlog.is_timer_set = false;
                 match (backlog.written, progress) == before {
-                    true => socket.cut_off(ctx),
+                    true => socket.close_slow_client(ctx),
                     false => socket.check_backlog(ctx),
                 }
             });
         }
     }
 
-    fn cut_off(&mut self, ctx: &mut Context<Self>) {
-        if self.state == State::Gone {
+    fn close_slow_client(&mut self, ctx: &mut Context<Self>) {
+        if self.state == State::Closed {
             return;
         }
         metrics::counter!("muster_slow_clients_total").increment(1);
         let jid = self.stream.account().map(|account| self.context.redacted(account).to_string());
-        let (bytes, stream) = (self.waiting(), self.stream.id());
+        let (bytes, stream) = (self.unsent_bytes(), self.stream.id());
         tracing::info!(peer = %self.peer(), jid, bytes, %stream, "a client does not read; its connection was closed");
         self.detach(true);
-        self.gone(ctx);
+        self.close_now(ctx);
     }
 }

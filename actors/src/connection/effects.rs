@@ -14,7 +14,7 @@ use muster_proto::store::StoreError;
 use muster_proto::stream::{CloseReason, Effect, Input, Registrant, StreamCondition, StreamError};
 
 use super::unacked_events::SessionEvent;
-use super::{Socket, State, ending_name};
+use super::{Socket, State, close_reason_text};
 use crate::federation::dane::PeerCertificates;
 use crate::key_derivation;
 use crate::overload::login_admission::{AdmissionResult, LoginPriority};
@@ -46,7 +46,7 @@ impl Socket {
             Effect::Order(account, order) => self.context.order(&account, order, Default::default()),
             Effect::SaveKeys { account, keys } => self.save_keys(account, keys, ctx),
             Effect::Derive(derivation) => {
-                let derived = key_derivation::apart(move || derivation.run());
+                let derived = key_derivation::offload(move || derivation.run());
                 ctx.spawn(derived.into_actor(self).map(|derived, socket, ctx| {
                     if let Ok(derived) = derived {
                         socket.feed(Input::Derived(derived), ctx);
@@ -61,14 +61,14 @@ impl Socket {
                     self.context.rate_limits.succeeded(self.peer(), &account);
                 }
             }
-            Effect::LogInFailed { account, mechanism, refusal } => {
-                self.log_in_failed(account.as_ref(), &mechanism, &refusal);
+            Effect::LoginFailed { account, mechanism, refusal } => {
+                self.on_login_failed(account.as_ref(), &mechanism, &refusal);
             }
-            Effect::Verify(claim) => {
+            Effect::VerifyDialback(claim) => {
                 // The current read has borrowed `io`, so the peer's certificates are available only afterwards.
                 let verdict = fut::ready(()).then(|(), socket: &mut Self, _| {
-                    let shown = socket.io.ssl().and_then(PeerCertificates::by);
-                    socket.context.verify(claim, shown).into_actor(socket)
+                    let certificates = socket.io.ssl().and_then(PeerCertificates::of);
+                    socket.context.verify(claim, certificates).into_actor(socket)
                 });
                 ctx.spawn(verdict.map(|verdict, socket, ctx| {
                     socket.feed(Input::Verified(verdict), ctx);
@@ -76,30 +76,30 @@ impl Socket {
                 }));
             }
             Effect::Verified(is_valid) => {
-                self.attempt.iter_mut().for_each(|attempt| attempt.judged(is_valid));
+                self.attempt.iter_mut().for_each(|attempt| attempt.verified(is_valid));
             }
             Effect::CheckInvitation(token) => self.check_invitation(token, ctx),
-            Effect::Register(newcomer) => self.register(newcomer, ctx),
-            Effect::Enter(ask) => self.attach(ask, ctx),
+            Effect::Register(registrant) => self.register(registrant, ctx),
+            Effect::RequestSession(request) => self.attach(request, ctx),
             Effect::Stanza(mut stanza) => {
-                self.delta(&mut stanza);
-                self.say(SessionEvent::Client(stanza));
+                self.trace_received(&mut stanza);
+                self.send_event(SessionEvent::Client(stanza));
             }
-            Effect::SmEvent(mut word) => {
-                if let SmEvent::Stanza(_, stanza) = &mut word {
-                    self.delta(stanza);
+            Effect::SmEvent(mut event) => {
+                if let SmEvent::Stanza(_, stanza) = &mut event {
+                    self.trace_received(stanza);
                 }
-                self.say(SessionEvent::SmEvent(word));
+                self.send_event(SessionEvent::SmEvent(event));
             }
-            Effect::TooLarge { kind, bytes, reason } => self.over_limit(kind.name(), bytes, &reason),
-            Effect::Close(ending) => self.closed(&ending, ctx),
+            Effect::TooLarge { kind, bytes, reason } => self.report_over_limit(kind.name(), bytes, &reason),
+            Effect::Close(ending) => self.on_stream_closed(&ending, ctx),
         }
     }
 
     /// Reports a skipped stanza. Small ones are logged at debug level, because a peer could fill the log with them.
-    fn over_limit(&self, kind: &str, bytes: usize, reason: &str) {
+    fn report_over_limit(&self, kind: &str, bytes: usize, reason: &str) {
         metrics::counter!("muster_stanzas_over_limit_total", "direction" => "in").increment(1);
-        let (jid, stream) = (self.jid_shown(), self.stream.id());
+        let (jid, stream) = (self.redacted_jid(), self.stream.id());
         if bytes > self.context.env().options.limits.stanza_bytes_max {
             tracing::info!(peer = %self.peer(), jid, kind, bytes, %stream, "a stanza over limits.stanza_bytes_max was refused");
         } else {
@@ -108,8 +108,8 @@ impl Socket {
     }
 
     /// Logs why the stream has ended, and closes the connection.
-    fn closed(&mut self, ending: &CloseReason, ctx: &mut Context<Self>) {
-        let (jid, stream, why) = (self.jid_shown(), self.stream.id(), ending_name(ending));
+    fn on_stream_closed(&mut self, ending: &CloseReason, ctx: &mut Context<Self>) {
+        let (jid, stream, why) = (self.redacted_jid(), self.stream.id(), close_reason_text(ending));
         self.attempt.iter_mut().for_each(|attempt| attempt.failed(&why));
         if let CloseReason::Failed(StreamError {
             condition: StreamCondition::RemoteConnectionFailed,
@@ -130,15 +130,15 @@ impl Socket {
                 tracing::debug!(socket = self.id.number, %stream, peer = %self.peer(), jid, why, "stream ended")
             }
         }
-        self.ending(ending.is_resumable(), ctx);
+        self.begin_close(ending.is_resumable(), ctx);
     }
 
     /// The account for a log line, if one has logged in.
-    fn jid_shown(&self) -> Option<String> {
+    fn redacted_jid(&self) -> Option<String> {
         self.stream.account().map(|account| self.context.redacted(account).to_string())
     }
 
-    fn log_in_failed(&mut self, account: Option<&BareJid>, mechanism: &str, refusal: &Refusal) {
+    fn on_login_failed(&mut self, account: Option<&BareJid>, mechanism: &str, refusal: &Refusal) {
         let (jid, stream) =
             (account.map(|account| self.context.redacted(account).to_string()), self.stream.id());
         let reason = &*refusal.reason;
@@ -177,19 +177,19 @@ impl Socket {
             }
             Err(TooManyFailures) => {
                 metrics::counter!("muster_logins_throttled_total").increment(1);
-                let throttled = Err(StoreError::Away("too many failed logins".into()));
+                let throttled = Err(StoreError::Unavailable("too many failed logins".into()));
                 self.feed(Input::Credentials(throttled), ctx);
             }
         }
     }
 
     fn fetch_keys(&mut self, account: BareJid, ctx: &mut Context<Self>) {
-        let entered = self.enter(LoginPriority::LogIn, ctx, |socket, ctx| {
+        let entered = self.with_login_permit(LoginPriority::Authenticate, ctx, |socket, ctx| {
             let providers = socket.context.providers.clone();
             let revision = providers.cache.revision();
             let answer = async move { providers.scram_keys(&account).await };
             ctx.spawn(answer.into_actor(socket).map(move |found, socket, ctx| {
-                socket.set_pass(None);
+                socket.set_login_permit(None);
                 if let Ok(Some(credentials)) = &found {
                     socket.note_credentials(revision, credentials);
                 }
@@ -198,51 +198,53 @@ impl Socket {
             }));
         });
         if !entered {
-            let full = Err(StoreError::Away("too many logins".into()));
+            let full = Err(StoreError::Unavailable("too many logins".into()));
             self.feed(Input::Credentials(full), ctx);
         }
     }
 
     /// Requests a session from the owner when a login permit is available.
-    fn attach(&mut self, ask: SessionRequest, ctx: &mut Context<Self>) {
+    fn attach(&mut self, request: SessionRequest, ctx: &mut Context<Self>) {
         if !self.admits_component() {
             // The answer equals the one for a wrong secret, so a guess over the limit reveals nothing.
             return self.end(StreamCondition::NotAuthorized.into(), ctx);
         }
-        let want = match ask {
+        let priority = match request {
             SessionRequest::Bind { .. } | SessionRequest::Server(_) | SessionRequest::Component => {
                 LoginPriority::Bind
             }
             SessionRequest::Resume { .. } => LoginPriority::Resume,
         };
-        let entered = self.enter(want, ctx, move |socket, ctx| socket.ask_if_still_valid(ask, ctx));
+        let entered = self.with_login_permit(priority, ctx, move |socket, ctx| {
+            socket.request_session_if_valid(request, ctx)
+        });
         if !entered {
             let why = "too many logins; please try again later";
-            self.end(StreamError::because(StreamCondition::ResourceConstraint, why), ctx);
+            self.end(StreamError::with_text(StreamCondition::ResourceConstraint, why), ctx);
         }
     }
 
     /// Calls `then` when a login permit is available. Returns `false` if the queue for permits is full.
-    fn enter(
+    fn with_login_permit(
         &mut self,
-        want: LoginPriority,
+        priority: LoginPriority,
         ctx: &mut Context<Self>,
         then: impl FnOnce(&mut Self, &mut Context<Self>) + 'static,
     ) -> bool {
-        match self.context.login_admission.enter(want) {
-            AdmissionResult::Now(pass) => {
-                self.set_pass(Some(pass));
+        match self.context.login_admission.acquire(priority) {
+            AdmissionResult::Now(permit) => {
+                self.set_login_permit(Some(permit));
                 then(self, ctx);
             }
             AdmissionResult::Later(turn) => {
-                ctx.spawn(turn.into_actor(self).map(|pass, socket, ctx| {
+                ctx.spawn(turn.into_actor(self).map(|permit, socket, ctx| {
                     // During the wait the stream may have ended, or the client may have disconnected.
-                    let goes_on = !matches!(socket.state, State::Ending | State::Gone);
-                    if let Ok(pass) = pass
+                    let goes_on = !matches!(socket.state, State::Closing | State::Closed);
+                    if let Ok(permit) = permit
                         && goes_on
-                        && socket.is_there(ctx)
+                        && socket.check_connected(ctx)
                     {
-                        socket.set_pass(Some(pass));
+                        socket.set_login_permit(Some(permit));
                         then(socket, ctx);
                     }
                 }));
@@ -257,7 +259,7 @@ impl Socket {
 
     /// Refuses a registration or an invitation if the address is over its rate limit, and returns whether it did. Every attempt
     /// counts as a failed login, so no client can register many accounts or try many tokens.
-    fn is_refused_newcomer(&mut self, ctx: &mut Context<Self>) -> bool {
+    fn throttle_registration(&mut self, ctx: &mut Context<Self>) -> bool {
         let attempt = || self.context.rate_limits.attempt(self.peer(), None);
         let is_refused = self.listener.rate_limited && attempt() != Ok(Duration::ZERO);
         if is_refused {
@@ -267,12 +269,12 @@ impl Socket {
         is_refused
     }
 
-    fn register(&mut self, newcomer: Registrant, ctx: &mut Context<Self>) {
-        if self.is_refused_newcomer(ctx) {
+    fn register(&mut self, registrant: Registrant, ctx: &mut Context<Self>) {
+        if self.throttle_registration(ctx) {
             return;
         }
         let (context, from) = (self.context.clone(), self.listener.rate_limited.then(|| self.peer()));
-        let made = async move { context.register(newcomer, from).await };
+        let made = async move { context.register(registrant, from).await };
         ctx.spawn(made.into_actor(self).map(move |made, socket, ctx| {
             socket.feed(Input::Registered(made), ctx);
             socket.wake();
@@ -280,7 +282,7 @@ impl Socket {
     }
 
     fn check_invitation(&mut self, token: Token, ctx: &mut Context<Self>) {
-        if self.is_refused_newcomer(ctx) {
+        if self.throttle_registration(ctx) {
             return;
         }
         let context = self.context.clone();
@@ -292,15 +294,15 @@ impl Socket {
             }
         };
         ctx.spawn(found.into_actor(self).map(|found, socket, ctx| {
-            socket.feed(Input::Invited(found), ctx);
+            socket.feed(Input::InvitationChecked(found), ctx);
             socket.wake();
         }));
     }
 
     /// Gives a received stanza its trace id, logs it, and counts it.
-    fn delta(&self, stanza: &mut Stanza) {
+    fn trace_received(&self, stanza: &mut Stanza) {
         let source = self.id.node.wrapping_add(self.id.number << 32);
-        stanza.trace = Trace::of_connection(source.wrapping_mul(SPREAD).wrapping_add(self.said + 1));
+        stanza.trace = Trace::of_connection(source.wrapping_mul(SPREAD).wrapping_add(self.events_sent + 1));
         let account = self.stream.account();
         tracing::trace!(
             trace = stanza.trace.0,
@@ -311,7 +313,7 @@ impl Socket {
             kind = stanza.kind.name(),
             "read"
         );
-        match &self.measured {
+        match &self.peer_metrics {
             Some(measured) => measured.received(),
             None => crate::metrics::stanza(stanza.kind),
         }

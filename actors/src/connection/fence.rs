@@ -51,7 +51,7 @@ impl NodeContext {
         if !self.fence.closed.swap(true, Ordering::Relaxed) && clients > 0 {
             tracing::warn!(clients, "no lease: this node closes its client connections");
         }
-        let why = StreamError::because(StreamCondition::SystemShutdown, "this node is cut off from others");
-        self.sockets.end_some(usize::MAX, &why);
+        let why = StreamError::with_text(StreamCondition::SystemShutdown, "this node is cut off from others");
+        self.sockets.close_up_to(usize::MAX, &why);
     }
 }

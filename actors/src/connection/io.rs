@@ -47,7 +47,7 @@ pub enum Io {
     /// An accepted connection.
     New(AcceptedStream),
     /// TCP.
-    Clear(TcpStream),
+    Tcp(TcpStream),
     /// TLS over TCP, during or after its handshake.
     Tls(Box<SslStream<TcpStream>>),
     /// A connection within this process: of a simulation, or to a BOSH session.
@@ -62,15 +62,15 @@ impl Io {
     /// # Errors
     /// A system call has failed.
     pub fn open(&mut self) -> io::Result<()> {
-        let Self::New(wire) = std::mem::replace(self, Self::Taken) else {
+        let Self::New(transport) = std::mem::replace(self, Self::Taken) else {
             return Err(io::ErrorKind::NotConnected.into());
         };
-        *self = match wire {
+        *self = match transport {
             AcceptedStream::Tcp(tcp) => {
                 tcp.set_nonblocking(true)?;
                 let tcp = TcpStream::from_std(tcp)?;
                 tcp.set_nodelay(true)?;
-                Self::Clear(tcp)
+                Self::Tcp(tcp)
             }
             AcceptedStream::Tls(mut stream) => {
                 // The runtime of this thread must wake the actor.
@@ -87,7 +87,7 @@ impl Io {
     ///
     /// # Errors
     /// OpenSSL is out of memory, or the connection is not plain TCP.
-    pub fn secure(&mut self, context: &SslContextRef) -> io::Result<()> {
+    pub fn accept_tls(&mut self, context: &SslContextRef) -> io::Result<()> {
         let mut ssl = Ssl::new(context)?;
         ssl.set_accept_state();
         self.wrap(ssl)
@@ -96,8 +96,8 @@ impl Io {
     /// Turns a plaintext connection into the client's side of TLS, for another server.
     ///
     /// # Errors
-    /// As [`Io::secure`].
-    pub fn secure_to(&mut self, context: &SslContextRef, domain: &str) -> io::Result<()> {
+    /// As [`Io::accept_tls`].
+    pub fn connect_tls(&mut self, context: &SslContextRef, domain: &str) -> io::Result<()> {
         let mut ssl = Ssl::new(context)?;
         ssl.set_connect_state();
         ssl.set_hostname(domain)?;
@@ -107,7 +107,7 @@ impl Io {
     }
 
     fn wrap(&mut self, ssl: Ssl) -> io::Result<()> {
-        let Self::Clear(tcp) = std::mem::replace(self, Self::Taken) else {
+        let Self::Tcp(tcp) = std::mem::replace(self, Self::Taken) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
         let stream = SslStream::new(ssl, tcp)?;
@@ -118,7 +118,7 @@ impl Io {
     /// Whether unread data has arrived.
     pub fn is_readable(&self, cx: &mut Context<'_>) -> bool {
         match self {
-            Self::Clear(tcp) => tcp.poll_read_ready(cx).is_ready(),
+            Self::Tcp(tcp) => tcp.poll_read_ready(cx).is_ready(),
             Self::Tls(stream) => stream.get_ref().poll_read_ready(cx).is_ready(),
             Self::New(_) | Self::Pipe(_) | Self::Taken => false,
         }
@@ -136,7 +136,7 @@ impl Io {
     pub fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), openssl::ssl::Error>> {
         match self {
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_do_handshake(cx),
-            Self::New(_) | Self::Clear(_) | Self::Pipe(_) | Self::Taken => Poll::Ready(Ok(())),
+            Self::New(_) | Self::Tcp(_) | Self::Pipe(_) | Self::Taken => Poll::Ready(Ok(())),
         }
     }
 
@@ -144,7 +144,7 @@ impl Io {
     pub fn ssl(&self) -> Option<&SslRef> {
         match self {
             Self::Tls(stream) => Some(stream.ssl()),
-            Self::New(_) | Self::Clear(_) | Self::Pipe(_) | Self::Taken => None,
+            Self::New(_) | Self::Tcp(_) | Self::Pipe(_) | Self::Taken => None,
         }
     }
 
@@ -153,7 +153,7 @@ impl Io {
         BUFFER.with_borrow_mut(|buffer| {
             let mut buffer = ReadBuf::new(buffer);
             ready!(match self {
-                Self::Clear(tcp) => Pin::new(tcp).poll_read(cx, &mut buffer),
+                Self::Tcp(tcp) => Pin::new(tcp).poll_read(cx, &mut buffer),
                 Self::Tls(stream) => Pin::new(stream.as_mut()).poll_read(cx, &mut buffer),
                 Self::Pipe(pipe) => Pin::new(pipe).poll_read(cx, &mut buffer),
                 Self::New(_) | Self::Taken => Poll::Ready(Ok(())),
@@ -167,7 +167,7 @@ impl Io {
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self {
-            Self::Clear(tcp) => Pin::new(tcp).poll_write(cx, bytes),
+            Self::Tcp(tcp) => Pin::new(tcp).poll_write(cx, bytes),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
             Self::Pipe(pipe) => Pin::new(pipe).poll_write(cx, bytes),
             Self::New(_) | Self::Taken => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
@@ -176,7 +176,7 @@ impl Io {
 
     fn tcp(&self) -> Option<&TcpStream> {
         match self {
-            Self::Clear(tcp) => Some(tcp),
+            Self::Tcp(tcp) => Some(tcp),
             Self::Tls(stream) => Some(stream.get_ref()),
             Self::New(_) | Self::Pipe(_) | Self::Taken => None,
         }
@@ -194,7 +194,7 @@ impl Io {
         #[expect(deprecated, reason = "a time to linger would block the thread; this removes it")]
         let _ = self.tcp().map(|tcp| tcp.set_linger(None));
         match self {
-            Self::Clear(tcp) => Pin::new(tcp).poll_shutdown(cx),
+            Self::Tcp(tcp) => Pin::new(tcp).poll_shutdown(cx),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_shutdown(cx),
             Self::Pipe(pipe) => Pin::new(pipe).poll_shutdown(cx),
             Self::New(_) | Self::Taken => Poll::Ready(Ok(())),
@@ -213,25 +213,25 @@ fn is_read_closed(tcp: &TcpStream) -> bool {
 pub struct WriteBuffer {
     bytes: Vec<u8>,
     sent: usize,
-    place: QueuePosition,
+    ack_position: QueuePosition,
 }
 
 impl WriteBuffer {
     /// The buffer for output.
     pub fn buffer(&mut self) -> &mut Vec<u8> {
-        self.place.leave();
-        self.room()
+        self.ack_position.cancel();
+        self.allocate()
     }
 
     /// The buffer for output that can wait briefly for other data.
-    pub fn answer(&mut self) -> &mut Vec<u8> {
+    pub fn delayed_buffer(&mut self) -> &mut Vec<u8> {
         if self.len() == 0 {
-            self.place = QueuePosition::WANTED;
+            self.ack_position = QueuePosition::WANTED;
         }
-        self.room()
+        self.allocate()
     }
 
-    fn room(&mut self) -> &mut Vec<u8> {
+    fn allocate(&mut self) -> &mut Vec<u8> {
         if self.bytes.capacity() == 0 {
             self.bytes = SPARE.take();
         }
@@ -250,7 +250,7 @@ impl WriteBuffer {
 
     /// Writes as much as the connection accepts.
     pub fn poll_flush(&mut self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.len() > 0 && !self.place.has_waited(cx.waker()) {
+        if self.len() > 0 && !self.ack_position.has_waited(cx.waker()) {
             return Poll::Pending;
         }
         while self.sent < self.bytes.len() {

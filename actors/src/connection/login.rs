@@ -19,7 +19,7 @@ pub(super) struct LoginState {
     /// Ends the connection if the login takes too long.
     pub(super) timer: SpawnHandle,
     /// The permit that limits concurrent logins.
-    pass: Option<LoginPermit>,
+    permit: Option<LoginPermit>,
     /// The revision of all credentials before the first look-up.
     revision: Option<u64>,
     /// The fingerprint of the password of the last account that was found.
@@ -32,27 +32,27 @@ pub(super) struct LoginState {
 
 impl Socket {
     /// Holds or releases the login permit.
-    pub(super) fn set_pass(&mut self, pass: Option<LoginPermit>) {
-        if let Some(log_in) = &mut self.log_in {
-            log_in.pass = pass;
+    pub(super) fn set_login_permit(&mut self, permit: Option<LoginPermit>) {
+        if let Some(login) = &mut self.login {
+            login.permit = permit;
         }
     }
 
     /// Notes that the current attempt was counted for this account.
     pub(super) fn note_attempt(&mut self, account: BareJid) {
-        if let Some(log_in) = &mut self.log_in {
-            log_in.charged = Some(account);
+        if let Some(login) = &mut self.login {
+            login.charged = Some(account);
         }
     }
 
     /// Ends the current attempt. Returns the account for which the attempt was counted.
     pub(super) fn take_attempt(&mut self) -> Option<BareJid> {
-        self.log_in.as_mut()?.charged.take()
+        self.login.as_mut()?.charged.take()
     }
 
     /// Notes the name of the client's stored tokens. Returns the previous name.
     pub(super) fn note_token(&mut self, client: Option<String>) -> Option<String> {
-        std::mem::replace(&mut self.log_in.as_mut()?.token, client)
+        std::mem::replace(&mut self.login.as_mut()?.token, client)
     }
 
     /// Applies the limits for failed logins to a component that has sent its secret. Other peers pass.
@@ -65,9 +65,9 @@ impl Socket {
 
     /// Notes the result of a look-up that began at this revision.
     pub(super) fn note_credentials(&mut self, revision: u64, found: &Credentials) {
-        if let Some(log_in) = &mut self.log_in {
-            log_in.revision.get_or_insert(revision);
-            log_in.keys = Some(found.fingerprint());
+        if let Some(login) = &mut self.login {
+            login.revision.get_or_insert(revision);
+            login.keys = Some(found.fingerprint());
         }
     }
 
@@ -82,18 +82,18 @@ impl Socket {
     }
 
     /// Requests a session, unless the password, the token or the account was revoked since the lookup.
-    pub(super) fn ask_if_still_valid(&mut self, request: SessionRequest, ctx: &mut Context<Self>) {
+    pub(super) fn request_session_if_valid(&mut self, request: SessionRequest, ctx: &mut Context<Self>) {
         let outdated = self
-            .log_in
+            .login
             .as_ref()
-            .filter(|log_in| log_in.revision != Some(self.context.providers.cache.revision()));
+            .filter(|login| login.revision != Some(self.context.providers.cache.revision()));
         let (Some(keys), Some(account)) =
-            (outdated.and_then(|log_in| log_in.keys.clone()), self.stream.account())
+            (outdated.and_then(|login| login.keys.clone()), self.stream.account())
         else {
-            return self.ask(request);
+            return self.request_session(request);
         };
         let (providers, address) = (self.context.providers.clone(), account.clone());
-        let token = outdated.and_then(|log_in| log_in.token.clone());
+        let token = outdated.and_then(|login| login.token.clone());
         let token = token
             .map(|client| self.context.storage.query(Query::Field(tokens::key(account.as_str()), client)));
         let is_valid = async move {
@@ -109,14 +109,14 @@ impl Socket {
         ctx.spawn(is_valid.into_actor(self).map(move |is_valid, socket, ctx| {
             let (condition, why) = match is_valid {
                 _ if socket.state != State::Open => return,
-                Ok(true) => return socket.ask(request),
+                Ok(true) => return socket.request_session(request),
                 Ok(false) => (StreamCondition::NotAuthorized, "please log in again"),
                 Err(_) => (
                     StreamCondition::ResourceConstraint,
                     "your account cannot be checked now; please try again",
                 ),
             };
-            socket.end(StreamError::because(condition, why), ctx);
+            socket.end(StreamError::with_text(condition, why), ctx);
             socket.wake();
         }));
     }

@@ -50,11 +50,11 @@ use unacked_events::UnackedEvents;
 const READS_MAX: usize = 8;
 /// How long after a stanza a managed client is asked for an acknowledgement. Unacknowledged stanzas are sent again if
 /// the client leaves.
-const ASK_AFTER: Duration = Duration::from_secs(1);
+const ACK_REQUEST_DELAY: Duration = Duration::from_secs(1);
 /// The same for a component. It serves many users, and another connection of it repeats the work that was not confirmed.
-const ASK_COMPONENT_AFTER: Duration = Duration::from_millis(100);
+const COMPONENT_ACK_REQUEST_DELAY: Duration = Duration::from_millis(100);
 /// How long a closed stream may take to write its remaining output.
-const LAST_WORDS: Duration = Duration::from_secs(5);
+const CLOSE_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long the answer to a client's first header over TLS is delayed.
 ///
 /// `@xmpp/client` starts to wait for the answer only after its header has left. It misses an earlier answer and gives up after two
@@ -64,7 +64,7 @@ const GREETING_DELAY: Duration = Duration::from_millis(5);
 /// A connection that was accepted.
 pub struct Connection {
     /// The transport.
-    pub wire: AcceptedStream,
+    pub transport: AcceptedStream,
     /// The listener that accepted the connection.
     pub listener: Arc<ClientListener>,
     /// The address of the peer, with the permit of this connection.
@@ -89,24 +89,24 @@ pub struct Socket {
     /// Data that waits because the client reads slowly.
     backlog: Option<Box<Backlog>>,
     /// The number of events that were sent to the session.
-    said: u64,
+    events_sent: u64,
     /// The number of events that the session has handled.
-    handled: u64,
-    unhandled: UnackedEvents,
+    events_handled: u64,
+    unacked: UnackedEvents,
     /// A timer runs that asks the client for an acknowledgement.
-    asking: bool,
+    is_ack_timer_set: bool,
     /// The peer has sent data since the last idle check.
-    heard: bool,
+    has_received: bool,
     gate: ReadGate,
     read_rate: ReadRate,
     /// Set until the connection has a session.
-    log_in: Option<Box<LoginState>>,
+    login: Option<Box<LoginState>>,
     waker: Option<Waker>,
     admission: Admission,
     /// The attempt to reach another server that this connection belongs to. `None` if the other side opened the connection.
     attempt: Option<Box<Attempt>>,
     /// Set while the connection serves the domain of another server.
-    measured: Option<Box<ConnectionMetrics>>,
+    peer_metrics: Option<Box<ConnectionMetrics>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,9 +118,9 @@ enum State {
     /// TLS starts when all earlier output is written.
     Upgrading,
     /// The connection ends when everything is written.
-    Ending,
+    Closing,
     /// The connection is closed.
-    Gone,
+    Closed,
 }
 
 impl Socket {
@@ -131,7 +131,7 @@ impl Socket {
             // The stream is replaced after the TLS handshake.
             ListenerTls::Direct | ListenerTls::None | ListenerTls::WebSocket => Channel::Plain,
         };
-        let framing = match (&connection.wire, connection.listener.tls) {
+        let framing = match (&connection.transport, connection.listener.tls) {
             (AcceptedStream::Bosh(_), _) => Framing::Elements,
             (_, ListenerTls::WebSocket) => Framing::WebSocket,
             _ => Framing::Document,
@@ -141,24 +141,24 @@ impl Socket {
             id,
             stream: new_stream(&connection.listener, connection.attempt.as_deref(), channel).framed(framing),
             listener: connection.listener,
-            io: Io::New(connection.wire),
+            io: Io::New(connection.transport),
             state: State::Open,
             unsent: WriteBuffer::default(),
             sid: None,
             attached: false,
             backlog: None,
-            said: 0,
-            handled: 0,
-            unhandled: UnackedEvents::default(),
-            asking: false,
-            heard: false,
+            events_sent: 0,
+            events_handled: 0,
+            unacked: UnackedEvents::default(),
+            is_ack_timer_set: false,
+            has_received: false,
             gate: ReadGate::default(),
             read_rate: ReadRate::default(),
-            log_in: None,
+            login: None,
             waker: None,
             admission: connection.admission,
             attempt: connection.attempt,
-            measured: None,
+            peer_metrics: None,
         }
     }
 
@@ -170,20 +170,20 @@ impl Socket {
     fn open(&mut self, ctx: &mut Context<Self>) -> std::io::Result<()> {
         self.io.open()?;
         if self.listener.tls == ListenerTls::Direct {
-            self.secure()?;
+            self.start_tls()?;
             self.state = State::Handshake;
         } else {
-            self.encrypted(ctx);
+            self.on_tls_established(ctx);
         }
         Ok(())
     }
 
     /// Starts TLS.
-    fn secure(&mut self) -> std::io::Result<()> {
+    fn start_tls(&mut self) -> std::io::Result<()> {
         let context = self.listener.context().ok_or(std::io::ErrorKind::NotFound)?;
         match &self.attempt {
-            Some(attempt) => self.io.secure_to(&context, &jid::dns_name(attempt.outgoing.to.as_str())),
-            None => self.io.secure(&context),
+            Some(attempt) => self.io.connect_tls(&context, &jid::dns_name(attempt.outgoing.to.as_str())),
+            None => self.io.accept_tls(&context),
         }
     }
 
@@ -194,7 +194,7 @@ impl Socket {
     }
 
     /// Passes the TLS details to the stream, if the connection uses TLS.
-    fn encrypted(&mut self, ctx: &mut Context<Self>) {
+    fn on_tls_established(&mut self, ctx: &mut Context<Self>) {
         let Some(mut facts) = self.io.ssl().map(tls_info::of) else { return };
         if let Some(attempt) = self.attempt.as_ref().filter(|_| self.is_pinned() == Some(true)) {
             facts.server_names.push(jid::dns_name(attempt.outgoing.to.as_str()).into_owned());
@@ -205,7 +205,7 @@ impl Socket {
             let framing = self.stream.framing();
             let stream = new_stream(&self.listener, self.attempt.as_deref(), Channel::tls(facts));
             self.stream = stream.framed(framing);
-            self.call(ctx);
+            self.open_outgoing_stream(ctx);
         }
     }
 
@@ -216,33 +216,33 @@ impl Socket {
             self.waker = Some(cx.waker().clone());
         }
         self.drive(cx, ctx);
-        if self.state == State::Gone { Poll::Ready(()) } else { Poll::Pending }
+        if self.state == State::Closed { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// Moves bytes both ways until nothing more can be done now.
     fn drive(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) {
         for _ in 0..READS_MAX {
-            if self.state == State::Handshake && !self.shake_hands(cx, ctx) {
+            if self.state == State::Handshake && !self.continue_handshake(cx, ctx) {
                 return;
             }
             match self.unsent.poll_flush(&mut self.io, cx) {
                 Poll::Ready(Ok(())) if self.state == State::Upgrading => {
                     self.state = State::Handshake;
-                    if self.secure().is_err() {
-                        return self.gone(ctx);
+                    if self.start_tls().is_err() {
+                        return self.close_now(ctx);
                     }
                     continue;
                 }
-                Poll::Ready(Ok(())) if self.state == State::Ending => {
+                Poll::Ready(Ok(())) if self.state == State::Closing => {
                     let _ = self.io.poll_shutdown(cx);
-                    return self.gone(ctx);
+                    return self.close_now(ctx);
                 }
                 Poll::Ready(Ok(())) if self.backlog.is_some() && self.write_waiting(ctx) => continue,
-                Poll::Ready(Ok(())) => self.has_left(),
+                Poll::Ready(Ok(())) => self.on_flushed(),
                 Poll::Pending => {}
                 // Stanzas that were read are delivered, also if their sender has left.
                 Poll::Ready(Err(_)) if self.stream.has_unparsed() => {}
-                Poll::Ready(Err(_)) => return self.broken(ctx),
+                Poll::Ready(Err(_)) => return self.on_io_error(ctx),
             }
             if !self.take_input(cx, ctx) {
                 return;
@@ -252,8 +252,8 @@ impl Socket {
     }
 
     /// Continues the TLS handshake. Returns whether it has succeeded.
-    fn shake_hands(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
-        if self.io.is_readable(cx) && !handshakes::may_work(self.id.number, cx.waker()) {
+    fn continue_handshake(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
+        if self.io.is_readable(cx) && !handshakes::may_run(self.id.number, cx.waker()) {
             return false;
         }
         let error = match self.io.poll_handshake(cx) {
@@ -270,11 +270,11 @@ impl Socket {
             if let Some(mut attempt) = self.attempt.take() {
                 attempt.failed(&format!("TLS failed: {error}"));
             }
-            self.gone(ctx);
+            self.close_now(ctx);
             return false;
         }
         self.state = State::Open;
-        self.encrypted(ctx);
+        self.on_tls_established(ctx);
         if self.attempt.is_none() && self.listener.profile == Profile::Client {
             self.pause(WaitReason::Login, GREETING_DELAY, ctx);
         }
@@ -282,7 +282,7 @@ impl Socket {
     }
 
     /// Opens the stream if this node has initiated the connection.
-    fn call(&mut self, ctx: &mut Context<Self>) {
+    fn open_outgoing_stream(&mut self, ctx: &mut Context<Self>) {
         if self.attempt.is_some() && self.state == State::Open {
             self.feed(Input::Connected, ctx);
         }
@@ -290,7 +290,7 @@ impl Socket {
 
     /// Whether the client is still connected; if not, ends the stream. The socket does not read while its stream waits for the
     /// server, so it would miss a disconnect.
-    fn is_there(&mut self, ctx: &mut Context<Self>) -> bool {
+    fn check_connected(&mut self, ctx: &mut Context<Self>) -> bool {
         let is_there = !self.io.is_closed_by_peer();
         if !is_there {
             self.feed(Input::PeerClosed, ctx);
@@ -299,36 +299,36 @@ impl Socket {
         is_there
     }
 
-    fn broken(&mut self, ctx: &mut Context<Self>) {
+    fn on_io_error(&mut self, ctx: &mut Context<Self>) {
         self.unsent = WriteBuffer::default();
         self.feed(Input::PeerClosed, ctx);
-        self.gone(ctx);
+        self.close_now(ctx);
     }
 
-    fn gone(&mut self, ctx: &mut Context<Self>) {
-        self.state = State::Gone;
+    fn close_now(&mut self, ctx: &mut Context<Self>) {
+        self.state = State::Closed;
         ctx.stop();
     }
 
     fn end(&mut self, error: StreamError, ctx: &mut Context<Self>) {
         self.write_all_waiting(ctx);
         self.feed(Input::End(error), ctx);
-        self.ending(true, ctx);
+        self.begin_close(true, ctx);
     }
 
-    fn ending(&mut self, resumable: bool, ctx: &mut Context<Self>) {
-        if matches!(self.state, State::Ending | State::Gone) {
+    fn begin_close(&mut self, resumable: bool, ctx: &mut Context<Self>) {
+        if matches!(self.state, State::Closing | State::Closed) {
             return;
         }
-        self.state = State::Ending;
+        self.state = State::Closing;
         self.detach(resumable);
-        ctx.run_later(LAST_WORDS, |socket, ctx| socket.gone(ctx));
+        ctx.run_later(CLOSE_TIME_MAX, |socket, ctx| socket.close_now(ctx));
     }
 
     /// Tells the session that this connection is gone, once.
     fn detach(&mut self, resumable: bool) {
         self.sid = None;
-        self.set_pass(None);
+        self.set_login_permit(None);
         if let (true, Some(account)) = (std::mem::take(&mut self.attached), self.stream.account()) {
             let gone = SessionInput::Closed { socket: self.id, resumable };
             self.call_entity(account, gone, DeliveryContext::default());
@@ -336,9 +336,9 @@ impl Socket {
     }
 
     /// Detaches without telling the session, because the session has ended or refused this connection.
-    fn forget(&mut self) {
+    fn clear_session(&mut self) {
         (self.sid, self.attached) = (None, false);
-        self.set_pass(None);
+        self.set_login_permit(None);
     }
 
     /// Schedules another poll of the I/O. Other futures of the actor run after that poll, and may add output or allow reads.
@@ -357,11 +357,11 @@ impl Actor for Socket {
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         if self.open(ctx).is_err() {
-            return self.gone(ctx);
+            return self.close_now(ctx);
         }
         self.start_login_timeout(ctx);
-        self.expect_server(ctx);
-        self.call(ctx);
+        self.start_target_timeouts(ctx);
+        self.open_outgoing_stream(ctx);
         ctx.spawn(PollFn(Self::poll_io));
     }
 }
@@ -379,18 +379,18 @@ impl Handler<Envelope<SocketCall>> for Socket {
 
     fn handle(&mut self, envelope: Envelope<SocketCall>, ctx: &mut Context<Self>) {
         match envelope.body {
-            SocketCall::Owner(message) => self.told(message, ctx),
+            SocketCall::Owner(message) => self.on_session_message(message, ctx),
             SocketCall::SlotsLost(slots) if self.is_lost(&slots) => self.owner_lost(ctx),
             SocketCall::SlotsLost(_) => {}
             SocketCall::End(error) => {
                 self.parse_last_messages(ctx);
                 self.end(error, ctx);
             }
-            SocketCall::Look if self.is_silent() => {
+            SocketCall::CheckIdle if self.is_silent() => {
                 self.feed(Input::Timeout(Timeout::Idle), ctx);
                 self.wake();
             }
-            SocketCall::Look => {}
+            SocketCall::CheckIdle => {}
         }
     }
 }
@@ -412,7 +412,7 @@ fn new_stream(listener: &ClientListener, attempt: Option<&Attempt>, channel: Cha
 }
 
 /// Why a stream ended, for the log.
-fn ending_name(ending: &CloseReason) -> String {
+fn close_reason_text(ending: &CloseReason) -> String {
     match ending {
         CloseReason::Closed => "closed".into(),
         CloseReason::Lost => "lost".into(),

@@ -20,7 +20,7 @@ impl Socket {
         }
         let mut has_parsed = self.io.is_closed_by_peer() && self.parse_last_messages(ctx);
         while self.stream.has_unparsed() && self.may_take_input(cx, ctx) {
-            (self.heard, has_parsed) = (true, true);
+            (self.has_received, has_parsed) = (true, true);
             self.gate.note_burst();
             self.feed(Input::Bytes(&[]), ctx);
         }
@@ -36,10 +36,10 @@ impl Socket {
         let status = SocketStatus {
             has_unparsed,
             awaits_login: !self.stream.wants_bytes(),
-            is_window_full: self.is_far_behind(),
+            is_window_full: self.is_window_full(),
             // A managed client acknowledges what it has read, and unacknowledged stanzas have a limit of their own.
             is_output_full: !self.stream.is_managed()
-                && self.waiting() >= self.context.options.limits.unsent_bytes_max / 2,
+                && self.unsent_bytes() >= self.context.options.limits.unsent_bytes_max / 2,
             needs_read_credit: !has_unparsed && self.sid.is_some() && self.io.is_readable(cx),
         };
         let wait = self.gate.check(status, &self.context, |admitted| {
@@ -56,8 +56,8 @@ impl Socket {
         let mut io = std::mem::replace(&mut self.io, Io::Taken);
         let mut wait = Duration::ZERO;
         let read = io.poll_read(cx, |bytes| {
-            self.heard = true;
-            ack_coalescing::read();
+            self.has_received = true;
+            ack_coalescing::note_read();
             if self.listener.profile == Profile::Client {
                 wait = self.read_rate.read(bytes.len(), self.sid.is_some(), clock::now());
             }
@@ -76,11 +76,11 @@ impl Socket {
             Poll::Ready(Ok(0)) => {
                 self.feed(Input::PeerClosed, ctx);
                 // The next round writes the last output of the stream and ends.
-                self.state != State::Gone
+                self.state != State::Closed
             }
             Poll::Ready(Ok(_)) => true,
             Poll::Ready(Err(_)) => {
-                self.broken(ctx);
+                self.on_io_error(ctx);
                 false
             }
         }

@@ -26,7 +26,7 @@ pub enum SocketCall {
     /// The node closes the connection.
     End(StreamError),
     /// Check whether the client has been silent since the last check.
-    Look,
+    CheckIdle,
 }
 
 /// The connections of this node.
@@ -34,20 +34,20 @@ pub struct SocketRegistry {
     shards: Vec<SocketShard>,
     last: AtomicU64,
     count: AtomicUsize,
-    looks: Mutex<CheckSchedule>,
+    idle_checks: Mutex<CheckSchedule>,
 }
 
 /// The schedule of checks. Each tick checks some connections, so none needs its own timer.
 struct CheckSchedule {
-    every: Duration,
+    interval: Duration,
     next: Instant,
-    turn: u64,
+    bucket: u64,
 }
 
 /// A tick that is later than this was missed.
 const LATE_MAX: Duration = Duration::from_secs(2);
 /// The number of ticks in which all connections are checked once.
-const TURNS: u64 = 64;
+const BUCKETS: u64 = 64;
 
 /// The connections of one actor thread.
 struct SocketShard {
@@ -70,30 +70,31 @@ impl SocketRegistry {
             shards: executors.iter().map(shard).collect(),
             last: AtomicU64::new(0),
             count: AtomicUsize::new(0),
-            looks: Mutex::new(CheckSchedule {
-                every: (idle_time_max / u32::try_from(TURNS).unwrap_or(u32::MAX))
+            idle_checks: Mutex::new(CheckSchedule {
+                interval: (idle_time_max / u32::try_from(BUCKETS).unwrap_or(u32::MAX))
                     .max(Duration::from_millis(1)),
                 next: Instant::now(),
-                turn: 0,
+                bucket: 0,
             }),
         }
     }
 
     /// Sends the idle check to the connections that are due. Called periodically.
-    pub fn look(&self) {
-        let mut looks = self.looks.lock().unwrap_or_else(PoisonError::into_inner);
-        let (now, every) = (Instant::now(), looks.every);
+    pub fn check_idle(&self) {
+        let mut schedule = self.idle_checks.lock().unwrap_or_else(PoisonError::into_inner);
+        let (now, every) = (Instant::now(), schedule.interval);
         // The node itself was paused, so its clients only seem idle.
-        if now.saturating_duration_since(looks.next) > every * 16 + LATE_MAX {
-            looks.next = now;
+        if now.saturating_duration_since(schedule.next) > every * 16 + LATE_MAX {
+            schedule.next = now;
         }
-        while looks.next <= now {
-            looks.next += every;
-            looks.turn = (looks.turn + 1) % TURNS;
+        while schedule.next <= now {
+            schedule.next += every;
+            schedule.bucket = (schedule.bucket + 1) % BUCKETS;
             for shard in &self.shards {
-                for (_, mailbox) in shard.sockets().iter().filter(|(number, _)| *number % TURNS == looks.turn)
+                for (_, mailbox) in
+                    shard.sockets().iter().filter(|(number, _)| *number % BUCKETS == schedule.bucket)
                 {
-                    drop(mailbox.send(SocketCall::Look, usize::MAX));
+                    drop(mailbox.send(SocketCall::CheckIdle, usize::MAX));
                 }
             }
         }
@@ -119,8 +120,8 @@ impl SocketRegistry {
     }
 
     /// Sends a message to a connection.
-    pub fn tell(&self, context: &Arc<NodeContext>, socket: SocketId, message: ToSocket) {
-        let told = match self.shard(socket.number).sockets().get(&socket.number) {
+    pub fn send(&self, context: &Arc<NodeContext>, socket: SocketId, message: ToSocket) {
+        let sent = match self.shard(socket.number).sockets().get(&socket.number) {
             // A client must not miss a stanza without notice. The mailbox has room for one more message, which ends the stream.
             Some(mailbox) => mailbox.send(SocketCall::Owner(message), MAILBOX_MAX).inspect_err(|_| {
                 drop(
@@ -130,13 +131,13 @@ impl SocketRegistry {
             }),
             None => Err(SocketCall::Owner(message)),
         };
-        if let Err(SocketCall::Owner(message)) = told {
-            context.undo(socket, &message);
+        if let Err(SocketCall::Owner(message)) = sent {
+            context.undo_attach(socket, &message);
         }
     }
 
     /// Sends a message to all connections.
-    pub fn tell_all(&self, mut call: impl FnMut() -> SocketCall) {
+    pub fn broadcast(&self, mut call: impl FnMut() -> SocketCall) {
         for shard in &self.shards {
             for mailbox in shard.sockets().values() {
                 drop(mailbox.send(call(), usize::MAX));
@@ -145,8 +146,8 @@ impl SocketRegistry {
     }
 
     /// Closes up to this number of connections. The caller can limit the rate in this way.
-    pub fn end_some(&self, most: usize, why: &StreamError) {
-        let mut left = most;
+    pub fn close_up_to(&self, limit: usize, why: &StreamError) {
+        let mut left = limit;
         for shard in &self.shards {
             for mailbox in shard.sockets().values().take(left) {
                 drop(mailbox.send(SocketCall::End(why.clone()), usize::MAX));

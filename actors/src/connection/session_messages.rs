@@ -11,7 +11,7 @@ use muster_proto::stanza::Stanza;
 use muster_proto::stream::{Input, Profile, StreamError, Timeout, WriteOutcome};
 
 use super::unacked_events::SessionEvent;
-use super::{ASK_AFTER, ASK_COMPONENT_AFTER, Socket};
+use super::{ACK_REQUEST_DELAY, COMPONENT_ACK_REQUEST_DELAY, Socket};
 use crate::entity::mailbox::later;
 use crate::federation::peer_metrics::ConnectionMetrics;
 use crate::overload::read_gate::WaitReason;
@@ -19,10 +19,10 @@ use crate::overload::read_gate::WaitReason;
 impl Socket {
     fn open_session(&mut self, sid: u64, jid: &FullJid, how: &'static str, ctx: &mut Context<Self>) {
         self.sid = NonZeroU64::new(sid);
-        self.unhandled.answered();
-        self.admission.has_session();
-        if let Some(log_in) = self.log_in.take() {
-            ctx.cancel_future(log_in.timer);
+        self.unacked.answered();
+        self.admission.release_permit();
+        if let Some(login) = self.login.take() {
+            ctx.cancel_future(login.timer);
         }
         let (stream, peer) = (self.stream.id(), self.peer());
         tracing::debug!(jid = %self.context.redacted(jid), sid, socket = self.id.number, %stream, %peer, "{how}");
@@ -31,7 +31,7 @@ impl Socket {
     /// A client notices a reset at once if this node is killed. After a connection that ends without a TLS alert, Dino waits
     /// two minutes. Data that a reset discards is sent again, because the stream is managed.
     fn reset_if_killed(&self) {
-        if self.stream.is_client() && self.stream.wrote().is_some() {
+        if self.stream.is_client() && self.stream.last_written().is_some() {
             self.io.reset_unless_shut_down();
         }
     }
@@ -39,39 +39,39 @@ impl Socket {
     /// Writes a numbered stanza, and asks for acknowledgements now and then.
     fn write_counted(&mut self, number: u32, stanza: &Stanza, ctx: &mut Context<Self>) {
         match self.stream.write_counted(number, stanza, self.unsent.buffer()) {
-            WriteOutcome::Now => {
-                self.unhandled.asked_again = false;
-                self.measured.iter().for_each(|measured| measured.sent());
+            WriteOutcome::Written => {
+                self.unacked.is_resend_requested = false;
+                self.peer_metrics.iter().for_each(|measured| measured.sent());
             }
             WriteOutcome::Refused(error) => {
-                self.unhandled.asked_again = false;
+                self.unacked.is_resend_requested = false;
                 metrics::counter!("muster_stanzas_over_limit_total", "direction" => "out").increment(1);
                 tracing::debug!(peer = %self.peer(), trace = stanza.trace.0, "a stanza over a limit of the peer was not sent");
-                error.into_iter().for_each(|error| self.say(SessionEvent::Client(error)));
+                error.into_iter().for_each(|error| self.send_event(SessionEvent::Client(error)));
             }
-            WriteOutcome::Before => return,
+            WriteOutcome::Duplicate => return,
             // The missing stanzas arrive first, and then this message again.
-            WriteOutcome::NotYet if self.unhandled.asked_again => return,
-            WriteOutcome::NotYet => return self.reattach(),
+            WriteOutcome::OutOfOrder if self.unacked.is_resend_requested => return,
+            WriteOutcome::OutOfOrder => return self.reattach(),
         }
-        if self.stream.needs_ack_request() && !std::mem::replace(&mut self.asking, true) {
+        if self.stream.needs_ack_request() && !std::mem::replace(&mut self.is_ack_timer_set, true) {
             let is_component = self.listener.profile == Profile::Component;
-            let after = if is_component { ASK_COMPONENT_AFTER } else { ASK_AFTER };
+            let after = if is_component { COMPONENT_ACK_REQUEST_DELAY } else { ACK_REQUEST_DELAY };
             later(ctx, after, |socket, ctx| {
-                socket.asking = false;
+                socket.is_ack_timer_set = false;
                 socket.feed(Input::Timeout(Timeout::Ack), ctx);
                 socket.wake();
             });
         }
     }
 
-    pub(super) fn told(&mut self, message: ToSocket, ctx: &mut Context<Self>) {
+    pub(super) fn on_session_message(&mut self, message: ToSocket, ctx: &mut Context<Self>) {
         if let Some(message) = self.hold_back(message, ctx) {
-            self.told_now(message, ctx);
+            self.handle_session_message(message, ctx);
         }
     }
 
-    pub(super) fn told_now(&mut self, message: ToSocket, ctx: &mut Context<Self>) {
+    pub(super) fn handle_session_message(&mut self, message: ToSocket, ctx: &mut Context<Self>) {
         match message {
             // RFC 6120 §4.4: nothing follows the end of a stream.
             ToSocket::Stanza(_) | ToSocket::SmStanza(..) | ToSocket::Ack(_) if self.stream.is_closed() => {}
@@ -86,12 +86,12 @@ impl Socket {
                 self.stream.write(&stanza, self.unsent.buffer());
             }
             ToSocket::Handled(handled) => {
-                self.handled = self.handled.max(handled);
-                self.unhandled.handled(handled);
+                self.events_handled = self.events_handled.max(handled);
+                self.unacked.handled(handled);
             }
-            ToSocket::Received(number) => self.unhandled.received = self.unhandled.received.max(number),
+            ToSocket::Received(number) => self.unacked.received = self.unacked.received.max(number),
             ToSocket::Repeat(next) => self.repeat(next, ctx),
-            ToSocket::AskAgain(holder) => self.ask_again(holder, ctx),
+            ToSocket::HeldBy(holder) => self.repeat_session_request(holder, ctx),
             ToSocket::ReportWritten(id) => self.report_written(id, ctx),
             ToSocket::SlowDown(millis) => self.slow_down(millis, ctx),
             #[cfg(feature = "next-version")]
@@ -108,11 +108,11 @@ impl Socket {
                 self.end(StreamError::session_ended(), ctx);
             }
             ToSocket::Refused(error) => {
-                self.forget();
+                self.clear_session();
                 self.feed(Input::Refused(error), ctx);
             }
             ToSocket::End(error) => {
-                self.forget();
+                self.clear_session();
                 self.end(error, ctx);
             }
             ToSocket::Enabled { id, max } => {
@@ -123,10 +123,10 @@ impl Socket {
             ToSocket::Resumed(how) => self.resumed(*how, ctx),
             ToSocket::NotResumed(h) => {
                 metrics::counter!("muster_resumption_failures_total").increment(1);
-                self.forget();
+                self.clear_session();
                 self.feed(Input::NotResumed(h), ctx);
             }
-            ToSocket::Ack(h) => self.stream.write_handled(h, self.unsent.answer()),
+            ToSocket::Ack(h) => self.stream.write_handled(h, self.unsent.delayed_buffer()),
             ToSocket::SmStanza(number, stanza) => {
                 tracing::trace!(
                     trace = stanza.trace.0,
@@ -155,7 +155,7 @@ impl Socket {
             self.open_session(how.sid, &how.jid, "resumed", ctx);
         } else {
             if self.listener.profile == Profile::Server {
-                self.measured = Some(Box::new(ConnectionMetrics::new(how.jid.domain().as_str())));
+                self.peer_metrics = Some(Box::new(ConnectionMetrics::new(how.jid.domain().as_str())));
             }
             // Many users share this connection.
             self.open_session(how.sid, &how.jid, "serves a remote domain", ctx);
@@ -165,9 +165,9 @@ impl Socket {
     }
 
     /// All output is flushed. If the peer sends no acknowledgements, the session can now drop the stanzas.
-    pub(super) fn has_left(&mut self) {
-        if let Some(number) = self.stream.has_left() {
-            self.say(SessionEvent::SmEvent(SmEvent::Acked(number)));
+    pub(super) fn on_flushed(&mut self) {
+        if let Some(number) = self.stream.confirm_flushed() {
+            self.send_event(SessionEvent::SmEvent(SmEvent::Acked(number)));
         }
     }
 }

@@ -93,9 +93,9 @@ async fn hears(client: &mut TcpStream, what: &str) -> String {
 
 /// Runs the idle check of all sockets, and waits for its end.
 async fn look(context: &Arc<NodeContext>) {
-    context.sockets.tell_all(|| SocketCall::Look);
+    context.sockets.broadcast(|| SocketCall::CheckIdle);
     for executor in &context.executors {
-        executor.turn().await;
+        executor.barrier().await;
     }
 }
 
@@ -144,15 +144,15 @@ async fn a_client_that_authenticated_before_its_credentials_changed_gets_no_sess
         [(keys("r0m30"), "<jid>"), (keys("new"), "<not-authorized"), (disabled, "<not-authorized")]
     {
         let (context, words) = (context(Limits::default()).await, words());
-        let (log_in, bind) = words.split_at(words.find("<iq").unwrap());
+        let (login, bind) = words.split_at(words.find("<iq").unwrap());
         let mut client = stranger(&context);
-        client.write_all(log_in.as_bytes()).await.unwrap();
+        client.write_all(login.as_bytes()).await.unwrap();
         hears(&mut client, "<success").await;
         let romeo = jid::BareJid::new("romeo@capulet.lit").unwrap();
         let key = look_up(&romeo).key().clone();
         let write = muster_proto::store::Write::Put(key, serde_json::to_vec(&stored).unwrap());
         context.storage.write(Batch::unfenced(vec![write])).await.unwrap();
-        context.providers.cache.forget(romeo.as_str());
+        context.providers.cache.evict(romeo.as_str());
         client.write_all(bind.as_bytes()).await.unwrap();
         hears(&mut client, answer).await;
     }
@@ -195,7 +195,7 @@ async fn a_client_whose_token_is_revoked_during_its_login_gets_no_session() {
     hears(&mut client, "<token").await;
     let tokens = muster_proto::sasl::tokens::key("romeo@capulet.lit");
     context.storage.write(Batch::unfenced(vec![muster_proto::store::Write::Remove(tokens)])).await.unwrap();
-    context.providers.cache.forget("romeo@capulet.lit");
+    context.providers.cache.evict("romeo@capulet.lit");
     client.write_all(bind.as_bytes()).await.unwrap();
     hears(&mut client, "<not-authorized").await;
 }
@@ -228,17 +228,17 @@ fn clients_are_not_silent_while_their_data_is_unread() {
 fn logins_that_wait_for_the_server_have_more_time() {
     actix::System::new().block_on(async {
         let context = context(Limits { login_seconds_max: 1, ..Limits::default() }).await;
-        let inside = || match context.login_admission.enter(LoginPriority::LogIn) {
-            AdmissionResult::Now(pass) => Some(pass),
+        let inside = || match context.login_admission.acquire(LoginPriority::Authenticate) {
+            AdmissionResult::Now(permit) => Some(permit),
             AdmissionResult::Later(_) | AdmissionResult::Full => None,
         };
         let all: Vec<_> = std::iter::from_fn(inside).collect();
-        let mut newcomer = newcomer(&context).await;
-        hears(&mut newcomer, "</stream:features>").await;
+        let mut registrant = newcomer(&context).await;
+        hears(&mut registrant, "</stream:features>").await;
         let mut stranger = stranger(&context);
         hears(&mut stranger, "<connection-timeout").await;
         drop(all);
-        hears(&mut newcomer, "<jid>").await;
+        hears(&mut registrant, "<jid>").await;
     });
 }
 
@@ -259,7 +259,7 @@ fn an_owner_that_lacks_stanzas_lets_the_client_resume() {
     actix::System::new().block_on(async {
         let context = context(Limits::default()).await;
         let mut client = client(&context).await;
-        context.sockets.tell(&context, SocketId { node: 7, number: 1 }, ToSocket::Repeat(1));
+        context.sockets.send(&context, SocketId { node: 7, number: 1 }, ToSocket::Repeat(1));
         assert!(hears(&mut client, "</stream:stream>").await.contains("<resource-constraint"));
     });
 }
@@ -271,9 +271,9 @@ fn no_data_follows_the_end_of_a_stream() {
         let context = context(Limits::default()).await;
         let mut client = client(&context).await;
         let socket = SocketId { node: 7, number: 1 };
-        context.sockets.end_some(1, &StreamCondition::SystemShutdown.into());
+        context.sockets.close_up_to(1, &StreamCondition::SystemShutdown.into());
         for late in [ToSocket::Stanza(Stanza::message(MessageType::Chat)), ToSocket::Ack(1)] {
-            context.sockets.tell(&context, socket, late);
+            context.sockets.send(&context, socket, late);
         }
         let mut all = String::new();
         timeout(PATIENCE, client.read_to_string(&mut all)).await.expect("it is closed").unwrap();
@@ -291,7 +291,7 @@ fn a_slow_client_gets_everything_in_order() {
         for number in 0..100 {
             let mut stanza = Stanza::message(MessageType::Chat);
             (stanza.id, stanza.lang) = (Some(format!("n{number}").into()), Some("x".repeat(100_000).into()));
-            context.sockets.tell(&context, socket, ToSocket::Stanza(stanza));
+            context.sockets.send(&context, socket, ToSocket::Stanza(stanza));
         }
         let all = hears(&mut client, "id='n99'").await;
         let ids: Vec<_> = all.split(" id='n").skip(1).map(|rest| rest.split('\'').next().unwrap()).collect();
@@ -306,15 +306,15 @@ fn a_client_with_too_large_a_backlog_is_disconnected() {
         let context = context(Limits { unsent_bytes_max: 100_000, ..Limits::default() }).await;
         let _client = client(&context).await;
         let socket = SocketId { node: 7, number: 1 };
-        let told = async {
+        let sent = async {
             while context.sockets.count() > 0 {
                 let mut stanza = Stanza::message(MessageType::Chat);
                 stanza.lang = Some("x".repeat(100_000).into());
-                context.sockets.tell(&context, socket, ToSocket::Stanza(stanza));
+                context.sockets.send(&context, socket, ToSocket::Stanza(stanza));
                 tokio::task::yield_now().await;
             }
         };
-        timeout(PATIENCE, told).await.expect("it is cut off");
+        timeout(PATIENCE, sent).await.expect("it is cut off");
     });
 }
 

@@ -14,7 +14,7 @@ const WINDOW: u64 = 64;
 const WINDOW_BYTES: u32 = 512 * 1024;
 /// A client that still waits for this server when its login time ends gets this multiple of the time. If the server
 /// closed the connection, the client would return to the end of the queue.
-const WAITING_TIMES: u32 = 4;
+const LOGIN_TIME_FACTOR: u32 = 4;
 /// The time in which another server must complete TLS, if its domain has a further target.
 const TARGET_TLS_TIME_MAX: Duration = Duration::from_secs(4);
 /// The same for the whole negotiation, which can include dialback.
@@ -23,23 +23,23 @@ const TARGET_LOGIN_TIME_MAX: Duration = Duration::from_secs(12);
 impl Socket {
     /// Ends the connection if its client does not get a session in time.
     pub(super) fn start_login_timeout(&mut self, ctx: &mut Context<Self>) {
-        let most = self.context.options.limits.login_time();
-        self.log_in.get_or_insert_default().timer = ctx.run_later(most, move |socket, ctx| {
+        let limit = self.context.options.limits.login_time();
+        self.login.get_or_insert_default().timer = ctx.run_later(limit, move |socket, ctx| {
             match socket.stream.account().is_some()
                 || socket.stream.is_waiting_for_server()
                 || socket.has_unread()
             {
-                false => socket.log_in_is_late(ctx),
+                false => socket.on_login_timeout(ctx),
                 true => {
-                    let more = most * (WAITING_TIMES - 1);
-                    socket.log_in.get_or_insert_default().timer = ctx.run_later(more, Self::log_in_is_late);
+                    let more = limit * (LOGIN_TIME_FACTOR - 1);
+                    socket.login.get_or_insert_default().timer = ctx.run_later(more, Self::on_login_timeout);
                 }
             }
         });
     }
 
     /// Closes the connection to a silent server early enough to try the next target of its domain (RFC 6120 §3.2.1).
-    pub(super) fn expect_server(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn start_target_timeouts(&mut self, ctx: &mut Context<Self>) {
         if self.attempt.is_some() {
             ctx.run_later(TARGET_TLS_TIME_MAX, |socket, ctx| {
                 if socket.io.ssl().is_none() || socket.state == State::Handshake {
@@ -53,19 +53,19 @@ impl Socket {
     fn try_next_target(&mut self, ctx: &mut Context<Self>) {
         if let Some(mut attempt) = self.attempt.take_if(|attempt| attempt.has_fallback()) {
             attempt.failed("the server does not answer in time; the next target is tried");
-            self.gone(ctx);
+            self.close_now(ctx);
         }
     }
 
-    fn log_in_is_late(&mut self, ctx: &mut Context<Self>) {
+    fn on_login_timeout(&mut self, ctx: &mut Context<Self>) {
         self.feed(Input::Timeout(Timeout::Login), ctx);
     }
 
     /// Whether nothing has arrived since the last call. Data that waits to be read is not silence, nor is data that
     /// OpenSSL may hold while the session is behind.
     pub(super) fn is_silent(&mut self) -> bool {
-        let is_read = !self.is_far_behind() && !self.gate.is_closed();
-        !std::mem::take(&mut self.heard) && !self.has_unread() && is_read
+        let is_read = !self.is_window_full() && !self.gate.is_closed();
+        !std::mem::take(&mut self.has_received) && !self.has_unread() && is_read
     }
 
     fn has_unread(&self) -> bool {
@@ -74,8 +74,8 @@ impl Socket {
     }
 
     /// Whether the window of unhandled events is full. Then the socket stops reading.
-    pub(super) fn is_far_behind(&self) -> bool {
-        self.said - self.handled.max(self.unhandled.received) >= WINDOW
-            || self.unhandled.bytes() >= WINDOW_BYTES
+    pub(super) fn is_window_full(&self) -> bool {
+        self.events_sent - self.events_handled.max(self.unacked.received) >= WINDOW
+            || self.unacked.bytes() >= WINDOW_BYTES
     }
 }

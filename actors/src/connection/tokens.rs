@@ -60,7 +60,7 @@ async fn save(
     let storage = providers.storage();
     // A login does not wait for the end of an outage.
     if tokens.is_some() && storage.queue_state() != QueueState::Normal {
-        return Err(StoreError::Away("it accepts no writes".to_owned()));
+        return Err(StoreError::Unavailable("it accepts no writes".to_owned()));
     }
     let stored = match storage.query(Query::Map(tokens::key(account.as_str()))).await? {
         Reply::Map(stored) => stored,

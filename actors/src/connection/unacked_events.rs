@@ -21,7 +21,7 @@ use crate::poison::{INPUT_DEATHS_MAX, Reason};
 use crate::replication::completion::DeliveryContext;
 
 /// The capacity that an idle connection keeps.
-const KEPT_FEW: usize = 4;
+const IDLE_CAPACITY: usize = 4;
 
 /// An event for the session.
 #[derive(Clone)]
@@ -56,47 +56,47 @@ struct UnackedEvent {
     bytes: u32,
     /// The number of owners that died before they confirmed it.
     deaths: u8,
-    said: SessionEvent,
+    event: SessionEvent,
 }
 
 /// The unconfirmed events.
 #[derive(Default)]
 pub(super) struct UnackedEvents {
-    words: VecDeque<UnackedEvent>,
+    events: VecDeque<UnackedEvent>,
     /// The events up to this number wait for the store at the session. They do not count for the window.
     pub(super) received: u64,
     /// The request for a session, until it is answered.
-    ask: Option<Box<SessionRequest>>,
+    session_request: Option<Box<SessionRequest>>,
     /// A gap in the messages of the session was noticed, and a repetition was requested.
-    pub(super) asked_again: bool,
+    pub(super) is_resend_requested: bool,
 }
 
 impl UnackedEvents {
     /// The session has handled the events up to that number.
     pub(super) fn handled(&mut self, number: u64) {
-        while self.words.pop_front_if(|unacked| unacked.number <= number).is_some() {}
-        if self.words.is_empty() {
-            self.words.shrink_to(KEPT_FEW);
+        while self.events.pop_front_if(|unacked| unacked.number <= number).is_some() {}
+        if self.events.is_empty() {
+            self.events.shrink_to(IDLE_CAPACITY);
         }
     }
 
     /// The sizes of all stanzas in the window, except for the first.
     pub(super) fn bytes(&self) -> u32 {
         let total = |unacked: Option<&UnackedEvent>| unacked.map_or(0, |unacked| unacked.bytes);
-        let first = self.words.partition_point(|unacked| unacked.number <= self.received);
-        total(self.words.back()).wrapping_sub(total(self.words.get(first).or(self.words.back())))
+        let first = self.events.partition_point(|unacked| unacked.number <= self.received);
+        total(self.events.back()).wrapping_sub(total(self.events.get(first).or(self.events.back())))
     }
 
-    fn push(&mut self, number: u64, said: SessionEvent) {
-        let size = said.stanza().map_or(0, Stanza::content_bytes);
-        let before = self.words.back().map_or(0, |unacked| unacked.bytes);
+    fn push(&mut self, number: u64, event: SessionEvent) {
+        let size = event.stanza().map_or(0, Stanza::content_bytes);
+        let before = self.events.back().map_or(0, |unacked| unacked.bytes);
         let bytes = before.wrapping_add(u32::try_from(size).unwrap_or(u32::MAX));
-        self.words.push_back(UnackedEvent { number, bytes, deaths: 0, said });
+        self.events.push_back(UnackedEvent { number, bytes, deaths: 0, event });
     }
 
     /// The session has answered the request.
     pub(super) fn answered(&mut self) {
-        self.ask = None;
+        self.session_request = None;
     }
 }
 
@@ -112,95 +112,96 @@ impl Socket {
     }
 
     /// Requests a session.
-    pub(super) fn ask(&mut self, ask: SessionRequest) {
+    pub(super) fn request_session(&mut self, request: SessionRequest) {
         self.attached = true;
-        self.unhandled.ask = Some(Box::new(ask));
-        self.ask_for(None);
+        self.unacked.session_request = Some(Box::new(request));
+        self.send_session_request(None);
     }
 
     /// Another connection has the requested session. That connection may be newer than this one, because the client may
     /// have reconnected through another node. If this connection still exists, it asks again and replaces the other
     /// one.
-    pub(super) fn ask_again(&mut self, holder: SocketId, ctx: &mut Context<Self>) {
-        if self.is_there(ctx) {
-            self.ask_for(Some(holder));
+    pub(super) fn repeat_session_request(&mut self, holder: SocketId, ctx: &mut Context<Self>) {
+        if self.check_connected(ctx) {
+            self.send_session_request(Some(holder));
         }
     }
 
-    fn ask_for(&self, instead_of: Option<SocketId>) {
-        if let (Some(ask), Some(account)) = (&self.unhandled.ask, self.stream.account()) {
-            let input = Input::Enter { socket: self.id, ask: SessionRequest::clone(ask), instead_of };
+    fn send_session_request(&self, instead_of: Option<SocketId>) {
+        if let (Some(request), Some(account)) = (&self.unacked.session_request, self.stream.account()) {
+            let input = Input::Login { socket: self.id, request: SessionRequest::clone(request), instead_of };
             self.call_entity(account, input, DeliveryContext::default());
         }
     }
 
     /// Sends an event to the session, which confirms it.
-    pub(super) fn say(&mut self, said: SessionEvent) {
+    pub(super) fn send_event(&mut self, event: SessionEvent) {
         let (Some(sid), Some(account)) = (self.sid, self.stream.account()) else { return };
-        self.said += 1;
-        match said.stanza() {
+        self.events_sent += 1;
+        match event.stanza() {
             Some(stanza) => self.read_rate.stanza(stanza.content_bytes()),
             None => self.read_rate.element(clock::now()),
         }
         if !self.context.is_alone() {
-            self.unhandled.push(self.said, said.clone());
+            self.unacked.push(self.events_sent, event.clone());
         }
-        self.tell(account, sid.get(), self.said, said);
+        self.deliver_event(account, sid.get(), self.events_sent, event);
     }
 
-    fn tell(&self, account: &BareJid, sid: u64, number: u64, said: SessionEvent) {
+    fn deliver_event(&self, account: &BareJid, sid: u64, number: u64, said: SessionEvent) {
         let input = match said {
             SessionEvent::Client(stanza) => Input::Client { sid, stanza },
-            SessionEvent::SmEvent(word) => Input::SmEvent { sid, socket: self.id, word },
+            SessionEvent::SmEvent(event) => Input::SmEvent { sid, socket: self.id, event },
         };
-        self.call_entity(account, input, DeliveryContext::said(self.id, number));
+        self.call_entity(account, input, DeliveryContext::of_socket(self.id, number));
     }
 
     /// The session misses a stanza: repeats it and all later unconfirmed events. If a dead owner without a replica had
     /// handled the stanza, only the client still has it.
     pub(super) fn repeat(&mut self, next: u32, ctx: &mut Context<Self>) {
-        let first = self.unhandled.words.iter().find_map(|unacked| unacked.said.number());
+        let first = self.unacked.events.iter().find_map(|unacked| unacked.event.number());
         match first.is_some_and(|first| !is_ahead(first, next)) {
             true => self.resend(ctx),
-            false => self.lacks(ctx),
+            false => self.end_after_loss(ctx),
         }
     }
 
-    fn lacks(&mut self, ctx: &mut Context<Self>) {
+    fn end_after_loss(&mut self, ctx: &mut Context<Self>) {
         let why = "a stanza was lost; please resume";
-        self.end(StreamError::because(StreamCondition::ResourceConstraint, why), ctx);
+        self.end(StreamError::with_text(StreamCondition::ResourceConstraint, why), ctx);
     }
 
     /// Repeats all unconfirmed events.
     pub(super) fn resend(&mut self, ctx: &mut Context<Self>) {
         let (Some(sid), Some(account)) = (self.sid, self.stream.account().cloned()) else { return };
-        let missing = self.said - self.handled;
-        if u64::try_from(self.unhandled.words.len()).ok() != Some(missing) {
-            return self.lacks(ctx);
+        let missing = self.events_sent - self.events_handled;
+        if u64::try_from(self.unacked.events.len()).ok() != Some(missing) {
+            return self.end_after_loss(ctx);
         }
-        for UnackedEvent { number, said, .. } in self.unhandled.words.clone() {
-            self.tell(&account, sid.get(), number, said);
+        for UnackedEvent { number, event, .. } in self.unacked.events.clone() {
+            self.deliver_event(&account, sid.get(), number, event);
         }
     }
 
     /// The session has another owner, or a message of the session was lost.
     pub(super) fn reattach(&mut self) {
         let (Some(sid), Some(account)) = (self.sid, self.stream.account().cloned()) else { return };
-        self.unhandled.asked_again = true;
-        let input = Input::Reattach { sid: sid.get(), socket: self.id, wrote: self.stream.wrote() };
+        self.unacked.is_resend_requested = true;
+        let input =
+            Input::Reattach { sid: sid.get(), socket: self.id, last_written: self.stream.last_written() };
         self.call_entity(&account, input, DeliveryContext::default());
     }
 
     /// Counts the death of an owner for each unconfirmed event, and refuses the stanzas that reach their repetition limit.
     fn count_death(&mut self) {
         let Some(account) = self.stream.account() else { return };
-        for UnackedEvent { deaths, said, .. } in &mut self.unhandled.words {
+        for UnackedEvent { deaths, event, .. } in &mut self.unacked.events {
             *deaths = deaths.saturating_add(1);
-            if let Some(stanza) = said.stanza().filter(|_| *deaths >= INPUT_DEATHS_MAX) {
+            if let Some(stanza) = event.stanza().filter(|_| *deaths >= INPUT_DEATHS_MAX) {
                 let (from, reason) = ((account, self.id), Reason::Repetitions);
-                *said = SessionEvent::SmEvent(self.context.refuse_poison_of_socket(
+                *event = SessionEvent::SmEvent(self.context.refuse_poison_of_socket(
                     from,
-                    said.number(),
+                    event.number(),
                     stanza,
                     reason,
                 ));
@@ -215,6 +216,6 @@ impl Socket {
             self.reattach();
             return self.resend(ctx);
         }
-        self.ask_for(None);
+        self.send_session_request(None);
     }
 }

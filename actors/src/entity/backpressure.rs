@@ -18,7 +18,7 @@ use crate::context::NodeContext;
 use crate::entity::mailbox::Envelope;
 
 /// Interval at which a room checks the load of the links again.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const CONGESTION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Approximate size of a receiver's address, in bytes.
 const ADDRESS_BYTES: usize = 64;
 /// A room asks the pacer after it has sent this number of stanzas.
@@ -44,22 +44,22 @@ pub struct Backpressure(Arc<AtomicUsize>);
 
 /// Reserves bytes until it is dropped.
 pub struct ByteReservation {
-    of: Arc<AtomicUsize>,
+    total: Arc<AtomicUsize>,
     bytes: usize,
 }
 
 impl Backpressure {
     /// Reserves the bytes of these effects.
-    pub fn share<M: Machine>(&self, effects: &[Effect<M>]) -> ByteReservation {
+    pub fn reserve<M: Machine>(&self, effects: &[Effect<M>]) -> ByteReservation {
         let bytes = effects.iter().map(bytes).sum();
         self.0.fetch_add(bytes, Ordering::Relaxed);
-        ByteReservation { of: self.0.clone(), bytes }
+        ByteReservation { total: self.0.clone(), bytes }
     }
 }
 
 impl Drop for ByteReservation {
     fn drop(&mut self) {
-        self.of.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -99,18 +99,18 @@ impl NodeContext {
 impl<M: EntityKind> EntityActor<M> {
     /// Handles a call, or postpones it.
     pub(super) fn receive(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
-        if M::MULTIPLIES
+        if M::FANS_OUT
             && let Call::Input(input, _) = &envelope.body
             && self.must_wait(ctx)
         {
             let sender = input::stanza(input).and_then(|stanza| self.context.sender_of(stanza));
             return self.postponed().calls.push(sender, (Instant::now(), envelope));
         }
-        self.take(envelope.body, ctx);
+        self.dispatch(envelope.body, ctx);
     }
 
     /// Charges the stanzas of a step to the pacer. Later inputs wait if the pacer has no credit.
-    pub(super) fn pay_for(&mut self, effects: &[Effect<M>], ctx: &mut Context<Self>) {
+    pub(super) fn charge_pacer(&mut self, effects: &[Effect<M>], ctx: &mut Context<Self>) {
         let postponed = self.postponed();
         postponed.copies += effects.iter().map(copies).sum::<usize>();
         if postponed.copies >= COPIES_AT_ONCE && !postponed.is_waiting {
@@ -132,7 +132,7 @@ impl<M: EntityKind> EntityActor<M> {
                 {
                     self.context.refuse(input, Condition::ResourceConstraint, delivery);
                 }
-                call => self.take(call, ctx),
+                call => self.dispatch(call, ctx),
             }
         }
     }
@@ -148,7 +148,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         if !self.postponed().is_waiting && self.context.is_congested() {
             metrics::counter!("muster_rooms_delayed_total").increment(1);
-            self.wait_for(tokio::time::sleep(LOOK_AGAIN), ctx);
+            self.wait_for(tokio::time::sleep(CONGESTION_CHECK_INTERVAL), ctx);
         }
         self.postponed().is_waiting
     }
@@ -159,7 +159,7 @@ impl<M: EntityKind> EntityActor<M> {
         ctx.spawn(event.into_actor(self).map(|(), owner, ctx| {
             owner.postponed().is_waiting = false;
             owner.take_postponed(ctx);
-            owner.settle(ctx);
+            owner.after_step(ctx);
         }));
     }
 }

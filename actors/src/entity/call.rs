@@ -19,7 +19,7 @@ pub struct EntitySnapshot {
     /// The journal of its previous owner.
     pub journal: DeliveryJournal,
     /// Nodes that keep an older replica until the new backup has one.
-    pub formers: Vec<u64>,
+    pub old_holders: Vec<u64>,
 }
 
 /// A function that reads the state of a machine.
@@ -30,23 +30,23 @@ pub enum Call {
     /// An input for its machine.
     Input(Input, DeliveryContext),
     /// A pending input of this session's client is safe.
-    Safe(u64),
+    InputSafe(u64),
     /// The pending effects of that number are safe.
-    Done(u32),
+    EffectsSafe(u32),
     /// The entity was restored from a replica: repeat the pending effects of its previous owner.
     Resume,
     /// Move to the node with this incarnation.
     Leave(u64),
     /// That node holds a replica with every change up to this one.
-    Backed(u64, Lsn),
+    ReplicaAck(u64, Lsn),
     /// That node has no replica, or could not apply the change of that number.
-    Lacking(u64, Lsn, ReplicaError),
+    ReplicaNack(u64, Lsn, ReplicaError),
     /// The slot may have another backup: send it a snapshot if it has none.
-    Copy,
+    Replicate,
     /// The snapshot of that number was encoded, or could not be.
     Encoded(u64, Result<Encoded, Condition>),
     /// Run a function that reads the machine.
-    Look(Inspector),
+    Inspect(Inspector),
     /// The slot was lost, or the node was removed from the cluster: end at once and drop all state.
-    Forget,
+    Discard,
 }

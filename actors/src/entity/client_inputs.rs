@@ -22,10 +22,10 @@ use crate::replication::completion::{Completion, CompletionState, DeliveryContex
 
 /// How long a request for an acknowledgement waits for earlier inputs to become safe. Then the client gets the number
 /// that is safe so far, and later the rest.
-const ASK_WAIT_MAX: Duration = Duration::from_millis(250);
+const ACK_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// After this time without further inputs, the socket is told that all inputs were handled. Until then the socket keeps them.
-const TELL_WAIT: Duration = Duration::from_secs(2);
+const REPORT_DELAY: Duration = Duration::from_secs(2);
 
 /// Repeated inputs of clients. Each has the number of the last pending effects that it waits for, and its session.
 #[derive(Default)]
@@ -33,73 +33,72 @@ pub(super) struct RepeatedInputs(VecDeque<((u32, u64), Completion)>);
 
 impl<M: EntityKind> EntityActor<M> {
     /// Handles an input once, in its order.
-    pub(super) fn hear(&mut self, input: Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
-        match (ClientInput::of(&input), delivery.said) {
-            (ClientInput::Says { sid, .. } | ClientInput::Asks { sid }, Some((socket, _))) if matches!(&self.state, State::Ready(machine) if !machine.has_connection(sid)) =>
+    pub(super) fn handle_input(&mut self, input: Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
+        match (ClientInput::of(&input), delivery.origin) {
+            (ClientInput::Event { sid, .. } | ClientInput::AckRequest { sid }, Some((socket, _))) if matches!(&self.state, State::Ready(machine) if !machine.has_connection(sid)) =>
             {
                 // Otherwise the connection would stay open, and everything that it sends would be lost.
-                self.context.tell(socket, ToSocket::Interrupt(StreamError::session_ended()));
+                self.context.send_to_socket(socket, ToSocket::Interrupt(StreamError::session_ended()));
             }
-            (ClientInput::Says { sid, number, counts }, Some(said)) => {
-                self.hear_said(input, sid, number, counts, said, ctx);
+            (ClientInput::Event { sid, number, needs_dedup }, Some(origin)) => {
+                self.handle_client_event(input, sid, number, needs_dedup, origin, ctx);
             }
-            (ClientInput::Asks { sid }, Some(said)) => {
-                let index = self.unacked.wait(sid, said, input);
-                self.pump(sid, ctx);
+            (ClientInput::AckRequest { sid }, Some(origin)) => {
+                let index = self.unacked.wait(sid, origin, input);
+                self.advance_session(sid, ctx);
                 self.extend_window(sid, ctx);
                 if self.unacked.is_waiting(sid, index) {
-                    self.asking.push_back((Instant::now() + ASK_WAIT_MAX, sid, index));
-                    self.hurry_later(ctx);
+                    self.ack_requests.push_back((Instant::now() + ACK_WAIT_MAX, sid, index));
+                    self.start_ack_timer(ctx);
                 }
             }
-            (ClientInput::Resumes, _) if !self.unacked.is_clear() => {
+            (ClientInput::Resumption, _) if !self.unacked.is_clear() => {
                 self.resuming.push((input, delivery));
                 self.await_all();
-                ctx.run_later(ASK_WAIT_MAX, |owner, ctx| {
-                    owner.hear_resuming(ctx);
-                    owner.settle(ctx);
+                ctx.run_later(ACK_WAIT_MAX, |owner, ctx| {
+                    owner.handle_resuming(ctx);
+                    owner.after_step(ctx);
                 });
             }
             _ => {
-                if delivery
-                    .key
-                    .is_some_and(|key| self.journal.see(key, self.context.store_outage.journal_time(now())))
-                {
+                if delivery.key.is_some_and(|key| {
+                    self.journal.record(key, self.context.store_outage.journal_time(now()))
+                }) {
                     metrics::counter!("muster_deliveries_known_total").increment(1);
-                    return self.came_before(delivery, ctx);
+                    return self.confirm_duplicate(delivery, ctx);
                 }
                 self.feed(input, delivery, true, ctx);
             }
         }
     }
 
-    fn hear_said(
+    fn handle_client_event(
         &mut self,
         input: Input,
         sid: u64,
         number: Option<u32>,
         counts: bool,
-        said: (SocketId, u64),
+        origin: (SocketId, u64),
         ctx: &mut Context<Self>,
     ) {
         let is_alone = self.context.is_alone();
         if is_alone && number.is_none() && !self.can_wait(&input) && self.unacked.is_clear() {
-            self.feed(input, DeliveryContext::said(said.0, said.1), false, ctx);
-            if is_due(said.1) {
-                self.context.tell(said.0, ToSocket::Handled(said.1));
+            self.feed(input, DeliveryContext::of_socket(origin.0, origin.1), false, ctx);
+            if is_due(origin.1) {
+                self.context.send_to_socket(origin.0, ToSocket::Handled(origin.1));
             }
             return;
         }
         let (completion, open) = CompletionState::new();
         let bytes = input::stanza(&input).map_or(0, Stanza::content_bytes);
-        self.unacked.open(sid, said, number, bytes, open);
-        let mut delivery = DeliveryContext { said: Some(said), ..DeliveryContext::new(completion, None) };
+        self.unacked.open(sid, origin, number, bytes, open);
+        let mut delivery = DeliveryContext { origin: Some(origin), ..DeliveryContext::new(completion, None) };
         if !is_alone && counts {
             let (kind, number) = match number {
                 Some(number) => (sid << 1 | 1, number),
-                None => (sid << 1, u32::try_from(said.1 & u64::from(u32::MAX)).unwrap_or_default()),
+                None => (sid << 1, u32::try_from(origin.1 & u64::from(u32::MAX)).unwrap_or_default()),
             };
-            delivery.key = Some(IdempotencyKey::new(self.name, kind, number));
+            delivery.key = Some(IdempotencyKey::new(self.name_hash, kind, number));
         }
         // A repeated request is answered again, because the first answer may have been lost. After an outage of the
         // store, inputs can be older than the journal's records. The room knows whether it has got such a message.
@@ -110,8 +109,8 @@ impl<M: EntityKind> EntityActor<M> {
         let is_known = delivery.key.is_some_and(|key| match number {
             // The machine knows the stanzas that it has counted. The journal knows the inputs that a previous owner
             // handled.
-            Some(_) => self.journal.knows(key),
-            None => self.journal.see(key, self.context.store_outage.journal_time(now())),
+            Some(_) => self.journal.contains(key),
+            None => self.journal.record(key, self.context.store_outage.journal_time(now())),
         });
         if is_known && let Some(newest) = self.journal.all_pending().next_back() {
             let repeated = &mut self.repeated.get_or_insert_default().0;
@@ -122,11 +121,11 @@ impl<M: EntityKind> EntityActor<M> {
         }
         match if is_known && !is_handled_again { input::without_stanza(input) } else { Some(input) } {
             Some(input) => self.feed(input, delivery, false, ctx),
-            None => self.came_before(delivery, ctx),
+            None => self.confirm_duplicate(delivery, ctx),
         }
-        self.pump(sid, ctx);
+        self.advance_session(sid, ctx);
         self.extend_window(sid, ctx);
-        self.tell_later(ctx);
+        self.start_report_timer(ctx);
     }
 
     /// Whether an input can wait for a room or for an archive. Then its sender must wait, too.
@@ -139,11 +138,11 @@ impl<M: EntityKind> EntityActor<M> {
     /// During an outage of the store no input becomes safe. The socket may read more inputs all the same.
     fn extend_window(&mut self, sid: u64, ctx: &mut Context<Self>) {
         if self.context.store_outage.is_ongoing()
-            && let Some(((socket, said), bytes)) = self.unacked.take_new(sid)
+            && let Some(((socket, origin), bytes)) = self.unacked.take_new(sid)
             && self.context.store_outage.read_ahead(self.unacked.bytes(), bytes)
         {
             self.step(ctx, DeliveryContext::default(), |_, _, out| {
-                out.socket(socket, ToSocket::Received(said))
+                out.socket(socket, ToSocket::Received(origin))
             });
         }
     }
@@ -160,27 +159,29 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Handles a repeated input. The original may not be safe yet, so the duplicate is confirmed when all current work is safe.
-    fn came_before(&mut self, delivery: DeliveryContext, ctx: &mut Context<Self>) {
-        match self.asked {
+    fn confirm_duplicate(&mut self, delivery: DeliveryContext, ctx: &mut Context<Self>) {
+        match self.open_requests {
             0 => drop(self.step(ctx, delivery, |_, _, out| out.persist_then(vec![], |_, _, _| {}))),
-            _ => self.known.push(delivery),
+            _ => self.duplicates.push(delivery),
         }
     }
 
     /// The store has answered all queries. Repeated inputs that waited for this are confirmed.
-    pub(super) fn all_are_answered(&mut self, ctx: &mut Context<Self>) {
-        std::mem::take(&mut self.known).into_iter().for_each(|delivery| self.came_before(delivery, ctx));
+    pub(super) fn confirm_duplicates(&mut self, ctx: &mut Context<Self>) {
+        std::mem::take(&mut self.duplicates)
+            .into_iter()
+            .for_each(|delivery| self.confirm_duplicate(delivery, ctx));
     }
 
     /// Starts the timer for waiting requests, unless it runs.
-    fn hurry_later(&mut self, ctx: &mut Context<Self>) {
-        if let (Some((until, ..)), false) = (self.asking.front(), self.hurrying) {
-            self.hurrying = true;
+    fn start_ack_timer(&mut self, ctx: &mut Context<Self>) {
+        if let (Some((until, ..)), false) = (self.ack_requests.front(), self.is_ack_timer_set) {
+            self.is_ack_timer_set = true;
             let wait = until.saturating_duration_since(Instant::now());
             later(ctx, wait, |owner, ctx| {
-                owner.hurrying = false;
+                owner.is_ack_timer_set = false;
                 owner.release_overdue(ctx);
-                owner.settle(ctx);
+                owner.after_step(ctx);
             });
         }
     }
@@ -188,34 +189,38 @@ impl<M: EntityKind> EntityActor<M> {
     /// Handles requests whose waiting time has ended, although earlier inputs are not safe yet.
     fn release_overdue(&mut self, ctx: &mut Context<Self>) {
         let now = Instant::now();
-        while let Some((_, sid, index)) = self.asking.pop_front_if(|(until, ..)| *until <= now) {
-            if let Some(input) = self.unacked.release_overdue(sid, index, input::again) {
+        while let Some((_, sid, index)) = self.ack_requests.pop_front_if(|(until, ..)| *until <= now) {
+            if let Some(input) = self.unacked.release_overdue(sid, index, input::copy_ack_request) {
                 self.feed(input, DeliveryContext::default(), false, ctx);
             }
         }
-        while self.asking.pop_front_if(|(_, sid, index)| !self.unacked.is_waiting(*sid, *index)).is_some() {}
-        self.hurry_later(ctx);
+        while self
+            .ack_requests
+            .pop_front_if(|(_, sid, index)| !self.unacked.is_waiting(*sid, *index))
+            .is_some()
+        {}
+        self.start_ack_timer(ctx);
     }
 
     /// An input that a request waited for is safe.
-    pub(super) fn safe(&mut self, sid: u64, ctx: &mut Context<Self>) {
-        self.pump(sid, ctx);
+    pub(super) fn on_input_safe(&mut self, sid: u64, ctx: &mut Context<Self>) {
+        self.advance_session(sid, ctx);
         if !self.resuming.is_empty() && self.unacked.is_clear() {
-            self.hear_resuming(ctx);
+            self.handle_resuming(ctx);
         }
     }
 
     /// Reports the safe inputs of one session, and handles the requests that waited for them.
-    fn pump(&mut self, sid: u64, ctx: &mut Context<Self>) {
-        while let Some(next) = self.unacked.next(sid, input::again) {
+    fn advance_session(&mut self, sid: u64, ctx: &mut Context<Self>) {
+        while let Some(next) = self.unacked.next(sid, input::copy_ack_request) {
             match next {
-                NextAction::Tell(done) => self.tell_safe(done, true, ctx),
+                NextAction::Report(done) => self.report_safe(done, true, ctx),
                 NextAction::Await(open) => self.await_safe(sid, &open),
                 NextAction::Handle(index, input, done) => {
                     let (completion, open) = CompletionState::new();
                     self.unacked.begin(sid, index, open);
                     self.step(ctx, DeliveryContext::new(completion, None), |machine, env, out| {
-                        done.into_iter().for_each(|done| tell(machine, done, false, out));
+                        done.into_iter().for_each(|done| report(machine, done, false, out));
                         super::handle(machine, input, env, out);
                     });
                 }
@@ -232,26 +237,26 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn await_safe(&self, sid: u64, open: &CompletionState) {
         let mailbox = self.mailbox.clone();
-        open.watch(move || drop(mailbox.send(Call::Safe(sid), usize::MAX)));
+        open.watch(move || drop(mailbox.send(Call::InputSafe(sid), usize::MAX)));
     }
 
     /// Starts the timer that reports safe inputs of silent clients.
-    fn tell_later(&mut self, ctx: &mut Context<Self>) {
-        if self.unacked.is_empty() || std::mem::replace(&mut self.telling, true) {
+    fn start_report_timer(&mut self, ctx: &mut Context<Self>) {
+        if self.unacked.is_empty() || std::mem::replace(&mut self.is_report_timer_set, true) {
             return;
         }
-        later(ctx, TELL_WAIT, |owner, ctx| {
-            owner.telling = false;
-            owner.tell_all(true, ctx);
-            owner.unacked.tidy();
+        later(ctx, REPORT_DELAY, |owner, ctx| {
+            owner.is_report_timer_set = false;
+            owner.report_all(true, ctx);
+            owner.unacked.shrink();
             // A window can have filled up before the outage was noticed.
             owner.unacked.sids().into_iter().for_each(|sid| owner.extend_window(sid, ctx));
-            owner.tell_later(ctx);
-            owner.settle(ctx);
+            owner.start_report_timer(ctx);
+            owner.after_step(ctx);
         });
     }
 
-    fn hear_resuming(&mut self, ctx: &mut Context<Self>) {
+    fn handle_resuming(&mut self, ctx: &mut Context<Self>) {
         for (input, delivery) in std::mem::take(&mut self.resuming) {
             self.feed(input, delivery, true, ctx);
         }
@@ -260,32 +265,32 @@ impl<M: EntityKind> EntityActor<M> {
     /// Reports all safe inputs of all clients, before another event changes their sessions.
     pub(super) fn report_all_safe(&mut self, ctx: &mut Context<Self>) {
         if !self.unacked.is_empty() {
-            self.tell_all(false, ctx);
+            self.report_all(false, ctx);
         }
     }
 
-    fn tell_all(&mut self, sockets_too: bool, ctx: &mut Context<Self>) {
-        for done in self.unacked.tell_all() {
-            self.tell_safe(done, sockets_too || done.is_due, ctx);
+    fn report_all(&mut self, sockets_too: bool, ctx: &mut Context<Self>) {
+        for done in self.unacked.take_reports() {
+            self.report_safe(done, sockets_too || done.is_due, ctx);
         }
     }
 
-    fn tell_safe(&mut self, done: SafePrefix, socket_too: bool, ctx: &mut Context<Self>) {
+    fn report_safe(&mut self, done: SafePrefix, socket_too: bool, ctx: &mut Context<Self>) {
         if done.number.is_some() || socket_too {
             self.step(ctx, DeliveryContext::default(), |machine, _, out| {
-                tell(machine, done, socket_too, out)
+                report(machine, done, socket_too, out)
             });
         }
     }
 }
 
 /// Reports safe inputs to the machine and, if requested, to the socket.
-pub(super) fn tell<M: EntityKind>(machine: &mut M, done: SafePrefix, socket_too: bool, out: &mut Out<M>) {
+pub(super) fn report<M: EntityKind>(machine: &mut M, done: SafePrefix, socket_too: bool, out: &mut Out<M>) {
     if let Some(number) = done.number {
         machine.count(done.sid, number, out);
     }
     if socket_too {
-        let (socket, said) = done.said;
-        out.socket(socket, ToSocket::Handled(said));
+        let (socket, origin) = done.origin;
+        out.socket(socket, ToSocket::Handled(origin));
     }
 }

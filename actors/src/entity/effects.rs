@@ -9,14 +9,14 @@ use muster_proto::stanza::{Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
 
 use super::writes::AfterWrite;
-use super::{Call, EntityActor, EntityKind, RELEASE_AGAIN, State, UncommittedEffects, backpressure};
+use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects, backpressure};
 use crate::key_derivation;
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::replication::journal::{Item, PendingEffects};
 use crate::storage::Retry;
 
 /// The kind of idempotency keys for effects of a step.
-const POST: u64 = u64::MAX;
+const PENDING_EFFECTS: u64 = u64::MAX;
 
 /// Numbers the effects of a step for their idempotency keys. The number depends on the receiver, so it is the same if
 /// the step is repeated.
@@ -89,17 +89,23 @@ impl<M: EntityKind> EntityActor<M> {
         while let Some(effect) = effects.next() {
             // A message to a socket needs no confirmation.
             if let Effect::Socket(socket, message) = effect {
-                self.context.tell(socket, message);
+                self.context.send_to_socket(socket, message);
                 continue;
             }
-            let on = own.as_ref().unwrap_or(&delivery);
-            let name = names.next(on, Item::receiver_of(&effect));
+            let effect_delivery = own.as_ref().unwrap_or(&delivery);
+            let name = names.next(effect_delivery, Item::receiver_of(&effect));
             match effect {
                 // This is the only effect, so it takes over the responsibility.
                 Effect::Route(stanza) if own.is_none() && effects.as_slice().is_empty() => {
-                    return self.context.route(stanza, delivery.into_then(self.name, name));
+                    return self.context.route(stanza, delivery.into_effect(self.name_hash, name));
                 }
-                effect => self.perform(effect, on.then(self.name, name), &delivery, &mut held_bytes, ctx),
+                effect => self.perform(
+                    effect,
+                    effect_delivery.for_effect(self.name_hash, name),
+                    &delivery,
+                    &mut held_bytes,
+                    ctx,
+                ),
             }
         }
         own.into_iter().for_each(|own| own.completion.settle());
@@ -108,11 +114,11 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Checks again soon whether effects can be performed, and whether the entity can move.
     pub(super) fn release_later(&mut self, ctx: &mut Context<Self>) {
-        if !std::mem::replace(&mut self.halted, true) {
-            ctx.run_later(RELEASE_AGAIN, |owner, ctx| {
-                owner.halted = false;
+        if !std::mem::replace(&mut self.is_blocked, true) {
+            ctx.run_later(RELEASE_RETRY, |owner, ctx| {
+                owner.is_blocked = false;
                 owner.release(ctx);
-                owner.settle(ctx);
+                owner.after_step(ctx);
             });
         }
     }
@@ -121,57 +127,69 @@ impl<M: EntityKind> EntityActor<M> {
     fn pending_delivery(&self, number: u32, input: Completion) -> DeliveryContext {
         let mailbox = self.mailbox.clone();
         let completion = Completion::new(move || {
-            drop(mailbox.send(Call::Done(number), usize::MAX));
+            drop(mailbox.send(Call::EffectsSafe(number), usize::MAX));
             input.settle();
         });
-        DeliveryContext::new(completion, Some(IdempotencyKey::new(self.name, POST, number)))
+        DeliveryContext::new(completion, Some(IdempotencyKey::new(self.name_hash, PENDING_EFFECTS, number)))
     }
 
     /// Performs one effect. `effect_delivery` is its context, and `delivery` is the context of the input that caused it.
     fn perform(
         &mut self,
         effect: Effect<M>,
-        on: DeliveryContext,
+        effect_delivery: DeliveryContext,
         delivery: &DeliveryContext,
         held_bytes: &mut usize,
         ctx: &mut Context<Self>,
     ) {
         match effect {
-            Effect::Route(stanza) => return self.context.route(stanza, on),
-            Effect::Fanout { stanza, to } => return self.context.fanout(stanza, to, on),
-            Effect::Order(account, order) => return self.context.order(&account, order, on),
-            Effect::Socket(socket, message) => self.context.tell(socket, message),
+            Effect::Route(stanza) => return self.context.route(stanza, effect_delivery),
+            Effect::Fanout { stanza, to } => return self.context.fanout(stanza, to, effect_delivery),
+            Effect::Order(account, order) => return self.context.order(&account, order, effect_delivery),
+            Effect::Socket(socket, message) => self.context.send_to_socket(socket, message),
             Effect::Connect(connect) => self.context.connect_to_server(connect),
-            Effect::Tell(what, then) => {
-                self.continue_after(self.context.tell_nodes(what), then, delivery, ctx)
+            Effect::Broadcast(what, then) => {
+                self.continue_after(self.context.broadcast(what), then, delivery, ctx)
             }
             Effect::Operate(account, operation, then) => {
-                let outcome = self.context.clone().operate(self.address.clone(), account, *operation);
+                let outcome = self.context.clone().run_operation(self.address.clone(), account, *operation);
                 self.continue_after(outcome, then, delivery, ctx)
             }
-            Effect::Census(domain, then) => {
+            Effect::CountOnlineUsers(domain, then) => {
                 self.continue_after(self.context.online_users(&domain), then, delivery, ctx)
             }
-            Effect::Ask(query, then) => {
+            Effect::Query(query, then) => {
                 let answer = self.context.providers.read(query);
-                self.expect(answer, then, Completion::default(), delivery.answered(), ctx);
+                self.continue_in_order(answer, then, Completion::default(), delivery.for_reply(), ctx);
             }
             Effect::Store(writes, then) => {
                 let written = self.write(writes, Retry::UntilTimeout);
                 let written = async move { written.await.map(|()| Reply::Done) };
-                return self.expect(written, then, on.completion, delivery.answered(), ctx);
+                return self.continue_in_order(
+                    written,
+                    then,
+                    effect_delivery.completion,
+                    delivery.for_reply(),
+                    ctx,
+                );
             }
             Effect::Persist(writes, then) => {
-                let next = AfterWrite::Input(delivery.answered(), then);
-                return self.persist(writes, std::mem::take(held_bytes), on.completion, next, ctx);
+                let next = AfterWrite::Input(delivery.for_reply(), then);
+                return self.persist(
+                    writes,
+                    std::mem::take(held_bytes),
+                    effect_delivery.completion,
+                    next,
+                    ctx,
+                );
             }
-            Effect::Derive(password, then) => {
-                self.asked += 1;
-                let delivery = delivery.answered();
+            Effect::DeriveKeys(password, then) => {
+                self.open_requests += 1;
+                let delivery = delivery.for_reply();
                 let rounds = self.context.options.sasl_iterations;
-                let derived = key_derivation::apart(move || key_derivation::derive(&password, rounds));
+                let derived = key_derivation::offload(move || key_derivation::derive(&password, rounds));
                 ctx.spawn(derived.into_actor(self).map(move |credentials, owner, ctx| {
-                    owner.asked -= 1;
+                    owner.open_requests -= 1;
                     match credentials {
                         Ok(Ok(credentials)) => {
                             owner.step(ctx, delivery, |machine, env, out| {
@@ -182,11 +200,11 @@ impl<M: EntityKind> EntityActor<M> {
                         Ok(Err(error)) => tracing::error!(%error, "a password could not be turned into keys"),
                         Err(error) => tracing::error!(%error, "a key derivation did not finish"),
                     }
-                    owner.settle(ctx);
+                    owner.after_step(ctx);
                 }));
             }
         }
-        on.completion.settle();
+        effect_delivery.completion.settle();
     }
 
     /// Runs a step with the result of the future, as soon as that is ready.
@@ -197,17 +215,17 @@ impl<M: EntityKind> EntityActor<M> {
         delivery: &DeliveryContext,
         ctx: &mut Context<Self>,
     ) {
-        self.asked += 1;
-        let delivery = delivery.answered();
+        self.open_requests += 1;
+        let delivery = delivery.for_reply();
         ctx.spawn(answer.into_actor(self).map(move |answer, owner, ctx| {
-            owner.asked -= 1;
+            owner.open_requests -= 1;
             owner.step(ctx, delivery, |machine, env, out| then(machine, answer, env, out));
-            owner.settle(ctx);
+            owner.after_step(ctx);
         }));
     }
 
     /// Runs a step with an answer of the store, after the answers to all earlier requests.
-    pub(super) fn expect<F>(
+    pub(super) fn continue_in_order<F>(
         &mut self,
         answer: F,
         then: OnReply<M>,
@@ -217,62 +235,63 @@ impl<M: EntityKind> EntityActor<M> {
     ) where
         F: Future<Output = Result<Reply, StoreError>> + 'static,
     {
-        self.asked += 1;
+        self.open_requests += 1;
         let on_reply = move |reply: Result<Reply, StoreError>, owner: &mut Self, ctx: &mut Context<Self>| {
-            owner.asked -= 1;
+            owner.open_requests -= 1;
             if reply == Err(StoreError::Stale) {
                 tracing::warn!(slot = owner.slot, jid = %owner.context.redacted(&owner.address), "another node owns this slot now");
             }
             let span = if reply.is_err() { owner.span("store") } else { tracing::Span::none() };
             span.in_scope(|| owner.step(ctx, delivery, |machine, env, out| then(machine, reply, env, out)));
             done.settle();
-            owner.settle(ctx);
+            owner.after_step(ctx);
         };
         self.push_query(answer, on_reply, ctx);
     }
 
     /// Starts a machine that comes from another owner. The start waits until the node has a lease.
-    pub(super) fn inherit(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn take_over(&mut self, ctx: &mut Context<Self>) {
         if !matches!(self.state, State::Inherited(..)) {
             return;
         }
         if self.context.is_fenced() {
-            ctx.run_later(RELEASE_AGAIN, |owner, ctx| {
-                owner.inherit(ctx);
-                owner.settle(ctx);
+            ctx.run_later(RELEASE_RETRY, |owner, ctx| {
+                owner.take_over(ctx);
+                owner.after_step(ctx);
             });
             return;
         }
         if let State::Inherited(machine, envelopes) = std::mem::replace(&mut self.state, State::Gone) {
             self.state = State::Ready(machine);
             self.refuse_poisonous_effects();
-            self.copy();
-            self.resume(ctx);
+            self.replicate();
+            self.replay_pending(ctx);
             envelopes.into_iter().for_each(|envelope| self.receive(envelope, ctx));
         }
     }
 
     /// Repeats the pending effects of a previous owner.
-    fn resume(&mut self, ctx: &mut Context<Self>) {
+    fn replay_pending(&mut self, ctx: &mut Context<Self>) {
         let all_pending: Vec<PendingEffects> = self.journal.all_pending().cloned().collect();
         for PendingEffects { number, items, .. } in all_pending {
             let delivery = self.pending_delivery(number, Completion::default());
             let mut names = EffectNumbering::default();
             for item in items {
-                let on = delivery.then(self.name, names.next(&delivery, item.receiver()));
+                let effect_delivery =
+                    delivery.for_effect(self.name_hash, names.next(&delivery, item.receiver()));
                 match item {
-                    Item::Route(stanza) => self.context.route(stanza, on),
-                    Item::Fanout(stanza, to) => self.context.fanout(stanza, to, on),
-                    Item::Order(account, order) => self.context.order(&account, order, on),
+                    Item::Route(stanza) => self.context.route(stanza, effect_delivery),
+                    Item::Fanout(stanza, to) => self.context.fanout(stanza, to, effect_delivery),
+                    Item::Order(account, order) => self.context.order(&account, order, effect_delivery),
                     Item::Store(writes) => {
-                        self.writes_again += 1;
-                        self.persist(writes, 0, on.completion, AfterWrite::Takeover, ctx);
+                        self.replayed_writes += 1;
+                        self.persist(writes, 0, effect_delivery.completion, AfterWrite::Takeover, ctx);
                     }
                 }
             }
             delivery.completion.settle();
         }
-        let writes = self.writes_again;
+        let writes = self.replayed_writes;
         self.step(ctx, DeliveryContext::default(), |machine, env, out| machine.on_takeover(writes, env, out));
     }
 }

@@ -3,7 +3,7 @@
 use actix::{AsyncContext, Context};
 use muster_proto::stanza::Condition;
 
-use super::{Call, EntityActor, EntityKind, EntitySnapshot, GIVE_AGAIN, State};
+use super::{Call, EntityActor, EntityKind, EntitySnapshot, HANDOVER_RETRY, State};
 use crate::transport::body::DecodedBody;
 use crate::transport::message::NodeMessage;
 
@@ -12,38 +12,39 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn leave(&mut self, to: u64, ctx: &mut Context<Self>) {
         let State::Ready(machine) = std::mem::replace(&mut self.state, State::Gone) else { return };
         let journal = self.journal_with_writes();
-        let is_nothing = machine.is_idle() && journal.is_blank();
+        let is_nothing = machine.is_idle() && journal.is_empty();
         if is_nothing {
             self.replica.end::<M>(&self.context, &self.address);
-            return self.left(ctx);
+            return self.finish_leaving(ctx);
         }
         // This node keeps a replica, too, because the new owner could die before it has a backup. The replica must exist before
         // the new owner can confirm.
         let replicas = &self.context.kinds.of::<M>().replicas;
-        let known = EntitySnapshot {
+        let snapshot = EntitySnapshot {
             machine: machine.clone(),
             journal: journal.clone(),
-            formers: self.replica.replica_holders(),
+            old_holders: self.replica.replica_holders(),
         };
-        let is_kept = replicas.keep(to, (self.context.epoch(), 0), self.address.clone(), known).is_some();
+        let is_kept =
+            replicas.insert(to, (self.context.epoch(), 0), self.address.clone(), snapshot).is_some();
         let message = NodeMessage::Handover { kind: M::ID, body: DecodedBody::default() };
         let Err(condition) = self.context.send_with(to, message, &(&self.address, &machine, &journal)) else {
             if !is_kept {
                 self.replica.end::<M>(&self.context, &self.address);
             }
-            return self.left(ctx);
+            return self.finish_leaving(ctx);
         };
         replicas.forget(to, &self.address);
         self.state = State::Ready(machine);
         if condition == Condition::ResourceConstraint {
-            ctx.run_later(GIVE_AGAIN, |owner, ctx| owner.settle(ctx));
+            ctx.run_later(HANDOVER_RETRY, |owner, ctx| owner.after_step(ctx));
         } else {
             // The new owner is gone. The next table names another one.
             self.leaving = None;
         }
     }
 
-    fn left(&mut self, ctx: &mut Context<Self>) {
+    fn finish_leaving(&mut self, ctx: &mut Context<Self>) {
         self.detach_writes();
         self.retire(ctx);
         self.take_postponed(ctx);

@@ -15,24 +15,24 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn end_if_idle(&mut self, ctx: &mut Context<Self>) {
         if self.is_idle() && !self.lingering {
             self.lingering = true;
-            let until = self.remembers.map(|until| until.saturating_duration_since(Instant::now()));
+            let until = self.dedup_until.map(|until| until.saturating_duration_since(Instant::now()));
             ctx.run_later(until.unwrap_or_default().max(LINGER), |owner, ctx| {
                 owner.lingering = false;
-                if !owner.is_idle() || owner.asked > 0 || owner.leaving.is_some() {
+                if !owner.is_idle() || owner.open_requests > 0 || owner.leaving.is_some() {
                     return;
                 }
                 if owner
-                    .remembers
+                    .dedup_until
                     .is_some_and(|until| until > Instant::now() || owner.context.store_outage.is_recent())
                 {
-                    return owner.settle(ctx);
+                    return owner.after_step(ctx);
                 }
                 if owner.context.kinds.of::<M>().retire_if_quiet(owner.slot, &owner.address) {
                     owner.replica.end::<M>(&owner.context, &owner.address);
                     owner.state = State::Gone;
                     ctx.stop();
                 } else {
-                    owner.settle(ctx);
+                    owner.after_step(ctx);
                 }
             });
         }
@@ -41,6 +41,6 @@ impl<M: EntityKind> EntityActor<M> {
     /// Whether the entity can be removed from memory without a loss.
     fn is_idle(&mut self) -> bool {
         let State::Ready(machine) = &self.state else { return false };
-        machine.is_idle() && self.writes.is_none() && self.journal.is_clear() && self.unacked.is_clear()
+        machine.is_idle() && self.writes.is_none() && self.journal.is_settled() && self.unacked.is_clear()
     }
 }

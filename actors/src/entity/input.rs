@@ -18,38 +18,38 @@ pub enum ClientInput {
     /// The input has no number.
     Other,
     /// The client is informed when all effects of the input are safe.
-    Says {
+    Event {
         /// The number of the session.
         sid: u64,
         /// The number of the stanza in a managed stream.
         number: Option<u32>,
         /// Whether a repetition would have a second effect.
-        counts: bool,
+        needs_dedup: bool,
     },
     /// The client asks which of its earlier inputs are safe.
-    Asks {
+    AckRequest {
         /// The number of the session.
         sid: u64,
     },
     /// A new connection asks which inputs are safe.
-    Resumes,
+    Resumption,
 }
 
 impl ClientInput {
     /// Classifies an input.
     pub fn of(input: &Input) -> Self {
         match input {
-            Input::Client { sid, .. } => Self::Says { sid: *sid, number: None, counts: true },
-            Input::SmEvent { sid, word, .. } => match word {
+            Input::Client { sid, .. } => Self::Event { sid: *sid, number: None, needs_dedup: true },
+            Input::SmEvent { sid, event, .. } => match event {
                 SmEvent::Stanza(number, _) | SmEvent::Answered(number, _) => {
-                    Self::Says { sid: *sid, number: Some(*number), counts: true }
+                    Self::Event { sid: *sid, number: Some(*number), needs_dedup: true }
                 }
-                SmEvent::AckRequested(_) => Self::Asks { sid: *sid },
+                SmEvent::AckRequested(_) => Self::AckRequest { sid: *sid },
                 SmEvent::Enable { .. } | SmEvent::Acked(_) | SmEvent::Active(_) | SmEvent::Written(_) => {
-                    Self::Says { sid: *sid, number: None, counts: false }
+                    Self::Event { sid: *sid, number: None, needs_dedup: false }
                 }
             },
-            Input::Enter { ask: SessionRequest::Resume { .. }, .. } => Self::Resumes,
+            Input::Login { request: SessionRequest::Resume { .. }, .. } => Self::Resumption,
             _ => Self::Other,
         }
     }
@@ -59,8 +59,8 @@ impl ClientInput {
 pub fn stanza(input: &Input) -> Option<&Stanza> {
     match input {
         Input::Stanza(stanza) | Input::Client { stanza, .. } => Some(stanza),
-        Input::SmEvent { word: SmEvent::Stanza(_, stanza), .. } => Some(stanza),
-        Input::Enter { .. } | Input::SmEvent { .. } | Input::Closed { .. } => None,
+        Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Some(stanza),
+        Input::Login { .. } | Input::SmEvent { .. } | Input::Closed { .. } => None,
         Input::Reattach { .. } | Input::NodeLost(_) | Input::AddressesLost(_) | Input::Order(_) => None,
     }
 }
@@ -72,7 +72,7 @@ pub fn is_groupchat(input: &Input) -> bool {
 
 /// Whether the server must deliver this stanza, because no sender would repeat it after an error. Such a stanza is a presence,
 /// an answer, a notification, a result from an archive, or a copy that a room sends.
-pub fn is_owed(stanza: &Stanza) -> bool {
+pub fn must_be_delivered(stanza: &Stanza) -> bool {
     match stanza.kind {
         Kind::Message(MessageType::Chat | MessageType::Normal) => stanza.facts.contains(Facts::RESULT),
         Kind::Message(_) | Kind::Presence(_) => true,
@@ -85,9 +85,9 @@ pub fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
     Some(match input {
         Input::Stanza(stanza)
         | Input::Client { stanza, .. }
-        | Input::SmEvent { word: SmEvent::Stanza(_, stanza), .. } => Fingerprint::of_stanza(address, stanza),
-        Input::Enter { ask, .. } => Fingerprint::of_event(address, ask),
-        Input::SmEvent { sid, word, .. } => Fingerprint::of_event(address, &(sid, word)),
+        | Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Fingerprint::of_stanza(address, stanza),
+        Input::Login { request, .. } => Fingerprint::of_event(address, request),
+        Input::SmEvent { sid, event, .. } => Fingerprint::of_event(address, &(sid, event)),
         Input::Reattach { sid, socket, .. } => Fingerprint::of_event(address, &(sid, socket)),
         Input::Closed { socket, .. } => Fingerprint::of_event(address, socket),
         Input::Order(order) => Fingerprint::of_event(address, order),
@@ -99,16 +99,16 @@ pub fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
 pub fn without_stanza(input: Input) -> Option<Input> {
     match input {
         // The stanza was handled, but its number must still be counted.
-        Input::SmEvent { sid, socket, word: SmEvent::Stanza(number, _) | SmEvent::Answered(number, _) } => {
-            Some(Input::SmEvent { sid, socket, word: SmEvent::Answered(number, None) })
+        Input::SmEvent { sid, socket, event: SmEvent::Stanza(number, _) | SmEvent::Answered(number, _) } => {
+            Some(Input::SmEvent { sid, socket, event: SmEvent::Answered(number, None) })
         }
         _ => None,
     }
 }
 
 /// A copy of a request for an acknowledgement, to handle it a second time.
-pub fn again(input: &Input) -> Option<Input> {
-    matches!(input, Input::SmEvent { word: SmEvent::AckRequested(_), .. }).then(|| input.clone())
+pub fn copy_ack_request(input: &Input) -> Option<Input> {
+    matches!(input, Input::SmEvent { event: SmEvent::AckRequested(_), .. }).then(|| input.clone())
 }
 
 impl NodeContext {
@@ -123,28 +123,28 @@ impl NodeContext {
     fn report_refusal(self: &Arc<Self>, input: Input, condition: Condition, delivery: &DeliveryContext) {
         match input {
             Input::Stanza(stanza) => self.route_error(&stanza, condition, delivery),
-            Input::Enter { socket, ask, .. } if !matches!(ask, SessionRequest::Resume { .. }) => {
-                self.tell(socket, ToSocket::Refused(condition.into()))
+            Input::Login { socket, request, .. } if !matches!(request, SessionRequest::Resume { .. }) => {
+                self.send_to_socket(socket, ToSocket::Refused(condition.into()))
             }
-            Input::SmEvent { socket, word: SmEvent::Enable { .. }, .. } => {
-                self.tell(socket, ToSocket::NotEnabled(condition));
+            Input::SmEvent { socket, event: SmEvent::Enable { .. }, .. } => {
+                self.send_to_socket(socket, ToSocket::NotEnabled(condition));
             }
             Input::Client { stanza, .. } => {
-                let Some((socket, _)) = delivery.said else { return };
+                let Some((socket, _)) = delivery.origin else { return };
                 match stanza.from {
                     None => stanza
                         .error(condition)
                         .into_iter()
-                        .for_each(|error| self.tell(socket, ToSocket::Stanza(error))),
+                        .for_each(|error| self.send_to_socket(socket, ToSocket::Stanza(error))),
                     // Another server or a component. The entity of its domain cannot send errors to it either.
-                    Some(_) => self.tell(socket, too_busy()),
+                    Some(_) => self.send_to_socket(socket, too_busy()),
                 }
             }
             // The next acknowledgement includes this one.
-            Input::SmEvent { word: SmEvent::Acked(_), .. } => {}
+            Input::SmEvent { event: SmEvent::Acked(_), .. } => {}
             // A stanza that was not handled must not be counted. The client resumes and repeats it.
-            Input::SmEvent { socket, .. } | Input::Enter { socket, .. } | Input::Reattach { socket, .. } => {
-                self.tell(socket, too_busy());
+            Input::SmEvent { socket, .. } | Input::Login { socket, .. } | Input::Reattach { socket, .. } => {
+                self.send_to_socket(socket, too_busy());
             }
             Input::Closed { .. } | Input::NodeLost(_) | Input::AddressesLost(_) | Input::Order(_) => {}
         }
@@ -157,8 +157,8 @@ impl NodeContext {
         input: Input,
         delivery: &DeliveryContext,
     ) -> Option<Input> {
-        let (sid, socket, number, stanza) = match (input, delivery.said) {
-            (Input::SmEvent { sid, socket, word: SmEvent::Stanza(number, stanza) }, _) => {
+        let (sid, socket, number, stanza) = match (input, delivery.origin) {
+            (Input::SmEvent { sid, socket, event: SmEvent::Stanza(number, stanza) }, _) => {
                 (sid, socket, Some(number), stanza)
             }
             (Input::Client { sid, stanza }, Some((socket, _))) => (sid, socket, None, stanza),
@@ -172,12 +172,12 @@ impl NodeContext {
                 return None;
             }
         };
-        let word = self.refuse_poison_of_socket((address, socket), number, &stanza, Reason::Quarantine);
-        Some(Input::SmEvent { sid, socket, word })
+        let event = self.refuse_poison_of_socket((address, socket), number, &stanza, Reason::Quarantine);
+        Some(Input::SmEvent { sid, socket, event })
     }
 }
 
 fn too_busy() -> ToSocket {
     let why = "too busy; please resume in a while";
-    ToSocket::Interrupt(StreamError::because(StreamCondition::ResourceConstraint, why))
+    ToSocket::Interrupt(StreamError::with_text(StreamCondition::ResourceConstraint, why))
 }

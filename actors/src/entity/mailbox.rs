@@ -28,7 +28,7 @@ pub struct Recipient<B: Send> {
 pub struct Envelope<B> {
     /// The content.
     pub body: B,
-    _ticket: Permit,
+    _permit: Permit,
 }
 
 /// Counts one message in a mailbox until it is dropped.
@@ -37,8 +37,8 @@ struct Permit(Arc<AtomicUsize>);
 impl Permit {
     /// Takes a permit, unless `bound` messages are waiting.
     fn take(waiting: &Arc<AtomicUsize>, bound: usize) -> Option<Self> {
-        let ticket = Self(waiting.clone());
-        (waiting.fetch_add(1, Ordering::AcqRel) < bound).then_some(ticket)
+        let permit = Self(waiting.clone());
+        (waiting.fetch_add(1, Ordering::AcqRel) < bound).then_some(permit)
     }
 }
 
@@ -111,11 +111,11 @@ impl<A: Actor> Mailbox<A> {
         A: Handler<Envelope<B>, Context = actix::Context<A>>,
         B: Send + 'static,
     {
-        let Some(_ticket) = Permit::take(&self.waiting, bound).filter(|_| self.addr.connected()) else {
+        let Some(_permit) = Permit::take(&self.waiting, bound).filter(|_| self.addr.connected()) else {
             return Err(body);
         };
         #[allow(clippy::disallowed_methods)] // bounded above
-        self.addr.do_send(Envelope { body, _ticket });
+        self.addr.do_send(Envelope { body, _permit });
         Ok(())
     }
 
@@ -134,11 +134,11 @@ impl<B: Send> Recipient<B> {
     /// # Errors
     /// Gives the content back.
     pub fn send(&self, body: B, bound: usize) -> Result<(), B> {
-        let Some(_ticket) = Permit::take(&self.waiting, bound).filter(|_| self.connected()) else {
+        let Some(_permit) = Permit::take(&self.waiting, bound).filter(|_| self.connected()) else {
             return Err(body);
         };
         #[allow(clippy::disallowed_methods)] // bounded above
-        self.to.do_send(Envelope { body, _ticket });
+        self.to.do_send(Envelope { body, _permit });
         Ok(())
     }
 

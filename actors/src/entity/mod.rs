@@ -51,15 +51,15 @@ use backpressure::{ByteReservation, PostponedInputs};
 pub use call::{Call, EntitySnapshot};
 
 /// Interval between attempts to send a machine over a full link.
-const GIVE_AGAIN: Duration = Duration::from_millis(20);
+const HANDOVER_RETRY: Duration = Duration::from_millis(20);
 
 /// How long a moving entity waits for its pending effects. After that its clients repeat what is not safe.
 const LEAVE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Interval between checks for a lease or for room on a link.
-const RELEASE_AGAIN: Duration = Duration::from_millis(50);
+const RELEASE_RETRY: Duration = Duration::from_millis(50);
 /// Number of steps whose effects may wait for a lease or a link. Further inputs are refused with `resource-constraint`.
-const HALTED_MAX: usize = 1_024;
+const BLOCKED_STEPS_MAX: usize = 1_024;
 
 /// The actor of an entity.
 pub struct EntityActor<M: EntityKind> {
@@ -67,7 +67,7 @@ pub struct EntityActor<M: EntityKind> {
     address: BareJid,
     slot: u16,
     /// The hash of its address and its kind.
-    name: u64,
+    name_hash: u64,
     mailbox: OwnerMailbox<M>,
     state: State<M>,
     replica: ReplicaSender,
@@ -78,35 +78,35 @@ pub struct EntityActor<M: EntityKind> {
     /// Inputs of clients that are not safe yet.
     unacked: UnackedInputs<Input>,
     /// Waiting requests for an acknowledgement: their time limit, session and index.
-    asking: VecDeque<(Instant, u64, u64)>,
+    ack_requests: VecDeque<(Instant, u64, u64)>,
     /// Whether the timer for the oldest request for an acknowledgement runs.
-    hurrying: bool,
+    is_ack_timer_set: bool,
     /// Until this time a repeated input must be recognised.
-    remembers: Option<Instant>,
+    dedup_until: Option<Instant>,
     /// Inputs of resuming clients that wait for the store.
     resuming: Vec<(Input, DeliveryContext)>,
     /// Effects whose changes are not committed yet.
     held: VecDeque<UncommittedEffects<M>>,
     /// The number of pending queries and other asynchronous requests.
-    asked: usize,
+    open_requests: usize,
     /// Queries whose answers are handled in order. Receivers drop a message as a duplicate if over 64 later ones overtake it.
     queries: Option<Box<PendingQueries<M>>>,
     /// The writes of accepted inputs that the store has not confirmed.
     writes: Option<Box<writes::AcceptedWrites<M>>>,
     repeated: Option<Box<client_inputs::RepeatedInputs>>,
     /// The number of writes of a previous owner that are being completed.
-    writes_again: usize,
+    replayed_writes: usize,
     /// Duplicate inputs that wait for pending queries.
-    known: Vec<DeliveryContext>,
+    duplicates: Vec<DeliveryContext>,
     /// Inputs of a room that wait for the pacer or for a link.
     postponed: Option<Box<PostponedInputs>>,
     /// The new owner of the slot, and when the move began.
     leaving: Option<(u64, Instant)>,
     lingering: bool,
     /// Whether the timer that reports safe inputs runs.
-    telling: bool,
+    is_report_timer_set: bool,
     /// Whether the timer that checks for a lease or a link runs.
-    halted: bool,
+    is_blocked: bool,
     /// The running timer of the machine.
     timer: Option<(Timestamp, SpawnHandle)>,
     /// The clients that the registry counts for this entity.
@@ -123,7 +123,7 @@ struct UncommittedEffects<M: EntityKind> {
     pending: Option<u32>,
     /// Whether the step changed the machine.
     commits: bool,
-    _share: Option<ByteReservation>,
+    _reserved: Option<ByteReservation>,
 }
 
 enum State<M: EntityKind> {
@@ -142,9 +142,10 @@ impl<M: EntityKind> EntityActor<M> {
         context: Arc<NodeContext>,
         address: BareJid,
         slot: u16,
-        known: Option<EntitySnapshot>,
+        snapshot: Option<EntitySnapshot>,
     ) -> Recipient<Call> {
-        Mailbox::start(executor, move |mailbox| Self::new(context, address, slot, mailbox, known)).recipient()
+        Mailbox::start(executor, move |mailbox| Self::new(context, address, slot, mailbox, snapshot))
+            .recipient()
     }
 
     fn new(
@@ -152,20 +153,20 @@ impl<M: EntityKind> EntityActor<M> {
         address: BareJid,
         slot: u16,
         mailbox: OwnerMailbox<M>,
-        known: Option<EntitySnapshot>,
+        snapshot: Option<EntitySnapshot>,
     ) -> Self {
-        let (state, journal, formers) = match known {
-            Some(EntitySnapshot { machine, journal, formers }) => {
+        let (state, journal, old_holders) = match snapshot {
+            Some(EntitySnapshot { machine, journal, old_holders }) => {
                 let machine =
                     (machine as Box<dyn Any>).downcast().expect("a registry has machines of one kind");
-                (State::Inherited(machine, VecDeque::new()), journal, formers)
+                (State::Inherited(machine, VecDeque::new()), journal, old_holders)
             }
             None => (State::Loading(VecDeque::new()), DeliveryJournal::default(), vec![]),
         };
-        let remembers = (!journal.is_blank()).then(|| Instant::now() + Duration::from_secs(SILENT_SECONDS));
+        let dedup_until = (!journal.is_empty()).then(|| Instant::now() + Duration::from_secs(SILENT_SECONDS));
         Self {
-            replica: ReplicaSender::new(formers),
-            name: hash64(address.as_str().as_bytes()) ^ u64::from(M::ID.0),
+            replica: ReplicaSender::new(old_holders),
+            name_hash: hash64(address.as_str().as_bytes()) ^ u64::from(M::ID.0),
             context,
             address,
             slot,
@@ -174,22 +175,22 @@ impl<M: EntityKind> EntityActor<M> {
             journal,
             done: Vec::new(),
             unacked: UnackedInputs::default(),
-            asking: VecDeque::new(),
-            hurrying: false,
-            remembers,
+            ack_requests: VecDeque::new(),
+            is_ack_timer_set: false,
+            dedup_until,
             resuming: Vec::new(),
             held: VecDeque::new(),
-            asked: 0,
+            open_requests: 0,
             queries: None,
             writes: None,
             repeated: None,
-            writes_again: 0,
-            known: Vec::new(),
+            replayed_writes: 0,
+            duplicates: Vec::new(),
             postponed: None,
             leaving: None,
             lingering: false,
-            telling: false,
-            halted: false,
+            is_report_timer_set: false,
+            is_blocked: false,
             timer: None,
             sessions: session_count::SessionCount::default(),
         }
@@ -207,7 +208,7 @@ impl<M: EntityKind> EntityActor<M> {
                 if let Ok(machine) = machine {
                     self.state = State::Ready(Box::new(machine));
                     envelopes.into_iter().for_each(|envelope| self.receive(envelope, ctx));
-                    return self.settle(ctx);
+                    return self.after_step(ctx);
                 }
                 self.refuse_all(envelopes, Condition::InternalServerError);
             }
@@ -236,58 +237,60 @@ impl<M: EntityKind> EntityActor<M> {
             match envelope.body {
                 Call::Input(input, delivery) => self.context.refuse(input, condition, delivery),
                 Call::Leave(_) => self.report_left(),
-                Call::Safe(..) | Call::Done(_) | Call::Resume => {}
-                Call::Backed(..) | Call::Lacking(..) | Call::Copy | Call::Encoded(..) => {}
-                Call::Look(_) | Call::Forget => {}
+                Call::InputSafe(..) | Call::EffectsSafe(_) | Call::Resume => {}
+                Call::ReplicaAck(..) | Call::ReplicaNack(..) | Call::Replicate | Call::Encoded(..) => {}
+                Call::Inspect(_) | Call::Discard => {}
             }
         }
     }
 
-    fn take(&mut self, call: Call, ctx: &mut Context<Self>) {
+    fn dispatch(&mut self, call: Call, ctx: &mut Context<Self>) {
         match call {
             Call::Input(input, delivery) => match self.state {
                 State::Gone => self.context.clone().call(M::ID, &self.address, Call::Input(input, delivery)),
-                State::Loading(_) | State::Inherited(..) | State::Ready(_) => self.hear(input, delivery, ctx),
+                State::Loading(_) | State::Inherited(..) | State::Ready(_) => {
+                    self.handle_input(input, delivery, ctx)
+                }
             },
-            Call::Safe(sid) => self.safe(sid, ctx),
-            Call::Done(number) => self.posted_is_done(number, ctx),
-            Call::Resume => self.inherit(ctx),
+            Call::InputSafe(sid) => self.on_input_safe(sid, ctx),
+            Call::EffectsSafe(number) => self.on_effects_safe(number, ctx),
+            Call::Resume => self.take_over(ctx),
             Call::Leave(_) if matches!(self.state, State::Gone) => {
                 self.report_left();
             }
             Call::Leave(to) => {
                 self.leaving = Some((to, Instant::now()));
                 self.await_all();
-                ctx.run_later(LEAVE_WAIT_MAX, |owner, ctx| owner.settle(ctx));
+                ctx.run_later(LEAVE_WAIT_MAX, |owner, ctx| owner.after_step(ctx));
             }
-            Call::Backed(by, lsn) => {
-                self.replica.backed::<M>(&self.context, &self.address, by, lsn);
+            Call::ReplicaAck(by, lsn) => {
+                self.replica.on_ack::<M>(&self.context, &self.address, by, lsn);
                 self.release(ctx);
             }
-            Call::Lacking(by, lsn, why) => {
+            Call::ReplicaNack(by, lsn, why) => {
                 if let State::Ready(machine) = &self.state {
-                    let copied = (&self.address, machine.as_ref(), &self.journal);
-                    self.replica.lacking(&self.context, self.slot, copied, by, (lsn, why));
+                    let state = (&self.address, machine.as_ref(), &self.journal);
+                    self.replica.on_nack(&self.context, self.slot, state, by, (lsn, why));
                 }
                 self.release(ctx);
             }
-            Call::Copy => {
-                self.copy();
+            Call::Replicate => {
+                self.replicate();
                 self.release(ctx);
             }
             Call::Encoded(number, encoded) => {
                 if let State::Ready(machine) = &self.state {
-                    let copied = (&self.address, machine.as_ref(), &self.journal);
-                    self.replica.encoded(&self.context, self.slot, copied, number, encoded);
+                    let state = (&self.address, machine.as_ref(), &self.journal);
+                    self.replica.encoded(&self.context, self.slot, state, number, encoded);
                 }
                 self.release(ctx);
             }
-            Call::Look(look) => {
+            Call::Inspect(inspect) => {
                 if let State::Ready(machine) = &self.state {
-                    look(machine.as_ref());
+                    inspect(machine.as_ref());
                 }
             }
-            Call::Forget => {
+            Call::Discard => {
                 (self.state, self.postponed) = (State::Gone, None);
                 ctx.stop();
             }
@@ -296,20 +299,20 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Passes an input to the machine. With `counts_safe`, the same step first counts the safe inputs of clients, before this
     /// input changes their sessions.
-    fn feed(&mut self, input: Input, delivery: DeliveryContext, counting: bool, ctx: &mut Context<Self>) {
+    fn feed(&mut self, input: Input, delivery: DeliveryContext, counts_safe: bool, ctx: &mut Context<Self>) {
         let is_awaited = input::stanza(&input).is_some_and(|stanza| stanza.trace.is_awaited());
         let retry_key = delivery.key.filter(|key| is_awaited && key.is_single());
         let Some((input, delivery)) = self.admit(input, delivery) else {
             return retry_key.into_iter().for_each(|key| self.journal.forget(key));
         };
         let request = input::stanza(&input).filter(|stanza| is_awaited || stanza.is_request()).cloned();
-        let queue = self.queue_state(&input, delivery.said.is_some());
+        let queue = self.queue_state(&input, delivery.origin.is_some());
         // The error for a failed step must be reported before the waiting request is confirmed.
         let unconfirmed = is_awaited.then(|| delivery.completion.clone());
-        let done = counting.then(|| self.unacked.tell_all());
+        let done = counts_safe.then(|| self.unacked.take_reports());
         let stepped = self.step(ctx, delivery, |machine, env, out| {
             for done in done.into_iter().flatten() {
-                client_inputs::tell(machine, done, done.is_due, out);
+                client_inputs::report(machine, done, done.is_due, out);
             }
             // Counting is not a change by the input. The effects of the input must get the same keys at another owner, where
             // nothing may be left to count.
@@ -327,11 +330,12 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Returns the input, unless this entity must refuse it now.
     fn admit(&self, input: Input, delivery: DeliveryContext) -> Option<(Input, DeliveryContext)> {
-        let is_owed = || matches!(&input, Input::Stanza(stanza) if input::is_owed(stanza));
-        let held_max = || if !M::MULTIPLIES && is_owed() { registry::OWED_MAX } else { HALTED_MAX };
+        let is_owed = || matches!(&input, Input::Stanza(stanza) if input::must_be_delivered(stanza));
+        let held_max =
+            || if !M::FANS_OUT && is_owed() { registry::MUST_DELIVER_MAX } else { BLOCKED_STEPS_MAX };
         let condition = if self.context.panic_guard.is_over_budget(self.address.as_str()) {
             Condition::InternalServerError
-        } else if (self.halted && self.held.len() >= held_max()) || self.replica.is_replica_overdue() {
+        } else if (self.is_blocked && self.held.len() >= held_max()) || self.replica.is_replica_overdue() {
             Condition::ResourceConstraint
         } else {
             return self.check_quarantine(input, delivery);
@@ -350,7 +354,7 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Ready(machine) = &mut self.state else { return false };
         let context = self.context.clone();
         let _in_progress = context.quarantine.record(delivery.fingerprint);
-        let mut out = Out { is_unrecorded: self.replica.is_unwatched(&context), ..Out::default() };
+        let mut out = Out { is_unrecorded: self.replica.is_unreplicated(&context), ..Out::default() };
         let env = context.env();
         let stepped =
             context.panic_guard.guard(self.address.as_str(), || step(machine, &env, &mut out)).is_ok();
@@ -359,7 +363,7 @@ impl<M: EntityKind> EntityActor<M> {
             delivery.completion.settle();
             return false;
         }
-        if let Some(excess) = &out.excess {
+        if let Some(excess) = &out.budget_excess {
             crate::metrics::over_budget(&context, excess);
         }
         if let Some(expired) = &out.expired {
@@ -368,7 +372,7 @@ impl<M: EntityKind> EntityActor<M> {
         out.pushes.iter().for_each(|report| context.push_failures.record(report, env.now));
         // After a refusal, an API client may send its message again with the same key.
         let is_refusal = |effect: &_| matches!(effect, Effect::Route(it) if context.is_awaited_refusal(it));
-        if delivery.said.is_none()
+        if delivery.origin.is_none()
             && let Some(key) =
                 delivery.key.take_if(|key| key.is_single() && out.effects.iter().any(is_refusal))
         {
@@ -377,24 +381,25 @@ impl<M: EntityKind> EntityActor<M> {
         let mut delta = JournalDelta::default();
         if out.changed && !context.is_alone() {
             if let Some(key) = delivery.key {
-                self.journal.see(key, context.store_outage.journal_time(env.now));
-                self.remembers = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
+                self.journal.record(key, context.store_outage.journal_time(env.now));
+                self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
             }
-            let pending = self.journal.pending(&out.effects, env.now);
+            let pending = self.journal.add_pending(&out.effects, env.now);
             delta = JournalDelta { seen: delivery.key, pending, done: std::mem::take(&mut self.done) };
         }
         let pending = delta.pending.as_ref().map(|pending| pending.number);
-        let copied = (&self.address, machine.as_ref(), &self.journal);
+        let state = (&self.address, machine.as_ref(), &self.journal);
         let commits = out.changed || out.counted;
         let lsn = match commits {
-            true => self.replica.append(&context, self.slot, copied, out.changes, delta),
+            true => self.replica.append(&context, self.slot, state, out.changes, delta),
             false => self.replica.appended(),
         };
-        if M::MULTIPLIES {
-            self.pay_for(&out.effects, ctx);
+        if M::FANS_OUT {
+            self.charge_pacer(&out.effects, ctx);
         }
-        let _share = (M::MULTIPLIES && !context.is_alone()).then(|| context.backpressure.share(&out.effects));
-        let held = UncommittedEffects { lsn, effects: out.effects, delivery, pending, commits, _share };
+        let _reserved =
+            (M::FANS_OUT && !context.is_alone()).then(|| context.backpressure.reserve(&out.effects));
+        let held = UncommittedEffects { lsn, effects: out.effects, delivery, pending, commits, _reserved };
         if self.held.is_empty() && self.may_release(&held, ctx) {
             self.perform_all(held, ctx);
         } else {
@@ -405,18 +410,18 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// After a step: moves to the new owner if requested, and ends if the machine is idle.
-    fn settle(&mut self, ctx: &mut Context<Self>) {
+    fn after_step(&mut self, ctx: &mut Context<Self>) {
         self.count_sessions();
         self.set_timer(ctx);
-        if !matches!(self.state, State::Ready(_)) || self.asked > 0 {
+        if !matches!(self.state, State::Ready(_)) || self.open_requests > 0 {
             return;
         }
-        self.all_are_answered(ctx);
+        self.confirm_duplicates(ctx);
         if !self.held.is_empty() {
             return;
         }
         if let Some((to, since)) = self.leaving {
-            let is_safe = self.writes.is_none() && self.journal.is_clear() && self.unacked.is_clear();
+            let is_safe = self.writes.is_none() && self.journal.is_settled() && self.unacked.is_clear();
             if is_safe || since.elapsed() >= LEAVE_WAIT_MAX {
                 self.report_all_safe(ctx);
                 if self.awaits_writes() {
@@ -467,13 +472,13 @@ impl<M: EntityKind> Handler<Envelope<Call>> for EntityActor<M> {
     fn handle(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
         match &mut self.state {
             State::Loading(envelopes) => return envelopes.push_back(envelope),
-            State::Inherited(_, envelopes) if !matches!(envelope.body, Call::Resume | Call::Forget) => {
+            State::Inherited(_, envelopes) if !matches!(envelope.body, Call::Resume | Call::Discard) => {
                 return envelopes.push_back(envelope);
             }
             State::Inherited(..) | State::Ready(_) | State::Gone => {}
         }
         self.receive(envelope, ctx);
-        self.settle(ctx);
+        self.after_step(ctx);
     }
 }
 

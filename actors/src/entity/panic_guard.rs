@@ -14,7 +14,7 @@ use jid::Jid;
 use crate::redacted::Redacted;
 
 /// After so many panics within [`WINDOW`] an address is refused.
-const BUDGET: usize = 5;
+const PANICS_MAX: usize = 5;
 /// How long a panic counts.
 const WINDOW: Duration = Duration::from_secs(60);
 /// Number of addresses that are remembered. Beyond it the oldest are forgotten.
@@ -60,7 +60,7 @@ impl PanicGuard {
                 why,
                 "an input caused a panic; the actor continues from its last committed state"
             );
-            self.delta(address, Instant::now());
+            self.record(address, Instant::now());
             Panicked
         })
     }
@@ -73,10 +73,10 @@ impl PanicGuard {
         }
         panics
             .get(address)
-            .is_some_and(|times| times.iter().filter(|at| at.elapsed() < WINDOW).count() >= BUDGET)
+            .is_some_and(|times| times.iter().filter(|at| at.elapsed() < WINDOW).count() >= PANICS_MAX)
     }
 
-    fn delta(&self, address: &str, now: Instant) {
+    fn record(&self, address: &str, now: Instant) {
         let mut panics = self.panics.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if panics.len() >= ADDRESSES_MAX {
             panics.retain(|_, times| times.last().is_some_and(|at| now - *at < WINDOW));
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn a_panic_is_caught_and_five_in_a_minute_are_too_many() {
         let panic_guard = PanicGuard::default();
-        for _ in 0..BUDGET {
+        for _ in 0..PANICS_MAX {
             assert!(!panic_guard.is_over_budget("room@conference.example"));
             assert!(panic_guard.guard("room@conference.example", || panic!("on purpose")).is_err());
         }

@@ -24,7 +24,7 @@ const MAILBOX_MAX: usize = 32_768;
 /// occupants who leave.
 const GROUPCHAT_MAILBOX_MAX: usize = 4_096;
 /// Extra capacity for stanzas that the server must deliver, so that no flood of messages displaces them.
-pub const OWED_MAX: usize = 32_768;
+pub const MUST_DELIVER_MAX: usize = 32_768;
 /// Extra capacity during and after an outage of the store. A failover then repeats all messages of the outage at once.
 const OUTAGE_MAILBOX_MAX: usize = 65_536;
 
@@ -88,9 +88,9 @@ impl EntityRegistry {
         let bound = match &call {
             // The window of a connection bounds its stanzas.
             Call::Input(input @ Input::Stanza(stanza), _) if !has_waited => {
-                let bound = match self.kind.multiplies && input::is_groupchat(input) {
+                let bound = match self.kind.fans_out && input::is_groupchat(input) {
                     true => GROUPCHAT_MAILBOX_MAX,
-                    false if input::is_owed(stanza) => MAILBOX_MAX + OWED_MAX,
+                    false if input::must_be_delivered(stanza) => MAILBOX_MAX + MUST_DELIVER_MAX,
                     false => MAILBOX_MAX,
                 };
                 if context.store_outage.is_recent() { bound + OUTAGE_MAILBOX_MAX } else { bound }
@@ -112,7 +112,7 @@ impl EntityRegistry {
     }
 
     /// Calls the entity at this address if it is running.
-    pub fn call_if_there(&self, slot: u16, address: &BareJid, call: Call) {
+    pub fn call_if_running(&self, slot: u16, address: &BareJid, call: Call) {
         if let Some(mailbox) = self.shard(slot).actors().get(address) {
             drop(mailbox.send(call, usize::MAX));
         }
@@ -124,14 +124,14 @@ impl EntityRegistry {
         context: &Arc<NodeContext>,
         slot: u16,
         address: &BareJid,
-        mut known: EntitySnapshot,
+        mut snapshot: EntitySnapshot,
     ) {
-        known.journal.count_death();
+        snapshot.journal.count_death();
         let shard = self.shard(slot);
         let mut actors = shard.actors();
         if !actors.get(address).is_some_and(Recipient::connected) {
             let mailbox =
-                (self.kind.start)(&shard.executor, context.clone(), address.clone(), slot, Some(known));
+                (self.kind.start)(&shard.executor, context.clone(), address.clone(), slot, Some(snapshot));
             if actors.insert(address.clone(), mailbox).is_none() {
                 self.count.fetch_add(1, Ordering::Relaxed);
             }
@@ -139,13 +139,14 @@ impl EntityRegistry {
     }
 
     /// Starts an entity from a machine that another node handed over.
-    pub fn adopt(&self, context: &Arc<NodeContext>, slot: u16, address: &BareJid, known: EntitySnapshot) {
+    pub fn adopt(&self, context: &Arc<NodeContext>, slot: u16, address: &BareJid, snapshot: EntitySnapshot) {
         let shard = self.shard(slot);
         let mut actors = shard.actors();
-        let mailbox = (self.kind.start)(&shard.executor, context.clone(), address.clone(), slot, Some(known));
+        let mailbox =
+            (self.kind.start)(&shard.executor, context.clone(), address.clone(), slot, Some(snapshot));
         match actors.insert(address.clone(), mailbox) {
             // The received machine is newer than one that was loaded from the store.
-            Some(old) => drop(old.send(Call::Forget, usize::MAX)),
+            Some(old) => drop(old.send(Call::Discard, usize::MAX)),
             None => drop(self.count.fetch_add(1, Ordering::Relaxed)),
         }
     }
@@ -183,11 +184,11 @@ impl EntityRegistry {
     }
 
     /// Ends all entities, after the node was removed from the cluster.
-    pub fn forget_all(&self) {
+    pub fn discard_all(&self) {
         for shard in &self.shards {
             for (_, mailbox) in shard.actors().drain() {
                 self.count.fetch_sub(1, Ordering::Relaxed);
-                drop(mailbox.send(Call::Forget, usize::MAX));
+                drop(mailbox.send(Call::Discard, usize::MAX));
             }
         }
     }
@@ -222,12 +223,15 @@ impl EntityRegistry {
 
 impl NodeContext {
     /// Calls the function with the machine of each selected entity of that kind, on the thread of the entity.
-    pub fn look_at<M: EntityKind>(
+    pub fn inspect<M: EntityKind>(
         &self,
         is_selected: impl Fn(&BareJid) -> bool,
-        look: impl Fn(&M) + Send + Sync + 'static,
+        inspect: impl Fn(&M) + Send + Sync + 'static,
     ) {
-        let look: Inspector = Arc::new(move |machine| machine.downcast_ref().into_iter().for_each(&look));
-        self.kinds.of::<M>().call_each(|address| is_selected(address).then(|| Call::Look(look.clone())));
+        let inspect: Inspector =
+            Arc::new(move |machine| machine.downcast_ref().into_iter().for_each(&inspect));
+        self.kinds
+            .of::<M>()
+            .call_each(|address| is_selected(address).then(|| Call::Inspect(inspect.clone())));
     }
 }

@@ -34,7 +34,7 @@ impl Feature for PanickingFeature {
             Verdict::Pass
         });
         let is_clumsy = self.0.clone();
-        hooks.room_filter(RoomFilter::Into, move |_, stanza| {
+        hooks.room_filter(RoomFilter::Incoming, move |_, stanza| {
             assert!(
                 !stanza.is_request() || !is_clumsy.load(Ordering::Relaxed),
                 "fallen over a room, on purpose"
@@ -55,12 +55,12 @@ fn says(context: &Arc<NodeContext>, xml: &str) {
 
 /// Waits until the store gives the expected answer.
 async fn stored(context: &Arc<NodeContext>, query: Query, is: impl Fn(&Reply) -> bool) {
-    let look = async {
+    let inspect = async {
         while !is(&context.storage.query(query.clone()).await.unwrap()) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), look).await.expect("the store hears of it");
+    tokio::time::timeout(Duration::from_secs(10), inspect).await.expect("the store hears of it");
 }
 
 #[test]
@@ -124,8 +124,8 @@ fn a_room_that_panics_keeps_its_occupants() {
         let clumsy = Arc::new(AtomicBool::new(false));
         let context = clumsy_world(clumsy.clone()).await;
         let (socket, _client) = testing::connection(&context);
-        let ask = SessionRequest::Bind { resource: Some("a".into()), anonymous: false, inline: None };
-        let bind = Input::Enter { socket, ask, instead_of: None };
+        let request = SessionRequest::Bind { resource: Some("a".into()), anonymous: false, inline: None };
+        let bind = Input::Login { socket, request, instead_of: None };
         context.call(
             Session::ID,
             &"romeo@capulet.lit".parse().unwrap(),
@@ -198,9 +198,9 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
         };
         let clients = [testing::connection(&context), testing::connection(&context)];
         for number in [1, 2] {
-            let ask = SessionRequest::Bind { resource: None, anonymous: false, inline: None };
+            let request = SessionRequest::Bind { resource: None, anonymous: false, inline: None };
             let socket = SocketId { node: 7, number };
-            let bind = Input::Enter { socket, ask, instead_of: None };
+            let bind = Input::Login { socket, request, instead_of: None };
             context.call(
                 Session::ID,
                 &"romeo@capulet.lit".parse().unwrap(),
@@ -209,7 +209,7 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
         }
         until(2).await;
         assert_eq!(context.kinds.of::<Session>().count(), 1);
-        context.kinds.of::<Session>().forget_all();
+        context.kinds.of::<Session>().discard_all();
         until(0).await;
         drop(clients);
     });
@@ -219,7 +219,7 @@ fn an_account_with_two_clients_counts_as_two_sessions() {
 fn a_call_for_an_unknown_kind_is_refused_on_every_way() {
     actix::System::new().block_on(async {
         let context = clumsy_world(Arc::default()).await;
-        for call in [NodeContext::call, NodeContext::call_here, NodeContext::call_after_waiting] {
+        for call in [NodeContext::call, NodeContext::call_local, NodeContext::call_after_waiting] {
             let (completion, state) = CompletionState::new();
             let input = Input::Stanza(Stanza::presence(PresenceType::Available));
             let input = Call::Input(input, DeliveryContext::new(completion, None));
@@ -262,7 +262,7 @@ fn a_connection_that_its_session_does_not_know_is_closed() {
         );
         let input = Input::Client { sid: 1, stanza: stanza.unwrap() };
         let romeo = "romeo@capulet.lit".parse().unwrap();
-        context.call(Session::ID, &romeo, Call::Input(input, DeliveryContext::said(socket, 1)));
+        context.call(Session::ID, &romeo, Call::Input(input, DeliveryContext::of_socket(socket, 1)));
         let mut written = String::new();
         let end = tokio::time::timeout(Duration::from_secs(10), client.read_to_string(&mut written)).await;
         end.expect("the connection is closed").unwrap();
@@ -276,7 +276,7 @@ async fn refused(from: &str) -> (Arc<NodeContext>, tokio::net::TcpStream) {
     let (socket, client) = open(&context);
     let xml = format!("<message xmlns='jabber:client' {from} to='juliet@capulet.lit' id='m1'/>");
     let input = Input::Client { sid: 1, stanza: Stanza::parse(xml.as_bytes()).unwrap() };
-    context.refuse(input, Condition::ResourceConstraint, DeliveryContext::said(socket, 1));
+    context.refuse(input, Condition::ResourceConstraint, DeliveryContext::of_socket(socket, 1));
     (context, client)
 }
 

@@ -30,7 +30,7 @@ impl<M: EntityKind> EntityActor<M> {
             let timer = ctx.run_later(wait, |owner, ctx| {
                 owner.timer = None;
                 owner.on_timer(ctx);
-                owner.settle(ctx);
+                owner.after_step(ctx);
             });
             (timer_due, timer)
         });
@@ -39,7 +39,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn on_timer(&mut self, ctx: &mut Context<Self>) {
         let State::Ready(machine) = &self.state else { return };
         // The presences that a room sends in steps wait for a loaded link. The timer is set again.
-        if M::MULTIPLIES && self.context.is_congested() {
+        if M::FANS_OUT && self.context.is_congested() {
             return;
         }
         let Some(due) = machine.next_timer().filter(|due| *due <= now()) else { return };

@@ -9,11 +9,11 @@ use muster_proto::sm_queue::is_ahead;
 use crate::replication::completion::CompletionState;
 
 /// A socket is informed after this number of handled stanzas. It is a fraction of the socket's window.
-const TELL_EVERY: u64 = 16;
+const REPORT_EVERY: u64 = 16;
 /// A socket is informed at once of a handled stanza of this size in bytes, because large ones fill its window.
-const LARGE: usize = 16 * 1024;
+const LARGE_STANZA_BYTES: usize = 16 * 1024;
 /// A queue exceeds this number of inputs only during an outage of the store.
-const MANY: usize = 256;
+const LONG_QUEUE: usize = 256;
 /// The approximate memory of an input without its content, in bytes.
 const INPUT_BYTES: usize = 512;
 
@@ -37,7 +37,7 @@ struct ClientQueue<I> {
 }
 
 struct Entry<I> {
-    said: (SocketId, u64),
+    origin: (SocketId, u64),
     number: Option<u32>,
     /// Whether the socket is informed when it is safe.
     is_due: bool,
@@ -61,21 +61,21 @@ pub struct SafePrefix {
     /// The number of the stanza in the managed stream.
     pub number: Option<u32>,
     /// The number of the input at the socket.
-    pub said: (SocketId, u64),
+    pub origin: (SocketId, u64),
     /// Whether the socket should be informed now.
     pub is_due: bool,
 }
 
 /// Whether a socket should be informed about the input of that number.
-pub fn is_due(said: u64) -> bool {
-    said.is_multiple_of(TELL_EVERY)
+pub fn is_due(origin: u64) -> bool {
+    origin.is_multiple_of(REPORT_EVERY)
 }
 
 /// The next action.
 #[derive(Debug)]
 pub enum NextAction<I> {
     /// Report that these inputs are safe.
-    Tell(SafePrefix),
+    Report(SafePrefix),
     /// Handle an input that has waited. The last field is a report that is due before it.
     Handle(u64, I, Option<SafePrefix>),
     /// Continue when these effects are safe.
@@ -93,21 +93,24 @@ impl<I> UnackedInputs<I> {
     pub fn open(
         &mut self,
         sid: u64,
-        said: (SocketId, u64),
+        origin: (SocketId, u64),
         number: Option<u32>,
         bytes: usize,
         open: Arc<CompletionState>,
     ) {
-        let is_due = is_due(said.1) || bytes >= LARGE;
-        self.push(sid, Entry { said, number, is_due, bytes: INPUT_BYTES + bytes, state: State::Open(open) });
+        let is_due = is_due(origin.1) || bytes >= LARGE_STANZA_BYTES;
+        self.push(
+            sid,
+            Entry { origin, number, is_due, bytes: INPUT_BYTES + bytes, state: State::Open(open) },
+        );
     }
 
     /// Adds an input that waits until all earlier ones are safe. Returns its index for [`UnackedInputs::release_overdue`].
-    pub fn wait(&mut self, sid: u64, said: (SocketId, u64), input: I) -> u64 {
-        let is_due = is_due(said.1);
+    pub fn wait(&mut self, sid: u64, origin: (SocketId, u64), input: I) -> u64 {
+        let is_due = is_due(origin.1);
         self.push(
             sid,
-            Entry { said, number: None, is_due, bytes: INPUT_BYTES, state: State::Waits(Box::new(input)) },
+            Entry { origin, number: None, is_due, bytes: INPUT_BYTES, state: State::Waits(Box::new(input)) },
         )
     }
 
@@ -125,7 +128,8 @@ impl<I> UnackedInputs<I> {
         });
         let queue = &mut self.queues[index];
         // A client repeats all unacknowledged stanzas with each resumption. During an outage these can be thousands.
-        if queue.entries.len() > MANY && queue.entries.back().is_some_and(|last| last.said.0 != entry.said.0)
+        if queue.entries.len() > LONG_QUEUE
+            && queue.entries.back().is_some_and(|last| last.origin.0 != entry.origin.0)
         {
             queue.forget_repeated();
         }
@@ -186,7 +190,7 @@ impl<I> UnackedInputs<I> {
     pub fn take_new(&mut self, sid: u64) -> Option<((SocketId, u64), usize)> {
         let queue = self.queues.iter_mut().find(|queue| queue.sid == sid)?;
         let is_due = queue.new_bytes > 0 && queue.entries.iter().any(|entry| entry.is_due);
-        Some((queue.entries.back().filter(|_| is_due)?.said, std::mem::take(&mut queue.new_bytes)))
+        Some((queue.entries.back().filter(|_| is_due)?.origin, std::mem::take(&mut queue.new_bytes)))
     }
 
     /// All inputs whose effects are not safe, with their sessions.
@@ -202,7 +206,7 @@ impl<I> UnackedInputs<I> {
     }
 
     /// The due reports of all clients. For one client nothing is allocated.
-    pub fn tell_all(&mut self) -> impl Iterator<Item = SafePrefix> + use<I> {
+    pub fn take_reports(&mut self) -> impl Iterator<Item = SafePrefix> + use<I> {
         let mut done = self.queues.iter_mut().filter_map(|queue| {
             queue.collect();
             queue.done.take()
@@ -213,12 +217,12 @@ impl<I> UnackedInputs<I> {
     }
 
     /// Removes clients without inputs and releases memory.
-    pub fn tidy(&mut self) {
+    pub fn shrink(&mut self) {
         self.queues.retain(|queue| !queue.entries.is_empty() || queue.done.is_some());
         self.queues.shrink_to_fit();
     }
 
-    /// Whether there was no input since the last call of [`UnackedInputs::tidy`].
+    /// Whether there was no input since the last call of [`UnackedInputs::shrink`].
     pub fn is_empty(&self) -> bool {
         self.queues.is_empty()
     }
@@ -260,14 +264,14 @@ impl<I> ClientQueue<I> {
             self.bytes -= entry.bytes;
             let number = entry.number.or_else(|| self.done.and_then(|done| done.number));
             let is_due = entry.is_due || self.done.is_some_and(|done| done.is_due);
-            self.done = Some(SafePrefix { sid: self.sid, number, said: entry.said, is_due });
+            self.done = Some(SafePrefix { sid: self.sid, number, origin: entry.origin, is_due });
         }
     }
 
     fn next(&mut self, again: impl FnOnce(&I) -> Option<I>) -> Option<NextAction<I>> {
         self.collect();
         if let Some(done) = self.done.take_if(|done| done.is_due) {
-            return Some(NextAction::Tell(done));
+            return Some(NextAction::Report(done));
         }
         let somebody_waits = self.entries.iter().any(|entry| entry.is_due || entry.waits());
         match &self.entries.front()?.state {
@@ -293,8 +297,13 @@ mod tests {
 
     const SOCKET: SocketId = SocketId { node: 1, number: 1 };
 
-    fn done(sid: u64, said: u64) -> SafePrefix {
-        SafePrefix { sid, number: u32::try_from(said).ok(), said: (SOCKET, said), is_due: is_due(said) }
+    fn done(sid: u64, origin: u64) -> SafePrefix {
+        SafePrefix {
+            sid,
+            number: u32::try_from(origin).ok(),
+            origin: (SOCKET, origin),
+            is_due: is_due(origin),
+        }
     }
 
     fn said(unacked: &mut UnackedInputs<&'static str>, sid: u64, number: u32) -> Completion {
@@ -316,12 +325,12 @@ mod tests {
         assert!(matches!(next(&mut unacked, 5), Some(NextAction::Await(open)) if !open.is_safe()));
         first.settle();
         assert!(
-            matches!(next(&mut unacked, 5), Some(NextAction::Tell(told)) if told == SafePrefix { is_due: true, ..done(5, 20) })
+            matches!(next(&mut unacked, 5), Some(NextAction::Report(told)) if told == SafePrefix { is_due: true, ..done(5, 20) })
         );
         assert!(next(&mut unacked, 5).is_none());
         said(&mut unacked, 5, 21).settle();
-        assert_eq!(unacked.tell_all().collect::<Vec<_>>(), [done(5, 21)]);
-        unacked.tidy();
+        assert_eq!(unacked.take_reports().collect::<Vec<_>>(), [done(5, 21)]);
+        unacked.shrink();
         assert!(unacked.is_clear() && unacked.is_empty() && unacked.queues.capacity() == 0);
     }
 
@@ -336,19 +345,21 @@ mod tests {
             unacked.open(5, (SocketId { node: 1, number: socket }, number.into()), Some(number), 100, open);
             completion.settle();
         }
-        assert_eq!((unacked.bytes(), unacked.tell_all().count()), (2 * bytes, 0));
+        assert_eq!((unacked.bytes(), unacked.take_reports().count()), (2 * bytes, 0));
         unstored.into_iter().for_each(Completion::settle);
-        assert_eq!(unacked.tell_all().next().unwrap().number, Some(300));
+        assert_eq!(unacked.take_reports().next().unwrap().number, Some(300));
     }
 
     #[test]
     fn a_large_stanza_is_reported_at_once() {
         let mut unacked = UnackedInputs::<&str>::default();
         let (completion, open) = CompletionState::new();
-        unacked.open(5, (SOCKET, 1), None, LARGE, open);
+        unacked.open(5, (SOCKET, 1), None, LARGE_STANZA_BYTES, open);
         assert!(matches!(next(&mut unacked, 5), Some(NextAction::Await(_))));
         completion.settle();
-        assert!(matches!(next(&mut unacked, 5), Some(NextAction::Tell(told)) if told.said == (SOCKET, 1)));
+        assert!(
+            matches!(next(&mut unacked, 5), Some(NextAction::Report(told)) if told.origin == (SOCKET, 1))
+        );
     }
 
     #[test]
@@ -367,7 +378,7 @@ mod tests {
         unacked.begin(5, index, open);
         completion.settle();
         assert!(next(&mut unacked, 5).is_none());
-        assert_eq!(unacked.tell_all().collect::<Vec<_>>(), [done(5, 3)]);
+        assert_eq!(unacked.take_reports().collect::<Vec<_>>(), [done(5, 3)]);
     }
 
     #[test]
@@ -376,7 +387,7 @@ mod tests {
         let _one = said(&mut unacked, 5, 1);
         let asks = unacked.wait(5, (SOCKET, 2), "asks");
         said(&mut unacked, 6, 16).settle();
-        assert!(matches!(next(&mut unacked, 6), Some(NextAction::Tell(told)) if told == done(6, 16)));
+        assert!(matches!(next(&mut unacked, 6), Some(NextAction::Report(told)) if told == done(6, 16)));
         assert_eq!(unacked.release_overdue(5, asks, |input| Some(*input)), Some("asks"));
         assert!(unacked.is_waiting(5, asks), "it hears the rest later");
         assert_eq!(unacked.release_overdue(5, asks + 1, |input| Some(*input)), None);

@@ -106,7 +106,7 @@ impl<M: EntityKind> EntityActor<M> {
         let mut journal = self.journal.clone();
         if let Some(accepted) = &self.writes {
             let effect = |write: &AcceptedWrite<M>| Effect::<M>::Persist(write.writes.clone(), None);
-            journal.pending(&accepted.queue.iter().map(effect).collect::<Vec<_>>(), now());
+            journal.add_pending(&accepted.queue.iter().map(effect).collect::<Vec<_>>(), now());
         }
         journal
     }
@@ -117,7 +117,7 @@ impl<M: EntityKind> EntityActor<M> {
         actix_rt::spawn(async move {
             for AcceptedWrite { answer, done, next, .. } in accepted.queue {
                 // This node is stopping. The senders repeat their inputs.
-                if let Err(StoreError::Away(_)) = answer.await {
+                if let Err(StoreError::Unavailable(_)) = answer.await {
                     return;
                 }
                 done.settle();
@@ -138,8 +138,8 @@ impl<M: EntityKind> EntityActor<M> {
                 (delivery, Box::new(|machine, _, env, out| then(machine, (), env, out)))
             }
             AfterWrite::Takeover => {
-                self.writes_again -= 1;
-                let left = self.writes_again;
+                self.replayed_writes -= 1;
+                let left = self.replayed_writes;
                 (
                     DeliveryContext::default(),
                     Box::new(move |machine, _, env, out| machine.on_takeover(left, env, out)),
@@ -147,7 +147,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
         };
         // The machine first gets the answers to its earlier queries, which did not see this write.
-        self.expect(std::future::ready(Ok(Reply::Done)), then, done, delivery, ctx);
+        self.continue_in_order(std::future::ready(Ok(Reply::Done)), then, done, delivery, ctx);
     }
 
     /// Repeats the first write and all later ones, so that they take effect in their order.
@@ -186,7 +186,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
         }
         self.writes = None;
-        self.settle(ctx);
+        self.after_step(ctx);
         Poll::Ready(())
     }
 }

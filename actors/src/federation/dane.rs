@@ -22,8 +22,8 @@ pub struct Pins(Vec<TLSA>);
 
 /// The certificates that the peer of a connection has presented.
 pub struct PeerCertificates {
-    own: X509,
-    others: Stack<X509>,
+    leaf: X509,
+    chain: Stack<X509>,
 }
 
 impl Pins {
@@ -31,7 +31,7 @@ impl Pins {
     ///
     /// # Errors
     /// DNS does not answer. It is not safe to continue without the records, because an attacker may hide them.
-    pub(super) async fn of(resolver: &Resolver, host: &str, port: u16) -> Result<Self, LookupFailed> {
+    pub(super) async fn look_up(resolver: &Resolver, host: &str, port: u16) -> Result<Self, LookupFailed> {
         let answer = resolver.lookup(&format!("_{port}._tcp.{host}"), RecordType::TLSA).await?;
         Ok(match answer.is_validated {
             true => Self::new(answer.records),
@@ -43,16 +43,16 @@ impl Pins {
     ///
     /// # Errors
     /// No record that was found names the certificate, and a lookup has failed.
-    pub(super) async fn cover_domain(
+    pub(super) async fn match_domain(
         resolver: &Resolver,
-        shown: &PeerCertificates,
+        certificates: &PeerCertificates,
         domain: &str,
     ) -> Result<bool, LookupFailed> {
         let targets = srv::find(resolver, domain).await?;
         let validated = targets.iter().filter(|target| target.is_validated);
-        let pins = validated.map(|target| Self::of(resolver, &target.host, target.port));
+        let pins = validated.map(|target| Self::look_up(resolver, &target.host, target.port));
         let pins = futures_util::future::join_all(pins).await;
-        let is_covered = pins.iter().flatten().any(|pins| pins.cover(shown, domain));
+        let is_covered = pins.iter().flatten().any(|pins| pins.matches(certificates, domain));
         if is_covered || pins.iter().all(Result::is_ok) { Ok(is_covered) } else { Err(LookupFailed) }
     }
 
@@ -71,12 +71,12 @@ impl Pins {
     }
 
     /// Whether DNS names the certificate of the other side, or the authority that issued it for this domain.
-    pub(crate) fn cover(&self, shown: &PeerCertificates, domain: &str) -> bool {
+    pub(crate) fn matches(&self, certificates: &PeerCertificates, domain: &str) -> bool {
         let covers = |pin: &TLSA| match pin.cert_usage {
-            CertUsage::DaneEe => is_pinned(pin, &shown.own),
+            CertUsage::DaneEe => is_pinned(pin, &certificates.leaf),
             CertUsage::DaneTa => {
-                let mut issuers = shown.others.iter().filter(|issuer| is_pinned(pin, issuer));
-                issuers.any(|issuer| shown.is_issued_by(issuer, domain).unwrap_or(false))
+                let mut issuers = certificates.chain.iter().filter(|issuer| is_pinned(pin, issuer));
+                issuers.any(|issuer| certificates.is_issued_by(issuer, domain).unwrap_or(false))
             }
             _ => false,
         };
@@ -89,12 +89,12 @@ impl Pins {
 
 impl PeerCertificates {
     /// Reads the certificates that the other side sent in the handshake.
-    pub fn by(ssl: &SslRef) -> Option<Self> {
-        let mut others = Stack::new().ok()?;
+    pub fn of(ssl: &SslRef) -> Option<Self> {
+        let mut chain = Stack::new().ok()?;
         for certificate in ssl.peer_cert_chain().into_iter().flatten() {
-            others.push(certificate.to_owned()).ok()?;
+            chain.push(certificate.to_owned()).ok()?;
         }
-        Some(Self { own: ssl.peer_certificate()?, others })
+        Some(Self { leaf: ssl.peer_certificate()?, chain })
     }
 
     fn is_issued_by(&self, issuer: &X509Ref, domain: &str) -> Result<bool, ErrorStack> {
@@ -105,7 +105,7 @@ impl PeerCertificates {
         store.add_cert(issuer.to_owned())?;
         store.set_param(&parameters)?;
         X509StoreContext::new()?
-            .init(&store.build(), &self.own, &self.others, |context| context.verify_cert())
+            .init(&store.build(), &self.leaf, &self.chain, |context| context.verify_cert())
     }
 }
 
@@ -141,9 +141,9 @@ mod tests {
         let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().unwrap()).unwrap();
         let own = CertificateParams::new(vec!["b.example".into()]).unwrap();
         let own = own.signed_by(&KeyPair::generate().unwrap(), &authority).unwrap();
-        let mut others = Stack::new().unwrap();
-        others.push(X509::from_der(authority.der()).unwrap()).unwrap();
-        PeerCertificates { own: X509::from_der(own.der()).unwrap(), others }
+        let mut chain = Stack::new().unwrap();
+        chain.push(X509::from_der(authority.der()).unwrap()).unwrap();
+        PeerCertificates { leaf: X509::from_der(own.der()).unwrap(), chain }
     }
 
     fn pins(usage: CertUsage, certificate: &X509Ref) -> Pins {
@@ -155,12 +155,12 @@ mod tests {
 
     #[test]
     fn a_certificate_or_its_authority_is_pinned() {
-        let (shown, other) = (shown(), self::shown());
-        let own = pins(CertUsage::DaneEe, &shown.own);
-        assert!(own.cover(&shown, "b.example") && !own.cover(&other, "b.example"));
-        let authority = pins(CertUsage::DaneTa, &shown.others[0]);
-        assert!(authority.cover(&shown, "b.example") && !authority.cover(&other, "b.example"));
-        assert!(!authority.cover(&shown, "c.example"), "it was issued for another domain");
-        assert!(pins(CertUsage::PkixEe, &shown.own).is_empty(), "it must be valid in any case");
+        let (certificates, other) = (shown(), self::shown());
+        let own = pins(CertUsage::DaneEe, &certificates.leaf);
+        assert!(own.matches(&certificates, "b.example") && !own.matches(&other, "b.example"));
+        let authority = pins(CertUsage::DaneTa, &certificates.chain[0]);
+        assert!(authority.matches(&certificates, "b.example") && !authority.matches(&other, "b.example"));
+        assert!(!authority.matches(&certificates, "c.example"), "it was issued for another domain");
+        assert!(pins(CertUsage::PkixEe, &certificates.leaf).is_empty(), "it must be valid in any case");
     }
 }

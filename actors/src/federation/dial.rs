@@ -25,7 +25,7 @@ const LAST_TARGET_TIME_MAX: Duration = Duration::from_secs(15);
 /// The number of addresses of one target that are tried.
 const ADDRESSES_MAX: usize = 8;
 /// The delay before the next address is tried in parallel (RFC 8305 §5).
-const NEXT_AFTER: Duration = Duration::from_millis(250);
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 /// The TCP user timeout, and the idle time before keep-alive probes.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
@@ -128,7 +128,7 @@ impl Targets {
             Ok(Err(Some(error))) => return Err(temporary(error)),
             Err(late) => return Err(temporary(late.into())),
         };
-        watch(&tcp);
+        set_keepalive(&tcp);
         Ok(DialedConnection { tcp: tcp.into_std().map_err(temporary)?, peer, direct: target.direct, pins })
     }
 }
@@ -141,7 +141,7 @@ async fn resolve(
 ) -> Result<(Vec<SocketAddr>, Pins), Failure> {
     let pins = async {
         match target.is_validated {
-            true => Pins::of(resolver, &target.host, target.port).await,
+            true => Pins::look_up(resolver, &target.host, target.port).await,
             false => Ok(Pins::default()),
         }
     };
@@ -157,7 +157,7 @@ async fn resolve(
 fn configured(route: &Route) -> Target {
     let (host, port) = route.address.rsplit_once(':').unwrap_or((&route.address, "5269"));
     let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or(PORT));
-    Target { host, port, direct: route.direct, is_validated: false }
+    Target { host, port, direct: route.direct_tls, is_validated: false }
 }
 
 /// IPv6 and IPv4 in turn, in the order of the resolver (RFC 8305 §4).
@@ -179,7 +179,7 @@ fn alternate(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
 /// Connects to the address that answers first. `None` if there is no address.
 async fn race(addresses: Vec<SocketAddr>) -> Result<(TcpStream, SocketAddr), Option<std::io::Error>> {
     let attempts = addresses.into_iter().take(ADDRESSES_MAX).zip(0..).map(|(address, number)| async move {
-        sleep(NEXT_AFTER * number).await;
+        sleep(NEXT_ADDRESS_DELAY * number).await;
         TcpStream::connect(address).await.map(|tcp| (tcp, address))
     });
     let mut attempts: FuturesUnordered<_> = attempts.collect();
@@ -194,7 +194,7 @@ async fn race(addresses: Vec<SocketAddr>) -> Result<(TcpStream, SocketAddr), Opt
 }
 
 /// Lets the kernel detect a dead peer.
-fn watch(tcp: &TcpStream) {
+fn set_keepalive(tcp: &TcpStream) {
     let millis = u32::try_from(SILENT_MAX.as_millis()).unwrap_or(u32::MAX);
     let is_set = sockopt::set_tcp_user_timeout(tcp, millis)
         .and_then(|()| sockopt::set_tcp_keepidle(tcp, SILENT_MAX))
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn a_route_needs_no_dns() {
         for (address, host, port) in [("127.0.0.1:1", "127.0.0.1", 1), ("[::1]:2", "::1", 2)] {
-            let route = Route { address: address.into(), direct: true };
+            let route = Route { address: address.into(), direct_tls: true };
             let expected = Target { host: host.into(), port, direct: true, is_validated: false };
             assert_eq!(configured(&route), expected);
         }

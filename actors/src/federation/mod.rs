@@ -33,7 +33,7 @@ use crate::overload::{KeyedSemaphore, Permit};
 use crate::replication::completion::DeliveryContext;
 
 /// The delay before a lost connection is opened again.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// The limit of concurrent connection attempts. Without a limit, a user could make the node flood other servers.
 const ATTEMPTS_MAX: usize = 256;
 /// The same for domains with one parent domain. The owner of the parent can create any number of names that do not answer.
@@ -64,7 +64,7 @@ pub struct Attempt {
     context: Arc<NodeContext>,
     /// The purpose of the stream.
     pub outgoing: Outgoing,
-    waiting: ResultReceiver,
+    receiver: ResultReceiver,
     error: StanzaError,
     /// The targets to try if the present connection fails. `None` while there is no connection.
     fallback: Option<Targets>,
@@ -113,7 +113,7 @@ impl NodeContext {
     /// Connects to another server for the entity of its domain.
     pub fn connect_to_server(self: &Arc<Self>, connect: Connect) {
         let outgoing = Outgoing { from: connect.from, to: connect.to, claim: None };
-        let pause = if connect.again { AGAIN_AFTER } else { Duration::ZERO };
+        let pause = if connect.is_reconnect { RECONNECT_DELAY } else { Duration::ZERO };
         self.dial(outgoing, ResultReceiver::Domain, pause);
     }
 
@@ -125,12 +125,12 @@ impl NodeContext {
     pub fn verify(
         self: &Arc<Self>,
         claim: DialbackClaim,
-        shown: Option<PeerCertificates>,
+        certificates: Option<PeerCertificates>,
     ) -> impl Future<Output = Result<bool, Condition>> + use<> {
         let context = self.clone();
         async move {
-            let is_pinned = match shown {
-                Some(shown) => context.is_pinned(claim.from.as_str(), &shown).await,
+            let is_pinned = match certificates {
+                Some(certificates) => context.is_pinned(claim.from.as_str(), &certificates).await,
                 None => Ok(false),
             };
             match is_pinned {
@@ -140,39 +140,40 @@ impl NodeContext {
                 Ok(false) => return Err(Condition::PolicyViolation),
                 Err(LookupFailed) => return Err(Condition::RemoteServerTimeout),
             }
-            let (tell, told) = oneshot::channel();
+            let (sender, verdict) = oneshot::channel();
             let outgoing = Outgoing { from: claim.to.clone(), to: claim.from.clone(), claim: Some(claim) };
-            context.dial(outgoing, ResultReceiver::Claim(tell), Duration::ZERO);
-            told.await.map_err(|_| Condition::RemoteServerTimeout)
+            context.dial(outgoing, ResultReceiver::Claim(sender), Duration::ZERO);
+            verdict.await.map_err(|_| Condition::RemoteServerTimeout)
         }
     }
 
     /// Whether a TLSA record matches the certificate of a server that claims this domain.
-    async fn is_pinned(&self, domain: &str, shown: &PeerCertificates) -> Result<bool, LookupFailed> {
+    async fn is_pinned(&self, domain: &str, certificates: &PeerCertificates) -> Result<bool, LookupFailed> {
         let rules = self.options.federation.rules();
         let has_route = rules.peer(domain).is_some_and(|peer| peer.route.is_some());
         let Some(dialer) = self.dialer.get().filter(|_| !has_route) else { return Ok(false) };
         let _permit = dialer.permit(domain, true).ok_or(LookupFailed)?;
         let (resolver, name) = (Resolver::new(&rules, dialer.dns_cache.clone()), jid::dns_name(domain));
-        let found = tokio::time::timeout(dial::TIME_MAX, Pins::cover_domain(&resolver, shown, &name)).await;
+        let found =
+            tokio::time::timeout(dial::TIME_MAX, Pins::match_domain(&resolver, certificates, &name)).await;
         found.unwrap_or(Err(LookupFailed))
     }
 
-    fn dial(self: &Arc<Self>, outgoing: Outgoing, waiting: ResultReceiver, pause: Duration) {
+    fn dial(self: &Arc<Self>, outgoing: Outgoing, receiver: ResultReceiver, pause: Duration) {
         let text = format!("This was not delivered: the server of {} cannot be reached.", outgoing.to);
         let error = Condition::RemoteServerTimeout.text(text);
         let context = self.clone();
         let mut attempt = Attempt {
             context,
             outgoing,
-            waiting,
+            receiver,
             error,
             fallback: None,
             permit: None,
             pins: Pins::default(),
         };
         let Some(dialer) = self.dialer.get() else { return };
-        let is_claim = matches!(attempt.waiting, ResultReceiver::Claim(_));
+        let is_claim = matches!(attempt.receiver, ResultReceiver::Claim(_));
         let Some(permit) = dialer.permit(attempt.outgoing.to.as_str(), is_claim) else {
             return attempt.failed("too many connections are being opened");
         };
@@ -231,28 +232,28 @@ impl NodeContext {
 
     fn open_dialled(
         self: &Arc<Self>,
-        wire: AcceptedStream,
+        transport: AcceptedStream,
         peer: SocketAddr,
         listener: &Arc<ClientListener>,
         attempt: Attempt,
     ) {
         let Some((admission, _)) = self.rate_limits.admit(peer.ip(), false) else { return };
         let (listener, attempt) = (listener.clone(), Some(Box::new(attempt)));
-        self.sockets.open(self, Connection { wire, listener, admission, attempt });
+        self.sockets.open(self, Connection { transport, listener, admission, attempt });
     }
 }
 
 impl Attempt {
     /// The entity of the domain has taken the connection.
     pub fn succeeded(&mut self) {
-        self.waiting = ResultReceiver::Nobody;
+        self.receiver = ResultReceiver::Nobody;
     }
 
     /// The other server has confirmed or rejected the dialback key.
-    pub fn judged(&mut self, is_valid: bool) {
-        if let ResultReceiver::Claim(tell) = std::mem::replace(&mut self.waiting, ResultReceiver::Nobody) {
+    pub fn verified(&mut self, is_valid: bool) {
+        if let ResultReceiver::Claim(sender) = std::mem::replace(&mut self.receiver, ResultReceiver::Nobody) {
             // The connection that asked may be gone.
-            let _ = tell.send(is_valid);
+            let _ = sender.send(is_valid);
         }
         // The other server may leave the connection open.
         self.permit = None;
@@ -260,14 +261,15 @@ impl Attempt {
 
     /// Whether another target is tried if the present connection ends without a result.
     pub(crate) fn has_fallback(&self) -> bool {
-        !matches!(self.waiting, ResultReceiver::Nobody)
+        !matches!(self.receiver, ResultReceiver::Nobody)
             && self.fallback.as_ref().is_some_and(Targets::has_next)
     }
 
     /// Whether a TLSA record matches the certificate of the other server. `None`: there are no records.
     pub(crate) fn is_pinned(&self, ssl: &SslRef) -> Option<bool> {
         let name = jid::dns_name(self.outgoing.to.as_str());
-        let covers = || PeerCertificates::by(ssl).is_some_and(|shown| self.pins.cover(&shown, &name));
+        let covers =
+            || PeerCertificates::of(ssl).is_some_and(|certificates| self.pins.matches(&certificates, &name));
         (!self.pins.is_empty()).then(covers)
     }
 
@@ -279,7 +281,7 @@ impl Attempt {
 
     /// Logs and counts the failure of the attempt.
     pub fn failed(&mut self, why: &str) {
-        if !matches!(self.waiting, ResultReceiver::Nobody) {
+        if !matches!(self.receiver, ResultReceiver::Nobody) {
             let (from, to) = (&self.outgoing.from, self.outgoing.to.as_str());
             peer_metrics::failed(to);
             tracing::info!(%from, to, why, "another server could not be reached");
@@ -293,7 +295,7 @@ impl Drop for Attempt {
             let next = Self {
                 context: self.context.clone(),
                 outgoing: self.outgoing.clone(),
-                waiting: std::mem::replace(&mut self.waiting, ResultReceiver::Nobody),
+                receiver: std::mem::replace(&mut self.receiver, ResultReceiver::Nobody),
                 error: self.error.clone(),
                 fallback: None,
                 permit: self.permit.take(),
@@ -301,7 +303,7 @@ impl Drop for Attempt {
             };
             self.context.dial_after(Duration::ZERO, next, self.fallback.take());
         }
-        if let ResultReceiver::Domain = self.waiting {
+        if let ResultReceiver::Domain = self.receiver {
             let why = Unreachable { from: self.outgoing.from.clone(), error: self.error.clone() };
             let order = Order::Unreachable(why);
             self.context.order(&self.outgoing.to, order, DeliveryContext::default());

@@ -51,8 +51,8 @@ fn order(domain: &str, direct: Answer, starttls: Answer) -> Vec<Target> {
     }
     // Within a priority, the probability that a record comes first is proportional to its weight.
     all.sort_by_cached_key(|(record, ..)| {
-        let chance = f64::from(rand::random::<u32>()).max(1.0) / f64::from(u32::MAX);
-        let place = -chance.ln() / f64::from(record.weight).max(0.01);
+        let random = f64::from(rand::random::<u32>()).max(1.0) / f64::from(u32::MAX);
+        let place = -random.ln() / f64::from(record.weight).max(0.01);
         (record.priority, (place * 1e9) as u64)
     });
     // "." says that there is no such service.

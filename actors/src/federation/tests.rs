@@ -90,7 +90,7 @@ async fn private_addresses_are_reached_only_if_the_configuration_names_them() {
         let result = connect(&rules, domain).await;
         assert!(matches!(&result, Err(Failure::NotFound(why)) if why.contains("not public")), "{result:?}");
     }
-    rules.peers[0].route = Some(Route { address: format!("127.0.0.1:{port}"), direct: false });
+    rules.peers[0].route = Some(Route { address: format!("127.0.0.1:{port}"), direct_tls: false });
     assert_eq!(connect(&rules, DOMAIN).await.unwrap(), port);
 }
 
@@ -145,7 +145,7 @@ async fn targets_that_say_nothing_or_close_do_not_prevent_the_next() {
     context.connect_to_server(Connect {
         from: "capulet.lit".into(),
         to: DOMAIN.parse().unwrap(),
-        again: false,
+        is_reconnect: false,
     });
     for listener in [closing, last] {
         tokio::time::timeout(dial::TIME_MAX, listener.accept()).await.unwrap().unwrap();

@@ -1,6 +1,6 @@
 //! The effect of the adapters of [`muster_proto::wire`] on the encoded bytes.
 
-use muster_cluster::bench::{payload, take};
+use muster_cluster::bench::{decode, payload};
 use muster_proto::wire::{Since, VERSION, VariantSince, VersionGuard, known};
 use serde::{Deserialize, Serialize};
 
@@ -37,11 +37,11 @@ fn a_new_field_is_left_out_for_an_older_node() {
     {
         let _older = VersionGuard::new(VERSION - 1);
         assert_eq!(payload(&new()), payload(&old));
-        assert_eq!(take(&payload(&old).unwrap()), Some(New { more: vec![], ..new() }));
+        assert_eq!(decode(&payload(&old).unwrap()), Some(New { more: vec![], ..new() }));
     }
     let _newer = VersionGuard::new(VERSION);
-    assert_eq!(take(&payload(&new()).unwrap()), Some(new()));
-    assert!(take::<Old>(&payload(&new()).unwrap()).is_none());
+    assert_eq!(decode(&payload(&new()).unwrap()), Some(new()));
+    assert!(decode::<Old>(&payload(&new()).unwrap()).is_none());
 }
 
 #[test]
@@ -62,8 +62,8 @@ fn a_new_variant_cannot_be_written_for_an_older_node_and_a_list_leaves_it_out() 
         let _older = VersionGuard::new(VERSION - 1);
         assert!(payload(&Change::Two(2)).is_none() && payload(&Change::One(2)).is_some());
         let changes = vec![Change::One(1), Change::One(3)];
-        assert_eq!(take(&payload(&journal()).unwrap()), Some(Journal { changes }));
+        assert_eq!(decode(&payload(&journal()).unwrap()), Some(Journal { changes }));
     }
     let _newer = VersionGuard::new(VERSION);
-    assert_eq!(take(&payload(&journal()).unwrap()), Some(journal()));
+    assert_eq!(decode(&payload(&journal()).unwrap()), Some(journal()));
 }

@@ -20,11 +20,11 @@ fn fuzz_records() {
         .collect();
     let mut refused = 0;
     for seed in 0.. {
-        let mut chance = StdRng::seed_from_u64(seed);
-        let (mut bytes, reencode) = all[chance.random_range(0..all.len())].clone();
-        for _ in 0..chance.random_range(1..4) {
-            let at = chance.random_range(0..bytes.len());
-            bytes[at] = chance.random();
+        let mut random = StdRng::seed_from_u64(seed);
+        let (mut bytes, reencode) = all[random.random_range(0..all.len())].clone();
+        for _ in 0..random.random_range(1..4) {
+            let at = random.random_range(0..bytes.len());
+            bytes[at] = random.random();
         }
         for version in supported() {
             let read = NodeMessage::with_version(version, || reencode(&bytes));

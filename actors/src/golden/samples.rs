@@ -151,11 +151,11 @@ fn journal() -> DeliveryJournal {
 }
 
 fn managed() -> SmQueue {
-    let queued = UnackedStanza { stanza: message(), at: AT, share: 3, kept: 0 };
+    let queued = UnackedStanza { stanza: message(), at: AT, copy_group: 3, offline_id: 0 };
     SmQueue {
         nonce: 11,
-        seconds_max: 600,
-        heard: 12,
+        resume_seconds_max: 600,
+        inbound_handled: 12,
         sent: 13,
         bytes: 280,
         queue: [queued].into(),
@@ -185,33 +185,33 @@ pub(super) fn session_changes() -> Vec<session::Change> {
         ask: false,
         approved: true,
     };
-    let ended = ExpiredResource { sid: 1, nonce: 2, heard: 3, until: AT };
+    let ended = ExpiredResource { sid: 1, nonce: 2, handled: 3, until: AT };
     vec![
-        Change::Forgotten,
+        Change::Removed,
         Change::Exists,
         Change::Bound(resource(1, "juliet@capulet.lit/chamber"), false),
         Change::Unbound(1),
         Change::Bound(resource(2, JULIET), false),
         Change::Managed(2, managed()),
         Change::InboundHandled(2, 14),
-        Change::Sent(2, UnackedStanza { stanza: message(), at: AT, share: 4, kept: 0 }),
+        Change::Sent(2, UnackedStanza { stanza: message(), at: AT, copy_group: 4, offline_id: 0 }),
         Change::Acked(2, 13),
-        Change::Read(3),
+        Change::SharedReceived(3),
         Change::Attached(2, SOCKET, 13),
         Change::Detached(2, Detached { until: AT, sent: 14 }),
-        Change::EndedForgotten(AT),
-        Change::Ended(ended),
+        Change::ExpiredPruned(AT),
+        Change::Expired(ended),
         Change::Presence(2, Some((presence(), 5))),
         Change::Interested(2),
         Change::Directed(2, Jid::new(ROOM).unwrap(), true),
         Change::Item(bare(ROMEO), Some(item)),
         Change::Request(bare(ROMEO), Some(stanza("<presence type='subscribe'/>"))),
-        Change::Kept(1_700_000_000_000_000),
-        Change::Kept(1_700_000_000_000_001),
-        Change::Confirmed(5),
-        Change::TakenBack(0),
-        Change::Taken(1, 1_700_000_000_000_000),
-        Change::Lost,
+        Change::OfflineStored(1_700_000_000_000_000),
+        Change::OfflineStored(1_700_000_000_000_001),
+        Change::OfflineConfirmed(5),
+        Change::OfflineRequeued(0),
+        Change::OfflineSent(1, 1_700_000_000_000_000),
+        Change::OfflineBypassed,
         Change::Refused,
         Change::Archived(1_700_000_000_000_002),
         from_json(json!({ "Feature": blocks() })),
@@ -235,7 +235,7 @@ pub(super) fn room_changes() -> Vec<room::Change> {
         user: bare(JULIET),
         affiliation: Affiliation::Member,
         role: Role::Participant,
-        seats: vec![seat("juliet@capulet.lit/chamber"), seat(JULIET)],
+        sessions: vec![seat("juliet@capulet.lit/chamber"), seat(JULIET)],
     };
     let entry = Entry {
         affiliation: Affiliation::Admin,
@@ -250,11 +250,11 @@ pub(super) fn room_changes() -> Vec<room::Change> {
         Change::Presence(full(JULIET), presence()),
         Change::Left(full("juliet@capulet.lit/chamber")),
         Change::Renamed("thirdwitch".into(), full("coven@conference.capulet.lit/oldhag")),
-        Change::Standing("oldhag".into(), Affiliation::Owner, Role::Moderator),
+        Change::AffiliationAndRole("oldhag".into(), Affiliation::Owner, Role::Moderator),
         Change::Affiliation(bare(ROMEO), Some(entry)),
         Change::Configured(config),
         Change::Subject(Subject { message: Some(message()), at: Some(AT) }),
-        Change::Said(HistoryEntry { id: 1_700_000_000_000_000, at: AT, stanza: message() }),
+        Change::MessageAdded(HistoryEntry { id: 1_700_000_000_000_000, at: AT, stanza: message() }),
         Change::Trimmed,
         from_json(json!({ "Feature": unknown() })),
         Change::OpensAt(Some(AT)),
@@ -299,7 +299,7 @@ pub(super) fn remote_domain_changes() -> Vec<external::Change<Direction>> {
 
 fn component_changes() -> Vec<external::Change<ComponentConnection>> {
     let changes =
-        [RequestChange::answered(&iq()), RequestChange::Came(component::Request::of(&iq()).unwrap())];
+        [RequestChange::answered(&iq()), RequestChange::Sent(component::Request::of(&iq()).unwrap())];
     external_changes(ComponentConnection::new(7), changes)
 }
 
@@ -337,7 +337,7 @@ pub(super) fn to_socket() -> Vec<ToSocket> {
     };
     let refused =
         muster_proto::stanza::StanzaError::from(Condition::Conflict).text("no").detail("name", "ns");
-    let resumption = Resumption { sid: 1, jid: full(JULIET), heard: 2, sent: 3, bytes: 400 };
+    let resumption = Resumption { sid: 1, jid: full(JULIET), handled: 2, sent: 3, bytes: 400 };
     vec![
         ToSocket::Stanza(iq()),
         ToSocket::Bound {
@@ -356,7 +356,7 @@ pub(super) fn to_socket() -> Vec<ToSocket> {
         ToSocket::SmStanza(5, message()),
         ToSocket::Interrupt(error),
         ToSocket::Repeat(6),
-        ToSocket::AskAgain(SOCKET),
+        ToSocket::HeldBy(SOCKET),
         ToSocket::ReportWritten(7),
         ToSocket::SlowDown(8),
         ToSocket::Received(9),
@@ -364,16 +364,16 @@ pub(super) fn to_socket() -> Vec<ToSocket> {
 }
 
 pub(super) fn mails() -> Vec<Input> {
-    let enter = |ask| Input::Enter { socket: SOCKET, ask, instead_of: Some(SOCKET) };
-    let word = |word| Input::SmEvent { sid: 1, socket: SOCKET, word };
+    let enter = |request| Input::Login { socket: SOCKET, request, instead_of: Some(SOCKET) };
+    let event = |event| Input::SmEvent { sid: 1, socket: SOCKET, event };
     let mut mails: Vec<Input> = asks().into_iter().map(enter).collect();
-    mails.extend(words().into_iter().map(word));
+    mails.extend(words().into_iter().map(event));
     mails.extend([
         Input::Client { sid: 1, stanza: message() },
         Input::Closed { socket: SOCKET, resumable: true },
         Input::Stanza(message()),
         Input::Order(Order::Remove),
-        Input::Reattach { sid: 1, socket: SOCKET, wrote: Some(3) },
+        Input::Reattach { sid: 1, socket: SOCKET, last_written: Some(3) },
     ]);
     mails
 }
@@ -439,8 +439,8 @@ pub(super) fn requests() -> Vec<Request> {
 }
 
 pub(super) fn responses() -> Vec<Response> {
-    let census = OnlineUsers { active: 1, idle: 2, accounts: vec![("juliet@capulet.lit".into(), true)] };
-    vec![Response::Done, Response::OnlineUsers(census), Response::Text("[]".into())]
+    let users = OnlineUsers { active: 1, idle: 2, accounts: vec![("juliet@capulet.lit".into(), true)] };
+    vec![Response::Done, Response::OnlineUsers(users), Response::Text("[]".into())]
 }
 
 fn without_body() -> Vec<NodeMessage> {
@@ -450,11 +450,11 @@ fn without_body() -> Vec<NodeMessage> {
     all.extend(mails().into_iter().map(|input| NodeMessage::Input {
         epoch,
         kind: Session::ID,
-        said: Some((SOCKET, 2)),
+        origin: Some((SOCKET, 2)),
         address: address(),
         input,
     }));
-    let attempts = [Attempt::First, Attempt::Again, Attempt::SentOnAgain];
+    let attempts = [Attempt::First, Attempt::Repeated, Attempt::ForwardedRepeated];
     all.extend(routed().into_iter().zip(attempts).map(|(routed, attempt)| NodeMessage::Delivery {
         epoch,
         number: 251,
@@ -464,17 +464,17 @@ fn without_body() -> Vec<NodeMessage> {
     }));
     all.extend(to_socket().into_iter().map(|message| NodeMessage::Socket { socket: SOCKET, message }));
     for why in [ReplicaError::Changes, ReplicaError::Outdated, ReplicaError::Unreadable] {
-        all.push(NodeMessage::Lacking { kind, address: address(), lsn, why });
+        all.push(NodeMessage::ReplicaNack { kind, address: address(), lsn, why });
     }
     all.extend([
         NodeMessage::Confirmed { numbers: vec![1, 300] },
-        NodeMessage::SlotsMoved { epoch, role, slots: vec![1, 16_383], asked: true },
-        NodeMessage::Backed { kind, address: address(), lsn },
-        NodeMessage::Forget { kind, address: address() },
-        NodeMessage::Acting { epoch },
+        NodeMessage::SlotsMoved { epoch, role, slots: vec![1, 16_383], is_requested: true },
+        NodeMessage::ReplicaAck { kind, address: address(), lsn },
+        NodeMessage::DropReplica { kind, address: address() },
+        NodeMessage::ViewAck { epoch },
         NodeMessage::WriteQueue(QueueState::Full),
         NodeMessage::KeysChanged { account: "juliet@capulet.lit".into() },
-        NodeMessage::Awaited { epoch, role, slots: vec![2] },
+        NodeMessage::RequestSlots { epoch, role, slots: vec![2] },
         NodeMessage::Unreadable { number: 251 },
     ]);
     all.extend(requests().into_iter().map(|request| NodeMessage::Request { id: 251, request }));

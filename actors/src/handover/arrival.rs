@@ -7,7 +7,7 @@ use muster_cluster::map::HashSet;
 use tokio::time::Instant;
 
 use super::table_diff::SlotSource;
-use super::view_acks::{ACTING_TIME_MAX, MessageSource};
+use super::view_acks::{MessageSource, VIEW_ACK_TIME_MAX};
 use super::{Handovers, ParkedCall, SlotKey, lock};
 
 /// How long a slot may move while nothing arrives from its previous owner. Then its entities are loaded from the store.
@@ -20,17 +20,17 @@ type ParkedCalls = VecDeque<(Option<u64>, ParkedCall)>;
 
 pub(super) struct Arrival {
     /// The backup of the sender, which has replicas if the sender dies.
-    pub(super) then: Option<u64>,
+    pub(super) source_backup: Option<u64>,
     pub(super) since: Instant,
     /// Set if the sender died during the move.
     pub(super) orphaned: Option<OrphanedSlot>,
     /// Everything has arrived. The slot waits only for earlier messages of other nodes.
-    pub(super) is_here: bool,
+    pub(super) is_complete: bool,
     /// Messages from earlier periods in which this node owned the slot.
-    first: ParkedCalls,
+    earlier: ParkedCalls,
     /// The periods in which this node owns the slot. A slot may leave and return before it has arrived completely; earlier
     /// messages go first. There is always at least one period.
-    stays: VecDeque<OwnershipPeriod>,
+    periods: VecDeque<OwnershipPeriod>,
 }
 
 /// A period in which this node owns the slot.
@@ -58,31 +58,38 @@ pub(super) struct OrphanedSlot {
 /// The part of a slot that a node has handed over.
 pub(super) enum ReceivedPart {
     /// The part that the slot waits for now.
-    Now,
+    Current,
     /// A part that belongs to an earlier ownership period.
-    Before,
+    Earlier,
     /// A part from a node that is not the expected source.
-    ByAnother,
+    OtherSource,
 }
 
 impl OrphanedSlot {
     /// Whether earlier messages may still arrive, given the lowest epoch that the other nodes have applied. The wait is
     /// limited.
     pub(super) fn may_receive_more(&self, lowest_applied_epoch: u64) -> bool {
-        self.since.elapsed() <= ACTING_TIME_MAX && lowest_applied_epoch < self.epoch
+        self.since.elapsed() <= VIEW_ACK_TIME_MAX && lowest_applied_epoch < self.epoch
     }
 }
 
 impl Arrival {
     /// The view of this epoch moves the slot here from this source.
     pub(super) fn new(source: SlotSource, epoch: u64) -> Self {
-        let stays = VecDeque::from([OwnershipPeriod::new(source, epoch)]);
+        let periods = VecDeque::from([OwnershipPeriod::new(source, epoch)]);
         let since = Instant::now();
-        Self { then: source.then, since, orphaned: None, is_here: false, first: VecDeque::new(), stays }
+        Self {
+            source_backup: source.backup,
+            since,
+            orphaned: None,
+            is_complete: false,
+            earlier: VecDeque::new(),
+            periods,
+        }
     }
 
     fn last(&self) -> &OwnershipPeriod {
-        &self.stays[self.stays.len() - 1]
+        &self.periods[self.periods.len() - 1]
     }
 
     /// The node that hands the slot over now.
@@ -91,79 +98,79 @@ impl Arrival {
     }
 
     /// The sender is dead, so the slot is expected from the node that has its replicas.
-    pub(super) fn turn_to(&mut self, keeper: u64) {
-        let SlotSource { from, then, is_owner } = SlotSource::replica_holder(keeper);
-        (self.then, self.since, self.is_here) = (then, Instant::now(), false);
-        if let Some(stay) = self.stays.back_mut() {
-            (stay.from, stay.is_from_owner) = (from, is_owner);
+    pub(super) fn expect_from(&mut self, holder: u64) {
+        let SlotSource { from, backup, is_owner } = SlotSource::replica_holder(holder);
+        (self.source_backup, self.since, self.is_complete) = (backup, Instant::now(), false);
+        if let Some(period) = self.periods.back_mut() {
+            (period.from, period.is_from_owner) = (from, is_owner);
         }
     }
 
     /// The slot left before it had arrived completely, and returns. Returns whether everything but repeated messages
     /// had arrived.
     pub(super) fn arrive_again(&mut self, source: SlotSource, epoch: u64) -> bool {
-        let is_over = self.is_here && self.stays.len() == 1;
+        let is_over = self.is_complete && self.periods.len() == 1;
         if is_over {
-            self.first.extend(self.stays.drain(..).flat_map(OwnershipPeriod::take));
+            self.earlier.extend(self.periods.drain(..).flat_map(OwnershipPeriod::take));
         }
-        self.stays.push_back(OwnershipPeriod::new(source, epoch));
-        (self.then, self.since) = (source.then, Instant::now());
-        (self.orphaned, self.is_here) = (None, false);
+        self.periods.push_back(OwnershipPeriod::new(source, epoch));
+        (self.source_backup, self.since) = (source.backup, Instant::now());
+        (self.orphaned, self.is_complete) = (None, false);
         is_over
     }
 
     /// The node has handed over its part of the slot.
-    pub(super) fn is_handed_over_by(&mut self, giver: u64) -> ReceivedPart {
-        match self.ends_earlier_period(giver) {
-            true => ReceivedPart::Before,
-            false if self.stays.len() == 1 && self.from() == giver => ReceivedPart::Now,
-            false => ReceivedPart::ByAnother,
+    pub(super) fn is_handed_over_by(&mut self, source_node: u64) -> ReceivedPart {
+        match self.ends_earlier_period(source_node) {
+            true => ReceivedPart::Earlier,
+            false if self.periods.len() == 1 && self.from() == source_node => ReceivedPart::Current,
+            false => ReceivedPart::OtherSource,
         }
     }
 
     /// Whether the report of that node ends an earlier ownership period.
-    pub(super) fn ends_earlier_period(&mut self, giver: u64) -> bool {
-        let ended = match self.stays.len() {
+    pub(super) fn ends_earlier_period(&mut self, source_node: u64) -> bool {
+        let ended = match self.periods.len() {
             0..2 => None,
-            _ => self.stays.pop_front_if(|stay| stay.from == giver),
+            _ => self.periods.pop_front_if(|period| period.from == source_node),
         };
         let is_over = ended.is_some();
-        self.first.extend(ended.into_iter().flat_map(OwnershipPeriod::take));
+        self.earlier.extend(ended.into_iter().flat_map(OwnershipPeriod::take));
         is_over
     }
 
     /// Queues a call in its order. With `is_repeatable`, the successor of its sender repeats it if the sender dies.
-    pub(super) fn park(&mut self, heard: Option<MessageSource>, has_heir: bool, waiting: ParkedCall) {
-        let by = heard.filter(|_| has_heir).map(|heard| heard.node);
-        self.queue(heard).push_back((by, waiting));
+    pub(super) fn park(&mut self, source: Option<MessageSource>, is_repeatable: bool, waiting: ParkedCall) {
+        let by = source.filter(|_| is_repeatable).map(|source| source.node);
+        self.queue(source).push_back((by, waiting));
     }
 
-    fn queue(&mut self, heard: Option<MessageSource>) -> &mut ParkedCalls {
-        let last = self.stays.len() - 1;
-        let Some(MessageSource { node, epoch, again, is_sent_on }) = heard else {
-            return &mut self.stays[last].waiting;
+    fn queue(&mut self, source: Option<MessageSource>) -> &mut ParkedCalls {
+        let last = self.periods.len() - 1;
+        let Some(MessageSource { node, epoch, is_repeated, is_forwarded }) = source else {
+            return &mut self.periods[last].waiting;
         };
-        match (again, is_sent_on) {
+        match (is_repeated, is_forwarded) {
             // The sender repeats this message. The original is older than all messages that the sender has sent here.
-            (true, true) => return &mut self.first,
-            (true, false) => return &mut self.stays[last].forwarded,
+            (true, true) => return &mut self.earlier,
+            (true, false) => return &mut self.periods[last].forwarded,
             (false, _) => {}
         }
-        if self.stays[0].is_sent_on_by(node) {
-            return &mut self.stays[0].forwarded;
+        if self.periods[0].is_forwarder(node) {
+            return &mut self.periods[0].forwarded;
         }
         // The sender may have an older view. The message belongs to the ownership period of that view.
-        match self.stays.iter_mut().rfind(|stay| stay.epoch <= epoch) {
-            Some(stay) if stay.is_sent_on_by(node) => &mut stay.forwarded,
-            Some(stay) => &mut stay.waiting,
-            None => &mut self.first,
+        match self.periods.iter_mut().rfind(|period| period.epoch <= epoch) {
+            Some(period) if period.is_forwarder(node) => &mut period.forwarded,
+            Some(period) => &mut period.waiting,
+            None => &mut self.earlier,
         }
     }
 
     /// Discards waiting messages of these nodes.
     pub(super) fn discard_messages_from(&mut self, nodes: &HashSet<u64>) {
-        let stays = self.stays.iter_mut().flat_map(|stay| [&mut stay.forwarded, &mut stay.waiting]);
-        for queue in stays.chain([&mut self.first]) {
+        let stays = self.periods.iter_mut().flat_map(|period| [&mut period.forwarded, &mut period.waiting]);
+        for queue in stays.chain([&mut self.earlier]) {
             queue.retain(|(by, _)| !by.is_some_and(|by| nodes.contains(&by)));
         }
     }
@@ -174,15 +181,16 @@ impl Arrival {
     }
 
     pub(super) fn count(&self) -> usize {
-        let in_stays: usize = self.stays.iter().map(|stay| stay.forwarded.len() + stay.waiting.len()).sum();
-        self.first.len() + in_stays
+        let in_stays: usize =
+            self.periods.iter().map(|period| period.forwarded.len() + period.waiting.len()).sum();
+        self.earlier.len() + in_stays
     }
 
     /// Returns all waiting calls in the order in which they were sent.
     pub(super) fn take(&mut self) -> Vec<ParkedCall> {
-        let stays = self.stays.iter_mut();
-        let in_stays = stays.flat_map(|stay| stay.forwarded.drain(..).chain(stay.waiting.drain(..)));
-        self.first.drain(..).chain(in_stays).map(|(_, waiting)| waiting).collect()
+        let stays = self.periods.iter_mut();
+        let in_stays = stays.flat_map(|period| period.forwarded.drain(..).chain(period.waiting.drain(..)));
+        self.earlier.drain(..).chain(in_stays).map(|(_, waiting)| waiting).collect()
     }
 }
 
@@ -193,7 +201,7 @@ impl OwnershipPeriod {
     }
 
     /// Whether that node forwards messages of others.
-    fn is_sent_on_by(&self, node: u64) -> bool {
+    fn is_forwarder(&self, node: u64) -> bool {
         self.is_from_owner && self.from == node
     }
 
@@ -204,30 +212,30 @@ impl OwnershipPeriod {
 
 impl Handovers {
     /// Records handover traffic from this node, which restarts the timeout of its slots.
-    pub fn came_from(&self, giver: u64) {
+    pub fn note_progress(&self, source_node: u64) {
         if self.arriving_count() > 0 {
-            lock(&self.came).insert(giver, Instant::now());
+            lock(&self.last_received).insert(source_node, Instant::now());
         }
     }
 
     /// Slots that exceed their time limit.
     pub(super) fn late(&self, now: Instant) -> Vec<SlotKey> {
-        let (arriving, mut came) = (lock(&self.arriving), lock(&self.came));
+        let (arriving, mut last_received) = (lock(&self.arriving), lock(&self.last_received));
         if arriving.is_empty() {
-            came.clear();
+            last_received.clear();
         }
         let is_late = |arrival: &Arrival| {
             let OwnershipPeriod { from, epoch, .. } = arrival.last();
-            let time_max = if self.acting.acts(*from, *epoch) {
+            let time_max = if self.view_acks.has_applied(*from, *epoch) {
                 ARRIVAL_TIME_MAX
             } else {
                 // The previous owner may not know yet that it has lost the slot.
                 OWNER_TIME_MAX
             };
-            let silent = came.get(from).map(|last| now.saturating_duration_since(*last));
+            let silent = last_received.get(from).map(|last| now.saturating_duration_since(*last));
             arrival.time(now).min(silent.unwrap_or(Duration::MAX)) > time_max
         };
-        arriving.iter().filter(|(_, arrival)| is_late(arrival)).map(|(place, _)| *place).collect()
+        arriving.iter().filter(|(_, arrival)| is_late(arrival)).map(|(slot_key, _)| *slot_key).collect()
     }
 }
 
@@ -245,8 +253,8 @@ mod tests {
     type Log = Arc<Mutex<Vec<&'static str>>>;
 
     fn park(arrival: &mut Arrival, by: Option<(u64, u64)>, what: &'static str) {
-        let heard = by.map(|(node, epoch)| MessageSource { node, epoch, ..MessageSource::default() });
-        arrival.park(heard, true, noted(what));
+        let source = by.map(|(node, epoch)| MessageSource { node, epoch, ..MessageSource::default() });
+        arrival.park(source, true, noted(what));
     }
 
     fn noted(what: &'static str) -> ParkedCall {
@@ -269,9 +277,9 @@ mod tests {
         park(&mut arrival, Some((3, 7)), "by another");
         park(&mut arrival, None, "by this node");
         park(&mut arrival, Some((1, 7)), "sent on");
-        let again = MessageSource { node: 3, epoch: 8, again: true, is_sent_on: false };
+        let again = MessageSource { node: 3, epoch: 8, is_repeated: true, is_forwarded: false };
         arrival.park(Some(again), true, noted("said to the dead"));
-        arrival.park(Some(MessageSource { is_sent_on: true, ..again }), true, noted("sent on to the dead"));
+        arrival.park(Some(MessageSource { is_forwarded: true, ..again }), true, noted("sent on to the dead"));
         let order = ["sent on to the dead", "sent on", "said to the dead", "by another", "by this node"];
         assert_eq!(said(arrival).await, order);
     }
@@ -280,7 +288,7 @@ mod tests {
     async fn messages_of_a_replica_holder_are_not_forwarded_ones() {
         let mut arrival = Arrival::new(SlotSource::owner(1, Some(2)), 7);
         park(&mut arrival, Some((2, 7)), "earlier");
-        arrival.turn_to(2);
+        arrival.expect_from(2);
         park(&mut arrival, Some((2, 8)), "later");
         assert_eq!(said(arrival).await, ["earlier", "later"]);
     }
@@ -294,9 +302,9 @@ mod tests {
         park(&mut arrival, Some((3, 8)), "to the first stay, late");
         park(&mut arrival, Some((3, 6)), "when it was here before both");
         park(&mut arrival, Some((1, 9)), "sent on from before both");
-        assert!(matches!(arrival.is_handed_over_by(2), ReceivedPart::ByAnother), "the first is not over");
-        assert!(matches!(arrival.is_handed_over_by(1), ReceivedPart::Before));
-        assert!(matches!(arrival.is_handed_over_by(2), ReceivedPart::Now));
+        assert!(matches!(arrival.is_handed_over_by(2), ReceivedPart::OtherSource), "the first is not over");
+        assert!(matches!(arrival.is_handed_over_by(1), ReceivedPart::Earlier));
+        assert!(matches!(arrival.is_handed_over_by(2), ReceivedPart::Current));
         let order = [
             "when it was here before both",
             "sent on from before both",
@@ -321,12 +329,12 @@ mod tests {
     #[test]
     fn a_slot_is_late_when_its_source_is_silent() {
         let (handovers, begin) = (Handovers::default(), Instant::now());
-        for (giver, slot) in [(1, 11), (2, 12)] {
-            let arrival = Arrival { since: begin, ..Arrival::new(SlotSource::owner(giver, None), 7) };
+        for (source_node, slot) in [(1, 11), (2, 12)] {
+            let arrival = Arrival { since: begin, ..Arrival::new(SlotSource::owner(source_node, None), 7) };
             lock(&handovers.arriving).insert((Role::Sessions, slot), arrival);
         }
         let (last, second) = (begin + OWNER_TIME_MAX, Duration::from_secs(1));
-        lock(&handovers.came).insert(1, last);
+        lock(&handovers.last_received).insert(1, last);
         assert_eq!(handovers.late(last), []);
         assert_eq!(handovers.late(last + second), [(Role::Sessions, 12)]);
         assert_eq!(handovers.late(last + OWNER_TIME_MAX), [(Role::Sessions, 12)]);

@@ -23,7 +23,7 @@ pub(super) struct Departures(Mutex<HashMap<SlotKey, VecDeque<Departure>>>);
 struct Departure {
     to: u64,
     /// Not all entities of the slot were told to leave.
-    is_being_told: bool,
+    is_notifying: bool,
     /// The slot has not arrived here yet. Messages for it are forwarded.
     is_awaited: bool,
     /// Entities that are still here.
@@ -34,41 +34,41 @@ struct Departure {
 
 impl Departure {
     fn is_over(&self) -> bool {
-        !self.is_being_told && !self.is_awaited && self.actors.is_empty()
+        !self.is_notifying && !self.is_awaited && self.actors.is_empty()
     }
 }
 
 impl Departures {
     /// A slot moves to that node. The departure is not complete before all entities were told.
-    pub(super) fn begin(&self, place: SlotKey, to: u64) {
+    pub(super) fn begin(&self, slot_key: SlotKey, to: u64) {
         let (actors, gone) = Default::default();
-        let departure = Departure { to, is_being_told: true, is_awaited: false, actors, gone };
-        match lock(&self.0).entry(place) {
+        let departure = Departure { to, is_notifying: true, is_awaited: false, actors, gone };
+        match lock(&self.0).entry(slot_key) {
             Entry::Occupied(mut queue) => queue.get_mut().push_back(departure),
             // Thousands of slots leave at once, so the queue has room for one entry.
-            Entry::Vacant(place) => drop(place.insert(VecDeque::from([departure]))),
+            Entry::Vacant(slot_key) => drop(slot_key.insert(VecDeque::from([departure]))),
         }
     }
 
     /// The destination of a leaving slot.
-    pub(super) fn goes_to(&self, place: SlotKey) -> Option<u64> {
-        lock(&self.0).get(&place)?.back().map(|departure| departure.to)
+    pub(super) fn destination(&self, slot_key: SlotKey) -> Option<u64> {
+        lock(&self.0).get(&slot_key)?.back().map(|departure| departure.to)
     }
 
     /// Begins the departure of a slot that has arrived here but belongs to another node already. An unfinished departure is
     /// reused.
-    pub(super) fn begin_or_extend(&self, place: SlotKey, to: u64) {
-        if let Some(departure) = lock(&self.0).get_mut(&place).and_then(VecDeque::back_mut) {
-            departure.is_being_told = true;
+    pub(super) fn begin_or_extend(&self, slot_key: SlotKey, to: u64) {
+        if let Some(departure) = lock(&self.0).get_mut(&slot_key).and_then(VecDeque::back_mut) {
+            departure.is_notifying = true;
             return;
         }
-        self.begin(place, to);
+        self.begin(slot_key, to);
     }
 
     /// Records that an entity has to leave. Returns the destination if the slot is leaving.
-    pub(super) fn tell(&self, place: SlotKey, entity: &EntityId) -> Option<u64> {
+    pub(super) fn add_entity(&self, slot_key: SlotKey, entity: &EntityId) -> Option<u64> {
         let mut departures = lock(&self.0);
-        let departure = departures.get_mut(&place)?.back_mut()?;
+        let departure = departures.get_mut(&slot_key)?.back_mut()?;
         departure.actors.insert(entity.clone());
         Some(departure.to)
     }
@@ -76,18 +76,18 @@ impl Departures {
     /// All entities of these slots were told to leave. `is_awaited` selects the slots that have not arrived here yet.
     pub(super) fn all_are_notified(
         &self,
-        places: impl Iterator<Item = SlotKey>,
+        slot_keys: impl Iterator<Item = SlotKey>,
         is_awaited: impl Fn(&SlotKey) -> bool,
         context: &NodeContext,
     ) {
         let mut departures = lock(&self.0);
         let mut moved: HashMap<(Role, u64), Vec<u16>> = HashMap::default();
-        for place in places {
-            let Some(last) = departures.get_mut(&place).and_then(VecDeque::back_mut) else { continue };
-            last.is_being_told = false;
-            last.is_awaited |= is_awaited(&place);
-            for to in end(&mut departures, place) {
-                moved.entry((place.0, to)).or_default().push(place.1);
+        for slot_key in slot_keys {
+            let Some(last) = departures.get_mut(&slot_key).and_then(VecDeque::back_mut) else { continue };
+            last.is_notifying = false;
+            last.is_awaited |= is_awaited(&slot_key);
+            for to in end(&mut departures, slot_key) {
+                moved.entry((slot_key.0, to)).or_default().push(slot_key.1);
             }
         }
         // The lock ensures that a request for a slot finds it either leaving or left.
@@ -95,8 +95,8 @@ impl Departures {
     }
 
     /// An entity has left. After the last one the slot is reported to the new owner.
-    pub(super) fn left(&self, place: SlotKey, entity: &EntityId, context: &NodeContext) {
-        self.change(place, context, |departure| {
+    pub(super) fn left(&self, slot_key: SlotKey, entity: &EntityId, context: &NodeContext) {
+        self.change(slot_key, context, |departure| {
             let left = departure.actors.take(entity);
             let is_first = left.is_some();
             departure.gone.extend(left);
@@ -105,34 +105,34 @@ impl Departures {
     }
 
     /// Whether an entity has left while its slot is still leaving.
-    pub(super) fn has_left(&self, place: SlotKey, entity: &EntityId) -> bool {
+    pub(super) fn has_left(&self, slot_key: SlotKey, entity: &EntityId) -> bool {
         let departures = lock(&self.0);
-        departures.get(&place).is_some_and(|queue| queue.iter().any(|it| it.gone.contains(entity)))
+        departures.get(&slot_key).is_some_and(|queue| queue.iter().any(|it| it.gone.contains(entity)))
     }
 
     /// A slot has arrived here. Returns whether a departure has waited for that.
-    pub(super) fn arrived(&self, place: SlotKey, context: &NodeContext) -> bool {
-        self.change(place, context, |departure| std::mem::take(&mut departure.is_awaited))
+    pub(super) fn arrived(&self, slot_key: SlotKey, context: &NodeContext) -> bool {
+        self.change(slot_key, context, |departure| std::mem::take(&mut departure.is_awaited))
     }
 
     /// Changes the first departure of a slot to which the change applies.
     fn change(
         &self,
-        place: SlotKey,
+        slot_key: SlotKey,
         context: &NodeContext,
         change: impl FnMut(&mut Departure) -> bool,
     ) -> bool {
         let mut departures = lock(&self.0);
-        let is_changed = departures.get_mut(&place).is_some_and(|queue| queue.iter_mut().any(change));
+        let is_changed = departures.get_mut(&slot_key).is_some_and(|queue| queue.iter_mut().any(change));
         if is_changed {
-            depart(&mut departures, place, context);
+            depart(&mut departures, slot_key, context);
         }
         is_changed
     }
 
     /// Redirects slots from dead destinations to the node that `owner` names, or cancels their departure. Returns
     /// whether there are any.
-    pub(super) fn turn_from(
+    pub(super) fn redirect(
         &self,
         dead: &HashSet<u64>,
         owner: impl Fn(&SlotKey) -> Option<u64>,
@@ -140,48 +140,48 @@ impl Departures {
     ) -> bool {
         let mut departures = lock(&self.0);
         let goes_there = |departure: &Departure| dead.contains(&departure.to);
-        let strays: Vec<SlotKey> = departures
+        let redirected: Vec<SlotKey> = departures
             .iter()
             .filter(|(_, queue)| queue.iter().any(goes_there))
-            .map(|(place, _)| *place)
+            .map(|(slot_key, _)| *slot_key)
             .collect();
-        for place in &strays {
-            let owner = owner(place);
-            departures.entry(*place).or_default().retain_mut(|departure| {
+        for slot_key in &redirected {
+            let owner = owner(slot_key);
+            departures.entry(*slot_key).or_default().retain_mut(|departure| {
                 !goes_there(departure) || owner.map(|owner| departure.to = owner).is_some()
             });
             // The next departure may have waited for a cancelled one.
-            depart(&mut departures, *place, context);
+            depart(&mut departures, *slot_key, context);
         }
-        !strays.is_empty()
+        !redirected.is_empty()
     }
 
     /// The slots of one role that are leaving.
     pub(super) fn slots(&self, role: Role) -> HashSet<u16> {
-        lock(&self.0).keys().filter(|place| place.0 == role).map(|place| place.1).collect()
+        lock(&self.0).keys().filter(|slot_key| slot_key.0 == role).map(|slot_key| slot_key.1).collect()
     }
 
     pub(super) fn count(&self) -> usize {
         lock(&self.0).len()
     }
 
-    pub(super) fn forget(&self) {
+    pub(super) fn clear(&self) {
         lock(&self.0).clear();
     }
 }
 
 /// Reports completed departures. The caller holds the lock.
-fn depart(departures: &mut HashMap<SlotKey, VecDeque<Departure>>, place: SlotKey, context: &NodeContext) {
-    end(departures, place).into_iter().for_each(|to| context.departed(place.0, to, vec![place.1]));
+fn depart(departures: &mut HashMap<SlotKey, VecDeque<Departure>>, slot_key: SlotKey, context: &NodeContext) {
+    end(departures, slot_key).into_iter().for_each(|to| context.departed(slot_key.0, to, vec![slot_key.1]));
 }
 
 /// Removes a completed departure and returns its destination.
-fn end(departures: &mut HashMap<SlotKey, VecDeque<Departure>>, place: SlotKey) -> Vec<u64> {
-    let Some(queue) = departures.get_mut(&place) else { return vec![] };
+fn end(departures: &mut HashMap<SlotKey, VecDeque<Departure>>, slot_key: SlotKey) -> Vec<u64> {
+    let Some(queue) = departures.get_mut(&slot_key) else { return vec![] };
     let over = queue.iter().take_while(|departure| departure.is_over()).count();
     let went = queue.drain(..over).map(|departure| departure.to).collect();
     if queue.is_empty() {
-        departures.remove(&place);
+        departures.remove(&slot_key);
     }
     went
 }
@@ -210,8 +210,8 @@ mod tests {
     async fn a_slot_has_left_when_all_its_entities_have_left() {
         let context = testing::context(Features::new(vec![]), Limits::default()).await;
         let (leaving, romeo) = (departures(&[2]), address("romeo@capulet.lit"));
-        assert_eq!(leaving.tell(PLACE, &romeo), Some(2));
-        assert_eq!(leaving.tell(PLACE, &romeo), Some(2));
+        assert_eq!(leaving.add_entity(PLACE, &romeo), Some(2));
+        assert_eq!(leaving.add_entity(PLACE, &romeo), Some(2));
         leaving.all_are_notified([PLACE].into_iter(), |_| true, &context);
         leaving.left(PLACE, &romeo, &context);
         leaving.left(PLACE, &romeo, &context);
@@ -225,7 +225,7 @@ mod tests {
     async fn two_departures_of_a_slot_complete_in_order() {
         let context = testing::context(Features::new(vec![]), Limits::default()).await;
         let (leaving, romeo) = (departures(&[2]), address("romeo@capulet.lit"));
-        leaving.tell(PLACE, &romeo);
+        leaving.add_entity(PLACE, &romeo);
         leaving.all_are_notified([PLACE].into_iter(), |_| false, &context);
         leaving.begin(PLACE, 3);
         leaving.all_are_notified([PLACE].into_iter(), |_| false, &context);
@@ -239,14 +239,14 @@ mod tests {
         let context = testing::context(Features::new(vec![]), Limits::default()).await;
         let (dead, leaving, romeo) =
             (HashSet::from_iter([2]), departures(&[2]), address("romeo@capulet.lit"));
-        leaving.tell(PLACE, &romeo);
+        leaving.add_entity(PLACE, &romeo);
         leaving.all_are_notified([PLACE].into_iter(), |_| false, &context);
-        assert!(leaving.turn_from(&dead, |_| Some(4), &context));
+        assert!(leaving.redirect(&dead, |_| Some(4), &context));
         assert_eq!(
-            (leaving.tell(PLACE, &romeo), leaving.turn_from(&dead, |_| None, &context)),
+            (leaving.add_entity(PLACE, &romeo), leaving.redirect(&dead, |_| None, &context)),
             (Some(4), false)
         );
-        assert!(leaving.turn_from(&HashSet::from_iter([4]), |_| None, &context));
+        assert!(leaving.redirect(&HashSet::from_iter([4]), |_| None, &context));
         assert_eq!(leaving.count(), 0);
     }
 }

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 use crate::connection::registry::SocketCall;
 use crate::context::NodeContext;
-use crate::entity::registry::OWED_MAX;
+use crate::entity::registry::MUST_DELIVER_MAX;
 use crate::entity::{Call, input};
 use crate::kinds::KindSpec;
 use crate::lock;
@@ -53,16 +53,16 @@ pub struct Handovers {
     /// The number of arriving slots. The lock is not needed if it is zero.
     arriving_count: AtomicUsize,
     /// The time of the last handover message from each node.
-    came: Mutex<HashMap<u64, Instant>>,
+    last_received: Mutex<HashMap<u64, Instant>>,
     leaving: Departures,
     /// The slots whose backup this node has become, each with the node that has its replicas and the time of the change.
-    filling: Mutex<HashMap<SlotKey, (u64, Instant)>>,
+    replica_sources: Mutex<HashMap<SlotKey, (u64, Instant)>>,
     /// Messages whose senders had a newer view than this node, in order.
-    ahead: Mutex<EarlyMessages>,
+    early: Mutex<EarlyMessages>,
     /// The views that other nodes have applied.
-    acting: view_acks::ViewAcks,
+    view_acks: view_acks::ViewAcks,
     /// The last view that this node has applied completely.
-    adopted: AtomicU64,
+    applied_epoch: AtomicU64,
 }
 
 #[derive(Default)]
@@ -79,7 +79,7 @@ pub struct HandoverReport {
     pub from: u64,
     /// Whether this node requested the slots. Then the sender may have had nothing, and may no longer be the expected
     /// source.
-    pub asked: bool,
+    pub is_requested: bool,
 }
 
 /// The result of parking a call.
@@ -103,44 +103,45 @@ impl Handovers {
         if self.arriving_count.load(Ordering::Acquire) == 0 {
             return ParkResult::Here(call);
         }
-        let is_owed = matches!(&call, Call::Input(Input::Stanza(stanza), _) if input::is_owed(stanza));
-        let parked_max = if is_owed { PARKED_MAX + OWED_MAX } else { PARKED_MAX };
+        let is_owed =
+            matches!(&call, Call::Input(Input::Stanza(stanza), _) if input::must_be_delivered(stanza));
+        let parked_max = if is_owed { PARKED_MAX + MUST_DELIVER_MAX } else { PARKED_MAX };
         match lock(&self.arriving).get_mut(&(kind.role, slot)) {
             None => ParkResult::Here(call),
             Some(arrival) if arrival.count() >= parked_max => ParkResult::Full(call),
             Some(arrival) => {
                 let (kind, address) = (kind.id, address.clone());
                 // The sender of a call with an idempotency key repeats it.
-                let has_heir = matches!(&call, Call::Input(_, delivery) if delivery.key.is_some());
-                let go_on =
+                let is_repeatable = matches!(&call, Call::Input(_, delivery) if delivery.key.is_some());
+                let resume =
                     move |context: &Arc<NodeContext>| context.call_after_waiting(kind, &address, call);
-                arrival.park(view_acks::current_source(), has_heir, Box::new(go_on));
+                arrival.park(view_acks::current_source(), is_repeatable, Box::new(resume));
                 ParkResult::Waits
             }
         }
     }
 
     /// An entity of a leaving slot has left. After the last one the slot is reported to the new owner.
-    pub fn left(&self, place: SlotKey, entity: &EntityId, context: &NodeContext) {
-        self.leaving.left(place, entity, context);
+    pub fn left(&self, slot_key: SlotKey, entity: &EntityId, context: &NodeContext) {
+        self.leaving.left(slot_key, entity, context);
     }
 
     /// Whether an entity has left before its slot. Then this node has no newer state of it.
-    pub fn has_left(&self, place: SlotKey, entity: &EntityId) -> bool {
-        self.leaving.has_left(place, entity)
+    pub fn has_left(&self, slot_key: SlotKey, entity: &EntityId) -> bool {
+        self.leaving.has_left(slot_key, entity)
     }
 
     /// The destination of messages for a leaving slot. They take the same way as its entities, even if the slot moves
     /// on.
-    pub fn goes_to(&self, place: SlotKey) -> Option<u64> {
+    pub fn destination(&self, slot_key: SlotKey) -> Option<u64> {
         view_acks::current_source()?;
         // The order matters: slots go from the first list to the second.
-        self.leaving.goes_to(place).or_else(|| self.acting.goes_to(place))
+        self.leaving.destination(slot_key).or_else(|| self.view_acks.destination(slot_key))
     }
 
     /// The number of slots that are leaving.
     pub fn leaving_count(&self) -> usize {
-        self.leaving.count() + self.acting.departed_count()
+        self.leaving.count() + self.view_acks.departed_count()
     }
 
     /// The number of slots that are arriving.
@@ -150,81 +151,85 @@ impl Handovers {
 
     /// A previous owner reports that these slots have moved here.
     pub fn moved(&self, context: &Arc<NodeContext>, role: Role, report: HandoverReport, slots: &[u16]) {
-        let HandoverReport { from, asked } = report;
+        let HandoverReport { from, is_requested } = report;
         for slot in slots {
-            let place = (role, *slot);
-            let comes = lock(&self.arriving).get_mut(&place).map(|arrival| arrival.is_handed_over_by(from));
+            let slot_key = (role, *slot);
+            let comes =
+                lock(&self.arriving).get_mut(&slot_key).map(|arrival| arrival.is_handed_over_by(from));
             match comes {
-                Some(ReceivedPart::Before) => {
-                    self.leaving.arrived(place, context);
+                Some(ReceivedPart::Earlier) => {
+                    self.leaving.arrived(slot_key, context);
                 }
-                Some(ReceivedPart::Now) => self.arrived(context, place),
+                Some(ReceivedPart::Current) => self.arrived(context, slot_key),
                 // The slot is expected from another node by now.
-                Some(ReceivedPart::ByAnother) if asked => {}
-                Some(ReceivedPart::ByAnother) => self.arrived(context, place),
+                Some(ReceivedPart::OtherSource) if is_requested => {}
+                Some(ReceivedPart::OtherSource) => self.arrived(context, slot_key),
                 None if context.owns(role, Slot(*slot)) => {}
-                None => context.send_on(place),
+                None => context.forward_slot(slot_key),
             }
         }
     }
 
     /// Handles the waiting calls of an arrived slot, in order.
-    fn arrived(&self, context: &Arc<NodeContext>, place: SlotKey) {
+    fn arrived(&self, context: &Arc<NodeContext>, slot_key: SlotKey) {
         loop {
             let waiting = {
                 let mut arriving = lock(&self.arriving);
-                let Some(arrival) = arriving.get_mut(&place) else { return };
+                let Some(arrival) = arriving.get_mut(&slot_key) else { return };
                 if arrival
                     .orphaned
                     .as_ref()
                     .is_some_and(|orphaned| orphaned.may_receive_more(context.lowest_applied_epoch()))
                 {
-                    arrival.is_here = true;
+                    arrival.is_complete = true;
                     return;
                 }
                 if arrival.count() == 0 {
-                    arriving.remove(&place);
+                    arriving.remove(&slot_key);
                     self.arriving_count.store(arriving.len(), Ordering::Release);
                     break;
                 }
                 arrival.take()
             };
-            waiting.into_iter().for_each(|go_on| go_on(context));
+            waiting.into_iter().for_each(|resume| resume(context));
         }
         // If the slot moves on, it could not do so before it had arrived.
-        while self.leaving.arrived(place, context) {}
+        while self.leaving.arrived(slot_key, context) {}
     }
 
     /// Forgets all moves, because this node is no longer a member.
-    pub fn forget(&self) {
+    pub fn clear(&self) {
         lock(&self.arriving).clear();
         self.arriving_count.store(0, Ordering::Release);
-        lock(&self.came).clear();
-        self.leaving.forget();
-        *lock(&self.ahead) = EarlyMessages::default();
-        lock(&self.filling).clear();
-        self.acting.forget();
+        lock(&self.last_received).clear();
+        self.leaving.clear();
+        *lock(&self.early) = EarlyMessages::default();
+        lock(&self.replica_sources).clear();
+        self.view_acks.clear();
     }
 
     /// The highest epoch that this message may have to be handled now.
-    fn known(&self, context: &NodeContext, message: &NodeMessage) -> u64 {
+    fn handled_epoch_max(&self, context: &NodeContext, message: &NodeMessage) -> u64 {
         match message {
             // A request for slots needs the complete list of leaving ones.
-            NodeMessage::Awaited { .. } => self.adopted.load(Ordering::Acquire),
+            NodeMessage::RequestSlots { .. } => self.applied_epoch.load(Ordering::Acquire),
             _ => context.epoch(),
         }
     }
 
     /// Defers a message whose sender had a newer view. Returns the message if it can be handled now.
-    pub fn ahead(
+    pub fn defer_if_early(
         &self,
         context: &NodeContext,
         epoch: u64,
         from: u64,
         message: NodeMessage,
     ) -> Option<NodeMessage> {
-        let mut ahead = lock(&self.ahead);
-        if !ahead.is_catching_up && ahead.waiting.is_empty() && epoch <= self.known(context, &message) {
+        let mut ahead = lock(&self.early);
+        if !ahead.is_catching_up
+            && ahead.waiting.is_empty()
+            && epoch <= self.handled_epoch_max(context, &message)
+        {
             return Some(message);
         }
         ahead.waiting.push_back((from, message));
@@ -232,7 +237,7 @@ impl Handovers {
     }
 
     /// Stops waiting for slots that exceed their time limit; their entities are loaded from the store. Called periodically.
-    pub fn give_up_waiting(&self, context: &Arc<NodeContext>) {
+    pub fn check_timeouts(&self, context: &Arc<NodeContext>) {
         let late = self.late(Instant::now());
         if !late.is_empty() {
             tracing::warn!(
@@ -240,7 +245,7 @@ impl Handovers {
                 "slots did not arrive in time; their sessions and rooms are lost"
             );
         }
-        late.into_iter().for_each(|place| self.arrived(context, place));
+        late.into_iter().for_each(|slot_key| self.arrived(context, slot_key));
         context.start_arrived_slots();
         context.request_late_slots();
         context.report_departed_slots();
@@ -250,7 +255,7 @@ impl Handovers {
 impl NodeContext {
     /// Applies a new table. Tables that were missed are applied first, because each handover is defined by two consecutive
     /// tables.
-    pub fn adopt_table(self: &Arc<Self>, new: Arc<Table>) {
+    pub fn apply_table(self: &Arc<Self>, new: Arc<Table>) {
         let acted = self.epoch();
         if new.epoch() <= acted {
             return;
@@ -259,33 +264,33 @@ impl NodeContext {
         let is_missed = |view: &View| view.epoch > acted && is_mine(view);
         let before = std::iter::successors(new.view().before(), View::before);
         let missed: Vec<View> = before.take_while(is_missed).collect();
-        missed.into_iter().rev().for_each(|view| self.adopt_next(Arc::new(self.table().next(view))));
-        self.adopt_next(new);
+        missed.into_iter().rev().for_each(|view| self.apply_next_table(Arc::new(self.table().next(view))));
+        self.apply_next_table(new);
     }
 
     /// Applies the next table: releases slots, expects slots, and reports losses.
-    fn adopt_next(self: &Arc<Self>, new: Arc<Table>) {
+    fn apply_next_table(self: &Arc<Self>, new: Arc<Table>) {
         let old = self.table();
-        let difference = TableDiff::between(&old, &new, self.me());
+        let diff = TableDiff::between(&old, &new, self.me());
         self.quarantine.note_table(&old, &new);
-        self.expect_slots(&difference, new.epoch());
-        let promoted = self.succeed(&difference);
-        self.change_table(&new, &difference.dead);
+        self.expect_slots(&diff, new.epoch());
+        let promoted = self.fail_over(&diff);
+        self.change_table(&new, &diff.dead);
         self.resume_pending(&promoted);
-        self.let_go(&difference.leaving);
-        self.let_stragglers_go(&difference.dead);
-        self.handle_deaths(&difference);
-        self.see_to_copies(&old, &new);
-        self.handovers.adopted.store(new.epoch(), Ordering::Release);
-        self.await_orphans();
+        self.release_slots(&diff.leaving);
+        self.redirect_departures(&diff.dead);
+        self.handle_deaths(&diff);
+        self.update_replicas(&old, &new);
+        self.handovers.applied_epoch.store(new.epoch(), Ordering::Release);
+        self.request_orphans();
         self.catch_up();
         self.send_view_ack(new.epoch());
         self.report_departed_slots();
     }
 
     /// Turns replicas of dead owners into entities if this node now owns their slots.
-    fn succeed(self: &Arc<Self>, difference: &TableDiff) -> Vec<EntityId> {
-        let promoted = self.promote(|role, of, slot| difference.inherits(role, of, slot));
+    fn fail_over(self: &Arc<Self>, diff: &TableDiff) -> Vec<EntityId> {
+        let promoted = self.promote(|role, of, slot| diff.inherits(role, of, slot));
         if !promoted.is_empty() {
             tracing::warn!(
                 entities = promoted.len(),
@@ -296,7 +301,7 @@ impl NodeContext {
     }
 
     /// Sends replicas to new backups, and marks replicas that this node no longer needs to keep.
-    fn see_to_copies(self: &Arc<Self>, old: &Table, new: &Table) {
+    fn update_replicas(self: &Arc<Self>, old: &Table, new: &Table) {
         let me = self.me();
         let pair = |table: &Table, role, slot| {
             let of = |member: Option<&muster_cluster::Member>| member.map(|member| member.incarnation.0);
@@ -311,41 +316,41 @@ impl NodeContext {
     }
 
     /// Expects slots that move to this node.
-    fn expect_slots(self: &Arc<Self>, difference: &TableDiff, epoch: u64) {
+    fn expect_slots(self: &Arc<Self>, diff: &TableDiff, epoch: u64) {
         let mut arriving = lock(&self.handovers.arriving);
-        for (place, source) in &difference.arriving {
-            if let Some(arrival) = arriving.get_mut(place) {
+        for (slot_key, source) in &diff.arriving {
+            if let Some(arrival) = arriving.get_mut(slot_key) {
                 if arrival.arrive_again(*source, epoch) {
-                    self.handovers.leaving.arrived(*place, self);
+                    self.handovers.leaving.arrived(*slot_key, self);
                 }
             } else {
-                arriving.insert(*place, Arrival::new(*source, epoch));
+                arriving.insert(*slot_key, Arrival::new(*source, epoch));
             }
         }
-        self.expect_replicas(difference, &mut arriving, epoch);
+        self.expect_replicas(diff, &mut arriving, epoch);
         self.handovers.arriving_count.store(arriving.len(), Ordering::Release);
     }
 
-    fn let_go(self: &Arc<Self>, leaving: &HashMap<SlotKey, u64>) {
+    fn release_slots(self: &Arc<Self>, leaving: &HashMap<SlotKey, u64>) {
         if leaving.is_empty() {
             return;
         }
-        leaving.iter().for_each(|(place, to)| self.handovers.leaving.begin(*place, *to));
+        leaving.iter().for_each(|(slot_key, to)| self.handovers.leaving.begin(*slot_key, *to));
         self.tell_to_leave(leaving);
         let arriving = lock(&self.handovers.arriving);
-        let is_awaited = |place: &SlotKey| arriving.contains_key(place);
+        let is_awaited = |slot_key: &SlotKey| arriving.contains_key(slot_key);
         self.handovers.leaving.all_are_notified(leaving.keys().copied(), is_awaited, self);
     }
 
     /// Entities whose new owner died go to the next one, or stay. Their slot does not count as moved before that;
     /// otherwise the next owner would start without them.
-    fn let_stragglers_go(self: &Arc<Self>, dead: &HashSet<u64>) {
+    fn redirect_departures(self: &Arc<Self>, dead: &HashSet<u64>) {
         let table = self.table();
         let owner = |(role, slot): &SlotKey| {
             let owner = table.owner(*role, Slot(*slot)).map(|owner| owner.incarnation.0);
             owner.filter(|owner| *owner != self.me())
         };
-        if self.handovers.leaving.turn_from(dead, owner, self) {
+        if self.handovers.leaving.redirect(dead, owner, self) {
             for registry in self.kinds.iter() {
                 registry.call_each(|address| {
                     owner(&(registry.kind.role, Slot::of(address.as_str().as_bytes()).0)).map(Call::Leave)
@@ -357,31 +362,34 @@ impl NodeContext {
     fn tell_to_leave(&self, leaving: &HashMap<SlotKey, u64>) {
         for registry in self.kinds.iter() {
             registry.call_each(|address| {
-                let place = (registry.kind.role, Slot::of(address.as_str().as_bytes()).0);
-                leaving.get(&place)?;
-                self.handovers.leaving.tell(place, &(registry.kind.id, address.clone())).map(Call::Leave)
+                let slot_key = (registry.kind.role, Slot::of(address.as_str().as_bytes()).0);
+                leaving.get(&slot_key)?;
+                self.handovers
+                    .leaving
+                    .add_entity(slot_key, &(registry.kind.id, address.clone()))
+                    .map(Call::Leave)
             });
         }
     }
 
     /// Sends an input to every entity on this node.
-    fn tell_all_entities(&self, input: &Input) {
+    fn send_to_all_entities(&self, input: &Input) {
         for registry in self.kinds.iter() {
             registry.call_each(|_| Some(Call::Input(input.clone(), DeliveryContext::default())));
         }
     }
 
-    fn handle_deaths(self: &Arc<Self>, difference: &TableDiff) {
-        self.take_in_orphans(&difference.dead);
-        for node in &difference.dead {
+    fn handle_deaths(self: &Arc<Self>, diff: &TableDiff) {
+        self.recover_orphans(&diff.dead);
+        for node in &diff.dead {
             tracing::info!(incarnation = node, "a node is gone; the sessions of its connections were told");
-            self.tell_all_entities(&Input::NodeLost(*node));
+            self.send_to_all_entities(&Input::NodeLost(*node));
         }
-        if let Some(lost) = slots_of_sessions(&difference.lost) {
-            self.sockets.tell_all(|| SocketCall::SlotsLost(lost.clone()));
+        if let Some(lost) = slots_of_sessions(&diff.owner_died) {
+            self.sockets.broadcast(|| SocketCall::SlotsLost(lost.clone()));
         }
-        if !difference.gone.is_empty() {
-            let (context, gone) = (self.clone(), difference.gone.clone());
+        if !diff.state_lost.is_empty() {
+            let (context, gone) = (self.clone(), diff.state_lost.clone());
             let gone: LostAddresses = Arc::new(move |address| {
                 // Accounts of a remote domain are not affected.
                 if context.options.host(address.domain().as_str()).is_none() {
@@ -390,19 +398,19 @@ impl NodeContext {
                 let (role, slot) = context.slot_of(address);
                 gone.contains(&(role, slot.0))
             });
-            self.tell_all_entities(&Input::AddressesLost(gone));
+            self.send_to_all_entities(&Input::AddressesLost(gone));
         }
     }
 
     /// Starts slots whose previous owner died during the move, with the available state.
-    fn take_in_orphans(self: &Arc<Self>, dead: &HashSet<u64>) {
+    fn recover_orphans(self: &Arc<Self>, dead: &HashSet<u64>) {
         if dead.is_empty() {
             return;
         }
         let mut orphans: HashSet<SlotKey> = lock(&self.handovers.arriving)
             .iter()
             .filter(|(_, arrival)| dead.contains(&arrival.from()))
-            .map(|(place, _)| *place)
+            .map(|(slot_key, _)| *slot_key)
             .collect();
         let is_orphan = |role, of, slot| orphans.contains(&(role, slot)) && self.is_dead(of);
         let promoted = self.promote(is_orphan);
@@ -410,16 +418,16 @@ impl NodeContext {
         self.discard_messages_of_dead_nodes(dead);
         self.note_orphans(&orphans);
         self.expect_from_backups(&mut orphans);
-        orphans.into_iter().for_each(|place| self.handovers.arrived(self, place));
+        orphans.into_iter().for_each(|slot_key| self.handovers.arrived(self, slot_key));
     }
 
     /// Handles the deferred messages that waited for the current view. The lock is not held, because receiving threads wait for
     /// it.
     fn catch_up(self: &Arc<Self>) {
-        lock(&self.handovers.ahead).is_catching_up = true;
+        lock(&self.handovers.early).is_catching_up = true;
         let mut later = VecDeque::new();
         loop {
-            let mut ahead = lock(&self.handovers.ahead);
+            let mut ahead = lock(&self.handovers.early);
             if ahead.waiting.is_empty() {
                 ahead.waiting = later;
                 ahead.is_catching_up = false;
@@ -429,10 +437,10 @@ impl NodeContext {
             drop(ahead);
             for (from, message) in waiting {
                 match message.epoch() {
-                    Some(epoch) if epoch > self.handovers.known(self, &message) => {
+                    Some(epoch) if epoch > self.handovers.handled_epoch_max(self, &message) => {
                         later.push_back((from, message))
                     }
-                    Some(_) | None => self.take(from, message),
+                    Some(_) | None => self.handle_message(from, message),
                 }
             }
         }
@@ -440,9 +448,9 @@ impl NodeContext {
 }
 
 /// The slots of sessions among these, if there are any.
-fn slots_of_sessions(places: &HashSet<SlotKey>) -> Option<Arc<Vec<bool>>> {
+fn slots_of_sessions(slot_keys: &HashSet<SlotKey>) -> Option<Arc<Vec<bool>>> {
     let mut slots = vec![false; usize::from(SLOTS)];
-    for (role, slot) in places {
+    for (role, slot) in slot_keys {
         slots[usize::from(*slot)] |= *role == Role::Sessions;
     }
     slots.contains(&true).then(|| Arc::new(slots))

@@ -15,49 +15,49 @@ use crate::context::NodeContext;
 use crate::transport::message::NodeMessage;
 
 /// A slot that moves for longer than this is requested.
-const ASK_AFTER: Duration = Duration::from_secs(1);
+const REQUEST_AFTER: Duration = Duration::from_secs(1);
 
 impl NodeContext {
     /// Waits for slots of dead owners whose replicas this node may lack. Remembers which nodes have the replicas that this node
     /// needs in the new view.
     pub(super) fn expect_replicas(
         &self,
-        difference: &TableDiff,
+        diff: &TableDiff,
         arriving: &mut HashMap<SlotKey, Arrival>,
         epoch: u64,
     ) {
-        let mut filling = lock(&self.handovers.filling);
+        let mut filling = lock(&self.handovers.replica_sources);
         filling.retain(|_, (_, since)| since.elapsed() <= SLOT_MOVE_MAX);
-        for place in difference.taken.iter() {
-            let keeper = filling.remove(place).filter(|(from, _)| difference.is_alive(*from));
-            if let (Some((from, _)), false) = (keeper, arriving.contains_key(place)) {
-                arriving.insert(*place, Arrival::new(SlotSource::replica_holder(from), epoch));
+        for slot_key in diff.taken.iter() {
+            let holder = filling.remove(slot_key).filter(|(from, _)| diff.is_alive(*from));
+            if let (Some((from, _)), false) = (holder, arriving.contains_key(slot_key)) {
+                arriving.insert(*slot_key, Arrival::new(SlotSource::replica_holder(from), epoch));
             }
         }
         let since = Instant::now();
-        filling.extend(difference.filling.iter().map(|(place, from)| (*place, (*from, since))));
+        filling.extend(diff.replica_sources.iter().map(|(slot_key, from)| (*slot_key, (*from, since))));
     }
 
     /// Discards waiting messages of dead nodes. Their successors repeat these messages in order; some of them may have been
     /// sent to other nodes and lost. Earlier ownership periods of a slot no longer wait for a dead sender.
     pub(super) fn discard_messages_of_dead_nodes(&self, dead: &HashSet<u64>) {
         let mut gone_on = vec![];
-        for (place, arrival) in lock(&self.handovers.arriving).iter_mut() {
+        for (slot_key, arrival) in lock(&self.handovers.arriving).iter_mut() {
             arrival.discard_messages_from(dead);
             while dead.iter().any(|node| arrival.ends_earlier_period(*node)) {
-                gone_on.push(*place);
+                gone_on.push(*slot_key);
             }
         }
-        for place in gone_on {
-            self.handovers.leaving.arrived(place, self);
+        for slot_key in gone_on {
+            self.handovers.leaving.arrived(slot_key, self);
         }
     }
 
     /// The previous owner of these slots is dead.
     pub(super) fn note_orphans(&self, orphans: &HashSet<SlotKey>) {
         let (epoch, since) = (self.epoch(), Instant::now());
-        for (place, arrival) in lock(&self.handovers.arriving).iter_mut() {
-            if orphans.contains(place) {
+        for (slot_key, arrival) in lock(&self.handovers.arriving).iter_mut() {
+            if orphans.contains(slot_key) {
                 arrival.orphaned = Some(OrphanedSlot { epoch, since });
             }
         }
@@ -70,7 +70,7 @@ impl NodeContext {
         }
         let lowest_applied_epoch = self.lowest_applied_epoch();
         let is_here = |arrival: &Arrival| {
-            arrival.is_here
+            arrival.is_complete
                 && !arrival
                     .orphaned
                     .as_ref()
@@ -78,49 +78,51 @@ impl NodeContext {
         };
         let arriving = lock(&self.handovers.arriving);
         let here: Vec<SlotKey> =
-            arriving.iter().filter(|(_, arrival)| is_here(arrival)).map(|(place, _)| *place).collect();
+            arriving.iter().filter(|(_, arrival)| is_here(arrival)).map(|(slot_key, _)| *slot_key).collect();
         drop(arriving);
-        here.into_iter().for_each(|place| self.handovers.arrived(self, place));
+        here.into_iter().for_each(|slot_key| self.handovers.arrived(self, slot_key));
     }
 
     /// Slots of dead senders are expected from their backups. Slots without a backup are removed from the list.
     pub(super) fn expect_from_backups(self: &Arc<Self>, orphans: &mut HashSet<SlotKey>) {
         let me = self.me();
         let mut arriving = lock(&self.handovers.arriving);
-        orphans.retain(|place| {
-            let Some(arrival) = arriving.get_mut(place) else { return false };
-            let Some(then) = arrival.then.take().filter(|then| *then != me && !self.is_dead(*then)) else {
+        orphans.retain(|slot_key| {
+            let Some(arrival) = arriving.get_mut(slot_key) else { return false };
+            let Some(then) = arrival.source_backup.take().filter(|then| *then != me && !self.is_dead(*then))
+            else {
                 return true;
             };
-            arrival.turn_to(then);
+            arrival.expect_from(then);
             false
         });
     }
 
     /// Requests slots that no node hands over by itself.
-    pub(super) fn await_orphans(&self) {
-        self.ask_for(|arrival| arrival.then.is_none());
+    pub(super) fn request_orphans(&self) {
+        self.request_slots(|arrival| arrival.source_backup.is_none());
     }
 
     /// Requests slots that have moved for a long time.
     pub(super) fn request_late_slots(&self) {
         let now = Instant::now();
-        self.ask_for(|arrival| arrival.time(now) > ASK_AFTER);
+        self.request_slots(|arrival| arrival.time(now) > REQUEST_AFTER);
     }
 
-    fn ask_for(&self, wanted: impl Fn(&Arrival) -> bool) {
-        let mut questions: HashMap<(Role, u64), Vec<u16>> = HashMap::default();
+    fn request_slots(&self, wanted: impl Fn(&Arrival) -> bool) {
+        let mut requests: HashMap<(Role, u64), Vec<u16>> = HashMap::default();
         if self.handovers.arriving_count() == 0 {
             return;
         }
-        for ((role, slot), arrival) in
-            lock(&self.handovers.arriving).iter().filter(|(_, arrival)| !arrival.is_here && wanted(arrival))
+        for ((role, slot), arrival) in lock(&self.handovers.arriving)
+            .iter()
+            .filter(|(_, arrival)| !arrival.is_complete && wanted(arrival))
         {
-            questions.entry((*role, arrival.from())).or_default().push(*slot);
+            requests.entry((*role, arrival.from())).or_default().push(*slot);
         }
         let epoch = self.epoch();
-        for ((role, from), slots) in questions {
-            let question = NodeMessage::Awaited { epoch, role, slots };
+        for ((role, from), slots) in requests {
+            let question = NodeMessage::RequestSlots { epoch, role, slots };
             if self.send(from, question).is_err() {
                 self.count_dropped("awaited"); // the request is repeated later
             }
@@ -129,17 +131,19 @@ impl NodeContext {
 
     /// Another node requests these slots. This node hands over its replicas. Slots that are already moving there are reported
     /// when they have left.
-    pub fn awaited(self: &Arc<Self>, heir: u64, role: Role, slots: Vec<u16>) {
+    pub fn handle_slot_request(self: &Arc<Self>, new_owner: u64, role: Role, slots: Vec<u16>) {
         let mut slots: HashSet<u16> = slots.into_iter().collect();
-        let failed = self.send_orphans(heir, role, &slots);
+        let failed = self.send_orphans(new_owner, role, &slots);
         // The order matters: slots go from the first list to the second.
         let leaving = self.handovers.leaving.slots(role);
-        let departed = self.handovers.acting.departed(role);
+        let departed = self.handovers.view_acks.departed(role);
         slots.retain(|slot| !failed.contains(slot) && !leaving.contains(slot) && !departed.contains(slot));
         let slots: Vec<u16> = slots.into_iter().collect();
         let epoch = self.epoch();
         if !slots.is_empty()
-            && self.send(heir, NodeMessage::SlotsMoved { epoch, role, slots, asked: true }).is_err()
+            && self
+                .send(new_owner, NodeMessage::SlotsMoved { epoch, role, slots, is_requested: true })
+                .is_err()
         {
             self.count_dropped("slots_moved"); // the other node repeats its request
         }

@@ -20,7 +20,7 @@ use crate::transport::message::NodeMessage;
 
 /// How long a moved slot waits for nodes that do not report their view. Silent nodes are removed from the view before
 /// that.
-pub(super) const ACTING_TIME_MAX: Duration = Duration::from_secs(4);
+pub(super) const VIEW_ACK_TIME_MAX: Duration = Duration::from_secs(4);
 
 /// The view that each node has applied, and the slots that wait for these acknowledgements.
 #[derive(Default)]
@@ -40,23 +40,23 @@ struct DepartedSlots {
 
 impl ViewAcks {
     /// Whether that node has applied the view of that epoch or a later one.
-    pub(super) fn acts(&self, node: u64, epoch: u64) -> bool {
-        lock(&self.nodes).get(&node).is_some_and(|acts| *acts >= epoch)
+    pub(super) fn has_applied(&self, node: u64, epoch: u64) -> bool {
+        lock(&self.nodes).get(&node).is_some_and(|applied| *applied >= epoch)
     }
 
-    pub(super) fn forget(&self) {
+    pub(super) fn clear(&self) {
         lock(&self.departed).clear();
     }
 
     /// The lowest epoch that any of these nodes has applied.
     fn lowest_applied_epoch(&self, nodes: &[u64]) -> u64 {
-        let acting = lock(&self.nodes);
-        let acts = nodes.iter().map(|node| acting.get(node).copied().unwrap_or_default());
-        acts.min().unwrap_or(u64::MAX)
+        let view_acks = lock(&self.nodes);
+        let applied = nodes.iter().map(|node| view_acks.get(node).copied().unwrap_or_default());
+        applied.min().unwrap_or(u64::MAX)
     }
 
     /// The new owner of a slot that has left and was not reported as moved.
-    pub(super) fn goes_to(&self, (role, slot): SlotKey) -> Option<u64> {
+    pub(super) fn destination(&self, (role, slot): SlotKey) -> Option<u64> {
         let departed = lock(&self.departed);
         departed.iter().rfind(|it| it.role == role && it.slots.contains(&slot)).map(|it| it.to)
     }
@@ -81,9 +81,9 @@ pub(super) struct MessageSource {
     /// The epoch of the sender's view.
     pub(super) epoch: u64,
     /// The message is repeated; its first receiver is dead.
-    pub(super) again: bool,
+    pub(super) is_repeated: bool,
     /// The sender forwarded the message for a node that had assumed the sender to be the owner.
-    pub(super) is_sent_on: bool,
+    pub(super) is_forwarded: bool,
 }
 
 thread_local! {
@@ -100,8 +100,8 @@ impl MessageOrigin {
     }
 
     /// A message that the node sent or forwarded to an owner that is dead, and now repeats.
-    pub fn again(node: u64, is_sent_on: bool) -> Self {
-        Self(HEARD.replace(Some(MessageSource { node, epoch: u64::MAX, again: true, is_sent_on })))
+    pub fn repeated(node: u64, is_forwarded: bool) -> Self {
+        Self(HEARD.replace(Some(MessageSource { node, epoch: u64::MAX, is_repeated: true, is_forwarded })))
     }
 }
 
@@ -139,7 +139,7 @@ impl NodeContext {
                     for node in context.others() {
                         #[cfg(feature = "next-version")]
                         drop(context.send(node, NodeMessage::Steps(epoch)));
-                        if context.send(node, NodeMessage::Acting { epoch }).is_err() {
+                        if context.send(node, NodeMessage::ViewAck { epoch }).is_err() {
                             context.count_dropped("acting");
                         }
                     }
@@ -151,9 +151,9 @@ impl NodeContext {
     /// Another node reports that it has applied the view of that epoch.
     pub fn handle_view_ack(self: &Arc<Self>, node: u64, epoch: u64) {
         {
-            let mut nodes = lock(&self.handovers.acting.nodes);
-            let acts = nodes.entry(node).or_default();
-            *acts = epoch.max(*acts);
+            let mut nodes = lock(&self.handovers.view_acks.nodes);
+            let applied = nodes.entry(node).or_default();
+            *applied = epoch.max(*applied);
         }
         self.report_departed_slots();
         self.start_arrived_slots();
@@ -161,18 +161,19 @@ impl NodeContext {
 
     /// The lowest epoch that any other node has applied.
     pub(super) fn lowest_applied_epoch(&self) -> u64 {
-        self.handovers.acting.lowest_applied_epoch(&self.others())
+        self.handovers.view_acks.lowest_applied_epoch(&self.others())
     }
 
     /// Slots have left. Reports this to their new owner now, or when all nodes have applied the view of the move.
     pub(super) fn departed(&self, role: Role, to: u64, mut slots: Vec<u16>) {
         let (epoch, since) = (self.epoch(), Instant::now());
-        let acting = &self.handovers.acting;
+        let view_acks = &self.handovers.view_acks;
         let others = self.others();
         // The lock keeps the reports in order.
-        let mut departed = lock(&acting.departed);
-        let is_said = acting.lowest_applied_epoch(&others) >= epoch && self.say_moved(role, to, &slots);
-        if is_said || !others.contains(&to) {
+        let mut departed = lock(&view_acks.departed);
+        let is_sent =
+            view_acks.lowest_applied_epoch(&others) >= epoch && self.send_slots_moved(role, to, &slots);
+        if is_sent || !others.contains(&to) {
             return;
         }
         // Thousands of slots leave one after the other, so their entries are merged.
@@ -186,41 +187,44 @@ impl NodeContext {
 
     /// Reports slots as moved if all nodes have applied the new view, or if the time limit has passed.
     pub fn report_departed_slots(&self) {
-        let acting = &self.handovers.acting;
-        let mut departed = lock(&acting.departed);
+        let view_acks = &self.handovers.view_acks;
+        let mut departed = lock(&view_acks.departed);
         if departed.is_empty() {
             return;
         }
         let others = self.others();
-        lock(&acting.nodes).retain(|node, _| others.contains(node));
-        let lowest_applied_epoch = acting.lowest_applied_epoch(&others);
+        lock(&view_acks.nodes).retain(|node, _| others.contains(node));
+        let lowest_applied_epoch = view_acks.lowest_applied_epoch(&others);
         departed.retain(|it| {
-            let waits = lowest_applied_epoch < it.epoch && it.since.elapsed() <= ACTING_TIME_MAX;
-            waits || !self.say_moved(it.role, it.to, &it.slots) && others.contains(&it.to)
+            let waits = lowest_applied_epoch < it.epoch && it.since.elapsed() <= VIEW_ACK_TIME_MAX;
+            waits || !self.send_slots_moved(it.role, it.to, &it.slots) && others.contains(&it.to)
         });
     }
 
     /// Sends the report. False: it must be repeated later, as long as the node is a member.
-    fn say_moved(&self, role: Role, to: u64, slots: &[u16]) -> bool {
+    fn send_slots_moved(&self, role: Role, to: u64, slots: &[u16]) -> bool {
         let (epoch, slots) = (self.epoch(), slots.to_vec());
-        let said = self.send(to, NodeMessage::SlotsMoved { epoch, role, slots, asked: false }).is_ok();
-        if !said {
+        let is_sent =
+            self.send(to, NodeMessage::SlotsMoved { epoch, role, slots, is_requested: false }).is_ok();
+        if !is_sent {
             self.count_dropped("slots_moved");
         }
-        said
+        is_sent
     }
 
     /// Tells a received entity to leave again if its slot is leaving.
-    pub fn pass_on(&self, registry: &EntityRegistry, slot: u16, address: &BareJid) {
-        let to =
-            self.handovers.leaving.tell((registry.kind.role, slot), &(registry.kind.id, address.clone()));
+    pub fn forward_entity(&self, registry: &EntityRegistry, slot: u16, address: &BareJid) {
+        let to = self
+            .handovers
+            .leaving
+            .add_entity((registry.kind.role, slot), &(registry.kind.id, address.clone()));
         if let Some(to) = to {
-            registry.call_if_there(slot, address, Call::Leave(to));
+            registry.call_if_running(slot, address, Call::Leave(to));
         }
     }
 
     /// Forwards a slot that an older view has moved here, and that the current view assigns to another node.
-    pub(super) fn send_on(self: &Arc<Self>, (role, slot): SlotKey) {
+    pub(super) fn forward_slot(self: &Arc<Self>, (role, slot): SlotKey) {
         let Some(to) = self.table().owner(role, Slot(slot)).map(|owner| owner.incarnation.0) else { return };
         self.handovers.leaving.begin_or_extend((role, slot), to);
         let leaving = HashMap::from_iter([((role, slot), to)]);

@@ -12,6 +12,6 @@ impl EntityKind for Host {
     const NAME: &'static str = "host";
 
     fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
-        options.is_server(to).then(|| to.to_bare())
+        options.is_host_address(to).then(|| to.to_bare())
     }
 }

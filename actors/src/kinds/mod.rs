@@ -61,7 +61,7 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     /// The role whose nodes own these entities. A kind with connections needs the default.
     const ROLE: Role = Role::Sessions;
     /// Whether one input can cause many messages. Such an entity postpones its inputs while links are loaded.
-    const MULTIPLIES: bool = false;
+    const FANS_OUT: bool = false;
 
     /// The address of the entity that serves `to`, if it is of this kind. The slot is a hash of that address.
     /// `stanza` is the stanza that is being routed; an order has none.
@@ -117,7 +117,7 @@ pub struct KindSpec {
     pub(crate) id: KindId,
     pub(crate) name: &'static str,
     pub(crate) role: Role,
-    pub(crate) multiplies: bool,
+    pub(crate) fans_out: bool,
     entity_for: fn(&Jid, Option<&Stanza>, &Options) -> Option<BareJid>,
     pub(crate) start: Start,
     pub(crate) decode: fn(&NodeMessage, Body<'_>) -> Result<DecodedBody, BodyError>,
@@ -130,7 +130,7 @@ impl KindSpec {
             id: M::ID,
             name: M::NAME,
             role: M::ROLE,
-            multiplies: M::MULTIPLIES,
+            fans_out: M::FANS_OUT,
             entity_for: M::entity_for,
             start: EntityActor::<M>::start,
             decode: body::decode::<M>,

@@ -10,7 +10,7 @@ use super::{EntityKind, KindId};
 impl EntityKind for PubsubNode {
     const ID: KindId = KindId(5);
     const NAME: &'static str = "pubsub_node";
-    const MULTIPLIES: bool = true;
+    const FANS_OUT: bool = true;
 
     fn entity_for(to: &Jid, stanza: Option<&Stanza>, options: &Options) -> Option<BareJid> {
         Self::entity_for(to, stanza, options)

@@ -17,7 +17,7 @@ impl EntityKind for RemoteDomain {
     }
 
     fn records(&self) -> usize {
-        Self::records(self)
+        Self::unconfirmed_count(self)
     }
 
     fn has_connection(&self, sid: u64) -> bool {

@@ -13,7 +13,7 @@ impl EntityKind for Room {
     const ID: KindId = KindId(1);
     const NAME: &'static str = "room";
     const ROLE: Role = Role::Rooms;
-    const MULTIPLIES: bool = true;
+    const FANS_OUT: bool = true;
 
     fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
         (to.node().is_some() && options.conference(to.domain().as_str()).is_some()).then(|| to.to_bare())

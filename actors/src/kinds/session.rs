@@ -34,6 +34,6 @@ impl EntityKind for Session {
     }
 
     fn count(&mut self, sid: u64, number: u32, out: &mut Out<Self>) {
-        Self::count(self, sid, number, out);
+        Self::mark_handled(self, sid, number, out);
     }
 }

@@ -7,45 +7,45 @@ use std::collections::VecDeque;
 use std::task::Waker;
 
 thread_local! {
-    static QUEUE: RefCell<HandshakeQueue> = const { RefCell::new(HandshakeQueue { waiting: VecDeque::new(), called: None, is_watched: false }) };
+    static QUEUE: RefCell<HandshakeQueue> = const { RefCell::new(HandshakeQueue { waiting: VecDeque::new(), admitted: None, is_task_running: false }) };
 }
 
 struct HandshakeQueue {
     waiting: VecDeque<(u64, Waker)>,
     /// The connection whose handshake can run.
-    called: Option<u64>,
+    admitted: Option<u64>,
     /// The scheduling task is running.
-    is_watched: bool,
+    is_task_running: bool,
 }
 
 /// Whether the handshake of this connection can run now. If not, `waker` is called when it can.
-pub fn may_work(number: u64, waker: &Waker) -> bool {
-    QUEUE.with_borrow_mut(|door| {
-        if door.called == Some(number) {
-            door.called = None;
+pub fn may_run(number: u64, waker: &Waker) -> bool {
+    QUEUE.with_borrow_mut(|queue| {
+        if queue.admitted == Some(number) {
+            queue.admitted = None;
             return true;
         }
-        if !door.is_watched {
-            door.is_watched = true;
-            actix_rt::spawn(walk());
+        if !queue.is_task_running {
+            queue.is_task_running = true;
+            actix_rt::spawn(admit_in_order());
             return true;
         }
-        match door.waiting.iter_mut().find(|(waiting, _)| *waiting == number) {
+        match queue.waiting.iter_mut().find(|(waiting, _)| *waiting == number) {
             Some((_, known)) => known.clone_from(waker),
-            None => door.waiting.push_back((number, waker.clone())),
+            None => queue.waiting.push_back((number, waker.clone())),
         }
         false
     })
 }
 
 /// Lets one handshake after the other run until none waits.
-async fn walk() {
+async fn admit_in_order() {
     loop {
         tokio::task::yield_now().await;
-        let next = QUEUE.with_borrow_mut(|door| {
-            let next = door.waiting.pop_front();
-            door.called = next.as_ref().map(|(number, _)| *number);
-            door.is_watched = next.is_some();
+        let next = QUEUE.with_borrow_mut(|queue| {
+            let next = queue.waiting.pop_front();
+            queue.admitted = next.as_ref().map(|(number, _)| *number);
+            queue.is_task_running = next.is_some();
             next
         });
         match next {
@@ -67,7 +67,7 @@ mod tests {
     /// Runs two steps when allowed, as a handshake does. Records the scheduler pass of each step.
     async fn shake(number: u64, round: Rc<Cell<u32>>, worked: Rc<RefCell<Vec<(u32, u64)>>>) {
         for _ in 0..2 {
-            poll_fn(|cx| match may_work(number, cx.waker()) {
+            poll_fn(|cx| match may_run(number, cx.waker()) {
                 true => Poll::Ready(()),
                 false => Poll::Pending,
             })

@@ -25,7 +25,7 @@ pub enum LoginPriority {
     /// A new session.
     Bind,
     /// An authentication: its keys are read from the store.
-    LogIn,
+    Authenticate,
 }
 
 /// The permits for logins, and the queue of waiting clients.
@@ -39,7 +39,7 @@ pub struct LoginAdmission {
 #[derive(Default)]
 struct State {
     last: u64,
-    inside: HashMap<u64, Instant>,
+    holders: HashMap<u64, Instant>,
     waiting: [VecDeque<oneshot::Sender<LoginPermit>>; 3],
 }
 
@@ -64,10 +64,10 @@ impl LoginAdmission {
     }
 
     /// Requests a permit.
-    pub fn enter(self: &Arc<Self>, want: LoginPriority) -> AdmissionResult {
+    pub fn acquire(self: &Arc<Self>, want: LoginPriority) -> AdmissionResult {
         let mut state = self.state();
-        if state.inside.len() < self.at_once_max {
-            return AdmissionResult::Now(LoginPermit(self.clone(), state.let_in()));
+        if state.holders.len() < self.at_once_max {
+            return AdmissionResult::Now(LoginPermit(self.clone(), state.grant()));
         }
         if self.waiting() >= self.waiting_max {
             return AdmissionResult::Full;
@@ -92,25 +92,25 @@ impl LoginAdmission {
     }
 
     /// Releases permits that were held for too long.
-    pub fn look(self: &Arc<Self>, now: Instant) {
+    pub fn expire(self: &Arc<Self>, now: Instant) {
         let held = |since: &Instant| now.duration_since(*since) >= HOLD_MAX;
         let over: Vec<u64> =
-            self.state().inside.iter().filter(|(_, since)| held(since)).map(|(id, _)| *id).collect();
-        over.into_iter().for_each(|id| self.leave(id));
+            self.state().holders.iter().filter(|(_, since)| held(since)).map(|(id, _)| *id).collect();
+        over.into_iter().for_each(|id| self.release(id));
     }
 
     /// Releases a permit, and admits the next login in the queue.
-    fn leave(self: &Arc<Self>, id: u64) {
+    fn release(self: &Arc<Self>, id: u64) {
         let next = {
             let mut state = self.state();
-            if state.inside.remove(&id).is_none() {
+            if state.holders.remove(&id).is_none() {
                 return;
             }
             let next = state.waiting.iter_mut().find_map(|queue| {
                 std::iter::from_fn(|| queue.pop_front()).find(|sender| !sender.is_closed())
             });
             self.count(&state);
-            next.map(|sender| (sender, state.let_in()))
+            next.map(|sender| (sender, state.grant()))
         };
         if let Some((sender, id)) = next {
             // If that login has ended meanwhile, its permit is released again.
@@ -120,16 +120,16 @@ impl LoginAdmission {
 }
 
 impl State {
-    fn let_in(&mut self) -> u64 {
+    fn grant(&mut self) -> u64 {
         self.last += 1;
-        self.inside.insert(self.last, Instant::now());
+        self.holders.insert(self.last, Instant::now());
         self.last
     }
 }
 
 impl Drop for LoginPermit {
     fn drop(&mut self) {
-        self.0.leave(self.1);
+        self.0.release(self.1);
     }
 }
 
@@ -138,14 +138,14 @@ mod tests {
     use super::*;
 
     fn wait(login_admission: &Arc<LoginAdmission>, want: LoginPriority) -> oneshot::Receiver<LoginPermit> {
-        match login_admission.enter(want) {
+        match login_admission.acquire(want) {
             AdmissionResult::Later(receiver) => receiver,
             AdmissionResult::Now(_) | AdmissionResult::Full => panic!("it should wait"),
         }
     }
 
     fn now(login_admission: &Arc<LoginAdmission>, want: LoginPriority) -> LoginPermit {
-        match login_admission.enter(want) {
+        match login_admission.acquire(want) {
             AdmissionResult::Now(pass) => pass,
             AdmissionResult::Later(_) | AdmissionResult::Full => panic!("there should be a place"),
         }
@@ -154,11 +154,11 @@ mod tests {
     #[test]
     fn resumptions_go_before_new_sessions() {
         let login_admission = LoginAdmission::new(1, 10);
-        let inside = now(&login_admission, LoginPriority::LogIn);
+        let inside = now(&login_admission, LoginPriority::Authenticate);
         let mut waiting: Vec<_> = [
-            LoginPriority::LogIn,
+            LoginPriority::Authenticate,
             LoginPriority::Bind,
-            LoginPriority::LogIn,
+            LoginPriority::Authenticate,
             LoginPriority::Resume,
             LoginPriority::Bind,
             LoginPriority::Resume,
@@ -173,16 +173,20 @@ mod tests {
             assert_eq!(waiting.iter_mut().filter_map(|other| other.try_recv().ok()).count(), 0);
             drop(pass);
         }
-        drop(now(&login_admission, LoginPriority::LogIn));
+        drop(now(&login_admission, LoginPriority::Authenticate));
     }
 
     #[test]
     fn ended_logins_release_their_place_in_the_queue() {
         let login_admission = LoginAdmission::new(2, 10);
-        let (one, other) =
-            (now(&login_admission, LoginPriority::LogIn), now(&login_admission, LoginPriority::LogIn));
-        let (left, mut stays) =
-            (wait(&login_admission, LoginPriority::Bind), wait(&login_admission, LoginPriority::LogIn));
+        let (one, other) = (
+            now(&login_admission, LoginPriority::Authenticate),
+            now(&login_admission, LoginPriority::Authenticate),
+        );
+        let (left, mut stays) = (
+            wait(&login_admission, LoginPriority::Bind),
+            wait(&login_admission, LoginPriority::Authenticate),
+        );
         drop(left);
         drop(one);
         assert!(stays.try_recv().is_ok());
@@ -199,9 +203,9 @@ mod tests {
         let slow = now(&login_admission, LoginPriority::Bind);
         let (mut next, mut after) =
             (wait(&login_admission, LoginPriority::Bind), wait(&login_admission, LoginPriority::Bind));
-        login_admission.look(Instant::now());
+        login_admission.expire(Instant::now());
         assert!(next.try_recv().is_err());
-        login_admission.look(Instant::now() + HOLD_MAX);
+        login_admission.expire(Instant::now() + HOLD_MAX);
         let inside = next.try_recv().expect("the place is given to the next");
         drop(slow);
         assert!(after.try_recv().is_err(), "it was not its place any more");
@@ -212,10 +216,12 @@ mod tests {
     #[test]
     fn the_queue_is_limited() {
         let login_admission = LoginAdmission::new(1, 2);
-        let inside = now(&login_admission, LoginPriority::LogIn);
-        let waiting =
-            [wait(&login_admission, LoginPriority::LogIn), wait(&login_admission, LoginPriority::LogIn)];
-        assert!(matches!(login_admission.enter(LoginPriority::Resume), AdmissionResult::Full));
+        let inside = now(&login_admission, LoginPriority::Authenticate);
+        let waiting = [
+            wait(&login_admission, LoginPriority::Authenticate),
+            wait(&login_admission, LoginPriority::Authenticate),
+        ];
+        assert!(matches!(login_admission.acquire(LoginPriority::Resume), AdmissionResult::Full));
         drop(waiting);
         drop(inside);
         drop(now(&login_admission, LoginPriority::Resume));

@@ -176,7 +176,7 @@ impl NodeContext {
     async fn run_read_rounds(self: Arc<Self>) {
         while READ_ROUND.with_borrow(|round| round.is_running) {
             let since = Instant::now();
-            join_all(self.executors.iter().map(Executor::turn)).await;
+            join_all(self.executors.iter().map(Executor::barrier)).await;
             READ_ROUND.with_borrow_mut(|round| {
                 round.next(since.elapsed());
                 round.is_running = round.is_half_spent();

@@ -26,11 +26,11 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// The time for which a new account counts.
 const REGISTRATION_WINDOW: Duration = Duration::from_secs(24 * 60 * 60);
 /// How often the log names an address with too many connections.
-const LOGGED: Rate = Rate { tokens: 1, period: WINDOW };
+const LOG_RATE: Rate = Rate { tokens: 1, period: WINDOW };
 /// The maximum delay of an attempt after too many failures from its address.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 /// The number of addresses and of accounts that are remembered.
-const REMEMBERED_MAX: usize = 100_000;
+const ENTRIES_MAX: usize = 100_000;
 
 /// The counters.
 pub struct RateLimits {
@@ -66,9 +66,9 @@ enum AttemptKey {
     /// Attempts to an account from an address.
     Pair(IpAddr, BareJid),
     /// Attempts to an account from unfamiliar addresses.
-    Strangers(BareJid),
+    UnfamiliarAddresses(BareJid),
     /// New accounts from an address.
-    Newcomers(IpAddr),
+    Registrations(IpAddr),
 }
 
 /// Accounts with the addresses from which they have logged in. When the new set is full, it replaces the old one.
@@ -92,14 +92,14 @@ pub struct Admission {
 
 impl Admission {
     /// Releases the permit. From now on the limits of the account apply.
-    pub fn has_session(&mut self) {
+    pub fn release_permit(&mut self) {
         self.permit = None;
     }
 }
 
 impl KnownAddresses {
     fn add(&mut self, pair: (IpAddr, BareJid)) {
-        if self.new.len() >= REMEMBERED_MAX / 2 {
+        if self.new.len() >= ENTRIES_MAX / 2 {
             self.old = std::mem::take(&mut self.new);
         }
         self.new.insert(pair);
@@ -159,7 +159,7 @@ impl RateLimits {
         }
         let connects = all.entry(network(address)).or_default();
         let Some(permit) = self.connections.try_acquire(network(address)) else {
-            if connects.logged.take(1, &LOGGED, now) {
+            if connects.logged.take(1, &LOG_RATE, now) {
                 tracing::info!(peer = %address, "an address has too many connections without a session; more are closed");
             }
             return None;
@@ -173,8 +173,8 @@ impl RateLimits {
         let tokens = match attempt_key {
             AttemptKey::Address(_) => self.limits.failures_per_address_max,
             AttemptKey::Pair(..) => self.limits.failures_per_account_max,
-            AttemptKey::Strangers(_) => self.limits.failures_from_new_addresses_max,
-            AttemptKey::Newcomers(_) => {
+            AttemptKey::UnfamiliarAddresses(_) => self.limits.failures_from_new_addresses_max,
+            AttemptKey::Registrations(_) => {
                 let tokens = self.limits.registrations_per_address_max.into();
                 return Rate { tokens, period: REGISTRATION_WINDOW };
             }
@@ -202,7 +202,7 @@ impl RateLimits {
         let mut longest = Duration::ZERO;
         for attempt_key in &attempt_keys {
             let left = attempts.left.get(attempt_key).copied().unwrap_or_default();
-            let wait = left.wait(1, &self.rate(attempt_key), now);
+            let wait = left.wait_time(1, &self.rate(attempt_key), now);
             let wait_max =
                 if matches!(attempt_key, AttemptKey::Address(_)) { WAIT_MAX } else { Duration::ZERO };
             if wait > wait_max {
@@ -234,18 +234,18 @@ impl RateLimits {
     }
 
     fn register_at(&self, address: IpAddr, now: Duration) -> bool {
-        let newcomers = AttemptKey::Newcomers(network(address));
+        let registrations = AttemptKey::Registrations(network(address));
         let mut attempts = lock(&self.attempts);
         attempts.make_room(now);
-        let rate = self.rate(&newcomers);
-        rate.tokens > 0 && attempts.left.entry(newcomers).or_default().take(1, &rate, now)
+        let rate = self.rate(&registrations);
+        rate.tokens > 0 && attempts.left.entry(registrations).or_default().take(1, &rate, now)
     }
 
     /// Refunds a registration that has failed.
     pub fn refund_registration(&self, address: IpAddr) {
-        let newcomers = AttemptKey::Newcomers(network(address));
-        let rate = self.rate(&newcomers);
-        if let Some(left) = lock(&self.attempts).left.get_mut(&newcomers) {
+        let registrations = AttemptKey::Registrations(network(address));
+        let rate = self.rate(&registrations);
+        if let Some(left) = lock(&self.attempts).left.get_mut(&registrations) {
             left.refund(1, &rate);
         }
     }
@@ -265,14 +265,16 @@ impl Attempts {
         let pair = AttemptKey::Pair(address, account.clone());
         match self.known.has(&(address, account.clone())) {
             true => vec![pair],
-            false => vec![pair, AttemptKey::Strangers(account.clone()), AttemptKey::Address(address)],
+            false => {
+                vec![pair, AttemptKey::UnfamiliarAddresses(account.clone()), AttemptKey::Address(address)]
+            }
         }
     }
 
     /// Removes entries without failures. If that is not enough, removes those with the fewest failures.
     fn make_room(&mut self, now: Duration) {
         for more in [Duration::ZERO, WINDOW / 2, WINDOW * 2] {
-            if self.left.len() < REMEMBERED_MAX {
+            if self.left.len() < ENTRIES_MAX {
                 return;
             }
             self.left.retain(|_, left| !left.is_full(now + more));
@@ -307,7 +309,7 @@ mod tests {
         drop(first);
         let mut third = limits.admit(HOME, true).unwrap().0;
         assert!(limits.admit(HOME, true).is_none());
-        third.has_session();
+        third.release_permit();
         let _fourth = limits.admit(HOME, true).unwrap();
         drop(third);
         assert!(limits.admit(HOME, true).is_none(), "each connection is subtracted once");

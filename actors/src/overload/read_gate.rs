@@ -174,7 +174,7 @@ impl ReadRate {
     /// Charges bytes that were read. Returns the time for which the socket must pause.
     pub fn read(&mut self, bytes: usize, has_session: bool, now: Duration) -> Duration {
         self.0.charge(bytes as u64 * if has_session { 1 } else { UNAUTHENTICATED_FACTOR }, &READ_RATE, now);
-        self.0.wait(0, &READ_RATE, now)
+        self.0.wait_time(0, &READ_RATE, now)
     }
 
     /// Refunds the bytes of a complete stanza, because its account pays for it.

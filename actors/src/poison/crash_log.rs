@@ -42,8 +42,8 @@ pub(super) struct CrashLog {
 
 impl CrashLog {
     /// Reads the files of the previous process, and begins an empty record.
-    pub(super) fn open(folder: &Path, now: Timestamp) -> io::Result<Self> {
-        let (path, list) = (folder.join("in-progress"), folder.join("crashes.json"));
+    pub(super) fn open(directory: &Path, now: Timestamp) -> io::Result<Self> {
+        let (path, list) = (directory.join("in-progress"), directory.join("crashes.json"));
         let listed = fs::read(&list).ok().and_then(|json| serde_json::from_slice(&json).ok());
         let mut crashes: Vec<Crash> = listed.unwrap_or_default();
         if let Ok(entries) = fs::read(&path) {

@@ -80,7 +80,7 @@ impl NodeContext {
     pub fn refuse_poison(self: &Arc<Self>, stanza: &Stanza, reason: Reason, delivery: &DeliveryContext) {
         self.report_poison(stanza.from.as_ref(), Some(stanza), reason);
         if let Some(error) = reason.answer(stanza) {
-            self.route(error, delivery.then(crate::router::REFUSED, 0));
+            self.route(error, delivery.for_effect(crate::router::REFUSED, 0));
         }
     }
 
@@ -106,7 +106,7 @@ impl NodeContext {
             return SmEvent::Answered(number, error);
         }
         if let Some(error) = error {
-            self.tell(socket, ToSocket::Stanza(error));
+            self.send_to_socket(socket, ToSocket::Stanza(error));
         }
         // No stored message has the id 0, so this event has no effect.
         SmEvent::Written(0)

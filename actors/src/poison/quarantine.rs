@@ -60,13 +60,13 @@ fn is_recent(at: Timestamp, now: Timestamp) -> bool {
 impl Quarantine {
     /// Opens the crash log in the node's data directory. Without one, the node still refuses the inputs that other nodes have
     /// found.
-    pub fn open(&self, folder: &Path) {
-        match CrashLog::open(folder, now()) {
+    pub fn open(&self, directory: &Path) {
+        match CrashLog::open(directory, now()) {
             Ok(log) => {
                 self.log.get_or_init(|| log).crashes.iter().for_each(|crash| self.note_death(crash.at))
             }
             Err(error) => {
-                tracing::error!(folder = %folder.display(), %error, "this node cannot record poison messages");
+                tracing::error!(folder = %directory.display(), %error, "this node cannot record poison messages");
             }
         }
     }

@@ -49,19 +49,19 @@ fn fingerprint(id: &str) -> Option<Fingerprint> {
     Some(Fingerprint::of_stanza(&romeo(), &message(ROMEO, id)))
 }
 
-async fn start(folder: &Path, storage: &dyn Storage) -> Quarantine {
+async fn start(directory: &Path, storage: &dyn Storage) -> Quarantine {
     let quarantine = Quarantine::default();
-    quarantine.open(folder);
+    quarantine.open(directory);
     quarantine.refresh(storage, now()).await;
     quarantine
 }
 
 /// A process handles one message, dies during the next, and is restarted.
-async fn crash(folder: &Path, storage: &dyn Storage) -> Quarantine {
-    let process = start(folder, storage).await;
+async fn crash(directory: &Path, storage: &dyn Storage) -> Quarantine {
+    let process = start(directory, storage).await;
     drop(process.record(fingerprint("honest")));
     std::mem::forget(process.record(fingerprint("poison")));
-    start(folder, storage).await
+    start(directory, storage).await
 }
 
 /// Sends text, and returns what arrives up to the expected text.
@@ -106,16 +106,16 @@ async fn an_input_is_in_quarantine_after_two_crashes_on_any_nodes_until_they_exp
 
 #[tokio::test]
 async fn a_node_counts_its_own_crashes_without_the_store() {
-    let folder = tempfile::tempdir().unwrap();
-    crash(folder.path(), &Memory::default()).await;
-    assert!(crash(folder.path(), &Memory::default()).await.contains(fingerprint("poison")));
+    let directory = tempfile::tempdir().unwrap();
+    crash(directory.path(), &Memory::default()).await;
+    assert!(crash(directory.path(), &Memory::default()).await.contains(fingerprint("poison")));
 }
 
 #[tokio::test]
 async fn inputs_are_recorded_after_a_death_but_not_after_a_planned_stop() {
-    let (storage, folder) = (Memory::default(), tempfile::tempdir().unwrap());
-    start(folder.path(), &storage).await.close();
-    let quarantine = start(folder.path(), &storage).await;
+    let (storage, directory) = (Memory::default(), tempfile::tempdir().unwrap());
+    start(directory.path(), &storage).await.close();
+    let quarantine = start(directory.path(), &storage).await;
     let table = |state| testing::table(1, &[("other", 8, state)]);
     quarantine.note_table(&table(State::Draining), &table(State::Down));
     assert!(!quarantine.is_active());
@@ -183,7 +183,7 @@ fn a_socket_repeats_a_stanza_after_two_deaths_and_refuses_it_after_three() {
                 }
                 context
                     .sockets
-                    .tell_all(|| SocketCall::SlotsLost(Arc::new(vec![true; usize::from(u16::MAX)])));
+                    .broadcast(|| SocketCall::SlotsLost(Arc::new(vec![true; usize::from(u16::MAX)])));
             }
             exchange(&mut client, "", expected).await;
             exchange(&mut client, &xml(ROMEO, "second"), "second!").await;
@@ -198,10 +198,10 @@ fn a_pending_effect_is_repeated_until_its_limit_and_then_refused() {
             let (context, mut client) = node_with_romeo(false).await;
             let juliet: BareJid = "juliet@capulet.lit".parse().unwrap();
             let mut journal = DeliveryJournal::default();
-            journal.pending(&[Effect::<Session>::Route(message(ROMEO, "effect"))], now());
+            journal.add_pending(&[Effect::<Session>::Route(message(ROMEO, "effect"))], now());
             (1..deaths).for_each(|_| journal.count_death());
             let machine = Box::new(Session::new(juliet.clone(), vec![]));
-            let replica = EntitySnapshot { machine, journal, formers: vec![] };
+            let replica = EntitySnapshot { machine, journal, old_holders: vec![] };
             context.kinds.of::<Session>().inherit(&context, slot(juliet.as_str()).0, &juliet, replica);
             context.resume_pending(&[(Session::ID, juliet)]);
             exchange(&mut client, "", expected).await;

@@ -40,7 +40,7 @@ impl IdempotencyKey {
     }
 
     /// The key of an effect that this actor performs for the message.
-    pub fn then(self, actor: u64, name: u64) -> Self {
+    pub fn for_effect(self, actor: u64, name: u64) -> Self {
         Self { source: mix(self.source ^ actor, name), number: self.number }
     }
 }
@@ -57,11 +57,11 @@ pub struct DeliveryContext {
     /// Identifies the input if it can be repeated.
     pub key: Option<IdempotencyKey>,
     /// The socket from which the input came, and its number there.
-    pub said: Option<(SocketId, u64)>,
+    pub origin: Option<(SocketId, u64)>,
     /// The number of queries to the store that were answered on the way.
-    pub turn: u32,
+    pub replies: u32,
     /// Another node forwarded the input.
-    pub is_sent_on: bool,
+    pub is_forwarded: bool,
     /// The number of owners that died before they confirmed the input to this node.
     pub deaths: u8,
     /// Identifies the input in the crash log, while inputs are recorded.
@@ -70,8 +70,8 @@ pub struct DeliveryContext {
 
 impl DeliveryContext {
     /// The context of a client's input.
-    pub fn said(socket: SocketId, number: u64) -> Self {
-        Self { said: Some((socket, number)), ..Self::default() }
+    pub fn of_socket(socket: SocketId, number: u64) -> Self {
+        Self { origin: Some((socket, number)), ..Self::default() }
     }
 
     /// The context of a message that can be repeated, or that its sender waits for.
@@ -80,25 +80,25 @@ impl DeliveryContext {
     }
 
     /// The context of an effect that this actor performs for the input.
-    pub fn then(&self, actor: u64, name: u64) -> Self {
-        self.clone().into_then(actor, name)
+    pub fn for_effect(&self, actor: u64, name: u64) -> Self {
+        self.clone().into_effect(actor, name)
     }
 
     /// The context of the only or last effect. It takes over the completion.
-    pub fn into_then(self, actor: u64, name: u64) -> Self {
-        let name = name.wrapping_add(u64::from(self.turn) << 32);
-        Self::new(self.completion, self.key.map(|key| key.then(actor, name)))
+    pub fn into_effect(self, actor: u64, name: u64) -> Self {
+        let name = name.wrapping_add(u64::from(self.replies) << 32);
+        Self::new(self.completion, self.key.map(|key| key.for_effect(actor, name)))
     }
 
     /// The context of a copy for one of many receivers.
     pub fn copy_for(&self, receiver: &Jid) -> Self {
-        let name = |key: IdempotencyKey| key.then(hash64(receiver.as_str().as_bytes()), 0);
-        Self { is_sent_on: self.is_sent_on, ..Self::new(self.completion.clone(), self.key.map(name)) }
+        let name = |key: IdempotencyKey| key.for_effect(hash64(receiver.as_str().as_bytes()), 0);
+        Self { is_forwarded: self.is_forwarded, ..Self::new(self.completion.clone(), self.key.map(name)) }
     }
 
     /// The context of the answer to a query that the input caused.
-    pub fn answered(&self) -> Self {
-        Self { turn: self.turn + 1, said: None, ..self.clone() }
+    pub fn for_reply(&self) -> Self {
+        Self { replies: self.replies + 1, origin: None, ..self.clone() }
     }
 }
 
@@ -112,7 +112,7 @@ pub struct CompletionState {
     /// The number of open completions, and the flags [`LOST`] and [`WATCHED`].
     state: AtomicUsize,
     /// The function that runs when all are settled.
-    then: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+    callback: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
 /// A completion was dropped without being settled.
@@ -129,7 +129,7 @@ impl std::fmt::Debug for CompletionState {
 impl CompletionState {
     /// A completion and its shared state.
     pub fn new() -> (Completion, Arc<Self>) {
-        let open = Arc::new(Self { state: AtomicUsize::new(1), then: Mutex::default() });
+        let open = Arc::new(Self { state: AtomicUsize::new(1), callback: Mutex::default() });
         (Completion(Some(open.clone())), open)
     }
 
@@ -145,21 +145,21 @@ impl CompletionState {
 
     /// Runs the function when all completions are settled, perhaps at once.
     pub fn watch(&self, then: impl FnOnce() + Send + 'static) {
-        *self.then() = Some(Box::new(then));
+        *self.callback() = Some(Box::new(then));
         if self.state.fetch_or(WATCHED, Ordering::AcqRel) & !WATCHED == 0 {
             self.close();
         }
     }
 
     fn close(&self) {
-        let then = self.then().take();
+        let then = self.callback().take();
         if let Some(then) = then {
             then();
         }
     }
 
-    fn then(&self) -> MutexGuard<'_, Option<Box<dyn FnOnce() + Send>>> {
-        self.then.lock().unwrap_or_else(PoisonError::into_inner)
+    fn callback(&self) -> MutexGuard<'_, Option<Box<dyn FnOnce() + Send>>> {
+        self.callback.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -248,11 +248,11 @@ mod tests {
     #[test]
     fn effects_of_a_repeated_input_have_the_same_idempotency_keys() {
         let key = IdempotencyKey::new(7, 1, 9);
-        assert_eq!(key.then(3, 0), key.then(3, 0));
-        assert_ne!(key.then(3, 0), key.then(3, 1));
-        assert_ne!(key.then(3, 0), key.then(4, 0));
-        assert_eq!(key.then(3, 0).number, 9);
+        assert_eq!(key.for_effect(3, 0), key.for_effect(3, 0));
+        assert_ne!(key.for_effect(3, 0), key.for_effect(3, 1));
+        assert_ne!(key.for_effect(3, 0), key.for_effect(4, 0));
+        assert_eq!(key.for_effect(3, 0).number, 9);
         let delivery = DeliveryContext::new(Completion::default(), Some(key));
-        assert_ne!(delivery.then(3, 0).key, delivery.answered().then(3, 0).key);
+        assert_ne!(delivery.for_effect(3, 0).key, delivery.for_reply().for_effect(3, 0).key);
     }
 }

@@ -13,23 +13,23 @@ use tokio::time::Instant;
 
 use crate::context::NodeContext;
 use crate::entity::Call;
-use crate::key_derivation::in_turn;
+use crate::key_derivation::offload_with;
 use crate::kinds::EntityKind;
 use crate::router::with_condition;
 use crate::transport::body::MachineRef;
 use crate::transport::message::NodeMessage;
 
 /// Snapshots that are encoded at once: half of the cores, at least one.
-static TURNS: LazyLock<Semaphore> =
+static PERMITS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(available_parallelism().map_or(1, usize::from).div_ceil(2)));
 /// The number of the last encoding of this process.
 static LAST: AtomicU64 = AtomicU64::new(0);
 /// In simulations, machines in one of so many slots count as large, and encoding takes this time.
 const SIMULATED: (u16, Duration) = (4, Duration::from_millis(30));
 /// A machine with more records than this is encoded on another thread. One record takes about a microsecond.
-const LARGE: usize = 500;
+const LARGE_RECORDS: usize = 500;
 /// Messages that can wait for a snapshot.
-const LATER_MAX: usize = 4_096;
+const QUEUED_MAX: usize = 4_096;
 
 /// A snapshot that is being encoded. The backup must get it before all later messages about the machine.
 pub struct Encoding {
@@ -39,12 +39,12 @@ pub struct Encoding {
     /// When the encoding began.
     pub began: Instant,
     /// The messages that wait for it, in order. An error stands for one that could not be encoded.
-    later: Vec<Result<Encoded, Condition>>,
+    queued: Vec<Result<Encoded, Condition>>,
 }
 
 /// Whether encoding a snapshot of the machine would delay the other entities of its thread.
 pub fn is_needed<M: EntityKind>(machine: &M, slot: u16) -> bool {
-    machine.records() > LARGE || simulation::is_on() && slot.is_multiple_of(SIMULATED.0)
+    machine.records() > LARGE_RECORDS || simulation::is_active() && slot.is_multiple_of(SIMULATED.0)
 }
 
 impl Encoding {
@@ -60,15 +60,15 @@ impl Encoding {
         let (address, epoch) = (address.clone(), context.epoch());
         let context = context.clone();
         actix_rt::spawn(async move {
-            if simulation::is_on() {
+            if simulation::is_active() {
                 tokio::time::sleep(SIMULATED.1).await;
             }
             let encoder = context.clone();
             let work = move || encoder.encode(to, message, &body);
-            let encoded = in_turn(&TURNS, work).await.unwrap_or(Err(Condition::InternalServerError));
-            context.call_if_there(M::ID, &address, Call::Encoded(number, encoded));
+            let encoded = offload_with(&PERMITS, work).await.unwrap_or(Err(Condition::InternalServerError));
+            context.call_if_running(M::ID, &address, Call::Encoded(number, encoded));
         });
-        Self { number, epoch, began: Instant::now(), later: vec![] }
+        Self { number, epoch, began: Instant::now(), queued: vec![] }
     }
 
     /// Whether the result of that number belongs to this snapshot.
@@ -78,8 +78,8 @@ impl Encoding {
 
     /// Lets a message wait for the snapshot. Returns `false` if too many wait.
     pub fn hold(&mut self, message: Result<Encoded, Condition>) -> bool {
-        self.later.push(message);
-        self.later.len() <= LATER_MAX
+        self.queued.push(message);
+        self.queued.len() <= QUEUED_MAX
     }
 
     /// Sends the snapshot and the messages that wait for it.
@@ -91,6 +91,6 @@ impl Encoding {
         let send =
             |message| cluster.send_encoded(Incarnation(to), message).map_err(|error| with_condition(error).1);
         send(encoded)?;
-        self.later.into_iter().try_for_each(|message| send(message?))
+        self.queued.into_iter().try_for_each(|message| send(message?))
     }
 }

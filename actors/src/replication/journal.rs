@@ -18,7 +18,7 @@ use crate::sabotage;
 /// [`muster_proto::options::Limits::resume_seconds_max`], by default ten minutes, and may repeat inputs then.
 pub const SILENT_SECONDS: u64 = 660;
 /// With more sources than this, silent ones are removed.
-const SOURCES_FEW: usize = 8;
+const PRUNE_THRESHOLD: usize = 8;
 /// The limit of sources. Beyond it the one that has been silent for longest is removed.
 const SOURCES_MAX: usize = 4_096;
 /// How far numbers may fall behind the clock, in milliseconds: one day. They wrap around after 49 days.
@@ -107,8 +107,10 @@ impl Item {
             Effect::Fanout { stanza, to } => Self::Fanout(stanza.clone(), to.clone()),
             Effect::Order(account, order) => Self::Order(account.clone(), order.clone()),
             Effect::Store(writes, _) | Effect::Persist(writes, _) => Self::Store(writes.clone()),
-            Effect::Socket(..) | Effect::Ask(..) | Effect::Derive(..) | Effect::Connect(_) => return None,
-            Effect::Tell(..) | Effect::Operate(..) | Effect::Census(..) => return None,
+            Effect::Socket(..) | Effect::Query(..) | Effect::DeriveKeys(..) | Effect::Connect(_) => {
+                return None;
+            }
+            Effect::Broadcast(..) | Effect::Operate(..) | Effect::CountOnlineUsers(..) => return None,
         })
     }
 
@@ -119,13 +121,13 @@ impl Item {
             Effect::Order(account, _) => Some(account.as_str()),
             Effect::Fanout { .. } => Some(""),
             Effect::Socket(..)
-            | Effect::Ask(..)
+            | Effect::Query(..)
             | Effect::Store(..)
             | Effect::Persist(..)
-            | Effect::Derive(..)
-            | Effect::Tell(..)
+            | Effect::DeriveKeys(..)
+            | Effect::Broadcast(..)
             | Effect::Operate(..)
-            | Effect::Census(..)
+            | Effect::CountOnlineUsers(..)
             | Effect::Connect(_) => None,
         }
     }
@@ -152,7 +154,11 @@ impl Item {
 
 impl DeliveryJournal {
     /// Records the effects of a step, if any of them must survive.
-    pub fn pending<M: Machine>(&mut self, effects: &[Effect<M>], now: Timestamp) -> Option<PendingEffects> {
+    pub fn add_pending<M: Machine>(
+        &mut self,
+        effects: &[Effect<M>],
+        now: Timestamp,
+    ) -> Option<PendingEffects> {
         let items: Vec<Item> = effects.iter().filter_map(Item::of).collect();
         if !items.iter().any(Item::is_worth_keeping) {
             return None;
@@ -186,35 +192,35 @@ impl DeliveryJournal {
     }
 
     /// Whether the journal is empty.
-    pub fn is_blank(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.sources.is_empty() && self.all_pending.is_empty()
     }
 
     /// Whether no effects are pending.
-    pub fn is_clear(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         self.all_pending.is_empty()
     }
 
     /// Whether the input was handled before.
-    pub fn knows(&self, key: IdempotencyKey) -> bool {
-        let known = self.place(key.source).is_some_and(|place| {
+    pub fn contains(&self, key: IdempotencyKey) -> bool {
+        let known = self.index_of(key.source).is_some_and(|place| {
             let mut source = self.sources[place];
-            source.see(key.number)
+            source.record(key.number)
         });
         known && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
     /// Whether the input is so old that the journal has no record of it. Such an input counts as handled.
     pub fn is_below_window(&self, key: IdempotencyKey) -> bool {
-        self.place(key.source)
+        self.index_of(key.source)
             .is_some_and(|at| is_ahead(self.sources[at].highest, key.number.wrapping_add(WINDOW)))
     }
 
     /// Whether the input was handled before. If not, it is recorded.
-    pub fn see(&mut self, key: IdempotencyKey, time: impl Into<JournalTime>) -> bool {
+    pub fn record(&mut self, key: IdempotencyKey, time: impl Into<JournalTime>) -> bool {
         let JournalTime { now, keeps_sources } = time.into();
         let at = u32::try_from(now.0 / 1_000).unwrap_or(u32::MAX);
-        let Some(place) = self.place(key.source) else {
+        let Some(place) = self.index_of(key.source) else {
             self.make_room(at, keeps_sources);
             let place = self.sources.partition_point(|source| source.name < key.source);
             self.sources.insert(place, Source { name: key.source, highest: key.number, at, below: 0 });
@@ -222,7 +228,7 @@ impl DeliveryJournal {
         };
         let source = &mut self.sources[place];
         source.at = at;
-        source.see(key.number) && !sabotage::is_on(sabotage::DEDUP_OFF)
+        source.record(key.number) && !sabotage::is_on(sabotage::DEDUP_OFF)
     }
 
     /// Forgets an input that is the only one of its source, so that its repetition is handled again.
@@ -231,13 +237,13 @@ impl DeliveryJournal {
     }
 
     /// The index of a source.
-    fn place(&self, name: u64) -> Option<usize> {
+    fn index_of(&self, name: u64) -> Option<usize> {
         self.sources.binary_search_by_key(&name, |source| source.name).ok()
     }
 
     fn make_room(&mut self, now: u32, keeps_sources: bool) {
         if !keeps_sources
-            && self.sources.len() >= SOURCES_FEW
+            && self.sources.len() >= PRUNE_THRESHOLD
             && self.sources.len() == self.sources.capacity()
         {
             let silent = u32::try_from(SILENT_SECONDS).unwrap_or(u32::MAX);
@@ -254,7 +260,7 @@ impl DeliveryJournal {
     /// Applies a change on the backup.
     pub fn apply(&mut self, delta: JournalDelta, time: impl Into<JournalTime>) {
         if let Some(key) = delta.seen {
-            self.see(key, time);
+            self.record(key, time);
         }
         #[cfg(feature = "next-version")]
         {
@@ -271,7 +277,7 @@ impl DeliveryJournal {
 }
 
 impl Source {
-    fn see(&mut self, number: u32) -> bool {
+    fn record(&mut self, number: u32) -> bool {
         if number == self.highest {
             return true;
         }
@@ -318,28 +324,30 @@ mod tests {
     #[test]
     fn repeated_deliveries_are_detected_after_reordering() {
         let mut journal = DeliveryJournal::default();
-        let mut see = |number| journal.see(key(1, number), NOW);
+        let mut see = |number| journal.record(key(1, number), NOW);
         assert_eq!([3, 3, 1, 1, 2, 2].map(&mut see), [false, true, false, true, false, true]);
         assert_eq!([67, 4, 4, 3, 2].map(&mut see), [false, false, true, true, true]);
         assert_eq!([200, 136, 135].map(&mut see), [false, false, true], "too old to be new");
-        assert!(!journal.see(key(2, 3), NOW), "of another source");
+        assert!(!journal.record(key(2, 3), NOW), "of another source");
     }
 
     #[test]
     fn sources_are_found_in_whatever_order_they_came() {
         let mut journal = DeliveryJournal::default();
         let sources = [5, 9, 1, 7, 3, 8, 0, 6, 2, 4];
-        assert!(sources.iter().all(|source| !journal.see(key(*source, 1), NOW)));
+        assert!(sources.iter().all(|source| !journal.record(key(*source, 1), NOW)));
         assert!(
-            sources.iter().all(|source| journal.knows(key(*source, 1)) && !journal.knows(key(*source, 2)))
+            sources
+                .iter()
+                .all(|source| journal.contains(key(*source, 1)) && !journal.contains(key(*source, 2)))
         );
-        assert!(sources.iter().all(|source| journal.see(key(*source, 1), NOW)));
+        assert!(sources.iter().all(|source| journal.record(key(*source, 1), NOW)));
     }
 
     #[test]
     fn numbers_wrap_around() {
         let mut journal = DeliveryJournal::default();
-        let mut see = |number| journal.see(key(1, number), NOW);
+        let mut see = |number| journal.record(key(1, number), NOW);
         assert_eq!([u32::MAX, 0, 1, u32::MAX, 0].map(&mut see), [false, false, false, true, true]);
     }
 
@@ -347,12 +355,12 @@ mod tests {
     fn only_silent_sources_are_forgotten() {
         let mut journal = DeliveryJournal::default();
         for source in 0..100 {
-            journal.see(key(source, 1), Timestamp(NOW.0 + source * 20_000));
+            journal.record(key(source, 1), Timestamp(NOW.0 + source * 20_000));
         }
         assert!(journal.sources.len() < 80);
-        assert!((70..100).all(|source| journal.see(key(source, 1), Timestamp(NOW.0 + 2_000_000))));
+        assert!((70..100).all(|source| journal.record(key(source, 1), Timestamp(NOW.0 + 2_000_000))));
         for source in 0..5_000 {
-            journal.see(key(source, 1), NOW);
+            journal.record(key(source, 1), NOW);
         }
         assert_eq!(journal.sources.len(), SOURCES_MAX);
     }
@@ -369,18 +377,18 @@ mod tests {
         let mut done = vec![];
         for number in 1..=3 {
             let seen = Some(key(1, number));
-            owner.see(key(1, number), NOW);
-            let pending = owner.pending(&[route("romeo"), route("juliet")], NOW);
+            owner.record(key(1, number), NOW);
+            let pending = owner.add_pending(&[route("romeo"), route("juliet")], NOW);
             copy.apply(JournalDelta { seen, pending, done: std::mem::take(&mut done) }, NOW);
             assert_eq!(owner, copy);
             let first = owner.all_pending().next().map(|pending| pending.number).expect("it was posted");
             owner.done(first);
             done.push(first);
         }
-        assert!(owner.is_clear() && !copy.is_clear());
+        assert!(owner.is_settled() && !copy.is_settled());
         assert!(
             owner
-                .pending(&[Effect::<Session>::Ask(query().into(), Box::new(|_, _, _, _| {}))], NOW)
+                .add_pending(&[Effect::<Session>::Query(query().into(), Box::new(|_, _, _, _| {}))], NOW)
                 .is_none()
         );
     }

@@ -22,7 +22,7 @@ pub struct ReplicaRepair {
     /// The number of copies that a committed change needs, including the owner's: one or two.
     pub copies_min: u8,
     /// The number of entities without a replica, by slot.
-    lacking: Mutex<HashMap<(Role, u16), usize>>,
+    missing: Mutex<HashMap<(Role, u16), usize>>,
     in_flight: AtomicUsize,
     waiting: Mutex<VecDeque<(KindId, BareJid)>>,
 }
@@ -32,15 +32,15 @@ impl ReplicaRepair {
     pub fn new(copies_min: u8) -> Self {
         Self {
             copies_min,
-            lacking: Mutex::default(),
+            missing: Mutex::default(),
             in_flight: AtomicUsize::new(0),
             waiting: Mutex::default(),
         }
     }
 
     /// The number of slots with an entity that has no replica at its backup.
-    pub fn lacking_count(&self) -> usize {
-        lock(&self.lacking).len()
+    pub fn under_replicated_slots(&self) -> usize {
+        lock(&self.missing).len()
     }
 
     /// Whether another snapshot may be sent now.
@@ -52,15 +52,15 @@ impl ReplicaRepair {
 /// Counts an entity without a replica until it is dropped.
 pub struct MissingReplica {
     context: Arc<NodeContext>,
-    place: (Role, u16),
+    slot: (Role, u16),
     in_flight: bool,
 }
 
 impl MissingReplica {
     /// An entity of this slot has no replica.
     pub fn new(context: &Arc<NodeContext>, role: Role, slot: u16) -> Self {
-        *lock(&context.repair.lacking).entry((role, slot)).or_default() += 1;
-        Self { context: context.clone(), place: (role, slot), in_flight: false }
+        *lock(&context.repair.missing).entry((role, slot)).or_default() += 1;
+        Self { context: context.clone(), slot: (role, slot), in_flight: false }
     }
 
     /// Sets whether the snapshot was sent.
@@ -78,11 +78,11 @@ impl MissingReplica {
 impl Drop for MissingReplica {
     fn drop(&mut self) {
         {
-            let mut lacking = lock(&self.context.repair.lacking);
-            if let Some(count) = lacking.get_mut(&self.place) {
+            let mut lacking = lock(&self.context.repair.missing);
+            if let Some(count) = lacking.get_mut(&self.slot) {
                 *count -= 1;
                 if *count == 0 {
-                    lacking.remove(&self.place);
+                    lacking.remove(&self.slot);
                 }
             }
         }
@@ -108,7 +108,7 @@ impl NodeContext {
         if !stuck || !lock(&self.repair.waiting).is_empty() {
             return;
         }
-        let slots: HashSet<(Role, u16)> = lock(&self.repair.lacking).keys().copied().collect();
+        let slots: HashSet<(Role, u16)> = lock(&self.repair.missing).keys().copied().collect();
         if !slots.is_empty() {
             self.replicate_to_new_backups(|role, slot| slots.contains(&(role, slot)));
         }
@@ -122,6 +122,6 @@ impl NodeContext {
             let count = room.min(waiting.len());
             waiting.drain(..count).collect()
         };
-        next.into_iter().for_each(|(kind, address)| self.call_if_there(kind, &address, Call::Copy));
+        next.into_iter().for_each(|(kind, address)| self.call_if_running(kind, &address, Call::Replicate));
     }
 }

@@ -28,36 +28,36 @@ pub struct Replicas {
 
 struct Replica {
     /// The incarnation of the owner.
-    of: u64,
+    owner: u64,
     /// The epoch of the view in which the snapshot was made.
     epoch: u64,
     /// The number of the last applied change.
     lsn: u64,
     /// The replica. If this node handed the machine over, the snapshot also lists the nodes that keep the older replicas.
-    known: EntitySnapshot,
+    snapshot: EntitySnapshot,
     /// Since when the view no longer requires this replica. Another node may still need it.
     stale: Option<Instant>,
 }
 
 impl Replicas {
     /// Stores a snapshot, unless a newer one is there. Returns the nodes that can drop older replicas.
-    pub fn keep(
+    pub fn insert(
         &self,
-        of: u64,
+        owner: u64,
         (epoch, lsn): (u64, u64),
         address: BareJid,
-        known: EntitySnapshot,
+        snapshot: EntitySnapshot,
     ) -> Option<Vec<u64>> {
         let mut machines = self.machines();
-        if machines.get(&address).is_some_and(|copy| copy.of != of && copy.epoch > epoch) {
+        if machines.get(&address).is_some_and(|replica| replica.owner != owner && replica.epoch > epoch) {
             return None;
         }
-        Some(formers(machines.insert(address, Replica { of, epoch, lsn, known, stale: None })))
+        Some(old_holders(machines.insert(address, Replica { owner, epoch, lsn, snapshot, stale: None })))
     }
 
     /// The entity itself is on this node now. Returns the nodes that keep older replicas.
     pub fn remove(&self, address: &BareJid) -> Vec<u64> {
-        formers(self.machines().remove(address))
+        old_holders(self.machines().remove(address))
     }
 
     /// Applies changes; `lsn` is the number of the last one. Returns whether the replica has them now. After a gap it
@@ -72,17 +72,18 @@ impl Replicas {
         (delta, time): (JournalDelta, JournalTime),
     ) -> bool {
         let mut machines = self.machines();
-        let follows = |copy: &&mut Replica| copy.of == of && copy.lsn + changes.len() as u64 == lsn;
-        let Some(copy) = machines.get_mut(address).filter(follows) else { return false };
-        let Some(machine) = (copy.known.machine.as_mut() as &mut dyn Any).downcast_mut::<M>() else {
+        let follows =
+            |replica: &&mut Replica| replica.owner == of && replica.lsn + changes.len() as u64 == lsn;
+        let Some(replica) = machines.get_mut(address).filter(follows) else { return false };
+        let Some(machine) = (replica.snapshot.machine.as_mut() as &mut dyn Any).downcast_mut::<M>() else {
             return false;
         };
         let applied = panic_guard
             .guard(address.as_str(), || changes.into_iter().for_each(|change| machine.apply(change)));
         match applied {
             Ok(()) => {
-                copy.lsn = lsn;
-                copy.known.journal.apply(delta, time);
+                replica.lsn = lsn;
+                replica.snapshot.journal.apply(delta, time);
             }
             Err(_) => drop(machines.remove(address)),
         }
@@ -92,8 +93,8 @@ impl Replicas {
     /// The replica is no longer needed. Returns the nodes that can drop older ones.
     pub fn forget(&self, of: u64, address: &BareJid) -> Vec<u64> {
         let mut machines = self.machines();
-        let is_its = machines.get(address).is_some_and(|copy| copy.of == of);
-        formers(is_its.then(|| machines.remove(address)).flatten())
+        let is_its = machines.get(address).is_some_and(|replica| replica.owner == of);
+        old_holders(is_its.then(|| machines.remove(address)).flatten())
     }
 
     /// Drops all replicas.
@@ -103,33 +104,33 @@ impl Replicas {
 
     /// Removes and returns replicas, selected by owner and slot.
     fn take(&self, mut wanted: impl FnMut(u64, u16) -> bool) -> Vec<(BareJid, Replica)> {
-        self.machines().extract_if(|address, copy| wanted(copy.of, slot_of(address))).collect()
+        self.machines().extract_if(|address, replica| wanted(replica.owner, slot_of(address))).collect()
     }
 
     /// Marks replicas as stale, selected by owner and slot.
-    pub fn mark(&self, is_stale: impl Fn(u64, u16) -> bool) {
+    pub fn mark_stale(&self, is_stale: impl Fn(u64, u16) -> bool) {
         let mut some = false;
         let mut machines = self.machines();
-        for (address, copy) in machines.iter_mut() {
-            match is_stale(copy.of, slot_of(address)) {
-                true => drop(copy.stale.get_or_insert_with(Instant::now)),
-                false => copy.stale = None,
+        for (address, replica) in machines.iter_mut() {
+            match is_stale(replica.owner, slot_of(address)) {
+                true => drop(replica.stale.get_or_insert_with(Instant::now)),
+                false => replica.stale = None,
             }
-            some |= copy.stale.is_some();
+            some |= replica.stale.is_some();
         }
         self.some_stale.store(some, Ordering::Relaxed);
     }
 
     /// Drops replicas that have been stale for that time.
-    pub fn dismiss(&self, after: Duration) {
+    pub fn drop_stale(&self, after: Duration) {
         if !self.some_stale.load(Ordering::Relaxed) {
             return;
         }
         let mut some = false;
         let mut machines = self.machines();
-        machines.retain(|_, copy| {
-            let stays = copy.stale.is_none_or(|since| since.elapsed() <= after);
-            some |= stays && copy.stale.is_some();
+        machines.retain(|_, replica| {
+            let stays = replica.stale.is_none_or(|since| since.elapsed() <= after);
+            some |= stays && replica.stale.is_some();
             stays
         });
         self.some_stale.store(some, Ordering::Relaxed);
@@ -137,7 +138,7 @@ impl Replicas {
 
     /// The number of replicas whose owners are alive.
     pub fn count_of(&self, is_alive: impl Fn(u64) -> bool) -> usize {
-        self.machines().values().filter(|copy| is_alive(copy.of)).count()
+        self.machines().values().filter(|replica| is_alive(replica.owner)).count()
     }
 
     /// The number of replicas.
@@ -150,8 +151,8 @@ impl Replicas {
     }
 }
 
-fn formers(copy: Option<Replica>) -> Vec<u64> {
-    copy.map(|copy| copy.known.formers).unwrap_or_default()
+fn old_holders(replica: Option<Replica>) -> Vec<u64> {
+    replica.map(|replica| replica.snapshot.old_holders).unwrap_or_default()
 }
 
 fn slot_of(address: &BareJid) -> u16 {
@@ -169,8 +170,9 @@ impl NodeContext {
     pub fn promote(self: &Arc<Self>, wanted: impl Fn(Role, u64, u16) -> bool) -> Vec<(KindId, BareJid)> {
         let mut promoted = Vec::new();
         for registry in self.kinds.iter() {
-            for (address, copy) in registry.replicas.take(|of, slot| wanted(registry.kind.role, of, slot)) {
-                registry.inherit(self, slot_of(&address), &address, copy.known);
+            for (address, replica) in registry.replicas.take(|of, slot| wanted(registry.kind.role, of, slot))
+            {
+                registry.inherit(self, slot_of(&address), &address, replica.snapshot);
                 promoted.push((registry.kind.id, address));
             }
         }
@@ -179,19 +181,19 @@ impl NodeContext {
 
     /// Repeats the pending effects of the previous owners of these entities, by the current table.
     pub fn resume_pending(&self, promoted: &[(KindId, BareJid)]) {
-        promoted.iter().for_each(|(kind, address)| self.call_if_there(*kind, address, Call::Resume));
+        promoted.iter().for_each(|(kind, address)| self.call_if_running(*kind, address, Call::Resume));
     }
 
     /// Sends the replicas of dead owners in these slots to the new owner. Returns the slots for which not all could be
     /// sent.
-    pub fn send_orphans(&self, heir: u64, role: Role, slots: &HashSet<u16>) -> HashSet<u16> {
+    pub fn send_orphans(&self, new_owner: u64, role: Role, slots: &HashSet<u16>) -> HashSet<u16> {
         let mut failed = HashSet::default();
         for registry in self.kinds.iter().filter(|registry| registry.kind.role == role) {
-            let orphans = registry.replicas.take(|of, slot| slots.contains(&slot) && self.is_dead(of));
-            for (address, Replica { of, lsn, known, .. }) in orphans {
-                if known.machine.send_orphan(self, heir, &address, &known.journal).is_err() {
+            let orphans = registry.replicas.take(|owner, slot| slots.contains(&slot) && self.is_dead(owner));
+            for (address, Replica { owner, lsn, snapshot, .. }) in orphans {
+                if snapshot.machine.send_orphan(self, new_owner, &address, &snapshot.journal).is_err() {
                     failed.insert(slot_of(&address));
-                    registry.replicas.keep(of, (0, lsn), address, known);
+                    registry.replicas.insert(owner, (0, lsn), address, snapshot);
                 }
             }
         }
@@ -202,7 +204,7 @@ impl NodeContext {
     pub fn mark_stale_replicas(&self) {
         let (table, me) = (self.table(), self.me());
         for registry in self.kinds.iter() {
-            registry.replicas.mark(|of, slot| {
+            registry.replicas.mark_stale(|of, slot| {
                 let owner = table.owner(registry.kind.role, Slot(slot)).map(|member| member.incarnation.0);
                 let backup = table.backup(registry.kind.role, Slot(slot)).map(|member| member.incarnation.0);
                 // The previous owner of a slot that is moving here could still die.
@@ -213,20 +215,20 @@ impl NodeContext {
 
     /// Drops replicas that no node has requested.
     pub fn drop_unclaimed_replicas(&self) {
-        self.kinds.iter().for_each(|registry| registry.replicas.dismiss(SLOT_MOVE_MAX));
+        self.kinds.iter().for_each(|registry| registry.replicas.drop_stale(SLOT_MOVE_MAX));
     }
 
     /// Tells an owner that its replica here lacks the change of that number.
     pub fn send_replica_error(&self, of: u64, kind: KindId, address: BareJid, lsn: u64, why: ReplicaError) {
-        if self.send(of, NodeMessage::Lacking { kind, address, lsn, why }).is_err() {
+        if self.send(of, NodeMessage::ReplicaNack { kind, address, lsn, why }).is_err() {
             self.count_dropped("lacking");
         }
     }
 
     /// Tells these nodes that their replicas are no longer needed.
-    pub fn send_forget(&self, keepers: Vec<u64>, kind: KindId, address: &BareJid) {
-        for keeper in keepers {
-            if self.send(keeper, NodeMessage::Forget { kind, address: address.clone() }).is_err() {
+    pub fn send_drop_replica(&self, holders: Vec<u64>, kind: KindId, address: &BareJid) {
+        for holder in holders {
+            if self.send(holder, NodeMessage::DropReplica { kind, address: address.clone() }).is_err() {
                 self.count_dropped("forget");
             }
         }
@@ -235,14 +237,15 @@ impl NodeContext {
     /// The owner no longer needs its replica here, and no other node needs the older ones.
     pub fn drop_replica(&self, of: u64, kind: KindId, address: &BareJid) {
         if let Some(registry) = self.kinds.get(kind) {
-            self.send_forget(registry.replicas.forget(of, address), kind, address);
+            self.send_drop_replica(registry.replicas.forget(of, address), kind, address);
         }
     }
 
     /// Sends snapshots of all entities whose slot has another backup now.
     pub fn replicate_to_new_backups(&self, moved: impl Fn(Role, u16) -> bool) {
         for registry in self.kinds.iter() {
-            registry.call_each(|address| moved(registry.kind.role, slot_of(address)).then_some(Call::Copy));
+            registry
+                .call_each(|address| moved(registry.kind.role, slot_of(address)).then_some(Call::Replicate));
         }
     }
 }
@@ -260,11 +263,11 @@ mod tests {
         let (replicas, panic_guard) = (Replicas::default(), PanicGuard::new(None));
         let address = BareJid::new("juliet@capulet.lit").unwrap();
         let machine = Box::new(Session::new(address.clone(), vec![]));
-        replicas.keep(
+        replicas.insert(
             1,
             (1, 5),
             address.clone(),
-            EntitySnapshot { machine, journal: DeliveryJournal::default(), formers: vec![] },
+            EntitySnapshot { machine, journal: DeliveryJournal::default(), old_holders: vec![] },
         );
         let apply = |of, lsn, count| {
             replicas.apply::<Session>(
@@ -272,14 +275,14 @@ mod tests {
                 of,
                 &address,
                 lsn,
-                vec![Change::Kept(lsn); count],
+                vec![Change::OfflineStored(lsn); count],
                 (JournalDelta::default(), crate::context::now().into()),
             )
         };
         assert!(apply(1, 6, 1) && apply(1, 8, 2) && apply(1, 8, 0));
         assert!(!apply(1, 10, 1) && !apply(1, 9, 0) && !apply(1, 8, 1) && !apply(2, 9, 1));
         let kept = |machine: &dyn Any| machine.downcast_ref::<Session>().unwrap().offline.count;
-        assert_eq!(kept(replicas.machines()[&address].known.machine.as_ref()), 3, "it stays as it was");
+        assert_eq!(kept(replicas.machines()[&address].snapshot.machine.as_ref()), 3, "it stays as it was");
         assert!(apply(1, 9, 1));
     }
 
@@ -289,23 +292,24 @@ mod tests {
         for name in ["romeo@montague.lit", "juliet@capulet.lit"] {
             let address = BareJid::new(name).unwrap();
             let machine = Box::new(Session::new(address.clone(), vec![]));
-            let known = EntitySnapshot { machine, journal: DeliveryJournal::default(), formers: vec![] };
-            replicas.keep(1, (1, 1), address, known);
+            let snapshot =
+                EntitySnapshot { machine, journal: DeliveryJournal::default(), old_holders: vec![] };
+            replicas.insert(1, (1, 1), address, snapshot);
         }
         let romeo = slot_of(&BareJid::new("romeo@montague.lit").unwrap());
         let counts = |times: [Duration; 2]| {
             times.map(|time| {
-                replicas.dismiss(time);
+                replicas.drop_stale(time);
                 replicas.count()
             })
         };
         assert_eq!(counts([Duration::ZERO; 2]), [2, 2]);
-        replicas.mark(|_, slot| slot == romeo);
-        replicas.mark(|_, _| false);
+        replicas.mark_stale(|_, slot| slot == romeo);
+        replicas.mark_stale(|_, _| false);
         assert_eq!(counts([Duration::ZERO; 2]), [2, 2], "wanted again");
-        replicas.mark(|_, slot| slot == romeo);
+        replicas.mark_stale(|_, slot| slot == romeo);
         assert_eq!(counts([Duration::MAX, Duration::ZERO]), [2, 1], "its time comes");
-        replicas.mark(|_, _| true);
+        replicas.mark_stale(|_, _| true);
         assert_eq!(counts([Duration::ZERO; 2]), [0, 0]);
     }
 }

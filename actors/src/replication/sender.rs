@@ -30,24 +30,24 @@ const ALONE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The pause after a failed snapshot, as a multiple of the time that the snapshot took. A machine that is too large for a link
 /// must not keep its thread busy.
-const PAUSE_TIMES: u32 = 50;
+const PAUSE_FACTOR: u32 = 50;
 
 /// The replication state of one entity.
 pub struct ReplicaSender {
     log: CommitIndex,
     /// The incarnation of the node that holds the replica.
-    at: Option<u64>,
+    holder: Option<u64>,
     /// Whether the replica is complete.
-    is_whole: bool,
+    is_complete: bool,
     /// Nodes that keep, or may keep, an older replica until the new one is complete.
-    formers: Vec<u64>,
+    old_holders: Vec<u64>,
     /// The number of the last change in the last snapshot.
-    whole: Lsn,
+    snapshot_lsn: Lsn,
     /// The replica was lost and not replaced yet.
-    lack: Option<MissingReplica>,
+    missing: Option<MissingReplica>,
     /// The snapshot for the backup is being encoded.
     encoding: Option<Box<Encoding>>,
-    trouble: Option<Box<ReplicaFailure>>,
+    failure: Option<Box<ReplicaFailure>>,
 }
 
 /// The state of an entity whose replica cannot be made. Few entities have this.
@@ -61,32 +61,32 @@ struct ReplicaFailure {
 
 impl ReplicaSender {
     /// No replica yet, except for those of previous owners and their backups.
-    pub fn new(formers: Vec<u64>) -> Self {
+    pub fn new(old_holders: Vec<u64>) -> Self {
         Self {
             log: CommitIndex::default(),
-            at: None,
-            is_whole: false,
-            formers,
-            whole: Lsn(0),
-            lack: None,
+            holder: None,
+            is_complete: false,
+            old_holders,
+            snapshot_lsn: Lsn(0),
+            missing: None,
             encoding: None,
-            trouble: None,
+            failure: None,
         }
     }
 
     /// The node that should hold the replica.
     fn replica_holder(&self, context: &NodeContext, role: Role, slot: u16) -> Option<u64> {
         // A table look-up costs more than this check while there is no other node.
-        if self.is_unwatched(context) {
+        if self.is_unreplicated(context) {
             return None;
         }
-        if context.owns(role, Slot(slot)) { context.backup(role, slot) } else { self.at }
+        if context.owns(role, Slot(slot)) { context.backup(role, slot) } else { self.holder }
     }
 
     /// Whether no node has a replica or could have one. Then changes need not be recorded. If a node joins before they
     /// are committed, it gets a snapshot.
-    pub fn is_unwatched(&self, context: &NodeContext) -> bool {
-        self.at.is_none() && context.is_alone()
+    pub fn is_unreplicated(&self, context: &NodeContext) -> bool {
+        self.holder.is_none() && context.is_alone()
     }
 
     /// The number of the last change.
@@ -99,7 +99,7 @@ impl ReplicaSender {
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
-        copied: MachineRef<'_, M>,
+        state: MachineRef<'_, M>,
         changes: Vec<M::Change>,
         delta: JournalDelta,
     ) -> Lsn {
@@ -107,43 +107,44 @@ impl ReplicaSender {
         let committed = self.log.committed();
         // Changes that are not recorded count as one.
         let lsn = self.log.append(u64::try_from(changes.len()).unwrap_or(u64::MAX).max(1));
-        match (self.replica_holder(context, M::ROLE, slot), self.at) {
-            (None, _) => self.alone(context, committed),
+        match (self.replica_holder(context, M::ROLE, slot), self.holder) {
+            (None, _) => self.drop_backup(context, committed),
             (Some(backup), Some(at)) if backup == at => {
-                self.tell(context, slot, backup, copied, (lsn, changes, delta), committed);
+                self.send_changes(context, slot, backup, state, (lsn, changes, delta), committed);
             }
             (Some(backup), at) => {
                 if at.is_some() {
-                    self.lack(context, M::ROLE, slot);
+                    self.mark_missing(context, M::ROLE, slot);
                 }
-                self.copy(context, slot, backup, copied, committed);
+                self.send_snapshot(context, slot, backup, state, committed);
             }
         }
         lsn
     }
 
     /// Sends a change of the journal to the backup, if there is one.
-    pub fn delta<M: EntityKind>(
+    pub fn send_delta<M: EntityKind>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
-        copied: MachineRef<'_, M>,
+        state: MachineRef<'_, M>,
         delta: JournalDelta,
     ) {
-        let Some(at) = self.at.filter(|at| self.replica_holder(context, M::ROLE, slot) == Some(*at)) else {
+        let Some(at) = self.holder.filter(|at| self.replica_holder(context, M::ROLE, slot) == Some(*at))
+        else {
             return;
         };
         let lsn = self.log.appended();
-        self.tell(context, slot, at, copied, (lsn, vec![], delta), self.log.committed());
+        self.send_changes(context, slot, at, state, (lsn, vec![], delta), self.log.committed());
     }
 
     /// Sends changes to the backup. A node of an older version that does not know them gets a snapshot instead.
-    fn tell<M: EntityKind>(
+    fn send_changes<M: EntityKind>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
         at: u64,
-        copied: MachineRef<'_, M>,
+        state: MachineRef<'_, M>,
         (lsn, changes, delta): (Lsn, Vec<M::Change>, JournalDelta),
         committed: Lsn,
     ) {
@@ -153,7 +154,7 @@ impl ReplicaSender {
             kind: M::ID,
             body: DecodedBody::default(),
         };
-        let body = (copied.0, changes, delta);
+        let body = (state.0, changes, delta);
         if let Some(encoding) = &mut self.encoding {
             if !encoding.hold(context.encode(at, message, &body)) {
                 self.fail(context, M::ROLE, slot, committed);
@@ -162,7 +163,7 @@ impl ReplicaSender {
         }
         match context.send_with(at, message, &body) {
             Ok(()) => {}
-            Err(Condition::FeatureNotImplemented) => self.copy(context, slot, at, copied, committed),
+            Err(Condition::FeatureNotImplemented) => self.send_snapshot(context, slot, at, state, committed),
             Err(_) => self.fail(context, M::ROLE, slot, committed),
         }
     }
@@ -172,52 +173,52 @@ impl ReplicaSender {
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
-        copied: MachineRef<'_, M>,
+        state: MachineRef<'_, M>,
     ) {
         match self.replica_holder(context, M::ROLE, slot) {
-            Some(backup) if self.at == Some(backup) => {}
+            Some(backup) if self.holder == Some(backup) => {}
             Some(backup) => {
-                self.lack(context, M::ROLE, slot);
-                self.copy(context, slot, backup, copied, self.log.committed());
+                self.mark_missing(context, M::ROLE, slot);
+                self.send_snapshot(context, slot, backup, state, self.log.committed());
             }
-            None => self.alone(context, self.log.committed()),
+            None => self.drop_backup(context, self.log.committed()),
         }
     }
 
     /// Whether the slot's backup was not sent a snapshot yet.
     pub fn is_behind(&self, context: &NodeContext, role: Role, slot: u16) -> bool {
-        let keeper = self.replica_holder(context, role, slot);
-        keeper.is_some() && keeper != self.at
+        let holder = self.replica_holder(context, role, slot);
+        holder.is_some() && holder != self.holder
     }
 
     /// Marks the entity as lacking a replica, until it has one or needs none.
-    pub fn lack(&mut self, context: &Arc<NodeContext>, role: Role, slot: u16) {
-        self.lack.get_or_insert_with(|| MissingReplica::new(context, role, slot));
+    pub fn mark_missing(&mut self, context: &Arc<NodeContext>, role: Role, slot: u16) {
+        self.missing.get_or_insert_with(|| MissingReplica::new(context, role, slot));
     }
 
-    fn copy<M: EntityKind>(
+    fn send_snapshot<M: EntityKind>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
         backup: u64,
-        copied: MachineRef<'_, M>,
+        state: MachineRef<'_, M>,
         committed: Lsn,
     ) {
-        self.copy_by(context, slot, backup, copied, committed, encoding::is_needed(copied.1, slot));
+        self.send_snapshot_with(context, slot, backup, state, committed, encoding::is_needed(state.1, slot));
     }
 
     /// Sends a snapshot. It is encoded on another thread if `in_background` is set.
-    fn copy_by<M: EntityKind>(
+    fn send_snapshot_with<M: EntityKind>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
         backup: u64,
-        copied: MachineRef<'_, M>,
+        state: MachineRef<'_, M>,
         committed: Lsn,
-        apart: bool,
+        in_background: bool,
     ) {
         let (lsn, began) = (self.log.appended(), Instant::now());
-        let paused_until = self.trouble.as_ref().and_then(|trouble| trouble.paused_until);
+        let paused_until = self.failure.as_ref().and_then(|failure| failure.paused_until);
         if paused_until.is_some_and(|until| until > began) {
             return self.fail(context, M::ROLE, slot, committed);
         }
@@ -228,19 +229,19 @@ impl ReplicaSender {
             body: DecodedBody::default(),
         };
         let mut begun = None;
-        if apart {
-            begun = Some(Box::new(Encoding::begin(context, backup, snapshot, copied)));
-        } else if context.send_with(backup, snapshot, &copied).is_err() {
+        if in_background {
+            begun = Some(Box::new(Encoding::begin(context, backup, snapshot, state)));
+        } else if context.send_with(backup, snapshot, &state).is_err() {
             return self.pause(context, M::ROLE, slot, began, committed);
         }
-        if self.at.is_none() {
+        if self.holder.is_none() {
             self.log.add_backup(committed);
         }
-        self.leave_it();
-        self.formers.retain(|former| *former != backup);
-        (self.at, self.whole, self.trouble) = (Some(backup), lsn, None);
+        self.retire_holder();
+        self.old_holders.retain(|former| *former != backup);
+        (self.holder, self.snapshot_lsn, self.failure) = (Some(backup), lsn, None);
         self.encoding = begun;
-        self.lack.iter_mut().for_each(|lack| lack.set_in_flight(true));
+        self.missing.iter_mut().for_each(|lack| lack.set_in_flight(true));
     }
 
     /// A large snapshot was encoded. It goes to the backup before all later changes.
@@ -248,18 +249,18 @@ impl ReplicaSender {
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
-        copied: MachineRef<'_, M>,
+        state: MachineRef<'_, M>,
         number: u64,
         encoded: Result<Encoded, Condition>,
     ) {
         let encoding = self.encoding.take_if(|encoding| encoding.is(number));
-        let (Some(encoding), Some(at)) = (encoding, self.at) else { return };
+        let (Some(encoding), Some(at)) = (encoding, self.holder) else { return };
         // Other nodes assume that everything of former epochs has arrived.
         if encoding.epoch != context.epoch() {
             let committed = self.log.committed();
             return match self.replica_holder(context, M::ROLE, slot) {
-                Some(backup) => self.copy(context, slot, backup, copied, committed),
-                None => self.alone(context, committed),
+                Some(backup) => self.send_snapshot(context, slot, backup, state, committed),
+                None => self.drop_backup(context, committed),
             };
         }
         let (began, committed) = (encoding.began, self.log.committed());
@@ -268,7 +269,7 @@ impl ReplicaSender {
             // A node of an older version does not know one of the changes. No further change may be sent before the next
             // snapshot.
             Err(Condition::FeatureNotImplemented) => {
-                self.copy_by(context, slot, at, copied, committed, false);
+                self.send_snapshot_with(context, slot, at, state, committed, false);
             }
             Err(_) => self.pause(context, M::ROLE, slot, began, committed),
         }
@@ -277,23 +278,23 @@ impl ReplicaSender {
     /// A snapshot could not be sent. The next one waits.
     fn pause(&mut self, context: &Arc<NodeContext>, role: Role, slot: u16, began: Instant, committed: Lsn) {
         metrics::counter!("muster_copies_failed_total").increment(1);
-        self.trouble.get_or_insert_default().paused_until =
-            Some(Instant::now() + began.elapsed() * PAUSE_TIMES);
+        self.failure.get_or_insert_default().paused_until =
+            Some(Instant::now() + began.elapsed() * PAUSE_FACTOR);
         self.fail(context, role, slot, committed);
     }
 
     /// The slot's backup cannot be reached.
     fn fail(&mut self, context: &Arc<NodeContext>, role: Role, slot: u16, committed: Lsn) {
-        self.alone(context, committed);
-        self.lack(context, role, slot);
+        self.drop_backup(context, committed);
+        self.mark_missing(context, role, slot);
     }
 
     /// Only one copy is left. All changes are committed, unless two copies are required.
-    fn alone(&mut self, context: &NodeContext, committed: Lsn) {
-        self.leave_it();
-        self.lack = None;
+    fn drop_backup(&mut self, context: &NodeContext, committed: Lsn) {
+        self.retire_holder();
+        self.missing = None;
         if context.repair.copies_min > 1 {
-            self.trouble.get_or_insert_default().alone_since.get_or_insert_with(Instant::now);
+            self.failure.get_or_insert_default().alone_since.get_or_insert_with(Instant::now);
             self.log.add_backup(committed);
         } else {
             self.log.drop_backup();
@@ -303,62 +304,62 @@ impl ReplicaSender {
     /// The last step panicked and may have changed the machine without sending the changes. The replica needs a new
     /// snapshot.
     pub fn require_snapshot(&mut self, context: &NodeContext) {
-        self.alone(context, self.log.committed());
+        self.drop_backup(context, self.log.committed());
     }
 
     /// Whether changes have waited too long for a replica that cannot be made.
     pub fn is_replica_overdue(&self) -> bool {
-        let alone_since = self.trouble.as_ref().and_then(|trouble| trouble.alone_since);
+        let alone_since = self.failure.as_ref().and_then(|failure| failure.alone_since);
         alone_since.is_some_and(|since| since.elapsed() > ALONE_TIME_MAX)
     }
 
     /// The backup holds every change up to this one.
-    pub fn backed<M: EntityKind>(
+    pub fn on_ack<M: EntityKind>(
         &mut self,
         context: &Arc<NodeContext>,
         address: &BareJid,
         by: u64,
         lsn: Lsn,
     ) {
-        if self.at == Some(by) {
-            self.log.backed(lsn);
-            if lsn >= self.whole {
-                self.lack = None;
-                self.is_whole = true;
-                self.let_go::<M>(context, address);
+        if self.holder == Some(by) {
+            self.log.confirm(lsn);
+            if lsn >= self.snapshot_lsn {
+                self.missing = None;
+                self.is_complete = true;
+                self.release_old_holders::<M>(context, address);
             }
         }
     }
 
     /// That node lacks the replica or a change. The current backup gets a snapshot.
-    pub fn lacking<M: EntityKind>(
+    pub fn on_nack<M: EntityKind>(
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
-        copied: MachineRef<'_, M>,
+        state: MachineRef<'_, M>,
         by: u64,
         (lsn, why): (Lsn, ReplicaError),
     ) {
-        if self.at != Some(by) {
+        if self.holder != Some(by) {
             return;
         }
         match why {
             // The snapshot that was sent since contains that change.
-            ReplicaError::Changes if lsn <= self.whole && !self.is_whole => {}
-            ReplicaError::Changes | ReplicaError::Outdated => self.replace(context, slot, copied),
+            ReplicaError::Changes if lsn <= self.snapshot_lsn && !self.is_complete => {}
+            ReplicaError::Changes | ReplicaError::Outdated => self.replace(context, slot, state),
             // The node could not decode another snapshot either. The repair tries again from time to time.
             ReplicaError::Unreadable => self.fail(context, M::ROLE, slot, self.log.committed()),
         }
     }
 
     /// The replica is lost. Another node gets a snapshot, if there is one.
-    fn replace<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: u16, copied: MachineRef<'_, M>) {
+    fn replace<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: u16, state: MachineRef<'_, M>) {
         match self.replica_holder(context, M::ROLE, slot).filter(|_| context.owns(M::ROLE, Slot(slot))) {
             Some(backup) => {
-                self.lack(context, M::ROLE, slot);
-                self.copy(context, slot, backup, copied, self.log.committed());
+                self.mark_missing(context, M::ROLE, slot);
+                self.send_snapshot(context, slot, backup, state, self.log.committed());
             }
-            None => self.alone(context, self.log.committed()),
+            None => self.drop_backup(context, self.log.committed()),
         }
     }
 
@@ -367,10 +368,10 @@ impl ReplicaSender {
         &mut self,
         context: &Arc<NodeContext>,
         slot: u16,
-        copied: MachineRef<'_, M>,
+        state: MachineRef<'_, M>,
     ) {
-        if self.at.is_some_and(|at| context.is_dead(at)) {
-            self.replace(context, slot, copied);
+        if self.holder.is_some_and(|at| context.is_dead(at)) {
+            self.replace(context, slot, state);
         }
     }
 
@@ -381,26 +382,26 @@ impl ReplicaSender {
 
     /// The nodes that have, or may have, a replica.
     pub fn replica_holders(&self) -> Vec<u64> {
-        self.formers.iter().copied().chain(self.at).collect()
+        self.old_holders.iter().copied().chain(self.holder).collect()
     }
 
     /// The entity ends. No node needs its replica.
     pub fn end<M: EntityKind>(&mut self, context: &Arc<NodeContext>, address: &BareJid) {
-        self.leave_it();
-        self.lack = None;
-        self.let_go::<M>(context, address);
+        self.retire_holder();
+        self.missing = None;
+        self.release_old_holders::<M>(context, address);
     }
 
-    fn let_go<M: EntityKind>(&mut self, context: &Arc<NodeContext>, address: &BareJid) {
-        context.send_forget(std::mem::take(&mut self.formers), M::ID, address);
+    fn release_old_holders<M: EntityKind>(&mut self, context: &Arc<NodeContext>, address: &BareJid) {
+        context.send_drop_replica(std::mem::take(&mut self.old_holders), M::ID, address);
     }
 
     /// Another node, or none, will hold the replica. The present one keeps it until it is told to drop it.
-    fn leave_it(&mut self) {
-        self.is_whole = false;
+    fn retire_holder(&mut self) {
+        self.is_complete = false;
         self.encoding = None;
-        if let Some(at) = self.at.take().filter(|at| !self.formers.contains(at)) {
-            self.formers.push(at);
+        if let Some(at) = self.holder.take().filter(|at| !self.old_holders.contains(at)) {
+            self.old_holders.push(at);
         }
     }
 }

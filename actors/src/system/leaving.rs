@@ -12,7 +12,7 @@ use super::System;
 /// How long slots may take to move away before the node stops all the same.
 const LEAVE_TIME_MAX: Duration = Duration::from_secs(20);
 /// Interval of log lines during a drain.
-const SAY_EVERY: Duration = Duration::from_secs(2);
+const LOG_EVERY: Duration = Duration::from_secs(2);
 /// The time that clients of a replaced node have to close their connections.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(2);
 /// Connections that are closed in each tenth of a second during a drain. Their clients resume on other nodes.
@@ -44,13 +44,13 @@ impl System {
         }
         let context = &self.context;
         let until = Instant::now() + LEAVE_TIME_MAX;
-        wait_while("slots", until, || self.to_hand_over()).await;
-        let why = StreamError::because(
+        wait_while("slots", until, || self.slots_to_hand_over()).await;
+        let why = StreamError::with_text(
             StreamCondition::SystemShutdown,
             "this node is being stopped; please connect again",
         );
         wait_while("connections", until, || {
-            context.sockets.end_some(CLOSED_PER_STEP, &why);
+            context.sockets.close_up_to(CLOSED_PER_STEP, &why);
             context.sockets.count()
         })
         .await;
@@ -59,7 +59,7 @@ impl System {
         // Unconfirmed messages may be lost when this node has ended.
         wait_while("deliveries", until, || context.deliveries.count()).await;
         // The new owners may not have replicas yet.
-        wait_while("copies", until, || self.only_copies()).await;
+        wait_while("copies", until, || self.needed_replicas()).await;
         tracing::info!("drained");
     }
 
@@ -76,7 +76,7 @@ impl System {
     }
 
     /// The number of replicas on this node that others may need until they have their own.
-    fn only_copies(&self) -> usize {
+    fn needed_replicas(&self) -> usize {
         let context = &self.context;
         if context.table().view().members.iter().filter(|member| self.is_other_up_member(member)).count() < 2
         {
@@ -92,7 +92,7 @@ impl System {
     }
 
     /// The number of slots that must move away. All slots, as long as the view of the drain is not applied.
-    fn to_hand_over(&self) -> usize {
+    fn slots_to_hand_over(&self) -> usize {
         let table = self.cluster.table();
         let is_up = |member: &&Member| member.state == State::Up;
         let is_alone = table.view().members.iter().filter(is_up).count() == 0;
@@ -126,14 +126,14 @@ impl System {
 /// Waits until the count is zero or the time limit has passed, and logs the reason.
 async fn wait_while(what: &str, until: Instant, count: impl Fn() -> usize) {
     let mut step = tokio::time::interval(Duration::from_millis(100));
-    let mut said = Instant::now();
+    let mut logged_at = Instant::now();
     loop {
         let count = count();
         if count == 0 || Instant::now() >= until {
             return;
         }
-        if said.elapsed() >= SAY_EVERY {
-            said = Instant::now();
+        if logged_at.elapsed() >= LOG_EVERY {
+            logged_at = Instant::now();
             tracing::warn!(count, "the drain waits for {what}");
         }
         step.tick().await;

@@ -91,20 +91,20 @@ impl NodeMessage {
 pub fn decode<M: EntityKind>(message: &NodeMessage, body: Body<'_>) -> Result<DecodedBody, BodyError> {
     if let NodeMessage::Changes { lsn, .. } = *message {
         let changes: ChangesBody<M::Change> = body.decode()?;
-        return Ok(DecodedBody::new(move |context, from| context.change::<M>(from, lsn, changes)));
+        return Ok(DecodedBody::new(move |context, from| context.receive_changes::<M>(from, lsn, changes)));
     }
     let (address, machine, journal): MachineBody<M> = body.decode()?;
-    let known = EntitySnapshot { machine, journal, formers: vec![] };
+    let snapshot = EntitySnapshot { machine, journal, old_holders: vec![] };
     Ok(match *message {
         NodeMessage::Snapshot { epoch, lsn, .. } => DecodedBody::new(move |context, from| {
-            context.keep(context.kinds.of::<M>(), from, (epoch, lsn), address, known);
+            context.receive_snapshot(context.kinds.of::<M>(), from, (epoch, lsn), address, snapshot);
         }),
         NodeMessage::Handover { .. } => DecodedBody::new(move |context, from| {
-            context.adopt(context.kinds.of::<M>(), from, &address, known)
+            context.receive_handover(context.kinds.of::<M>(), from, &address, snapshot)
         }),
-        NodeMessage::Orphan { .. } => {
-            DecodedBody::new(move |context, _| context.inherit(context.kinds.of::<M>(), &address, known))
-        }
+        NodeMessage::Orphan { .. } => DecodedBody::new(move |context, _| {
+            context.receive_orphan(context.kinds.of::<M>(), &address, snapshot)
+        }),
         _ => return Err(BodyError::UNKNOWN_TYPE),
     })
 }

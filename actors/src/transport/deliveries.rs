@@ -26,7 +26,7 @@ use crate::transport::message::{Attempt, NodeMessage};
 /// Unconfirmed messages to one node. Beyond this limit its link counts as full.
 const UNCONFIRMED_MAX: usize = 262_144;
 /// An unconfirmed message is repeated after this time. The receiver knows it already, or it was lost.
-const AGAIN_AFTER: Duration = Duration::from_secs(30);
+const RESEND_AFTER: Duration = Duration::from_secs(30);
 
 /// A message with its receivers.
 #[derive(Clone, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ pub struct Deliveries {
     /// Numbers of messages that are safe here, by the node that waits for the confirmation.
     confirmed: Mutex<HashMap<u64, Vec<u64>>>,
     /// Sends confirmations after its other work, so that a busy node sends many at once.
-    teller: Executor,
+    executor: Executor,
     /// When writes last waited for the store.
     last_outage: Mutex<Option<Instant>>,
 }
@@ -53,7 +53,7 @@ pub struct Deliveries {
 struct UnconfirmedMessages {
     /// The number of the first message.
     first: u64,
-    parcels: VecDeque<Option<InFlight>>,
+    messages: VecDeque<Option<InFlight>>,
     count: usize,
     /// The numbers of messages that wait for room on the link, in order.
     unsent: VecDeque<u64>,
@@ -75,20 +75,20 @@ enum DeliveryError {
 
 impl UnconfirmedMessages {
     fn push(&mut self, in_flight: InFlight) -> u64 {
-        self.parcels.push_back(Some(in_flight));
+        self.messages.push_back(Some(in_flight));
         self.count += 1;
-        self.first + self.parcels.len() as u64 - 1
+        self.first + self.messages.len() as u64 - 1
     }
 
     fn entry(&mut self, number: u64) -> Option<&mut Option<InFlight>> {
-        self.parcels.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
+        self.messages.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
     fn take(&mut self, number: u64) -> Option<InFlight> {
         let in_flight = self.entry(number)?.take()?;
         self.count -= 1;
-        while let Some(None) = self.parcels.front() {
-            self.parcels.pop_front();
+        while let Some(None) = self.messages.front() {
+            self.messages.pop_front();
             self.first += 1;
         }
         Some(in_flight)
@@ -96,20 +96,20 @@ impl UnconfirmedMessages {
 
     /// Removes all messages. Their numbers are not used again, so a late confirmation cannot match another message.
     fn clear(&mut self) -> VecDeque<Option<InFlight>> {
-        self.first += self.parcels.len() as u64;
+        self.first += self.messages.len() as u64;
         self.count = 0;
         self.unsent.clear();
-        std::mem::take(&mut self.parcels)
+        std::mem::take(&mut self.messages)
     }
 }
 
 impl Deliveries {
     /// An empty state.
-    pub fn new(teller: Executor) -> Self {
+    pub fn new(executor: Executor) -> Self {
         Self {
             unconfirmed: Mutex::default(),
             confirmed: Mutex::default(),
-            teller,
+            executor,
             last_outage: Mutex::default(),
         }
     }
@@ -125,7 +125,7 @@ impl Deliveries {
     }
 
     /// Drops all messages, after the node was removed from the cluster.
-    pub fn forget_all(&self) {
+    pub fn clear(&self) {
         let (unconfirmed, confirmed) =
             (std::mem::take(&mut *lock(&self.unconfirmed)), std::mem::take(&mut *lock(&self.confirmed)));
         drop((unconfirmed, confirmed));
@@ -148,12 +148,12 @@ impl NodeContext {
         let number = {
             let mut unconfirmed = lock(&self.deliveries.unconfirmed);
             // This check happens under the lock, because a new table collects the messages of dead nodes.
-            if !self.acts_by(table) {
+            if !self.is_current_table(table) {
                 return Err(DeliveryError::Moved(routed, delivery));
             }
             let unconfirmed = unconfirmed.entry(to).or_default();
             let is_link_full = !unconfirmed.unsent.is_empty();
-            if unconfirmed.count >= UNCONFIRMED_MAX || is_link_full && !routed.is_owed() {
+            if unconfirmed.count >= UNCONFIRMED_MAX || is_link_full && !routed.must_be_delivered() {
                 return Err(DeliveryError::Refused(routed, delivery, Condition::ResourceConstraint));
             }
             let number =
@@ -170,7 +170,7 @@ impl NodeContext {
             // from the cluster, and drops them when it joins again.
             Ok(()) | Err((_, Condition::RecipientUnavailable)) => Ok(()),
             Err((NodeMessage::Delivery { routed, .. }, Condition::ResourceConstraint))
-                if routed.is_owed() =>
+                if routed.must_be_delivered() =>
             {
                 if let Some(unconfirmed) = lock(&self.deliveries.unconfirmed).get_mut(&to) {
                     unconfirmed.unsent.push_back(number);
@@ -212,9 +212,9 @@ impl NodeContext {
     ) {
         match self.deliver(to, table, routed, delivery) {
             Ok(()) => {}
-            Err(DeliveryError::Moved(routed, delivery)) => self.hand_in(routed, delivery),
+            Err(DeliveryError::Moved(routed, delivery)) => self.route_message(routed, delivery),
             Err(DeliveryError::Refused(routed, delivery, condition)) => {
-                self.refuse_goods(routed, delivery, condition)
+                self.refuse_routed(routed, delivery, condition)
             }
         }
     }
@@ -224,7 +224,7 @@ impl NodeContext {
     }
 
     /// Answers a message that cannot be delivered with an error.
-    fn refuse_goods(
+    fn refuse_routed(
         self: &Arc<Self>,
         routed: RoutedMessage,
         delivery: DeliveryContext,
@@ -243,7 +243,7 @@ impl NodeContext {
     /// That node cannot decode a message. Repeating it would not help.
     pub fn undelivered(self: &Arc<Self>, by: u64, number: u64) {
         if let Some(InFlight { routed, delivery, .. }) = self.take_back(by, number) {
-            self.refuse_goods(routed, delivery, Condition::FeatureNotImplemented);
+            self.refuse_routed(routed, delivery, Condition::FeatureNotImplemented);
         }
     }
 
@@ -257,11 +257,14 @@ impl NodeContext {
     ) {
         let context = self.clone();
         let completion = Completion::new(move || context.confirm(from, number));
-        self.hand_in(routed, DeliveryContext { is_sent_on: true, ..DeliveryContext::new(completion, key) });
+        self.route_message(
+            routed,
+            DeliveryContext { is_forwarded: true, ..DeliveryContext::new(completion, key) },
+        );
     }
 
     /// Routes a received message on this node.
-    fn hand_in(self: &Arc<Self>, routed: RoutedMessage, delivery: DeliveryContext) {
+    fn route_message(self: &Arc<Self>, routed: RoutedMessage, delivery: DeliveryContext) {
         match routed {
             RoutedMessage::Input(kind, address, input) => {
                 self.call(kind, &address, Call::Input(input, delivery))
@@ -287,11 +290,11 @@ impl NodeContext {
         };
         if is_first {
             let context = self.clone();
-            self.deliveries.teller.run(move || context.tell_confirmed(to));
+            self.deliveries.executor.run(move || context.send_confirmations(to));
         }
     }
 
-    fn tell_confirmed(&self, to: u64) {
+    fn send_confirmations(&self, to: u64) {
         let numbers = lock(&self.deliveries.confirmed).get_mut(&to).map(std::mem::take).unwrap_or_default();
         if !numbers.is_empty() && self.send(to, NodeMessage::Confirmed { numbers }).is_err() {
             // The sender repeats the message later, and is answered then.
@@ -301,13 +304,13 @@ impl NodeContext {
 
     /// That node confirms these messages.
     pub fn confirmed(&self, by: u64, numbers: &[u64]) {
-        let parcels: Vec<InFlight> = {
+        let messages: Vec<InFlight> = {
             let mut unconfirmed = lock(&self.deliveries.unconfirmed);
             let Some(unconfirmed) = unconfirmed.get_mut(&by) else { return };
             self.send_unsent(by, unconfirmed);
             numbers.iter().filter_map(|number| unconfirmed.take(*number)).collect()
         };
-        parcels.into_iter().for_each(|in_flight| in_flight.delivery.completion.settle());
+        messages.into_iter().for_each(|in_flight| in_flight.delivery.completion.settle());
     }
 
     /// Applies a new table. Messages to dead nodes go to the new owners before any message that is routed with the new table.
@@ -323,7 +326,7 @@ impl NodeContext {
             let mut orphans: Vec<InFlight> = dead
                 .iter()
                 .filter_map(|node| unconfirmed.remove(node))
-                .flat_map(|unconfirmed| unconfirmed.parcels.into_iter().flatten())
+                .flat_map(|unconfirmed| unconfirmed.messages.into_iter().flatten())
                 .flat_map(InFlight::for_each_receiver)
                 .collect();
             exhausted.extend(orphans.extract_if(.., InFlight::count_death));
@@ -331,8 +334,8 @@ impl NodeContext {
                 .into_iter()
                 .partition(|in_flight| in_flight.routed.owner(&self.kinds, new) == Some(self.me()));
             for in_flight in here {
-                let _hearing = MessageOrigin::again(self.me(), in_flight.delivery.is_sent_on);
-                self.hand_over_here(in_flight);
+                let _origin = MessageOrigin::repeated(self.me(), in_flight.delivery.is_forwarded);
+                self.deliver_locally(in_flight);
             }
             self.set_table(new.clone());
             for InFlight { routed, delivery, .. } in elsewhere {
@@ -340,13 +343,13 @@ impl NodeContext {
                     refused.push((routed, delivery));
                     continue;
                 };
-                let (key, is_sent_on, kept) = (delivery.key, delivery.is_sent_on, routed.clone());
+                let (key, is_forwarded, kept) = (delivery.key, delivery.is_forwarded, routed.clone());
                 let number = unconfirmed.entry(owner).or_default().push(InFlight {
                     routed: kept,
                     delivery,
                     since: Instant::now(),
                 });
-                let attempt = if is_sent_on { Attempt::SentOnAgain } else { Attempt::Again };
+                let attempt = if is_forwarded { Attempt::ForwardedRepeated } else { Attempt::Repeated };
                 let again = NodeMessage::Delivery { epoch: new.epoch(), number, key, attempt, routed };
                 if self.send(owner, again).is_err() {
                     self.count_dropped("delivery"); // the message is repeated later
@@ -361,20 +364,20 @@ impl NodeContext {
             delivery.completion.settle();
         }
         for (routed, delivery) in refused {
-            self.hand_in(routed, delivery);
+            self.route_message(routed, delivery);
         }
     }
 
     /// Delivers a message for a dead node on this node, which is the new owner.
-    fn hand_over_here(self: &Arc<Self>, in_flight: InFlight) {
+    fn deliver_locally(self: &Arc<Self>, in_flight: InFlight) {
         if let RoutedMessage::Input(kind, address, input) = in_flight.routed {
-            self.call_here(kind, &address, Call::Input(input, in_flight.delivery));
+            self.call_local(kind, &address, Call::Input(input, in_flight.delivery));
         }
     }
 
     /// Repeats messages that have waited too long for a confirmation. The time of an outage of the store does not count,
     /// because a message is confirmed only after it is stored.
-    pub fn deliver_again(self: &Arc<Self>) {
+    pub fn resend_unconfirmed(self: &Arc<Self>) {
         for (to, unconfirmed) in lock(&self.deliveries.unconfirmed).iter_mut() {
             self.send_unsent(*to, unconfirmed);
         }
@@ -382,7 +385,7 @@ impl NodeContext {
         if self.store_outage.is_ongoing() {
             *last_outage = Some(Instant::now());
         }
-        if last_outage.is_some_and(|at| at.elapsed() <= AGAIN_AFTER) {
+        if last_outage.is_some_and(|at| at.elapsed() <= RESEND_AFTER) {
             return;
         }
         let late: Vec<InFlight> = {
@@ -391,11 +394,11 @@ impl NodeContext {
             // A repeated message would wait behind the unsent ones, which are newer.
             for unconfirmed in unconfirmed.values_mut().filter(|unconfirmed| unconfirmed.unsent.is_empty()) {
                 let is_late = |in_flight: &Option<InFlight>| {
-                    in_flight.as_ref().is_some_and(|in_flight| in_flight.since.elapsed() > AGAIN_AFTER)
+                    in_flight.as_ref().is_some_and(|in_flight| in_flight.since.elapsed() > RESEND_AFTER)
                 };
-                let indexes = 0..unconfirmed.parcels.len();
+                let indexes = 0..unconfirmed.messages.len();
                 let numbers: Vec<u64> = indexes
-                    .filter(|index| is_late(&unconfirmed.parcels[*index]))
+                    .filter(|index| is_late(&unconfirmed.messages[*index]))
                     .map(|index| unconfirmed.first + index as u64)
                     .collect();
                 late.extend(numbers.into_iter().filter_map(|number| unconfirmed.take(number)));
@@ -405,15 +408,15 @@ impl NodeContext {
         if !late.is_empty() {
             tracing::warn!(count = late.len(), "deliveries were not confirmed in time and are sent again");
         }
-        late.into_iter().for_each(|in_flight| self.hand_in(in_flight.routed, in_flight.delivery));
+        late.into_iter().for_each(|in_flight| self.route_message(in_flight.routed, in_flight.delivery));
     }
 }
 
 impl RoutedMessage {
     /// Whether the message waits for a full link. Other messages are refused, and their senders can repeat them.
-    fn is_owed(&self) -> bool {
+    fn must_be_delivered(&self) -> bool {
         match self {
-            Self::Input(_, _, Input::Stanza(stanza)) => input::is_owed(stanza),
+            Self::Input(_, _, Input::Stanza(stanza)) => input::must_be_delivered(stanza),
             Self::Input(..) | Self::Fanout(..) => true,
         }
     }

@@ -29,11 +29,11 @@ impl Inbox<NodeMessage> for Dispatcher {
     fn receive(&self, from: &Peer, message: NodeMessage) {
         let Some(context) = self.0.get().and_then(Weak::upgrade) else { return };
         let now = match message.epoch() {
-            Some(epoch) => context.handovers.ahead(&context, epoch, from.incarnation.0, message),
+            Some(epoch) => context.handovers.defer_if_early(&context, epoch, from.incarnation.0, message),
             None => Some(message),
         };
         if let Some(message) = now {
-            context.take(from.incarnation.0, message);
+            context.handle_message(from.incarnation.0, message);
         }
     }
 
@@ -58,21 +58,21 @@ impl Inbox<NodeMessage> for Dispatcher {
 fn repeated(from: u64, attempt: Attempt) -> Option<MessageOrigin> {
     match attempt {
         Attempt::First => None,
-        Attempt::Again => Some(MessageOrigin::again(from, false)),
-        Attempt::SentOnAgain => Some(MessageOrigin::again(from, true)),
+        Attempt::Repeated => Some(MessageOrigin::repeated(from, false)),
+        Attempt::ForwardedRepeated => Some(MessageOrigin::repeated(from, true)),
     }
 }
 
 impl NodeContext {
     /// Handles one message of another node. If this node no longer owns its address, the message goes to the new owner.
-    pub fn take(self: &Arc<Self>, from: u64, message: NodeMessage) {
+    pub fn handle_message(self: &Arc<Self>, from: u64, message: NodeMessage) {
         let _origin = MessageOrigin::from(from, message.epoch().unwrap_or_default());
-        if message.is_given() {
-            self.handovers.came_from(from);
+        if message.is_handover() {
+            self.handovers.note_progress(from);
         }
         match message {
-            NodeMessage::Input { said, kind, address, input, .. } => {
-                let delivery = DeliveryContext { said, ..DeliveryContext::default() };
+            NodeMessage::Input { origin, kind, address, input, .. } => {
+                let delivery = DeliveryContext { origin, ..DeliveryContext::default() };
                 self.call(kind, &address, Call::Input(input, delivery));
             }
             NodeMessage::Delivery { number, key, attempt, routed, .. } => {
@@ -81,118 +81,118 @@ impl NodeContext {
             }
             NodeMessage::Confirmed { numbers } => self.confirmed(from, &numbers),
             NodeMessage::Socket { socket, message } if socket.node == self.me() => {
-                self.sockets.tell(self, socket, message);
+                self.sockets.send(self, socket, message);
             }
             NodeMessage::Socket { .. } => {}
             NodeMessage::Snapshot { body, .. }
             | NodeMessage::Changes { body, .. }
             | NodeMessage::Handover { body, .. }
             | NodeMessage::Orphan { body, .. } => body.handle(self, from),
-            NodeMessage::Awaited { role, slots, .. } => self.awaited(from, role, slots),
-            NodeMessage::SlotsMoved { role, slots, asked, .. } => {
-                self.handovers.moved(self, role, HandoverReport { from, asked }, &slots);
+            NodeMessage::RequestSlots { role, slots, .. } => self.handle_slot_request(from, role, slots),
+            NodeMessage::SlotsMoved { role, slots, is_requested, .. } => {
+                self.handovers.moved(self, role, HandoverReport { from, is_requested }, &slots);
             }
-            NodeMessage::Backed { kind, address, lsn } => {
-                self.call_if_there(kind, &address, Call::Backed(from, Lsn(lsn)));
+            NodeMessage::ReplicaAck { kind, address, lsn } => {
+                self.call_if_running(kind, &address, Call::ReplicaAck(from, Lsn(lsn)));
             }
-            NodeMessage::Lacking { kind, address, lsn, why } => {
-                self.call_if_there(kind, &address, Call::Lacking(from, Lsn(lsn), why));
+            NodeMessage::ReplicaNack { kind, address, lsn, why } => {
+                self.call_if_running(kind, &address, Call::ReplicaNack(from, Lsn(lsn), why));
             }
             NodeMessage::Unreadable { number } => self.undelivered(from, number),
             NodeMessage::Request { id, request } => self.handle_request(from, id, request),
             NodeMessage::Response { id, response } => self.handle_response(id, response),
             #[cfg(feature = "next-version")]
             NodeMessage::Steps(_) => {}
-            NodeMessage::Acting { epoch } => self.handle_view_ack(from, epoch),
+            NodeMessage::ViewAck { epoch } => self.handle_view_ack(from, epoch),
             NodeMessage::WriteQueue(state) => drop(self.store_outage.report(from, state)),
-            NodeMessage::KeysChanged { account } => self.providers.cache.forget(&account),
-            NodeMessage::Forget { kind, address } => self.drop_replica(from, kind, &address),
+            NodeMessage::KeysChanged { account } => self.providers.cache.evict(&account),
+            NodeMessage::DropReplica { kind, address } => self.drop_replica(from, kind, &address),
         }
     }
 
     /// Receives a machine, with its journal, from its previous owner.
-    pub(super) fn adopt(
+    pub(super) fn receive_handover(
         self: &Arc<Self>,
         registry: &EntityRegistry,
         from: u64,
         address: &BareJid,
-        mut known: EntitySnapshot,
+        mut snapshot: EntitySnapshot,
     ) {
         let slot = Slot::of(address.as_str().as_bytes()).0;
-        known.formers = std::iter::once(from).chain(registry.replicas.remove(address)).collect();
-        registry.adopt(self, slot, address, known);
-        self.pass_on(registry, slot, address);
-        registry.call_if_there(slot, address, Call::Resume);
+        snapshot.old_holders = std::iter::once(from).chain(registry.replicas.remove(address)).collect();
+        registry.adopt(self, slot, address, snapshot);
+        self.forward_entity(registry, slot, address);
+        registry.call_if_running(slot, address, Call::Resume);
     }
 
     /// Receives the replica of a dead owner from the previous backup.
-    pub(super) fn inherit(
+    pub(super) fn receive_orphan(
         self: &Arc<Self>,
         registry: &EntityRegistry,
         address: &BareJid,
-        known: EntitySnapshot,
+        snapshot: EntitySnapshot,
     ) {
         let slot = Slot::of(address.as_str().as_bytes()).0;
         if self.handovers.has_left((registry.kind.role, slot), &(registry.kind.id, address.clone())) {
             return;
         }
-        registry.inherit(self, slot, address, known);
-        self.pass_on(registry, slot, address);
-        registry.call_if_there(slot, address, Call::Resume);
+        registry.inherit(self, slot, address, snapshot);
+        self.forward_entity(registry, slot, address);
+        registry.call_if_running(slot, address, Call::Resume);
     }
 
     /// Receives a snapshot from the owner `of`, and keeps it as a replica.
-    pub(super) fn keep(
+    pub(super) fn receive_snapshot(
         &self,
         registry: &EntityRegistry,
-        of: u64,
+        owner: u64,
         (epoch, lsn): (u64, u64),
         address: BareJid,
-        known: EntitySnapshot,
+        snapshot: EntitySnapshot,
     ) {
         // A removed owner must never commit again, because its replicas belong to its successor now.
-        if self.is_dead(of) {
+        if self.is_dead(owner) {
             return;
         }
         let kind = registry.kind.id;
-        match registry.replicas.keep(of, (epoch, lsn), address.clone(), known) {
-            Some(formers) => {
-                self.send_forget(formers, kind, &address);
-                self.say_backed(of, kind, address, lsn);
+        match registry.replicas.insert(owner, (epoch, lsn), address.clone(), snapshot) {
+            Some(old_holders) => {
+                self.send_drop_replica(old_holders, kind, &address);
+                self.send_replica_ack(owner, kind, address, lsn);
             }
-            None => self.send_replica_error(of, kind, address, lsn, ReplicaError::Outdated),
+            None => self.send_replica_error(owner, kind, address, lsn, ReplicaError::Outdated),
         }
     }
 
     /// Receives changes from the owner `of`, and applies them to the replica.
-    pub(super) fn change<M: EntityKind>(
+    pub(super) fn receive_changes<M: EntityKind>(
         &self,
-        of: u64,
+        owner: u64,
         lsn: u64,
         (address, changes, delta): ChangesBody<M::Change>,
     ) {
-        if self.is_dead(of) {
+        if self.is_dead(owner) {
             return;
         }
         let time = self.store_outage.journal_time(crate::context::now());
         let replicas = &self.kinds.of::<M>().replicas;
-        match replicas.apply::<M>(&self.panic_guard, of, &address, lsn, changes, (delta, time)) {
-            true => self.say_backed(of, M::ID, address, lsn),
+        match replicas.apply::<M>(&self.panic_guard, owner, &address, lsn, changes, (delta, time)) {
+            true => self.send_replica_ack(owner, M::ID, address, lsn),
             // Without an answer the owner would wait without end.
-            false => self.send_replica_error(of, M::ID, address, lsn, ReplicaError::Changes),
+            false => self.send_replica_error(owner, M::ID, address, lsn, ReplicaError::Changes),
         }
     }
 
-    fn say_backed(&self, of: u64, kind: KindId, address: BareJid, lsn: u64) {
-        if self.send(of, NodeMessage::Backed { kind, address, lsn }).is_err() {
+    fn send_replica_ack(&self, owner: u64, kind: KindId, address: BareJid, lsn: u64) {
+        if self.send(owner, NodeMessage::ReplicaAck { kind, address, lsn }).is_err() {
             self.count_dropped("backed");
         }
     }
 
     /// Calls an entity if it is running on this node.
-    pub fn call_if_there(&self, kind: KindId, address: &BareJid, call: Call) {
+    pub fn call_if_running(&self, kind: KindId, address: &BareJid, call: Call) {
         if let Some(registry) = self.kinds.get(kind) {
-            registry.call_if_there(Slot::of(address.as_str().as_bytes()).0, address, call);
+            registry.call_if_running(Slot::of(address.as_str().as_bytes()).0, address, call);
         }
     }
 }

@@ -22,7 +22,7 @@ pub enum NodeMessage {
         /// The epoch of the sender's view.
         epoch: u64,
         /// The socket from which the input came, and its number there.
-        said: Option<(SocketId, u64)>,
+        origin: Option<(SocketId, u64)>,
         /// The kind of the entity.
         kind: KindId,
         /// Its address.
@@ -72,7 +72,7 @@ pub enum NodeMessage {
         /// The slots.
         slots: Vec<u16>,
         /// Whether the receiver requested them.
-        asked: bool,
+        is_requested: bool,
     },
     /// A snapshot of an entity. The receiver keeps it as a replica.
     Snapshot {
@@ -99,7 +99,7 @@ pub enum NodeMessage {
         body: DecodedBody,
     },
     /// The sender's replica has every change up to this one.
-    Backed {
+    ReplicaAck {
         /// The kind of the entity.
         kind: KindId,
         /// The address.
@@ -108,14 +108,14 @@ pub enum NodeMessage {
         lsn: u64,
     },
     /// A replica is no longer needed.
-    Forget {
+    DropReplica {
         /// The kind of the entity.
         kind: KindId,
         /// The address.
         address: BareJid,
     },
     /// The sender does not have the replica that the receiver expects there, or misses a change.
-    Lacking {
+    ReplicaNack {
         /// The kind of the entity.
         kind: KindId,
         /// The address.
@@ -126,7 +126,7 @@ pub enum NodeMessage {
         why: ReplicaError,
     },
     /// The sender has applied the view of that epoch. All messages that it sent with an older view have arrived.
-    Acting {
+    ViewAck {
         /// The epoch.
         epoch: u64,
     },
@@ -136,7 +136,7 @@ pub enum NodeMessage {
         account: String,
     },
     /// The sender owns these slots in the view of that epoch, and requests the receiver's replicas of them.
-    Awaited {
+    RequestSlots {
         /// The epoch.
         epoch: u64,
         /// The role whose slots these are.
@@ -184,9 +184,9 @@ pub enum Attempt {
     /// It is sent for the first time.
     First,
     /// It was sent to a node that died, before everything that the sender sends now.
-    Again,
+    Repeated,
     /// The sender had forwarded it to a node that died. It is older than messages that its origin repeats.
-    SentOnAgain,
+    ForwardedRepeated,
 }
 
 /// Why a node cannot keep a replica.
@@ -211,12 +211,12 @@ impl Message for NodeMessage {
 
 impl NodeMessage {
     /// Whether the message is part of a handover.
-    pub fn is_given(&self) -> bool {
+    pub fn is_handover(&self) -> bool {
         matches!(self, Self::Handover { .. } | Self::Orphan { .. } | Self::SlotsMoved { .. })
     }
 
     /// Whether the message begins new work that can be refused with an answer.
-    pub fn begins(&self) -> bool {
+    pub fn is_new_work(&self) -> bool {
         match self {
             // An order has no sender who could be told of a refusal.
             Self::Delivery { routed: RoutedMessage::Input(_, _, Input::Order(_)), .. } => false,
@@ -224,7 +224,7 @@ impl NodeMessage {
                 *attempt == Attempt::First && !matches!(routed, RoutedMessage::Fanout(..))
             }
             Self::Input { input, .. } => {
-                matches!(input, Input::Enter { .. } | Input::Client { .. })
+                matches!(input, Input::Login { .. } | Input::Client { .. })
             }
             _ => false,
         }
@@ -237,17 +237,17 @@ impl NodeMessage {
             | Self::Delivery { epoch, .. }
             | Self::Snapshot { epoch, .. }
             | Self::Changes { epoch, .. }
-            | Self::Awaited { epoch, .. }
-            | Self::Acting { epoch } => Some(*epoch),
+            | Self::RequestSlots { epoch, .. }
+            | Self::ViewAck { epoch } => Some(*epoch),
             // The sender's view may show that a node is dead. The receiver must apply that view first, to discard the dead
             // node's messages.
             Self::SlotsMoved { epoch, .. } => Some(*epoch),
             // These need no view, but earlier messages must be handled first.
-            Self::Handover { .. } | Self::Orphan { .. } | Self::Forget { .. } => Some(0),
+            Self::Handover { .. } | Self::Orphan { .. } | Self::DropReplica { .. } => Some(0),
             Self::Socket { .. } | Self::Confirmed { .. } | Self::KeysChanged { .. } | Self::WriteQueue(_) => {
                 None
             }
-            Self::Backed { .. } | Self::Lacking { .. } | Self::Unreadable { .. } => None,
+            Self::ReplicaAck { .. } | Self::ReplicaNack { .. } | Self::Unreadable { .. } => None,
             Self::Request { .. } | Self::Response { .. } => None,
             #[cfg(feature = "next-version")]
             Self::Steps(_) => None,

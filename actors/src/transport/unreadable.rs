@@ -16,8 +16,8 @@ impl NodeContext {
     /// Informs the sender of a message that cannot be decoded.
     pub fn refuse_unreadable(self: &Arc<Self>, from: u64, message: &Unreadable<'_>) {
         match message.kind {
-            "Changes" => self.refuse_copy(from, message, ReplicaError::Changes),
-            "Snapshot" => self.refuse_copy(from, message, ReplicaError::Unreadable),
+            "Changes" => self.refuse_replica(from, message, ReplicaError::Changes),
+            "Snapshot" => self.refuse_replica(from, message, ReplicaError::Unreadable),
             "Delivery" => {
                 let Some((_epoch, number)) = message.head::<(u64, u64)>() else { return };
                 if self.send(from, NodeMessage::Unreadable { number }).is_err() {
@@ -40,7 +40,7 @@ impl NodeContext {
         }
     }
 
-    fn refuse_copy(&self, from: u64, message: &Unreadable<'_>, why: ReplicaError) {
+    fn refuse_replica(&self, from: u64, message: &Unreadable<'_>, why: ReplicaError) {
         let Some((_epoch, lsn, kind, address)) = message.head::<(u64, u64, KindId, BareJid)>() else {
             return;
         };
@@ -53,7 +53,7 @@ impl NodeContext {
     /// Ends a connection whose session and socket do not understand each other. Its client can resume on another node.
     fn interrupt(self: &Arc<Self>, socket: SocketId) {
         let why = "this server is being upgraded; please resume";
-        let why = StreamError::because(StreamCondition::InternalServerError, why);
-        self.tell(socket, ToSocket::Interrupt(why));
+        let why = StreamError::with_text(StreamCondition::InternalServerError, why);
+        self.send_to_socket(socket, ToSocket::Interrupt(why));
     }
 }

@@ -29,13 +29,13 @@ impl Budget {
     }
 
     /// Reserves capacity for a request of this size.
-    pub(super) fn take(self: &Arc<Self>, bytes: usize) -> Result<Permit, StoreError> {
+    pub(super) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Permit, StoreError> {
         let requests = self.requests.fetch_add(1, Ordering::Relaxed);
         let waiting = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         let permit = Permit { budget: Arc::clone(self), bytes };
         // A single large request is accepted if no other one waits.
         if requests >= REQUESTS_MAX || (waiting > 0 && waiting + bytes > self.bytes_max) {
-            return Err(StoreError::Away("its queue is full".to_owned()));
+            return Err(StoreError::Unavailable("its queue is full".to_owned()));
         }
         Ok(permit)
     }
@@ -75,20 +75,20 @@ mod tests {
     #[test]
     fn answered_requests_release_their_place() {
         let budget = Budget::new(1_000);
-        let first = budget.take(1_000).unwrap();
-        assert!(budget.take(1).is_err());
+        let first = budget.reserve(1_000).unwrap();
+        assert!(budget.reserve(1).is_err());
         assert_eq!(budget.waiting(), 1);
         drop(first);
-        assert!(budget.take(1).is_ok());
+        assert!(budget.reserve(1).is_ok());
         assert_eq!(budget.waiting(), 0);
     }
 
     #[test]
     fn the_number_of_requests_is_bounded_too() {
         let budget = Budget::new(1_000);
-        let all: Vec<_> = (0..REQUESTS_MAX).map(|_| budget.take(0).unwrap()).collect();
-        assert!(budget.take(0).is_err());
+        let all: Vec<_> = (0..REQUESTS_MAX).map(|_| budget.reserve(0).unwrap()).collect();
+        assert!(budget.reserve(0).is_err());
         drop(all);
-        assert!(budget.take(0).is_ok());
+        assert!(budget.reserve(0).is_ok());
     }
 }

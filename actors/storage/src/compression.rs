@@ -1,6 +1,6 @@
 //! Compresses archived messages before they are stored, and decompresses them when they are read.
 //!
-//! A compressed entry is [`MARK`], its tag in four bytes, and a frame of Zstandard. Other entries are XML, which begins with `<`. Both
+//! A compressed entry is [`MAGIC`], its tag in four bytes, and a frame of Zstandard. Other entries are XML, which begins with `<`. Both
 //! kinds can be in one archive. Older versions read only XML, so an operator turns compression on when all nodes are newer.
 
 use std::cell::RefCell;
@@ -19,11 +19,11 @@ use super::{Batch, Pending, Storage};
 /// The logs with messages.
 const ARCHIVES: [Collection; 2] = [collection::ARCHIVE, collection::HISTORY];
 /// The first byte of a compressed entry.
-const MARK: u8 = 1;
+const MAGIC: u8 = 1;
 /// The bytes before the frame.
-const HEAD: usize = 5;
+const HEADER_BYTES: usize = 5;
 /// The largest entry in bytes. Stanzas are much smaller.
-const EXPANDED_MAX: usize = 64 << 20;
+const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 /// Higher levels save only about 1 %.
 const LEVEL: i32 = 1;
 /// The Zstandard dictionary. It must never change, because stored entries cannot be decompressed without it.
@@ -55,7 +55,7 @@ impl CompressedArchives {
 /// The tag of an entry, compressed or not.
 pub(super) fn tag(log: &Key, entry: &[u8]) -> Option<u32> {
     match entry {
-        [MARK, a, b, c, d, ..] if log.collection == collection::ARCHIVE => {
+        [MAGIC, a, b, c, d, ..] if log.collection == collection::ARCHIVE => {
             Some(u32::from_be_bytes([*a, *b, *c, *d]))
         }
         _ => log.tag(entry),
@@ -68,13 +68,13 @@ fn compress(log: &Key, xml: &[u8]) -> io::Result<Vec<u8>> {
         Some(compressor) => compressor.compress(xml),
         None => compressor.insert(Compressor::with_prepared_dictionary(&ENCODER)?).compress(xml),
     })?;
-    Ok([&[MARK], &tag.to_be_bytes()[..], &frame].concat())
+    Ok([&[MAGIC], &tag.to_be_bytes()[..], &frame].concat())
 }
 
-fn expand(entry: &[u8]) -> io::Result<Vec<u8>> {
-    let frame = &entry[HEAD.min(entry.len())..];
+fn decompress(entry: &[u8]) -> io::Result<Vec<u8>> {
+    let frame = &entry[HEADER_BYTES.min(entry.len())..];
     let bytes = get_frame_content_size(frame).ok().flatten().and_then(|bytes| usize::try_from(bytes).ok());
-    let bytes = bytes.filter(|bytes| *bytes <= EXPANDED_MAX).ok_or(io::ErrorKind::InvalidData)?;
+    let bytes = bytes.filter(|bytes| *bytes <= DECOMPRESSED_BYTES_MAX).ok_or(io::ErrorKind::InvalidData)?;
     DECOMPRESSOR.with_borrow_mut(|decompressor| match decompressor {
         Some(decompressor) => decompressor.decompress(frame, bytes),
         None => {
@@ -83,11 +83,11 @@ fn expand(entry: &[u8]) -> io::Result<Vec<u8>> {
     })
 }
 
-fn expand_all(reply: Reply) -> Result<Reply, StoreError> {
+fn decompress_page(reply: Reply) -> Result<Reply, StoreError> {
     let Reply::Page(mut entries) = reply else { return Ok(reply) };
-    for (id, entry) in entries.iter_mut().filter(|(_, entry)| entry.first() == Some(&MARK)) {
+    for (id, entry) in entries.iter_mut().filter(|(_, entry)| entry.first() == Some(&MAGIC)) {
         let damaged = |error| StoreError::Failed(format!("the archived message {id} is damaged: {error}"));
-        *entry = expand(entry).map_err(damaged)?;
+        *entry = decompress(entry).map_err(damaged)?;
     }
     Ok(Reply::Page(entries))
 }
@@ -102,7 +102,7 @@ impl Storage for CompressedArchives {
             return stored;
         }
         let (answer, pending) = Pending::channel();
-        stored.then(move |reply| answer.send(reply.and_then(expand_all)));
+        stored.then(move |reply| answer.send(reply.and_then(decompress_page)));
         pending
     }
 
@@ -169,7 +169,7 @@ mod tests {
             }
             let all = || Page { limit: 9, ..Page::default() };
             let Ok(Reply::Page(stored)) = memory.query(Query::Page(log(), all())).await else { panic!() };
-            assert_eq!((&stored[0].1[..], stored[1].1[0]), (XML, MARK));
+            assert_eq!((&stored[0].1[..], stored[1].1[0]), (XML, MAGIC));
             assert!(stored[1].1.len() < XML.len() / 2, "{}", stored[1].1.len());
             let store = CompressedArchives::new(memory, false);
             let expected = Reply::Page((1..4).map(|id| (id, XML.to_vec())).collect());
@@ -184,7 +184,7 @@ mod tests {
     fn the_compressed_format_stays_readable() {
         let stored = "01b95f429928b52ffd20ac0d0200f8726f6d656f40786a756c69657440782f62616c636f6e7957686572616f753f0b00302b8095650078734316770e70501e99d0451bc490076ce116d3bee68a5c40";
         let stored = data_encoding::HEXLOWER.decode(stored.as_bytes()).unwrap();
-        assert_eq!(expand(&stored).unwrap(), XML);
-        assert!(expand(&stored[..20]).is_err());
+        assert_eq!(decompress(&stored).unwrap(), XML);
+        assert!(decompress(&stored[..20]).is_err());
     }
 }

@@ -67,9 +67,9 @@ async fn fill(store: &Arc<dyn Storage>) {
 #[ignore = "measures; proves nothing"]
 fn sqlite() {
     for synchronous in [Synchronous::Normal, Synchronous::Full] {
-        let folder =
+        let directory =
             tempfile::tempdir_in(std::env::var_os("COST_DIR").unwrap_or_else(|| "/var/tmp".into())).unwrap();
-        let config = Config { path: folder.path().join("db"), synchronous, ..Config::default() };
+        let config = Config { path: directory.path().join("db"), synchronous, ..Config::default() };
         let stores: Vec<Arc<dyn Storage>> =
             (0..3).map(|_| Arc::new(Sqlite::open(&config).unwrap()) as Arc<dyn Storage>).collect();
         contract::run(async {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub enum StartError {
     /// The directory of the database file is not there.
     #[error("storage.path: the directory {0} does not exist; create it, or name another file")]
-    NoFolder(PathBuf),
+    NoDirectory(PathBuf),
     /// The database file, or its directory, may not be written.
     #[error(
         "storage.path: {path} cannot be opened for writing ({reason}); give this user the right to write the file \
@@ -21,7 +21,7 @@ pub enum StartError {
     },
     /// The disk is full.
     #[error("storage.path: no space is left on the disk of {0}; free some, or name a file on another disk")]
-    Full(PathBuf),
+    DiskFull(PathBuf),
     /// The file is not an SQLite database, or is damaged.
     #[error(
         "storage.path: {path} is not a valid database ({reason}); move it elsewhere and restore it from a backup"
@@ -39,12 +39,12 @@ pub enum StartError {
     NoWal(PathBuf),
     /// The file belongs to another program.
     #[error("storage.path: {0} is a database of another program; name another file")]
-    Foreign(PathBuf),
+    ForeignDatabase(PathBuf),
     /// The file was written by a newer version.
     #[error(
         "storage.path: {path} has schema {found}, and this version knows up to {known}; use the newer version"
     )]
-    Newer {
+    NewerSchema {
         /// The file.
         path: PathBuf,
         /// Its schema.
@@ -97,10 +97,10 @@ pub enum StartError {
     },
     /// Redis refuses the user or the password.
     #[error("storage.password_file: Redis refuses the login: {0}")]
-    Refused(String),
+    RedisLoginRefused(String),
     /// Redis cannot be reached.
     #[error("storage.addresses: Redis at {addresses} cannot be reached: {reason}")]
-    Away {
+    RedisUnreachable {
         /// The addresses that were tried.
         addresses: String,
         /// The reason of the failure.
@@ -111,15 +111,15 @@ pub enum StartError {
     Url(String),
     /// PostgreSQL refuses the user, the password or the database.
     #[error("storage.url: PostgreSQL refuses the login: {0}; check user, database and storage.password_file")]
-    PostgresRefuses(String),
+    PostgresLoginRefused(String),
     /// PostgreSQL cannot be reached.
     #[error("storage.url: no PostgreSQL server that accepts writes can be reached: {0}")]
-    PostgresAway(String),
+    PostgresUnreachable(String),
     /// A newer version wrote the tables.
     #[error(
         "storage.url: the tables have version {found}, and this version knows up to {known}; use the newer version"
     )]
-    PostgresNewer {
+    PostgresNewerSchema {
         /// The version of the tables.
         found: i64,
         /// The highest version that this build knows.
@@ -133,6 +133,6 @@ pub enum StartError {
 impl StartError {
     /// Whether the same configuration may work later without a change.
     pub fn is_temporary(&self) -> bool {
-        matches!(self, Self::Away { .. } | Self::Locked(_) | Self::PostgresAway(_))
+        matches!(self, Self::RedisUnreachable { .. } | Self::Locked(_) | Self::PostgresUnreachable(_))
     }
 }

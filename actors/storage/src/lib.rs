@@ -67,7 +67,7 @@ pub trait Storage: Send + Sync + 'static {
         QueueState::Normal
     }
 
-    /// Serves earlier requests, then closes. Later calls are answered with [`muster_store::StoreError::Away`].
+    /// Serves earlier requests, then closes. Later calls are answered with [`muster_store::StoreError::Unavailable`].
     async fn close(&self);
 }
 
@@ -75,7 +75,7 @@ pub trait Storage: Send + Sync + 'static {
 pub trait Backend: Storage {
     /// Writes a batch like [`Storage::write`], but idempotently. The store remembers the highest number of each writer in each
     /// slot for an hour. A batch whose number is not higher has no effect and succeeds.
-    fn write_once(&self, mark: BatchId, batch: Arc<Batch>) -> Pending<()>;
+    fn write_once(&self, batch_id: BatchId, batch: Arc<Batch>) -> Pending<()>;
 }
 
 /// Identifies a batch that may be repeated. The numbers of a writer rise within each slot.

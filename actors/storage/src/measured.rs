@@ -38,7 +38,7 @@ pub struct MeteredStorage {
 struct Meters {
     query: Histogram,
     write: Histogram,
-    away: Counter,
+    unavailable: Counter,
     stale: Counter,
     failed: Counter,
     waiting: Gauge,
@@ -49,11 +49,11 @@ impl MeteredStorage {
     /// Measures this store. The metrics recorder must be installed already.
     pub fn new(store: Arc<dyn Storage>) -> Self {
         let measured = Self { store, meters: Meters::shared() };
-        measured.note();
+        measured.update_gauges();
         measured
     }
 
-    fn note(&self) {
+    fn update_gauges(&self) {
         self.meters.waiting.set(self.store.waiting() as f64);
         self.meters.reachable.set(if self.store.is_reachable() { 1.0 } else { 0.0 });
     }
@@ -65,7 +65,7 @@ impl Meters {
         METERS.get_or_init(|| Self {
             query: metrics::histogram!(SECONDS, "op" => "query"),
             write: metrics::histogram!(SECONDS, "op" => "write"),
-            away: metrics::counter!(ERRORS, "kind" => "unavailable"),
+            unavailable: metrics::counter!(ERRORS, "kind" => "unavailable"),
             stale: metrics::counter!(ERRORS, "kind" => "stale"),
             failed: metrics::counter!(ERRORS, "kind" => "failed"),
             waiting: metrics::gauge!(WAITING),
@@ -76,20 +76,20 @@ impl Meters {
     fn count<T>(&self, answer: &Result<T, StoreError>) {
         match answer {
             Ok(_) => {}
-            Err(StoreError::Away(_)) => self.away.increment(1),
+            Err(StoreError::Unavailable(_)) => self.unavailable.increment(1),
             Err(StoreError::Stale) => self.stale.increment(1),
             Err(StoreError::Failed(_)) => self.failed.increment(1),
         }
     }
 }
 
-fn asked(since: Instant, answer: &Result<Reply, StoreError>) {
+fn observe_query(since: Instant, answer: &Result<Reply, StoreError>) {
     let meters = Meters::shared();
     meters.query.record(since.elapsed());
     meters.count(answer);
 }
 
-fn written(since: Instant, answer: &Result<(), StoreError>) {
+fn observe_write(since: Instant, answer: &Result<(), StoreError>) {
     let meters = Meters::shared();
     meters.write.record(since.elapsed());
     meters.count(answer);
@@ -99,15 +99,15 @@ fn written(since: Instant, answer: &Result<(), StoreError>) {
 impl Storage for MeteredStorage {
     fn query(&self, query: Query) -> Pending<Reply> {
         let since = Instant::now();
-        let pending = self.store.query(query).watched(since, asked);
-        self.note();
+        let pending = self.store.query(query).observed(since, observe_query);
+        self.update_gauges();
         pending
     }
 
     fn write(&self, batch: Batch) -> Pending<()> {
         let since = Instant::now();
-        let pending = self.store.write(batch).watched(since, written);
-        self.note();
+        let pending = self.store.write(batch).observed(since, observe_write);
+        self.update_gauges();
         pending
     }
 
@@ -117,7 +117,7 @@ impl Storage for MeteredStorage {
 
     fn is_reachable(&self) -> bool {
         let reachable = self.store.is_reachable();
-        self.note();
+        self.update_gauges();
         reachable
     }
 

@@ -24,7 +24,7 @@ struct State {
     maps: HashMap<RecordKey, BTreeMap<String, Vec<u8>>>,
     logs: HashMap<RecordKey, BTreeMap<u64, Vec<u8>>>,
     epochs: HashMap<u16, u64>,
-    marks: HashMap<(u16, u64), u64>,
+    batch_numbers: HashMap<(u16, u64), u64>,
     closed: bool,
 }
 
@@ -32,12 +32,12 @@ struct State {
 impl Storage for Memory {
     fn query(&self, query: Query) -> Pending<Reply> {
         let state = self.state();
-        Pending::ready(state.open().map(|()| state.answer(query)))
+        Pending::ready(state.check_open().map(|()| state.query(query)))
     }
 
     fn write(&self, batch: Batch) -> Pending<()> {
         let mut state = self.state();
-        Pending::ready(state.open().and_then(|()| state.write(None, batch)))
+        Pending::ready(state.check_open().and_then(|()| state.write(None, batch)))
     }
 
     fn register(&self) -> Arc<dyn ViewRegister> {
@@ -58,9 +58,11 @@ impl Storage for Memory {
 }
 
 impl Backend for Memory {
-    fn write_once(&self, mark: BatchId, batch: Arc<Batch>) -> Pending<()> {
+    fn write_once(&self, batch_id: BatchId, batch: Arc<Batch>) -> Pending<()> {
         let mut state = self.state();
-        Pending::ready(state.open().and_then(|()| state.write(Some(mark), Arc::unwrap_or_clone(batch))))
+        Pending::ready(
+            state.check_open().and_then(|()| state.write(Some(batch_id), Arc::unwrap_or_clone(batch))),
+        )
     }
 }
 
@@ -71,45 +73,45 @@ impl Memory {
 }
 
 impl State {
-    fn open(&self) -> Result<(), StoreError> {
-        if self.closed { Err(StoreError::Away("it was closed".to_owned())) } else { Ok(()) }
+    fn check_open(&self) -> Result<(), StoreError> {
+        if self.closed { Err(StoreError::Unavailable("it was closed".to_owned())) } else { Ok(()) }
     }
 
-    fn answer(&self, query: Query) -> Reply {
+    fn query(&self, query: Query) -> Reply {
         match query {
-            Query::Document(key) => Reply::Document(self.documents.get(&place(key)).cloned()),
+            Query::Document(key) => Reply::Document(self.documents.get(&record_key(key)).cloned()),
             Query::Field(key, field) => {
-                Reply::Document(self.maps.get(&place(key)).and_then(|map| map.get(&field)).cloned())
+                Reply::Document(self.maps.get(&record_key(key)).and_then(|map| map.get(&field)).cloned())
             }
             Query::Fields(key, names) => {
-                let map = self.maps.get(&place(key));
+                let map = self.maps.get(&record_key(key));
                 let field = |name: String| map?.get(&name).cloned().map(|value| (name, value));
                 Reply::Map(names.into_iter().filter_map(field).collect())
             }
             Query::Map(key) => Reply::Map(
                 self.maps
-                    .get(&place(key))
+                    .get(&record_key(key))
                     .into_iter()
                     .flatten()
                     .map(|(k, v)| (k.clone(), v.clone()))
                     .collect(),
             ),
             Query::Names(key, names) => {
-                let fields = self.maps.get(&place(key)).into_iter().flatten().map(|(name, _)| name);
-                let wanted = fields.filter(|name| names.has(name)).take(names.limit);
+                let fields = self.maps.get(&record_key(key)).into_iter().flatten().map(|(name, _)| name);
+                let wanted = fields.filter(|name| names.contains(name)).take(names.limit);
                 Reply::Map(wanted.map(|name| (name.clone(), vec![])).collect())
             }
-            Query::Page(key, page) => Reply::Page(self.page(&place(key), &page, |_| true)),
+            Query::Page(key, page) => Reply::Page(self.page(&record_key(key), &page, |_| true)),
             Query::Tagged(key, page, tag) => {
                 let is_wanted = |value: &[u8]| compression::tag(&key, value).is_none_or(|found| found == tag);
-                Reply::Page(self.page(&place(key.clone()), &page, is_wanted))
+                Reply::Page(self.page(&record_key(key.clone()), &page, is_wanted))
             }
             Query::Size(key, page) => {
-                let entries = self.page(&place(key), &page, |_| true);
+                let entries = self.page(&record_key(key), &page, |_| true);
                 Reply::Size(Size::of(entries.iter().map(|(id, value)| (*id, value.len()))))
             }
             Query::Count(key) => {
-                let place = place(key);
+                let place = record_key(key);
                 let fields = self.maps.get(&place).map_or(0, BTreeMap::len);
                 let entries = self.logs.get(&place).map_or(0, BTreeMap::len);
                 Reply::Count((fields + entries) as u64)
@@ -135,10 +137,13 @@ impl State {
         entries
     }
 
-    fn write(&mut self, mark: Option<BatchId>, batch: Batch) -> Result<(), StoreError> {
+    fn write(&mut self, batch_id: Option<BatchId>, batch: Batch) -> Result<(), StoreError> {
         let touched = slots::of_batch(&batch);
-        if let (Some(mark), Some(first)) = (mark, touched.first())
-            && self.marks.get(&(*first, mark.writer)).is_some_and(|number| *number >= mark.number)
+        if let (Some(batch_id), Some(first)) = (batch_id, touched.first())
+            && self
+                .batch_numbers
+                .get(&(*first, batch_id.writer))
+                .is_some_and(|number| *number >= batch_id.number)
         {
             return Ok(());
         }
@@ -150,8 +155,8 @@ impl State {
             *seen = fence.epoch;
         }
         batch.writes.into_iter().for_each(|write| self.apply(write));
-        if let Some(mark) = mark {
-            self.marks.extend(touched.iter().map(|slot| ((*slot, mark.writer), mark.number)));
+        if let Some(batch_id) = batch_id {
+            self.batch_numbers.extend(touched.iter().map(|slot| ((*slot, batch_id.writer), batch_id.number)));
         }
         Ok(())
     }
@@ -159,31 +164,31 @@ impl State {
     fn apply(&mut self, write: Write) {
         match write {
             Write::Put(key, value) => {
-                self.documents.insert(place(key), value);
+                self.documents.insert(record_key(key), value);
             }
             Write::Swap(swap) => {
-                let place = place(swap.key);
+                let place = record_key(swap.key);
                 if self.documents.get(&place) == swap.expected.as_ref() {
                     self.documents.insert(place, swap.value);
                 }
             }
             Write::SetField(key, field, value) => {
-                self.maps.entry(place(key)).or_default().insert(field, value);
+                self.maps.entry(record_key(key)).or_default().insert(field, value);
             }
             Write::RemoveField(key, field) => {
-                self.maps.entry(place(key)).or_default().remove(&field);
+                self.maps.entry(record_key(key)).or_default().remove(&field);
             }
             Write::Append(key, id, value) => {
-                self.logs.entry(place(key)).or_default().insert(id, value);
+                self.logs.entry(record_key(key)).or_default().insert(id, value);
             }
             Write::Trim(key, id) => {
-                self.logs.entry(place(key)).or_default().retain(|entry, _| *entry > id);
+                self.logs.entry(record_key(key)).or_default().retain(|entry, _| *entry > id);
             }
             Write::RemoveEntry(key, id) => {
-                self.logs.entry(place(key)).or_default().remove(&id);
+                self.logs.entry(record_key(key)).or_default().remove(&id);
             }
             Write::Remove(key) => {
-                let place = place(key);
+                let place = record_key(key);
                 self.documents.remove(&place);
                 self.maps.remove(&place);
                 self.logs.remove(&place);
@@ -192,7 +197,7 @@ impl State {
     }
 }
 
-fn place(key: Key) -> RecordKey {
+fn record_key(key: Key) -> RecordKey {
     (key.collection, key.owner)
 }
 

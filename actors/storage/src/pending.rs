@@ -17,7 +17,7 @@ type AnswerCallback<T> = Box<dyn FnOnce(Result<T, StoreError>) + Send>;
 #[must_use = "the result of the request is lost unless it is awaited"]
 pub struct Pending<T> {
     state: State<T>,
-    watch: Option<(Instant, Observer<T>)>,
+    observer: Option<(Instant, Observer<T>)>,
 }
 
 enum State<T> {
@@ -32,12 +32,12 @@ struct AnswerCell<T>(Mutex<CellState<T>>);
 
 enum CellState<T> {
     Open(Option<Waker>),
-    Taken(AnswerCallback<T>),
+    Callback(AnswerCallback<T>),
     Done(Option<Result<T, StoreError>>),
 }
 
 impl<T> AnswerCell<T> {
-    fn stage(&self) -> MutexGuard<'_, CellState<T>> {
+    fn lock(&self) -> MutexGuard<'_, CellState<T>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -45,16 +45,16 @@ impl<T> AnswerCell<T> {
 impl<T> AnswerSender<T> {
     /// Sends the answer.
     pub(super) fn send(mut self, answer: Result<T, StoreError>) {
-        self.give(answer);
+        self.complete(answer);
     }
 
-    fn give(&mut self, answer: Result<T, StoreError>) {
+    fn complete(&mut self, answer: Result<T, StoreError>) {
         let Some(place) = self.0.take() else { return };
-        let mut stage = place.stage();
+        let mut stage = place.lock();
         match std::mem::replace(&mut *stage, CellState::Done(None)) {
-            CellState::Taken(taker) => {
+            CellState::Callback(callback) => {
                 drop(stage);
-                taker(answer);
+                callback(answer);
             }
             CellState::Open(waker) => {
                 *stage = CellState::Done(Some(answer));
@@ -68,20 +68,20 @@ impl<T> AnswerSender<T> {
 
 impl<T> Drop for AnswerSender<T> {
     fn drop(&mut self) {
-        self.give(Err(StoreError::Away("it was closed".to_owned())));
+        self.complete(Err(StoreError::Unavailable("it was closed".to_owned())));
     }
 }
 
 impl<T> Pending<T> {
     /// An answer that is already known.
     pub fn ready(answer: Result<T, StoreError>) -> Self {
-        Self { state: State::Ready(Some(answer)), watch: None }
+        Self { state: State::Ready(Some(answer)), observer: None }
     }
 
     /// Both sides of an answer.
     pub(super) fn channel() -> (AnswerSender<T>, Self) {
         let place = Arc::new(AnswerCell(Mutex::new(CellState::Open(None))));
-        (AnswerSender(Some(place.clone())), Self { state: State::Waiting(place), watch: None })
+        (AnswerSender(Some(place.clone())), Self { state: State::Waiting(place), observer: None })
     }
 
     /// A pending answer, and the function that completes it.
@@ -94,38 +94,38 @@ impl<T> Pending<T> {
     }
 
     /// Calls the observer when the answer is consumed.
-    pub(super) fn watched(mut self, since: Instant, watch: Observer<T>) -> Self {
-        self.watch = Some((since, watch));
+    pub(super) fn observed(mut self, since: Instant, watch: Observer<T>) -> Self {
+        self.observer = Some((since, watch));
         self
     }
 
     /// Passes the answer to a callback: at once if it has arrived, or later on the thread that sends it.
-    pub(super) fn then(self, taker: impl FnOnce(Result<T, StoreError>) + Send + 'static)
+    pub(super) fn then(self, callback: impl FnOnce(Result<T, StoreError>) + Send + 'static)
     where
         T: 'static,
     {
-        let watch = self.watch;
-        let taker = move |answer: Result<T, StoreError>| {
+        let watch = self.observer;
+        let callback = move |answer: Result<T, StoreError>| {
             if let Some((since, watch)) = watch {
                 watch(since, &answer);
             }
-            taker(answer);
+            callback(answer);
         };
         let answer = match self.state {
             State::Ready(answer) => answer,
             State::Waiting(place) => {
-                let mut stage = place.stage();
+                let mut stage = place.lock();
                 match &mut *stage {
                     CellState::Done(answer) => answer.take(),
-                    CellState::Open(_) | CellState::Taken(_) => {
-                        *stage = CellState::Taken(Box::new(taker));
+                    CellState::Open(_) | CellState::Callback(_) => {
+                        *stage = CellState::Callback(Box::new(callback));
                         return;
                     }
                 }
             }
         };
         if let Some(answer) = answer {
-            taker(answer);
+            callback(answer);
         }
     }
 }
@@ -136,7 +136,7 @@ impl<T: Unpin> Future for Pending<T> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let answer = match &mut self.state {
             State::Ready(answer) => answer.take(),
-            State::Waiting(place) => match &mut *place.stage() {
+            State::Waiting(place) => match &mut *place.lock() {
                 CellState::Done(answer) => answer.take(),
                 stage => {
                     *stage = CellState::Open(Some(cx.waker().clone()));
@@ -145,7 +145,7 @@ impl<T: Unpin> Future for Pending<T> {
             },
         };
         let answer = answer.expect("polled again after it was ready");
-        if let Some((since, watch)) = self.watch.take() {
+        if let Some((since, watch)) = self.observer.take() {
             watch(since, &answer);
         }
         Poll::Ready(answer)
@@ -175,9 +175,12 @@ mod tests {
         let (sender, forgotten) = Pending::channel();
         drop(sender);
         contract::run(async {
-            assert_eq!(answered.watched(Instant::now(), seen).await, Ok(()));
-            assert_eq!(Pending::ready(Ok(())).watched(Instant::now(), seen).await, Ok(()));
-            assert!(matches!(forgotten.watched(Instant::now(), seen).await, Err(StoreError::Away(_))));
+            assert_eq!(answered.observed(Instant::now(), seen).await, Ok(()));
+            assert_eq!(Pending::ready(Ok(())).observed(Instant::now(), seen).await, Ok(()));
+            assert!(matches!(
+                forgotten.observed(Instant::now(), seen).await,
+                Err(StoreError::Unavailable(_))
+            ));
         });
         assert_eq!(SEEN.get(), 102);
     }
@@ -204,6 +207,6 @@ mod tests {
         let (sender, pending) = Pending::<u32>::channel();
         pending.then(move |answer| told.send(answer).unwrap());
         drop(sender);
-        assert!(matches!(hears.try_recv(), Ok(Err(StoreError::Away(_)))));
+        assert!(matches!(hears.try_recv(), Ok(Err(StoreError::Unavailable(_)))));
     }
 }

@@ -101,7 +101,10 @@ mod tests {
             assert_eq!(document(&*stores[1]).await, Ok(Reply::Document(None)));
             assert_eq!(split.write(Batch::fenced(3, 4, writes.clone())).await, Err(StoreError::Stale));
             stores[1].close().await;
-            assert!(matches!(split.write(Batch::fenced(3, 5, writes)).await, Err(StoreError::Away(_))));
+            assert!(matches!(
+                split.write(Batch::fenced(3, 5, writes)).await,
+                Err(StoreError::Unavailable(_))
+            ));
             assert!(!split.is_reachable());
         });
     }

@@ -205,44 +205,45 @@ struct ClientArgs {
 
 pub(super) fn run() -> anyhow::Result<()> {
     match Cli::parse().command {
-        Command::Login(crowd) => {
-            let mut storm = LoginStorm::new(crowd.scene()?, crowd.clients);
-            crowd.measure(crowd.clients, Purpose::Session, &mut storm, LoginStorm::report)
+        Command::Login(client_args) => {
+            let mut storm = LoginStorm::new(client_args.parameters()?, client_args.clients);
+            client_args.measure(client_args.clients, Purpose::Session, &mut storm, LoginStorm::report)
         }
-        Command::Idle(crowd) => {
-            let mut idle = Idle::new(crowd.scene()?, crowd.clients);
-            crowd.measure(crowd.clients, Purpose::Session, &mut idle, Idle::report)
+        Command::Idle(client_args) => {
+            let mut idle = Idle::new(client_args.parameters()?, client_args.clients);
+            client_args.measure(client_args.clients, Purpose::Session, &mut idle, Idle::report)
         }
-        Command::Register(crowd) => {
-            let mut register = Register::new(&crowd.scene()?, crowd.clients);
-            crowd.measure(crowd.clients, Purpose::Register, &mut register, Register::report)
+        Command::Register(client_args) => {
+            let mut register = Register::new(&client_args.parameters()?, client_args.clients);
+            client_args.measure(client_args.clients, Purpose::Register, &mut register, Register::report)
         }
-        Command::Chat { crowd, messages, rate, bare } => {
+        Command::Chat { crowd: client_args, messages, rate, bare } => {
             let pace = rate.map_or(Pace::Closed(messages.window), Pace::Open);
-            let mut chat = Chat::new(crowd.scene()?, crowd.clients, pace, messages.bytes);
+            let mut chat = Chat::new(client_args.parameters()?, client_args.clients, pace, messages.bytes);
             let purpose = if bare { Purpose::Bare } else { Purpose::Session };
-            crowd.measure(crowd.clients, purpose, &mut chat, Chat::report)
+            client_args.measure(client_args.clients, purpose, &mut chat, Chat::report)
         }
-        Command::Room { crowd, messages, rooms, occupants, conference } => {
-            let conference = conference.unwrap_or_else(|| format!("conference.{}", crowd.who.domain));
+        Command::Room { crowd: client_args, messages, rooms, occupants, conference } => {
+            let conference = conference.unwrap_or_else(|| format!("conference.{}", client_args.who.domain));
             let MessageArgs { window, bytes } = messages;
-            let mut load = Rooms::new(crowd.scene()?, &conference, rooms, occupants, window, bytes);
-            crowd.measure(rooms * occupants, Purpose::Session, &mut load, Rooms::report)
+            let mut load =
+                Rooms::new(client_args.parameters()?, &conference, rooms, occupants, window, bytes);
+            client_args.measure(rooms * occupants, Purpose::Session, &mut load, Rooms::report)
         }
-        Command::Presence { crowd, groups, members } => {
-            let mut load = Groups::new(crowd.scene()?, groups, members);
-            crowd.measure(groups * members, Purpose::Session, &mut load, Groups::report)
+        Command::Presence { crowd: client_args, groups, members } => {
+            let mut load = Groups::new(client_args.parameters()?, groups, members);
+            client_args.measure(groups * members, Purpose::Session, &mut load, Groups::report)
         }
-        Command::Offline { crowd, each, bytes } => {
-            let mut load = Offline::new(crowd.scene()?, crowd.clients / 2, each, bytes);
-            crowd.measure(crowd.clients, Purpose::Session, &mut load, Offline::report)
+        Command::Offline { crowd: client_args, each, bytes } => {
+            let mut load = Offline::new(client_args.parameters()?, client_args.clients / 2, each, bytes);
+            client_args.measure(client_args.clients, Purpose::Session, &mut load, Offline::report)
         }
-        Command::Failover { crowd, rate, bytes, victim } => {
-            let failover = Failover { clients: crowd.clients, rate, bytes, victim };
-            let mut scene = crowd.scene()?;
-            (scene.settings.managed, scene.settings.resumes) = (true, true);
-            crowd.bind()?;
-            crowd.tell(&failover.run(&scene, &crowd.targets())?)
+        Command::Failover { crowd: client_args, rate, bytes, victim } => {
+            let failover = Failover { clients: client_args.clients, rate, bytes, victim };
+            let mut parameters = client_args.parameters()?;
+            (parameters.settings.managed, parameters.settings.resumes) = (true, true);
+            client_args.pin_to_core()?;
+            client_args.print_report(&failover.run(&parameters, &client_args.targets())?)
         }
         Command::Accounts { clients, who, passwords, file } => {
             let secret =
@@ -267,7 +268,7 @@ impl AccountArgs {
             password: self.password.clone(),
             resource: "bench".into(),
             first: self.first,
-            far: Default::default(),
+            remote: Default::default(),
         }
     }
 }
@@ -276,8 +277,8 @@ impl ClientArgs {
     fn targets(&self) -> Targets {
         Targets {
             addresses: self.target.clone(),
-            spread: if self.spread { SourceAddresses::Many } else { SourceAddresses::One },
-            distance: if self.together { PairPlacement::Together } else { PairPlacement::Apart },
+            sources: if self.spread { SourceAddresses::Many } else { SourceAddresses::One },
+            placement: if self.together { PairPlacement::Together } else { PairPlacement::Apart },
         }
     }
 
@@ -288,13 +289,13 @@ impl ClientArgs {
             mechanism: self.mechanism,
             managed: self.managed,
             resumes: self.managed,
-            ask_every: self.ask_every.max(1),
+            ack_request_interval: self.ask_every.max(1),
             purpose,
-            eager: false,
+            pipelines: false,
         }
     }
 
-    fn scene(&self) -> anyhow::Result<LoadParameters> {
+    fn parameters(&self) -> anyhow::Result<LoadParameters> {
         if self.clients > CLIENTS_MAX || self.warm_up + self.seconds > SECONDS_MAX {
             bail!("at most {CLIENTS_MAX} clients and {SECONDS_MAX} seconds");
         }
@@ -314,18 +315,18 @@ impl ClientArgs {
         load: &mut L,
         report: fn(&L) -> Report,
     ) -> anyhow::Result<()> {
-        self.bind()?;
+        self.pin_to_core()?;
         let mut engine = Engine::new(&self.targets(), self.settings(purpose), clients)?;
         engine.run(load)?;
         engine.close();
-        self.tell(&report(load))
+        self.print_report(&report(load))
     }
 
-    fn bind(&self) -> anyhow::Result<()> {
+    fn pin_to_core(&self) -> anyhow::Result<()> {
         self.core.map_or(Ok(()), |core| Cores::one(core).bind())
     }
 
-    fn tell(&self, report: &Report) -> anyhow::Result<()> {
+    fn print_report(&self, report: &Report) -> anyhow::Result<()> {
         let text = serde_json::to_string_pretty(report)?;
         if let Some(file) = &self.json {
             std::fs::write(file, &text).with_context(|| format!("{} cannot be written", file.display()))?;

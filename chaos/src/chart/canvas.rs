@@ -86,13 +86,13 @@ impl Canvas {
 
 /// Several canvases below each other, as one SVG file.
 #[must_use]
-pub fn stacked(sheets: &[Canvas]) -> String {
-    let width = sheets.iter().map(|sheet| sheet.width).fold(0.0, f64::max);
-    let height: f64 = sheets.iter().map(|sheet| sheet.height).sum();
+pub fn stacked(canvases: &[Canvas]) -> String {
+    let width = canvases.iter().map(|canvas| canvas.width).fold(0.0, f64::max);
+    let height: f64 = canvases.iter().map(|canvas| canvas.height).sum();
     let (mut body, mut y) = (String::new(), 0.0);
-    for sheet in sheets {
-        let _ = writeln!(body, "<g transform='translate(0 {y:.1})'>\n{}</g>", sheet.body);
-        y += sheet.height;
+    for canvas in canvases {
+        let _ = writeln!(body, "<g transform='translate(0 {y:.1})'>\n{}</g>", canvas.body);
+        y += canvas.height;
     }
     format!(
         "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' viewBox='0 0 {width} {height}'>\n\

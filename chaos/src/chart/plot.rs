@@ -104,11 +104,11 @@ impl Plot {
     }
 
     fn x(&self, value: f64) -> f64 {
-        LEFT + self.x.scale.place(value) * (self.size.0 - LEFT - RIGHT)
+        LEFT + self.x.scale.position(value) * (self.size.0 - LEFT - RIGHT)
     }
 
     fn y(&self, value: f64) -> f64 {
-        self.bottom() - self.y.scale.place(value) * (self.bottom() - TOP)
+        self.bottom() - self.y.scale.position(value) * (self.bottom() - TOP)
     }
 
     fn draw_bands(&self, canvas: &mut Canvas) {

@@ -35,7 +35,7 @@ impl Scale {
 
     /// Where a value is: 0 at the lower end, 1 at the upper one. Values outside are put to the nearer end.
     #[must_use]
-    pub fn place(&self, value: f64) -> f64 {
+    pub fn position(&self, value: f64) -> f64 {
         let part = if self.logarithmic {
             (value.max(self.from) / self.from).ln() / (self.to / self.from).ln()
         } else {
@@ -79,11 +79,11 @@ mod tests {
 
     #[test]
     fn a_place_is_between_the_ends() {
-        assert_eq!(Scale::linear(10.0, 20.0).place(15.0), 0.5);
-        assert_eq!(Scale::linear(10.0, 20.0).place(99.0), 1.0);
-        assert!((Scale::logarithmic(1.0, 100.0).place(10.0) - 0.5).abs() < 1e-9);
+        assert_eq!(Scale::linear(10.0, 20.0).position(15.0), 0.5);
+        assert_eq!(Scale::linear(10.0, 20.0).position(99.0), 1.0);
+        assert!((Scale::logarithmic(1.0, 100.0).position(10.0) - 0.5).abs() < 1e-9);
         assert_eq!(
-            Scale::linear(3.0, 3.0).place(3.0),
+            Scale::linear(3.0, 3.0).position(3.0),
             0.0,
             "an empty span is no reason to divide by nothing"
         );

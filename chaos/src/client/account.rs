@@ -18,7 +18,7 @@ pub struct Accounts {
     /// The number of the first account. Client 0 uses this account.
     pub first: usize,
     /// The accounts at another domain.
-    pub far: RemoteAccounts,
+    pub remote: RemoteAccounts,
 }
 
 /// Accounts at another domain.
@@ -57,7 +57,7 @@ impl Accounts {
     /// The domain of an account.
     #[must_use]
     pub fn domain_of(&self, number: usize) -> &str {
-        let RemoteAccounts { domain, numbers, odd } = &self.far;
+        let RemoteAccounts { domain, numbers, odd } = &self.remote;
         let is_far = numbers.contains(&number) && (!odd || number % 2 == 1);
         if is_far { domain } else { &self.domain }
     }

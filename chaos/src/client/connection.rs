@@ -16,17 +16,17 @@ pub(super) enum ConnectionState {
 }
 
 pub(super) struct Connection {
-    pub(super) wire: Transport,
+    pub(super) transport: Transport,
     pub(super) framer: Framer,
     pub(super) out: Vec<u8>,
-    pub(super) stage: ConnectionState,
+    pub(super) state: ConnectionState,
     pub(super) login: Option<Box<Login>>,
     /// The next step after all received bytes were handled.
     pub(super) next: NextStep,
     /// The number of received stanzas: `h` of XEP-0198 §4.
-    pub(super) taken: u32,
+    pub(super) received: u32,
     /// Stanzas sent since an acknowledgement was asked for.
-    pub(super) unasked: u32,
+    pub(super) sent_since_request: u32,
     pub(super) dirty: bool,
     /// The load must be told that the client was lost.
     pub(super) failed: bool,
@@ -37,14 +37,14 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn off() -> Self {
         Self {
-            wire: Transport::Gone,
+            transport: Transport::Closed,
             framer: Framer::default(),
             out: Vec::new(),
-            stage: ConnectionState::Off,
+            state: ConnectionState::Off,
             login: None,
             next: NextStep::Wait,
-            taken: 0,
-            unasked: 0,
+            received: 0,
+            sent_since_request: 0,
             dirty: false,
             failed: false,
             login_result: LoginResult::default(),
@@ -52,31 +52,31 @@ impl Connection {
     }
 
     /// Resets a lost connection. The number of received stanzas belongs to its session and stays.
-    pub(super) fn gone(&mut self) {
-        *self = Self { taken: self.taken, ..Self::off() };
+    pub(super) fn reset(&mut self) {
+        *self = Self { received: self.received, ..Self::off() };
     }
 
     /// Queues a stanza.
     pub(super) fn send(&mut self, stanza: &[u8], settings: &ClientSettings) {
         self.out.extend_from_slice(stanza);
         if settings.managed {
-            self.unasked += 1;
-            if self.unasked >= settings.ask_every {
-                self.unasked = 0;
+            self.sent_since_request += 1;
+            if self.sent_since_request >= settings.ack_request_interval {
+                self.sent_since_request = 0;
                 self.out.extend_from_slice(b"<r xmlns='urn:xmpp:sm:3'/>");
             }
         }
     }
 
     /// Counts a stanza for stream management. Returns whether the load should see it.
-    pub(super) fn counts(&mut self, stanza: &[u8]) -> bool {
+    pub(super) fn count_stanza(&mut self, stanza: &[u8]) -> bool {
         match stanza.get(1) {
             Some(b'm' | b'p' | b'i') => {
-                self.taken = self.taken.wrapping_add(1);
+                self.received = self.received.wrapping_add(1);
                 true
             }
             Some(b'r') => {
-                let answer = format!("<a xmlns='urn:xmpp:sm:3' h='{}'/>", self.taken);
+                let answer = format!("<a xmlns='urn:xmpp:sm:3' h='{}'/>", self.received);
                 self.out.extend_from_slice(answer.as_bytes());
                 false
             }
@@ -85,7 +85,7 @@ impl Connection {
     }
 
     /// Answers a ping (XEP-0199), unless the stream is managed. Returns whether the stanza was a ping.
-    pub(super) fn answers(&mut self, stanza: &[u8], settings: &ClientSettings) -> bool {
+    pub(super) fn answer_ping(&mut self, stanza: &[u8], settings: &ClientSettings) -> bool {
         if settings.managed || stanza.get(1) != Some(&b'i') || find(stanza, b"urn:xmpp:ping").is_none() {
             return false;
         }
@@ -100,14 +100,14 @@ impl Connection {
     }
 
     /// Writes as many bytes as the socket accepts. If the flag is set, an emptied buffer is freed.
-    pub(super) fn flush(&mut self, thrifty: bool) -> std::io::Result<()> {
-        if self.out.is_empty() || self.stage == ConnectionState::Connecting {
+    pub(super) fn flush(&mut self, frees_buffer: bool) -> std::io::Result<()> {
+        if self.out.is_empty() || self.state == ConnectionState::Connecting {
             return Ok(());
         }
-        let written = self.wire.write(&self.out)?;
+        let written = self.transport.write(&self.out)?;
         if written < self.out.len() {
             self.out.drain(..written);
-        } else if thrifty {
+        } else if frees_buffer {
             self.out = Vec::new();
         } else {
             self.out.clear();
@@ -125,9 +125,9 @@ mod tests {
     fn an_acknowledgement_counts_stanzas_and_nothing_else() {
         let mut connection = Connection::off();
         for stanza in ["<message/>", "<a xmlns='urn:xmpp:sm:3' h='1'/>", "<presence/>", "<iq/>"] {
-            connection.counts(stanza.as_bytes());
+            connection.count_stanza(stanza.as_bytes());
         }
-        assert!(!connection.counts(b"<r xmlns='urn:xmpp:sm:3'/>"));
+        assert!(!connection.count_stanza(b"<r xmlns='urn:xmpp:sm:3'/>"));
         assert_eq!(connection.out, b"<a xmlns='urn:xmpp:sm:3' h='3'/>");
     }
 
@@ -136,11 +136,14 @@ mod tests {
         let settings = ClientSettings { managed: false, ..settings() };
         let mut connection = Connection::off();
         assert!(
-            !connection.answers(b"<iq type='get' id='1'><query xmlns='jabber:iq:version'/></iq>", &settings)
+            !connection
+                .answer_ping(b"<iq type='get' id='1'><query xmlns='jabber:iq:version'/></iq>", &settings)
         );
         assert!(
-            connection
-                .answers(b"<iq type=\"get\" from='d' id='2'><ping xmlns='urn:xmpp:ping'/></iq>", &settings)
+            connection.answer_ping(
+                b"<iq type=\"get\" from='d' id='2'><ping xmlns='urn:xmpp:ping'/></iq>",
+                &settings
+            )
         );
         assert_eq!(connection.out, b"<iq type='result' id='2' to='d'/>");
     }

@@ -20,7 +20,7 @@ use crate::interrupt;
 const READ_BYTES: usize = 256 * 1024;
 const EVENTS_MAX: usize = 1024;
 /// With this number of clients or more, each releases its buffer after a write.
-const THRIFTY_MIN: usize = 5_000;
+const FREE_BUFFERS_CLIENTS_MIN: usize = 5_000;
 
 /// The behaviour of clients in a run.
 pub trait Load {
@@ -92,7 +92,7 @@ impl Engine {
         while let Some(wait) = load.tick(&mut self.clients) {
             self.clients.flush();
             self.report(load);
-            if interrupt::is_asked() {
+            if interrupt::is_interrupted() {
                 bail!("interrupted");
             }
             match self.poll.poll(&mut events, Some(wait)) {
@@ -125,7 +125,7 @@ impl Engine {
             if !std::mem::take(&mut self.clients.connections[id].failed) {
                 continue;
             }
-            self.clients.connections[id].gone();
+            self.clients.connections[id].reset();
             load.lost(id, &why, &mut self.clients);
         }
     }
@@ -133,20 +133,20 @@ impl Engine {
     fn read(&mut self, id: ClientId, load: &mut impl Load) {
         let Self { clients, buffer, .. } = self;
         loop {
-            if clients.connections[id].wire.is_shaking_hands() && !clients.secure(id) {
+            if clients.connections[id].transport.is_handshaking() && !clients.secure(id) {
                 return;
             }
-            let clear = matches!(clients.connections[id].wire, Transport::Clear(_));
-            let length = match clients.connections[id].wire.read(buffer) {
+            let clear = matches!(clients.connections[id].transport, Transport::Clear(_));
+            let length = match clients.connections[id].transport.read(buffer) {
                 Ok(ReadResult::Bytes(length)) => length,
-                Ok(ReadResult::Nothing) => return,
+                Ok(ReadResult::WouldBlock) => return,
                 Ok(ReadResult::End) => return clients.fail(id, "the connection was closed"),
                 Err(error) => return clients.fail(id, &error.to_string()),
             };
             let mut framer = std::mem::take(&mut clients.connections[id].framer);
-            framer.feed(&buffer[..length], |frame| clients.take(id, frame, load));
+            framer.feed(&buffer[..length], |frame| clients.handle_frame(id, frame, load));
             clients.connections[id].framer = framer;
-            clients.go_on(id);
+            clients.continue_login(id);
             // A short read has emptied the socket (epoll(7)). With TLS only the next read shows that.
             if clear && length < buffer.len() {
                 return;
@@ -188,8 +188,8 @@ impl Clients {
 
     /// The number of stanzas that a client has received in its session (XEP-0198 §4).
     #[must_use]
-    pub fn taken(&self, id: ClientId) -> u32 {
-        self.connections[id].taken
+    pub fn received(&self, id: ClientId) -> u32 {
+        self.connections[id].received
     }
 
     /// The result of a client's last login.
@@ -204,16 +204,16 @@ impl Clients {
     }
 
     /// Drops a connection without closing the stream, like a client that lost its network.
-    pub fn cut(&mut self, id: ClientId) {
-        self.connections[id].gone();
+    pub fn drop_connection(&mut self, id: ClientId) {
+        self.connections[id].reset();
     }
 
     /// Queues bytes that are no stanza.
-    pub fn say(&mut self, id: ClientId, bytes: &[u8]) {
+    pub fn send_raw(&mut self, id: ClientId, bytes: &[u8]) {
         let connection = &mut self.connections[id];
-        if connection.stage == ConnectionState::Ready {
+        if connection.state == ConnectionState::Ready {
             connection.out.extend_from_slice(bytes);
-            self.touch(id);
+            self.mark_dirty(id);
         }
     }
 
@@ -241,10 +241,10 @@ impl Clients {
         match connected {
             Ok(stream) => {
                 let mut connection = Connection::off();
-                connection.wire = Transport::Clear(stream);
-                connection.stage = ConnectionState::Connecting;
+                connection.transport = Transport::Clear(stream);
+                connection.state = ConnectionState::Connecting;
                 let secure = self.settings.security.is_direct();
-                connection.taken = ticket.as_ref().map_or(0, |ticket| ticket.h);
+                connection.received = ticket.as_ref().map_or(0, |ticket| ticket.h);
                 connection.login = Some(Box::new(Login::new(account, secure, ticket)));
                 self.connections[id] = connection;
             }
@@ -255,9 +255,9 @@ impl Clients {
     /// Ends a client and its session. The closing tag is written if the socket takes it at once.
     pub fn close(&mut self, id: ClientId) {
         let connection = &mut self.connections[id];
-        if connection.stage == ConnectionState::Ready && self.settings.purpose != Purpose::Bare {
+        if connection.state == ConnectionState::Ready && self.settings.purpose != Purpose::Bare {
             if self.settings.managed {
-                connection.counts(b"<r/>");
+                connection.count_stanza(b"<r/>");
             }
             connection.out.extend_from_slice(b"</stream:stream>");
             // The server may not read it any more.
@@ -269,13 +269,13 @@ impl Clients {
     /// Sends a stanza with the next flush.
     pub fn send(&mut self, id: ClientId, stanza: &[u8]) {
         let connection = &mut self.connections[id];
-        if connection.stage == ConnectionState::Ready {
+        if connection.state == ConnectionState::Ready {
             connection.send(stanza, &self.settings);
-            self.touch(id);
+            self.mark_dirty(id);
         }
     }
 
-    fn touch(&mut self, id: ClientId) {
+    fn mark_dirty(&mut self, id: ClientId) {
         if !std::mem::replace(&mut self.connections[id].dirty, true) {
             self.dirty.push(id);
         }
@@ -283,10 +283,10 @@ impl Clients {
 
     fn flush(&mut self) {
         let mut dirty = std::mem::take(&mut self.dirty);
-        let thrifty = self.connections.len() >= THRIFTY_MIN;
+        let frees_buffer = self.connections.len() >= FREE_BUFFERS_CLIENTS_MIN;
         for id in dirty.drain(..) {
             self.connections[id].dirty = false;
-            if let Err(error) = self.connections[id].flush(thrifty) {
+            if let Err(error) = self.connections[id].flush(frees_buffer) {
                 self.fail(id, &error.to_string());
             }
         }
@@ -304,18 +304,18 @@ impl Clients {
 
     fn writable(&mut self, id: ClientId) {
         let connection = &mut self.connections[id];
-        if connection.stage == ConnectionState::Connecting {
-            let Some(socket) = connection.wire.source() else { return };
+        if connection.state == ConnectionState::Connecting {
+            let Some(socket) = connection.transport.source() else { return };
             match socket.take_error() {
                 Ok(None) if socket.peer_addr().is_ok() => {}
                 Ok(None) => return,
                 Ok(Some(error)) | Err(error) => return self.fail(id, &error.to_string()),
             }
-            connection.stage = ConnectionState::LoggingIn;
+            connection.state = ConnectionState::LoggingIn;
             match (self.settings.purpose, self.settings.security) {
                 (Purpose::Bare, _) => {
                     connection.login = None;
-                    connection.stage = ConnectionState::Ready;
+                    connection.state = ConnectionState::Ready;
                     connection.next = NextStep::Done;
                     let hello = format!("<stream><pair n='{}'/>", id / 2);
                     connection.out.extend_from_slice(hello.as_bytes());
@@ -324,7 +324,7 @@ impl Clients {
                 (_, Security::Plain | Security::Starttls) => self.begin(id),
             }
         }
-        self.touch(id);
+        self.mark_dirty(id);
     }
 
     fn begin(&mut self, id: ClientId) {
@@ -333,7 +333,7 @@ impl Clients {
         if let Err(error) = login.open(&self.settings, &mut connection.out) {
             self.fail(id, &error.to_string());
         }
-        self.touch(id);
+        self.mark_dirty(id);
     }
 
     /// Continues the handshake of TLS or of a WebSocket. Returns whether it is complete.
@@ -341,15 +341,15 @@ impl Clients {
         let connection = &mut self.connections[id];
         let domain = &self.settings.accounts.domain;
         let secured = match self.settings.security {
-            Security::Tickets => connection.wire.resume(&self.tickets, domain),
-            Security::WebSocket => connection.wire.upgrade(domain),
-            _ => connection.wire.secure(&self.tls, domain),
+            Security::Tickets => connection.transport.resume(&self.tickets, domain),
+            Security::WebSocket => connection.transport.upgrade(domain),
+            _ => connection.transport.secure(&self.tls, domain),
         };
         match secured {
             Ok(false) => false,
             Ok(true) => {
                 self.handshakes.0 += 1;
-                self.handshakes.1 += u64::from(connection.wire.has_resumed());
+                self.handshakes.1 += u64::from(connection.transport.has_resumed());
                 if let Some(login) = &mut connection.login {
                     login.secured();
                 }
@@ -363,23 +363,23 @@ impl Clients {
         }
     }
 
-    fn take(&mut self, id: ClientId, frame: Frame<'_>, load: &mut impl Load) {
+    fn handle_frame(&mut self, id: ClientId, frame: Frame<'_>, load: &mut impl Load) {
         let connection = &mut self.connections[id];
         if let Some(login) = &mut connection.login {
-            match login.take(frame, &self.settings, &mut self.salted, &mut connection.out) {
+            match login.handle_frame(frame, &self.settings, &mut self.salted, &mut connection.out) {
                 Ok(NextStep::Done) => {
                     connection.login_result = login.login_result().clone();
                     if connection.login_result.resumed.is_none() {
-                        connection.taken = 0;
+                        connection.received = 0;
                     }
                     connection.login = None;
-                    connection.stage = ConnectionState::Ready;
+                    connection.state = ConnectionState::Ready;
                     load.ready(id, self);
                 }
                 Ok(next) => connection.next = next,
                 Err(error) => self.fail(id, &error.to_string()),
             }
-            return self.touch(id);
+            return self.mark_dirty(id);
         }
         match frame {
             Frame::Header(_) if self.settings.purpose == Purpose::Bare => load.ready(id, self),
@@ -388,14 +388,14 @@ impl Clients {
                 self.fail(id, &String::from_utf8_lossy(stanza));
             }
             Frame::Stanza(stanza) => {
-                if connection.counts(stanza) {
-                    if !connection.answers(stanza, &self.settings) {
+                if connection.count_stanza(stanza) {
+                    if !connection.answer_ping(stanza, &self.settings) {
                         return load.stanza(id, stanza, self);
                     }
-                    return self.touch(id);
+                    return self.mark_dirty(id);
                 }
                 if !connection.out.is_empty() {
-                    self.touch(id);
+                    self.mark_dirty(id);
                 }
                 load.handle_sm_element(id, stanza, self);
             }
@@ -404,7 +404,7 @@ impl Clients {
     }
 
     /// Performs the next step of a login after all received bytes were handled.
-    fn go_on(&mut self, id: ClientId) {
+    fn continue_login(&mut self, id: ClientId) {
         let connection = &mut self.connections[id];
         match std::mem::replace(&mut connection.next, NextStep::Wait) {
             NextStep::Wait | NextStep::Done => {}

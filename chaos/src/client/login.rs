@@ -54,12 +54,12 @@ pub struct ClientSettings {
     /// Whether they ask for sessions that outlive their connection.
     pub resumes: bool,
     /// After how many stanzas they ask for an acknowledgement, where streams are managed.
-    pub ask_every: u32,
+    pub ack_request_interval: u32,
     /// The purpose of the connection.
     pub purpose: Purpose,
     /// Whether a client sends requests before it has the answers to earlier ones (XEP-0305). A managed client then
     /// waits for the server three times instead of seven, including the connection.
-    pub eager: bool,
+    pub pipelines: bool,
 }
 
 /// The next step.
@@ -107,22 +107,22 @@ pub(super) struct Login {
     account: Account,
     step: Step,
     secure: bool,
-    known: bool,
+    is_authenticated: bool,
     /// The expected step, if its request was sent already.
-    ahead: Option<Step>,
-    ticket: Option<ResumeState>,
+    pipelined_step: Option<Step>,
+    resume_state: Option<ResumeState>,
     login_result: LoginResult,
 }
 
 impl Login {
-    pub(super) fn new(account: Account, secure: bool, ticket: Option<ResumeState>) -> Self {
+    pub(super) fn new(account: Account, secure: bool, resume_state: Option<ResumeState>) -> Self {
         Self {
             account,
             step: Step::Features,
             secure,
-            known: false,
-            ahead: None,
-            ticket,
+            is_authenticated: false,
+            pipelined_step: None,
+            resume_state,
             login_result: LoginResult::default(),
         }
     }
@@ -137,7 +137,7 @@ impl Login {
         header(settings, &self.account, out);
         self.step = Step::Features;
         let is_clear = settings.security == Security::Starttls && !self.secure;
-        if settings.eager && !self.known && !is_clear {
+        if settings.pipelines && !self.is_authenticated && !is_clear {
             self.authenticate(settings, out)?;
         }
         Ok(())
@@ -149,7 +149,7 @@ impl Login {
     }
 
     /// Handles a frame, and returns the next step.
-    pub(super) fn take(
+    pub(super) fn handle_frame(
         &mut self,
         frame: Frame<'_>,
         settings: &ClientSettings,
@@ -181,8 +181,8 @@ impl Login {
                 if scram.is_some_and(|scram| !scram.accepts(text(stanza))) {
                     bail!("the server does not know the password");
                 }
-                self.known = true;
-                if self.ahead.is_none() {
+                self.is_authenticated = true;
+                if self.pipelined_step.is_none() {
                     return Ok(NextStep::Restart);
                 }
             }
@@ -190,7 +190,7 @@ impl Login {
                 if !settings.managed {
                     return Ok(NextStep::Done);
                 }
-                if !settings.eager {
+                if !settings.pipelines {
                     enable(settings, out);
                 }
                 self.step = Step::Enabled;
@@ -210,10 +210,10 @@ impl Login {
             }
             // A client that sends requests early assumes that their features are offered. Some servers send more than
             // was requested.
-            step @ Step::Challenge(_) if settings.eager && starts(stanza, "<stream:features") => {
+            step @ Step::Challenge(_) if settings.pipelines && starts(stanza, "<stream:features") => {
                 self.step = step
             }
-            step @ (Step::Bound | Step::Enabled) if is_more(stanza) => self.step = step,
+            step @ (Step::Bound | Step::Enabled) if is_unsolicited(stanza) => self.step = step,
             _ => bail!("unexpected: {}", String::from_utf8_lossy(stanza)),
         }
         Ok(NextStep::Wait)
@@ -227,19 +227,19 @@ impl Login {
     ) -> anyhow::Result<NextStep> {
         let name = &self.account.name;
         if settings.security == Security::Starttls && !self.secure {
-            say(out, "<starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>");
+            write_text(out, "<starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>");
             self.step = Step::Proceed;
-        } else if self.known {
+        } else if self.is_authenticated {
             if settings.managed && !has(offered, "urn:xmpp:sm:3") {
                 bail!("stream management is not offered");
             }
-            self.step = match self.ahead.take() {
+            self.step = match self.pipelined_step.take() {
                 Some(step) => step,
-                None => self.enter(settings, out),
+                None => self.resume_or_bind(settings, out),
             };
         } else if settings.purpose == Purpose::Register {
             let password = &settings.accounts.password;
-            say(
+            write_text(
                 out,
                 &format!(
                     "<iq type='set' id='register'><query xmlns='jabber:iq:register'><username>{name}</username>\
@@ -267,30 +267,30 @@ impl Login {
             }
         };
         let ns = "urn:ietf:params:xml:ns:xmpp-sasl";
-        say(out, &format!("<auth xmlns='{ns}' mechanism='{}'>{first}</auth>", mechanism.name()));
+        write_text(out, &format!("<auth xmlns='{ns}' mechanism='{}'>{first}</auth>", mechanism.name()));
         self.step = step;
         Ok(())
     }
 
     fn respond(&mut self, answer: &str, settings: &ClientSettings, out: &mut Vec<u8>) {
-        say(out, &format!("<response xmlns='urn:ietf:params:xml:ns:xmpp-sasl'>{answer}</response>"));
-        if settings.eager {
+        write_text(out, &format!("<response xmlns='urn:ietf:params:xml:ns:xmpp-sasl'>{answer}</response>"));
+        if settings.pipelines {
             header(settings, &self.account, out);
-            self.ahead = Some(self.enter(settings, out));
+            self.pipelined_step = Some(self.resume_or_bind(settings, out));
         }
     }
 
     /// Resumes a session, or binds a new one.
-    fn enter(&mut self, settings: &ClientSettings, out: &mut Vec<u8>) -> Step {
-        let Some(ResumeState { previd, h }) = self.ticket.take() else { return bind(settings, out) };
-        say(out, &format!("<resume xmlns='urn:xmpp:sm:3' previd='{previd}' h='{h}'/>"));
+    fn resume_or_bind(&mut self, settings: &ClientSettings, out: &mut Vec<u8>) -> Step {
+        let Some(ResumeState { previd, h }) = self.resume_state.take() else { return bind(settings, out) };
+        write_text(out, &format!("<resume xmlns='urn:xmpp:sm:3' previd='{previd}' h='{h}'/>"));
         Step::Resumed
     }
 }
 
 fn header(settings: &ClientSettings, account: &Account, out: &mut Vec<u8>) {
     let domain = settings.accounts.domain_of(account.number - settings.accounts.first);
-    say(
+    write_text(
         out,
         &format!(
             "<?xml version='1.0'?><stream:stream to='{domain}' version='1.0' xmlns='jabber:client' \
@@ -301,14 +301,14 @@ fn header(settings: &ClientSettings, account: &Account, out: &mut Vec<u8>) {
 
 fn bind(settings: &ClientSettings, out: &mut Vec<u8>) -> Step {
     let resource = &settings.accounts.resource;
-    say(
+    write_text(
         out,
         &format!(
             "<iq type='set' id='bind'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'>\
              <resource>{resource}</resource></bind></iq>"
         ),
     );
-    if settings.eager && settings.managed {
+    if settings.pipelines && settings.managed {
         enable(settings, out);
     }
     Step::Bound
@@ -316,7 +316,7 @@ fn bind(settings: &ClientSettings, out: &mut Vec<u8>) -> Step {
 
 fn enable(settings: &ClientSettings, out: &mut Vec<u8>) {
     let resume = if settings.resumes { " resume='true'" } else { "" };
-    say(out, &format!("<enable xmlns='urn:xmpp:sm:3'{resume}/>"));
+    write_text(out, &format!("<enable xmlns='urn:xmpp:sm:3'{resume}/>"));
 }
 
 /// The value of an attribute of an element's first tag.
@@ -325,11 +325,11 @@ pub(crate) fn attribute(stanza: &[u8], name: &str) -> Option<String> {
 }
 
 /// Whether a server may send this element without a request.
-fn is_more(stanza: &[u8]) -> bool {
+fn is_unsolicited(stanza: &[u8]) -> bool {
     ["<r", "<presence", "<message"].iter().any(|some| starts(stanza, some))
 }
 
-fn say(out: &mut Vec<u8>, text: &str) {
+fn write_text(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(text.as_bytes());
 }
 
@@ -366,9 +366,9 @@ pub(super) mod tests {
             mechanism: Mechanism::Plain,
             managed: true,
             resumes: true,
-            ask_every: 5,
+            ack_request_interval: 5,
             purpose: Purpose::Session,
-            eager: false,
+            pipelines: false,
         }
     }
 
@@ -378,8 +378,9 @@ pub(super) mod tests {
         let mut login = Login::new(settings.accounts.account(7), false, None);
         let mut take = |login: &mut Login, stanza: &str, says: &str| {
             let mut out = Vec::new();
-            let next =
-                login.take(Frame::Stanza(stanza.as_bytes()), &settings, &mut salted, &mut out).unwrap();
+            let next = login
+                .handle_frame(Frame::Stanza(stanza.as_bytes()), &settings, &mut salted, &mut out)
+                .unwrap();
             assert!(String::from_utf8(out).unwrap().contains(says), "{says}");
             next
         };
@@ -408,16 +409,18 @@ pub(super) mod tests {
         let mut begin = || {
             let ticket = ResumeState { previd: "abc".into(), h: 3 };
             let mut login = Login::new(settings.accounts.account(7), true, Some(ticket));
-            login.known = true;
+            login.is_authenticated = true;
             let mut out = Vec::new();
             let offer = b"<stream:features><sm xmlns='urn:xmpp:sm:3'/></stream:features>";
-            login.take(Frame::Stanza(offer), &settings, &mut salted, &mut out).unwrap();
+            login.handle_frame(Frame::Stanza(offer), &settings, &mut salted, &mut out).unwrap();
             assert!(out.ends_with(b"previd='abc' h='3'/>"));
             login
         };
         let (mut first, mut second) = (begin(), begin());
         let mut take = |login: &mut Login, stanza: &str| {
-            login.take(Frame::Stanza(stanza.as_bytes()), &settings, &mut salted, &mut Vec::new()).unwrap()
+            login
+                .handle_frame(Frame::Stanza(stanza.as_bytes()), &settings, &mut salted, &mut Vec::new())
+                .unwrap()
         };
         assert_eq!(take(&mut first, "<resumed xmlns='urn:xmpp:sm:3' previd='abc' h='12'/>"), NextStep::Done);
         assert_eq!(first.login_result().resumed, Some(12));
@@ -439,7 +442,7 @@ pub(super) mod tests {
         let (mut settings, mut salted) = (settings(), SaltedPasswords::default());
         settings.security = Security::Plain;
         settings.mechanism = Mechanism::ScramSha1;
-        settings.eager = true;
+        settings.pipelines = true;
         let mut login = Login::new(settings.accounts.account(7), false, None);
         let mut out = Vec::new();
         login.open(&settings, &mut out).unwrap();
@@ -449,8 +452,9 @@ pub(super) mod tests {
         let nonce = nonce.split_once("r=").unwrap().1;
         let mut take = |login: &mut Login, stanza: &str| {
             let mut out = Vec::new();
-            let next =
-                login.take(Frame::Stanza(stanza.as_bytes()), &settings, &mut salted, &mut out).unwrap();
+            let next = login
+                .handle_frame(Frame::Stanza(stanza.as_bytes()), &settings, &mut salted, &mut out)
+                .unwrap();
             assert_eq!(next == NextStep::Done, stanza.starts_with("<enabled"), "{stanza}");
             String::from_utf8(out).unwrap()
         };
@@ -459,8 +463,8 @@ pub(super) mod tests {
         assert_eq!(take(&mut login, offer), "");
         let challenge = STANDARD.encode(format!("r={nonce}x,s=c2FsdA==,i=4096"));
         let said = take(&mut login, &format!("<challenge>{challenge}</challenge>"));
-        let places =
-            ["<response", "<stream:stream", "<resource>r<", "<enable"].map(|word| said.find(word).unwrap());
+        let places = ["<response", "<stream:stream", "<resource>r<", "<enable"]
+            .map(|element| said.find(element).unwrap());
         assert!(places.is_sorted(), "{said}");
         let Step::Success(Some(scram)) = &login.step else { panic!("it waits for the server's proof") };
         let proof = scram.proof();
@@ -480,7 +484,7 @@ pub(super) mod tests {
         settings.mechanism = Mechanism::ScramSha256;
         let mut login = Login::new(settings.accounts.account(7), false, None);
         let offer = Frame::Stanza(b"<stream:features><mechanism>PLAIN</mechanism></stream:features>");
-        let taken = login.take(offer, &settings, &mut SaltedPasswords::default(), &mut Vec::new());
+        let taken = login.handle_frame(offer, &settings, &mut SaltedPasswords::default(), &mut Vec::new());
         assert!(taken.unwrap_err().to_string().contains("SCRAM-SHA-256 is not offered"));
     }
 }

@@ -33,16 +33,16 @@ pub struct Targets {
     /// One address for each node.
     pub addresses: Vec<SocketAddr>,
     /// The source addresses of the clients.
-    pub spread: SourceAddresses,
+    pub sources: SourceAddresses,
     /// The assignment of clients to targets.
-    pub distance: PairPlacement,
+    pub placement: PairPlacement,
 }
 
 impl Targets {
     /// Targets that are used round-robin, from one source address.
     #[must_use]
     pub fn of(addresses: &[SocketAddr]) -> Self {
-        Self { addresses: addresses.to_vec(), spread: SourceAddresses::One, distance: PairPlacement::Apart }
+        Self { addresses: addresses.to_vec(), sources: SourceAddresses::One, placement: PairPlacement::Apart }
     }
 
     /// Refuses targets on other machines.
@@ -59,7 +59,7 @@ impl Targets {
     /// The target of a client. Each `hop` selects another one, so that clients of a lost node spread over all others.
     pub(super) fn index(&self, id: usize, hop: usize) -> usize {
         let count = self.addresses.len();
-        let place = match self.distance {
+        let place = match self.placement {
             PairPlacement::Apart => id,
             PairPlacement::Together => id / 2,
         };
@@ -69,7 +69,7 @@ impl Targets {
 
     /// The source address of an account. None: the system chooses.
     pub(super) fn source(&self, account: usize) -> Option<SocketAddr> {
-        match self.spread {
+        match self.sources {
             SourceAddresses::One => None,
             SourceAddresses::Many => {
                 let index = u8::try_from(account / PER_ADDRESS_MAX % ADDRESSES).unwrap_or_default();
@@ -92,7 +92,7 @@ mod tests {
             (0..9).filter(|k| targets.index(2 * k, 0) != targets.index(2 * k + 1, 0)).count()
         };
         assert_eq!(apart(&targets), 9);
-        targets.distance = PairPlacement::Together;
+        targets.placement = PairPlacement::Together;
         assert_eq!(apart(&targets), 0);
         assert_ne!(targets.index(4, 0), targets.index(4, 1));
     }

@@ -48,7 +48,7 @@ impl ResumptionConfig {
 
 impl ResumingStream {
     /// Continues the handshake. Returns whether it is complete.
-    pub(super) fn shake_hands(&mut self) -> io::Result<bool> {
+    pub(super) fn handshake(&mut self) -> io::Result<bool> {
         while self.tls.is_handshaking() {
             match self.tls.complete_io(&mut self.socket) {
                 Ok(_) => {}
@@ -59,7 +59,7 @@ impl ResumingStream {
         Ok(true)
     }
 
-    pub(super) fn is_shaking_hands(&self) -> bool {
+    pub(super) fn is_handshaking(&self) -> bool {
         self.tls.is_handshaking()
     }
 

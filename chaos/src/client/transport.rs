@@ -43,14 +43,14 @@ pub(super) enum Transport {
     Tls(SslStream<TcpStream>),
     Resuming(Box<ResumingStream>),
     WebSocket(Box<WebSocket>),
-    Gone,
+    Closed,
 }
 
 /// The result of a read.
 pub(super) enum ReadResult {
     Bytes(usize),
     /// Nothing more for now.
-    Nothing,
+    WouldBlock,
     /// The other side has ended.
     End,
 }
@@ -84,7 +84,7 @@ pub(super) fn connect(target: SocketAddr, from: Option<SocketAddr>) -> io::Resul
 impl Transport {
     /// Begins TLS on an unencrypted connection, or continues the handshake. Returns whether it is finished.
     pub(super) fn secure(&mut self, tls: &SslConnector, domain: &str) -> io::Result<bool> {
-        let step = match std::mem::replace(self, Self::Gone) {
+        let step = match std::mem::replace(self, Self::Closed) {
             Self::Clear(stream) => {
                 let mut config = tls.configure()?;
                 config.set_verify_hostname(false);
@@ -92,11 +92,11 @@ impl Transport {
             }
             Self::Handshake(handshake) => handshake.handshake(),
             Self::Resuming(mut resuming) => {
-                let done = resuming.shake_hands();
+                let done = resuming.handshake();
                 *self = Self::Resuming(resuming);
                 return done;
             }
-            done @ (Self::Tls(_) | Self::WebSocket(_) | Self::Gone) => {
+            done @ (Self::Tls(_) | Self::WebSocket(_) | Self::Closed) => {
                 *self = done;
                 return Ok(true);
             }
@@ -114,22 +114,22 @@ impl Transport {
 
     /// Begins TLS with a ticket, if there is one, on a clear connection.
     pub(super) fn resume(&mut self, tickets: &ResumptionConfig, domain: &str) -> io::Result<bool> {
-        match std::mem::replace(self, Self::Gone) {
+        match std::mem::replace(self, Self::Closed) {
             Self::Clear(stream) => *self = Self::Resuming(Box::new(tickets.begin(domain, stream)?)),
             other => *self = other,
         }
         let Self::Resuming(resuming) = self else { return Ok(true) };
-        resuming.shake_hands()
+        resuming.handshake()
     }
 
     /// Begins a WebSocket on an unencrypted connection, or continues its handshake. Returns whether it is finished.
     pub(super) fn upgrade(&mut self, domain: &str) -> io::Result<bool> {
-        match std::mem::replace(self, Self::Gone) {
+        match std::mem::replace(self, Self::Closed) {
             Self::Clear(stream) => *self = Self::WebSocket(Box::new(WebSocket::begin(domain, stream))),
             other => *self = other,
         }
         let Self::WebSocket(socket) = self else { return Ok(true) };
-        socket.shake_hands()
+        socket.handshake()
     }
 
     /// Whether an earlier TLS session was resumed.
@@ -137,12 +137,12 @@ impl Transport {
         matches!(self, Self::Resuming(resuming) if resuming.has_resumed())
     }
 
-    pub(super) fn is_shaking_hands(&self) -> bool {
+    pub(super) fn is_handshaking(&self) -> bool {
         match self {
             Self::Handshake(_) => true,
-            Self::Resuming(resuming) => resuming.is_shaking_hands(),
+            Self::Resuming(resuming) => resuming.is_handshaking(),
             Self::WebSocket(socket) => !socket.is_open(),
-            Self::Clear(_) | Self::Tls(_) | Self::Gone => false,
+            Self::Clear(_) | Self::Tls(_) | Self::Closed => false,
         }
     }
 
@@ -153,7 +153,7 @@ impl Transport {
             Self::Tls(stream) => Some(stream.get_mut()),
             Self::Resuming(resuming) => Some(resuming.socket()),
             Self::WebSocket(socket) => Some(&mut socket.socket),
-            Self::Gone => None,
+            Self::Closed => None,
         }
     }
 
@@ -163,13 +163,13 @@ impl Transport {
             Self::Tls(stream) => stream.read(buffer),
             Self::Resuming(resuming) => resuming.read(buffer),
             Self::WebSocket(socket) => return socket.read(buffer),
-            Self::Handshake(_) => return Ok(ReadResult::Nothing),
-            Self::Gone => return Ok(ReadResult::End),
+            Self::Handshake(_) => return Ok(ReadResult::WouldBlock),
+            Self::Closed => return Ok(ReadResult::End),
         };
         match read {
             Ok(0) => Ok(ReadResult::End),
             Ok(length) => Ok(ReadResult::Bytes(length)),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ReadResult::Nothing),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ReadResult::WouldBlock),
             Err(error) => Err(error),
         }
     }
@@ -184,7 +184,7 @@ impl Transport {
                 Self::Resuming(resuming) => resuming.write(&bytes[written..]),
                 Self::WebSocket(socket) => socket.write(&bytes[written..]),
                 Self::Handshake(_) => break,
-                Self::Gone => return Err(io::ErrorKind::NotConnected.into()),
+                Self::Closed => return Err(io::ErrorKind::NotConnected.into()),
             };
             match step {
                 Ok(length) => written += length,

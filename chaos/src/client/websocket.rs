@@ -51,7 +51,7 @@ impl WebSocket {
     }
 
     /// Continues the handshake. Returns whether it is complete.
-    pub(super) fn shake_hands(&mut self) -> io::Result<bool> {
+    pub(super) fn handshake(&mut self) -> io::Result<bool> {
         self.flush()?;
         let is_closed = self.fill()?;
         if let Some(end) = find(&self.incoming, b"\r\n\r\n") {
@@ -98,7 +98,7 @@ impl WebSocket {
         self.stream.drain(..length);
         Ok(match length {
             0 if is_closed => ReadResult::End,
-            0 => ReadResult::Nothing,
+            0 => ReadResult::WouldBlock,
             _ => ReadResult::Bytes(length),
         })
     }
@@ -111,7 +111,7 @@ impl WebSocket {
                 let open = format!("<open xmlns='{FRAMING}' to='{domain}' version='1.0'/>");
                 push(outgoing, TEXT, open.as_bytes());
             }
-            Frame::Stanza(stanza) => push(outgoing, TEXT, &whole(stanza)),
+            Frame::Stanza(stanza) => push(outgoing, TEXT, &with_namespace(stanza)),
             Frame::End => push(outgoing, TEXT, format!("<close xmlns='{FRAMING}'/>").as_bytes()),
         });
         self.flush()?;
@@ -132,7 +132,7 @@ impl WebSocket {
 }
 
 /// Adds the namespace that an element needs in its own frame (RFC 7395 §3.3.3).
-fn whole(stanza: &[u8]) -> Vec<u8> {
+fn with_namespace(stanza: &[u8]) -> Vec<u8> {
     let tag = stanza.iter().position(|byte| *byte == b'>').unwrap_or(stanza.len());
     if find(&stanza[..tag], b" xmlns=").is_some() {
         return stanza.to_vec();
@@ -175,10 +175,10 @@ mod tests {
 
     #[test]
     fn an_element_stands_alone() {
-        assert_eq!(whole(b"<presence/>"), b"<presence xmlns='jabber:client'/>");
-        assert_eq!(whole(b"<r xmlns='urn:xmpp:sm:3'/>"), b"<r xmlns='urn:xmpp:sm:3'/>");
+        assert_eq!(with_namespace(b"<presence/>"), b"<presence xmlns='jabber:client'/>");
+        assert_eq!(with_namespace(b"<r xmlns='urn:xmpp:sm:3'/>"), b"<r xmlns='urn:xmpp:sm:3'/>");
         assert_eq!(
-            whole(b"<iq id='1'><ping xmlns='p'/></iq>"),
+            with_namespace(b"<iq id='1'><ping xmlns='p'/></iq>"),
             b"<iq xmlns='jabber:client' id='1'><ping xmlns='p'/></iq>"
         );
     }

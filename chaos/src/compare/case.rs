@@ -11,9 +11,9 @@ pub(super) struct Case {
     pub(super) work: Workload,
     pub(super) security: Security,
     pub(super) managed: bool,
-    pub(super) distance: PairPlacement,
+    pub(super) placement: PairPlacement,
     pub(super) metrics: &'static [Metric],
-    field: ServerSet,
+    servers: ServerSet,
     /// The maximum number of runs.
     pub(super) runs_max: usize,
 }
@@ -149,9 +149,13 @@ pub(super) fn all() -> Vec<Case> {
     };
     vec![
         // This case comes first, so that clusters of all sizes have the same history.
-        Case::of("scale-same-node", Chat { clients: 200 }, Plain, MESSAGE).field(ServerSet::Nodes).together(),
-        Case::of("scale-other-node", Chat { clients: 200 }, Plain, MESSAGE).field(ServerSet::Nodes),
-        Case::of("scale-managed", Chat { clients: 200 }, Plain, MESSAGE).field(ServerSet::Nodes).managed(),
+        Case::of("scale-same-node", Chat { clients: 200 }, Plain, MESSAGE)
+            .on_servers(ServerSet::Nodes)
+            .together(),
+        Case::of("scale-other-node", Chat { clients: 200 }, Plain, MESSAGE).on_servers(ServerSet::Nodes),
+        Case::of("scale-managed", Chat { clients: 200 }, Plain, MESSAGE)
+            .on_servers(ServerSet::Nodes)
+            .managed(),
         Case::of("chat-plain-100", Chat { clients: 100 }, Plain, MESSAGE),
         Case::of("chat-plain-1000", Chat { clients: 1000 }, Plain, MESSAGE),
         Case::of("chat-tls-100", Chat { clients: 100 }, Direct, MESSAGE),
@@ -159,7 +163,7 @@ pub(super) fn all() -> Vec<Case> {
         Case::of("chat-managed-plain-100", Chat { clients: 100 }, Plain, MESSAGE).managed(),
         Case::of("chat-managed-tls-1000", Chat { clients: 1000 }, Direct, MESSAGE).managed(),
         Case::of("component-plain-100", Relay { clients: 100 }, Plain, MESSAGE),
-        Case::of("domains-plain-100", Chat { clients: 100 }, Plain, MESSAGE).field(ServerSet::Domains),
+        Case::of("domains-plain-100", Chat { clients: 100 }, Plain, MESSAGE).on_servers(ServerSet::Domains),
         Case::of("rate-plain-1000", Rate { clients: 100, rate: 1000.0 }, Plain, LATENCY),
         Case::of("room-plain-10x50", Room { rooms: 10, occupants: 50 }, Plain, DELIVERY),
         Case::of("room-plain-1x500", Room { rooms: 1, occupants: 500 }, Plain, DELIVERY).at_most(3),
@@ -170,23 +174,25 @@ pub(super) fn all() -> Vec<Case> {
         Case::of("login-tls-tickets", Login { clients: 500 }, Tickets, TICKETS),
         Case::of("offline-plain-100x50", Offline { pairs: 100, each: 50 }, Plain, OFFLINE).at_most(3),
         Case::of("failover-1000", Failover { clients: 1000, rate: 1000.0 }, Plain, FAILOVER)
-            .field(ServerSet::Three)
+            .on_servers(ServerSet::Three)
             .managed()
             .at_most(3),
-        Case::of("archive-chat-450", Archived { clients: 100 }, Plain, ARCHIVED).field(ServerSet::Archives),
-        Case::of("archive-conversation", Conversation { clients: 2 }, Plain, PAGE).field(ServerSet::Archives),
-        Case::of("archive-catch-up", CatchUp { clients: 2 }, Plain, CATCH_UP).field(ServerSet::Archives),
+        Case::of("archive-chat-450", Archived { clients: 100 }, Plain, ARCHIVED)
+            .on_servers(ServerSet::Archives),
+        Case::of("archive-conversation", Conversation { clients: 2 }, Plain, PAGE)
+            .on_servers(ServerSet::Archives),
+        Case::of("archive-catch-up", CatchUp { clients: 2 }, Plain, CATCH_UP).on_servers(ServerSet::Archives),
         Case::of("idle-plain", Idle, Plain, IDLE).at_most(2),
         Case::of("idle-tls", Idle, Direct, IDLE).at_most(2),
-        Case::of("idle-websocket", Idle, WebSocket, IDLE).field(ServerSet::Muster).at_most(2),
-        Case::of("idle-managed", Idle, Plain, IDLE).field(ServerSet::Muster).managed().at_most(2),
+        Case::of("idle-websocket", Idle, WebSocket, IDLE).on_servers(ServerSet::Muster).at_most(2),
+        Case::of("idle-managed", Idle, Plain, IDLE).on_servers(ServerSet::Muster).managed().at_most(2),
     ]
 }
 
 impl Case {
     fn of(name: &'static str, work: Workload, security: Security, metrics: &'static [Metric]) -> Self {
-        let (managed, distance, field) = (false, PairPlacement::Apart, ServerSet::All);
-        Self { name, work, security, managed, distance, metrics, field, runs_max: usize::MAX }
+        let (managed, placement, servers) = (false, PairPlacement::Apart, ServerSet::All);
+        Self { name, work, security, managed, placement, metrics, servers, runs_max: usize::MAX }
     }
 
     fn managed(self) -> Self {
@@ -194,11 +200,11 @@ impl Case {
     }
 
     fn together(self) -> Self {
-        Self { distance: PairPlacement::Together, ..self }
+        Self { placement: PairPlacement::Together, ..self }
     }
 
-    fn field(self, field: ServerSet) -> Self {
-        Self { field, ..self }
+    fn on_servers(self, servers: ServerSet) -> Self {
+        Self { servers, ..self }
     }
 
     fn at_most(self, runs_max: usize) -> Self {
@@ -211,7 +217,7 @@ impl Case {
     }
 
     /// Whether the case kills a node, so that the server must be restarted.
-    pub(super) fn breaks(&self) -> bool {
+    pub(super) fn kills_node(&self) -> bool {
         matches!(self.work, Workload::Failover { .. })
     }
 
@@ -237,7 +243,7 @@ impl Case {
     pub(super) fn is_for(&self, kind: Kind) -> bool {
         let simple = matches!(self.work, Workload::Chat { .. } | Workload::Rate { .. });
         let clear = simple && self.security == Security::Plain && !self.managed;
-        match (self.field, kind) {
+        match (self.servers, kind) {
             (ServerSet::All, Kind::Floor) => clear,
             (ServerSet::All, Kind::Muster | Kind::Muster3 | Kind::Ejabberd | Kind::Prosody) => true,
             (ServerSet::All, Kind::Muster2 | Kind::Muster5 | Kind::MusterDomains) => false,

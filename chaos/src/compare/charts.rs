@@ -34,13 +34,14 @@ fn bars(
     wanted: impl Fn(&Case) -> bool,
     metrics: impl Fn(&Metric) -> bool,
 ) -> String {
-    let mut sheets = Vec::new();
+    let mut canvases = Vec::new();
     for case in cases.iter().filter(|case| wanted(case)) {
         for metric in case.metrics.iter().filter(|metric| metrics(metric)) {
-            sheets.extend(group(&format!("{}: {}", case.name, metric.name), &figures(results, case, metric)));
+            canvases
+                .extend(group(&format!("{}: {}", case.name, metric.name), &figures(results, case, metric)));
         }
     }
-    stacked(&sheets)
+    stacked(&canvases)
 }
 
 fn group(title: &str, found: &[Figures]) -> Option<Canvas> {

@@ -11,10 +11,10 @@ type MetricRef = (&'static str, usize, &'static str);
 
 /// A goal.
 struct Goal {
-    what: &'static str,
+    label: &'static str,
     figure: MetricRef,
     /// The divisor, if the goal is a ratio.
-    by: Option<MetricRef>,
+    divisor: Option<MetricRef>,
     at_most: f64,
 }
 
@@ -24,16 +24,16 @@ type Peer = (&'static str, &'static str);
 const EJABBERD: Peer = ("ejabberd", "of ejabberd's");
 const PROSODY: Peer = ("prosody", "of Prosody's");
 
-const fn peer(case: &'static str, (peer, what): Peer, times: f64) -> Goal {
-    Goal { what, figure: (case, 0, "muster"), by: Some((case, 0, peer)), at_most: 1.0 / times }
+const fn peer(case: &'static str, (peer, label): Peer, times: f64) -> Goal {
+    Goal { label, figure: (case, 0, "muster"), divisor: Some((case, 0, peer)), at_most: 1.0 / times }
 }
 
-const fn ratio(what: &'static str, figure: MetricRef, by: MetricRef, at_most: f64) -> Goal {
-    Goal { what, figure, by: Some(by), at_most }
+const fn ratio(label: &'static str, figure: MetricRef, by: MetricRef, at_most: f64) -> Goal {
+    Goal { label, figure, divisor: Some(by), at_most }
 }
 
-const fn itself(what: &'static str, figure: MetricRef, at_most: f64) -> Goal {
-    Goal { what, figure, by: None, at_most }
+const fn absolute(label: &'static str, figure: MetricRef, at_most: f64) -> Goal {
+    Goal { label, figure, divisor: None, at_most }
 }
 
 const GOALS: &[Goal] = &[
@@ -65,9 +65,9 @@ const GOALS: &[Goal] = &[
     peer("login-plain", PROSODY, 8.0),
     ratio("p50, of the floor's", ("rate-plain-1000", 0, "muster"), ("rate-plain-1000", 0, "floor"), 2.0),
     ratio("p99, of the floor's", ("rate-plain-1000", 2, "muster"), ("rate-plain-1000", 2, "floor"), 2.0),
-    itself("KiB per session", ("idle-plain", 0, "muster"), 8.0),
-    itself("KiB per session", ("idle-tls", 0, "muster"), 20.0),
-    itself("MiB without sessions", ("idle-plain", 1, "muster"), 20.0),
+    absolute("KiB per session", ("idle-plain", 0, "muster"), 8.0),
+    absolute("KiB per session", ("idle-tls", 0, "muster"), 20.0),
+    absolute("MiB without sessions", ("idle-plain", 1, "muster"), 20.0),
     ratio(
         "through a component, of a message within the domain",
         ("component-plain-100", 0, "muster"),
@@ -116,7 +116,7 @@ const GOALS: &[Goal] = &[
         ("idle-plain", 0, "muster"),
         1.5,
     ),
-    itself("CPU µs per message", ("archive-chat-450", 0, "muster-mam"), 30.0),
+    absolute("CPU µs per message", ("archive-chat-450", 0, "muster-mam"), 30.0),
     ratio(
         "of ejabberd's",
         ("archive-chat-450", 0, "muster-mam"),
@@ -124,12 +124,12 @@ const GOALS: &[Goal] = &[
         0.1,
     ),
     ratio("of Prosody's", ("archive-chat-450", 0, "muster-mam"), ("archive-chat-450", 0, "prosody-mam"), 0.1),
-    itself("bytes stored", ("archive-chat-450", 1, "muster-mam"), 400.0),
-    itself("CPU µs per page", ("archive-conversation", 0, "muster-mam"), 500.0),
-    itself("p99 ms", ("archive-conversation", 2, "muster-mam"), 10.0),
-    itself("CPU ms for 2,000 messages", ("archive-catch-up", 0, "muster-mam"), 30.0),
-    itself("ms to resume, p50", ("failover-1000", 0, "muster-3"), 700.0),
-    itself("ms to resume, p99", ("failover-1000", 1, "muster-3"), 3000.0),
+    absolute("bytes stored", ("archive-chat-450", 1, "muster-mam"), 400.0),
+    absolute("CPU µs per page", ("archive-conversation", 0, "muster-mam"), 500.0),
+    absolute("p99 ms", ("archive-conversation", 2, "muster-mam"), 10.0),
+    absolute("CPU ms for 2,000 messages", ("archive-catch-up", 0, "muster-mam"), 30.0),
+    absolute("ms to resume, p50", ("failover-1000", 0, "muster-3"), 700.0),
+    absolute("ms to resume, p99", ("failover-1000", 1, "muster-3"), 3000.0),
 ];
 
 /// A table of the goals for which this run has results.
@@ -140,15 +140,15 @@ pub(super) fn write(cases: &[Case], results: &Results) -> String {
         figures.into_iter().find(|figures| figures.server == server).map(|figures| figures.median)
     };
     let mut rows = String::new();
-    for Goal { what, figure, by, at_most } in GOALS {
+    for Goal { label, figure, divisor, at_most } in GOALS {
         let Some(value) = find(*figure) else { continue };
-        let value = match by.map(find) {
+        let value = match divisor.map(find) {
             None => value,
             Some(Some(base)) if base > 0.0 => value / base,
             Some(_) => continue,
         };
         let met = if value <= *at_most { "yes" } else { "**no**" };
-        let _ = writeln!(rows, "| {} | {what} | {} | {} | {met} |", figure.0, show(value), show(*at_most));
+        let _ = writeln!(rows, "| {} | {label} | {} | {} | {met} |", figure.0, show(value), show(*at_most));
     }
     match rows.is_empty() {
         true => rows,
@@ -170,7 +170,7 @@ mod tests {
     fn every_aim_names_a_figure_that_there_is() {
         let cases = case::all();
         for goal in GOALS {
-            for (name, metric, _) in [Some(goal.figure), goal.by].into_iter().flatten() {
+            for (name, metric, _) in [Some(goal.figure), goal.divisor].into_iter().flatten() {
                 let case = cases.iter().find(|case| case.name == name);
                 assert!(case.is_some_and(|case| metric < case.metrics.len()), "{name}");
             }

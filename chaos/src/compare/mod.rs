@@ -114,13 +114,13 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         password: "bench-password".into(),
         resource: "bench".into(),
         first: 0,
-        far: RemoteAccounts::default(),
+        remote: RemoteAccounts::default(),
     };
     let muster = std::path::absolute(&options.muster)?;
     let readers = Accounts { first: accounts_count, ..accounts.clone() };
     let history = SeededArchives::new(readers, options.archive);
     let testbed = ServerEnvironment {
-        folder: dir,
+        directory: dir,
         muster,
         accounts,
         accounts_count: accounts_count + READERS,
@@ -128,7 +128,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     };
 
     interrupt::catch()?;
-    let mut stage = RunningServers { testbed, servers: Vec::new(), anywhere: Cores::now()? };
+    let mut stage = RunningServers { testbed, servers: Vec::new(), all_cores: Cores::now()? };
     let ran = stage.run(options, &cases);
     stage.servers.drain(..).for_each(Server::stop);
     let results = ran?;
@@ -182,7 +182,7 @@ impl Progress {
 struct RunningServers {
     testbed: ServerEnvironment,
     servers: Vec<Server>,
-    anywhere: Cores,
+    all_cores: Cores,
 }
 
 impl RunningServers {
@@ -202,7 +202,7 @@ impl RunningServers {
         for (at, case) in cases.iter().enumerate() {
             for run in 1..=options.runs.min(case.runs_max) {
                 for kind in kinds.iter().filter(|kind| case.is_for(**kind)) {
-                    let report = self.one(case, *kind, options, &mut results.versions)?;
+                    let report = self.run_case(case, *kind, options, &mut results.versions)?;
                     let line = table::line(case, &report);
                     eprintln!("{} {} {run} {:9} {line}", progress.next(), case.name, kind.name());
                     results.rows.push(Row { case: case.name, server: kind.name(), run, report });
@@ -220,7 +220,7 @@ impl RunningServers {
         Ok(results)
     }
 
-    fn one(
+    fn run_case(
         &mut self,
         case: &Case,
         kind: Kind,
@@ -238,8 +238,8 @@ impl RunningServers {
         versions.insert(kind.name(), server.version.clone());
         self.pin(GENERATOR_CORE)?;
         let report = case.run(server, &self.testbed, options.idle, options.seconds);
-        self.anywhere.bind()?;
-        if case.breaks() {
+        self.all_cores.bind()?;
+        if case.kills_node() {
             self.stop(kind);
         }
         report
@@ -250,7 +250,7 @@ impl RunningServers {
         // Child processes inherit the core.
         self.pin(SERVER_CORE)?;
         let started = Server::start(kind, &self.testbed);
-        self.anywhere.bind()?;
+        self.all_cores.bind()?;
         self.servers.push(started?);
         Ok(())
     }
@@ -263,6 +263,6 @@ impl RunningServers {
 
     /// Pins this thread to a core, if the machine has several.
     fn pin(&self, core: usize) -> anyhow::Result<()> {
-        if self.anywhere.count() > 1 { Cores::one(core).bind() } else { Ok(()) }
+        if self.all_cores.count() > 1 { Cores::one(core).bind() } else { Ok(()) }
     }
 }

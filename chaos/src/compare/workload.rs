@@ -38,34 +38,35 @@ impl Case {
             mechanism: Mechanism::ScramSha1,
             managed: self.managed,
             resumes: self.managed,
-            ask_every: ASK_EVERY,
+            ack_request_interval: ASK_EVERY,
             purpose: if server.kind == Kind::Floor { Purpose::Bare } else { Purpose::Session },
-            eager: false,
+            pipelines: false,
         };
-        let scene = LoadParameters {
+        let parameters = LoadParameters {
             settings: settings.clone(),
             server: server.processes.clone(),
             warm_up_seconds: (seconds / 3.0).max(0.7),
             seconds,
             concurrency: CONCURRENCY,
         };
-        let targets = Targets { distance: self.distance, ..Targets::of(server.targets(self.security)) };
+        let targets = Targets { placement: self.placement, ..Targets::of(server.targets(self.security)) };
         if let Workload::Failover { clients, rate } = self.work {
-            let scene = LoadParameters { seconds: FAILOVER_SECONDS, concurrency: clients, ..scene };
+            let parameters = LoadParameters { seconds: FAILOVER_SECONDS, concurrency: clients, ..parameters };
             let victim = server.pids().last().copied();
-            return Failover { clients, rate, bytes: MESSAGE_BYTES, victim }.run(&scene, &targets);
+            return Failover { clients, rate, bytes: MESSAGE_BYTES, victim }.run(&parameters, &targets);
         }
         if let Workload::Conversation { clients } | Workload::CatchUp { clients } = self.work {
             let settings = ClientSettings { accounts: testbed.history.readers.clone(), ..settings };
             let mut engine = Engine::new(&targets, settings, clients)?;
-            let mut load = Archive::new(scene, clients, self.reading(testbed)?);
+            let mut load = Archive::new(parameters, clients, self.reading(testbed)?);
             engine.run(&mut load)?;
             engine.close();
             return Ok(load.report());
         }
         let mut engine = Engine::new(&targets, settings, self.accounts(idle))?;
-        let folder = testbed.folder.join(server.kind.name());
-        let report = self.load(&mut engine, server, scene, idle, &|| archives::stored(server.kind, &folder));
+        let directory = testbed.directory.join(server.kind.name());
+        let report =
+            self.load(&mut engine, server, parameters, idle, &|| archives::stored(server.kind, &directory));
         engine.close();
         report
     }
@@ -83,55 +84,55 @@ impl Case {
         &self,
         engine: &mut Engine,
         server: &Server,
-        scene: LoadParameters,
+        parameters: LoadParameters,
         idle: usize,
         stored: &dyn Fn() -> Option<u64>,
     ) -> anyhow::Result<Report> {
         Ok(match self.work {
             Workload::Archived { clients } => {
                 let before = stored();
-                let mut load = Chat::new(scene, clients, Pace::Closed(1), ARCHIVED_BYTES);
+                let mut load = Chat::new(parameters, clients, Pace::Closed(1), ARCHIVED_BYTES);
                 engine.run(&mut load)?;
                 let bytes = before.zip(stored()).map(|(before, after)| after.saturating_sub(before) as f64);
                 let entries = (2 * load.arrived()).max(1) as f64;
                 Report { stored_bytes: bytes.map(|bytes| bytes / entries), ..load.report() }
             }
             Workload::Chat { clients } => {
-                let mut load = Chat::new(scene, clients, Pace::Closed(1), MESSAGE_BYTES);
+                let mut load = Chat::new(parameters, clients, Pace::Closed(1), MESSAGE_BYTES);
                 engine.run(&mut load)?;
                 load.report()
             }
             Workload::Relay { clients } => {
                 let (address, secret) = server.component.as_ref().context("this server has no component")?;
-                let relay = Relay::connect(*address, RELAY, secret, &scene.settings.accounts)?;
-                let chat = Chat::new(scene, clients, Pace::Closed(1), MESSAGE_BYTES);
+                let relay = Relay::connect(*address, RELAY, secret, &parameters.settings.accounts)?;
+                let chat = Chat::new(parameters, clients, Pace::Closed(1), MESSAGE_BYTES);
                 let mut load = chat.through(RELAY, MESSAGE_BYTES);
                 engine.run(&mut load)?;
                 drop(relay);
                 load.report()
             }
             Workload::Rate { clients, rate } => {
-                let mut load = Chat::new(scene, clients, Pace::Open(rate), MESSAGE_BYTES);
+                let mut load = Chat::new(parameters, clients, Pace::Open(rate), MESSAGE_BYTES);
                 engine.run(&mut load)?;
                 load.report()
             }
             Workload::Room { rooms, occupants } => {
-                let mut load = Rooms::new(scene, &conference(), rooms, occupants, 1, MESSAGE_BYTES);
+                let mut load = Rooms::new(parameters, &conference(), rooms, occupants, 1, MESSAGE_BYTES);
                 engine.run(&mut load)?;
                 load.report()
             }
             Workload::Presence { groups, members } => {
-                let mut load = Groups::new(scene, groups, members);
+                let mut load = Groups::new(parameters, groups, members);
                 engine.run(&mut load)?;
                 load.report()
             }
             Workload::Login { clients } => {
-                let mut load = LoginStorm::new(scene, clients);
+                let mut load = LoginStorm::new(parameters, clients);
                 engine.run(&mut load)?;
                 load.report()
             }
             Workload::Offline { pairs, each } => {
-                let mut load = Offline::new(scene, pairs, each, MESSAGE_BYTES);
+                let mut load = Offline::new(parameters, pairs, each, MESSAGE_BYTES);
                 engine.run(&mut load)?;
                 load.report()
             }
@@ -139,7 +140,7 @@ impl Case {
             | Workload::Failover { .. }
             | Workload::Conversation { .. }
             | Workload::CatchUp { .. } => {
-                let mut load = Idle::new(scene, idle);
+                let mut load = Idle::new(parameters, idle);
                 engine.run(&mut load)?;
                 load.report()
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::Rng;
 
 use super::session::{SessionState, WrongCount};
-use super::{ASK_EVERY, ASK_IDLE, PATIENCE, TrafficDriver};
+use super::{ANSWER_TIMEOUT, ASK_EVERY, ASK_IDLE, TrafficDriver};
 use crate::client::{ClientId, Clients};
 use crate::history::{Disconnection, FailedResumption, SessionRecord, Violation};
 
@@ -14,36 +14,43 @@ const PAUSE: std::ops::Range<u64> = 50..250;
 
 impl TrafficDriver {
     /// Handles a completed login, which has resumed a session or bound a new one.
-    pub(super) fn enter(&mut self, id: ClientId, clients: &mut Clients) {
+    pub(super) fn on_login(&mut self, id: ClientId, clients: &mut Clients) {
         let (now, login_result) = (self.shared_history.now(), clients.login_result(id).clone());
         let session = &mut self.sessions[id];
         let (lost_at, tried) = (session.lost_at.take(), std::mem::take(&mut session.tried));
-        (session.place, session.asked_at, session.last_ask) = (SessionState::In, None, now);
+        (session.state, session.asked_at, session.last_ask) = (SessionState::Online, None, now);
         if let Some(h) = login_result.resumed {
-            let (life, left, found) = (session.life, session.left, session.node);
-            if let (Some(life), Some(from)) = (life, lost_at) {
-                let why = session.lost_for.clone();
-                let absence = Disconnection { life, from, to: now, left, why, tried, found, h };
-                self.shared_history.write().absences.push(absence);
+            let (session_id, left, found) = (session.id, session.previous_node, session.node);
+            if let (Some(session_id), Some(from)) = (session_id, lost_at) {
+                let why = session.disconnect_reason.clone();
+                let absence = Disconnection { life: session_id, from, to: now, left, why, tried, found, h };
+                self.shared_history.write().disconnections.push(absence);
             }
             self.handled(id, h);
             self.sessions[id].resend();
         } else {
-            if let (Some(life), Some(why)) = (session.life, login_result.refused) {
-                let (left, node) = (session.left, session.node);
-                let lost = lost_at.map(|at| (at, session.lost_for.clone()));
+            if let (Some(session_id), Some(why)) = (session.id, login_result.refused) {
+                let (left, node) = (session.previous_node, session.node);
+                let lost = lost_at.map(|at| (at, session.disconnect_reason.clone()));
                 let mut history = self.shared_history.write();
-                history.refusals.push(FailedResumption { life, at: now, left, lost, node, why });
-                history.lives[life].to = Some(now);
+                history.failed_resumptions.push(FailedResumption {
+                    life: session_id,
+                    at: now,
+                    left,
+                    lost,
+                    node,
+                    why,
+                });
+                history.sessions[session_id].to = Some(now);
             }
             let mut history = self.shared_history.write();
-            let life = history.lives.len();
-            history.lives.push(SessionRecord { client: id, from: now, to: None, room: None });
+            let session_id = history.sessions.len();
+            history.sessions.push(SessionRecord { client: id, from: now, to: None, room: None });
             drop(history);
-            self.sessions[id].begin(life, login_result.id);
-            self.with(self.owner[id], clients, |traffic, stage| traffic.bound(id, stage));
+            self.sessions[id].begin(session_id, login_result.id);
+            self.with(self.owner[id], clients, |traffic, context| traffic.bound(id, context));
         }
-        self.with(self.owner[id], clients, |_, stage| stage.write(id));
+        self.with(self.owner[id], clients, |_, context| context.write(id));
     }
 
     /// Handles an acknowledgement of the server.
@@ -61,80 +68,80 @@ impl TrafficDriver {
                         format!("client {id}: h is {h}, but only {sent} stanzas were sent")
                     }
                 };
-                history.complaints.push(Violation { at: now, about: "h-is-exact", what });
+                history.violations.push(Violation { at: now, invariant: "h-is-exact", what });
             }
         }
     }
 
     /// Handles a lost connection.
-    pub(super) fn lose(&mut self, id: ClientId, why: &str) {
+    pub(super) fn on_disconnect(&mut self, id: ClientId, why: &str) {
         let now = self.shared_history.now();
         let session = &mut self.sessions[id];
-        if session.place == SessionState::Closed {
+        if session.state == SessionState::Closed {
             return;
         }
-        if session.is_in() {
+        if session.is_online() {
             session.lost_at = Some(now);
-            why.clone_into(&mut session.lost_for);
-            session.left = session.node;
-        } else if let SessionState::Entering { since } = session.place {
+            why.clone_into(&mut session.disconnect_reason);
+            session.previous_node = session.node;
+        } else if let SessionState::LoggingIn { since } = session.state {
             let took = (now - since).as_secs_f64();
             session.tried.push(format!("node-{} for {took:.2} s: {why}", session.node));
         }
         if why.contains("handled-count-too-high") {
             let what = format!("client {id}: {why}");
-            self.shared_history.write().complaints.push(Violation { at: now, about: "h-is-exact", what });
+            self.shared_history.write().violations.push(Violation { at: now, invariant: "h-is-exact", what });
         }
-        let pause = Duration::from_millis(self.chance.random_range(PAUSE));
+        let pause = Duration::from_millis(self.rng.random_range(PAUSE));
         let session = &mut self.sessions[id];
-        session.place = SessionState::Away { next: now + pause };
+        session.state = SessionState::Disconnected { next: now + pause };
         session.asked_at = None;
     }
 
     /// Requests acknowledgements, drops connections that time out, and reconnects to other nodes.
-    pub(super) fn keep_in_touch(&mut self, clients: &mut Clients) {
+    pub(super) fn maintain_connections(&mut self, clients: &mut Clients) {
         let now = self.shared_history.now();
         for id in 0..self.sessions.len() {
             let session = &mut self.sessions[id];
-            match session.place {
+            match session.state {
                 SessionState::Closed => {}
-                SessionState::In => {
-                    if session.asked_at.is_some_and(|asked| now > asked + PATIENCE) {
-                        clients.cut(id);
-                        self.lose(id, "no answer");
+                SessionState::Online => {
+                    if session.asked_at.is_some_and(|asked| now > asked + ANSWER_TIMEOUT) {
+                        clients.drop_connection(id);
+                        self.on_disconnect(id, "no answer");
                         continue;
                     }
-                    let pause = if session.is_owed() { ASK_EVERY } else { ASK_IDLE };
+                    let pause = if session.has_unacked() { ASK_EVERY } else { ASK_IDLE };
                     if session.asked_at.is_none() && now > session.last_ask + pause {
                         (session.asked_at, session.last_ask) = (Some(now), now);
-                        clients.say(id, b"<r xmlns='urn:xmpp:sm:3'/>");
+                        clients.send_raw(id, b"<r xmlns='urn:xmpp:sm:3'/>");
                     }
                 }
-                SessionState::Entering { since } if now > since + PATIENCE => {
-                    clients.cut(id);
-                    self.lose(id, "no answer to a log-in");
+                SessionState::LoggingIn { since } if now > since + ANSWER_TIMEOUT => {
+                    clients.drop_connection(id);
+                    self.on_disconnect(id, "no answer to a log-in");
                 }
-                SessionState::Entering { .. } => {}
-                SessionState::Away { next } if now >= next => {
+                SessionState::LoggingIn { .. } => {}
+                SessionState::Disconnected { next } if now >= next => {
                     let node = self.another_node(id);
                     let session = &mut self.sessions[id];
-                    let ticket = session.ticket(clients.taken(id));
-                    (session.node, session.place) = (node, SessionState::Entering { since: now });
+                    let ticket = session.resume_state(clients.received(id));
+                    (session.node, session.state) = (node, SessionState::LoggingIn { since: now });
                     clients.open_at(id, node, ticket);
                 }
-                SessionState::Away { .. } => {}
+                SessionState::Disconnected { .. } => {}
             }
         }
     }
 
     /// A random node other than the client's last one.
     fn another_node(&mut self, id: ClientId) -> usize {
-        let first = if self.far().contains(&id) { self.far_first } else { 0 };
+        let first = if self.remote_clients().contains(&id) { self.remote_first } else { 0 };
         let last = self.sessions[id].node.saturating_sub(first);
-        if self.sessions[id].life.is_none() && self.sessions[id].lost_at.is_none() {
-            return first + (id + self.chance.random_range(0..self.nodes)) % self.nodes;
+        if self.sessions[id].id.is_none() && self.sessions[id].lost_at.is_none() {
+            return first + (id + self.rng.random_range(0..self.nodes)) % self.nodes;
         }
-        let step = self.chance.random_range(1..self.nodes.max(2));
+        let step = self.rng.random_range(1..self.nodes.max(2));
         first + (last + step) % self.nodes
     }
 }

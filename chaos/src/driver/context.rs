@@ -39,8 +39,8 @@ impl TrafficContext<'_> {
     }
 
     /// Whether a client is online.
-    pub(crate) fn is_in(&self, id: ClientId) -> bool {
-        self.sessions[id].is_in()
+    pub(crate) fn is_online(&self, id: ClientId) -> bool {
+        self.sessions[id].is_online()
     }
 
     /// How many stanzas of a client the server has not acknowledged.
@@ -49,8 +49,8 @@ impl TrafficContext<'_> {
     }
 
     /// The client's current session, which may be waiting for resumption.
-    pub(crate) fn life(&self, id: ClientId) -> Option<SessionId> {
-        self.sessions[id].life
+    pub(crate) fn session_id(&self, id: ClientId) -> Option<SessionId> {
+        self.sessions[id].id
     }
 
     /// The node that a client is at.
@@ -60,22 +60,22 @@ impl TrafficContext<'_> {
 
     /// Makes a client connect.
     pub(crate) fn open(&mut self, id: ClientId) {
-        if self.sessions[id].place == SessionState::Closed {
-            self.sessions[id].place = SessionState::Away { next: self.now };
+        if self.sessions[id].state == SessionState::Closed {
+            self.sessions[id].state = SessionState::Disconnected { next: self.now };
         }
     }
 
     /// Closes a client's session gracefully.
     pub(crate) fn close(&mut self, id: ClientId) {
-        if let Some(life) = self.sessions[id].life {
-            self.history().lives[life].to = Some(self.now);
+        if let Some(session_id) = self.sessions[id].id {
+            self.history().sessions[session_id].to = Some(self.now);
         }
         self.clients.close(id);
         self.sessions[id].end();
     }
 
     /// Sends a stanza, now or as soon as the client is connected.
-    pub(crate) fn say(&mut self, id: ClientId, stanza: impl Into<Vec<u8>>) {
+    pub(crate) fn send(&mut self, id: ClientId, stanza: impl Into<Vec<u8>>) {
         self.push(id, stanza.into(), None);
     }
 
@@ -98,26 +98,26 @@ impl TrafficContext<'_> {
 
     fn push(&mut self, id: ClientId, stanza: Vec<u8>, message: Option<MessageId>) {
         self.sessions[id].push(stanza, message);
-        if self.sessions[id].is_in() {
+        if self.sessions[id].is_online() {
             self.write(id);
         }
     }
 
     /// Writes the queued stanzas of a client.
     pub(super) fn write(&mut self, id: ClientId) {
-        let life = self.sessions[id].life;
+        let session_id = self.sessions[id].id;
         let mut history = self.shared_history.write();
         for (stanza, message) in self.sessions[id].write() {
             self.clients.send(id, stanza);
-            if let (Some(message), Some(life)) = (message, life) {
-                history.messages[message].written.get_or_insert((life, self.now));
+            if let (Some(message), Some(session_id)) = (message, session_id) {
+                history.messages[message].written.get_or_insert((session_id, self.now));
             }
         }
     }
 
     /// Records a received message or error. Returns the id if it is a delivered message of this run.
     pub(crate) fn receive(&mut self, id: ClientId, stanza: &[u8]) -> Option<MessageId> {
-        let life = self.sessions[id].life?;
+        let session = self.sessions[id].id?;
         let refused = crate::client::attribute(stanza, "type").as_deref() == Some("error");
         let message = if refused {
             crate::client::attribute(stanza, "id")?.strip_prefix('m')?.parse().ok()?
@@ -133,7 +133,7 @@ impl TrafficContext<'_> {
                 history.in_doubt.insert(message);
             } else if find(stanza, b"do not send it again").is_some() {
                 let what = format!("the honest message {message} is in quarantine");
-                history.complaints.push(Violation { at, about: POISON_CONTAINED, what });
+                history.violations.push(Violation { at, invariant: POISON_CONTAINED, what });
             }
             return None;
         }
@@ -142,12 +142,12 @@ impl TrafficContext<'_> {
         let archive_id =
             find(stanza, b"<stanza-id").and_then(|at| crate::client::attribute(&stanza[at..], "id"));
         history.archive_ids.extend(archive_id.map(|id| (archive, id)));
-        history.receipts.push(Receipt { message, life, at });
+        history.receipts.push(Receipt { message, session, at });
         Some(message)
     }
 
     /// Records a violation of an invariant.
-    pub(crate) fn complain(&self, about: &'static str, what: String) {
-        self.history().complaints.push(Violation { at: self.now, about, what });
+    pub(crate) fn record_violation(&self, invariant: &'static str, what: String) {
+        self.history().violations.push(Violation { at: self.now, invariant, what });
     }
 }

@@ -19,18 +19,18 @@ use crate::history::{Kind, SharedHistory};
 use crate::load::body::StampReader;
 use crate::traffic::Traffic;
 
-const LOOK: Duration = Duration::from_millis(10);
+const TICK: Duration = Duration::from_millis(10);
 /// A client leaves a server that does not answer a request for an acknowledgement within this time.
-const PATIENCE: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between requests for an acknowledgement.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 const ASK_IDLE: Duration = Duration::from_secs(3);
 /// Time limit for all clients to log in for the first time.
-const ENTER_MAX: Duration = Duration::from_secs(90);
+const LOGIN_TIME_MAX: Duration = Duration::from_secs(90);
 /// How long messages are composed after all faults were removed.
 const SERVICE: Duration = Duration::from_secs(4);
 /// Time limit for the last messages to arrive after that.
-const REST_MAX: Duration = Duration::from_secs(40);
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(40);
 
 /// Signals between the clients and the thread that injects faults.
 #[derive(Debug, Default)]
@@ -45,11 +45,11 @@ pub struct Signals {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    Entering,
+    LoggingIn,
     Running,
     Serving { until: Duration },
-    Resting { until: Duration },
-    Asking { until: Duration },
+    Draining { until: Duration },
+    Querying { until: Duration },
     Done,
 }
 
@@ -57,7 +57,7 @@ enum Phase {
 pub struct TrafficDriver {
     shared_history: SharedHistory,
     signals: Arc<Signals>,
-    chance: StdRng,
+    rng: StdRng,
     sessions: Vec<Session>,
     reader: StampReader,
     traffic: Vec<Box<dyn Traffic>>,
@@ -67,7 +67,7 @@ pub struct TrafficDriver {
     /// Targets that run from the beginning.
     nodes: usize,
     /// The first target of the second cluster, which has as many nodes.
-    far_first: usize,
+    remote_first: usize,
 }
 
 impl TrafficDriver {
@@ -88,14 +88,14 @@ impl TrafficDriver {
         Self {
             shared_history,
             signals,
-            chance: StdRng::seed_from_u64(seed),
+            rng: StdRng::seed_from_u64(seed),
             sessions: owner.iter().map(|_| Session::new()).collect(),
             reader: StampReader::default(),
             traffic,
             owner,
-            phase: Phase::Entering,
+            phase: Phase::LoggingIn,
             nodes,
-            far_first: 0,
+            remote_first: 0,
         }
     }
 
@@ -107,14 +107,14 @@ impl TrafficDriver {
 
     /// Clients that have their accounts at the second cluster.
     #[must_use]
-    pub fn far(&self) -> std::ops::Range<ClientId> {
-        let far = self.traffic.iter().map(|traffic| traffic.far()).find(|far| !far.is_empty());
+    pub fn remote_clients(&self) -> std::ops::Range<ClientId> {
+        let far = self.traffic.iter().map(|traffic| traffic.remote_clients()).find(|far| !far.is_empty());
         far.unwrap_or_default()
     }
 
     /// Names the first target of the second cluster.
-    pub fn set_far(&mut self, first: usize) {
-        self.far_first = first;
+    pub fn set_remote_first(&mut self, first: usize) {
+        self.remote_first = first;
     }
 
     /// Calls one kind of traffic with its context.
@@ -124,7 +124,7 @@ impl TrafficDriver {
         clients: &mut Clients,
         act: impl FnOnce(&mut dyn Traffic, &mut TrafficContext<'_>) -> T,
     ) -> T {
-        let mut stage = TrafficContext {
+        let mut context = TrafficContext {
             clients,
             sessions: &mut self.sessions,
             shared_history: &self.shared_history,
@@ -132,7 +132,7 @@ impl TrafficDriver {
             now: self.shared_history.now(),
             composing: matches!(self.phase, Phase::Running | Phase::Serving { .. }),
         };
-        act(&mut *self.traffic[index], &mut stage)
+        act(&mut *self.traffic[index], &mut context)
     }
 
     /// Moves on to the next phase when it is time.
@@ -142,28 +142,28 @@ impl TrafficDriver {
             self.phase = Phase::Done;
         }
         self.phase = match self.phase {
-            Phase::Entering if self.is_in_or_closed() || now > ENTER_MAX => {
+            Phase::LoggingIn if self.is_in_or_closed() || now > LOGIN_TIME_MAX => {
                 self.signals.began.store(true, Ordering::Relaxed);
                 Phase::Running
             }
             Phase::Running if self.signals.healed.load(Ordering::Relaxed) => {
-                self.shared_history.write().rest.healed_at = now;
+                self.shared_history.write().final_state.healed_at = now;
                 Phase::Serving { until: now + SERVICE }
             }
             Phase::Serving { until } if now > until => {
                 for index in 0..self.traffic.len() {
-                    self.with(index, clients, |traffic, stage| traffic.rest(stage));
+                    self.with(index, clients, |traffic, context| traffic.drain(context));
                 }
-                Phase::Resting { until: now + REST_MAX }
+                Phase::Draining { until: now + DRAIN_TIME_MAX }
             }
-            Phase::Resting { until } if now > until || self.is_quiet() => {
+            Phase::Draining { until } if now > until || self.is_quiet() => {
                 for index in 0..self.traffic.len() {
-                    self.with(index, clients, |traffic, stage| traffic.ask(stage));
+                    self.with(index, clients, |traffic, context| traffic.query_final_state(context));
                 }
-                Phase::Asking { until: now + PATIENCE * 2 }
+                Phase::Querying { until: now + ANSWER_TIMEOUT * 2 }
             }
-            Phase::Asking { until } if now > until || self.is_answered() => {
-                self.count_up();
+            Phase::Querying { until } if now > until || self.is_answered() => {
+                self.record_final_state();
                 Phase::Done
             }
             phase => phase,
@@ -171,15 +171,16 @@ impl TrafficDriver {
     }
 
     fn is_in_or_closed(&self) -> bool {
-        self.sessions.iter().all(|session| matches!(session.place, SessionState::In | SessionState::Closed))
+        self.sessions
+            .iter()
+            .all(|session| matches!(session.state, SessionState::Online | SessionState::Closed))
     }
 
     /// Whether no message or answer is outstanding.
     fn is_quiet(&self) -> bool {
-        let owed = self
-            .sessions
-            .iter()
-            .any(|session| session.place != SessionState::Closed && (session.is_owed() || !session.is_in()));
+        let owed = self.sessions.iter().any(|session| {
+            session.state != SessionState::Closed && (session.has_unacked() || !session.is_online())
+        });
         let history = self.shared_history.write();
         let missing = history.messages.iter().any(|message| {
             let awaited = message.kind != Kind::Room && message.refused_at.is_none();
@@ -192,49 +193,49 @@ impl TrafficDriver {
     }
 
     fn is_answered(&self) -> bool {
-        let owed = self.sessions.iter().any(|session| session.is_in() && session.is_owed());
+        let owed = self.sessions.iter().any(|session| session.is_online() && session.has_unacked());
         !owed && self.traffic.iter().all(|traffic| traffic.is_answered())
     }
 
     /// Counts the stanzas that each live session has sent, and those that the server has handled.
-    fn count_up(&self) {
-        let of = |session: &Session| Some((session.life?, session.sent(), session.acked()));
-        let counts = self.sessions.iter().filter(|session| session.is_in()).filter_map(of).collect();
+    fn record_final_state(&self) {
+        let of = |session: &Session| Some((session.id?, session.sent(), session.acked()));
+        let counts = self.sessions.iter().filter(|session| session.is_online()).filter_map(of).collect();
         let mut history = self.shared_history.write();
-        history.rest.counts = counts;
+        history.final_state.counts = counts;
         self.traffic.iter().for_each(|traffic| traffic.conclude(&mut history));
     }
 }
 
 impl Load for TrafficDriver {
     fn ready(&mut self, id: ClientId, clients: &mut Clients) {
-        self.enter(id, clients);
+        self.on_login(id, clients);
     }
 
     fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
-        self.with(self.owner[id], clients, |traffic, stage| traffic.heard(id, stanza, stage));
+        self.with(self.owner[id], clients, |traffic, context| traffic.on_stanza(id, stanza, context));
     }
 
-    fn handle_sm_element(&mut self, id: ClientId, word: &[u8], _: &mut Clients) {
-        if !word.starts_with(b"<a") {
+    fn handle_sm_element(&mut self, id: ClientId, element: &[u8], _: &mut Clients) {
+        if !element.starts_with(b"<a") {
             return;
         }
         self.sessions[id].asked_at = None;
-        if let Some(h) = crate::client::attribute(word, "h").and_then(|h| h.parse().ok()) {
+        if let Some(h) = crate::client::attribute(element, "h").and_then(|h| h.parse().ok()) {
             self.handled(id, h);
         }
     }
 
     fn lost(&mut self, id: ClientId, why: &str, _: &mut Clients) {
-        self.lose(id, why);
+        self.on_disconnect(id, why);
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
-        self.keep_in_touch(clients);
+        self.maintain_connections(clients);
         for index in 0..self.traffic.len() {
-            self.with(index, clients, |traffic, stage| traffic.tick(stage));
+            self.with(index, clients, |traffic, context| traffic.tick(context));
         }
         self.advance(clients);
-        (self.phase != Phase::Done).then_some(LOOK)
+        (self.phase != Phase::Done).then_some(TICK)
     }
 }

@@ -12,11 +12,11 @@ pub(super) enum SessionState {
     /// The client is meant to be offline.
     Closed,
     /// The client has no connection, and reconnects at `next`.
-    Away { next: Duration },
+    Disconnected { next: Duration },
     /// The client is connecting and logging in.
-    Entering { since: Duration },
+    LoggingIn { since: Duration },
     /// Online.
-    In,
+    Online,
 }
 
 struct Entry {
@@ -26,12 +26,12 @@ struct Entry {
 
 /// The client's side of one account's session.
 pub(super) struct Session {
-    pub(super) place: SessionState,
+    pub(super) state: SessionState,
     /// The node of the current or last connection attempt.
     pub(super) node: usize,
     /// The node that its last connection was at.
-    pub(super) left: usize,
-    pub(super) life: Option<SessionId>,
+    pub(super) previous_node: usize,
+    pub(super) id: Option<SessionId>,
     previd: Option<String>,
     queue: VecDeque<Entry>,
     /// The number of queued stanzas that were written in this session.
@@ -41,7 +41,7 @@ pub(super) struct Session {
     /// When the connection was lost, if it is.
     pub(super) lost_at: Option<Duration>,
     /// Why it was lost the last time.
-    pub(super) lost_for: String,
+    pub(super) disconnect_reason: String,
     /// The nodes that the client has tried without success since then.
     pub(super) tried: Vec<String>,
     pub(super) asked_at: Option<Duration>,
@@ -61,16 +61,16 @@ pub(super) enum WrongCount {
 impl Session {
     pub(super) fn new() -> Self {
         Self {
-            place: SessionState::Closed,
+            state: SessionState::Closed,
             node: 0,
-            left: 0,
-            life: None,
+            previous_node: 0,
+            id: None,
             previd: None,
             queue: VecDeque::new(),
             written: 0,
             acked: 0,
             lost_at: None,
-            lost_for: String::new(),
+            disconnect_reason: String::new(),
             tried: vec![],
             asked_at: None,
             last_ask: Duration::ZERO,
@@ -78,7 +78,7 @@ impl Session {
     }
 
     /// The resumption request, if there is a session to resume.
-    pub(super) fn ticket(&self, taken: u32) -> Option<ResumeState> {
+    pub(super) fn resume_state(&self, taken: u32) -> Option<ResumeState> {
         self.previd.clone().map(|previd| ResumeState { previd, h: taken })
     }
 
@@ -95,15 +95,15 @@ impl Session {
 
     /// A new session begins. Stanzas that the old one had written are dropped, because the server may have handled
     /// them. The rest is sent in the new session.
-    pub(super) fn begin(&mut self, life: SessionId, previd: Option<String>) {
+    pub(super) fn begin(&mut self, session_id: SessionId, previd: Option<String>) {
         self.queue.drain(..self.written);
-        (self.life, self.previd, self.written, self.acked) = (Some(life), previd, 0, 0);
+        (self.id, self.previd, self.written, self.acked) = (Some(session_id), previd, 0, 0);
     }
 
     /// The client closes the session.
     pub(super) fn end(&mut self) {
-        (self.life, self.previd, self.lost_at, self.asked_at) = (None, None, None, None);
-        self.place = SessionState::Closed;
+        (self.id, self.previd, self.lost_at, self.asked_at) = (None, None, None, None);
+        self.state = SessionState::Closed;
     }
 
     /// Handles an acknowledgement. Returns the newly acknowledged messages.
@@ -139,7 +139,7 @@ impl Session {
     }
 
     /// Whether the session has unacknowledged or unwritten stanzas.
-    pub(super) fn is_owed(&self) -> bool {
+    pub(super) fn has_unacked(&self) -> bool {
         !self.queue.is_empty()
     }
 
@@ -148,8 +148,8 @@ impl Session {
         self.queue.len()
     }
 
-    pub(super) fn is_in(&self) -> bool {
-        self.place == SessionState::In
+    pub(super) fn is_online(&self) -> bool {
+        self.state == SessionState::Online
     }
 }
 
@@ -172,7 +172,7 @@ mod tests {
         session.resend();
         let again: Vec<_> = session.write().map(|(_, message)| message).collect();
         assert_eq!(again, [Some(2), Some(3), Some(4)]);
-        assert_eq!((session.handled(5), session.is_owed()), (Ok(vec![2, 3, 4]), false));
+        assert_eq!((session.handled(5), session.has_unacked()), (Ok(vec![2, 3, 4]), false));
     }
 
     #[test]

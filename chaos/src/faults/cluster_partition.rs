@@ -5,18 +5,18 @@ use crate::testbed::network::LinkState;
 
 pub(super) const APART: Fault = Fault {
     name: "apart",
-    what: "two clusters that federate do not reach each other for some seconds",
+    description: "two clusters that federate do not reach each other for some seconds",
     nodes_min: 1,
     stores: &[],
     injection,
 };
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
-    injection.step(format!("nothing passes to {}", injection.testbed.order.domain));
-    injection.testbed.gate.iter().for_each(|gate| gate.set(LinkState::Held));
-    injection.last()?;
+    injection.step(format!("nothing passes to {}", injection.testbed.config.domain));
+    injection.testbed.balancer.iter().for_each(|balancer| balancer.set(LinkState::Held));
+    injection.wait_fault_duration()?;
     injection.step("it does again");
-    injection.testbed.gate.iter().for_each(|gate| gate.set(LinkState::Open));
+    injection.testbed.balancer.iter().for_each(|balancer| balancer.set(LinkState::Open));
     injection.healed();
     Ok(())
 }

@@ -4,7 +4,7 @@ use super::{Fault, Injection};
 
 pub(super) const CRASH: Fault = Fault {
     name: "crash",
-    what: "a node is killed (SIGKILL), and started again some seconds later",
+    description: "a node is killed (SIGKILL), and started again some seconds later",
     nodes_min: 2,
     stores: &[],
     injection,
@@ -12,10 +12,10 @@ pub(super) const CRASH: Fault = Fault {
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let node = injection.victim();
-    injection.hits(node);
+    injection.record_affected(node);
     injection.step(format!("{} is killed", injection.name(node)));
     injection.testbed.kill_node(node)?;
-    injection.last()?;
+    injection.wait_fault_duration()?;
     injection.step(format!("{} is started again", injection.name(node)));
     injection.testbed.start_node(node)?;
     injection.healed();

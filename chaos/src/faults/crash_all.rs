@@ -4,7 +4,7 @@ use super::{Fault, Injection};
 
 pub(super) const CRASH_ALL: Fault = Fault {
     name: "crash-all",
-    what: "all nodes are killed at once (SIGKILL), and started again",
+    description: "all nodes are killed at once (SIGKILL), and started again",
     nodes_min: 1,
     stores: &[],
     injection,
@@ -13,7 +13,7 @@ pub(super) const CRASH_ALL: Fault = Fault {
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let all = injection.testbed.running();
     injection.mark_multiple();
-    all.iter().for_each(|node| injection.hits(*node));
+    all.iter().for_each(|node| injection.record_affected(*node));
     injection.step("all nodes are killed");
     // A suspended node cannot take over from one that is killed before it.
     all.iter().try_for_each(|node| injection.testbed.nodes[*node].pause())?;

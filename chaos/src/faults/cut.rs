@@ -5,7 +5,7 @@ use crate::testbed::network::LinkState;
 
 pub(super) const CUT: Fault = Fault {
     name: "cut",
-    what: "the wires between two nodes are black holes for some seconds; all others are open",
+    description: "the wires between two nodes are black holes for some seconds; all others are open",
     nodes_min: 3,
     stores: &[],
     injection,
@@ -14,11 +14,11 @@ pub(super) const CUT: Fault = Fault {
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let one = injection.victim();
     let other = injection.another(one);
-    injection.hits(one);
-    injection.hits(other);
+    injection.record_affected(one);
+    injection.record_affected(other);
     injection.step(format!("{} and {} do not reach each other", injection.name(one), injection.name(other)));
-    injection.testbed.between(one, other, LinkState::Held);
-    injection.last()?;
+    injection.testbed.set_link(one, other, LinkState::Held);
+    injection.wait_fault_duration()?;
     injection.step("they do again");
     injection.testbed.network.heal();
     injection.healed();

@@ -6,10 +6,10 @@ use crate::testbed::Store;
 
 pub(super) const DISK_FULL: Fault = Fault {
     name: "disk-full",
-    what: "no node can make a file longer than 4 KiB for some seconds: writes to the SQLite file fail",
+    description: "no node can make a file longer than 4 KiB for some seconds: writes to the SQLite file fail",
     nodes_min: 1,
     stores: &[Store::Sqlite],
-    injection: |injection| during(injection, |injection| injection.last()),
+    injection: |injection| during(injection, |injection| injection.wait_fault_duration()),
 };
 
 /// Less than a page and a frame of the write-ahead log, so the store can write nothing.

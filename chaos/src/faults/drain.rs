@@ -8,7 +8,7 @@ const END_TIME_MAX: Duration = Duration::from_secs(40);
 
 pub(super) const DRAIN: Fault = Fault {
     name: "drain",
-    what: "a node is emptied (`muster node drain`), then stopped and started again",
+    description: "a node is emptied (`muster node drain`), then stopped and started again",
     nodes_min: 2,
     stores: &[],
     injection,
@@ -16,15 +16,15 @@ pub(super) const DRAIN: Fault = Fault {
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let node = injection.victim();
-    injection.hits(node);
+    injection.record_affected(node);
     injection.step(format!("{} is drained", injection.name(node)));
     if let Err(error) = injection.testbed.nodes[node].drain() {
-        injection.complain("ends-when-asked", format!("{error:#}"));
+        injection.record_violation("ends-when-asked", format!("{error:#}"));
     }
     injection.step(format!("{} is empty", injection.name(node)));
     injection.wait(2.0)?;
     if let Err(error) = injection.testbed.stop_node(node, END_TIME_MAX) {
-        injection.complain("ends-when-asked", format!("{error:#}"));
+        injection.record_violation("ends-when-asked", format!("{error:#}"));
     }
     injection.step(format!("{} is started again", injection.name(node)));
     injection.testbed.start_node(node)?;

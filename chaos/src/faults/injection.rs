@@ -11,18 +11,18 @@ use crate::interrupt;
 use crate::testbed::{DOMAIN, Testbed};
 
 /// Time limit for the cluster to recover.
-const WHOLE_TIME_MAX: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(100);
+const RECOVERY_TIME_MAX: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The usual duration of a fault.
-const LAST: std::ops::Range<f64> = 6.0..12.0;
+const FAULT_SECONDS: std::ops::Range<f64> = 6.0..12.0;
 
 /// A fault in progress.
 pub struct Injection<'a> {
     /// The cluster.
     pub testbed: &'a mut Testbed,
     /// The source of all random decisions.
-    pub chance: &'a mut StdRng,
+    pub rng: &'a mut StdRng,
     /// The duration of a long outage.
     pub outage_seconds: f64,
     shared_history: &'a SharedHistory,
@@ -34,7 +34,7 @@ impl<'a> Injection<'a> {
     pub(crate) fn begin(
         fault: &'static str,
         testbed: &'a mut Testbed,
-        chance: &'a mut StdRng,
+        rng: &'a mut StdRng,
         shared_history: &'a SharedHistory,
         outage_seconds: f64,
     ) -> Self {
@@ -50,7 +50,7 @@ impl<'a> Injection<'a> {
             steps: Vec::new(),
         });
         drop(history);
-        Self { testbed, chance, outage_seconds, shared_history, incident }
+        Self { testbed, rng, outage_seconds, shared_history, incident }
     }
 
     fn record(&self, change: impl FnOnce(&mut Incident, Duration)) {
@@ -82,15 +82,15 @@ impl<'a> Injection<'a> {
 
     /// Records that poison has ended a node.
     pub(super) fn poisoned(&self, node: usize) {
-        self.hits(node);
+        self.record_affected(node);
         self.step(format!("{} has died", self.name(node)));
         self.history().poison_deaths.push(self.shared_history.now());
     }
 
     /// Records an affected node.
-    pub fn hits(&self, node: usize) {
+    pub fn record_affected(&self, node: usize) {
         // The diagrams show the first cluster.
-        if self.testbed.order.domain != DOMAIN {
+        if self.testbed.config.domain != DOMAIN {
             return;
         }
         self.record(|incident, _| incident.nodes.push(node));
@@ -101,26 +101,30 @@ impl<'a> Injection<'a> {
         self.record(|incident, at| incident.healed = Some(at));
     }
 
-    pub(crate) fn whole(&self) {
+    pub(crate) fn recovered(&self) {
         self.record(|incident, at| incident.whole = Some(at));
     }
 
     /// A random running node.
     pub fn victim(&mut self) -> usize {
         let running = self.testbed.running();
-        running[self.chance.random_range(0..running.len())]
+        running[self.rng.random_range(0..running.len())]
     }
 
     /// Another random running node.
     pub fn another(&mut self, than: usize) -> usize {
         let others: Vec<_> = self.testbed.running().into_iter().filter(|node| *node != than).collect();
-        others[self.chance.random_range(0..others.len())]
+        others[self.rng.random_range(0..others.len())]
     }
 
     /// Records a broken promise.
-    pub fn complain(&self, about: &'static str, what: String) {
-        eprintln!("          {about}: {what}");
-        self.shared_history.write().complaints.push(Violation { at: self.shared_history.now(), about, what });
+    pub fn record_violation(&self, invariant: &'static str, what: String) {
+        eprintln!("          {invariant}: {what}");
+        self.shared_history.write().violations.push(Violation {
+            at: self.shared_history.now(),
+            invariant,
+            what,
+        });
     }
 
     /// Waits until every node is ready, agrees with all others, and moves no slots. Only then is the next fault a
@@ -128,15 +132,15 @@ impl<'a> Injection<'a> {
     ///
     /// # Errors
     /// The run was interrupted.
-    pub fn wait_until_whole(&mut self) -> anyhow::Result<()> {
-        let deadline = self.shared_history.now() + WHOLE_TIME_MAX;
-        while let Some(why) = self.testbed.not_whole() {
+    pub fn wait_until_recovered(&mut self) -> anyhow::Result<()> {
+        let deadline = self.shared_history.now() + RECOVERY_TIME_MAX;
+        while let Some(why) = self.testbed.why_not_recovered() {
             if self.shared_history.now() > deadline {
-                let what = format!("{} s after the last fault: {why}", WHOLE_TIME_MAX.as_secs());
-                self.complain("becomes-whole", what);
+                let what = format!("{} s after the last fault: {why}", RECOVERY_TIME_MAX.as_secs());
+                self.record_violation("becomes-whole", what);
                 break;
             }
-            interrupt::rest(LOOK)?;
+            interrupt::sleep(POLL_INTERVAL)?;
         }
         Ok(())
     }
@@ -145,10 +149,10 @@ impl<'a> Injection<'a> {
     #[must_use]
     pub fn name(&self, node: usize) -> String {
         let name = self.testbed.nodes[node].name.clone();
-        if self.testbed.order.domain == DOMAIN {
+        if self.testbed.config.domain == DOMAIN {
             name
         } else {
-            format!("{name} of {}", self.testbed.order.domain)
+            format!("{name} of {}", self.testbed.config.domain)
         }
     }
 
@@ -156,8 +160,8 @@ impl<'a> Injection<'a> {
     ///
     /// # Errors
     /// The run was interrupted.
-    pub fn last(&mut self) -> anyhow::Result<()> {
-        let seconds = self.chance.random_range(LAST);
+    pub fn wait_fault_duration(&mut self) -> anyhow::Result<()> {
+        let seconds = self.rng.random_range(FAULT_SECONDS);
         self.wait(seconds)
     }
 
@@ -166,6 +170,6 @@ impl<'a> Injection<'a> {
     /// # Errors
     /// The run was interrupted.
     pub fn wait(&mut self, seconds: f64) -> anyhow::Result<()> {
-        interrupt::rest(Duration::from_secs_f64(seconds))
+        interrupt::sleep(Duration::from_secs_f64(seconds))
     }
 }

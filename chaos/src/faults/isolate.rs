@@ -5,7 +5,7 @@ use crate::testbed::network::LinkState;
 
 pub(super) const ISOLATE: Fault = Fault {
     name: "isolate",
-    what: "all wires between a node and the others are black holes for some seconds",
+    description: "all wires between a node and the others are black holes for some seconds",
     nodes_min: 2,
     stores: &[],
     injection,
@@ -13,12 +13,12 @@ pub(super) const ISOLATE: Fault = Fault {
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let node = injection.victim();
-    injection.hits(node);
+    injection.record_affected(node);
     injection.step(format!("{} is cut off from all others", injection.name(node)));
-    injection.testbed.around(node, LinkState::Held);
-    injection.last()?;
+    injection.testbed.set_links_of(node, LinkState::Held);
+    injection.wait_fault_duration()?;
     injection.step(format!("{} is reached again", injection.name(node)));
-    injection.testbed.around(node, LinkState::Open);
+    injection.testbed.set_links_of(node, LinkState::Open);
     injection.healed();
     Ok(())
 }

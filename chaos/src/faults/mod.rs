@@ -35,7 +35,7 @@ pub struct Fault {
     /// Its name.
     pub name: &'static str,
     /// The fault in one line.
-    pub what: &'static str,
+    pub description: &'static str,
     /// The number of nodes that the fault needs.
     pub nodes_min: usize,
     /// The stores with which the fault works. Empty: all.
@@ -47,11 +47,11 @@ pub struct Fault {
 impl Fault {
     /// Whether the fault is possible in such a cluster.
     #[must_use]
-    pub fn fits(&self, order: &TestbedConfig) -> bool {
-        let has_builds = self.name != upgrade::UPGRADE.name || order.other.is_some();
-        let has_store = self.stores.is_empty() || self.stores.contains(&order.store);
-        let has_peer = self.name != cluster_partition::APART.name || order.peer.is_some();
-        has_builds && has_store && has_peer && order.nodes >= self.nodes_min
+    pub fn fits(&self, config: &TestbedConfig) -> bool {
+        let has_builds = self.name != upgrade::UPGRADE.name || config.other.is_some();
+        let has_store = self.stores.is_empty() || self.stores.contains(&config.store);
+        let has_peer = self.name != cluster_partition::APART.name || config.peer.is_some();
+        has_builds && has_store && has_peer && config.nodes >= self.nodes_min
     }
 }
 
@@ -94,8 +94,8 @@ pub fn all() -> impl Iterator<Item = &'static Fault> {
 }
 
 /// The faults that `mix` selects for such a cluster.
-pub fn mixed(order: &TestbedConfig) -> impl Iterator<Item = &'static Fault> {
-    MIXED.iter().filter(|fault| fault.fits(order))
+pub fn mixed(config: &TestbedConfig) -> impl Iterator<Item = &'static Fault> {
+    MIXED.iter().filter(|fault| fault.fits(config))
 }
 
 /// The fault of that name.

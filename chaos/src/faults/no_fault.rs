@@ -4,7 +4,7 @@ use super::{Fault, Injection};
 
 pub(super) const CALM: Fault = Fault {
     name: "calm",
-    what: "nothing breaks for a while; for loads that are hostile themselves",
+    description: "nothing breaks for a while; for loads that are hostile themselves",
     nodes_min: 1,
     stores: &[],
     injection,
@@ -12,7 +12,7 @@ pub(super) const CALM: Fault = Fault {
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.step("nothing breaks");
-    injection.last()?;
+    injection.wait_fault_duration()?;
     injection.healed();
     Ok(())
 }

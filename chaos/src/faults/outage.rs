@@ -7,7 +7,7 @@ const STORES: &[Store] = &[Store::Sqlite, Store::Redis, Store::Postgres];
 
 pub(super) const STORE_OUTAGE: Fault = Fault {
     name: "store-outage",
-    what: "the store is killed, or its SQLite file is locked, for --outage-seconds",
+    description: "the store is killed, or its SQLite file is locked, for --outage-seconds",
     nodes_min: 1,
     stores: STORES,
     injection: |injection| without_store(injection, |injection| injection.wait(injection.outage_seconds)),
@@ -15,7 +15,7 @@ pub(super) const STORE_OUTAGE: Fault = Fault {
 
 pub(super) const DISK_OUTAGE: Fault = Fault {
     name: "disk-outage",
-    what: "the disk is full for --outage-seconds",
+    description: "the disk is full for --outage-seconds",
     nodes_min: 1,
     stores: &[Store::Sqlite],
     injection: |injection| disk_full::during(injection, |injection| injection.wait(injection.outage_seconds)),
@@ -23,7 +23,7 @@ pub(super) const DISK_OUTAGE: Fault = Fault {
 
 pub(super) const OUTAGE_CRASH: Fault = Fault {
     name: "outage-crash",
-    what: "as store-outage; a node is killed and started again in the middle",
+    description: "as store-outage; a node is killed and started again in the middle",
     nodes_min: 2,
     stores: STORES,
     injection: |injection| in_the_middle(injection, &crash::CRASH),
@@ -31,7 +31,7 @@ pub(super) const OUTAGE_CRASH: Fault = Fault {
 
 pub(super) const OUTAGE_CRASH_ALL: Fault = Fault {
     name: "outage-crash-all",
-    what: "as store-outage; all nodes are killed and started again in the middle",
+    description: "as store-outage; all nodes are killed and started again in the middle",
     nodes_min: 1,
     stores: STORES,
     injection: |injection| in_the_middle(injection, &crash_all::CRASH_ALL),
@@ -50,7 +50,7 @@ fn without_store(
     injection: &mut Injection<'_>,
     meanwhile: impl FnOnce(&mut Injection<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    match injection.testbed.order.store {
+    match injection.testbed.config.store {
         Store::Sqlite => store_locked::during(injection, meanwhile),
         _ => store_killed::during(injection, meanwhile),
     }

@@ -4,7 +4,7 @@ use super::{Fault, Injection};
 
 pub(super) const PAUSE: Fault = Fault {
     name: "pause",
-    what: "a node stands still (SIGSTOP), and goes on some seconds later",
+    description: "a node stands still (SIGSTOP), and goes on some seconds later",
     nodes_min: 2,
     stores: &[],
     injection,
@@ -12,10 +12,10 @@ pub(super) const PAUSE: Fault = Fault {
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let node = injection.victim();
-    injection.hits(node);
+    injection.record_affected(node);
     injection.step(format!("{} stands still", injection.name(node)));
     injection.testbed.nodes[node].pause()?;
-    injection.last()?;
+    injection.wait_fault_duration()?;
     injection.step(format!("{} goes on", injection.name(node)));
     injection.testbed.nodes[node].resume()?;
     injection.healed();

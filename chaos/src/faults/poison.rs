@@ -11,7 +11,7 @@ use crate::invariants::POISON_CONTAINED;
 
 pub(crate) const POISON: Fault = Fault {
     name: "poison",
-    what: "a client repeats stanzas that end the process, and dead nodes are restarted; needs the build feature `sabotage`",
+    description: "a client repeats stanzas that end the process, and dead nodes are restarted; needs the build feature `sabotage`",
     nodes_min: 1,
     stores: &[],
     injection,
@@ -27,12 +27,12 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     for target in [Target::Sender, Target::Receiver, Target::Room, Target::Occupant] {
         injection.step(format!("a client sends poison for the owner of the {target:?}"));
         let logged = refusals_in_logs(injection);
-        let id = injection.chance.random();
+        let id = injection.rng.random();
         injection.history().poison = Some(Poison { target, id, is_refused: false });
         let violation = supervise(injection, logged)?;
         injection.history().poison = None;
         if let Some(violation) = violation {
-            injection.complain(POISON_CONTAINED, format!("{target:?}: {violation}"));
+            injection.record_violation(POISON_CONTAINED, format!("{target:?}: {violation}"));
             injection.testbed.heal()?;
             break;
         }
@@ -45,7 +45,7 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 /// Restarts dead nodes until the stanza is refused and the cluster has recovered. Returns the violation, if there is one.
 fn supervise(injection: &mut Injection<'_>, logged: usize) -> anyhow::Result<Option<String>> {
     // The first crash is not recorded. A node that does not get the crash records of the others in time crashes twice more.
-    let deaths_max = 1 + 2 * injection.testbed.order.nodes;
+    let deaths_max = 1 + 2 * injection.testbed.config.nodes;
     let (began, mut deaths, mut restarts) = (Instant::now(), 0, BTreeMap::new());
     while deaths <= deaths_max && began.elapsed() < CONTAIN_TIME_MAX {
         for node in injection.testbed.running() {
@@ -62,7 +62,7 @@ fn supervise(injection: &mut Injection<'_>, logged: usize) -> anyhow::Result<Opt
         if deaths > 0
             && restarts.is_empty()
             && is_refused(injection, logged)
-            && injection.testbed.not_whole().is_none()
+            && injection.testbed.why_not_recovered().is_none()
         {
             injection.step(format!("the stanza is refused after {deaths} deaths"));
             return Ok(None);
@@ -73,7 +73,7 @@ fn supervise(injection: &mut Injection<'_>, logged: usize) -> anyhow::Result<Opt
         0 => "no node died: the server needs the build feature `sabotage`".to_owned(),
         _ => format!(
             "the cluster has not recovered after {deaths} deaths: {:?}",
-            injection.testbed.not_whole()
+            injection.testbed.why_not_recovered()
         ),
     }))
 }

@@ -9,7 +9,7 @@ const END_TIME_MAX: Duration = Duration::from_secs(40);
 
 pub(super) const ROLLING: Fault = Fault {
     name: "rolling",
-    what: "every node in turn is asked to end (SIGTERM) and started again, as an upgrade does",
+    description: "every node in turn is asked to end (SIGTERM) and started again, as an upgrade does",
     nodes_min: 2,
     stores: &[],
     injection,
@@ -17,14 +17,14 @@ pub(super) const ROLLING: Fault = Fault {
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     for node in injection.testbed.running() {
-        injection.hits(node);
+        injection.record_affected(node);
         injection.step(format!("{} is asked to end", injection.name(node)));
         if let Err(error) = injection.testbed.stop_node(node, END_TIME_MAX) {
-            injection.complain("ends-when-asked", format!("{error:#}"));
+            injection.record_violation("ends-when-asked", format!("{error:#}"));
         }
         injection.step(format!("{} is started again", injection.name(node)));
         injection.testbed.start_node(node)?;
-        injection.wait_until_whole()?;
+        injection.wait_until_recovered()?;
     }
     injection.healed();
     Ok(())

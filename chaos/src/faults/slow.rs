@@ -9,7 +9,7 @@ use crate::testbed::network::LinkState;
 
 pub(super) const SLOW: Fault = Fault {
     name: "slow",
-    what: "all that passes between a node and the others is 20 to 150 ms late for some seconds",
+    description: "all that passes between a node and the others is 20 to 150 ms late for some seconds",
     nodes_min: 2,
     stores: &[],
     injection,
@@ -17,11 +17,11 @@ pub(super) const SLOW: Fault = Fault {
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let node = injection.victim();
-    let late = Duration::from_millis(injection.chance.random_range(20..150));
-    injection.hits(node);
+    let late = Duration::from_millis(injection.rng.random_range(20..150));
+    injection.record_affected(node);
     injection.step(format!("the wires of {} are {} ms late", injection.name(node), late.as_millis()));
-    injection.testbed.around(node, LinkState::Slow(late));
-    injection.last()?;
+    injection.testbed.set_links_of(node, LinkState::Slow(late));
+    injection.wait_fault_duration()?;
     injection.step("they are as before");
     injection.testbed.network.heal();
     injection.healed();

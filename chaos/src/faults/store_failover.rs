@@ -3,7 +3,7 @@
 
 use rand::Rng;
 
-use super::takeover::{Takeover, watched};
+use super::takeover::{Takeover, sentinels_of};
 use super::{Fault, Injection};
 use crate::testbed::Store;
 
@@ -12,7 +12,7 @@ const LAG: std::ops::Range<f64> = 1.0..3.0;
 
 pub(super) const STORE_FAILOVER: Fault = Fault {
     name: "store-failover",
-    what: "Redis' master is killed (SIGKILL), and a replica that lacks its last writes takes over; then it follows that one",
+    description: "Redis' master is killed (SIGKILL), and a replica that lacks its last writes takes over; then it follows that one",
     nodes_min: 1,
     stores: &[Store::Sentinel],
     injection,
@@ -21,20 +21,20 @@ pub(super) const STORE_FAILOVER: Fault = Fault {
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let takeover = Takeover::of(injection)?;
     let Takeover { master, replica, old, new } = &takeover;
-    let sentinels = watched(injection)?;
-    sentinels.part(*master)?;
-    let shared = sentinels.changed(*master)?;
+    let sentinels = sentinels_of(injection)?;
+    sentinels.detach_replica(*master)?;
+    let shared = sentinels.write_count(*master)?;
     injection.step(format!("{new} stands still: what {old} answers from now on it does not get"));
-    let seconds = injection.chance.random_range(LAG);
+    let seconds = injection.rng.random_range(LAG);
     injection.wait(seconds)?;
-    let sentinels = watched(injection)?;
-    let answered = sentinels.changed(*master)?;
+    let sentinels = sentinels_of(injection)?;
+    let answered = sentinels.write_count(*master)?;
     sentinels.kill(*master)?;
     sentinels.wake(*replica)?;
     injection.step(format!("{old} is killed, {new} goes on"));
     takeover.wait(injection)?;
     let writes = answered.scripts - shared.scripts;
-    let bytes = answered.bytes.saturating_sub(watched(injection)?.had(*replica)?);
+    let bytes = answered.bytes.saturating_sub(sentinels_of(injection)?.offset_at_promotion(*replica)?);
     injection.step(format!("{new} is the master, without the last {writes} writes ({bytes} bytes) of {old}"));
     takeover.wake(injection)?;
     injection.step(format!("{old} is started again"));

@@ -5,10 +5,10 @@ use crate::testbed::Store;
 
 pub(super) const STORE_KILLED: Fault = Fault {
     name: "store-killed",
-    what: "the server of the store is killed (SIGKILL), and started again some seconds later",
+    description: "the server of the store is killed (SIGKILL), and started again some seconds later",
     nodes_min: 1,
     stores: &[Store::Redis, Store::Postgres],
-    injection: |injection| during(injection, |injection| injection.last()),
+    injection: |injection| during(injection, |injection| injection.wait_fault_duration()),
 };
 
 /// Runs `meanwhile` while the store is dead.

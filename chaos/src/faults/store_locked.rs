@@ -8,10 +8,10 @@ use crate::testbed::Store;
 
 pub(super) const STORE_LOCKED: Fault = Fault {
     name: "store-locked",
-    what: "another process holds the write lock of the SQLite file for some seconds",
+    description: "another process holds the write lock of the SQLite file for some seconds",
     nodes_min: 1,
     stores: &[Store::Sqlite],
-    injection: |injection| during(injection, |injection| injection.last()),
+    injection: |injection| during(injection, |injection| injection.wait_fault_duration()),
 };
 
 /// Runs `meanwhile` while the file is locked.
@@ -19,7 +19,7 @@ pub(super) fn during(
     injection: &mut Injection<'_>,
     meanwhile: impl FnOnce(&mut Injection<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let file = injection.testbed.folder().join("muster.db");
+    let file = injection.testbed.directory().join("muster.db");
     let mut connection = Connection::open(&file).with_context(|| file.display().to_string())?;
     connection.busy_timeout(std::time::Duration::from_secs(10))?;
     let lock = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;

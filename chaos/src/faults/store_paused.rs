@@ -5,7 +5,7 @@ use crate::testbed::Store;
 
 pub(super) const STORE_PAUSED: Fault = Fault {
     name: "store-paused",
-    what: "the server of the store is suspended (SIGSTOP), and continues some seconds later",
+    description: "the server of the store is suspended (SIGSTOP), and continues some seconds later",
     nodes_min: 1,
     stores: &[Store::Redis, Store::Postgres],
     injection,
@@ -16,7 +16,7 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     if let Some(server) = &mut injection.testbed.server {
         server.pause()?;
     }
-    injection.last()?;
+    injection.wait_fault_duration()?;
     injection.step("the store continues");
     if let Some(server) = &mut injection.testbed.server {
         server.heal()?;

@@ -11,7 +11,7 @@ const NOTICED: std::ops::Range<f64> = 0.5..6.0;
 
 pub(super) const STORE_PROMOTED: Fault = Fault {
     name: "store-promoted",
-    what: "PostgreSQL's primary is killed (SIGKILL), and its standby is promoted; later the primary gets a new standby",
+    description: "PostgreSQL's primary is killed (SIGKILL), and its standby is promoted; later the primary gets a new standby",
     nodes_min: 1,
     stores: &[Store::Postgres],
     injection,
@@ -20,11 +20,11 @@ pub(super) const STORE_PROMOTED: Fault = Fault {
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.step("the primary is killed");
     server(injection)?.kill()?;
-    let seconds = injection.chance.random_range(NOTICED);
+    let seconds = injection.rng.random_range(NOTICED);
     injection.wait(seconds)?;
     server(injection)?.promote()?;
     injection.step("the standby is the primary");
-    injection.last()?;
+    injection.wait_fault_duration()?;
     server(injection)?.add_standby()?;
     injection.step("the primary has a new standby");
     injection.healed();

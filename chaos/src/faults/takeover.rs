@@ -24,7 +24,7 @@ pub(super) struct Takeover {
 impl Takeover {
     /// The present master and its replica.
     pub(super) fn of(injection: &mut Injection<'_>) -> anyhow::Result<Self> {
-        let sentinels = watched(injection)?;
+        let sentinels = sentinels_of(injection)?;
         let master = sentinels.master().context("the sentinels do not agree on a master")?;
         let name = |number: usize| sentinels.server(number).name.clone();
         Ok(Self { master, replica: 1 - master, old: name(master), new: name(1 - master) })
@@ -40,14 +40,14 @@ impl Takeover {
 
     /// Leaves the new master without a replica for a while, then continues the former one.
     pub(super) fn wake(&self, injection: &mut Injection<'_>) -> anyhow::Result<()> {
-        let seconds = injection.chance.random_range(ALONE);
+        let seconds = injection.rng.random_range(ALONE);
         injection.wait(seconds)?;
-        watched(injection)?.wake(self.master)
+        sentinels_of(injection)?.wake(self.master)
     }
 
     /// Waits until the former master follows the new one.
     pub(super) fn end(&self, injection: &mut Injection<'_>) -> anyhow::Result<()> {
-        wait_until(injection, "the former master does not follow the new one", Sentinels::is_whole)?;
+        wait_until(injection, "the former master does not follow the new one", Sentinels::is_healthy)?;
         injection.step(format!("{} follows {}", self.old, self.new));
         injection.healed();
         Ok(())
@@ -55,7 +55,7 @@ impl Takeover {
 }
 
 /// The servers and their sentinels.
-pub(super) fn watched<'s>(injection: &'s mut Injection<'_>) -> anyhow::Result<&'s mut Sentinels> {
+pub(super) fn sentinels_of<'s>(injection: &'s mut Injection<'_>) -> anyhow::Result<&'s mut Sentinels> {
     injection.testbed.sentinels.as_mut().context("this cluster's store has no sentinels")
 }
 
@@ -65,7 +65,7 @@ fn wait_until(
     is: impl Fn(&Sentinels) -> bool,
 ) -> anyhow::Result<()> {
     let deadline = Instant::now() + SENTINELS_TIME_MAX;
-    while !is(watched(injection)?) {
+    while !is(sentinels_of(injection)?) {
         if Instant::now() > deadline {
             bail!("{why} within {} s", SENTINELS_TIME_MAX.as_secs());
         }

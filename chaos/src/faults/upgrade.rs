@@ -12,7 +12,7 @@ const CRASHES_ONE_IN: u32 = 3;
 
 pub(super) const UPGRADE: Fault = Fault {
     name: "upgrade",
-    what: "every node in turn is replaced by the build of --other, and back; some crash instead of being stopped",
+    description: "every node in turn is replaced by the build of --other, and back; some crash instead of being stopped",
     nodes_min: 2,
     stores: &[],
     injection,
@@ -21,9 +21,9 @@ pub(super) const UPGRADE: Fault = Fault {
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     for what in ["upgraded", "downgraded"] {
         for node in injection.testbed.running() {
-            injection.hits(node);
+            injection.record_affected(node);
             replace(injection, node, what)?;
-            injection.wait_until_whole()?;
+            injection.wait_until_recovered()?;
         }
     }
     injection.healed();
@@ -31,13 +31,13 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 }
 
 fn replace(injection: &mut Injection<'_>, node: usize, what: &str) -> anyhow::Result<()> {
-    if injection.chance.random_ratio(1, CRASHES_ONE_IN) {
+    if injection.rng.random_ratio(1, CRASHES_ONE_IN) {
         injection.step(format!("{} crashes and is {what}", injection.name(node)));
         injection.testbed.kill_node(node)?;
     } else {
         injection.step(format!("{} is asked to end and {what}", injection.name(node)));
         if let Err(error) = injection.testbed.stop_node(node, END_TIME_MAX) {
-            injection.complain("ends-when-asked", format!("{error:#}"));
+            injection.record_violation("ends-when-asked", format!("{error:#}"));
         }
     }
     injection.testbed.nodes[node].change_build();

@@ -16,7 +16,7 @@ pub enum Kind {
     /// A message between two online clients.
     Pair,
     /// A message between two online clients of different clusters.
-    Far,
+    Federated,
     /// A room.
     Room,
     /// A message to a client that is mostly offline.
@@ -50,7 +50,7 @@ pub struct Receipt {
     /// The message.
     pub message: MessageId,
     /// The receiving session.
-    pub life: SessionId,
+    pub session: SessionId,
     /// The time since the start of the run.
     pub at: Duration,
 }
@@ -79,7 +79,7 @@ impl History {
         match message.kind {
             Kind::Pair | Kind::Offline => vec![Archive::Account(message.from), message.receiver_archive()],
             Kind::Room if self.persistent_rooms.contains_key(&message.to) => vec![message.receiver_archive()],
-            Kind::Room | Kind::Far => vec![],
+            Kind::Room | Kind::Federated => vec![],
         }
     }
 
@@ -87,7 +87,10 @@ impl History {
     #[must_use]
     pub fn is_archived_for_receiver(&self, message: MessageId) -> bool {
         let wanted = self.messages[message].receiver_archive();
-        self.rest.archives.iter().any(|(archive, found)| *archive == wanted && found.contains(&message))
+        self.final_state
+            .archives
+            .iter()
+            .any(|(archive, found)| *archive == wanted && found.contains(&message))
     }
 
     /// Whether the message was in flight when poison ended a node. Such deaths can lose an owner, its backup and their idempotency keys.
@@ -103,7 +106,8 @@ impl History {
     /// Whether multiple faults have ended a session of the receiver that may have held the message. Its client then queries the archive.
     #[must_use]
     pub fn needs_catch_up(&self, message: &Message) -> bool {
-        let mut lost = self.refusals.iter().map(|refusal| (&self.lives[refusal.life], refusal.at));
+        let mut lost =
+            self.failed_resumptions.iter().map(|refusal| (&self.sessions[refusal.life], refusal.at));
         self.has_multiple_faults
             && lost.any(|(life, at)| life.client == message.to && at > message.composed_at)
     }

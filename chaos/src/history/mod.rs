@@ -38,11 +38,11 @@ pub struct History {
     /// When poison ended nodes.
     pub poison_deaths: Vec<Duration>,
     /// Sessions, in the order in which they began.
-    pub lives: Vec<SessionRecord>,
+    pub sessions: Vec<SessionRecord>,
     /// Times in which a session had no connection.
-    pub absences: Vec<Disconnection>,
+    pub disconnections: Vec<Disconnection>,
     /// Sessions that the server refused to resume.
-    pub refusals: Vec<FailedResumption>,
+    pub failed_resumptions: Vec<FailedResumption>,
     /// Faults, in order.
     pub incidents: Vec<Incident>,
     /// Observations of the nodes, in order.
@@ -54,17 +54,17 @@ pub struct History {
     /// Published items.
     pub publications: Vec<Change>,
     /// Logins of the churn.
-    pub log_ins: Vec<LoginAttempt>,
+    pub logins: Vec<LoginAttempt>,
     /// The abusive clients.
     pub hostile: Vec<ClientId>,
     /// Violations that were noticed during the run.
-    pub complaints: Vec<Violation>,
+    pub violations: Vec<Violation>,
     /// When each connection between two clusters was opened.
     pub streams: Vec<Duration>,
     /// The nodes of the second cluster, if there is one.
-    pub far: Option<Box<History>>,
+    pub remote: Option<Box<History>>,
     /// The state after all faults were removed.
-    pub rest: FinalState,
+    pub final_state: FinalState,
 }
 
 /// A change of stored data: an item of a roster was given a name (RFC 6121 §2.3), or an item was published (XEP-0060
@@ -98,7 +98,7 @@ pub struct Violation {
     /// The time since the start of the run.
     pub at: Duration,
     /// The invariant that it is about.
-    pub about: &'static str,
+    pub invariant: &'static str,
     /// The observation.
     pub what: String,
 }
@@ -111,7 +111,7 @@ pub struct FinalState {
     /// For each room: its address, its expected occupants, and its actual occupants.
     pub rooms: Vec<FinalRoomState>,
     /// By node: whether a new client could log in and send itself a message.
-    pub newcomers: Vec<(usize, Result<(), String>)>,
+    pub probes: Vec<(usize, Result<(), String>)>,
     /// Acknowledged messages to absent users.
     pub left_for_absent: usize,
     /// How many of them were delivered after a restart of all nodes.
@@ -153,9 +153,9 @@ pub struct FinalRoomState {
     /// Its address.
     pub address: String,
     /// Nicknames of users that entered and whose sessions are alive.
-    pub should: Vec<String>,
+    pub expected: Vec<String>,
     /// Nicknames in the room's answer. None: the room did not answer.
-    pub are: Option<Vec<String>>,
+    pub actual: Option<Vec<String>>,
 }
 
 /// A [`History`] that several threads write.

@@ -7,12 +7,12 @@ use crate::history::{History, Incident, Kind};
 
 pub(super) const UNHARMED: Invariant = Invariant {
     name: "ordinary-users-unharmed",
-    what: "while nothing but hostile clients troubles the cluster, messages of ordinary users arrive soon, and none of them is cut",
+    description: "while nothing but hostile clients troubles the cluster, messages of ordinary users arrive soon, and none of them is cut",
     source: "docs/security.md: one account cannot hurt the others",
     check,
 };
 
-fn check(history: &History, terms: &RunConditions) -> Vec<String> {
+fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
     if history.hostile.is_empty() {
         return vec![];
     }
@@ -28,13 +28,15 @@ fn check(history: &History, terms: &RunConditions) -> Vec<String> {
         .collect();
     latencies.sort_unstable();
     let mut found = vec![];
-    if let Some(p99) = latencies.get(latencies.len() * 99 / 100).filter(|p99| **p99 > terms.latency_max) {
+    if let Some(p99) = latencies.get(latencies.len() * 99 / 100).filter(|p99| **p99 > conditions.latency_max)
+    {
         found.push(format!("one in a hundred messages took {} ms or more", p99.as_millis()));
     }
-    let is_ordinary = |life: usize| !history.hostile.contains(&history.lives[life].client);
-    let cut = history.absences.iter().filter(|absence| is_calm(absence.from) && is_ordinary(absence.life));
+    let is_ordinary = |life: usize| !history.hostile.contains(&history.sessions[life].client);
+    let cut =
+        history.disconnections.iter().filter(|absence| is_calm(absence.from) && is_ordinary(absence.life));
     found.extend(cut.map(|absence| {
-        format!("client {} lost its connection: {}", history.lives[absence.life].client, absence.why)
+        format!("client {} lost its connection: {}", history.sessions[absence.life].client, absence.why)
     }));
     found
 }
@@ -55,7 +57,7 @@ mod tests {
         History {
             incidents: vec![calm],
             messages: (0..200).map(sent).collect(),
-            lives: vec![life(1), life(7)],
+            sessions: vec![life(1), life(7)],
             hostile: vec![7],
             ..History::default()
         }
@@ -79,8 +81,8 @@ mod tests {
             found: 1,
             h: 0,
         };
-        let absences = vec![absence(1, 5), absence(0, 15), absence(0, 5)];
-        let history = History { absences, ..history(5) };
+        let disconnections = vec![absence(1, 5), absence(0, 15), absence(0, 5)];
+        let history = History { disconnections, ..history(5) };
         assert_eq!(check(&history, &terms()), ["client 1 lost its connection: closed"]);
     }
 }

@@ -7,34 +7,34 @@ use crate::history::{Archive, History, MessageId};
 
 pub(super) const COMPLETE: Invariant = Invariant {
     name: "archived-once",
-    what: "after a restart of everything, each acknowledged message is in the archives of both accounts or of its persistent room, once and in order",
+    description: "after a restart of everything, each acknowledged message is in the archives of both accounts or of its persistent room, once and in order",
     source: "XEP-0313 §5.1; docs/archive.md",
     check,
 };
 
 pub(super) const IDS_WORK: Invariant = Invariant {
     name: "archive-ids-work",
-    what: "after a restart of everything, each archive id that a client has received works as `after` in a query",
+    description: "after a restart of everything, each archive id that a client has received works as `after` in a query",
     source: "XEP-0313 §3.5, §4.3; docs/faults.md",
     check: ids_work,
 };
 
 fn ids_work(history: &History, _: &RunConditions) -> Vec<String> {
-    if history.archive_ids.is_empty() && !history.rest.archives.is_empty() {
+    if history.archive_ids.is_empty() && !history.final_state.archives.is_empty() {
         return vec!["no message had an archive id".to_owned()];
     }
-    let refused = history.rest.refused_ids.iter();
+    let refused = history.final_state.refused_ids.iter();
     refused.map(|(archive, id)| format!("the archive of {archive:?} does not accept the id {id}")).collect()
 }
 
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
-    if !history.rest.restarted {
+    if !history.final_state.restarted {
         return Vec::new();
     }
     let archives: HashMap<_, _> =
-        history.rest.archives.iter().map(|(owner, found)| (*owner, found)).collect();
+        history.final_state.archives.iter().map(|(owner, found)| (*owner, found)).collect();
     let mut found: Vec<String> = history
-        .rest
+        .final_state
         .archives
         .iter()
         .flat_map(|(owner, archive)| disorder(history, *owner, archive))
@@ -84,15 +84,15 @@ mod tests {
     fn missing_repeated_and_swapped_messages_are_found() {
         let mut history = History { messages: vec![message(Kind::Pair); 3], ..History::default() };
         history.messages.iter_mut().for_each(|message| message.acked_at = Some(Duration::ZERO));
-        history.rest.restarted = true;
+        history.final_state.restarted = true;
         for (archive, wrong) in
             [(vec![0, 1, 2], 0), (vec![0, 2], 1), (vec![0, 1, 1, 2], 1), (vec![1, 0, 2], 1)]
         {
-            history.rest.archives =
+            history.final_state.archives =
                 vec![(Archive::Account(0), vec![0, 1, 2]), (Archive::Account(1), archive.clone())];
             assert_eq!(check(&history, &terms()).len(), wrong, "{archive:?}");
         }
-        history.rest.archives.pop();
+        history.final_state.archives.pop();
         assert_eq!(check(&history, &terms()), ["the archive of Account(1) could not be read"]);
     }
 }

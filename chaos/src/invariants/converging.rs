@@ -7,24 +7,24 @@ use crate::history::{History, Sample};
 
 pub(super) const SOON: Invariant = Invariant {
     name: "view-converges",
-    what: "2 s after the last fault is gone and every process answers, all nodes act by one view in which all are up",
+    description: "2 s after the last fault is gone and every process answers, all nodes act by one view in which all are up",
     source: "ARCHITECTURE.md, ownership: a partition heals by itself",
     check: soon,
 };
 
-pub(super) const COPIED: Invariant = Invariant {
+pub(super) const REPLICATED: Invariant = Invariant {
     name: "under-replicated-goes-to-zero",
-    what: "30 s after the last fault is gone, no slot in use has one copy only",
+    description: "30 s after the last fault is gone, no slot in use has one copy only",
     source: "ARCHITECTURE.md, the second copy: a new backup is filled in the background",
-    check: copied,
+    check: replicated,
 };
 
 const CONVERGED_WITHIN: Duration = Duration::from_secs(2);
 /// A tolerance for the interval and the duration of samples.
-const LOOKS: Duration = Duration::from_millis(600);
-const COPIED_WITHIN: Duration = Duration::from_secs(30);
+const SAMPLING_TOLERANCE: Duration = Duration::from_millis(600);
+const REPLICATED_WITHIN: Duration = Duration::from_secs(30);
 
-fn soon(history: &History, terms: &RunConditions) -> Vec<String> {
+fn soon(history: &History, conditions: &RunConditions) -> Vec<String> {
     let Some(healed) = history.incidents.last().and_then(|incident| incident.healed) else {
         return Vec::new();
     };
@@ -41,7 +41,7 @@ fn soon(history: &History, terms: &RunConditions) -> Vec<String> {
         .rposition(|sample| !agrees(sample))
         .map_or(begin, |at| after.get(at + 1).map_or(Duration::MAX, |sample| sample.at));
     let took = settled.saturating_sub(begin);
-    if took <= CONVERGED_WITHIN.max(terms.latency_max) + LOOKS {
+    if took <= CONVERGED_WITHIN.max(conditions.latency_max) + SAMPLING_TOLERANCE {
         return Vec::new();
     }
     let how =
@@ -57,11 +57,11 @@ fn agrees(sample: &Sample) -> bool {
         && seen.all(|other| (other.epoch, &other.members) == (first.epoch, &first.members))
 }
 
-fn copied(history: &History, _: &RunConditions) -> Vec<String> {
+fn replicated(history: &History, _: &RunConditions) -> Vec<String> {
     let Some(healed) = history.incidents.last().and_then(|incident| incident.healed) else {
         return Vec::new();
     };
-    let due = healed + COPIED_WITHIN;
+    let due = healed + REPLICATED_WITHIN;
     // The last sample before the deadline. A run may end earlier.
     let Some(sample) = history.samples.iter().rfind(|sample| sample.at <= due) else { return Vec::new() };
     let bare = |(node, seen): (usize, &Option<crate::history::NodeSample>)| {
@@ -105,7 +105,7 @@ mod tests {
         if let Some(seen) = &mut late.nodes[1] {
             seen.under_replicated = Some(7);
         }
-        assert_eq!(copied(&history(vec![at(11, [2, 2]), late]), &terms()).len(), 1);
-        assert!(copied(&history(vec![at(11, [2, 2])]), &terms()).is_empty());
+        assert_eq!(replicated(&history(vec![at(11, [2, 2]), late]), &terms()).len(), 1);
+        assert!(replicated(&history(vec![at(11, [2, 2])]), &terms()).is_empty());
     }
 }

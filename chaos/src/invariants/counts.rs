@@ -1,20 +1,20 @@
 //! Acknowledgements are exact.
 
-use super::{Invariant, RunConditions, complaints};
+use super::{Invariant, RunConditions, recorded_violations};
 use crate::history::History;
 
 pub(super) const EXACT: Invariant = Invariant {
     name: "h-is-exact",
-    what: "h never falls within a session, never exceeds what was sent, and at rest is exactly that",
+    description: "h never falls within a session, never exceeds what was sent, and at rest is exactly that",
     source: "XEP-0198 §4: the number of handled stanzas of the session, modulo 2^32",
     check,
 };
 
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
-    let mut found = complaints(history, EXACT.name);
-    for (life, sent, h) in &history.rest.counts {
+    let mut found = recorded_violations(history, EXACT.name);
+    for (life, sent, h) in &history.final_state.counts {
         if sent != h {
-            let client = history.lives[*life].client;
+            let client = history.sessions[*life].client;
             found.push(format!("at rest: client {client} sent {sent} stanzas in its session, h is {h}"));
         }
     }
@@ -28,8 +28,8 @@ mod tests {
 
     #[test]
     fn at_rest_all_that_was_sent_is_counted() {
-        let mut history = History { lives: vec![life(0), life(1)], ..History::default() };
-        history.rest.counts = vec![(0, 7, 7), (1, 7, 6)];
+        let mut history = History { sessions: vec![life(0), life(1)], ..History::default() };
+        history.final_state.counts = vec![(0, 7, 7), (1, 7, 6)];
         assert_eq!(check(&history, &terms()).len(), 1);
     }
 }

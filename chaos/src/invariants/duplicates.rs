@@ -7,7 +7,7 @@ use crate::history::{History, Kind};
 
 pub(super) const NONE_RESUMED: Invariant = Invariant {
     name: "no-duplicates",
-    what: "within one session, however often it is resumed, no message comes twice",
+    description: "within one session, however often it is resumed, no message comes twice",
     source: "XEP-0198 §5: only what was not acknowledged is sent again",
     check,
 };
@@ -16,9 +16,9 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut seen = HashMap::new();
     let mut found = Vec::new();
     // Between domains, a server resends unacknowledged stanzas after a lost connection, so duplicates are allowed.
-    let is_within = |message: usize| history.messages[message].kind != Kind::Far;
+    let is_within = |message: usize| history.messages[message].kind != Kind::Federated;
     for receipt in history.receipts.iter().filter(|receipt| is_within(receipt.message)) {
-        if let Some(before) = seen.insert((receipt.life, receipt.message), receipt.at) {
+        if let Some(before) = seen.insert((receipt.session, receipt.message), receipt.at) {
             let message = &history.messages[receipt.message];
             if history.may_be_handled_twice(message) {
                 continue;
@@ -27,7 +27,7 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
                 "message {} from client {} came twice to client {}: at {:.3} s and {:.3} s",
                 receipt.message,
                 message.from,
-                history.lives[receipt.life].client,
+                history.sessions[receipt.session].client,
                 before.as_secs_f64(),
                 receipt.at.as_secs_f64()
             ));
@@ -45,7 +45,7 @@ mod tests {
     fn twice_in_one_session_is_wrong_and_once_in_each_of_two_is_not() {
         let history = History {
             messages: vec![message(Kind::Pair); 2],
-            lives: vec![life(0), life(0)],
+            sessions: vec![life(0), life(0)],
             receipts: vec![receipt(0, 0), receipt(0, 1), receipt(1, 1), receipt(1, 1)],
             ..History::default()
         };

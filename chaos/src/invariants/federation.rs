@@ -7,14 +7,14 @@ use crate::history::{History, Kind};
 
 pub(super) const FEW_STREAMS: Invariant = Invariant {
     name: "no-stream-storm",
-    what: "within 10 s, two clusters open at most 30 connections to each other, whatever fails",
+    description: "within 10 s, two clusters open at most 30 connections to each other, whatever fails",
     source: "docs/federation.md: one connection for each pair of domains, and a pause after a failure",
     check: few_streams,
 };
 
 pub(super) const OTHERS_UNHARMED: Invariant = Invariant {
     name: "dead-peer-delays-nobody",
-    what: "while another domain cannot be reached, 99 of 100 messages within the domain arrive within a second",
+    description: "while another domain cannot be reached, 99 of 100 messages within the domain arrive within a second",
     source: "docs/federation.md: messages for another domain wait by themselves",
     check: others_unharmed,
 };
@@ -31,7 +31,7 @@ fn few_streams(history: &History, _: &RunConditions) -> Vec<String> {
     storms.map(say).into_iter().collect()
 }
 
-fn others_unharmed(history: &History, terms: &RunConditions) -> Vec<String> {
+fn others_unharmed(history: &History, conditions: &RunConditions) -> Vec<String> {
     let apart = history.incidents.iter().filter(|incident| incident.fault == "apart");
     let apart: Vec<_> = apart.filter_map(|incident| Some(incident.from..incident.healed?)).collect();
     let messages = history.messages.iter().filter(|message| {
@@ -42,7 +42,7 @@ fn others_unharmed(history: &History, terms: &RunConditions) -> Vec<String> {
         .filter_map(|message| Some(message.arrived_at?.saturating_sub(message.composed_at)))
         .collect();
     latencies.sort_unstable();
-    let limit = LATENCY_MAX.max(terms.latency_max);
+    let limit = LATENCY_MAX.max(conditions.latency_max);
     let late = latencies.get(latencies.len() * 99 / 100).filter(|latency| **latency > limit);
     let say =
         |latency: &Duration| format!("one in a hundred messages took {} ms or more", latency.as_millis());
@@ -77,7 +77,7 @@ mod tests {
             messages: vec![sent(Kind::Pair, 5), sent(kind, 3_000)],
             ..History::default()
         };
-        assert_eq!(others_unharmed(&history(Kind::Far), &terms()), [""; 0]);
+        assert_eq!(others_unharmed(&history(Kind::Federated), &terms()), [""; 0]);
         assert_eq!(
             others_unharmed(&history(Kind::Pair), &terms()),
             ["one in a hundred messages took 3000 ms or more"]

@@ -5,7 +5,7 @@ use crate::history::History;
 
 pub(super) const BOUNDED: Invariant = Invariant {
     name: "memory-is-bounded",
-    what: "no node ever holds more than 512 MiB: queues, copies and histories are bounded, whatever is away",
+    description: "no node ever holds more than 512 MiB: queues, copies and histories are bounded, whatever is away",
     source: "ARCHITECTURE.md, overload: every mailbox, outbox and buffer is bounded",
     check,
 };

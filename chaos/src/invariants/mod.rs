@@ -32,7 +32,7 @@ use crate::history::History;
 #[derive(Clone, Copy, Debug)]
 pub struct RunConditions {
     /// No two faults overlapped. The promises hold for single faults.
-    pub single: bool,
+    pub has_only_single_faults: bool,
     /// The limit for the p99 latency of ordinary users while there are hostile clients but no faults. Invariants with a shorter
     /// time limit use this one instead.
     pub latency_max: Duration,
@@ -43,7 +43,7 @@ pub struct Invariant {
     /// Its name.
     pub name: &'static str,
     /// The promise.
-    pub what: &'static str,
+    pub description: &'static str,
     /// The document that makes the promise.
     pub source: &'static str,
     /// Returns the violations.
@@ -64,7 +64,7 @@ pub const ALL: &[Invariant] = &[
     views::ONE_PER_EPOCH,
     views::RISING,
     converging::SOON,
-    converging::COPIED,
+    converging::REPLICATED,
     stored::ROSTERS,
     stored::ITEMS,
     stored::OFFLINE,
@@ -83,8 +83,8 @@ pub const ALL: &[Invariant] = &[
 ];
 
 /// Violations that were noticed during the run.
-fn complaints(history: &History, about: &str) -> Vec<String> {
-    let ours = history.complaints.iter().filter(|violation| violation.about == about);
+fn recorded_violations(history: &History, about: &str) -> Vec<String> {
+    let ours = history.violations.iter().filter(|violation| violation.invariant == about);
     ours.map(|violation| format!("{:.2} s: {}", violation.at.as_secs_f64(), violation.what)).collect()
 }
 
@@ -98,7 +98,7 @@ mod testing {
     use crate::history::{Kind, Message, Receipt, SessionRecord};
 
     pub(super) fn terms() -> RunConditions {
-        RunConditions { single: true, latency_max: Duration::from_millis(250) }
+        RunConditions { has_only_single_faults: true, latency_max: Duration::from_millis(250) }
     }
 
     pub(super) fn message(kind: Kind) -> Message {
@@ -118,7 +118,7 @@ mod testing {
         SessionRecord { client, from: Duration::ZERO, to: None, room: None }
     }
 
-    pub(super) fn receipt(message: usize, life: usize) -> Receipt {
-        Receipt { message, life, at: Duration::ZERO }
+    pub(super) fn receipt(message: usize, session: usize) -> Receipt {
+        Receipt { message, session, at: Duration::ZERO }
     }
 }

@@ -2,26 +2,28 @@
 
 use std::collections::BTreeSet;
 
-use super::{Invariant, RunConditions, complaints};
+use super::{Invariant, RunConditions, recorded_violations};
 use crate::history::History;
 
 pub(super) const KEPT: Invariant = Invariant {
     name: "rooms-keep-their-occupants",
-    what: "nobody is put out of a room, and at rest those are in it whose sessions live: no ghosts, nobody missing",
+    description: "nobody is put out of a room, and at rest those are in it whose sessions live: no ghosts, nobody missing",
     source: "XEP-0045 §7.1, §7.14; ARCHITECTURE.md: a room survives with its occupants under any single fault",
     check,
 };
 
-fn check(history: &History, terms: &RunConditions) -> Vec<String> {
-    let mut found = if terms.single { complaints(history, KEPT.name) } else { Vec::new() };
-    for room in &history.rest.rooms {
-        let Some(are) = &room.are else {
-            if !room.should.is_empty() {
+fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
+    let mut found =
+        if conditions.has_only_single_faults { recorded_violations(history, KEPT.name) } else { Vec::new() };
+    for room in &history.final_state.rooms {
+        let Some(are) = &room.actual else {
+            if !room.expected.is_empty() {
                 found.push(format!("{} did not say who is in it", room.address));
             }
             continue;
         };
-        let (should, are): (BTreeSet<_>, BTreeSet<_>) = (room.should.iter().collect(), are.iter().collect());
+        let (should, are): (BTreeSet<_>, BTreeSet<_>) =
+            (room.expected.iter().collect(), are.iter().collect());
         for ghost in are.difference(&should) {
             found.push(format!("{}: {ghost} is a ghost", room.address));
         }
@@ -42,10 +44,10 @@ mod tests {
     fn ghosts_and_missing_ones_are_noticed() {
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let mut history = History::default();
-        history.rest.rooms.push(FinalRoomState {
+        history.final_state.rooms.push(FinalRoomState {
             address: "room".into(),
-            should: names(&["a", "b"]),
-            are: Some(names(&["b", "c"])),
+            expected: names(&["a", "b"]),
+            actual: Some(names(&["b", "c"])),
         });
         assert_eq!(check(&history, &terms()), ["room: c is a ghost", "room: a is missing"]);
     }

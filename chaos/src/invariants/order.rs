@@ -7,7 +7,7 @@ use crate::history::{History, Kind};
 
 pub(super) const PER_PAIR: Invariant = Invariant {
     name: "order-per-pair",
-    what: "what one session says to another arrives in the order in which it was said",
+    description: "what one session says to another arrives in the order in which it was said",
     source: "RFC 6120 §10.1: in-order processing",
     check,
 };
@@ -18,18 +18,18 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
         let message = &history.messages[receipt.message];
         let Some((said_in, _)) = message.written else { continue };
         // A repeated message is a violation of another invariant.
-        if message.kind == Kind::Room || !seen.insert((receipt.life, receipt.message)) {
+        if message.kind == Kind::Room || !seen.insert((receipt.session, receipt.message)) {
             continue;
         }
         // A new session gets messages to its full address at once, and stored messages after its presence.
         let is_stored =
-            history.needs_catch_up(message) && message.composed_at < history.lives[receipt.life].from;
+            history.needs_catch_up(message) && message.composed_at < history.sessions[receipt.session].from;
         if is_stored || history.may_be_handled_twice(message) {
             continue;
         }
-        let before = last.insert((said_in, receipt.life), receipt.message);
+        let before = last.insert((said_in, receipt.session), receipt.message);
         if let Some(before) = before.filter(|before| *before > receipt.message) {
-            last.insert((said_in, receipt.life), before);
+            last.insert((said_in, receipt.session), before);
             found.push(format!(
                 "message {} from client {} came to client {} after {before}, at {:.3} s",
                 receipt.message,
@@ -52,7 +52,7 @@ mod tests {
     fn late_messages_are_out_of_order() {
         let mut history = History {
             messages: vec![message(Kind::Pair); 3],
-            lives: vec![life(0), life(1)],
+            sessions: vec![life(0), life(1)],
             receipts: vec![receipt(0, 1), receipt(2, 1), receipt(1, 1), receipt(1, 1)],
             ..History::default()
         };

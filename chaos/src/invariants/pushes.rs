@@ -7,7 +7,7 @@ use crate::history::{History, Message};
 
 pub(super) const ONE: Invariant = Invariant {
     name: "pushed-once",
-    what: "each acknowledged message to a phone that is away causes one notification, and no message causes two",
+    description: "each acknowledged message to a phone that is away causes one notification, and no message causes two",
     source: "XEP-0357 §7; docs/compliance.md",
     check,
 };
@@ -24,7 +24,7 @@ fn is_countable(history: &History, message: &Message) -> bool {
 
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut found = vec![];
-    for (phone, count) in &history.rest.pushes {
+    for (phone, count) in &history.final_state.pushes {
         let to_phone = || history.messages.iter().filter(|message| message.to == *phone);
         let written = to_phone().filter(|message| message.written.is_some());
         let acked =
@@ -57,7 +57,7 @@ mod tests {
         messages[..2].iter_mut().for_each(|message| message.acked_at = Some(Duration::ZERO));
         let mut history = History { messages, ..History::default() };
         for (count, wrong) in [(Some(1), 1), (Some(2), 0), (Some(3), 0), (Some(4), 1), (None, 1)] {
-            history.rest.pushes = vec![(1, count)];
+            history.final_state.pushes = vec![(1, count)];
             assert_eq!(check(&history, &terms()).len(), wrong, "{count:?}");
         }
     }

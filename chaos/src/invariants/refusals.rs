@@ -1,6 +1,6 @@
 //! A message that got an error was not delivered, and only poison messages are refused as such.
 
-use super::{Invariant, RunConditions, complaints};
+use super::{Invariant, RunConditions, recorded_violations};
 use crate::history::{History, Kind};
 
 /// The name of the promise about poison messages.
@@ -8,14 +8,14 @@ pub(crate) const POISON_CONTAINED: &str = "poison-is-contained";
 
 pub(super) const REACH_NOBODY: Invariant = Invariant {
     name: "refused-reaches-nobody",
-    what: "a refused message reaches no client and is not in its receiver's archive, unless the error says that this is unknown",
+    description: "a refused message reaches no client and is not in its receiver's archive, unless the error says that this is unknown",
     source: "RFC 6120 §8.3; docs/faults.md",
     check: reach_nobody,
 };
 
 pub(super) const CONTAINED: Invariant = Invariant {
     name: POISON_CONTAINED,
-    what: "a poison message is refused, counted and logged after a bounded number of deaths; other deaths refuse nothing",
+    description: "a poison message is refused, counted and logged after a bounded number of deaths; other deaths refuse nothing",
     source: "docs/faults.md, poison messages",
     check: contained,
 };
@@ -23,7 +23,7 @@ pub(super) const CONTAINED: Invariant = Invariant {
 fn reach_nobody(history: &History, _: &RunConditions) -> Vec<String> {
     let wrong = history.messages.iter().enumerate().filter(|(number, message)| {
         // A server cannot know what another server has read from a connection that was lost.
-        let is_known = message.kind != Kind::Far && !history.in_doubt.contains(number);
+        let is_known = message.kind != Kind::Federated && !history.in_doubt.contains(number);
         message.refused_at.is_some()
             && is_known
             && !history.may_be_handled_twice(message)
@@ -37,7 +37,7 @@ fn reach_nobody(history: &History, _: &RunConditions) -> Vec<String> {
 }
 
 fn contained(history: &History, _: &RunConditions) -> Vec<String> {
-    let mut found = complaints(history, POISON_CONTAINED);
+    let mut found = recorded_violations(history, POISON_CONTAINED);
     if history.poison_deaths.is_empty() {
         found.extend(history.in_doubt.iter().map(|number| format!("message {number} was taken for poison")));
     }
@@ -57,7 +57,7 @@ mod tests {
         let mut history = History { messages: vec![message(Kind::Pair); 3], ..History::default() };
         history.messages.iter_mut().for_each(|message| message.refused_at = Some(Duration::ZERO));
         history.messages[0].arrived_at = Some(Duration::ZERO);
-        history.rest.archives = vec![(Archive::Account(1), vec![1])];
+        history.final_state.archives = vec![(Archive::Account(1), vec![1])];
         assert_eq!(reach_nobody(&history, &terms()).len(), 2);
         history.in_doubt.insert(0);
         assert_eq!((reach_nobody(&history, &terms()).len(), contained(&history, &terms()).len()), (1, 1));

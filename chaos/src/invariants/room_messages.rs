@@ -8,7 +8,7 @@ use crate::history::{History, Kind};
 
 pub(super) const REACH_ALL: Invariant = Invariant {
     name: "rooms-reach-all",
-    what: "an acknowledged message to a room reaches every session that was in it before and to the end",
+    description: "an acknowledged message to a room reaches every session that was in it before and to the end",
     source: "XEP-0045 §7.4; ARCHITECTURE.md: a room survives with its occupants under any single fault",
     check,
 };
@@ -16,14 +16,14 @@ pub(super) const REACH_ALL: Invariant = Invariant {
 /// An occupant that entered less than this before a message may have missed it.
 const ENTERED_BEFORE: Duration = Duration::from_millis(500);
 
-fn check(history: &History, terms: &RunConditions) -> Vec<String> {
-    if !terms.single {
+fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
+    if !conditions.has_only_single_faults {
         return Vec::new();
     }
     let receipts: HashSet<_> =
-        history.receipts.iter().map(|receipt| (receipt.message, receipt.life)).collect();
+        history.receipts.iter().map(|receipt| (receipt.message, receipt.session)).collect();
     let stays: Vec<_> = history
-        .lives
+        .sessions
         .iter()
         .enumerate()
         .filter_map(|(number, life)| {
@@ -67,7 +67,7 @@ mod tests {
             |since| crate::history::SessionRecord { room: Some((4, Duration::from_secs(since))), ..life(0) };
         let history = History {
             messages: vec![said],
-            lives: vec![there(1), there(1), there(10)],
+            sessions: vec![there(1), there(1), there(10)],
             receipts: vec![receipt(0, 0)],
             ..History::default()
         };

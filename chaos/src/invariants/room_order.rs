@@ -7,7 +7,7 @@ use crate::history::{History, Kind, MessageId, SessionId};
 
 pub(super) const PER_ROOM: Invariant = Invariant {
     name: "order-per-room",
-    what: "all occupants of a room see its messages in the same order",
+    description: "all occupants of a room see its messages in the same order",
     source: "XEP-0045 §7.4: the room reflects each message to all; its owner is the sequencer (ARCHITECTURE.md)",
     check,
 };
@@ -18,7 +18,7 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
     for receipt in &history.receipts {
         let message = &history.messages[receipt.message];
         if message.kind == Kind::Room {
-            let seen = rooms.entry(message.to).or_default().entry(receipt.life).or_default();
+            let seen = rooms.entry(message.to).or_default().entry(receipt.session).or_default();
             seen.push(receipt.message);
         }
     }
@@ -38,7 +38,7 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
             for message in seen.iter().filter(|message| counted.insert(**message)) {
                 let Some(place) = places.get(message) else { continue };
                 if last.is_some_and(|last| last > place) {
-                    let client = history.lives[**life].client;
+                    let client = history.sessions[**life].client;
                     found.push(format!(
                         "room {room}: client {client} saw message {message} later than others"
                     ));
@@ -60,7 +60,7 @@ mod tests {
     fn two_who_see_two_messages_in_another_order_are_noticed() {
         let mut history = History {
             messages: vec![message(Kind::Room); 3],
-            lives: vec![life(0), life(1), life(2)],
+            sessions: vec![life(0), life(1), life(2)],
             ..History::default()
         };
         history.receipts = [(0, 0), (1, 0), (2, 0), (0, 1), (2, 1), (0, 2)]

@@ -2,45 +2,45 @@
 
 use std::collections::HashMap;
 
-use super::{Invariant, RunConditions, complaints};
+use super::{Invariant, RunConditions, recorded_violations};
 use crate::client::ClientId;
 use crate::history::{Change, History};
 
 pub(super) const ROSTERS: Invariant = Invariant {
     name: "rosters-are-kept",
-    what: "after a restart of everything each roster has its last acknowledged change, or one that was tried later",
+    description: "after a restart of everything each roster has its last acknowledged change, or one that was tried later",
     source: "RFC 6121 §2.1.5: a result means that the change is done; docs/storage.md",
     check: rosters,
 };
 
 pub(super) const ITEMS: Invariant = Invariant {
     name: "items-are-kept",
-    what: "after a restart of everything each published item is there once, with its last acknowledged content or one that was tried later",
+    description: "after a restart of everything each published item is there once, with its last acknowledged content or one that was tried later",
     source: "XEP-0060 §7.1.2: a result means that the item is published; docs/pubsub.md",
     check: items,
 };
 
 pub(super) const OFFLINE: Invariant = Invariant {
     name: "offline-is-kept",
-    what: "after a restart of everything, messages left for one who was away are there",
+    description: "after a restart of everything, messages left for one who was away are there",
     source: "XEP-0160; XEP-0198 §4: they were acknowledged",
     check: offline,
 };
 
 pub(super) const ENDS: Invariant = Invariant {
     name: "ends-when-asked",
-    what: "a node that is asked to end (SIGTERM) or to hand over does so within its time",
+    description: "a node that is asked to end (SIGTERM) or to hand over does so within its time",
     source: "docs/operations.md, signals: SIGTERM drains, at most node.drain_seconds_max",
-    check: |history, _| complaints(history, ENDS.name),
+    check: |history, _| recorded_violations(history, ENDS.name),
 };
 
 fn rosters(history: &History, _: &RunConditions) -> Vec<String> {
-    let rest = &history.rest;
+    let rest = &history.final_state;
     if rest.restarted { last_wins(&history.changes, &rest.rosters, &rest.rosters_read) } else { vec![] }
 }
 
 fn items(history: &History, _: &RunConditions) -> Vec<String> {
-    let rest = &history.rest;
+    let rest = &history.final_state;
     if rest.restarted { last_wins(&history.publications, &rest.items, &rest.items_read) } else { vec![] }
 }
 
@@ -73,8 +73,8 @@ fn last_wins(changes: &[Change], now: &[(ClientId, usize, u64)], read: &[ClientI
 }
 
 fn offline(history: &History, _: &RunConditions) -> Vec<String> {
-    let (left, read) = (history.rest.left_for_absent, history.rest.read_by_absent);
-    if !history.rest.restarted || read >= left {
+    let (left, read) = (history.final_state.left_for_absent, history.final_state.read_by_absent);
+    if !history.final_state.restarted || read >= left {
         return Vec::new();
     }
     vec![format!("{left} messages were left and acknowledged, {read} were there after the restart")]
@@ -95,15 +95,15 @@ mod tests {
             done_at: done.then_some(Duration::ZERO),
         };
         let mut history = History { changes: vec![change(5, true), change(6, false)], ..History::default() };
-        history.rest.restarted = true;
-        history.rest.rosters_read = vec![1];
+        history.final_state.restarted = true;
+        history.final_state.rosters_read = vec![1];
         for (name, wrong) in [(5, 0), (6, 0), (4, 1)] {
-            history.rest.rosters = vec![(1, 0, name)];
+            history.final_state.rosters = vec![(1, 0, name)];
             assert_eq!(rosters(&history, &terms()).len(), wrong, "{name}");
         }
-        history.rest.rosters.clear();
+        history.final_state.rosters.clear();
         assert_eq!(rosters(&history, &terms()), ["client 1: entry 0 is gone"]);
-        history.rest.rosters = vec![(1, 0, 5), (1, 0, 6)];
+        history.final_state.rosters = vec![(1, 0, 5), (1, 0, 6)];
         assert_eq!(rosters(&history, &terms()).len(), 1, "it is there twice");
     }
 }

@@ -7,14 +7,14 @@ use crate::history::History;
 
 pub(super) const ONE_PER_EPOCH: Invariant = Invariant {
     name: "one-view-per-epoch",
-    what: "all nodes have the same members in the same epoch, so each slot has one owner in it",
+    description: "all nodes have the same members in the same epoch, so each slot has one owner in it",
     source: "ARCHITECTURE.md, ownership: owners are a pure function of the view, views change by compare-and-set",
     check: one_per_epoch,
 };
 
 pub(super) const RISING: Invariant = Invariant {
     name: "epochs-rise",
-    what: "the epoch by which a process acts never falls, and neither does the highest of all",
+    description: "the epoch by which a process acts never falls, and neither does the highest of all",
     source: "ARCHITECTURE.md, ownership: views are totally ordered by their epoch",
     check: rising,
 };

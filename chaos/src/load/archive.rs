@@ -8,7 +8,7 @@ use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
 use crate::measure::Latency;
 
-const LOOK: Duration = Duration::from_millis(10);
+const TICK: Duration = Duration::from_millis(10);
 
 /// The query that a client repeats.
 #[derive(Clone, Debug)]
@@ -33,9 +33,9 @@ pub enum ArchiveQuery {
 
 /// Clients that read their archives. Each has one request in progress.
 pub struct Archive {
-    scene: LoadParameters,
-    reading: ArchiveQuery,
-    gather: RampUp,
+    parameters: LoadParameters,
+    query: ArchiveQuery,
+    ramp_up: RampUp,
     window: Option<Window>,
     readers: Vec<Reader>,
     latency: Latency,
@@ -49,17 +49,17 @@ struct Reader {
     began: Duration,
     number: usize,
     /// The number of received messages.
-    came: u32,
+    received: u32,
 }
 
 impl Archive {
     /// A load of `count` reading clients.
     #[must_use]
-    pub fn new(scene: LoadParameters, count: usize, reading: ArchiveQuery) -> Self {
+    pub fn new(parameters: LoadParameters, count: usize, query: ArchiveQuery) -> Self {
         Self {
-            gather: RampUp::new(count, scene.concurrency),
-            scene,
-            reading,
+            ramp_up: RampUp::new(count, parameters.concurrency),
+            parameters,
+            query,
             window: None,
             readers: vec![Reader::default(); count],
             latency: Latency::default(),
@@ -72,20 +72,20 @@ impl Archive {
     /// The result of the run. A unit is a page of a conversation, or all pages of a catch-up.
     #[must_use]
     pub fn report(&self) -> Report {
-        let mut report = Report { load: "archive".into(), clients: self.gather.ready, ..Report::default() };
+        let mut report = Report { load: "archive".into(), clients: self.ramp_up.ready, ..Report::default() };
         if let Some(window) = &self.window {
             window.fill(&mut report, self.done);
         }
         report.latency_ms = Some(self.latency.percentiles());
-        report.failed = self.gather.failed + self.faults;
-        report.why = self.gather.why.clone().or_else(|| self.why.clone());
+        report.failed = self.ramp_up.failed + self.faults;
+        report.why = self.ramp_up.why.clone().or_else(|| self.why.clone());
         report
     }
 
     fn begin(&mut self, id: ClientId, clients: &mut Clients) {
         let reader = &mut self.readers[id];
-        *reader = Reader { began: clients.now(), number: reader.number + 1, came: 0 };
-        match &self.reading {
+        *reader = Reader { began: clients.now(), number: reader.number + 1, received: 0 };
+        match &self.query {
             ArchiveQuery::Conversation { contacts, messages } => {
                 let contact = &contacts[(id + reader.number) % contacts.len()];
                 ask(id, ("with", contact), &format!("<max>{messages}</max><before/>"), clients);
@@ -99,7 +99,7 @@ impl Archive {
     fn page(&mut self, id: ClientId, answer: &str, clients: &mut Clients) {
         let last = answer.split_once("<last>").and_then(|(_, rest)| rest.split_once("</last>"));
         let is_complete = ["complete='true'", "complete=\"true\""].iter().any(|text| answer.contains(text));
-        let expected = match (&self.reading, last) {
+        let expected = match (&self.query, last) {
             (ArchiveQuery::Since { start, page, .. }, Some((last, _))) if !is_complete => {
                 return ask(
                     id,
@@ -113,10 +113,11 @@ impl Archive {
             }
         };
         let reader = &self.readers[id];
-        if reader.came != expected {
+        if reader.received != expected {
             self.faults += 1;
-            self.why
-                .get_or_insert_with(|| format!("{} messages came, not {expected}: {answer}", reader.came));
+            self.why.get_or_insert_with(|| {
+                format!("{} messages came, not {expected}: {answer}", reader.received)
+            });
         }
         if self.window.as_ref().is_some_and(Window::is_open) {
             self.done += 1;
@@ -138,35 +139,35 @@ fn ask(id: ClientId, (name, value): (&str, &str), set: &str, clients: &mut Clien
 
 impl Load for Archive {
     fn ready(&mut self, _: ClientId, clients: &mut Clients) {
-        self.gather.ready(clients.now());
+        self.ramp_up.ready(clients.now());
     }
 
     fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
         match stanza.get(1) {
-            Some(b'm') => self.readers[id].came += 1,
+            Some(b'm') => self.readers[id].received += 1,
             Some(b'i') => self.page(id, &String::from_utf8_lossy(stanza), clients),
             _ => {}
         }
     }
 
     fn lost(&mut self, _: ClientId, why: &str, _: &mut Clients) {
-        self.gather.lost(why);
+        self.ramp_up.lost(why);
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
         let now = clients.now();
         let Some(window) = &mut self.window else {
-            self.gather.tick(clients);
-            if self.gather.is_hopeless(now) {
+            self.ramp_up.tick(clients);
+            if self.ramp_up.has_failed(now) {
                 return None;
             }
-            if self.gather.is_done() {
-                self.window = Some(Window::after(now, &self.scene));
+            if self.ramp_up.is_done() {
+                self.window = Some(Window::after(now, &self.parameters));
                 (0..self.readers.len()).for_each(|id| self.begin(id, clients));
             }
-            return Some(LOOK);
+            return Some(TICK);
         };
         window.tick(now);
-        (!window.is_over()).then_some(LOOK)
+        (!window.is_over()).then_some(TICK)
     }
 }

@@ -9,7 +9,7 @@ use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
 use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
-const LOOK: Duration = Duration::from_millis(10);
+const TICK: Duration = Duration::from_millis(10);
 /// The shortest timeout of a poll. For shorter waits the load spins.
 const POLL_MIN: Duration = Duration::from_millis(1);
 /// A message that has not arrived this long after the last one counts as lost.
@@ -27,9 +27,9 @@ pub enum Pace {
 
 /// Clients 2k and 2k+1 write to each other.
 pub struct Chat {
-    scene: LoadParameters,
+    parameters: LoadParameters,
     pace: Pace,
-    gather: RampUp,
+    ramp_up: RampUp,
     templates: Vec<MessageTemplate>,
     sent: Vec<u64>,
     orders: Vec<SequenceChecker>,
@@ -41,21 +41,21 @@ pub struct Chat {
     latency: Latency,
     delivered: u64,
     /// The number of received messages, measured or not, and the time of the last one.
-    came: u64,
-    came_at: Duration,
+    received: u64,
+    last_received_at: Duration,
     stopped: bool,
 }
 
 impl Chat {
     /// A load of `count` clients, an even number, that send messages of about `bytes` bytes.
     #[must_use]
-    pub fn new(scene: LoadParameters, count: usize, pace: Pace, bytes: usize) -> Self {
+    pub fn new(parameters: LoadParameters, count: usize, pace: Pace, bytes: usize) -> Self {
         let (count, run) = (count - count % 2, RunId::new());
-        let to = |id: usize| scene.settings.accounts.full(id ^ 1);
+        let to = |id: usize| parameters.settings.accounts.full(id ^ 1);
         Self {
             templates: (0..count).map(|id| MessageTemplate::of(run, &to(id), "chat", bytes)).collect(),
-            gather: RampUp::new(count, scene.concurrency),
-            scene,
+            ramp_up: RampUp::new(count, parameters.concurrency),
+            parameters,
             pace,
             sent: vec![0; count],
             orders: (0..count).map(|_| SequenceChecker::default()).collect(),
@@ -65,15 +65,15 @@ impl Chat {
             next_from: 0,
             latency: Latency::default(),
             delivered: 0,
-            came: 0,
-            came_at: Duration::ZERO,
+            received: 0,
+            last_received_at: Duration::ZERO,
             stopped: false,
         }
     }
 
     /// Routes all messages through the component with this domain.
     pub(crate) fn through(mut self, domain: &str, bytes: usize) -> Self {
-        let accounts = &self.scene.settings.accounts;
+        let accounts = &self.parameters.settings.accounts;
         let to = |id: usize| format!("{}@{domain}", accounts.account(id ^ 1).name);
         let template = |id| MessageTemplate::of(self.reader.run(), &to(id), "chat", bytes);
         self.templates = (0..self.sent.len()).map(template).collect();
@@ -87,7 +87,7 @@ impl Chat {
             Pace::Closed(_) => "chat",
             Pace::Open(_) => "chat at a rate",
         };
-        let mut report = Report { load: load.into(), clients: self.gather.ready, ..Report::default() };
+        let mut report = Report { load: load.into(), clients: self.ramp_up.ready, ..Report::default() };
         if let Some(window) = &self.window {
             window.fill(&mut report, self.delivered);
         }
@@ -95,45 +95,45 @@ impl Chat {
         self.orders.iter().enumerate().for_each(|(id, order)| faults += order.faults(self.sent[id ^ 1]));
         report.faults = Some(faults);
         report.latency_ms = Some(self.latency.percentiles());
-        report.failed = self.gather.failed;
-        report.why = self.gather.why.clone();
+        report.failed = self.ramp_up.failed;
+        report.why = self.ramp_up.why.clone();
         report
     }
 
     /// The number of messages that arrived, measured or not.
     #[must_use]
     pub fn arrived(&self) -> u64 {
-        self.came
+        self.received
     }
 
-    fn say(&mut self, id: ClientId, at: Duration, clients: &mut Clients) {
+    fn send(&mut self, id: ClientId, at: Duration, clients: &mut Clients) {
         let number = self.sent[id];
         self.sent[id] += 1;
         clients.send(id, self.templates[id].write(at, number));
     }
 
     fn begin(&mut self, now: Duration, clients: &mut Clients) {
-        self.window = Some(Window::after(now, &self.scene));
+        self.window = Some(Window::after(now, &self.parameters));
         self.next_at = now;
-        self.came_at = now;
+        self.last_received_at = now;
         if let Pace::Closed(window) = self.pace {
             for id in (0..self.sent.len()).flat_map(|id| std::iter::repeat_n(id, window as usize)) {
-                self.say(id, now, clients);
+                self.send(id, now, clients);
             }
         }
     }
 
     /// Sends all messages that are due, and returns the time until the next one.
     fn keep_pace(&mut self, now: Duration, clients: &mut Clients) -> Duration {
-        let Pace::Open(rate) = self.pace else { return LOOK };
+        let Pace::Open(rate) = self.pace else { return TICK };
         let step = Duration::from_secs_f64(1.0 / rate.max(0.001));
         while self.next_at <= now {
-            self.say(self.next_from, self.next_at, clients);
+            self.send(self.next_from, self.next_at, clients);
             self.next_from = (self.next_from + 1) % self.sent.len();
             self.next_at += step;
         }
         let wait = self.next_at.saturating_sub(now);
-        if wait > POLL_MIN { LOOK.min(wait - POLL_MIN) } else { Duration::ZERO }
+        if wait > POLL_MIN { TICK.min(wait - POLL_MIN) } else { Duration::ZERO }
     }
 }
 
@@ -142,7 +142,7 @@ impl Load for Chat {
         if clients.settings().purpose == crate::client::Purpose::Session {
             clients.send(id, b"<presence/>");
         }
-        self.gather.ready(clients.now());
+        self.ramp_up.ready(clients.now());
     }
 
     fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
@@ -151,44 +151,44 @@ impl Load for Chat {
         }
         let Some((at, number)) = self.reader.read(stanza) else { return };
         let now = clients.now();
-        self.came_at = now;
+        self.last_received_at = now;
         if !self.orders[id].see(number) {
             return;
         }
-        self.came += 1;
+        self.received += 1;
         if self.window.as_ref().is_some_and(Window::is_open) {
             self.delivered += 1;
             self.latency.add(now.saturating_sub(at));
         }
         if !self.stopped && matches!(self.pace, Pace::Closed(_)) {
-            self.say(id ^ 1, now, clients);
+            self.send(id ^ 1, now, clients);
         }
     }
 
     fn lost(&mut self, _: ClientId, why: &str, _: &mut Clients) {
-        self.gather.lost(why);
+        self.ramp_up.lost(why);
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
         let now = clients.now();
         let Some(window) = &mut self.window else {
-            self.gather.tick(clients);
-            if self.gather.is_hopeless(now) {
+            self.ramp_up.tick(clients);
+            if self.ramp_up.has_failed(now) {
                 return None;
             }
-            if self.gather.is_done() {
+            if self.ramp_up.is_done() {
                 self.begin(now, clients);
                 return Some(Duration::ZERO);
             }
-            return Some(LOOK);
+            return Some(TICK);
         };
         window.tick(now);
         if !window.is_over() {
             return Some(self.keep_pace(now, clients));
         }
         self.stopped = true;
-        let quiet = now.saturating_sub(self.came_at) > QUIET_MAX;
-        let all = self.came >= self.sent.iter().sum();
-        (!quiet && !all).then_some(LOOK)
+        let quiet = now.saturating_sub(self.last_received_at) > QUIET_MAX;
+        let all = self.received >= self.sent.iter().sum();
+        (!quiet && !all).then_some(TICK)
     }
 }

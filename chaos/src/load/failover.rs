@@ -42,16 +42,19 @@ impl Failover {
     /// Logs all clients in, warms up, kills the node, continues for the configured time, and waits for missing messages.
     ///
     /// # Errors The engine cannot be created.
-    pub fn run(&self, scene: &LoadParameters, targets: &Targets) -> anyhow::Result<Report> {
+    pub fn run(&self, parameters: &LoadParameters, targets: &Targets) -> anyhow::Result<Report> {
         let course = Rc::new(RefCell::new(FailoverPhase::default()));
-        let (warm_up, seconds) =
-            (Duration::from_secs_f64(scene.warm_up_seconds), Duration::from_secs_f64(scene.seconds));
+        let (warm_up, seconds) = (
+            Duration::from_secs_f64(parameters.warm_up_seconds),
+            Duration::from_secs_f64(parameters.seconds),
+        );
         let victim = self.victim.and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
-        let steer = move |now: Duration, status: &Status| {
+        let controller = move |now: Duration, status: &Status| {
             course.borrow_mut().next(now, status, warm_up, seconds, victim)
         };
-        let mut engine = Engine::new(targets, scene.settings.clone(), self.clients)?;
-        let mut hold = HeldSessions::new(scene, self.clients, self.rate, self.bytes, Box::new(steer));
+        let mut engine = Engine::new(targets, parameters.settings.clone(), self.clients)?;
+        let mut hold =
+            HeldSessions::new(parameters, self.clients, self.rate, self.bytes, Box::new(controller));
         engine.run(&mut hold)?;
         engine.close();
         let (status, faults) = (hold.status(), hold.faults());
@@ -59,17 +62,17 @@ impl Failover {
             load: "failover".into(),
             clients: status.came,
             units: status.delivered,
-            seconds: scene.seconds,
-            per_second: status.delivered as f64 / (scene.seconds + scene.warm_up_seconds).max(1e-9),
+            seconds: parameters.seconds,
+            per_second: status.delivered as f64 / (parameters.seconds + parameters.warm_up_seconds).max(1e-9),
             latency_ms: Some(hold.latency().percentiles()),
-            resume_ms: Some(hold.away().percentiles()),
+            resume_ms: Some(hold.resume_latency().percentiles()),
             broken: Some(status.broken),
             resumed: Some(status.resumed),
             ended: Some(status.ended),
             faults: Some(faults),
             failed: status.gone + (status.clients - status.came) as u64,
             why: status.why.clone().filter(|_| status.came < status.clients || status.gone > 0),
-            memory: scene.server.memory(),
+            memory: parameters.server.memory(),
             ..Report::default()
         })
     }

@@ -13,7 +13,7 @@ use crate::client::{ClientId, Clients, Load};
 use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
 const PRESENCE: &[u8] = b"<presence/>";
-const LOOK: Duration = Duration::from_millis(10);
+const TICK: Duration = Duration::from_millis(10);
 /// The backoff step. After n failures a client waits n steps, at most 10.
 const RETRY: Duration = Duration::from_millis(100);
 /// The number of attempts before a client gives up, about two minutes in total.
@@ -64,18 +64,18 @@ pub type PhaseController = Box<dyn FnMut(Duration, &Status) -> Phase>;
 enum MemberState {
     New,
     Up,
-    Away,
-    Gone,
+    Disconnected,
+    GaveUp,
 }
 
 struct Member {
-    place: MemberState,
+    state: MemberState,
     opening: bool,
     attempts: u8,
     since: Duration,
     sent: u64,
     order: SequenceChecker,
-    kept: ResumableSession,
+    session: ResumableSession,
 }
 
 /// N sessions, in pairs.
@@ -90,13 +90,13 @@ pub struct HeldSessions {
     bytes: usize,
     addresses: Box<dyn Fn(usize) -> String>,
     reader: StampReader,
-    steer: PhaseController,
+    controller: PhaseController,
     status: Status,
     rate: f64,
     next_at: Option<Duration>,
     next_from: usize,
     latency: Latency,
-    away: Latency,
+    resume_latency: Latency,
 }
 
 impl HeldSessions {
@@ -104,25 +104,25 @@ impl HeldSessions {
     /// together.
     #[must_use]
     pub fn new(
-        scene: &LoadParameters,
+        parameters: &LoadParameters,
         count: usize,
         rate: f64,
         bytes: usize,
-        steer: PhaseController,
+        controller: PhaseController,
     ) -> Self {
         let (count, run) = (count - count % 2, RunId::new());
         let member = |_| Member {
-            place: MemberState::New,
+            state: MemberState::New,
             opening: false,
             attempts: 0,
             since: Duration::ZERO,
             sent: 0,
             order: SequenceChecker::default(),
-            kept: ResumableSession::default(),
+            session: ResumableSession::default(),
         };
-        let accounts = scene.settings.accounts.clone();
+        let accounts = parameters.settings.accounts.clone();
         Self {
-            concurrency: scene.concurrency.max(1),
+            concurrency: parameters.concurrency.max(1),
             opening: 0,
             ready: (0..count).collect(),
             later: BinaryHeap::new(),
@@ -131,13 +131,13 @@ impl HeldSessions {
             bytes,
             addresses: Box::new(move |id| accounts.full(id)),
             reader: StampReader::new(run),
-            steer,
+            controller,
             status: Status { clients: count, ..Status::default() },
             rate,
             next_at: None,
             next_from: 0,
             latency: Latency::default(),
-            away: Latency::default(),
+            resume_latency: Latency::default(),
         }
     }
 
@@ -165,8 +165,8 @@ impl HeldSessions {
 
     /// From when a connection broke until its session was resumed.
     #[must_use]
-    pub fn away(&self) -> &Latency {
-        &self.away
+    pub fn resume_latency(&self) -> &Latency {
+        &self.resume_latency
     }
 
     fn connect(&mut self, now: Duration, clients: &mut Clients) {
@@ -183,8 +183,8 @@ impl HeldSessions {
             let member = &mut self.members[id];
             member.opening = true;
             // The node of the previous connection may be dead, so another one is tried.
-            let hop = usize::from(member.attempts) + usize::from(member.place == MemberState::Away);
-            let ticket = member.kept.ticket(clients.taken(id));
+            let hop = usize::from(member.attempts) + usize::from(member.state == MemberState::Disconnected);
+            let ticket = member.session.resume_state(clients.received(id));
             clients.open_at(id, clients.target(id, hop), ticket);
         }
     }
@@ -197,16 +197,16 @@ impl HeldSessions {
         }
         self.status.connected += 1;
         member.attempts = 0;
-        std::mem::replace(&mut member.place, MemberState::Up)
+        std::mem::replace(&mut member.state, MemberState::Up)
     }
 
-    fn say(&mut self, id: ClientId, at: Duration, clients: &mut Clients) {
+    fn send(&mut self, id: ClientId, at: Duration, clients: &mut Clients) {
         let to = (self.addresses)(id ^ 1);
         let member = &mut self.members[id];
         let mut template = MessageTemplate::of(self.run, &to, "chat", self.bytes);
         let stanza = template.write(at, member.sent);
         clients.send(id, stanza);
-        member.kept.sent(stanza);
+        member.session.sent(stanza);
         member.sent += 1;
         self.status.sent += 1;
     }
@@ -218,8 +218,8 @@ impl HeldSessions {
         while next_at <= now {
             let from = self.next_from;
             self.next_from = (from + 1) % self.members.len();
-            if self.members[from].place == MemberState::Up {
-                self.say(from, next_at, clients);
+            if self.members[from].state == MemberState::Up {
+                self.send(from, next_at, clients);
             }
             next_at += step;
         }
@@ -232,23 +232,23 @@ impl Load for HeldSessions {
         let (before, login_result) = (self.up(id), clients.take_login_result(id));
         let member = &mut self.members[id];
         if let Some(h) = login_result.resumed {
-            member.kept.acked(h);
-            member.kept.again().for_each(|stanza| clients.say(id, stanza));
+            member.session.acked(h);
+            member.session.unacked().for_each(|stanza| clients.send_raw(id, stanza));
             self.status.resumed += 1;
-            self.away.add(clients.now().saturating_sub(member.since));
+            self.resume_latency.add(clients.now().saturating_sub(member.since));
             return;
         }
-        member.kept = ResumableSession::new(login_result.id);
+        member.session = ResumableSession::new(login_result.id);
         clients.send(id, PRESENCE);
-        member.kept.sent(PRESENCE);
+        member.session.sent(PRESENCE);
         match before {
             MemberState::New => self.status.came += 1,
-            MemberState::Up | MemberState::Away | MemberState::Gone => self.status.ended += 1,
+            MemberState::Up | MemberState::Disconnected | MemberState::GaveUp => self.status.ended += 1,
         }
     }
 
-    fn handle_sm_element(&mut self, id: ClientId, word: &[u8], _: &mut Clients) {
-        self.members[id].kept.handle_sm_element(word);
+    fn handle_sm_element(&mut self, id: ClientId, element: &[u8], _: &mut Clients) {
+        self.members[id].session.handle_sm_element(element);
     }
 
     fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
@@ -274,10 +274,10 @@ impl Load for HeldSessions {
             self.status.broken += 1;
             self.status.connected -= 1;
             member.since = now;
-            member.place = MemberState::Away;
+            member.state = MemberState::Disconnected;
         }
         if member.attempts > ATTEMPTS_MAX {
-            member.place = MemberState::Gone;
+            member.state = MemberState::GaveUp;
             self.status.gone += 1;
         } else {
             let wait = RETRY * u32::from(member.attempts.min(10));
@@ -288,11 +288,11 @@ impl Load for HeldSessions {
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
         let now = clients.now();
         self.connect(now, clients);
-        match (self.steer)(now, &self.status) {
+        match (self.controller)(now, &self.status) {
             Phase::Hold => self.next_at = None,
             Phase::Talk => self.talk(now, clients),
             Phase::End => return None,
         }
-        Some(LOOK)
+        Some(TICK)
     }
 }

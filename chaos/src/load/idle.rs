@@ -8,17 +8,17 @@ use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
 use crate::measure::Memory;
 
-const LOOK: Duration = Duration::from_millis(100);
+const TICK: Duration = Duration::from_millis(100);
 /// Memory counts as settled when it has not fallen for this time.
 const SETTLED: Duration = Duration::from_millis(2500);
 const SETTLED_MAX: Duration = Duration::from_secs(15);
 /// A decrease of fewer KiB is ignored.
-const NOTHING: u64 = 64;
+const TOLERANCE_KIB: u64 = 64;
 
 /// N sessions, available, silent.
 pub struct Idle {
-    scene: LoadParameters,
-    gather: RampUp,
+    parameters: LoadParameters,
+    ramp_up: RampUp,
     before: MemorySettling,
     window: Option<Window>,
     after: MemorySettling,
@@ -34,9 +34,9 @@ struct MemorySettling {
 
 impl MemorySettling {
     /// Adds a sample. Returns whether the memory has settled.
-    fn look(&mut self, now: Duration, memory: Memory) -> bool {
+    fn sample(&mut self, now: Duration, memory: Memory) -> bool {
         let begun = *self.begun.get_or_insert(now);
-        if now == begun || memory.rss_kib + NOTHING < self.least.rss_kib {
+        if now == begun || memory.rss_kib + TOLERANCE_KIB < self.least.rss_kib {
             (self.least, self.since) = (memory, now);
         }
         now >= self.since + SETTLED || now >= begun + SETTLED_MAX
@@ -46,11 +46,11 @@ impl MemorySettling {
 impl Idle {
     /// Holds `count` sessions.
     #[must_use]
-    pub fn new(scene: LoadParameters, count: usize) -> Self {
-        let gather = RampUp::new(count, scene.concurrency);
+    pub fn new(parameters: LoadParameters, count: usize) -> Self {
+        let ramp_up = RampUp::new(count, parameters.concurrency);
         Self {
-            scene,
-            gather,
+            parameters,
+            ramp_up,
             before: MemorySettling::default(),
             window: None,
             after: MemorySettling::default(),
@@ -60,19 +60,19 @@ impl Idle {
     /// The result of the run.
     #[must_use]
     pub fn report(&self) -> Report {
-        let mut report = Report { load: "idle".into(), clients: self.gather.ready, ..Report::default() };
+        let mut report = Report { load: "idle".into(), clients: self.ramp_up.ready, ..Report::default() };
         if let Some(window) = &self.window {
-            window.fill(&mut report, self.gather.ready as u64);
+            window.fill(&mut report, self.ramp_up.ready as u64);
             report.per_second = 0.0;
         }
         report.memory = self.after.least;
-        let sessions = self.gather.ready.max(1) as f64;
+        let sessions = self.ramp_up.ready.max(1) as f64;
         let each = |after: u64, before: u64| (after as f64 - before as f64) / sessions;
         report.rss_kib_per_session = Some(each(self.after.least.rss_kib, self.before.least.rss_kib));
         report.pss_kib_per_session = Some(each(self.after.least.pss_kib, self.before.least.pss_kib));
         report.before = Some(self.before.least);
-        report.failed = self.gather.failed;
-        report.why = self.gather.why.clone();
+        report.failed = self.ramp_up.failed;
+        report.why = self.ramp_up.why.clone();
         report
     }
 }
@@ -80,35 +80,35 @@ impl Idle {
 impl Load for Idle {
     fn ready(&mut self, id: ClientId, clients: &mut Clients) {
         clients.send(id, b"<presence/>");
-        self.gather.ready(clients.now());
+        self.ramp_up.ready(clients.now());
     }
 
     fn stanza(&mut self, _: ClientId, _: &[u8], _: &mut Clients) {}
 
     fn lost(&mut self, _: ClientId, why: &str, _: &mut Clients) {
-        self.gather.lost(why);
+        self.ramp_up.lost(why);
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
         let now = clients.now();
-        if !self.gather.has_begun() && !self.before.look(now, self.scene.server.memory()) {
-            return Some(LOOK);
+        if !self.ramp_up.has_begun() && !self.before.sample(now, self.parameters.server.memory()) {
+            return Some(TICK);
         }
-        self.gather.tick(clients);
-        if self.gather.is_hopeless(now) {
+        self.ramp_up.tick(clients);
+        if self.ramp_up.has_failed(now) {
             return None;
         }
         // Reading the memory of a server delays it, so this ends before the measurement begins.
-        if self.gather.is_done()
-            && (self.window.is_some() || self.after.look(now, self.scene.server.memory()))
+        if self.ramp_up.is_done()
+            && (self.window.is_some() || self.after.sample(now, self.parameters.server.memory()))
         {
-            let window = self.window.get_or_insert_with(|| Window::after(now, &self.scene));
+            let window = self.window.get_or_insert_with(|| Window::after(now, &self.parameters));
             window.tick(now);
             if window.is_over() {
                 return None;
             }
         }
-        Some(LOOK)
+        Some(TICK)
     }
 }
 
@@ -121,7 +121,7 @@ mod tests {
         let mut settling = MemorySettling::default();
         let mut look = |ms: u64, rss_kib| {
             let memory = Memory { rss_kib, pss_kib: 0 };
-            (settling.look(Duration::from_millis(ms), memory), settling.least.rss_kib)
+            (settling.sample(Duration::from_millis(ms), memory), settling.least.rss_kib)
         };
         assert_eq!(look(1_000, 22_000), (false, 22_000));
         assert_eq!(look(3_000, 20_000), (false, 20_000), "it gives back");
@@ -133,7 +133,7 @@ mod tests {
         assert_eq!(look(5_500, 19_990), (true, 20_000), "that little is nothing");
         let mut settling = MemorySettling::default();
         let gives = |n: u64| Memory { rss_kib: 100_000 - 1_000 * n, pss_kib: 0 };
-        let ends = (0..).find(|n| settling.look(Duration::from_secs(*n), gives(*n)));
+        let ends = (0..).find(|n| settling.sample(Duration::from_secs(*n), gives(*n)));
         assert_eq!(ends, Some(15), "who gives back for ever is not waited for");
     }
 }

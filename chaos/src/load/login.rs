@@ -7,12 +7,12 @@ use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
 use crate::measure::Latency;
 
-const LOOK: Duration = Duration::from_millis(20);
+const TICK: Duration = Duration::from_millis(20);
 const FAILED_MAX: u64 = 1_000;
 
 /// Logs in the same accounts repeatedly.
 pub struct LoginStorm {
-    scene: LoadParameters,
+    parameters: LoadParameters,
     window: Option<Window>,
     began: Vec<Duration>,
     close: Vec<ClientId>,
@@ -29,9 +29,9 @@ pub struct LoginStorm {
 impl LoginStorm {
     /// Logs in with `count` accounts.
     #[must_use]
-    pub fn new(scene: LoadParameters, count: usize) -> Self {
+    pub fn new(parameters: LoadParameters, count: usize) -> Self {
         Self {
-            scene,
+            parameters,
             window: None,
             began: vec![Duration::ZERO; count],
             close: Vec::new(),
@@ -85,20 +85,20 @@ impl Load for LoginStorm {
             self.in_flight = self.in_flight.saturating_sub(1);
             self.waiting.push_back(id);
         }
-        let window = self.window.get_or_insert_with(|| Window::after(now, &self.scene));
+        let window = self.window.get_or_insert_with(|| Window::after(now, &self.parameters));
         window.tick(now);
         if window.is_over() || self.failed > FAILED_MAX {
             self.resumed_tls = clients.resumed_tls();
             window.close(now);
             return None;
         }
-        while self.in_flight < self.scene.concurrency
+        while self.in_flight < self.parameters.concurrency
             && let Some(id) = self.waiting.pop_front()
         {
             self.began[id] = now;
             self.in_flight += 1;
             clients.open(id);
         }
-        Some(LOOK)
+        Some(TICK)
     }
 }

@@ -9,74 +9,74 @@ use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
 use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
-const LOOK: Duration = Duration::from_millis(10);
+const TICK: Duration = Duration::from_millis(10);
 /// A server is idle if it uses less CPU time than this in one sampling interval.
-const REST_CPU: Duration = Duration::from_millis(20);
-const REST: Duration = Duration::from_millis(500);
-const REST_MAX: Duration = Duration::from_secs(20);
+const IDLE_CPU_MAX: Duration = Duration::from_millis(20);
+const IDLE_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+const IDLE_WAIT_MAX: Duration = Duration::from_secs(20);
 const QUIET_MAX: Duration = Duration::from_secs(10);
 /// A sender splits its messages into this number of chunks. A ping after each chunk confirms that it was handled.
-const AHEAD: u32 = 10;
+const CHUNKS: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OfflinePhase {
-    Gather,
+    LoginSenders,
     Store,
-    Rest,
-    Come,
+    WaitUntilIdle,
+    LoginReceivers,
     Fetch,
 }
 
 /// One sender for each receiver. Client 2k writes to account 2k+1.
 pub struct Offline {
-    scene: LoadParameters,
+    parameters: LoadParameters,
     each: u64,
     run: RunId,
     reader: StampReader,
-    act: OfflinePhase,
+    phase: OfflinePhase,
     since: Duration,
     /// Logs in a few clients at a time: first the senders, then the receivers.
-    gather: RampUp,
+    ramp_up: RampUp,
     waiting: VecDeque<ClientId>,
     templates: Vec<MessageTemplate>,
     sent: Vec<u64>,
     answered: Vec<u32>,
     orders: Vec<SequenceChecker>,
     busy: Duration,
-    looked: (Duration, Duration),
+    last_sample: (Duration, Duration),
     stored: (Duration, Duration),
     fetched: (Duration, Duration),
-    came: u64,
-    came_at: Duration,
+    received: u64,
+    last_received_at: Duration,
     latency: Latency,
 }
 
 impl Offline {
     /// A load of `pairs` senders. Each sends `each` messages of about `bytes` bytes to a receiver that logs in later.
     #[must_use]
-    pub fn new(scene: LoadParameters, pairs: usize, each: u64, bytes: usize) -> Self {
+    pub fn new(parameters: LoadParameters, pairs: usize, each: u64, bytes: usize) -> Self {
         let run = RunId::new();
-        let to = |pair: usize| scene.settings.accounts.bare(2 * pair + 1);
+        let to = |pair: usize| parameters.settings.accounts.bare(2 * pair + 1);
         Self {
             each,
             run,
             reader: StampReader::new(run),
-            act: OfflinePhase::Gather,
+            phase: OfflinePhase::LoginSenders,
             since: Duration::ZERO,
-            gather: RampUp::of((0..pairs).map(|pair| 2 * pair), scene.concurrency),
+            ramp_up: RampUp::of((0..pairs).map(|pair| 2 * pair), parameters.concurrency),
             waiting: (0..pairs).map(|pair| 2 * pair + 1).collect(),
             templates: (0..pairs).map(|pair| MessageTemplate::of(run, &to(pair), "chat", bytes)).collect(),
             sent: vec![0; pairs],
             answered: vec![0; pairs],
             orders: (0..pairs).map(|_| SequenceChecker::default()).collect(),
             busy: Duration::ZERO,
-            looked: (Duration::ZERO, Duration::ZERO),
+            last_sample: (Duration::ZERO, Duration::ZERO),
             stored: (Duration::ZERO, Duration::ZERO),
             fetched: (Duration::ZERO, Duration::ZERO),
-            came: 0,
-            came_at: Duration::ZERO,
+            received: 0,
+            last_received_at: Duration::ZERO,
             latency: Latency::default(),
-            scene,
+            parameters,
         }
     }
 
@@ -91,7 +91,7 @@ impl Offline {
         Report {
             load: "offline".into(),
             clients: 2 * self.sent.len(),
-            units: self.came,
+            units: self.received,
             seconds: (self.stored.0 + self.fetched.0).as_secs_f64(),
             per_second: rate(self.stored.0),
             server_cpu_us: each(self.stored.1),
@@ -99,24 +99,24 @@ impl Offline {
             fetched_per_second: Some(rate(self.fetched.0)),
             latency_ms: Some(self.latency.percentiles()),
             faults: Some(faults),
-            memory: self.scene.server.memory(),
-            failed: self.gather.failed,
-            why: self.gather.why.clone(),
+            memory: self.parameters.server.memory(),
+            failed: self.ramp_up.failed,
+            why: self.ramp_up.why.clone(),
             ..Report::default()
         }
     }
 
-    fn turn(&mut self, act: OfflinePhase, now: Duration) {
-        self.act = act;
+    fn set_phase(&mut self, act: OfflinePhase, now: Duration) {
+        self.phase = act;
         self.since = now;
-        self.busy = self.scene.server.cpu();
-        self.looked = (now, self.busy);
+        self.busy = self.parameters.server.cpu();
+        self.last_sample = (now, self.busy);
     }
 
     /// Sends the next chunk of a sender's messages, followed by a ping.
-    fn say(&mut self, pair: usize, clients: &mut Clients) {
+    fn send_chunk(&mut self, pair: usize, clients: &mut Clients) {
         let now = clients.now();
-        let share = self.each.div_ceil(u64::from(AHEAD)).max(1);
+        let share = self.each.div_ceil(u64::from(CHUNKS)).max(1);
         for _ in 0..share {
             let number = self.sent[pair];
             if number >= self.each {
@@ -130,29 +130,29 @@ impl Offline {
     }
 
     /// Whether the server is idle, judged by its CPU time.
-    fn rests(&mut self, now: Duration) -> bool {
-        if now < self.looked.0 + REST {
+    fn is_server_idle(&mut self, now: Duration) -> bool {
+        if now < self.last_sample.0 + IDLE_SAMPLE_INTERVAL {
             return false;
         }
-        let busy = self.scene.server.cpu();
-        let (_, before) = std::mem::replace(&mut self.looked, (now, busy));
-        busy.saturating_sub(before) < REST_CPU || now > self.since + REST_MAX
+        let busy = self.parameters.server.cpu();
+        let (_, before) = std::mem::replace(&mut self.last_sample, (now, busy));
+        busy.saturating_sub(before) < IDLE_CPU_MAX || now > self.since + IDLE_WAIT_MAX
     }
 
-    fn go_on(&mut self, now: Duration, clients: &mut Clients) -> Option<Duration> {
-        match self.act {
-            OfflinePhase::Gather | OfflinePhase::Come => {
-                self.gather.tick(clients);
-                if self.gather.is_hopeless(now) {
+    fn advance(&mut self, now: Duration, clients: &mut Clients) -> Option<Duration> {
+        match self.phase {
+            OfflinePhase::LoginSenders | OfflinePhase::LoginReceivers => {
+                self.ramp_up.tick(clients);
+                if self.ramp_up.has_failed(now) {
                     return None;
                 }
-                if self.gather.is_done() && self.rests(now) {
-                    if self.act == OfflinePhase::Gather {
-                        self.turn(OfflinePhase::Store, now);
-                        (0..self.sent.len()).for_each(|pair| self.say(pair, clients));
+                if self.ramp_up.is_done() && self.is_server_idle(now) {
+                    if self.phase == OfflinePhase::LoginSenders {
+                        self.set_phase(OfflinePhase::Store, now);
+                        (0..self.sent.len()).for_each(|pair| self.send_chunk(pair, clients));
                     } else {
-                        self.turn(OfflinePhase::Fetch, now);
-                        self.came_at = now;
+                        self.set_phase(OfflinePhase::Fetch, now);
+                        self.last_received_at = now;
                         (0..self.sent.len()).for_each(|pair| clients.send(2 * pair + 1, b"<presence/>"));
                     }
                 }
@@ -161,45 +161,45 @@ impl Offline {
                 let all = self.sent.iter().all(|sent| *sent >= self.each);
                 let answered =
                     self.answered.iter().zip(&self.sent).all(|(n, sent)| {
-                        u64::from(*n) * self.each.div_ceil(u64::from(AHEAD)).max(1) >= *sent
+                        u64::from(*n) * self.each.div_ceil(u64::from(CHUNKS)).max(1) >= *sent
                     });
                 if all && answered {
                     self.stored.0 = now.saturating_sub(self.since);
-                    self.act = OfflinePhase::Rest;
-                } else if now > self.since + REST_MAX * 6 {
+                    self.phase = OfflinePhase::WaitUntilIdle;
+                } else if now > self.since + IDLE_WAIT_MAX * 6 {
                     return None;
                 }
             }
-            OfflinePhase::Rest => {
-                if self.rests(now) {
-                    self.stored.1 = self.looked.1.saturating_sub(self.busy);
+            OfflinePhase::WaitUntilIdle => {
+                if self.is_server_idle(now) {
+                    self.stored.1 = self.last_sample.1.saturating_sub(self.busy);
                     let receivers = std::mem::take(&mut self.waiting);
-                    let (failed, why) = (self.gather.failed, self.gather.why.take());
-                    self.gather = RampUp::of(receivers, self.scene.concurrency);
-                    (self.gather.failed, self.gather.why) = (failed, why);
-                    self.turn(OfflinePhase::Come, now);
+                    let (failed, why) = (self.ramp_up.failed, self.ramp_up.why.take());
+                    self.ramp_up = RampUp::of(receivers, self.parameters.concurrency);
+                    (self.ramp_up.failed, self.ramp_up.why) = (failed, why);
+                    self.set_phase(OfflinePhase::LoginReceivers, now);
                 }
             }
             OfflinePhase::Fetch => {
-                let all = self.came >= self.sent.iter().sum();
-                let quiet = now > self.came_at + QUIET_MAX;
+                let all = self.received >= self.sent.iter().sum();
+                let quiet = now > self.last_received_at + QUIET_MAX;
                 if all || quiet {
-                    self.fetched.0 = self.came_at.saturating_sub(self.since);
+                    self.fetched.0 = self.last_received_at.saturating_sub(self.since);
                     // Work after the last message, such as removing stored messages, is part of the cost.
-                    if self.rests(now) || quiet {
-                        self.fetched.1 = self.scene.server.cpu().saturating_sub(self.busy);
+                    if self.is_server_idle(now) || quiet {
+                        self.fetched.1 = self.parameters.server.cpu().saturating_sub(self.busy);
                         return None;
                     }
                 }
             }
         }
-        Some(LOOK)
+        Some(TICK)
     }
 }
 
 impl Load for Offline {
     fn ready(&mut self, _: ClientId, clients: &mut Clients) {
-        self.gather.ready(clients.now());
+        self.ramp_up.ready(clients.now());
     }
 
     fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
@@ -208,7 +208,7 @@ impl Load for Offline {
             if stanza.starts_with(b"<iq") {
                 self.answered[pair] += 1;
                 if self.sent[pair] < self.each {
-                    self.say(pair, clients);
+                    self.send_chunk(pair, clients);
                 }
             }
             return;
@@ -217,16 +217,16 @@ impl Load for Offline {
             && self.orders[pair].see(number)
         {
             let now = clients.now();
-            (self.came, self.came_at) = (self.came + 1, now);
+            (self.received, self.last_received_at) = (self.received + 1, now);
             self.latency.add(now.saturating_sub(self.since));
         }
     }
 
     fn lost(&mut self, _: ClientId, why: &str, _: &mut Clients) {
-        self.gather.lost(why);
+        self.ramp_up.lost(why);
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
-        self.go_on(clients.now(), clients)
+        self.advance(clients.now(), clients)
     }
 }

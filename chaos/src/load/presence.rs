@@ -11,22 +11,22 @@ use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
 use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
-const LOOK: Duration = Duration::from_millis(10);
+const TICK: Duration = Duration::from_millis(10);
 const QUIET_MAX: Duration = Duration::from_secs(3);
 /// The time limit for all subscriptions to be approved.
-const BEFRIEND_MAX: Duration = Duration::from_secs(300);
+const SUBSCRIBE_TIME_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 struct Group {
     sent: u64,
-    came: u64,
+    received: u64,
 }
 
 /// Groups of members who all see each other.
 pub struct Groups {
-    scene: LoadParameters,
+    parameters: LoadParameters,
     members: usize,
-    gather: RampUp,
+    ramp_up: RampUp,
     groups: Vec<Group>,
     /// The number of subscriptions that each client still needs. `None` until its roster has arrived.
     wanted: Vec<Option<usize>>,
@@ -34,23 +34,23 @@ pub struct Groups {
     run: RunId,
     reader: StampReader,
     asked: bool,
-    befriend_by: Option<Duration>,
+    subscribe_deadline: Option<Duration>,
     window: Option<Window>,
     delivered: u64,
     sent: u64,
     latency: Latency,
-    came_at: Duration,
+    last_received_at: Duration,
     stopped: bool,
 }
 
 impl Groups {
     /// A load of `groups` groups with `members` clients each. The members of a group change their presence in turn.
     #[must_use]
-    pub fn new(scene: LoadParameters, groups: usize, members: usize) -> Self {
+    pub fn new(parameters: LoadParameters, groups: usize, members: usize) -> Self {
         let (count, run) = (groups * members, RunId::new());
         Self {
-            gather: RampUp::new(count, scene.concurrency),
-            scene,
+            ramp_up: RampUp::new(count, parameters.concurrency),
+            parameters,
             members,
             groups: (0..groups).map(|_| Group::default()).collect(),
             wanted: vec![None; count],
@@ -58,12 +58,12 @@ impl Groups {
             run,
             reader: StampReader::of(run, "<status>"),
             asked: false,
-            befriend_by: None,
+            subscribe_deadline: None,
             window: None,
             delivered: 0,
             sent: 0,
             latency: Latency::default(),
-            came_at: Duration::ZERO,
+            last_received_at: Duration::ZERO,
             stopped: false,
         }
     }
@@ -71,7 +71,7 @@ impl Groups {
     /// The result of the run.
     #[must_use]
     pub fn report(&self) -> Report {
-        let mut report = Report { load: "presence".into(), clients: self.gather.ready, ..Report::default() };
+        let mut report = Report { load: "presence".into(), clients: self.ramp_up.ready, ..Report::default() };
         if let Some(window) = &self.window {
             window.fill(&mut report, self.delivered);
         }
@@ -82,8 +82,8 @@ impl Groups {
         }
         report.faults = Some(faults);
         report.latency_ms = Some(self.latency.percentiles());
-        report.failed = self.gather.failed;
-        report.why = self.gather.why.clone();
+        report.failed = self.ramp_up.failed;
+        report.why = self.ramp_up.why.clone();
         report
     }
 
@@ -93,7 +93,7 @@ impl Groups {
     }
 
     /// Subscribes to all other members, unless the roster has them already.
-    fn befriend(&mut self, id: ClientId, roster: &[u8], clients: &mut Clients) {
+    fn subscribe(&mut self, id: ClientId, roster: &[u8], clients: &mut Clients) {
         let friends = find_iter(roster, "'both'").count() + find_iter(roster, "\"both\"").count();
         let missing = (self.members - 1).saturating_sub(friends);
         self.wanted[id] = Some(missing);
@@ -121,7 +121,7 @@ impl Groups {
         }
     }
 
-    fn say(&mut self, number: usize, clients: &mut Clients) {
+    fn send_presence(&mut self, number: usize, clients: &mut Clients) {
         let group = &mut self.groups[number];
         let from = number * self.members + usize::try_from(group.sent).unwrap_or(0) % self.members;
         let stamp = self.run.stamp(clients.now(), group.sent);
@@ -135,14 +135,14 @@ impl Groups {
         }
     }
 
-    fn saw(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
+    fn on_presence(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
         let Some((at, number)) = self.reader.read(stanza) else { return };
         let own = usize::try_from(number).unwrap_or(0) % self.members == id % self.members;
         if own || self.window.is_none() {
             return;
         }
         let now = clients.now();
-        self.came_at = now;
+        self.last_received_at = now;
         if !self.orders[id].see(number) {
             return;
         }
@@ -151,53 +151,53 @@ impl Groups {
             self.latency.add(now.saturating_sub(at));
         }
         let group = &mut self.groups[id / self.members];
-        group.came += 1;
-        if !self.stopped && group.came >= group.sent * (self.members as u64 - 1) {
-            self.say(id / self.members, clients);
+        group.received += 1;
+        if !self.stopped && group.received >= group.sent * (self.members as u64 - 1) {
+            self.send_presence(id / self.members, clients);
         }
     }
 
     fn prepare(&mut self, now: Duration, clients: &mut Clients) -> Option<Duration> {
-        self.gather.tick(clients);
-        if self.gather.is_hopeless(now) || self.befriend_by.is_some_and(|by| now > by) {
-            self.gather.why.get_or_insert_with(|| "not all became contacts".to_owned());
+        self.ramp_up.tick(clients);
+        if self.ramp_up.has_failed(now) || self.subscribe_deadline.is_some_and(|by| now > by) {
+            self.ramp_up.why.get_or_insert_with(|| "not all became contacts".to_owned());
             return None;
         }
-        if self.gather.is_done() && !self.asked {
+        if self.ramp_up.is_done() && !self.asked {
             self.asked = true;
-            self.befriend_by = Some(now + BEFRIEND_MAX);
+            self.subscribe_deadline = Some(now + SUBSCRIBE_TIME_MAX);
             let ask = b"<iq type='get' id='roster'><query xmlns='jabber:iq:roster'/></iq>";
             (0..self.wanted.len()).for_each(|id| clients.send(id, ask));
         }
         if self.wanted.iter().all(|wanted| *wanted == Some(0)) {
-            self.window = Some(Window::after(now, &self.scene));
-            self.came_at = now;
-            (0..self.groups.len()).for_each(|group| self.say(group, clients));
+            self.window = Some(Window::after(now, &self.parameters));
+            self.last_received_at = now;
+            (0..self.groups.len()).for_each(|group| self.send_presence(group, clients));
         }
-        Some(LOOK)
+        Some(TICK)
     }
 }
 
 impl Load for Groups {
     fn ready(&mut self, id: ClientId, clients: &mut Clients) {
         clients.send(id, b"<presence/>");
-        self.gather.ready(clients.now());
+        self.ramp_up.ready(clients.now());
     }
 
     fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
         if stanza.starts_with(b"<presence") {
             if has(stanza, "<status>") {
-                self.saw(id, stanza, clients);
+                self.on_presence(id, stanza, clients);
             } else {
                 self.answer(id, stanza, clients);
             }
         } else if has(stanza, "result") && self.wanted[id].is_none() {
-            self.befriend(id, stanza, clients);
+            self.subscribe(id, stanza, clients);
         }
     }
 
     fn lost(&mut self, _: ClientId, why: &str, _: &mut Clients) {
-        self.gather.lost(why);
+        self.ramp_up.lost(why);
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
@@ -205,13 +205,13 @@ impl Load for Groups {
         let Some(window) = &mut self.window else { return self.prepare(now, clients) };
         window.tick(now);
         if !window.is_over() {
-            return Some(LOOK);
+            return Some(TICK);
         }
         self.stopped = true;
-        let quiet = now.saturating_sub(self.came_at) > QUIET_MAX;
+        let quiet = now.saturating_sub(self.last_received_at) > QUIET_MAX;
         let others = self.members as u64 - 1;
-        let all = self.groups.iter().all(|group| group.came >= group.sent * others);
-        (!quiet && !all).then_some(LOOK)
+        let all = self.groups.iter().all(|group| group.received >= group.sent * others);
+        (!quiet && !all).then_some(TICK)
     }
 }
 

@@ -81,7 +81,7 @@ impl RampUp {
     }
 
     /// Whether too many logins have failed, or the logins make no progress.
-    pub(super) fn is_hopeless(&self, now: Duration) -> bool {
+    pub(super) fn has_failed(&self, now: Duration) -> bool {
         self.failed > FAILED_MAX.min(self.total as u64 / 10)
             || (!self.is_done() && now.saturating_sub(self.progress_at) > STALL_MAX)
     }

@@ -8,15 +8,15 @@ use crate::client::{ClientId, Clients, Load};
 
 /// Makes accounts, one connection each.
 pub struct Register {
-    gather: RampUp,
+    ramp_up: RampUp,
     close: Vec<ClientId>,
 }
 
 impl Register {
     /// Makes the accounts 0 to `count`.
     #[must_use]
-    pub fn new(scene: &LoadParameters, count: usize) -> Self {
-        Self { gather: RampUp::new(count, scene.concurrency), close: Vec::new() }
+    pub fn new(parameters: &LoadParameters, count: usize) -> Self {
+        Self { ramp_up: RampUp::new(count, parameters.concurrency), close: Vec::new() }
     }
 
     /// The result of the run.
@@ -24,10 +24,10 @@ impl Register {
     pub fn report(&self) -> Report {
         Report {
             load: "register".into(),
-            clients: self.gather.ready,
-            units: self.gather.ready as u64,
-            failed: self.gather.failed,
-            why: self.gather.why.clone(),
+            clients: self.ramp_up.ready,
+            units: self.ramp_up.ready as u64,
+            failed: self.ramp_up.failed,
+            why: self.ramp_up.why.clone(),
             ..Report::default()
         }
     }
@@ -35,20 +35,20 @@ impl Register {
 
 impl Load for Register {
     fn ready(&mut self, id: ClientId, clients: &mut Clients) {
-        self.gather.ready(clients.now());
+        self.ramp_up.ready(clients.now());
         self.close.push(id);
     }
 
     fn stanza(&mut self, _: ClientId, _: &[u8], _: &mut Clients) {}
 
     fn lost(&mut self, _: ClientId, why: &str, _: &mut Clients) {
-        self.gather.lost(why);
+        self.ramp_up.lost(why);
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
         self.close.drain(..).for_each(|id| clients.close(id));
-        self.gather.tick(clients);
-        let over = self.gather.is_done() || self.gather.is_hopeless(clients.now());
+        self.ramp_up.tick(clients);
+        let over = self.ramp_up.is_done() || self.ramp_up.has_failed(clients.now());
         (!over).then_some(Duration::from_secs(1))
     }
 }

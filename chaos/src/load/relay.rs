@@ -15,7 +15,7 @@ use openssl::sha::sha1;
 use crate::client::{Accounts, attribute};
 
 const READ_BYTES: usize = 64 * 1024;
-const LOG_IN_TIME_MAX: Duration = Duration::from_secs(10);
+const LOGIN_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A running relay. Dropping it closes its connection.
 pub(crate) struct Relay {
@@ -33,7 +33,7 @@ impl Relay {
     ) -> anyhow::Result<Self> {
         let mut stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(LOG_IN_TIME_MAX))?;
+        stream.set_read_timeout(Some(LOGIN_TIME_MAX))?;
         write!(
             stream,
             "<stream:stream xmlns='jabber:component:accept' xmlns:stream='http://etherx.jabber.org/streams' to='{domain}'>"

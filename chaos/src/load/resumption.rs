@@ -19,7 +19,7 @@ impl ResumableSession {
     }
 
     /// The resumption request of a client that has received this number of stanzas.
-    pub(super) fn ticket(&self, taken: u32) -> Option<ResumeState> {
+    pub(super) fn resume_state(&self, taken: u32) -> Option<ResumeState> {
         self.id.as_ref().map(|id| ResumeState { previd: id.to_string(), h: taken })
     }
 
@@ -30,9 +30,9 @@ impl ResumableSession {
     }
 
     /// Handles an element that may be an acknowledgement.
-    pub(super) fn handle_sm_element(&mut self, word: &[u8]) {
-        if word.starts_with(b"<a")
-            && let Some(h) = attribute(word, "h").and_then(|h| h.parse().ok())
+    pub(super) fn handle_sm_element(&mut self, element: &[u8]) {
+        if element.starts_with(b"<a")
+            && let Some(h) = attribute(element, "h").and_then(|h| h.parse().ok())
         {
             self.acked(h);
         }
@@ -51,7 +51,7 @@ impl ResumableSession {
     }
 
     /// The stanzas to send again on a new connection.
-    pub(super) fn again(&self) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn unacked(&self) -> impl Iterator<Item = &[u8]> {
         self.unacked.iter().map(AsRef::as_ref)
     }
 }
@@ -68,9 +68,9 @@ mod tests {
         }
         kept.handle_sm_element(b"<r xmlns='urn:xmpp:sm:3'/>");
         kept.handle_sm_element(b"<a xmlns='urn:xmpp:sm:3' h='1'/>");
-        assert_eq!(kept.again().count(), 2);
-        assert_eq!(kept.ticket(7), Some(ResumeState { previd: "id".into(), h: 7 }));
+        assert_eq!(kept.unacked().count(), 2);
+        assert_eq!(kept.resume_state(7), Some(ResumeState { previd: "id".into(), h: 7 }));
         kept.acked(2);
-        assert_eq!(kept.again().collect::<Vec<_>>(), [b"<message id='3'/>"]);
+        assert_eq!(kept.unacked().collect::<Vec<_>>(), [b"<message id='3'/>"]);
     }
 }

@@ -11,7 +11,7 @@ use super::{LoadParameters, Report};
 use crate::client::{ClientId, Clients, Load};
 use crate::measure::{Latency, SequenceChecker, SequenceErrors};
 
-const LOOK: Duration = Duration::from_millis(10);
+const TICK: Duration = Duration::from_millis(10);
 const QUIET_MAX: Duration = Duration::from_secs(3);
 /// The time limit for all clients to enter their rooms.
 const ENTER_MAX: Duration = Duration::from_secs(120);
@@ -27,15 +27,15 @@ struct Room {
     address: String,
     template: MessageTemplate,
     sent: u64,
-    came: u64,
+    received: u64,
 }
 
 /// R rooms of K occupants.
 pub struct Rooms {
-    scene: LoadParameters,
+    parameters: LoadParameters,
     occupants: usize,
     window_size: u64,
-    gather: RampUp,
+    ramp_up: RampUp,
     rooms: Vec<Room>,
     places: Vec<Entry>,
     inside: usize,
@@ -46,7 +46,7 @@ pub struct Rooms {
     sent: u64,
     delivered: u64,
     latency: Latency,
-    came_at: Duration,
+    last_received_at: Duration,
     stopped: bool,
 }
 
@@ -54,7 +54,7 @@ impl Rooms {
     /// Fills `rooms` rooms of `conference` with `occupants` each; in each room `window` messages are in progress.
     #[must_use]
     pub fn new(
-        scene: LoadParameters,
+        parameters: LoadParameters,
         conference: &str,
         rooms: usize,
         occupants: usize,
@@ -69,13 +69,13 @@ impl Rooms {
                 template: MessageTemplate::of(run, &address, "groupchat", bytes),
                 address,
                 sent: 0,
-                came: 0,
+                received: 0,
             }
         };
         let count = rooms * occupants;
         Self {
-            gather: RampUp::new(count, scene.concurrency),
-            scene,
+            ramp_up: RampUp::new(count, parameters.concurrency),
+            parameters,
             occupants,
             window_size: u64::from(window.max(1)),
             rooms: (0..rooms).map(room).collect(),
@@ -88,7 +88,7 @@ impl Rooms {
             sent: 0,
             delivered: 0,
             latency: Latency::default(),
-            came_at: Duration::ZERO,
+            last_received_at: Duration::ZERO,
             stopped: false,
         }
     }
@@ -107,8 +107,8 @@ impl Rooms {
         }
         report.faults = Some(faults);
         report.latency_ms = Some(self.latency.percentiles());
-        report.failed = self.gather.failed;
-        report.why = self.gather.why.clone();
+        report.failed = self.ramp_up.failed;
+        report.why = self.ramp_up.why.clone();
         report
     }
 
@@ -135,7 +135,7 @@ impl Rooms {
         }
     }
 
-    fn say(&mut self, number: usize, clients: &mut Clients) {
+    fn send(&mut self, number: usize, clients: &mut Clients) {
         let room = &mut self.rooms[number];
         let from = number * self.occupants + usize::try_from(room.sent).unwrap_or(0) % self.occupants;
         let stanza = room.template.write(clients.now(), room.sent);
@@ -146,10 +146,10 @@ impl Rooms {
         }
     }
 
-    fn heard(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
+    fn on_message(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
         let Some((at, number)) = self.reader.read(stanza) else { return };
         let now = clients.now();
-        self.came_at = now;
+        self.last_received_at = now;
         if !self.orders[id].see(number) {
             return;
         }
@@ -158,12 +158,12 @@ impl Rooms {
             self.latency.add(now.saturating_sub(at));
         }
         let room = &mut self.rooms[id / self.occupants];
-        room.came += 1;
+        room.received += 1;
         // The next message is sent when all occupants have received the oldest one.
         if !self.stopped
-            && room.came >= (room.sent + 1).saturating_sub(self.window_size) * self.occupants as u64
+            && room.received >= (room.sent + 1).saturating_sub(self.window_size) * self.occupants as u64
         {
-            self.say(id / self.occupants, clients);
+            self.send(id / self.occupants, clients);
         }
     }
 }
@@ -171,19 +171,19 @@ impl Rooms {
 impl Load for Rooms {
     fn ready(&mut self, id: ClientId, clients: &mut Clients) {
         clients.send(id, b"<presence/>");
-        self.gather.ready(clients.now());
+        self.ramp_up.ready(clients.now());
     }
 
     fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
         if stanza.starts_with(b"<message") {
-            self.heard(id, stanza, clients);
+            self.on_message(id, stanza, clients);
         } else if stanza.starts_with(b"<presence") {
             let own = self.places[id] == Entry::Entering
                 && (find(stanza, b"'110'").is_some() || find(stanza, b"\"110\"").is_some());
             if own {
                 self.entered(id, clients);
             } else if self.places[id] == Entry::Entering && find(stanza, b"<error").is_some() {
-                self.gather.lost(&String::from_utf8_lossy(stanza));
+                self.ramp_up.lost(&String::from_utf8_lossy(stanza));
             }
         } else if find(stanza, b"open").is_some() && find(stanza, b"result").is_some() {
             (id + 1..id + self.occupants).for_each(|other| self.enter(other, clients));
@@ -191,37 +191,37 @@ impl Load for Rooms {
     }
 
     fn lost(&mut self, _: ClientId, why: &str, _: &mut Clients) {
-        self.gather.lost(why);
+        self.ramp_up.lost(why);
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
         let now = clients.now();
         let Some(window) = &mut self.window else {
-            self.gather.tick(clients);
-            if self.gather.is_hopeless(now) || self.enter_by.is_some_and(|by| now > by) {
-                self.gather.why.get_or_insert_with(|| "not all could enter".to_owned());
+            self.ramp_up.tick(clients);
+            if self.ramp_up.has_failed(now) || self.enter_by.is_some_and(|by| now > by) {
+                self.ramp_up.why.get_or_insert_with(|| "not all could enter".to_owned());
                 return None;
             }
-            if self.gather.is_done() && self.enter_by.is_none() {
+            if self.ramp_up.is_done() && self.enter_by.is_none() {
                 self.enter_by = Some(now + ENTER_MAX);
                 (0..self.rooms.len()).for_each(|room| self.enter(room * self.occupants, clients));
             }
             if self.inside == self.places.len() {
-                self.window = Some(Window::after(now, &self.scene));
-                self.came_at = now;
+                self.window = Some(Window::after(now, &self.parameters));
+                self.last_received_at = now;
                 for _ in 0..self.window_size {
-                    (0..self.rooms.len()).for_each(|room| self.say(room, clients));
+                    (0..self.rooms.len()).for_each(|room| self.send(room, clients));
                 }
             }
-            return Some(LOOK);
+            return Some(TICK);
         };
         window.tick(now);
         if !window.is_over() {
-            return Some(LOOK);
+            return Some(TICK);
         }
         self.stopped = true;
-        let quiet = now.saturating_sub(self.came_at) > QUIET_MAX;
-        let all = self.rooms.iter().all(|room| room.came >= room.sent * self.occupants as u64);
-        (!quiet && !all).then_some(LOOK)
+        let quiet = now.saturating_sub(self.last_received_at) > QUIET_MAX;
+        let all = self.rooms.iter().all(|room| room.received >= room.sent * self.occupants as u64);
+        (!quiet && !all).then_some(TICK)
     }
 }

@@ -16,10 +16,10 @@ pub(super) struct Window {
 
 impl Window {
     /// Opens after the warm-up, counted from `now`.
-    pub(super) fn after(now: Duration, scene: &LoadParameters) -> Self {
-        let open_at = now + Duration::from_secs_f64(scene.warm_up_seconds);
-        let close_at = open_at + Duration::from_secs_f64(scene.seconds);
-        Self { server: scene.server.clone(), open_at, close_at, opened: None, used: None }
+    pub(super) fn after(now: Duration, parameters: &LoadParameters) -> Self {
+        let open_at = now + Duration::from_secs_f64(parameters.warm_up_seconds);
+        let close_at = open_at + Duration::from_secs_f64(parameters.seconds);
+        Self { server: parameters.server.clone(), open_at, close_at, opened: None, used: None }
     }
 
     /// Whether the measurement is running.

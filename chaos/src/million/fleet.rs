@@ -16,13 +16,13 @@ const END_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// All load generator processes. Dropping it ends them.
 pub(super) struct Fleet {
-    parts: Vec<Running>,
+    generators: Vec<Running>,
 }
 
 struct Running {
     child: Child,
-    say: Option<ChildStdin>,
-    told: Arc<Mutex<GeneratorReport>>,
+    stdin: Option<ChildStdin>,
+    report: Arc<Mutex<GeneratorReport>>,
     reader: Option<JoinHandle<()>>,
 }
 
@@ -31,7 +31,7 @@ struct Running {
 pub(super) struct FleetResults {
     pub(super) faults: SequenceErrors,
     pub(super) latency: Latency,
-    pub(super) away: Latency,
+    pub(super) resume_latency: Latency,
     /// Generators that sent no final report.
     pub(super) silent: usize,
 }
@@ -40,7 +40,7 @@ impl Fleet {
     /// Starts a process for each generator.
     pub(super) fn start(parts: &[Generator]) -> anyhow::Result<Self> {
         let program = std::env::current_exe()?;
-        let mut fleet = Self { parts: Vec::new() };
+        let mut fleet = Self { generators: Vec::new() };
         for part in parts {
             let mut child = Command::new(&program)
                 .arg("part")
@@ -49,28 +49,28 @@ impl Fleet {
                 .stdout(Stdio::piped())
                 .spawn()
                 .context("a generator cannot be started")?;
-            let told = Arc::new(Mutex::new(GeneratorReport::default()));
+            let report = Arc::new(Mutex::new(GeneratorReport::default()));
             let reader = child.stdout.take().map(|out| {
-                let told = told.clone();
+                let report = report.clone();
                 std::thread::spawn(move || {
                     for line in BufReader::new(out).lines().map_while(Result::ok) {
-                        if let (Ok(new), Ok(mut told)) = (serde_json::from_str(&line), told.lock()) {
-                            *told = new;
+                        if let (Ok(new), Ok(mut report)) = (serde_json::from_str(&line), report.lock()) {
+                            *report = new;
                         }
                     }
                 })
             });
-            let say = child.stdin.take();
-            fleet.parts.push(Running { child, say, told, reader });
+            let stdin = child.stdin.take();
+            fleet.generators.push(Running { child, stdin, report, reader });
         }
         Ok(fleet)
     }
 
     /// Sends the next phase to all generators.
-    pub(super) fn say(&mut self, phase: Phase) -> anyhow::Result<()> {
+    pub(super) fn set_phase(&mut self, phase: Phase) -> anyhow::Result<()> {
         let line = format!("{}\n", serde_json::to_string(&phase)?);
-        for part in &mut self.parts {
-            if let Some(say) = &mut part.say {
+        for part in &mut self.generators {
+            if let Some(say) = &mut part.stdin {
                 say.write_all(line.as_bytes()).context("a generator does not listen")?;
             }
         }
@@ -80,12 +80,12 @@ impl Fleet {
     /// The sum of the counts of all generators.
     pub(super) fn status(&mut self) -> anyhow::Result<Status> {
         let mut all = Status::default();
-        for part in &mut self.parts {
+        for part in &mut self.generators {
             if let Some(ended) = part.child.try_wait()? {
                 bail!("a generator ended: {ended}");
             }
-            let Ok(told) = part.told.lock() else { continue };
-            let one = &told.status;
+            let Ok(report) = part.report.lock() else { continue };
+            let one = &report.status;
             all.clients += one.clients;
             all.came += one.came;
             all.connected += one.connected;
@@ -103,15 +103,15 @@ impl Fleet {
 
     /// Their processes.
     pub(super) fn pids(&self) -> Vec<u32> {
-        self.parts.iter().map(|part| part.child.id()).collect()
+        self.generators.iter().map(|part| part.child.id()).collect()
     }
 
     /// Ends all generators and collects their results.
     pub(super) fn end(mut self) -> anyhow::Result<FleetResults> {
-        self.say(Phase::End)?;
+        self.set_phase(Phase::End)?;
         let mut found = FleetResults::default();
         let deadline = Instant::now() + END_TIME_MAX;
-        for part in &mut self.parts {
+        for part in &mut self.generators {
             while part.child.try_wait()?.is_none() && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(20));
             }
@@ -121,11 +121,11 @@ impl Fleet {
                 // A reader that panicked has reported nothing, which is detected below.
                 let _ = reader.join();
             }
-            match part.told.lock().ok().and_then(|mut told| told.last.take()) {
+            match part.report.lock().ok().and_then(|mut report| report.last.take()) {
                 Some(FinalFigures { faults, latency, away }) => {
                     found.faults += faults;
                     found.latency.add_recorded(&latency);
-                    found.away.add_recorded(&away);
+                    found.resume_latency.add_recorded(&away);
                 }
                 None => found.silent += 1,
             }
@@ -136,9 +136,9 @@ impl Fleet {
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        for part in &mut self.parts {
+        for part in &mut self.generators {
             // A generator ends when its standard input is closed. One that still runs is killed.
-            part.say = None;
+            part.stdin = None;
             if matches!(part.child.try_wait(), Ok(None)) {
                 let _ = part.child.kill();
             }

@@ -15,7 +15,7 @@ use crate::client::{
 use crate::load::{HeldSessions, LoadParameters, Phase, Status};
 use crate::measure::{Processes, SequenceErrors};
 
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const MESSAGE_BYTES: usize = 260;
 const ASK_EVERY: u32 = 5;
 
@@ -79,7 +79,7 @@ impl Generator {
         Self { target, first, clients, rate, concurrency }
     }
 
-    fn scene(&self) -> LoadParameters {
+    fn parameters(&self) -> LoadParameters {
         LoadParameters {
             settings: ClientSettings {
                 accounts: super::accounts(self.first),
@@ -87,9 +87,9 @@ impl Generator {
                 mechanism: Mechanism::ScramSha1,
                 managed: true,
                 resumes: true,
-                ask_every: ASK_EVERY,
+                ack_request_interval: ASK_EVERY,
                 purpose: Purpose::Session,
-                eager: true,
+                pipelines: true,
             },
             server: Processes::default(),
             warm_up_seconds: 0.0,
@@ -105,31 +105,32 @@ impl Generator {
         let phase = Arc::new(Mutex::new(Phase::Hold));
         listen(phase.clone());
         let mut next = Duration::ZERO;
-        let steer = move |now: Duration, status: &Status| {
+        let controller = move |now: Duration, status: &Status| {
             let phase = phase.lock().map_or(Phase::End, |phase| *phase);
             if now < next {
                 return phase;
             }
-            next = now + TELL_EVERY;
-            match tell(&GeneratorReport { status: status.clone(), last: None }) {
+            next = now + REPORT_INTERVAL;
+            match print_report(&GeneratorReport { status: status.clone(), last: None }) {
                 Ok(()) => phase,
                 Err(_) => Phase::End,
             }
         };
-        let scene = self.scene();
+        let parameters = self.parameters();
         let targets = Targets {
             addresses: self.target.clone(),
-            spread: SourceAddresses::Many,
-            distance: PairPlacement::Apart,
+            sources: SourceAddresses::Many,
+            placement: PairPlacement::Apart,
         };
-        let mut hold = HeldSessions::new(&scene, self.clients, self.rate, MESSAGE_BYTES, Box::new(steer));
-        Engine::new(&targets, scene.settings.clone(), self.clients)?.run(&mut hold)?;
+        let mut hold =
+            HeldSessions::new(&parameters, self.clients, self.rate, MESSAGE_BYTES, Box::new(controller));
+        Engine::new(&targets, parameters.settings.clone(), self.clients)?.run(&mut hold)?;
         let last = FinalFigures {
             faults: hold.faults(),
             latency: hold.latency().recorded(),
-            away: hold.away().recorded(),
+            away: hold.resume_latency().recorded(),
         };
-        tell(&GeneratorReport { status: hold.status().clone(), last: Some(last) })
+        print_report(&GeneratorReport { status: hold.status().clone(), last: Some(last) })
     }
 }
 
@@ -152,8 +153,8 @@ fn listen(phase: Arc<Mutex<Phase>>) {
     });
 }
 
-fn tell(told: &GeneratorReport) -> anyhow::Result<()> {
-    let mut line = serde_json::to_vec(told)?;
+fn print_report(report: &GeneratorReport) -> anyhow::Result<()> {
+    let mut line = serde_json::to_vec(report)?;
     line.push(b'\n');
     let mut out = std::io::stdout().lock();
     out.write_all(&line)?;

@@ -7,9 +7,9 @@ use rustix::process::{Resource, getrlimit};
 /// Files that a node needs besides its sessions: links, store, log, listeners.
 const NODE_FILES: usize = 400;
 /// Files that a generator needs besides its sessions.
-const PART_FILES: usize = 50;
+const GENERATOR_FILES: usize = 50;
 /// The maximum number of clients of a generator, which has only one thread.
-const PART_CLIENTS_MAX: usize = 60_000;
+const GENERATOR_CLIENTS_MAX: usize = 60_000;
 const NODE_SESSIONS_MAX: usize = 400_000;
 /// The maximum number of nodes that `muster up` starts.
 const NODES_MAX: usize = 64;
@@ -21,16 +21,16 @@ const SESSION_KIB: f64 = 20.0;
 const NODE_KIB: usize = 40_000;
 
 /// From this number of sessions on, the backlog and the page cache are checked too.
-const MANY: usize = 100_000;
+const LARGE_RUN_SESSIONS_MIN: usize = 100_000;
 /// The loopback backlog needs one packet for this number of sessions. The kernel sends thousands of keepalive probes at once, and
 /// closes a connection after four dropped probes.
-const PROBED_PART: usize = 8;
+const SESSIONS_PER_PACKET: usize = 8;
 
 /// How the sessions are divided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SessionDistribution {
     pub(super) nodes: usize,
-    pub(super) parts: usize,
+    pub(super) generators: usize,
 }
 
 /// The limits of the machine.
@@ -70,16 +70,16 @@ impl Machine {
     pub(super) fn divide(&self, sessions: usize) -> SessionDistribution {
         let room = |files: usize, most: usize| self.files_of_process.saturating_sub(files).clamp(1, most);
         let node = room(NODE_FILES, NODE_SESSIONS_MAX);
-        let part = room(PART_FILES, PART_CLIENTS_MAX);
+        let part = room(GENERATOR_FILES, GENERATOR_CLIENTS_MAX);
         SessionDistribution {
             nodes: (sessions.div_ceil(node) + 1).max(NODES_MIN),
-            parts: sessions.div_ceil(part).max(1),
+            generators: sessions.div_ceil(part).max(1),
         }
     }
 
     /// The limits that are too low, each with advice.
     pub(super) fn faults(&self, sessions: usize) -> Vec<String> {
-        let SessionDistribution { nodes, parts } = self.divide(sessions);
+        let SessionDistribution { nodes, generators } = self.divide(sessions);
         let mut faults = Vec::new();
         let mut need = |has: usize, wants: usize, what: &str, raise: &str| {
             if has < wants {
@@ -89,12 +89,17 @@ impl Machine {
         need(NODES_MAX, nodes, "nodes", "the files of a process (ulimit -Hn), so that fewer nodes do");
         need(self.files_of_process, NODE_FILES + 1_000, "files of a process", "ulimit -Hn");
         let links = nodes * nodes;
-        let files = 2 * sessions + links + nodes * NODE_FILES + parts * PART_FILES;
+        let files = 2 * sessions + links + nodes * NODE_FILES + generators * GENERATOR_FILES;
         need(self.files_of_system, files, "files of the system", "fs.file-max (sysctl)");
         need(self.ports, 12_000, "ports of one address", "net.ipv4.ip_local_port_range (sysctl)");
-        need(self.processes, nodes * 16 + parts * 3, "processes and threads", "ulimit -u, kernel.pid_max");
-        let if_many = |wants| if sessions < MANY { 0 } else { wants };
-        let probes = if_many(sessions / PROBED_PART);
+        need(
+            self.processes,
+            nodes * 16 + generators * 3,
+            "processes and threads",
+            "ulimit -u, kernel.pid_max",
+        );
+        let if_many = |wants| if sessions < LARGE_RUN_SESSIONS_MIN { 0 } else { wants };
+        let probes = if_many(sessions / SESSIONS_PER_PACKET);
         need(self.packets, probes, "packets that wait in loopback", "net.core.netdev_max_backlog (sysctl)");
         let memory = (sessions as f64 * SESSION_KIB) as usize + nodes * NODE_KIB;
         need(self.free_kib, memory, "KiB of memory", "memory, or ask for fewer sessions (N=…)");
@@ -139,9 +144,9 @@ mod tests {
 
     #[test]
     fn a_million_sessions_have_a_place_even_when_a_node_is_gone() {
-        let SessionDistribution { nodes, parts } = MACHINE.divide(1_020_000);
+        let SessionDistribution { nodes, generators } = MACHINE.divide(1_020_000);
         assert!((nodes - 1) * (20_000 - NODE_FILES) >= 1_020_000, "{nodes}");
-        assert!(parts * (20_000 - PART_FILES) >= 1_020_000, "{parts}");
+        assert!(generators * (20_000 - GENERATOR_FILES) >= 1_020_000, "{generators}");
         assert_eq!(MACHINE.faults(1_020_000), Vec::<String>::new());
     }
 

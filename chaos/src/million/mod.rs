@@ -24,17 +24,17 @@ use limits::{Machine, SessionDistribution};
 use report::{Outcome, PeriodReport, ProcessMemory};
 
 const DOMAIN: &str = "localhost";
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of characters that are shown of a disconnect reason.
-const WHY: usize = 80;
-const TELL_EVERY: u32 = 10;
+const REASON_CHARS_MAX: usize = 80;
+const PRINT_EVERY: u32 = 10;
 /// A run fails after this time without progress.
 const STALL_MAX: Duration = Duration::from_secs(180);
 /// A message that has not arrived this long after the last one counts as lost.
 const QUIET_MAX: Duration = Duration::from_secs(30);
 /// The nodes are idle when each uses at most this share of a core on average, in several consecutive samples.
-const REST_CPU: f64 = 0.02;
-const REST_LOOKS: u32 = 3;
+const IDLE_CPU_MAX: f64 = 0.02;
+const IDLE_SAMPLES: u32 = 3;
 /// Concurrent logins of all generators. The number is high, so that a node finds several logins each time it is scheduled.
 const CONCURRENCY: usize = 2_160;
 
@@ -79,7 +79,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     let sessions = options.sessions - options.sessions % 2;
     let mut division = machine.divide(sessions);
     division.nodes = options.nodes.unwrap_or(division.nodes);
-    println!("{sessions} sessions: {} nodes, {} generators", division.nodes, division.parts);
+    println!("{sessions} sessions: {} nodes, {} generators", division.nodes, division.generators);
     let faults = machine.faults(sessions);
     faults.iter().for_each(|fault| println!("{fault}"));
     if !faults.is_empty() {
@@ -109,7 +109,7 @@ fn accounts(first: usize) -> Accounts {
         password: "bench-password".into(),
         resource: "bench".into(),
         first,
-        far: Default::default(),
+        remote: Default::default(),
     }
 }
 
@@ -151,11 +151,11 @@ impl MillionRun<'_> {
         outcome.held = ProcessMemory::now(&servers, &generators);
         outcome.came = fleet.status()?.came;
 
-        fleet.say(Phase::Talk)?;
+        fleet.set_phase(Phase::Talk)?;
         outcome.talk = self.talk(&mut fleet, &servers, &generators, self.options.minutes * 60.0)?;
         self.kill(&nodes, &mut fleet, &mut outcome)?;
         outcome.after = self.talk(&mut fleet, &servers, &generators, 30.0)?;
-        fleet.say(Phase::Hold)?;
+        fleet.set_phase(Phase::Hold)?;
         let mut last = (0, Instant::now());
         self.wait(&mut fleet, "wait for what is missing", |status| {
             if status.delivered > last.0 {
@@ -180,13 +180,13 @@ impl MillionRun<'_> {
         eprintln!("{} accounts in {:.0} s", self.sessions, began.elapsed().as_secs_f64());
         let began = Instant::now();
         let nodes = Nodes::start(&program, &self.dir, count, DOMAIN, &settings)?;
-        rest(&nodes)?;
+        wait_until_idle(&nodes)?;
         eprintln!("{count} nodes at rest in {:.0} s", began.elapsed().as_secs_f64());
         Ok(nodes)
     }
 
     fn parts(&self, nodes: &Nodes) -> Vec<Generator> {
-        let parts = self.division.parts;
+        let parts = self.division.generators;
         let pairs = self.sessions / 2;
         let first = |part: usize| 2 * (pairs * part / parts);
         let part = |part: usize| {
@@ -215,16 +215,16 @@ impl MillionRun<'_> {
             if now != seen {
                 (seen, moved_at) = (now, Instant::now());
             }
-            if interrupt::is_asked() {
+            if interrupt::is_interrupted() {
                 bail!("interrupted");
             }
             if moved_at.elapsed() > STALL_MAX {
                 bail!("nothing moves any more: {what}: {status:?}");
             }
-            if round.is_multiple_of(TELL_EVERY) {
-                say(what, &status);
+            if round.is_multiple_of(PRINT_EVERY) {
+                print_progress(what, &status);
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         unreachable!("a wait ends by a return")
     }
@@ -266,15 +266,15 @@ impl MillionRun<'_> {
 }
 
 /// Waits until the nodes are idle. Ready nodes may still be agreeing on a view and building replicas.
-fn rest(nodes: &Nodes) -> anyhow::Result<()> {
+fn wait_until_idle(nodes: &Nodes) -> anyhow::Result<()> {
     let (servers, began) = (Processes::new(nodes.pids.clone()), Instant::now());
     let (mut busy, mut looks) = (servers.cpu(), 0);
-    while looks < REST_LOOKS {
-        std::thread::sleep(LOOK);
+    while looks < IDLE_SAMPLES {
+        std::thread::sleep(POLL_INTERVAL);
         let now = servers.cpu();
         let used = now.saturating_sub(std::mem::replace(&mut busy, now)).as_secs_f64();
-        looks = if used <= REST_CPU * nodes.pids.len() as f64 { looks + 1 } else { 0 };
-        if interrupt::is_asked() || began.elapsed() > STALL_MAX {
+        looks = if used <= IDLE_CPU_MAX * nodes.pids.len() as f64 { looks + 1 } else { 0 };
+        if interrupt::is_interrupted() || began.elapsed() > STALL_MAX {
             bail!("the nodes do not come to rest: they use {used:.2} cores");
         }
     }
@@ -285,7 +285,7 @@ fn usize_of(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-fn say(what: &str, status: &Status) {
+fn print_progress(what: &str, status: &Status) {
     eprintln!(
         "{what}: {} of {} came, {} connected; {} sent, {} delivered; {} broken, {} resumed, {} ended, {} refused{}",
         status.came,
@@ -299,7 +299,7 @@ fn say(what: &str, status: &Status) {
         status.refused,
         status.why.as_ref().map_or_else(String::new, |why| format!(
             " (first: {})",
-            why.chars().take(WHY).collect::<String>()
+            why.chars().take(REASON_CHARS_MAX).collect::<String>()
         )),
     );
 }

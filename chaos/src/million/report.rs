@@ -84,7 +84,7 @@ impl Outcome {
         Self {
             sessions,
             nodes: division.nodes,
-            generators: division.parts,
+            generators: division.generators,
             rate,
             came: 0,
             log_in_seconds: 0.0,
@@ -106,7 +106,7 @@ impl Outcome {
         self.end = end;
         self.faults = found.faults;
         self.latency_ms = found.latency.percentiles();
-        self.resume_ms = found.away.percentiles();
+        self.resume_ms = found.resume_latency.percentiles();
         self.silent_generators = found.silent;
     }
 

@@ -36,7 +36,7 @@ impl Balancer {
         let address = listener.local_addr()?;
         let (nodes, opened) =
             (Arc::<Mutex<Vec<SocketAddr>>>::default(), Arc::<Mutex<Vec<Instant>>>::default());
-        let (flow, flows) = watch::channel(LinkState::Open);
+        let (link_state, flows) = watch::channel(LinkState::Open);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (end, ended) = oneshot::channel();
         let (known, seen) = (nodes.clone(), opened.clone());
@@ -48,17 +48,17 @@ impl Balancer {
                 }
             });
         })?;
-        Ok(Self { address, nodes, flow, opened, thread: Some(thread), end: Some(end) })
+        Ok(Self { address, nodes, flow: link_state, opened, thread: Some(thread), end: Some(end) })
     }
 
     /// Forwards new connections to these nodes.
-    pub fn lead_to(&self, nodes: Vec<SocketAddr>) {
+    pub fn set_nodes(&self, nodes: Vec<SocketAddr>) {
         *self.nodes.lock().expect("the lock is not poisoned") = nodes;
     }
 
     /// Changes both directions of all connections.
-    pub fn set(&self, flow: LinkState) {
-        self.flow.send_replace(flow);
+    pub fn set(&self, link_state: LinkState) {
+        self.flow.send_replace(link_state);
     }
 
     /// When connections were opened.
@@ -96,7 +96,7 @@ async fn serve(
 
 /// Proxies a connection to the next node that accepts it, round-robin.
 async fn join(near: TcpStream, nodes: Vec<SocketAddr>, turn: usize, mut flows: watch::Receiver<LinkState>) {
-    if passage(&mut flows).await.is_none() {
+    if wait_until_open(&mut flows).await.is_none() {
         return;
     }
     for step in 0..nodes.len() {
@@ -112,8 +112,8 @@ async fn join(near: TcpStream, nodes: Vec<SocketAddr>, turn: usize, mut flows: w
 }
 
 /// Waits until the link is not held, and returns its delay.
-async fn passage(flows: &mut watch::Receiver<LinkState>) -> Option<Duration> {
-    match *flows.wait_for(|flow| *flow != LinkState::Held).await.ok()? {
+async fn wait_until_open(flows: &mut watch::Receiver<LinkState>) -> Option<Duration> {
+    match *flows.wait_for(|link_state| *link_state != LinkState::Held).await.ok()? {
         LinkState::Slow(late) => Some(late),
         LinkState::Open | LinkState::Held => Some(Duration::ZERO),
     }
@@ -128,10 +128,10 @@ async fn pass(
     loop {
         let Ok(length @ 1..) = input.read(&mut chunk).await else {
             // A held link also delays the end of a connection.
-            passage(&mut flows).await;
+            wait_until_open(&mut flows).await;
             return;
         };
-        let Some(late) = passage(&mut flows).await else { return };
+        let Some(late) = wait_until_open(&mut flows).await else { return };
         tokio::time::sleep(late).await;
         if output.write_all(&chunk[..length]).await.is_err() {
             return;

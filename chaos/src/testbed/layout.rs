@@ -40,34 +40,34 @@ pub enum Store {
 
 /// Files and ports.
 pub struct Layout {
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
     first: usize,
     count: usize,
 }
 
 impl Layout {
     /// Writes the files of all nodes, including the spare ones.
-    pub(super) fn write(order: &TestbedConfig) -> anyhow::Result<Self> {
-        let count = order.nodes + order.spare;
-        fs::create_dir_all(&order.folder)?;
-        let folder = fs::canonicalize(&order.folder)?;
+    pub(super) fn write(config: &TestbedConfig) -> anyhow::Result<Self> {
+        let count = config.nodes + config.spare;
+        fs::create_dir_all(&config.directory)?;
+        let directory = fs::canonicalize(&config.directory)?;
         let first = free_range(count)?;
-        if let Some(authority) = order.peer.as_ref().and_then(|peer| peer.authority.as_ref()) {
+        if let Some(authority) = config.peer.as_ref().and_then(|peer| peer.authority.as_ref()) {
             for file in ["ca.pem", "ca.key"] {
-                fs::copy(authority.join(file), folder.join(file)).with_context(|| file.to_owned())?;
+                fs::copy(authority.join(file), directory.join(file)).with_context(|| file.to_owned())?;
             }
         }
-        let mut up = Command::new(&order.muster);
-        up.args(["up", "--prepare", "--plaintext", "--domain", order.domain, "--nodes", &count.to_string()]);
-        up.args(["--port", &first.to_string(), "--dir"]).arg(&folder);
-        if let Some(peer) = &order.peer {
+        let mut up = Command::new(&config.muster);
+        up.args(["up", "--prepare", "--plaintext", "--domain", config.domain, "--nodes", &count.to_string()]);
+        up.args(["--port", &first.to_string(), "--dir"]).arg(&directory);
+        if let Some(peer) = &config.peer {
             up.args(["--peers", &format!("{}={}", peer.domain, peer.address)]);
         }
-        let done = up.output().with_context(|| format!("{} cannot be run", order.muster.display()))?;
+        let done = up.output().with_context(|| format!("{} cannot be run", config.muster.display()))?;
         if !done.status.success() {
             bail!("`muster up --prepare` failed: {}", String::from_utf8_lossy(&done.stderr));
         }
-        Ok(Self { folder, first, count })
+        Ok(Self { directory, first, count })
     }
 
     /// Where a node listens for other servers.
@@ -82,16 +82,16 @@ impl Layout {
     /// Changes each configuration to use the proxies and the store of the testbed.
     pub(super) fn configure(&self, storage: Option<&Table>) -> anyhow::Result<()> {
         let seeds: Vec<_> =
-            self.ends().iter().map(|ends| Value::String(ends.gossip_shown.to_string())).collect();
+            self.addresses().iter().map(|ends| Value::String(ends.gossip_proxy.to_string())).collect();
         for number in 0..self.count {
-            let config = self.folder.join(format!("node-{number}")).join("muster.toml");
+            let config = self.directory.join(format!("node-{number}")).join("muster.toml");
             let mut file: Table = fs::read_to_string(&config)?.parse()?;
-            let shown = self.ends()[number].link_shown.ip().to_string();
+            let shown = self.addresses()[number].link_proxy.ip().to_string();
             set(&mut file, "cluster", "advertise", Value::String(shown));
             set(&mut file, "cluster", "seeds", Value::Array(seeds.clone()));
             set(&mut file, "node", "drain_seconds_max", Value::Integer(DRAIN_SECONDS_MAX));
             // The same authority signs the certificates of both clusters, if there are two.
-            let authority = self.folder.join("ca.pem").display().to_string();
+            let authority = self.directory.join("ca.pem").display().to_string();
             set(&mut file, "federation", "ca", Value::String(authority));
             let level = "info,muster_actors::writes=trace";
             set(&mut file, "log", "level", Value::String(level.to_owned()));
@@ -103,16 +103,16 @@ impl Layout {
         Ok(())
     }
 
-    pub(super) fn ends(&self) -> Vec<NodeAddresses> {
+    pub(super) fn addresses(&self) -> Vec<NodeAddresses> {
         let ends = |number: usize| {
             let shown = Ipv4Addr::new(127, 0, 2, u8::try_from(number + 1).unwrap_or(u8::MAX));
             let own = |offset| self.address(number, offset);
             let shown = |offset| SocketAddr::from((shown, self.address(number, offset).port()));
             NodeAddresses {
                 link: own(LINK),
-                link_shown: shown(LINK),
+                link_proxy: shown(LINK),
                 gossip: own(GOSSIP),
-                gossip_shown: shown(GOSSIP),
+                gossip_proxy: shown(GOSSIP),
             }
         };
         (0..self.count).map(ends).collect()
@@ -120,21 +120,21 @@ impl Layout {
 
     pub(super) fn node(&self, number: usize, order: &TestbedConfig, pids: &Pids) -> Node {
         let name = format!("node-{number}");
-        let folder = self.folder.join(&name);
+        let directory = self.directory.join(&name);
         let mut clients = self.address(number, 0);
         clients.set_port(clients.port() - 1);
         Node {
-            config: folder.join("muster.toml"),
+            config: directory.join("muster.toml"),
             observer: StatusClient {
                 node: number,
                 http: self.address(number, HTTP),
-                token: folder.join("data").join("admin-token"),
+                token: directory.join("data").join("admin-token"),
                 pids: pids.clone(),
             },
             name,
-            folder,
+            directory,
             clients,
-            wanted: false,
+            should_run: false,
             program: order.muster.clone(),
             other: order.other.clone(),
             environment: order.environment.clone(),

@@ -31,7 +31,7 @@ use crate::client::Accounts;
 /// The domain of a run.
 pub const DOMAIN: &str = "chaos.localhost";
 /// The domain of a second cluster that federates with the first.
-pub const FAR_DOMAIN: &str = "far.localhost";
+pub const REMOTE_DOMAIN: &str = "far.localhost";
 /// The time limit for a node to become ready.
 const READY_TIME_MAX: Duration = Duration::from_secs(90);
 
@@ -43,7 +43,7 @@ pub struct TestbedConfig {
     /// Another build of it, for upgrades.
     pub other: Option<PathBuf>,
     /// The directory for all files of the cluster.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// Nodes that run from the beginning.
     pub nodes: usize,
     /// Nodes that may be added later.
@@ -109,7 +109,7 @@ pub trait StoreServer: Send {
 /// A cluster under test.
 pub struct Testbed {
     /// The configuration of the testbed.
-    pub order: TestbedConfig,
+    pub config: TestbedConfig,
     /// All its nodes, those that do not run included.
     pub nodes: Vec<Node>,
     /// The connections between the nodes.
@@ -119,7 +119,7 @@ pub struct Testbed {
     /// The Redis servers and their sentinels, if the store uses Sentinel.
     pub sentinels: Option<Sentinels>,
     /// The load balancer for connections from the other cluster, if there is one.
-    pub gate: Option<Balancer>,
+    pub balancer: Option<Balancer>,
     layout: Layout,
 }
 
@@ -128,44 +128,44 @@ impl Testbed {
     ///
     /// # Errors
     /// A program is missing or does not start.
-    pub fn start(order: TestbedConfig, accounts: &Accounts, count: usize) -> anyhow::Result<Self> {
-        let layout = Layout::write(&order)?;
+    pub fn start(config: TestbedConfig, accounts: &Accounts, count: usize) -> anyhow::Result<Self> {
+        let layout = Layout::write(&config)?;
         let mut server: Option<Box<dyn StoreServer>> = None;
         let mut sentinels = None;
-        let storage = match order.store {
+        let storage = match config.store {
             Store::Sqlite => None,
             Store::Redis => {
-                let redis = Redis::start(&layout.folder, "redis", "")?;
+                let redis = Redis::start(&layout.directory, "redis", "")?;
                 let storage = redis.storage();
                 server = Some(Box::new(redis));
                 Some(storage)
             }
             Store::Postgres => {
-                let postgres = postgres::Postgres::start(&layout.folder)?;
+                let postgres = postgres::Postgres::start(&layout.directory)?;
                 let storage = postgres.storage();
                 server = Some(Box::new(postgres));
                 Some(storage)
             }
-            Store::Sentinel => Some(sentinels.insert(Sentinels::start(&layout.folder)?).storage()),
+            Store::Sentinel => Some(sentinels.insert(Sentinels::start(&layout.directory)?).storage()),
         };
         layout.configure(storage.as_ref())?;
         let pids = Arc::new(Mutex::new(vec![None; layout.nodes()]));
-        let network = Network::lay(&layout.ends(), pids.clone())?;
-        let nodes = (0..layout.nodes()).map(|number| layout.node(number, &order, &pids)).collect();
-        let mut testbed = Self { order, nodes, network, server, sentinels, gate: None, layout };
+        let network = Network::start(&layout.addresses(), pids.clone())?;
+        let nodes = (0..layout.nodes()).map(|number| layout.node(number, &config, &pids)).collect();
+        let mut testbed = Self { config, nodes, network, server, sentinels, balancer: None, layout };
         testbed.import(accounts, count)?;
-        for number in 0..testbed.order.nodes {
+        for number in 0..testbed.config.nodes {
             testbed.start_node(number)?;
         }
-        let all: Vec<_> = (0..testbed.order.nodes).collect();
+        let all: Vec<_> = (0..testbed.config.nodes).collect();
         testbed.wait_until_ready(&all)?;
         Ok(testbed)
     }
 
     fn import(&self, accounts: &Accounts, count: usize) -> anyhow::Result<()> {
-        let file = self.layout.folder.join("chaos-accounts");
-        std::fs::write(&file, accounts.file(0..count, self.order.domain))?;
-        let mut import = process::Command::new(&self.order.muster);
+        let file = self.layout.directory.join("chaos-accounts");
+        std::fs::write(&file, accounts.file(0..count, self.config.domain))?;
+        let mut import = process::Command::new(&self.config.muster);
         import.args(["user", "import"]).arg(&file).arg("--config").arg(&self.nodes[0].config);
         let done = import.output().context("muster cannot be run")?;
         if !done.status.success() {
@@ -204,22 +204,22 @@ impl Testbed {
     }
 
     /// Sets both directions between two nodes.
-    pub fn between(&self, one: usize, other: usize, flow: LinkState) {
-        self.network.set(one, other, flow);
-        self.network.set(other, one, flow);
+    pub fn set_link(&self, one: usize, other: usize, link_state: LinkState) {
+        self.network.set(one, other, link_state);
+        self.network.set(other, one, link_state);
     }
 
     /// Sets the state of all links between a node and the others.
-    pub fn around(&self, node: usize, flow: LinkState) {
+    pub fn set_links_of(&self, node: usize, link_state: LinkState) {
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
-            self.between(node, other, flow);
+            self.set_link(node, other, link_state);
         }
     }
 
     /// The nodes whose process runs and is not stopped.
     #[must_use]
     pub fn running(&self) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|number| self.nodes[*number].run() == ProcessState::Running).collect()
+        (0..self.nodes.len()).filter(|number| self.nodes[*number].state() == ProcessState::Running).collect()
     }
 
     /// Waits until these nodes are ready.
@@ -259,7 +259,7 @@ impl Testbed {
     /// Something does not start.
     pub fn heal(&mut self) -> anyhow::Result<()> {
         self.network.heal();
-        self.gate.iter().for_each(|gate| gate.set(LinkState::Open));
+        self.balancer.iter().for_each(|balancer| balancer.set(LinkState::Open));
         if let Some(server) = &mut self.server {
             server.heal()?;
         }
@@ -268,7 +268,7 @@ impl Testbed {
         }
         for number in 0..self.nodes.len() {
             self.nodes[number].resume()?;
-            if self.nodes[number].run() == ProcessState::Ended && self.nodes[number].wanted {
+            if self.nodes[number].state() == ProcessState::Ended && self.nodes[number].should_run {
                 self.start_node(number)?;
             }
         }
@@ -277,8 +277,8 @@ impl Testbed {
 
     /// Why the cluster has not recovered, if it has not. A recovered cluster has only ready nodes that agree, and moves
     /// no slots.
-    pub fn not_whole(&mut self) -> Option<String> {
-        let wanted: Vec<_> = (0..self.nodes.len()).filter(|number| self.nodes[*number].wanted).collect();
+    pub fn why_not_recovered(&mut self) -> Option<String> {
+        let wanted: Vec<_> = (0..self.nodes.len()).filter(|number| self.nodes[*number].should_run).collect();
         let names: Vec<_> = wanted.iter().map(|number| self.nodes[*number].name.clone()).collect();
         let mut views = Vec::new();
         for number in wanted {
@@ -315,7 +315,7 @@ impl Testbed {
 
     /// The commits in the logs of all nodes, in order of time.
     #[must_use]
-    pub fn written(&self) -> Vec<Commit> {
+    pub fn commits(&self) -> Vec<Commit> {
         let logs = self.nodes.iter().map(|node| std::fs::read_to_string(node.log()).unwrap_or_default());
         writes::read(logs.enumerate())
     }
@@ -328,7 +328,7 @@ impl Testbed {
 
     /// The directory for all files of the cluster.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        &self.layout.folder
+    pub fn directory(&self) -> &Path {
+        &self.layout.directory
     }
 }

@@ -27,7 +27,7 @@ pub struct Node {
     /// The name of the node.
     pub name: String,
     /// Its directory.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// Its configuration.
     pub config: PathBuf,
     /// Where clients connect.
@@ -35,7 +35,7 @@ pub struct Node {
     /// Reads the status of the node.
     pub observer: StatusClient,
     /// Whether it should run when all faults are healed.
-    pub wanted: bool,
+    pub should_run: bool,
     pub(super) program: PathBuf,
     pub(super) other: Option<PathBuf>,
     pub(super) environment: Vec<(String, String)>,
@@ -54,7 +54,7 @@ impl Node {
         let pid = process.pid();
         self.process = Some(process);
         self.paused = false;
-        self.wanted = true;
+        self.should_run = true;
         Ok(pid)
     }
 
@@ -112,7 +112,7 @@ impl Node {
 
     /// The state of the process.
     #[must_use]
-    pub fn run(&self) -> ProcessState {
+    pub fn state(&self) -> ProcessState {
         match (&self.process, self.paused) {
             (None, _) => ProcessState::Ended,
             (Some(_), true) => ProcessState::Paused,
@@ -128,7 +128,7 @@ impl Node {
     /// Where its log is.
     #[must_use]
     pub fn log(&self) -> PathBuf {
-        self.folder.join("log")
+        self.directory.join("log")
     }
 
     /// Moves everything to the other nodes, as `muster node drain` does.

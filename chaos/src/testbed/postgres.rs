@@ -20,7 +20,7 @@ const START_TIME_MAX: Duration = Duration::from_secs(30);
 pub(super) struct Postgres {
     primary: Server,
     standby: Server,
-    folder: PathBuf,
+    directory: PathBuf,
     log: PathBuf,
     is_paused: bool,
 }
@@ -34,23 +34,23 @@ struct Server {
 
 impl Postgres {
     pub(super) fn start(testbed: &Path) -> anyhow::Result<Self> {
-        let folder = std::env::temp_dir().join(format!("muster-chaos-{}", std::process::id()));
-        std::fs::create_dir_all(&folder)?;
+        let directory = std::env::temp_dir().join(format!("muster-chaos-{}", std::process::id()));
+        std::fs::create_dir_all(&directory)?;
         if is_root() {
-            run(Command::new("chown").arg("postgres").arg(&folder))?;
+            run(Command::new("chown").arg("postgres").arg(&directory))?;
         }
         let server = |name| -> anyhow::Result<Server> {
             let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-            Ok(Server { address, data: folder.join(name), process: None })
+            Ok(Server { address, data: directory.join(name), process: None })
         };
         let (primary, standby) = (server("a")?, server("b")?);
         let mut create = program("initdb")?;
         create.arg("-D").arg(&primary.data);
         create.args(["-U", "muster", "-A", "trust", "--locale=C", "-E", "UTF8"]);
-        run(create.current_dir(&folder))?;
+        run(create.current_dir(&directory))?;
         let log = testbed.join("postgres.log");
-        let mut server = Self { primary, standby, folder, log, is_paused: false };
-        server.primary.run(&server.folder, &server.log)?;
+        let mut server = Self { primary, standby, directory, log, is_paused: false };
+        server.primary.run(&server.directory, &server.log)?;
         server.add_standby()?;
         Ok(server)
     }
@@ -81,13 +81,13 @@ impl Server {
     }
 
     /// Starts the server unless it runs, and waits until it answers.
-    fn run(&mut self, folder: &Path, log: &Path) -> anyhow::Result<()> {
+    fn run(&mut self, directory: &Path, log: &Path) -> anyhow::Result<()> {
         let deadline = Instant::now() + START_TIME_MAX;
         loop {
             // Until the connections of a killed server have ended, a new one does not start.
             if self.process.as_mut().is_none_or(|process| process.ended().is_some()) {
                 let mut server = program("postgres")?;
-                server.arg("-D").arg(&self.data).current_dir(folder);
+                server.arg("-D").arg(&self.data).current_dir(directory);
                 server.args(["-h", "127.0.0.1", "-p", &self.address.port().to_string(), "-k", ""]);
                 self.process = Some(Process::start(server, log)?);
             }
@@ -124,7 +124,7 @@ impl StoreServer for Postgres {
         if std::mem::take(&mut self.is_paused) {
             return self.primary.signal_all(Signal::CONT);
         }
-        self.primary.run(&self.folder, &self.log)
+        self.primary.run(&self.directory, &self.log)
     }
 
     fn promote(&mut self) -> anyhow::Result<()> {
@@ -132,7 +132,7 @@ impl StoreServer for Postgres {
         run(program("pg_ctl")?
             .args(["promote", "-w", "-D"])
             .arg(&self.standby.data)
-            .current_dir(&self.folder))?;
+            .current_dir(&self.directory))?;
         std::mem::swap(&mut self.primary, &mut self.standby);
         Ok(())
     }
@@ -144,8 +144,8 @@ impl StoreServer for Postgres {
         let mut copy = program("pg_basebackup")?;
         copy.args(["-U", "muster", "-h", "127.0.0.1", "-p", &self.primary.address.port().to_string()]);
         copy.args(["-R", "-X", "stream", "--checkpoint=fast", "-D"]).arg(&self.standby.data);
-        run(copy.current_dir(&self.folder))?;
-        self.standby.run(&self.folder, &self.log)?;
+        run(copy.current_dir(&self.directory))?;
+        self.standby.run(&self.directory, &self.log)?;
         self.primary.waits_for_standby(true)
     }
 }
@@ -155,7 +155,7 @@ impl Drop for Postgres {
         let _ = self.primary.signal_all(Signal::CONT);
         // Their connections end with them.
         drop((self.primary.process.take(), self.standby.process.take()));
-        let _ = std::fs::remove_dir_all(&self.folder);
+        let _ = std::fs::remove_dir_all(&self.directory);
     }
 }
 

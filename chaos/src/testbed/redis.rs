@@ -24,7 +24,7 @@ pub struct Redis {
     pub name: String,
     /// Where it listens, also after it has been started again.
     pub address: SocketAddr,
-    folder: PathBuf,
+    directory: PathBuf,
     sentinel: bool,
     process: Option<Process>,
     paused: bool,
@@ -32,24 +32,25 @@ pub struct Redis {
 
 impl Redis {
     /// Starts a data server with these additional settings.
-    pub(super) fn start(folder: &Path, name: &str, settings: &str) -> anyhow::Result<Self> {
-        Self::new(folder, name, &format!("{SERVER}{settings}"), false)
+    pub(super) fn start(directory: &Path, name: &str, settings: &str) -> anyhow::Result<Self> {
+        Self::new(directory, name, &format!("{SERVER}{settings}"), false)
     }
 
     /// Starts a sentinel.
-    pub(super) fn sentinel(folder: &Path, name: &str, settings: &str) -> anyhow::Result<Self> {
-        Self::new(folder, name, settings, true)
+    pub(super) fn sentinel(directory: &Path, name: &str, settings: &str) -> anyhow::Result<Self> {
+        Self::new(directory, name, settings, true)
     }
 
-    fn new(folder: &Path, name: &str, settings: &str, sentinel: bool) -> anyhow::Result<Self> {
-        let folder = folder.join(name);
-        std::fs::create_dir_all(&folder)?;
+    fn new(directory: &Path, name: &str, settings: &str, sentinel: bool) -> anyhow::Result<Self> {
+        let directory = directory.join(name);
+        std::fs::create_dir_all(&directory)?;
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
         // A file, because sentinels write changes of the configuration to it.
-        let place = format!("bind {}\nport {}\ndir \"{}\"\n", address.ip(), address.port(), folder.display());
-        std::fs::write(folder.join("conf"), place + settings)?;
+        let place =
+            format!("bind {}\nport {}\ndir \"{}\"\n", address.ip(), address.port(), directory.display());
+        std::fs::write(directory.join("conf"), place + settings)?;
         let mut redis =
-            Self { name: name.to_owned(), address, folder, sentinel, process: None, paused: false };
+            Self { name: name.to_owned(), address, directory, sentinel, process: None, paused: false };
         redis.heal()?;
         Ok(redis)
     }
@@ -93,12 +94,12 @@ impl Redis {
             return Ok(());
         }
         let mut command = Command::new("redis-server");
-        command.arg(self.folder.join("conf")).args(self.sentinel.then_some("--sentinel"));
-        self.process = Some(Process::start(command, &self.folder.join("log"))?);
+        command.arg(self.directory.join("conf")).args(self.sentinel.then_some("--sentinel"));
+        self.process = Some(Process::start(command, &self.directory.join("log"))?);
         let deadline = Instant::now() + START_TIME_MAX;
         while TcpStream::connect(self.address).is_err() {
             if Instant::now() > deadline {
-                bail!("{} does not answer: see {}", self.name, self.folder.join("log").display());
+                bail!("{} does not answer: see {}", self.name, self.directory.join("log").display());
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -109,7 +110,7 @@ impl Redis {
     ///
     /// # Errors
     /// It does not answer in time, or refuses.
-    pub fn ask(&self, words: &str) -> anyhow::Result<String> {
+    pub fn command(&self, words: &str) -> anyhow::Result<String> {
         let mut stream = TcpStream::connect_timeout(&self.address, ANSWER_TIME_MAX)?;
         stream.set_read_timeout(Some(ANSWER_TIME_MAX))?;
         stream.write_all(format!("{words}\r\n").as_bytes())?;
@@ -130,8 +131,8 @@ impl Redis {
     /// A value from a section of the server's INFO: the rest of the line that begins with `begin`.
     ///
     /// # Errors The server does not answer in time, or has no such line.
-    pub fn fact(&self, section: &str, begin: &str) -> anyhow::Result<String> {
-        let facts = self.ask(&format!("INFO {section}"))?;
+    pub fn info(&self, section: &str, begin: &str) -> anyhow::Result<String> {
+        let facts = self.command(&format!("INFO {section}"))?;
         let fact = facts.lines().find_map(|line| line.strip_prefix(begin));
         fact.map(str::to_owned).with_context(|| format!("{} says nothing of {begin}", self.name))
     }

@@ -7,7 +7,7 @@ use crate::history::History;
 
 const MUC: &str = "<x xmlns='http://jabber.org/protocol/muc'/>";
 /// Stanzas that one client may have in progress.
-const UNDER_WAY_MAX: usize = 100;
+const IN_FLIGHT_MAX: usize = 100;
 /// Bytes of a message to an offline account.
 const MESSAGE_BYTES: usize = 100_000;
 /// Occupants of the room that others enter and leave all the time.
@@ -53,16 +53,16 @@ const HOSTILE: [AbuseKind; 9] = [
 /// The abusive clients, and the occupants of the room that they attack.
 pub(super) struct Abuse {
     first: ClientId,
-    habits: Vec<AbuseKind>,
+    kinds: Vec<AbuseKind>,
     conference: String,
-    said: u64,
+    sent: u64,
     opened: bool,
 }
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let hostile = HOSTILE.iter().cycle().take(HOSTILE.len() * size.of(1)).copied();
-    let habits = std::iter::repeat_n(AbuseKind::Sit, size.of(CROWD)).chain(hostile).collect();
-    Box::new(Abuse { first, habits, conference: size.conference.clone(), said: 0, opened: false })
+    let hostile = HOSTILE.iter().cycle().take(HOSTILE.len() * size.scale(1)).copied();
+    let kinds = std::iter::repeat_n(AbuseKind::Sit, size.scale(CROWD)).chain(hostile).collect();
+    Box::new(Abuse { first, kinds, conference: size.conference.clone(), sent: 0, opened: false })
 }
 
 impl Abuse {
@@ -71,10 +71,10 @@ impl Abuse {
     }
 
     /// The next stanza of a client.
-    fn next(&mut self, id: ClientId, stage: &TrafficContext<'_>) -> String {
-        self.said += 1;
-        let (number, conference) = (self.said, &self.conference);
-        match self.habits[id - self.first] {
+    fn next(&mut self, id: ClientId, context: &TrafficContext<'_>) -> String {
+        self.sent += 1;
+        let (number, conference) = (self.sent, &self.conference);
+        match self.kinds[id - self.first] {
             AbuseKind::Search => {
                 format!("<iq type='set' id='x{number}'><query xmlns='urn:xmpp:mam:2'/></iq>")
             }
@@ -89,12 +89,12 @@ impl Abuse {
                 format!("<message type='groupchat' to='crowd@{conference}'><body>x</body></message>")
             }
             AbuseKind::Fill => {
-                let (to, text) = (stage.bare(self.first + self.habits.len()), "x".repeat(MESSAGE_BYTES));
+                let (to, text) = (context.bare(self.first + self.kinds.len()), "x".repeat(MESSAGE_BYTES));
                 format!("<message type='chat' to='{to}'><body>{text}</body></message>")
             }
             AbuseKind::Retract => {
                 let (to, retract) =
-                    (stage.bare(self.first), "<retract xmlns='urn:xmpp:message-retract:1' id='none'/>");
+                    (context.bare(self.first), "<retract xmlns='urn:xmpp:message-retract:1' id='none'/>");
                 format!("<message type='chat' to='{to}' id='x{number}'>{retract}</message>")
             }
             AbuseKind::Flicker => format!("<presence><status>{number}</status></presence>"),
@@ -109,34 +109,35 @@ impl Abuse {
 impl Traffic for Abuse {
     /// One more client than there are kinds of abuse, because one account is always offline.
     fn clients(&self) -> usize {
-        self.habits.len() + 1
+        self.kinds.len() + 1
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
-        if matches!(self.habits[id - self.first], AbuseKind::Sit | AbuseKind::Flood) {
-            stage.say(id, self.enter(id));
+    fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
+        if matches!(self.kinds[id - self.first], AbuseKind::Sit | AbuseKind::Flood) {
+            context.send(id, self.enter(id));
         }
     }
 
     /// Ignores the answers of the server.
-    fn heard(&mut self, _: ClientId, _: &[u8], _: &mut TrafficContext<'_>) {}
+    fn on_stanza(&mut self, _: ClientId, _: &[u8], _: &mut TrafficContext<'_>) {}
 
-    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
+    fn tick(&mut self, context: &mut TrafficContext<'_>) {
         if !self.opened {
             self.opened = true;
-            (0..self.habits.len()).for_each(|index| stage.open(self.first + index));
+            (0..self.kinds.len()).for_each(|index| context.open(self.first + index));
         }
-        for index in 0..self.habits.len() {
+        for index in 0..self.kinds.len() {
             let id = self.first + index;
-            let is_quiet = self.habits[index] == AbuseKind::Sit || !stage.composing || !stage.is_in(id);
-            let burst = match self.habits[index] {
+            let is_quiet =
+                self.kinds[index] == AbuseKind::Sit || !context.composing || !context.is_online(id);
+            let burst = match self.kinds[index] {
                 _ if is_quiet => 0,
-                AbuseKind::Flood => UNDER_WAY_MAX,
+                AbuseKind::Flood => IN_FLIGHT_MAX,
                 _ => 1,
             };
-            for _ in 0..burst.min(UNDER_WAY_MAX.saturating_sub(stage.in_flight(id))) {
-                let stanza = self.next(id, stage);
-                stage.say(id, stanza);
+            for _ in 0..burst.min(IN_FLIGHT_MAX.saturating_sub(context.in_flight(id))) {
+                let stanza = self.next(id, context);
+                context.send(id, stanza);
             }
         }
     }

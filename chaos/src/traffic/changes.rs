@@ -50,7 +50,7 @@ pub(super) fn items(first: ClientId, size: &Size) -> Box<dyn Traffic> {
 }
 
 fn make(what: &'static DataKind, first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let count = size.of(what.clients);
+    let count = size.scale(what.clients);
     Box::new(Changes {
         what,
         first,
@@ -97,13 +97,13 @@ impl Traffic for Changes {
         self.open.len()
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
+    fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
         // A request of an ended session gets no answer.
         self.open[id - self.first] = None;
-        stage.say(id, "<presence/>");
+        context.send(id, "<presence/>");
     }
 
-    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut TrafficContext<'_>) {
+    fn on_stanza(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
         let number =
             attribute(stanza, "id").and_then(|id| id.strip_prefix(self.what.name)?.parse::<usize>().ok());
         let index = id - self.first;
@@ -112,29 +112,29 @@ impl Traffic for Changes {
             return;
         }
         self.open[index] = None;
-        self.next[index] = stage.now + EVERY;
+        self.next[index] = context.now + EVERY;
         if attribute(stanza, "type").as_deref() == Some("result") {
-            let now = stage.now;
-            (self.what.log)(&mut stage.history())[number].done_at = Some(now);
+            let now = context.now;
+            (self.what.log)(&mut context.history())[number].done_at = Some(now);
         }
     }
 
-    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
+    fn tick(&mut self, context: &mut TrafficContext<'_>) {
         if !self.opened {
             self.opened = true;
-            (0..self.open.len()).for_each(|index| stage.open(self.first + index));
+            (0..self.open.len()).for_each(|index| context.open(self.first + index));
         }
         for index in 0..self.open.len() {
             let id = self.first + index;
-            if !stage.composing
-                || !stage.is_in(id)
+            if !context.composing
+                || !context.is_online(id)
                 || self.open[index].is_some()
-                || stage.now < self.next[index]
+                || context.now < self.next[index]
             {
                 continue;
             }
             let change = {
-                let mut history = stage.history();
+                let mut history = context.history();
                 let log = (self.what.log)(&mut history);
                 let number = log.len();
                 let change =
@@ -146,7 +146,7 @@ impl Traffic for Changes {
             let (payload, to) = (self.what.request)(&self.domain, &change);
             let to = to.map(|to| format!(" to='{to}'")).unwrap_or_default();
             let id_of = format!("{}{}", self.what.name, change.number);
-            stage.say(id, format!("<iq type='set' id='{id_of}'{to}>{payload}</iq>"));
+            context.send(id, format!("<iq type='set' id='{id_of}'{to}>{payload}</iq>"));
         }
     }
 }

@@ -11,7 +11,7 @@ const CLIENTS: usize = 3;
 const STAY: Duration = Duration::from_millis(600);
 const REST: Duration = Duration::from_millis(900);
 /// A login that takes longer has failed.
-const LOG_IN_MAX: Duration = Duration::from_secs(20);
+const LOGIN_TIME_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy)]
 enum State {
@@ -27,7 +27,7 @@ pub(super) struct Churn {
 }
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let count = size.of(CLIENTS);
+    let count = size.scale(CLIENTS);
     Box::new(Churn { first, states: vec![State::Out { until: Duration::ZERO }; count] })
 }
 
@@ -36,31 +36,33 @@ impl Traffic for Churn {
         self.states.len()
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
+    fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
         let state = &mut self.states[id - self.first];
         if let State::Entering { since } = *state {
-            *state = State::In { until: stage.now + STAY };
-            let log_in = LoginAttempt { at: since, node: stage.node(id), took: Some(stage.now - since) };
-            stage.history().log_ins.push(log_in);
+            *state = State::In { until: context.now + STAY };
+            let login = LoginAttempt { at: since, node: context.node(id), took: Some(context.now - since) };
+            context.history().logins.push(login);
         }
-        stage.say(id, "<presence/>");
+        context.send(id, "<presence/>");
     }
 
-    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
+    fn tick(&mut self, context: &mut TrafficContext<'_>) {
         for index in 0..self.states.len() {
             let id = self.first + index;
             match self.states[index] {
-                State::Out { until } if stage.composing && stage.now >= until => {
-                    self.states[index] = State::Entering { since: stage.now };
-                    stage.open(id);
+                State::Out { until } if context.composing && context.now >= until => {
+                    self.states[index] = State::Entering { since: context.now };
+                    context.open(id);
                 }
-                State::Entering { since } if stage.now > since + LOG_IN_MAX => {
-                    let log_in = LoginAttempt { at: since, node: stage.node(id), took: None };
-                    stage.history().log_ins.push(log_in);
-                    self.leave(index, stage);
+                State::Entering { since } if context.now > since + LOGIN_TIME_MAX => {
+                    let login = LoginAttempt { at: since, node: context.node(id), took: None };
+                    context.history().logins.push(login);
+                    self.leave(index, context);
                 }
                 // A client that lost its connection meanwhile reconnects first.
-                State::In { until } if stage.now >= until && stage.is_in(id) => self.leave(index, stage),
+                State::In { until } if context.now >= until && context.is_online(id) => {
+                    self.leave(index, context)
+                }
                 State::Out { .. } | State::Entering { .. } | State::In { .. } => {}
             }
         }
@@ -68,8 +70,8 @@ impl Traffic for Churn {
 }
 
 impl Churn {
-    fn leave(&mut self, index: usize, stage: &mut TrafficContext<'_>) {
-        stage.close(self.first + index);
-        self.states[index] = State::Out { until: stage.now + REST };
+    fn leave(&mut self, index: usize, context: &mut TrafficContext<'_>) {
+        context.close(self.first + index);
+        self.states[index] = State::Out { until: context.now + REST };
     }
 }

@@ -20,26 +20,26 @@ pub(crate) trait Traffic {
     fn clients(&self) -> usize;
 
     /// Clients that have their accounts at the other cluster.
-    fn far(&self) -> std::ops::Range<ClientId> {
+    fn remote_clients(&self) -> std::ops::Range<ClientId> {
         0..0
     }
 
     /// A client has a new session.
-    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>);
+    fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>);
 
     /// Handles a received stanza.
-    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut TrafficContext<'_>) {
-        stage.receive(id, stanza);
+    fn on_stanza(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
+        context.receive(id, stanza);
     }
 
     /// Called periodically.
-    fn tick(&mut self, stage: &mut TrafficContext<'_>);
+    fn tick(&mut self, context: &mut TrafficContext<'_>);
 
     /// Called when all faults were removed and no new messages may be sent.
-    fn rest(&mut self, _: &mut TrafficContext<'_>) {}
+    fn drain(&mut self, _: &mut TrafficContext<'_>) {}
 
     /// Called when all messages have arrived. The traffic may now query the final state.
-    fn ask(&mut self, _: &mut TrafficContext<'_>) {}
+    fn query_final_state(&mut self, _: &mut TrafficContext<'_>) {}
 
     /// Whether all requests are answered.
     fn is_answered(&self) -> bool {
@@ -55,7 +55,7 @@ pub struct Kind {
     /// Its name.
     pub name: &'static str,
     /// The traffic in one line.
-    pub what: &'static str,
+    pub description: &'static str,
     /// Creates the traffic, with client ids from the given one on.
     pub(crate) make: fn(ClientId, &Size) -> Box<dyn Traffic>,
     /// Whether the traffic runs only if it is named.
@@ -75,7 +75,7 @@ pub struct Size {
 
 impl Size {
     /// Scales a number by the factor.
-    fn of(&self, number: usize) -> usize {
+    fn scale(&self, number: usize) -> usize {
         ((number as f64 * self.factor).round() as usize).max(1)
     }
 }
@@ -84,57 +84,57 @@ impl Size {
 pub const ALL: [Kind; 11] = [
     Kind {
         name: "pairs",
-        what: "pairs who write to each other, both managed",
+        description: "pairs who write to each other, both managed",
         make: pairs::make,
         by_name: false,
     },
     Kind {
         name: "domains",
-        what: "pairs who write to each other from two clusters",
+        description: "pairs who write to each other from two clusters",
         make: pairs::make_far,
         by_name: true,
     },
-    Kind { name: "rooms", what: "rooms of five who speak in turn", make: rooms::make, by_name: false },
+    Kind { name: "rooms", description: "rooms of five who speak in turn", make: rooms::make, by_name: false },
     Kind {
         name: "rosters",
-        what: "clients that change their rosters",
+        description: "clients that change their rosters",
         make: changes::rosters,
         by_name: false,
     },
-    Kind { name: "items", what: "clients that publish items", make: changes::items, by_name: false },
+    Kind { name: "items", description: "clients that publish items", make: changes::items, by_name: false },
     Kind {
         name: "phones",
-        what: "messages to phones that are away and get push notifications",
+        description: "messages to phones that are away and get push notifications",
         make: phones::make,
         by_name: false,
     },
     Kind {
         name: "tokens",
-        what: "log-ins with tokens, which are ended after a while",
+        description: "log-ins with tokens, which are ended after a while",
         make: tokens::make,
         by_name: false,
     },
     Kind {
         name: "offline",
-        what: "messages to those who are mostly away",
+        description: "messages to those who are mostly away",
         make: offline::make,
         by_name: false,
     },
     Kind {
         name: "churn",
-        what: "clients that log in and leave, over and over",
+        description: "clients that log in and leave, over and over",
         make: churn::make,
         by_name: false,
     },
     Kind {
         name: "abuse",
-        what: "hostile clients that ask as much of the server as they can",
+        description: "hostile clients that ask as much of the server as they can",
         make: abuse::make,
         by_name: true,
     },
     Kind {
         name: "poison",
-        what: "the client of the fault `poison`, which adds this load",
+        description: "the client of the fault `poison`, which adds this load",
         make: poison::make,
         by_name: true,
     },

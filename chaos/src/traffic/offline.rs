@@ -32,7 +32,7 @@ pub(super) struct Offline {
 }
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let count = size.of(PAIRS);
+    let count = size.scale(PAIRS);
     Box::new(Offline {
         first,
         templates: Vec::new(),
@@ -43,24 +43,24 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
 }
 
 impl Offline {
-    fn write(&mut self, pair: usize, stage: &mut TrafficContext<'_>) {
+    fn write(&mut self, pair: usize, context: &mut TrafficContext<'_>) {
         let writer = self.first + 2 * pair;
-        if stage.composing && stage.now >= self.next[pair] {
-            self.next[pair] = stage.now.max(self.next[pair] + EVERY);
-            stage.compose(Kind::Offline, writer, writer + 1, &mut self.templates[pair]);
+        if context.composing && context.now >= self.next[pair] {
+            self.next[pair] = context.now.max(self.next[pair] + EVERY);
+            context.compose(Kind::Offline, writer, writer + 1, &mut self.templates[pair]);
         }
     }
 
-    fn come_and_go(&mut self, pair: usize, stage: &mut TrafficContext<'_>) {
+    fn come_and_go(&mut self, pair: usize, context: &mut TrafficContext<'_>) {
         let id = self.first + 2 * pair + 1;
         match self.readers[pair] {
-            Reader::Away { until } if self.resting || stage.now >= until => {
+            Reader::Away { until } if self.resting || context.now >= until => {
                 self.readers[pair] = Reader::Coming;
-                stage.open(id);
+                context.open(id);
             }
-            Reader::Here { until } if !self.resting && stage.now >= until && stage.is_in(id) => {
-                self.readers[pair] = Reader::Away { until: stage.now + AWAY };
-                stage.close(id);
+            Reader::Here { until } if !self.resting && context.now >= until && context.is_online(id) => {
+                self.readers[pair] = Reader::Away { until: context.now + AWAY };
+                context.close(id);
             }
             Reader::Away { .. } | Reader::Coming | Reader::Here { .. } => {}
         }
@@ -72,29 +72,29 @@ impl Traffic for Offline {
         2 * self.next.len()
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
+    fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
         let index = id - self.first;
         if index % 2 == 1 {
-            self.readers[index / 2] = Reader::Here { until: stage.now + HERE };
+            self.readers[index / 2] = Reader::Here { until: context.now + HERE };
         }
-        stage.say(id, "<presence/>");
+        context.send(id, "<presence/>");
     }
 
-    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
+    fn tick(&mut self, context: &mut TrafficContext<'_>) {
         if self.templates.is_empty() {
             for pair in 0..self.next.len() {
-                stage.open(self.first + 2 * pair);
-                let to = stage.bare(self.first + 2 * pair + 1);
+                context.open(self.first + 2 * pair);
+                let to = context.bare(self.first + 2 * pair + 1);
                 self.templates.push(MessageTemplate::new(&to, "chat", MESSAGE_BYTES));
             }
         }
         for pair in 0..self.next.len() {
-            self.write(pair, stage);
-            self.come_and_go(pair, stage);
+            self.write(pair, context);
+            self.come_and_go(pair, context);
         }
     }
 
-    fn rest(&mut self, _: &mut TrafficContext<'_>) {
+    fn drain(&mut self, _: &mut TrafficContext<'_>) {
         self.resting = true;
     }
 }

@@ -29,18 +29,18 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
 
 /// Pairs at two clusters.
 pub(super) fn make_far(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    of_kind(Kind::Far, first, size)
+    of_kind(Kind::Federated, first, size)
 }
 
 fn of_kind(kind: Kind, first: ClientId, size: &Size) -> Box<dyn Traffic> {
     let (templates, next) = (Vec::new(), Vec::new());
-    Box::new(Pairs { kind, first, count: size.of(PAIRS) * 2, templates, next, opened: false })
+    Box::new(Pairs { kind, first, count: size.scale(PAIRS) * 2, templates, next, opened: false })
 }
 
 impl Pairs {
     fn partner(&self, index: usize) -> ClientId {
         let half = self.count / 2;
-        self.first + if self.kind == Kind::Far { (index + half) % self.count } else { index ^ 1 }
+        self.first + if self.kind == Kind::Federated { (index + half) % self.count } else { index ^ 1 }
     }
 }
 
@@ -49,34 +49,34 @@ impl Traffic for Pairs {
         self.count
     }
 
-    fn far(&self) -> std::ops::Range<ClientId> {
+    fn remote_clients(&self) -> std::ops::Range<ClientId> {
         let end = self.first + self.count;
-        if self.kind == Kind::Far { end - self.count / 2..end } else { end..end }
+        if self.kind == Kind::Federated { end - self.count / 2..end } else { end..end }
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
-        stage.say(id, "<presence/>");
+    fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
+        context.send(id, "<presence/>");
     }
 
-    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
+    fn tick(&mut self, context: &mut TrafficContext<'_>) {
         if !self.opened {
             self.opened = true;
             for index in 0..self.count {
-                stage.open(self.first + index);
-                let to = stage.full(self.partner(index));
+                context.open(self.first + index);
+                let to = context.full(self.partner(index));
                 self.templates.push(MessageTemplate::new(&to, "chat", MESSAGE_BYTES));
             }
         }
-        if stage.composing && self.next.is_empty() {
+        if context.composing && self.next.is_empty() {
             // The first message waits until presence has been handled. Start times are staggered over the interval.
-            let at = |index: usize| stage.now + EVERY + EVERY.mul_f64(index as f64 / self.count as f64);
+            let at = |index: usize| context.now + EVERY + EVERY.mul_f64(index as f64 / self.count as f64);
             self.next = (0..self.count).map(at).collect();
         }
         for index in 0..self.next.len() {
-            if stage.composing && stage.now >= self.next[index] {
-                self.next[index] = stage.now.max(self.next[index] + EVERY);
+            if context.composing && context.now >= self.next[index] {
+                self.next[index] = context.now.max(self.next[index] + EVERY);
                 let to = self.partner(index);
-                stage.compose(self.kind, self.first + index, to, &mut self.templates[index]);
+                context.compose(self.kind, self.first + index, to, &mut self.templates[index]);
             }
         }
     }

@@ -39,7 +39,7 @@ struct Phones {
 }
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let count = size.of(PHONES);
+    let count = size.scale(PHONES);
     Box::new(Phones {
         first,
         service: format!("pubsub.{}", size.domain),
@@ -51,29 +51,29 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
 
 impl Phones {
     /// Makes the node of a phone, and registers the phone with it. Repeating both does no harm.
-    fn register(&mut self, pair: usize, stage: &mut TrafficContext<'_>) {
+    fn register(&mut self, pair: usize, context: &mut TrafficContext<'_>) {
         self.phones[pair] = Phone::Registering(0);
         let (id, service) = (self.first + 2 * pair + 1, &self.service);
         let max = "<field var='pubsub#max_items'><value>1000</value></field>";
         let form = format!("<configure><x xmlns='jabber:x:data' type='submit'>{max}</x></configure>");
         let node = format!("<pubsub xmlns='{PUBSUB}'><create node='push-{id}'/>{form}</pubsub>");
-        stage.say(id, format!("<iq type='set' id='node' to='{service}'>{node}</iq>"));
+        context.send(id, format!("<iq type='set' id='node' to='{service}'>{node}</iq>"));
         let enable = format!("<enable xmlns='urn:xmpp:push:0' jid='{service}' node='push-{id}'/>");
-        stage.say(id, format!("<iq type='set' id='enable'>{enable}</iq>"));
+        context.send(id, format!("<iq type='set' id='enable'>{enable}</iq>"));
     }
 
-    fn registered(&mut self, pair: usize, stanza: &[u8], stage: &mut TrafficContext<'_>) {
+    fn registered(&mut self, pair: usize, stanza: &[u8], context: &mut TrafficContext<'_>) {
         let Phone::Registering(answers) = self.phones[pair] else { return };
         let text = String::from_utf8_lossy(stanza);
         // The node may exist from a try that was interrupted.
         if !text.contains("type='result'") && !text.contains("<conflict") {
-            return self.register(pair, stage);
+            return self.register(pair, context);
         }
         self.phones[pair] = match answers {
             0 => Phone::Registering(1),
             _ => {
-                stage.close(self.first + 2 * pair + 1);
-                Phone::Away { next: stage.now + PAUSE, messages: 0 }
+                context.close(self.first + 2 * pair + 1);
+                Phone::Away { next: context.now + PAUSE, messages: 0 }
             }
         };
     }
@@ -84,18 +84,18 @@ impl Traffic for Phones {
         2 * self.phones.len()
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
+    fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
         let pair = (id - self.first) / 2;
         match self.phones[pair] {
-            Phone::Registering(_) if (id - self.first) % 2 == 1 => self.register(pair, stage),
-            _ => stage.say(id, "<presence/>"),
+            Phone::Registering(_) if (id - self.first) % 2 == 1 => self.register(pair, context),
+            _ => context.send(id, "<presence/>"),
         }
     }
 
-    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut TrafficContext<'_>) {
+    fn on_stanza(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
         let pair = (id - self.first) / 2;
         match attribute(stanza, "id").as_deref().filter(|_| stanza.starts_with(b"<iq")) {
-            Some("node" | "enable") => self.registered(pair, stanza, stage),
+            Some("node" | "enable") => self.registered(pair, stanza, context),
             Some("count") => {
                 let text = String::from_utf8_lossy(stanza);
                 let field =
@@ -103,41 +103,42 @@ impl Traffic for Phones {
                 let number = field.and_then(|(_, rest)| rest.split('<').next()?.parse().ok());
                 self.counted[pair] = number;
             }
-            _ => drop(stage.receive(id, stanza)),
+            _ => drop(context.receive(id, stanza)),
         }
     }
 
-    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
+    fn tick(&mut self, context: &mut TrafficContext<'_>) {
         if self.templates.is_empty() {
             for pair in 0..self.phones.len() {
                 let (writer, phone) = (self.first + 2 * pair, self.first + 2 * pair + 1);
-                stage.open(writer);
-                stage.open(phone);
-                self.templates.push(MessageTemplate::new(&stage.bare(phone), "chat", MESSAGE_BYTES));
+                context.open(writer);
+                context.open(phone);
+                self.templates.push(MessageTemplate::new(&context.bare(phone), "chat", MESSAGE_BYTES));
             }
         }
         for pair in 0..self.phones.len() {
             let Phone::Away { next, messages } = self.phones[pair] else { continue };
-            if stage.composing && stage.now >= next && messages < MESSAGES_MAX {
-                self.phones[pair] = Phone::Away { next: stage.now.max(next + EVERY), messages: messages + 1 };
+            if context.composing && context.now >= next && messages < MESSAGES_MAX {
+                self.phones[pair] =
+                    Phone::Away { next: context.now.max(next + EVERY), messages: messages + 1 };
                 let writer = self.first + 2 * pair;
-                stage.compose(Kind::Offline, writer, writer + 1, &mut self.templates[pair]);
+                context.compose(Kind::Offline, writer, writer + 1, &mut self.templates[pair]);
             }
         }
     }
 
-    fn rest(&mut self, stage: &mut TrafficContext<'_>) {
+    fn drain(&mut self, context: &mut TrafficContext<'_>) {
         for pair in 0..self.phones.len() {
             self.phones[pair] = Phone::Reading;
-            stage.open(self.first + 2 * pair + 1);
+            context.open(self.first + 2 * pair + 1);
         }
     }
 
-    fn ask(&mut self, stage: &mut TrafficContext<'_>) {
+    fn query_final_state(&mut self, context: &mut TrafficContext<'_>) {
         for pair in 0..self.phones.len() {
             let id = self.first + 2 * pair + 1;
             let query = format!("<query xmlns='http://jabber.org/protocol/disco#info' node='push-{id}'/>");
-            stage.say(id, format!("<iq type='get' id='count' to='{}'>{query}</iq>", self.service));
+            context.send(id, format!("<iq type='get' id='count' to='{}'>{query}</iq>", self.service));
         }
     }
 
@@ -147,6 +148,7 @@ impl Traffic for Phones {
 
     fn conclude(&self, history: &mut History) {
         let counted = self.counted.iter().enumerate();
-        history.rest.pushes = counted.map(|(pair, count)| (self.first + 2 * pair + 1, *count)).collect();
+        history.final_state.pushes =
+            counted.map(|(pair, count)| (self.first + 2 * pair + 1, *count)).collect();
     }
 }

@@ -25,8 +25,8 @@ pub(super) fn make(sender: ClientId, size: &Size) -> Box<dyn Traffic> {
 }
 
 impl Poisoner {
-    fn send(&self, Poison { target, id, .. }: Poison, stage: &mut TrafficContext<'_>) {
-        let receiver = stage.full(self.sender + 1);
+    fn send(&self, Poison { target, id, .. }: Poison, context: &mut TrafficContext<'_>) {
+        let receiver = context.full(self.sender + 1);
         let (to, kind, place) = match target {
             Target::Sender => (&receiver, "chat", "sender"),
             Target::Receiver => (&receiver, "chat", "session"),
@@ -36,14 +36,14 @@ impl Poisoner {
         if target == Target::Occupant {
             // The room may have been lost since the last attempt.
             let muc = "<x xmlns='http://jabber.org/protocol/muc'><history maxstanzas='0'/></x>";
-            stage.say(self.sender, format!("<presence to='{to}/poisoner'>{muc}</presence>"));
+            context.send(self.sender, format!("<presence to='{to}/poisoner'>{muc}</presence>"));
         }
         let poison =
             format!("<message to='{to}' type='{kind}' id='{id}'><body>abort-at-{place}</body></message>");
         let mut honest = MessageTemplate::new(&receiver, "chat", MESSAGE_BYTES);
-        stage.compose(Kind::Pair, self.sender, self.sender + 1, &mut honest);
-        stage.say(self.sender, poison);
-        stage.compose(Kind::Pair, self.sender, self.sender + 1, &mut honest);
+        context.compose(Kind::Pair, self.sender, self.sender + 1, &mut honest);
+        context.send(self.sender, poison);
+        context.compose(Kind::Pair, self.sender, self.sender + 1, &mut honest);
     }
 }
 
@@ -52,25 +52,25 @@ impl Traffic for Poisoner {
         2
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
-        stage.say(id, "<presence/>");
+    fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
+        context.send(id, "<presence/>");
     }
 
-    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut TrafficContext<'_>) {
-        stage.receive(id, stanza);
-        if let Some(poison) = &mut stage.history().poison {
+    fn on_stanza(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
+        context.receive(id, stanza);
+        if let Some(poison) = &mut context.history().poison {
             poison.is_refused |= attribute(stanza, "id") == Some(poison.id.to_string())
                 && find(stanza, b"<policy-violation").is_some();
         }
     }
 
-    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
-        stage.open(self.sender);
-        stage.open(self.sender + 1);
-        let Some(poison) = stage.history().poison.filter(|poison| !poison.is_refused) else { return };
-        if stage.now >= self.next && stage.is_in(self.sender) && stage.in_flight(self.sender) == 0 {
-            self.next = stage.now + EVERY;
-            self.send(poison, stage);
+    fn tick(&mut self, context: &mut TrafficContext<'_>) {
+        context.open(self.sender);
+        context.open(self.sender + 1);
+        let Some(poison) = context.history().poison.filter(|poison| !poison.is_refused) else { return };
+        if context.now >= self.next && context.is_online(self.sender) && context.in_flight(self.sender) == 0 {
+            self.next = context.now + EVERY;
+            self.send(poison, context);
         }
     }
 }

@@ -15,7 +15,7 @@ const OCCUPANTS: usize = 5;
 /// The interval between messages in each room.
 const EVERY: Duration = Duration::from_millis(350);
 /// A client that could not enter tries again after this time.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 const MESSAGE_BYTES: usize = 240;
 
 struct Room {
@@ -24,7 +24,7 @@ struct Room {
     next: Duration,
     turn: usize,
     /// The occupants that the room reports at rest.
-    are: Option<Vec<String>>,
+    reported: Option<Vec<String>>,
     asked: bool,
 }
 
@@ -34,8 +34,8 @@ pub(super) struct Rooms {
     rooms: Vec<Room>,
     inside: Vec<bool>,
     /// When an occupant tries to enter again.
-    again: Vec<Option<Duration>>,
-    should: Vec<Vec<String>>,
+    retry_at: Vec<Option<Duration>>,
+    expected: Vec<Vec<String>>,
     opened: bool,
 }
 
@@ -43,30 +43,30 @@ pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
     let room = |number: usize| {
         let address = format!("room-{number}@{}", size.conference);
         let template = MessageTemplate::new(&address, "groupchat", MESSAGE_BYTES);
-        Room { address, template, next: Duration::ZERO, turn: 0, are: None, asked: false }
+        Room { address, template, next: Duration::ZERO, turn: 0, reported: None, asked: false }
     };
-    let rooms: Vec<_> = (0..size.of(ROOMS)).map(room).collect();
+    let rooms: Vec<_> = (0..size.scale(ROOMS)).map(room).collect();
     let count = rooms.len() * OCCUPANTS;
     Box::new(Rooms {
         first,
         rooms,
         inside: vec![false; count],
-        again: vec![None; count],
-        should: Vec::new(),
+        retry_at: vec![None; count],
+        expected: Vec::new(),
         opened: false,
     })
 }
 
 impl Rooms {
-    fn enter(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
+    fn enter(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
         let index = id - self.first;
-        (self.inside[index], self.again[index]) = (false, None);
+        (self.inside[index], self.retry_at[index]) = (false, None);
         let room = &self.rooms[index / OCCUPANTS].address;
         let muc = "<x xmlns='http://jabber.org/protocol/muc'><history maxstanzas='0'/></x>";
-        stage.say(id, format!("<presence to='{room}/n{id}'>{muc}</presence>"));
+        context.send(id, format!("<presence to='{room}/n{id}'>{muc}</presence>"));
     }
 
-    fn presence(&mut self, id: ClientId, stanza: &[u8], stage: &mut TrafficContext<'_>) {
+    fn presence(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
         let index = id - self.first;
         let own = format!("{}/n{id}", self.rooms[index / OCCUPANTS].address);
         if attribute(stanza, "from").as_deref() != Some(own.as_str()) {
@@ -82,25 +82,25 @@ impl Rooms {
                     let mut fields = "";
                     if (index / OCCUPANTS).is_multiple_of(2) {
                         fields = "<field var='muc#roomconfig_persistentroom'><value>1</value></field>";
-                        stage.history().persistent_rooms.insert(index / OCCUPANTS, room.clone());
+                        context.history().persistent_rooms.insert(index / OCCUPANTS, room.clone());
                     }
                     let form = format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>");
                     let query = format!("<query xmlns='http://jabber.org/protocol/muc#owner'>{form}</query>");
-                    stage.say(id, format!("<iq type='set' id='open' to='{room}'>{query}</iq>"));
+                    context.send(id, format!("<iq type='set' id='open' to='{room}'>{query}</iq>"));
                 }
-                if let Some(life) = stage.life(id) {
-                    let (room, now) = (index / OCCUPANTS, stage.now);
-                    stage.history().lives[life].room.get_or_insert((room, now));
+                if let Some(life) = context.session_id(id) {
+                    let (room, now) = (index / OCCUPANTS, context.now);
+                    context.history().sessions[life].room.get_or_insert((room, now));
                 }
             }
             // The room is still locked, or the nickname is still in use.
-            Some("error") if !self.inside[index] => self.again[index] = Some(stage.now + AGAIN),
+            Some("error") if !self.inside[index] => self.retry_at[index] = Some(context.now + RETRY_AFTER),
             Some("unavailable") if self.inside[index] => {
                 self.inside[index] = false;
                 let what =
                     format!("client {id} was put out of its room: {}", String::from_utf8_lossy(stanza));
-                stage.complain("rooms-keep-their-occupants", what);
-                self.again[index] = Some(stage.now + AGAIN);
+                context.record_violation("rooms-keep-their-occupants", what);
+                self.retry_at[index] = Some(context.now + RETRY_AFTER);
             }
             _ => {}
         }
@@ -118,7 +118,7 @@ impl Rooms {
             let jid = attribute(format!("<item{item}").as_bytes(), "jid")?;
             Some(jid.split_once('/')?.1.to_owned())
         };
-        room.are = (attribute(stanza, "type").as_deref() == Some("result"))
+        room.reported = (attribute(stanza, "type").as_deref() == Some("result"))
             .then(|| items.filter_map(nick).collect());
         room.asked = false;
     }
@@ -129,54 +129,56 @@ impl Traffic for Rooms {
         self.inside.len()
     }
 
-    fn bound(&mut self, id: ClientId, stage: &mut TrafficContext<'_>) {
-        stage.say(id, "<presence/>");
-        self.enter(id, stage);
+    fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
+        context.send(id, "<presence/>");
+        self.enter(id, context);
     }
 
-    fn heard(&mut self, id: ClientId, stanza: &[u8], stage: &mut TrafficContext<'_>) {
+    fn on_stanza(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
         match stanza.get(1) {
-            Some(b'm') => drop(stage.receive(id, stanza)),
-            Some(b'p') => self.presence(id, stanza, stage),
+            Some(b'm') => drop(context.receive(id, stanza)),
+            Some(b'p') => self.presence(id, stanza, context),
             _ => self.answer(stanza),
         }
     }
 
-    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
+    fn tick(&mut self, context: &mut TrafficContext<'_>) {
         if !self.opened {
             self.opened = true;
-            (0..self.inside.len()).for_each(|index| stage.open(self.first + index));
+            (0..self.inside.len()).for_each(|index| context.open(self.first + index));
         }
-        for index in 0..self.again.len() {
-            if self.again[index].is_some_and(|at| stage.now >= at) && stage.is_in(self.first + index) {
-                self.enter(self.first + index, stage);
+        for index in 0..self.retry_at.len() {
+            if self.retry_at[index].is_some_and(|at| context.now >= at)
+                && context.is_online(self.first + index)
+            {
+                self.enter(self.first + index, context);
             }
         }
         for (number, room) in self.rooms.iter_mut().enumerate() {
             let speaker = number * OCCUPANTS + room.turn % OCCUPANTS;
-            if stage.composing && stage.now >= room.next {
-                room.next = stage.now.max(room.next + EVERY);
+            if context.composing && context.now >= room.next {
+                room.next = context.now.max(room.next + EVERY);
                 room.turn += 1;
                 // A room refuses messages of a client that has not entered.
                 if self.inside[speaker] {
-                    stage.compose(Kind::Room, self.first + speaker, number, &mut room.template);
+                    context.compose(Kind::Room, self.first + speaker, number, &mut room.template);
                 }
             }
         }
     }
 
-    fn ask(&mut self, stage: &mut TrafficContext<'_>) {
+    fn query_final_state(&mut self, context: &mut TrafficContext<'_>) {
         for (number, room) in self.rooms.iter_mut().enumerate() {
             let occupants = number * OCCUPANTS..(number + 1) * OCCUPANTS;
-            let in_it = |index: &usize| self.inside[*index] && stage.is_in(self.first + index);
+            let in_it = |index: &usize| self.inside[*index] && context.is_online(self.first + index);
             let should: Vec<_> = occupants.clone().filter(in_it).collect();
             if let Some(asks) = should.first() {
                 let (id, to) = (self.first + asks, &room.address);
                 let query = "<query xmlns='http://jabber.org/protocol/disco#items'/>";
-                stage.say(id, format!("<iq type='get' id='who{number}' to='{to}'>{query}</iq>"));
+                context.send(id, format!("<iq type='get' id='who{number}' to='{to}'>{query}</iq>"));
                 room.asked = true;
             }
-            self.should.push(should.into_iter().map(|index| format!("n{}", self.first + index)).collect());
+            self.expected.push(should.into_iter().map(|index| format!("n{}", self.first + index)).collect());
         }
     }
 
@@ -185,9 +187,9 @@ impl Traffic for Rooms {
     }
 
     fn conclude(&self, history: &mut History) {
-        for (room, should) in self.rooms.iter().zip(&self.should) {
-            let (address, should, are) = (room.address.clone(), should.clone(), room.are.clone());
-            history.rest.rooms.push(FinalRoomState { address, should, are });
+        for (room, expected) in self.rooms.iter().zip(&self.expected) {
+            let (address, expected, actual) = (room.address.clone(), expected.clone(), room.reported.clone());
+            history.final_state.rooms.push(FinalRoomState { address, expected, actual });
         }
     }
 }

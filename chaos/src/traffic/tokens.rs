@@ -62,7 +62,7 @@ struct TokenClient {
 
 impl TokenClient {
     /// Gets a token, uses it and revokes it.
-    fn live(&mut self, ends: &AtomicBool) {
+    fn use_one_token(&mut self, ends: &AtomicBool) {
         self.client += 1;
         let request = format!("<request-token xmlns='urn:xmpp:fast:0' mechanism='{MECHANISM}'/>");
         let Outcome::Accepted(Some(token)) = self.log_in(None, &request) else { return };
@@ -73,7 +73,7 @@ impl TokenClient {
             std::thread::sleep(PAUSE);
             match self.log_in(Some(&token), "<fast xmlns='urn:xmpp:fast:0'/>") {
                 Outcome::Accepted(_) => self.result.accepted += 1,
-                Outcome::Refused => return self.complain("refused a valid token"),
+                Outcome::Refused => return self.record_violation("refused a valid token"),
                 Outcome::Unknown => {}
             }
         }
@@ -85,33 +85,38 @@ impl TokenClient {
         };
         for _ in 0..self.nodes.len() {
             match self.log_in(Some(&token), "<fast xmlns='urn:xmpp:fast:0'/>") {
-                Outcome::Accepted(_) => self.complain("accepted a token that was ended"),
+                Outcome::Accepted(_) => self.record_violation("accepted a token that was ended"),
                 Outcome::Refused => self.result.refused += 1,
                 Outcome::Unknown => {}
             }
         }
     }
 
-    fn complain(&self, what: &str) {
+    fn record_violation(&self, what: &str) {
         let node = (self.node + self.nodes.len() - 1) % self.nodes.len();
         let what = format!("node-{node} {what} of client {}", self.client);
-        let violation = Violation { at: self.shared_history.now(), about: TOKENS, what };
-        self.shared_history.write().complaints.push(violation);
+        let violation = Violation { at: self.shared_history.now(), invariant: TOKENS, what };
+        self.shared_history.write().violations.push(violation);
     }
 
     /// Logs in at the next node that takes connections, with a token or the password.
-    fn log_in(&mut self, token: Option<&str>, wish: &str) -> Outcome {
+    fn log_in(&mut self, token: Option<&str>, extension: &str) -> Outcome {
         for _ in 0..self.nodes.len() {
             let address = self.nodes[self.node];
             self.node = (self.node + 1) % self.nodes.len();
             if let Ok(stream) = TcpStream::connect_timeout(&address, CONNECT_MAX) {
-                return self.converse(stream, token, wish).unwrap_or(Outcome::Unknown);
+                return self.authenticate(stream, token, extension).unwrap_or(Outcome::Unknown);
             }
         }
         Outcome::Unknown
     }
 
-    fn converse(&self, mut stream: TcpStream, token: Option<&str>, wish: &str) -> anyhow::Result<Outcome> {
+    fn authenticate(
+        &self,
+        mut stream: TcpStream,
+        token: Option<&str>,
+        extension: &str,
+    ) -> anyhow::Result<Outcome> {
         stream.set_read_timeout(Some(ANSWER_MAX))?;
         let (mechanism, initial) = match token {
             None => ("PLAIN", plain(&self.user, &self.password)),
@@ -126,7 +131,7 @@ impl TokenClient {
             "<?xml version='1.0'?><stream:stream to='{domain}' version='1.0' xmlns='jabber:client' \
              xmlns:stream='http://etherx.jabber.org/streams'><authenticate xmlns='urn:xmpp:sasl:2' \
              mechanism='{mechanism}'><initial-response>{initial}</initial-response>\
-             <user-agent id='tokens-{}'/>{wish}</authenticate>",
+             <user-agent id='tokens-{}'/>{extension}</authenticate>",
             self.client
         )?;
         let (mut text, mut buffer) = (String::new(), [0; 4096]);
@@ -163,25 +168,25 @@ impl Traffic for Tokens {
 
     fn bound(&mut self, _: ClientId, _: &mut TrafficContext<'_>) {}
 
-    fn tick(&mut self, stage: &mut TrafficContext<'_>) {
-        if self.thread.is_some() || !stage.composing {
+    fn tick(&mut self, context: &mut TrafficContext<'_>) {
+        if self.thread.is_some() || !context.composing {
             return;
         }
-        let accounts = &stage.clients.settings().accounts;
+        let accounts = &context.clients.settings().accounts;
         let mut holder = TokenClient {
-            nodes: stage.clients.addresses().to_vec(),
+            nodes: context.clients.addresses().to_vec(),
             node: 0,
             domain: accounts.domain.clone(),
             user: accounts.account(self.first).name,
             password: accounts.password.clone(),
             client: 0,
-            shared_history: stage.shared_history.clone(),
+            shared_history: context.shared_history.clone(),
             result: TokenLogins::default(),
         };
         let ends = self.ends.clone();
         let live = move || {
             while !ends.load(Ordering::Relaxed) {
-                holder.live(&ends);
+                holder.use_one_token(&ends);
                 std::thread::sleep(PAUSE);
             }
             holder.result
@@ -189,7 +194,7 @@ impl Traffic for Tokens {
         self.thread = std::thread::Builder::new().name("tokens".into()).spawn(live).ok();
     }
 
-    fn ask(&mut self, _: &mut TrafficContext<'_>) {
+    fn query_final_state(&mut self, _: &mut TrafficContext<'_>) {
         self.ends.store(true, Ordering::Relaxed);
         if let Some(Ok(result)) = self.thread.take().map(JoinHandle::join) {
             self.result = result;
@@ -197,7 +202,7 @@ impl Traffic for Tokens {
     }
 
     fn conclude(&self, history: &mut History) {
-        history.rest.tokens = Some(self.result);
+        history.final_state.tokens = Some(self.result);
     }
 }
 

@@ -2,29 +2,33 @@
 
 use crate::client::Accounts;
 use crate::history::{History, SharedHistory};
-use crate::testbed::{Balancer, DOMAIN, FAR_DOMAIN, Peer, Testbed, TestbedConfig};
+use crate::testbed::{Balancer, DOMAIN, Peer, REMOTE_DOMAIN, Testbed, TestbedConfig};
 
 use super::monitor::Monitor;
 
 /// Starts the configured cluster and a second one, each with the other as its peer.
-pub(super) fn start(order: TestbedConfig, accounts: &Accounts, count: usize) -> anyhow::Result<Vec<Testbed>> {
+pub(super) fn start(
+    config: TestbedConfig,
+    accounts: &Accounts,
+    count: usize,
+) -> anyhow::Result<Vec<Testbed>> {
     let (near, far) = (Balancer::open()?, Balancer::open()?);
-    let authority = Some(order.folder.clone());
+    let authority = Some(config.directory.clone());
     let far_order = TestbedConfig {
-        folder: order.folder.with_extension("far"),
-        domain: FAR_DOMAIN,
+        directory: config.directory.with_extension("far"),
+        domain: REMOTE_DOMAIN,
         peer: Some(Peer { domain: DOMAIN, address: near.address, authority }),
-        ..order.clone()
+        ..config.clone()
     };
-    if far_order.folder.exists() {
-        std::fs::remove_dir_all(&far_order.folder)?;
+    if far_order.directory.exists() {
+        std::fs::remove_dir_all(&far_order.directory)?;
     }
-    let peer = Some(Peer { domain: FAR_DOMAIN, address: far.address, authority: None });
-    let first = Testbed::start(TestbedConfig { peer, ..order }, accounts, count)?;
+    let peer = Some(Peer { domain: REMOTE_DOMAIN, address: far.address, authority: None });
+    let first = Testbed::start(TestbedConfig { peer, ..config }, accounts, count)?;
     let second = Testbed::start(far_order, accounts, count)?;
-    let join = |(mut testbed, gate): (Testbed, Balancer)| {
-        gate.lead_to(testbed.servers());
-        testbed.gate = Some(gate);
+    let join = |(mut testbed, balancer): (Testbed, Balancer)| {
+        balancer.set_nodes(testbed.servers());
+        testbed.balancer = Some(balancer);
         testbed
     };
     Ok([(first, near), (second, far)].into_iter().map(join).collect())
@@ -46,12 +50,12 @@ impl Observer {
     pub(super) fn conclude(self, testbeds: &[Testbed], near: &SharedHistory) {
         drop(self.watch);
         let samples = std::mem::take(&mut self.shared_history.write().samples);
-        let writes = testbeds.get(1).map(Testbed::written).unwrap_or_default();
-        let gates = testbeds.iter().filter_map(|testbed| testbed.gate.as_ref());
+        let writes = testbeds.get(1).map(Testbed::commits).unwrap_or_default();
+        let gates = testbeds.iter().filter_map(|testbed| testbed.balancer.as_ref());
         let mut streams: Vec<_> = gates.flat_map(Balancer::opened).map(|moment| near.at(moment)).collect();
         streams.sort_unstable();
         let mut history = near.write();
         history.streams = streams;
-        history.far = Some(Box::new(History { samples, writes, ..History::default() }));
+        history.remote = Some(Box::new(History { samples, writes, ..History::default() }));
     }
 }

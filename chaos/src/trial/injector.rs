@@ -19,7 +19,7 @@ use crate::testbed::{Testbed, TestbedConfig};
 
 /// The pause before each fault, in seconds.
 const CALM: std::ops::Range<f64> = 3.0..8.0;
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts the faults. The cluster is returned without faults.
 pub(super) fn begin(
@@ -28,7 +28,7 @@ pub(super) fn begin(
     shared_history: SharedHistory,
     signals: Arc<Signals>,
 ) -> anyhow::Result<JoinHandle<anyhow::Result<Vec<Testbed>>>> {
-    let faults = chosen(&plan, &testbeds[0].order)?;
+    let faults = chosen(&plan, &testbeds[0].config)?;
     let thread = std::thread::Builder::new().name("faults".into()).spawn(move || {
         let done = work(testbeds, &plan, &faults, &shared_history, &signals);
         signals.broken.fetch_or(done.is_err(), Ordering::Relaxed);
@@ -38,16 +38,16 @@ pub(super) fn begin(
     Ok(thread)
 }
 
-fn chosen(plan: &Plan, order: &TestbedConfig) -> anyhow::Result<Vec<&'static Fault>> {
+fn chosen(plan: &Plan, config: &TestbedConfig) -> anyhow::Result<Vec<&'static Fault>> {
     let mut chosen = Vec::new();
     for name in &plan.faults {
         if name == "mix" {
-            chosen.extend(faults::mixed(order));
+            chosen.extend(faults::mixed(config));
             continue;
         }
         let fault = faults::named(name)
             .with_context(|| format!("there is no fault {name:?}: see `muster-chaos list`"))?;
-        if !fault.fits(order) {
+        if !fault.fits(config) {
             bail!("{name} needs other nodes, another store or another build: see `muster-chaos list`");
         }
         chosen.push(fault);
@@ -63,9 +63,9 @@ fn work(
     signals: &Signals,
 ) -> anyhow::Result<Vec<Testbed>> {
     // The faults have their own random numbers, so that the timing of traffic does not change them.
-    let mut chance = StdRng::seed_from_u64(plan.seed ^ 0x6661_756c_7473);
+    let mut rng = StdRng::seed_from_u64(plan.seed ^ 0x6661_756c_7473);
     while !signals.began.load(Ordering::Relaxed) {
-        interrupt::rest(LOOK)?;
+        interrupt::sleep(POLL_INTERVAL)?;
         if signals.broken.load(Ordering::Relaxed) {
             return Ok(testbeds);
         }
@@ -79,20 +79,20 @@ fn work(
         && !signals.broken.load(Ordering::Relaxed)
     {
         required = required.saturating_sub(1);
-        interrupt::rest(Duration::from_secs_f64(chance.random_range(CALM)))?;
+        interrupt::sleep(Duration::from_secs_f64(rng.random_range(CALM)))?;
         // Each fault comes once before any is repeated.
         if bag.is_empty() {
             bag = faults.to_vec();
         }
-        let fault = bag.swap_remove(chance.random_range(0..bag.len()));
-        let at = if testbeds.len() > 1 { chance.random_range(0..testbeds.len()) } else { 0 };
+        let fault = bag.swap_remove(rng.random_range(0..bag.len()));
+        let at = if testbeds.len() > 1 { rng.random_range(0..testbeds.len()) } else { 0 };
         let mut injection =
-            Injection::begin(fault.name, &mut testbeds[at], &mut chance, shared_history, plan.outage_seconds);
+            Injection::begin(fault.name, &mut testbeds[at], &mut rng, shared_history, plan.outage_seconds);
         (fault.injection)(&mut injection).with_context(|| format!("the fault {}", fault.name))?;
-        injection.wait_until_whole()?;
-        injection.whole();
+        injection.wait_until_recovered()?;
+        injection.recovered();
     }
-    interrupt::rest(Duration::from_secs_f64(CALM.start))?;
+    interrupt::sleep(Duration::from_secs_f64(CALM.start))?;
     testbeds.iter_mut().try_for_each(Testbed::heal)?;
     Ok(testbeds)
 }

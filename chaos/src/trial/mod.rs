@@ -22,7 +22,7 @@ use crate::client::{
 use crate::driver::{Signals, TrafficDriver};
 use crate::history::{History, SharedHistory, Violation};
 use crate::interrupt;
-use crate::testbed::{DOMAIN, FAR_DOMAIN, Store, Testbed, TestbedConfig};
+use crate::testbed::{DOMAIN, REMOTE_DOMAIN, Store, Testbed, TestbedConfig};
 use crate::traffic::{self, Size, Traffic};
 
 /// The time limit for a node to stop.
@@ -81,25 +81,26 @@ pub struct TrialPaths {
 /// The harness failed, or a node ended unexpectedly.
 pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     interrupt::catch()?;
-    let folder = place.out.join("site");
-    if folder.exists() {
-        std::fs::remove_dir_all(&folder).with_context(|| folder.display().to_string())?;
+    let directory = place.out.join("site");
+    if directory.exists() {
+        std::fs::remove_dir_all(&directory).with_context(|| directory.display().to_string())?;
     }
     let mut accounts = Accounts {
         domain: DOMAIN.into(),
         password: "chaos-password".into(),
         resource: "here".into(),
         first: 0,
-        far: RemoteAccounts::default(),
+        remote: RemoteAccounts::default(),
     };
     let (shared_history, signals) = (SharedHistory::default(), Arc::new(Signals::default()));
-    let mut play =
+    let mut driver =
         TrafficDriver::new(traffic_of(plan)?, plan.nodes, plan.seed, shared_history.clone(), signals.clone());
-    accounts.far = RemoteAccounts { domain: FAR_DOMAIN.into(), numbers: play.far(), odd: false };
-    let order = TestbedConfig {
+    accounts.remote =
+        RemoteAccounts { domain: REMOTE_DOMAIN.into(), numbers: driver.remote_clients(), odd: false };
+    let config = TestbedConfig {
         muster: place.muster.clone(),
         other: place.other.clone(),
-        folder,
+        directory,
         nodes: plan.nodes,
         spare: 1,
         store: plan.store,
@@ -108,14 +109,14 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
         peer: None,
     };
     // At the end, one new client for each node logs in. All of them write to one offline account.
-    let (newcomers, absent) = (play.count(), play.count() + plan.nodes);
+    let (newcomers, absent) = (driver.count(), driver.count() + plan.nodes);
     let count = absent + 1;
     let testbeds = match plan.federated {
-        false => Testbed::start(order, &accounts, count).map(|testbed| vec![testbed]),
-        true => federation::start(order, &accounts, count),
+        false => Testbed::start(config, &accounts, count).map(|testbed| vec![testbed]),
+        true => federation::start(config, &accounts, count),
     };
     let testbeds = testbeds.context("the cluster could not be started")?;
-    play.set_far(testbeds[0].nodes.len());
+    driver.set_remote_first(testbeds[0].nodes.len());
     let targets: Vec<_> =
         testbeds.iter().flat_map(|testbed| &testbed.nodes).map(|node| node.clients).collect();
     let settings = settings(accounts);
@@ -123,7 +124,7 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     let far = testbeds.get(1).map(federation::Observer::begin).transpose()?;
     let breaking = injector::begin(testbeds, plan.clone(), shared_history.clone(), signals.clone())?;
     let mut engine = Engine::new(&Targets::of(&targets), settings.clone(), count)?;
-    let played = engine.run(&mut play);
+    let played = engine.run(&mut driver);
     signals.broken.store(played.is_err(), std::sync::atomic::Ordering::Relaxed);
     let broke = breaking.join().map_err(|_| anyhow::anyhow!("the thread of faults panicked"))?;
     drop(watch);
@@ -144,7 +145,7 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     let mut readers = Readers::new(&shared_history.write(), plan.nodes, absent);
     engine.run(&mut readers)?;
     readers.conclude(&mut shared_history.write());
-    shared_history.write().writes = testbed.written();
+    shared_history.write().writes = testbed.commits();
     let history = std::mem::take(&mut *shared_history.write());
     Ok(history)
 }
@@ -157,9 +158,9 @@ fn settings(accounts: Accounts) -> ClientSettings {
         mechanism: Mechanism::ScramSha1,
         managed: true,
         resumes: true,
-        ask_every: u32::MAX,
+        ack_request_interval: u32::MAX,
         purpose: Purpose::Session,
-        eager: false,
+        pipelines: false,
     }
 }
 
@@ -168,9 +169,12 @@ fn restart(testbed: &mut Testbed, shared_history: &SharedHistory) -> anyhow::Res
     let all = testbed.running();
     for node in &all {
         if let Err(error) = testbed.stop_node(*node, END_TIME_MAX) {
-            let violation =
-                Violation { at: shared_history.now(), about: "ends-when-asked", what: format!("{error:#}") };
-            shared_history.write().complaints.push(violation);
+            let violation = Violation {
+                at: shared_history.now(),
+                invariant: "ends-when-asked",
+                what: format!("{error:#}"),
+            };
+            shared_history.write().violations.push(violation);
         }
     }
     for node in &all {

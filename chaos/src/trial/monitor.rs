@@ -38,7 +38,7 @@ impl Monitor {
                             observer.metrics().ok().and_then(|all| all.sum("muster_under_replicated_slots"));
                     }
                     looks += 1;
-                    let seen = look(&observer, bare);
+                    let seen = sample(&observer, bare);
                     last.lock().expect("the lock is not poisoned")[number] = seen;
                     std::thread::sleep(EVERY);
                 }
@@ -61,7 +61,7 @@ fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<J
     std::thread::Builder::new().name(name.into()).spawn(work)
 }
 
-fn look(observer: &StatusClient, bare: Option<f64>) -> Option<NodeSample> {
+fn sample(observer: &StatusClient, bare: Option<f64>) -> Option<NodeSample> {
     let pid = observer.pid()?;
     let status = observer.status().ok()?;
     Some(NodeSample {

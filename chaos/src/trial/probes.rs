@@ -6,14 +6,14 @@ use std::time::Duration;
 use crate::client::{ClientId, Clients, Load, attribute};
 use crate::history::History;
 
-const LOOK: Duration = Duration::from_millis(20);
+const TICK: Duration = Duration::from_millis(20);
 const TIME_MAX: Duration = Duration::from_secs(20);
 /// The number of sent stanzas: a presence, a message to itself, and a message to the offline account.
-const SAID: u32 = 3;
+const STANZAS_SENT: u32 = 3;
 
 #[derive(Clone, Debug, Default)]
 struct ProbeClient {
-    heard: bool,
+    received: bool,
     acked: bool,
     why: Option<String>,
 }
@@ -37,12 +37,14 @@ impl ProbeClients {
         for (node, newcomer) in self.all.iter().enumerate() {
             let done = match newcomer {
                 ProbeClient { why: Some(why), .. } => Err(why.clone()),
-                ProbeClient { heard: false, .. } => Err("it did not hear what it said to itself".to_owned()),
+                ProbeClient { received: false, .. } => {
+                    Err("it did not hear what it said to itself".to_owned())
+                }
                 ProbeClient { acked: false, .. } => Err("what it said was not acknowledged".to_owned()),
-                ProbeClient { heard: true, acked: true, why: None } => Ok(()),
+                ProbeClient { received: true, acked: true, why: None } => Ok(()),
             };
-            history.rest.left_for_absent += usize::from(newcomer.acked);
-            history.rest.newcomers.push((node, done));
+            history.final_state.left_for_absent += usize::from(newcomer.acked);
+            history.final_state.probes.push((node, done));
         }
     }
 
@@ -57,23 +59,23 @@ impl Load for ProbeClients {
             (clients.settings().accounts.full(id), clients.settings().accounts.bare(self.absent));
         clients.send(id, b"<presence/>");
         clients.send(id, format!("<message to='{own}' type='chat'><body>myself</body></message>").as_bytes());
-        let word = format!("<message to='{absent}' type='chat'><body>left by {id}</body></message>");
-        clients.send(id, word.as_bytes());
-        clients.say(id, b"<r xmlns='urn:xmpp:sm:3'/>");
+        let element = format!("<message to='{absent}' type='chat'><body>left by {id}</body></message>");
+        clients.send(id, element.as_bytes());
+        clients.send_raw(id, b"<r xmlns='urn:xmpp:sm:3'/>");
     }
 
     fn stanza(&mut self, id: ClientId, stanza: &[u8], _: &mut Clients) {
         if let Some(newcomer) = self.of(id).filter(|_| stanza.starts_with(b"<message")) {
-            newcomer.heard |= attribute(stanza, "type").as_deref() != Some("error");
+            newcomer.received |= attribute(stanza, "type").as_deref() != Some("error");
         }
     }
 
-    fn handle_sm_element(&mut self, id: ClientId, word: &[u8], clients: &mut Clients) {
+    fn handle_sm_element(&mut self, id: ClientId, element: &[u8], clients: &mut Clients) {
         let Some(newcomer) = self.of(id) else { return };
-        let h = attribute(word, "h").and_then(|h| h.parse().ok());
-        newcomer.acked |= word.starts_with(b"<a") && h == Some(SAID);
-        if word.starts_with(b"<a") && !newcomer.acked {
-            clients.say(id, b"<r xmlns='urn:xmpp:sm:3'/>");
+        let h = attribute(element, "h").and_then(|h| h.parse().ok());
+        newcomer.acked |= element.starts_with(b"<a") && h == Some(STANZAS_SENT);
+        if element.starts_with(b"<a") && !newcomer.acked {
+            clients.send_raw(id, b"<r xmlns='urn:xmpp:sm:3'/>");
         }
     }
 
@@ -89,11 +91,11 @@ impl Load for ProbeClients {
             (0..self.all.len()).for_each(|node| clients.open_at(self.first + node, node, None));
             now + TIME_MAX
         });
-        let over = self.all.iter().all(|one| one.why.is_some() || (one.heard && one.acked));
+        let over = self.all.iter().all(|one| one.why.is_some() || (one.received && one.acked));
         if over || now > until {
             (0..self.all.len()).for_each(|node| clients.close(self.first + node));
             return None;
         }
-        Some(LOOK)
+        Some(TICK)
     }
 }

@@ -9,10 +9,10 @@ use crate::history::History;
 use crate::load::body;
 use crate::traffic::changes;
 
-const LOOK: Duration = Duration::from_millis(20);
+const TICK: Duration = Duration::from_millis(20);
 const TIME_MAX: Duration = Duration::from_secs(30);
 /// A client that could not log in tries again after this time.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// Clients that read stored data at the end.
 pub(super) struct Readers {
@@ -30,7 +30,7 @@ pub(super) struct Readers {
     archives: BTreeMap<ClientId, ArchiveReader>,
     bodies: body::StampReader,
     for_absent: BTreeSet<String>,
-    again: Vec<(Duration, ClientId)>,
+    reconnect_at: Vec<(Duration, ClientId)>,
     /// Clients whose request was refused because the server was busy, and when they repeat it.
     busy: Vec<(Duration, ClientId)>,
     until: Option<Duration>,
@@ -43,7 +43,7 @@ impl Readers {
             nodes,
             unread: history.changes.iter().map(|change| change.client).collect(),
             absent,
-            expected: history.rest.left_for_absent,
+            expected: history.final_state.left_for_absent,
             found: Vec::new(),
             read: Vec::new(),
             unread_items: history.publications.iter().map(|change| change.client).collect(),
@@ -52,7 +52,7 @@ impl Readers {
             archives: ArchiveReader::all(history),
             bodies: body::StampReader::default(),
             for_absent: BTreeSet::new(),
-            again: Vec::new(),
+            reconnect_at: Vec::new(),
             busy: Vec::new(),
             until: None,
         }
@@ -60,7 +60,7 @@ impl Readers {
 
     /// Records the results.
     pub(super) fn conclude(self, history: &mut History) {
-        let rest = &mut history.rest;
+        let rest = &mut history.final_state;
         rest.restarted = true;
         rest.read_by_absent = self.for_absent.len();
         (rest.rosters, rest.rosters_read) = (self.found, self.read);
@@ -80,7 +80,7 @@ impl Readers {
             self.until = Some(clients.now() + TIME_MAX);
             self.read_archive(id, clients);
         } else {
-            self.busy.push((clients.now() + AGAIN, id));
+            self.busy.push((clients.now() + RETRY_AFTER, id));
         }
     }
 
@@ -162,7 +162,7 @@ impl Load for Readers {
     }
 
     fn lost(&mut self, id: ClientId, _: &str, clients: &mut Clients) {
-        self.again.push((clients.now() + AGAIN, id));
+        self.reconnect_at.push((clients.now() + RETRY_AFTER, id));
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
@@ -170,11 +170,11 @@ impl Load for Readers {
         if self.until.is_none() {
             let readers = self.unread.iter().chain(&self.unread_items).chain(self.archives.keys());
             let all: BTreeSet<_> = readers.copied().chain([self.absent]).collect();
-            self.again = all.into_iter().map(|id| (now, id)).collect();
+            self.reconnect_at = all.into_iter().map(|id| (now, id)).collect();
         }
         let until = *self.until.get_or_insert(now + TIME_MAX);
-        let (due, later) = std::mem::take(&mut self.again).into_iter().partition(|(at, _)| *at <= now);
-        self.again = later;
+        let (due, later) = std::mem::take(&mut self.reconnect_at).into_iter().partition(|(at, _)| *at <= now);
+        self.reconnect_at = later;
         let due: Vec<(Duration, ClientId)> = due;
         due.into_iter().for_each(|(_, id)| clients.open_at(id, id % self.nodes, None));
         let (due, later) = std::mem::take(&mut self.busy).into_iter().partition(|(at, _)| *at <= now);
@@ -185,6 +185,6 @@ impl Load for Readers {
             && self.unread_items.is_empty()
             && self.archives.values().all(ArchiveReader::is_done)
             && self.for_absent.len() >= self.expected;
-        (!over && now <= until).then_some(LOOK)
+        (!over && now <= until).then_some(TICK)
     }
 }

@@ -95,7 +95,7 @@ fn away(history: &History, end: f64) -> Vec<(f64, f64)> {
     let at = |step: u32| f64::from(step) / 4.0;
     let count = |at: f64| {
         let gone = |from: f64, to: f64| from <= at && at < to;
-        history.absences.iter().filter(|one| gone(one.from.as_secs_f64(), one.to.as_secs_f64())).count()
+        history.disconnections.iter().filter(|one| gone(one.from.as_secs_f64(), one.to.as_secs_f64())).count()
             as f64
     };
     (0..(end * 4.0) as u32).map(|step| (at(step), count(at(step)))).collect()
@@ -124,12 +124,12 @@ fn memory(history: &History, end: f64) -> Canvas {
 
 /// The time until sessions were resumed, as one histogram for each kind of fault.
 #[must_use]
-pub fn resumption(felt: &BTreeMap<&'static str, FaultImpact>) -> String {
-    let mut sheets = Vec::new();
-    for (fault, felt) in felt.iter().filter(|(_, felt)| !felt.resumed_after.is_empty()) {
+pub fn resumption(impact: &BTreeMap<&'static str, FaultImpact>) -> String {
+    let mut canvases = Vec::new();
+    for (fault, impact) in impact.iter().filter(|(_, impact)| !impact.resumed_after.is_empty()) {
         let edges: Vec<_> = (0..=COLUMNS).map(|column| FIRST_COLUMN * FACTOR.powi(column)).collect();
         let within = |low: f64, high: f64| {
-            felt.resumed_after.iter().filter(|took| (low..high).contains(*took)).count() as f64
+            impact.resumed_after.iter().filter(|took| (low..high).contains(*took)).count() as f64
         };
         let low = |index: usize| if index == 0 { 0.0 } else { edges[index] };
         let high = |index: usize| edges.get(index + 1).copied().unwrap_or(f64::INFINITY);
@@ -139,12 +139,12 @@ pub fn resumption(felt: &BTreeMap<&'static str, FaultImpact>) -> String {
         let ends = Scale::logarithmic(FIRST_COLUMN, FIRST_COLUMN * FACTOR.powi(COLUMNS));
         let x = Axis::new("seconds from the loss of a connection to the session going on", ends);
         let y = Axis::new("sessions", Scale::linear(0.0, most).rounded());
-        let title = format!("{fault}: {} sessions were resumed", felt.resumed_after.len());
+        let title = format!("{fault}: {} sessions were resumed", impact.resumed_after.len());
         let mut plot = Plot::new(&title, x, y, (WIDTH, 190.0));
         plot.add("", colour(fault), Mark::Bars, bars);
-        sheets.push(plot.draw());
+        canvases.push(plot.draw());
     }
-    stacked(&sheets)
+    stacked(&canvases)
 }
 
 /// The same colour for a fault wherever it is drawn.

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::history::{Disconnection, History, Kind};
 
 /// A slower message counts against availability.
-const PROMPT: Duration = Duration::from_secs(1);
+const AVAILABLE_LATENCY_MAX: Duration = Duration::from_secs(1);
 /// The number of longest disconnections that are shown.
 const LONGEST_MAX: usize = 10;
 /// A message counts for a fault if it was sent within this time after it, and arrived before the next fault.
@@ -35,7 +35,9 @@ pub fn availability(history: &History) -> Vec<(f64, usize, usize)> {
     for message in history.messages.iter().filter(|message| message.kind == Kind::Pair) {
         let second = usize::try_from(message.composed_at.as_secs()).unwrap_or(usize::MAX);
         seconds.resize(seconds.len().max(second + 1), (0, 0));
-        let prompt = message.arrived_at.is_some_and(|at| at.saturating_sub(message.composed_at) <= PROMPT);
+        let prompt = message
+            .arrived_at
+            .is_some_and(|at| at.saturating_sub(message.composed_at) <= AVAILABLE_LATENCY_MAX);
         seconds[second].0 += 1;
         seconds[second].1 += usize::from(prompt);
     }
@@ -45,25 +47,25 @@ pub fn availability(history: &History) -> Vec<(f64, usize, usize)> {
 
 /// The impact of each kind of fault.
 #[must_use]
-pub fn felt(history: &History) -> BTreeMap<&'static str, FaultImpact> {
+pub fn impacts(history: &History) -> BTreeMap<&'static str, FaultImpact> {
     let mut all: BTreeMap<&'static str, FaultImpact> = BTreeMap::new();
     let next = history.incidents.iter().skip(1).map(|next| next.from).chain([Duration::MAX]);
     for (incident, next) in history.incidents.iter().zip(next) {
-        let felt = all.entry(incident.fault).or_default();
-        felt.times += 1;
+        let impact = all.entry(incident.fault).or_default();
+        impact.times += 1;
         let end = incident.whole.unwrap_or(Duration::MAX);
-        for absence in &history.absences {
+        for absence in &history.disconnections {
             if (incident.from..=end).contains(&absence.from) {
-                felt.resumed_after.push((absence.to - absence.from).as_secs_f64());
+                impact.resumed_after.push((absence.to - absence.from).as_secs_f64());
             }
         }
-        felt.waited.extend(waits(history, incident.from, next));
+        impact.waited.extend(waits(history, incident.from, next));
         if let (Some(healed), Some(whole)) = (incident.healed, incident.whole) {
-            felt.whole_after.push(whole.saturating_sub(healed).as_secs_f64());
+            impact.whole_after.push(whole.saturating_sub(healed).as_secs_f64());
         }
     }
-    for felt in all.values_mut() {
-        for values in [&mut felt.resumed_after, &mut felt.waited, &mut felt.whole_after] {
+    for impact in all.values_mut() {
+        for values in [&mut impact.resumed_after, &mut impact.waited, &mut impact.whole_after] {
             values.sort_by(f64::total_cmp);
         }
     }
@@ -73,7 +75,7 @@ pub fn felt(history: &History) -> BTreeMap<&'static str, FaultImpact> {
 /// The times without a connection that were longest, longest first.
 #[must_use]
 pub fn longest(history: &History) -> Vec<&Disconnection> {
-    let mut all: Vec<_> = history.absences.iter().collect();
+    let mut all: Vec<_> = history.disconnections.iter().collect();
     all.sort_by_key(|absence| std::cmp::Reverse(absence.to.saturating_sub(absence.from)));
     all.truncate(LONGEST_MAX);
     all
@@ -83,10 +85,10 @@ pub fn longest(history: &History) -> Vec<&Disconnection> {
 fn waits(history: &History, from: Duration, next: Duration) -> Vec<f64> {
     let window = from..from + INFLUENCE;
     let gone: Vec<_> = history
-        .absences
+        .disconnections
         .iter()
         .filter(|absence| absence.from < window.end && absence.to > window.start)
-        .map(|absence| history.lives[absence.life].client)
+        .map(|absence| history.sessions[absence.life].client)
         .collect();
     let mut longest: BTreeMap<usize, f64> = BTreeMap::new();
     for message in history.messages.iter().filter(|message| message.kind == Kind::Pair) {

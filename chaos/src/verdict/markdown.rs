@@ -16,7 +16,7 @@ pub(super) fn page(
     plan: &Plan,
     history: &History,
     findings: &[Finding],
-    felt: &BTreeMap<&'static str, FaultImpact>,
+    impact: &BTreeMap<&'static str, FaultImpact>,
     longest: &[&Disconnection],
 ) -> String {
     let mut page = String::new();
@@ -43,8 +43,8 @@ pub(super) fn page(
          {:.2} % arrived within a second.\n",
         history.messages.len(),
         history.receipts.len(),
-        history.absences.len(),
-        history.refusals.len(),
+        history.disconnections.len(),
+        history.failed_resumptions.len(),
         100.0 * prompt as f64 / (all as f64).max(1.0)
     );
     page.push_str("![Availability](availability.svg)\n\n## What was promised\n\n| | promise | source |\n|---|---|---|\n");
@@ -58,11 +58,11 @@ pub(super) fn page(
     page.push_str("\n## What was felt\n\nSeconds. *Served after*: users who stayed connected, the longest that a message took. \
         *Resumed after*: from the loss of a connection.\n\n\
         | fault | times | served after p50 / p99 / max | resumed after p50 / p99 / max | whole again p50 / max |\n|---|---|---|---|---|\n");
-    for (fault, felt) in felt {
+    for (fault, impact) in impact {
         let three = |values: &[f64]| [0.5, 0.99, 1.0].map(|part| seconds(quantile(values, part))).join(" / ");
-        let two = [0.5, 1.0].map(|part| seconds(quantile(&felt.whole_after, part))).join(" / ");
-        let (waited, resumed) = (three(&felt.waited), three(&felt.resumed_after));
-        let _ = writeln!(page, "| {fault} | {} | {waited} | {resumed} | {two} |", felt.times);
+        let two = [0.5, 1.0].map(|part| seconds(quantile(&impact.whole_after, part))).join(" / ");
+        let (waited, resumed) = (three(&impact.waited), three(&impact.resumed_after));
+        let _ = writeln!(page, "| {fault} | {} | {waited} | {resumed} | {two} |", impact.times);
     }
     page.push_str("\n![Time to resume](resumption.svg)\n");
     waited_longest(&mut page, history, longest);
@@ -81,7 +81,7 @@ fn waited_longest(page: &mut String, history: &History, longest: &[&Disconnectio
     page.push_str("\n## Who was away longest\n\n| from | seconds | client | left | why | found | tried before |\n|---|---|---|---|---|---|---|\n");
     for absence in longest {
         let (from, took) = (absence.from.as_secs_f64(), (absence.to - absence.from).as_secs_f64());
-        let client = history.lives[absence.life].client;
+        let client = history.sessions[absence.life].client;
         let Disconnection { left, found, why, tried, .. } = absence;
         let (why, tried) = (without_tags(why), without_tags(&tried.join("; ")));
         let _ = writeln!(

@@ -16,7 +16,7 @@ use crate::trial::Plan;
 use figures::FaultImpact;
 
 /// The maximum number of violations of one invariant in the report. Further ones are only counted.
-const TOLD_MAX: usize = 50;
+const REPORTED_MAX: usize = 50;
 /// The maximum number of violations of one invariant that are printed.
 const SHOWN_MAX: usize = 3;
 
@@ -50,9 +50,9 @@ struct Report<'a> {
 ///
 /// # Errors
 /// A file cannot be written.
-pub fn pass(plan: &Plan, history: &History, out: &Path) -> anyhow::Result<Vec<&'static str>> {
+pub fn judge_and_report(plan: &Plan, history: &History, out: &Path) -> anyhow::Result<Vec<&'static str>> {
     let findings = judge(plan, history);
-    let (felt, longest) = (figures::felt(history), figures::longest(history));
+    let (impact, longest) = (figures::impacts(history), figures::longest(history));
     let report = Report {
         plan,
         held: findings.iter().all(|finding| finding.count == 0),
@@ -60,34 +60,34 @@ pub fn pass(plan: &Plan, history: &History, out: &Path) -> anyhow::Result<Vec<&'
         messages: history.messages.len(),
         acknowledged: history.messages.iter().filter(|message| message.acked_at.is_some()).count(),
         arrivals: history.receipts.len(),
-        sessions_resumed: history.absences.len(),
-        sessions_lost: history.refusals.len(),
+        sessions_resumed: history.disconnections.len(),
+        sessions_lost: history.failed_resumptions.len(),
         longest: &longest,
-        felt: &felt,
+        felt: &impact,
         incidents: &history.incidents,
     };
     std::fs::write(out.join("report.json"), serde_json::to_string_pretty(&report)?)?;
-    std::fs::write(out.join("report.md"), markdown::page(plan, history, &findings, &felt, &longest))?;
+    std::fs::write(out.join("report.md"), markdown::page(plan, history, &findings, &impact, &longest))?;
     std::fs::write(out.join("availability.svg"), charts::timeline(history))?;
-    std::fs::write(out.join("resumption.svg"), charts::resumption(&felt))?;
-    tell(&report, out);
+    std::fs::write(out.join("resumption.svg"), charts::resumption(&impact))?;
+    print_summary(&report, out);
     Ok(findings.iter().filter(|finding| finding.count > 0).map(|finding| finding.invariant).collect())
 }
 
 fn judge(plan: &Plan, history: &History) -> Vec<Finding> {
-    let terms = RunConditions {
-        single: !history.has_multiple_faults,
+    let conditions = RunConditions {
+        has_only_single_faults: !history.has_multiple_faults,
         latency_max: Duration::from_millis(plan.latency_ms_max),
     };
     let judge = |invariant: &invariants::Invariant| {
-        let mut violations = (invariant.check)(history, &terms);
-        let far = history.far.iter().flat_map(|far| (invariant.check)(far, &terms));
+        let mut violations = (invariant.check)(history, &conditions);
+        let far = history.remote.iter().flat_map(|far| (invariant.check)(far, &conditions));
         violations.extend(far.map(|violation| format!("second cluster: {violation}")));
         let count = violations.len();
-        violations.truncate(TOLD_MAX);
+        violations.truncate(REPORTED_MAX);
         Finding {
             invariant: invariant.name,
-            what: invariant.what,
+            what: invariant.description,
             source: invariant.source,
             count,
             violations,
@@ -96,7 +96,7 @@ fn judge(plan: &Plan, history: &History) -> Vec<Finding> {
     invariants::ALL.iter().map(judge).collect()
 }
 
-fn tell(report: &Report<'_>, out: &Path) {
+fn print_summary(report: &Report<'_>, out: &Path) {
     for finding in report.findings.iter().filter(|finding| finding.count > 0) {
         eprintln!("BROKEN: {} ({} times)", finding.invariant, finding.count);
         finding.violations.iter().take(SHOWN_MAX).for_each(|violation| eprintln!("    {violation}"));

@@ -14,12 +14,12 @@ use crate::link::{Event, LinkContext};
 use crate::log_throttle::LogThrottle;
 use crate::shared::Shared;
 use crate::simulation::Environment;
-use crate::{GossipFacts, Member, State, metrics as names};
+use crate::{GossipReport, Member, State, metrics as names};
 
 /// Interval between two exchanges with the gossip library.
 const GOSSIP_EVERY: Duration = Duration::from_millis(250);
 /// Silent nodes are contacted at this interval.
-const GREET_EVERY: Duration = Duration::from_secs(1);
+const CONTACT_EVERY: Duration = Duration::from_secs(1);
 
 /// Gossips until the incarnation ends.
 pub(super) fn gossip(
@@ -29,9 +29,9 @@ pub(super) fn gossip(
     context: Arc<LinkContext>,
 ) -> impl Future<Output = ()> + use<> {
     let network = resources.config.network.clone().expect("a node with bound sockets has a network");
-    let (shared, quiet, me) = (resources.shared.clone(), resources.quiet.clone(), me.clone());
+    let (shared, log_throttle, me) = (resources.shared.clone(), resources.log_throttle.clone(), me.clone());
     let (version, advertise) = (resources.config.version.clone(), bound.gossip_address);
-    let (socket, seal) = (bound.gossip.clone(), bound.seal.clone());
+    let (socket, cipher) = (bound.gossip.clone(), bound.cipher.clone());
     async move {
         let setting = GossipConfig {
             me: &me,
@@ -39,8 +39,8 @@ pub(super) fn gossip(
             cluster: &network.cluster_id,
             advertise,
             socket,
-            seal,
-            quiet: quiet.clone(),
+            cipher,
+            log_throttle: log_throttle.clone(),
         };
         let gossip = match Gossip::start(setting).await {
             Ok(gossip) => gossip,
@@ -48,36 +48,36 @@ pub(super) fn gossip(
         };
         let greet = |address| {
             if address != advertise {
-                gossip.greet(address);
+                gossip.contact(address);
             }
         };
         tokio::join!(
-            talk(&gossip, &shared, &context),
-            greet_members(&shared, &me, greet),
-            greet_seeds(&shared, &me, &network.seeds, &quiet, greet),
+            exchange_reports(&gossip, &shared, &context),
+            contact_members(&shared, &me, greet),
+            contact_seeds(&shared, &me, &network.seeds, &log_throttle, greet),
         );
     }
 }
 
 /// Publishes this node's report and reads the reports of others.
-async fn talk(gossip: &Gossip, shared: &Shared, context: &LinkContext) {
+async fn exchange_reports(gossip: &Gossip, shared: &Shared, context: &LinkContext) {
     let mut ticks = ticker(GOSSIP_EVERY);
     loop {
         ticks.tick().await;
         let known = context.epoch.load(Ordering::Relaxed);
         let load = *shared.load.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let missing = shared.missing.load(Ordering::Relaxed);
-        gossip.tell(known, load, missing, shared.register.load(Ordering::Relaxed)).await;
-        handle_received(gossip.facts().await, known, shared, context);
+        gossip.publish(known, load, missing, shared.is_register_up.load(Ordering::Relaxed)).await;
+        handle_received(gossip.reports().await, known, shared, context);
     }
 }
 
 /// Contacts the members of the view that gossip does not hear, at the addresses that the view has.
-async fn greet_members(shared: &Shared, me: &Member, greet: impl Fn(SocketAddr)) {
-    let mut ticks = ticker(GREET_EVERY);
+async fn contact_members(shared: &Shared, me: &Member, greet: impl Fn(SocketAddr)) {
+    let mut ticks = ticker(CONTACT_EVERY);
     loop {
         ticks.tick().await;
-        let (table, facts) = (shared.table.load(), shared.facts.load());
+        let (table, facts) = (shared.table.load(), shared.reports.load());
         let is_heard = |member: &Member| {
             facts.get(&member.node).is_some_and(|f| f.alive && f.incarnation == member.incarnation)
         };
@@ -88,24 +88,24 @@ async fn greet_members(shared: &Shared, me: &Member, greet: impl Fn(SocketAddr))
 
 /// Contacts all addresses of the seeds until another node is heard. DNS may not know the first nodes of a cluster when they start,
 /// so their names are resolved each time.
-async fn greet_seeds(
+async fn contact_seeds(
     shared: &Shared,
     me: &Member,
     seeds: &[String],
-    quiet: &LogThrottle,
+    log_throttle: &LogThrottle,
     greet: impl Fn(SocketAddr),
 ) {
-    let mut ticks = ticker(GREET_EVERY);
+    let mut ticks = ticker(CONTACT_EVERY);
     loop {
         ticks.tick().await;
-        if shared.facts.load().iter().any(|(node, fact)| *node != me.node && fact.alive) {
+        if shared.reports.load().iter().any(|(node, fact)| *node != me.node && fact.alive) {
             continue;
         }
         for seed in seeds {
             match lookup_host(seed).await {
                 Ok(addresses) => addresses.for_each(&greet),
                 Err(error) => {
-                    if let Some(times) = quiet.due("seed") {
+                    if let Some(times) = log_throttle.due("seed") {
                         tracing::info!(seed, %error, times, "a seed has no address yet; it is resolved again each second");
                     }
                 }
@@ -117,14 +117,14 @@ async fn greet_seeds(
 /// Evaluates the reports of other nodes.
 fn handle_received(facts: NodeReports, known: u64, shared: &Shared, context: &LinkContext) {
     if let Some(highest) = facts.values().map(|f| f.epoch).max().filter(|e| *e > known) {
-        context.tell(Event::Epoch(highest));
+        context.report(Event::Epoch(highest));
     }
     metrics::gauge!(names::ALIVE).set(facts.values().filter(|f| f.alive).count() as f64);
-    shared.facts.store(Arc::new(facts));
+    shared.reports.store(Arc::new(facts));
 }
 
 /// The gossip of a simulation.
-pub(super) async fn gossip_entries(
+pub(super) async fn simulated_gossip(
     environment: Arc<dyn Environment>,
     shared: Arc<Shared>,
     me: Member,
@@ -137,8 +137,8 @@ pub(super) async fn gossip_entries(
         let load = *shared.load.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let (incarnation, link, version) = (me.incarnation, me.link, String::new());
         let missing = shared.missing.load(Ordering::Relaxed);
-        let register = Some(shared.register.load(Ordering::Relaxed));
-        let mine = GossipFacts { alive: true, incarnation, version, epoch, link, load, missing, register };
+        let register = Some(shared.is_register_up.load(Ordering::Relaxed));
+        let mine = GossipReport { alive: true, incarnation, version, epoch, link, load, missing, register };
         handle_received(environment.gossip(mine).into_iter().collect(), epoch, &shared, &context);
     }
 }

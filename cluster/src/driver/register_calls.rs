@@ -18,8 +18,8 @@ pub(super) async fn load(register: Arc<dyn ViewRegister>, me: Incarnation) -> In
     let mut record = match timeout(REGISTER_TIME_MAX, Record::load(&*register)).await {
         Ok(Ok(Some(record))) => record,
         Ok(Ok(None)) => return Input::Loaded(None),
-        Ok(Err(error)) => return away(&error),
-        Err(_) => return away(&RegisterError("no answer in time".into())),
+        Ok(Err(error)) => return unavailable(&error),
+        Err(_) => return unavailable(&RegisterError("no answer in time".into())),
     };
     if !record.answer(me) {
         return Input::Loaded(Some(record.view));
@@ -38,8 +38,8 @@ pub(super) async fn propose(register: &dyn ViewRegister, expected: u64, view: Vi
     let (outcome, input) = match timeout(REGISTER_TIME_MAX, call).await {
         Ok(Ok(true)) => ("agreed", Input::Proposed(true)),
         Ok(Ok(false)) => ("outrun", Input::Proposed(false)),
-        Ok(Err(error)) => ("unknown", away(&error)),
-        Err(_) => ("unknown", away(&RegisterError("no answer in time".into()))),
+        Ok(Err(error)) => ("unknown", unavailable(&error)),
+        Err(_) => ("unknown", unavailable(&RegisterError("no answer in time".into()))),
     };
     metrics::counter!(names::PROPOSALS, "outcome" => outcome).increment(1);
     input
@@ -49,21 +49,21 @@ pub(super) async fn claim(
     register: &dyn ViewRegister,
     me: Incarnation,
     epoch: u64,
-    asked: Duration,
+    requested_at: Duration,
 ) -> Input {
-    let given = match timeout(REGISTER_TIME_MAX, register.claim(me.0, epoch, PROMISE)).await {
-        Ok(Ok(given)) => given,
+    let granted = match timeout(REGISTER_TIME_MAX, register.claim(me.0, epoch, PROMISE)).await {
+        Ok(Ok(granted)) => granted,
         Ok(Err(error)) => {
             tracing::debug!(%error, "the lease key");
             false
         }
         Err(_) => false,
     };
-    Input::Claimed { asked, given }
+    Input::Claimed { requested_at, granted }
 }
 
-fn away(error: &RegisterError) -> Input {
+fn unavailable(error: &RegisterError) -> Input {
     metrics::counter!(names::REGISTER_ERRORS).increment(1);
     tracing::debug!(%error, "register");
-    Input::Away
+    Input::RegisterUnavailable
 }

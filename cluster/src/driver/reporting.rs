@@ -4,23 +4,23 @@ use super::MembershipDriver;
 use crate::{Incarnation, Role, State, Table, metrics as names};
 
 /// Metrics of links are updated once in so many ticks.
-const TICKS_PER_LOOK: u32 = 10;
+const TICKS_PER_REPORT: u32 = 10;
 /// A missing majority is logged after so many ticks without a lease: 5 s.
 const TICKS_WITHOUT_LEASE: u32 = 50;
 
 impl MembershipDriver<'_> {
     /// Updates the metrics of the lease and, less often, of the links.
-    pub(super) fn tell_operator(&mut self) {
-        self.look_at_lease();
+    pub(super) fn update_metrics(&mut self) {
+        self.report_lease();
         self.ticks = self.ticks.wrapping_add(1);
-        if !self.ticks.is_multiple_of(TICKS_PER_LOOK) {
+        if !self.ticks.is_multiple_of(TICKS_PER_REPORT) {
             return;
         }
         if self.ticks_without_lease >= TICKS_WITHOUT_LEASE {
             self.log_missing_majority();
         }
         for remote in self.context.remotes.load().values() {
-            let node = remote.who.node.to_string();
+            let node = remote.peer.node.to_string();
             metrics::gauge!(names::OUTBOX, "node" => node.clone()).set(remote.outbox.bytes() as f64);
             if let Some(rtt) = remote.rtt() {
                 metrics::gauge!(names::RTT, "node" => node).set(rtt.as_secs_f64());
@@ -29,11 +29,11 @@ impl MembershipDriver<'_> {
     }
 
     /// Logs when the lease is lost or regained.
-    fn look_at_lease(&mut self) {
+    fn report_lease(&mut self) {
         let holds = self.resources.shared.holds_lease();
         self.ticks_without_lease = if holds { 0 } else { self.ticks_without_lease.saturating_add(1) };
-        if holds != self.held {
-            self.held = holds;
+        if holds != self.had_lease {
+            self.had_lease = holds;
             match holds {
                 true => tracing::info!("this node has a lease and can serve its slots"),
                 false => {
@@ -47,7 +47,7 @@ impl MembershipDriver<'_> {
 
     fn log_missing_majority(&self) {
         let missing = self.resources.shared.status().missing_majority();
-        if !missing.is_empty() && self.resources.quiet.due("majority").is_some() {
+        if !missing.is_empty() && self.resources.log_throttle.due("majority").is_some() {
             tracing::error!(
                 ?missing,
                 "most members of the stored view do not answer; start them, or check the network. If they are gone \

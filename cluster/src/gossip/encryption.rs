@@ -127,7 +127,7 @@ fn derive(secret: &Secret, salt: &[u8]) -> Result<[u8; 32], ErrorStack> {
 /// # Errors
 /// No socket can be bound at the address `from`.
 pub(crate) async fn is_answered(
-    seal: &DatagramCipher,
+    cipher: &DatagramCipher,
     from: IpAddr,
     nodes: &[SocketAddr],
 ) -> Result<bool, StartError> {
@@ -137,10 +137,10 @@ pub(crate) async fn is_answered(
         address,
         error,
     })?;
-    let mut socket = EncryptedSocket::new(Arc::new(socket), seal.clone(), Arc::default());
+    let mut socket = EncryptedSocket::new(Arc::new(socket), cipher.clone(), Arc::default());
     socket.buffer = vec![0; DATAGRAM_MAX];
     for node in nodes {
-        let request = ChitchatMessage::Syn { cluster_id: seal.cluster.clone(), digest: Default::default() };
+        let request = ChitchatMessage::Syn { cluster_id: cipher.cluster.clone(), digest: Default::default() };
         socket.send(*node, request).await.map_err(std::io::Error::other)?;
     }
     Ok(matches!(tokio::time::timeout(ANSWER_TIME_MAX, socket.recv()).await, Ok(Ok(_))))
@@ -150,23 +150,23 @@ pub(crate) async fn is_answered(
 #[derive(Clone)]
 pub(super) struct EncryptedSocket {
     socket: Arc<UdpSocket>,
-    seal: DatagramCipher,
-    quiet: Arc<LogThrottle>,
+    cipher: DatagramCipher,
+    log_throttle: Arc<LogThrottle>,
     buffer: Vec<u8>,
 }
 
 impl EncryptedSocket {
     pub(super) fn new(
         socket: Arc<UdpSocket>,
-        seal: DatagramCipher,
-        quiet: Arc<LogThrottle>,
+        cipher: DatagramCipher,
+        log_throttle: Arc<LogThrottle>,
     ) -> EncryptedSocket {
-        EncryptedSocket { socket, seal, quiet, buffer: Vec::new() }
+        EncryptedSocket { socket, cipher, log_throttle, buffer: Vec::new() }
     }
 
     fn dropped(&self, reason: &'static str, peer: SocketAddr) {
         metrics::counter!(names::DROPPED, "reason" => reason).increment(1);
-        if let Some(times) = self.quiet.due(reason) {
+        if let Some(times) = self.log_throttle.due(reason) {
             tracing::warn!(%peer, reason, times, "dropped gossip");
         }
     }
@@ -185,7 +185,7 @@ impl Socket for EncryptedSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let mut plain = Vec::new();
         message.serialize(&mut plain);
-        match self.seal.seal(&plain) {
+        match self.cipher.seal(&plain) {
             Ok(datagram) => match self.socket.send_to(&datagram, to).await {
                 Ok(_) => metrics::counter!(names::DATAGRAMS, "direction" => "out").increment(1),
                 Err(_) => self.dropped("unsent", to),
@@ -203,7 +203,7 @@ impl Socket for EncryptedSocket {
                 continue;
             };
             metrics::counter!(names::DATAGRAMS, "direction" => "in").increment(1);
-            let opened = self.seal.open(&self.buffer[..length]);
+            let opened = self.cipher.open(&self.buffer[..length]);
             match opened.map(|plain| ChitchatMessage::deserialize(&mut &plain[..])) {
                 Ok(Ok(message)) => return Ok((from, message)),
                 Ok(Err(_)) => self.dropped("unreadable", from),

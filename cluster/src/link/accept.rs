@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::connection::{self, BufferedStream};
-use super::dial::GREETING_BYTES_MAX;
+use super::dial::HANDSHAKE_BYTES_MAX;
 use super::handshake::{self, LocalNode};
 use super::pending_handshakes::{PendingHandshakes, Permit};
 use super::stream::Stream;
@@ -21,7 +21,7 @@ use crate::simulation::Environment;
 use crate::wire::{Control, Hello, Refusal, Welcome};
 
 /// How long a non-member keeps its permit after a failed handshake. This limits the attempts of its address.
-const STRANGER_PAUSE: Duration = Duration::from_secs(1);
+const NON_MEMBER_PAUSE: Duration = Duration::from_secs(1);
 
 /// Accepts connections until the task ends. The connections end with it.
 pub(crate) async fn listen(context: Arc<LinkContext>, listener: Arc<TcpListener>) {
@@ -38,7 +38,7 @@ pub(crate) async fn listen(context: Arc<LinkContext>, listener: Arc<TcpListener>
             Err(error) => {
                 // Most likely the process has no file descriptor left. Meanwhile the connection waits in the kernel's
                 // queue.
-                if let Some(times) = context.quiet.due("accept") {
+                if let Some(times) = context.log_throttle.due("accept") {
                     tracing::warn!(times, %error, "cannot accept a link");
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -46,7 +46,7 @@ pub(crate) async fn listen(context: Arc<LinkContext>, listener: Arc<TcpListener>
             }
         };
         let source = from.ip().to_canonical();
-        match handshakes.enter(source, is_member(&context, source), context.now()) {
+        match handshakes.acquire(source, is_member(&context, source), context.now()) {
             Some(permit) => drop(connections.spawn_local(serve_tcp(context.clone(), tcp, from, permit))),
             None => context.refused("busy", from, &"too many handshakes at once"),
         }
@@ -54,7 +54,7 @@ pub(crate) async fn listen(context: Arc<LinkContext>, listener: Arc<TcpListener>
 }
 
 /// As [`listen`], in a simulation.
-pub(crate) async fn listen_to(context: Arc<LinkContext>, environment: Arc<dyn Environment>) {
+pub(crate) async fn listen_simulated(context: Arc<LinkContext>, environment: Arc<dyn Environment>) {
     let handshakes = Arc::new(Semaphore::new(context.limits.handshakes_max));
     let mut connections = JoinSet::new();
     loop {
@@ -66,11 +66,11 @@ pub(crate) async fn listen_to(context: Arc<LinkContext>, environment: Arc<dyn En
         let Ok(permit) = handshakes.clone().try_acquire_owned() else { continue };
         let (context, from) = (context.clone(), environment.address());
         connections.spawn_local(async move {
-            let greeting =
-                timeout(context.limits.greeting_time_max, greet(&context, Stream::Simulated(pipe)));
-            let greeted = greeting.await.unwrap_or(Err(LinkError::Timeout));
+            let handshake =
+                timeout(context.limits.handshake_time_max, authenticate(&context, Stream::Simulated(pipe)));
+            let authenticated = handshake.await.unwrap_or(Err(LinkError::Timeout));
             drop(permit);
-            serve(&context, greeted, from).await;
+            serve(&context, authenticated, from).await;
         });
     }
 }
@@ -82,41 +82,44 @@ fn is_member(context: &LinkContext, source: IpAddr) -> bool {
 }
 
 async fn serve_tcp(context: Arc<LinkContext>, tcp: TcpStream, from: SocketAddr, permit: Permit) {
-    let greeting = async {
+    let handshake = async {
         tcp.readable().await?;
         permit.has_sent_data();
-        greet(&context, Stream::accept(&context, tcp).await?).await
+        authenticate(&context, Stream::accept(&context, tcp).await?).await
     };
-    let greeted = tokio::select! {
+    let authenticated = tokio::select! {
         biased;
         () = permit.displaced() => Err(LinkError::Displaced),
-        greeted = timeout(context.limits.greeting_time_max, greeting) => {
-            greeted.unwrap_or(Err(LinkError::Timeout))
+        authenticated = timeout(context.limits.handshake_time_max, handshake) => {
+            authenticated.unwrap_or(Err(LinkError::Timeout))
         }
     };
-    if !permit.is_member && greeted.is_err() {
+    if !permit.is_member && authenticated.is_err() {
         // A handshake takes processor time on the thread that renews the lease.
-        tokio::time::sleep(STRANGER_PAUSE).await;
+        tokio::time::sleep(NON_MEMBER_PAUSE).await;
     }
     // The peer has authenticated or was refused, so it no longer counts as a pending handshake.
     drop(permit);
-    serve(&context, greeted, from).await;
+    serve(&context, authenticated, from).await;
 }
 
 async fn serve(
     context: &LinkContext,
-    greeted: Result<Option<AuthenticatedPeer>, LinkError>,
+    authenticated: Result<Option<AuthenticatedPeer>, LinkError>,
     from: SocketAddr,
 ) {
-    let AuthenticatedPeer { mut words, hello, remote, version } = match greeted {
-        Ok(Some(greeted)) => greeted,
-        Ok(None) | Err(LinkError::Late | LinkError::Refusing(Refusal::Turn | Refusal::Stranger)) => return,
+    let AuthenticatedPeer { mut control_stream, hello, remote, version } = match authenticated {
+        Ok(Some(authenticated)) => authenticated,
+        Ok(None)
+        | Err(
+            LinkError::UnexpectedLane | LinkError::RefusedHere(Refusal::WrongDirection | Refusal::NotMember),
+        ) => return,
         Err(error) => return context.refused(error.label(), from, &error),
     };
     // An older link of the same pair is dead, even if this side has not noticed. It must have ended before this side
     // reports the number of received messages. Otherwise messages would arrive twice.
     remote.reset();
-    let turn = timeout(context.limits.greeting_time_max, remote.turn.clone().lock_owned());
+    let turn = timeout(context.limits.handshake_time_max, remote.link_lock.clone().lock_owned());
     let Ok(turn) = turn.await else { return };
     let reset = remote.reset.notified();
     let welcoming = async {
@@ -125,20 +128,20 @@ async fn serve(
             received: remote.received.load(Ordering::Relaxed),
             epoch: context.epoch.load(Ordering::Relaxed),
         });
-        let mut awaiting = context.awaited.expect(&hello.node);
+        let mut awaiting = context.expected_lanes.expect(&hello.node);
         let ask = Control::Lane { key: awaiting.key };
-        connection::write_control(&mut words.stream, &[welcome, ask]).await?;
-        (&mut awaiting.lane).await.map_err(|_| LinkError::Late)
+        connection::write_control(&mut control_stream.stream, &[welcome, ask]).await?;
+        (&mut awaiting.lane).await.map_err(|_| LinkError::UnexpectedLane)
     };
     let lane = tokio::select! {
         biased;
         () = reset => Err(LinkError::Reset),
-        lane = timeout(context.limits.greeting_time_max, welcoming) => lane.unwrap_or(Err(LinkError::Timeout)),
+        lane = timeout(context.limits.handshake_time_max, welcoming) => lane.unwrap_or(Err(LinkError::Timeout)),
     };
     match lane {
         Ok(lane) => {
-            context.tell(Event::Epoch(hello.epoch));
-            connection::run(context, &remote, words, lane, hello.received, turn).await;
+            context.report(Event::Epoch(hello.epoch));
+            connection::run(context, &remote, control_stream, lane, hello.received, turn).await;
         }
         Err(error) => tracing::debug!(peer = %hello.node, %error, "no lane came after the welcome"),
     }
@@ -146,47 +149,50 @@ async fn serve(
 
 /// An authenticated node that may link.
 struct AuthenticatedPeer {
-    words: BufferedStream,
+    control_stream: BufferedStream,
     hello: Hello,
     remote: Arc<Remote>,
     version: u16,
 }
 
 /// Authenticates the peer. None: the connection is the lane of an existing link and was passed to that.
-async fn greet(context: &LinkContext, stream: Stream) -> Result<Option<AuthenticatedPeer>, LinkError> {
-    let mut words = BufferedStream { stream, buffer: BytesMut::new() };
-    let hello = match connection::read_control(&mut words, GREETING_BYTES_MAX).await? {
+async fn authenticate(context: &LinkContext, stream: Stream) -> Result<Option<AuthenticatedPeer>, LinkError> {
+    let mut control_stream = BufferedStream { stream, buffer: BytesMut::new() };
+    let hello = match connection::read_control(&mut control_stream, HANDSHAKE_BYTES_MAX).await? {
         Control::Hello(hello) => hello,
-        Control::Lane { key } => return context.awaited.came(key, words, &context.cluster).map(|()| None),
-        _ => return Err(LinkError::Turn),
+        Control::Lane { key } => {
+            return context.expected_lanes.hand_over(key, control_stream, &context.cluster).map(|()| None);
+        }
+        _ => return Err(LinkError::UnexpectedFrame),
     };
-    let remote = context.remotes.load().get(&hello.incarnation).filter(|r| r.who.node == hello.node).cloned();
+    let remote =
+        context.remotes.load().get(&hello.incarnation).filter(|r| r.peer.node == hello.node).cloned();
     let own = LocalNode { me: &context.me, cluster: &context.cluster };
-    let named = words.stream.is_with(&hello.node, &context.cluster);
+    let named = control_stream.stream.peer_is(&hello.node, &context.cluster);
     let is_readable = |version| match &remote {
         Some(remote) if remote.version.is_none() => Err(Refusal::Version),
         _ => Ok(version),
     };
-    let judged = handshake::judge(&own, &hello, named, |_| remote.is_some()).and_then(is_readable);
-    match (judged, remote) {
-        (Ok(version), Some(remote)) => Ok(Some(AuthenticatedPeer { words, hello, remote, version })),
+    let checked = handshake::check_hello(&own, &hello, named, |_| remote.is_some()).and_then(is_readable);
+    match (checked, remote) {
+        (Ok(version), Some(remote)) => Ok(Some(AuthenticatedPeer { control_stream, hello, remote, version })),
         (Err(refusal), remote) => {
-            notice(context, &hello, refusal, remote.as_deref());
-            connection::write_control(&mut words.stream, &[Control::Refuse(refusal)]).await?;
-            Err(LinkError::Refusing(refusal))
+            handle_refusal(context, &hello, refusal, remote.as_deref());
+            connection::write_control(&mut control_stream.stream, &[Control::Refuse(refusal)]).await?;
+            Err(LinkError::RefusedHere(refusal))
         }
-        (Ok(_), None) => Err(LinkError::Refusing(Refusal::Stranger)),
+        (Ok(_), None) => Err(LinkError::RefusedHere(Refusal::NotMember)),
     }
 }
 
 /// Uses the information in the refused hello of an authenticated node.
-fn notice(context: &LinkContext, hello: &Hello, refusal: Refusal, remote: Option<&Remote>) {
+fn handle_refusal(context: &LinkContext, hello: &Hello, refusal: Refusal, remote: Option<&Remote>) {
     match refusal {
-        Refusal::Stranger => context.tell(Event::Stranger),
-        Refusal::Turn => {
-            context.tell(Event::Epoch(hello.epoch));
+        Refusal::NotMember => context.report(Event::UnknownNode),
+        Refusal::WrongDirection => {
+            context.report(Event::Epoch(hello.epoch));
             if let Some(remote) = remote {
-                remote.hurry.notify_one();
+                remote.dial_now.notify_one();
             }
         }
         Refusal::Version | Refusal::Cluster | Refusal::Name | Refusal::Incarnation => {}

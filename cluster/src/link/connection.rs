@@ -32,8 +32,8 @@ pub(super) struct BufferedStream {
 pub(super) async fn read_control(begun: &mut BufferedStream, max: usize) -> Result<Control, LinkError> {
     loop {
         match frame::split(&mut begun.buffer, max)? {
-            Some((Kind::Control, payload)) => return Ok(codec::take(&payload)?),
-            Some((Kind::Message(_) | Kind::Part(_), _)) => return Err(LinkError::Turn),
+            Some((Kind::Control, payload)) => return Ok(codec::decode(&payload)?),
+            Some((Kind::Message(_) | Kind::Part(_), _)) => return Err(LinkError::UnexpectedFrame),
             None => fill(&mut begun.stream, &mut begun.buffer, READ_BYTES).await?,
         };
     }
@@ -67,7 +67,7 @@ pub(super) async fn fill(
 pub(super) async fn run(
     context: &LinkContext,
     remote: &Arc<Remote>,
-    words: BufferedStream,
+    control_stream: BufferedStream,
     lane: BufferedStream,
     peer_received: u64,
     turn: OwnedMutexGuard<()>,
@@ -78,33 +78,33 @@ pub(super) async fn run(
         return;
     }
     remote.outbox.rewind(peer_received);
-    remote.words.rewind(0);
+    remote.control_outbox.rewind(0);
     // The epoch goes first, because it determines the meaning of the following answers.
     let known = Control::Known { epoch: context.epoch.load(Ordering::Relaxed) };
-    remote.known.store(0, Ordering::Relaxed);
-    remote.words.push_control(&codec::control(&known).expect("a number fits into a frame"));
-    let standing = LinkGuard::begin(context, remote);
+    remote.known_epoch.store(0, Ordering::Relaxed);
+    remote.control_outbox.push_control(&codec::control(&known).expect("a number fits into a frame"));
+    let guard = LinkGuard::begin(context, remote);
     heartbeat::begin(context, remote);
 
-    let mut lane = context.ends.lanes.start(context, remote, lane, turn);
-    let (reader, writer) = tokio::io::split(words.stream);
+    let mut lane = context.receivers.lanes.start(context, remote, lane, turn);
+    let (reader, writer) = tokio::io::split(control_stream.stream);
     let end = tokio::select! {
         biased;
-        end = read(context, remote, reader, words.buffer) => end,
-        end = write(&remote.words, writer) => end,
+        end = read(context, remote, reader, control_stream.buffer) => end,
+        end = write(&remote.control_outbox, writer) => end,
         Some(end) = lane.join_next() => end.unwrap_or(Err(LinkError::Reset)),
         () = reset => Err(LinkError::Reset),
     };
     if !matches!(end, Err(LinkError::Reset)) {
         let _ = timeout(LAST_READ_MAX, lane.join_next()).await;
     }
-    drop(standing);
+    drop(guard);
     if let Err(error) = end {
         match error {
-            LinkError::Frame(_) | LinkError::Codec(_) | LinkError::Turn => {
+            LinkError::Frame(_) | LinkError::Codec(_) | LinkError::UnexpectedFrame => {
                 context.refused(error.label(), remote.address, &error);
             }
-            other => tracing::info!(peer = %remote.who.node, reason = %other, "link lost"),
+            other => tracing::info!(peer = %remote.peer.node, reason = %other, "link lost"),
         }
     }
 }
@@ -119,7 +119,7 @@ impl<'a> LinkGuard<'a> {
     fn begin(context: &'a LinkContext, remote: &'a Remote) -> LinkGuard<'a> {
         remote.up.send_replace(true);
         metrics::gauge!(names::LINKS).increment(1);
-        context.tell(Event::Up(remote.who.incarnation));
+        context.report(Event::Up(remote.peer.incarnation));
         LinkGuard { context, remote }
     }
 }
@@ -129,7 +129,7 @@ impl Drop for LinkGuard<'_> {
         self.remote.up.send_replace(false);
         metrics::gauge!(names::LINKS).decrement(1);
         metrics::counter!(names::LOST).increment(1);
-        self.context.tell(Event::Lost(self.remote.who.incarnation));
+        self.context.report(Event::Lost(self.remote.peer.incarnation));
     }
 }
 
@@ -143,12 +143,12 @@ async fn read(
     loop {
         while let Some((kind, payload)) = frame::split(&mut buffer, PAYLOAD_MAX)? {
             if kind != Kind::Control {
-                return Err(LinkError::Turn);
+                return Err(LinkError::UnexpectedFrame);
             }
-            handle_received(context, remote, codec::take(&payload)?)?;
+            handle_received(context, remote, codec::decode(&payload)?)?;
         }
         bytes.increment(fill(&mut reader, &mut buffer, READ_BYTES).await?);
-        heartbeat::hear(context, remote);
+        heartbeat::record_activity(context, remote);
     }
 }
 
@@ -157,24 +157,27 @@ fn handle_received(context: &LinkContext, remote: &Remote, control: Control) -> 
     match control {
         Control::Ping { sent, received } => {
             remote.outbox.confirm(received);
-            heartbeat::handle_received(context, remote, sent);
+            heartbeat::handle_ping(context, remote, sent);
         }
         Control::Pong { sent, received } => {
             remote.outbox.confirm(received);
-            heartbeat::answered(context, remote, sent);
+            heartbeat::handle_pong(context, remote, sent);
         }
         Control::Known { epoch } => {
-            remote.known.store(epoch, Ordering::Relaxed);
-            context.tell(Event::Said(remote.who.incarnation, control));
+            remote.known_epoch.store(epoch, Ordering::Relaxed);
+            context.report(Event::Control(remote.peer.incarnation, control));
         }
-        Control::View { .. } | Control::Propose { .. } | Control::Ask { .. } | Control::Vote { .. } => {
-            context.tell(Event::Said(remote.who.incarnation, control));
+        Control::View { .. }
+        | Control::Propose { .. }
+        | Control::RequestVote { .. }
+        | Control::Vote { .. } => {
+            context.report(Event::Control(remote.peer.incarnation, control));
         }
         Control::Hello(_)
         | Control::Welcome(_)
         | Control::Refuse(_)
         | Control::Lane { .. }
-        | Control::Ack { .. } => return Err(LinkError::Turn),
+        | Control::Ack { .. } => return Err(LinkError::UnexpectedFrame),
     }
     Ok(())
 }
@@ -189,7 +192,7 @@ pub(super) async fn write(outbox: &Outbox, mut writer: WriteHalf<Stream>) -> Res
             writer.write_all(&writing.control).await?;
         }
         writer.write_all(&writing.messages).await?;
-        messages.increment(writing.fresh);
+        messages.increment(writing.new_messages);
         bytes.increment((writing.control.len() + writing.messages.len()) as u64);
     }
 }

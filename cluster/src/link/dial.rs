@@ -22,19 +22,19 @@ const PAUSE_MIN: Duration = Duration::from_millis(40);
 /// The longest pause.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Shortest pause after a peer refused this node because it does not know it yet.
-const STRANGER_PAUSE: Duration = Duration::from_millis(160);
+const NON_MEMBER_PAUSE: Duration = Duration::from_millis(160);
 /// How long the other node waits before its first probe. Each attempt costs a TLS handshake; if fifty nodes start
 /// together, useless attempts would dominate.
-const FIRST_KNOCK: Duration = Duration::from_secs(1);
+const FIRST_PROBE_AFTER: Duration = Duration::from_secs(1);
 /// Largest answer to a hello, in bytes.
-pub(super) const GREETING_BYTES_MAX: usize = 4096;
+pub(super) const HANDSHAKE_BYTES_MAX: usize = 4096;
 
 /// Dials or probes until the task ends.
-pub(crate) async fn keep(context: Arc<LinkContext>, remote: Arc<Remote>) {
-    let dials = handshake::dials(&context.me.node, &remote.who.node);
+pub(crate) async fn maintain(context: Arc<LinkContext>, remote: Arc<Remote>) {
+    let dials = handshake::dials(&context.me.node, &remote.peer.node);
     let mut pause = PAUSE_MIN;
     if !dials {
-        let _ = timeout(FIRST_KNOCK, remote.up.subscribe().wait_for(|up| *up)).await;
+        let _ = timeout(FIRST_PROBE_AFTER, remote.up.subscribe().wait_for(|up| *up)).await;
     }
     loop {
         if !dials {
@@ -44,26 +44,26 @@ pub(crate) async fn keep(context: Arc<LinkContext>, remote: Arc<Remote>) {
         }
         match attempt(&context, &remote, dials).await {
             Ok(()) => pause = PAUSE_MIN,
-            Err(LinkError::Closed | LinkError::Refused(Refusal::Incarnation)) => {
-                context.tell(Event::Gone(remote.who.incarnation));
+            Err(LinkError::Closed | LinkError::RefusedByPeer(Refusal::Incarnation)) => {
+                context.report(Event::Gone(remote.peer.incarnation));
             }
-            Err(LinkError::Refused(Refusal::Turn)) => {}
-            Err(LinkError::Refused(Refusal::Stranger)) => {
-                context.tell(Event::Stranger);
-                pause = pause.max(STRANGER_PAUSE);
+            Err(LinkError::RefusedByPeer(Refusal::WrongDirection)) => {}
+            Err(LinkError::RefusedByPeer(Refusal::NotMember)) => {
+                context.report(Event::UnknownNode);
+                pause = pause.max(NON_MEMBER_PAUSE);
             }
             Err(
                 error @ (LinkError::Tls(_) | LinkError::Name | LinkError::Frame(_) | LinkError::Codec(_)),
             ) => {
                 context.refused(error.label(), remote.address, &error);
             }
-            Err(error) => tracing::debug!(peer = %remote.who.node, %error, "no link"),
+            Err(error) => tracing::debug!(peer = %remote.peer.node, %error, "no link"),
         }
         let jittered = pause.mul_f64(0.5 + simulation::random_fraction() / 2.0);
         tokio::select! {
             biased;
             () = tokio::time::sleep(jittered) => pause = (pause * 2).min(PAUSE_MAX),
-            () = remote.hurry.notified() => pause = PAUSE_MIN,
+            () = remote.dial_now.notified() => pause = PAUSE_MIN,
         }
     }
 }
@@ -71,15 +71,15 @@ pub(crate) async fn keep(context: Arc<LinkContext>, remote: Arc<Remote>) {
 /// Establishes one link and runs it until it ends.
 async fn attempt(context: &LinkContext, remote: &Arc<Remote>, dials: bool) -> Result<(), LinkError> {
     // A probe must not wait for the link that it requests.
-    let turn = if dials { Some(remote.turn.clone().lock_owned().await) } else { None };
+    let turn = if dials { Some(remote.link_lock.clone().lock_owned().await) } else { None };
     let opened = open(context, remote).await?;
-    let greeting = timeout(context.limits.greeting_time_max, greet(context, remote, opened));
-    let (mut words, welcome) = greeting.await.map_err(|_| LinkError::Timeout)??;
-    let Some(turn) = turn else { return Err(LinkError::Turn) };
-    context.tell(Event::Epoch(welcome.epoch));
-    let lane = timeout(context.limits.greeting_time_max, open_lane(context, remote, &mut words));
+    let handshake = timeout(context.limits.handshake_time_max, send_hello(context, remote, opened));
+    let (mut control_stream, welcome) = handshake.await.map_err(|_| LinkError::Timeout)??;
+    let Some(turn) = turn else { return Err(LinkError::UnexpectedFrame) };
+    context.report(Event::Epoch(welcome.epoch));
+    let lane = timeout(context.limits.handshake_time_max, open_lane(context, remote, &mut control_stream));
     let lane = lane.await.map_err(|_| LinkError::Timeout)??;
-    connection::run(context, remote, words, lane, welcome.received, turn).await;
+    connection::run(context, remote, control_stream, lane, welcome.received, turn).await;
     Ok(())
 }
 
@@ -105,7 +105,7 @@ async fn open(context: &LinkContext, remote: &Remote) -> Result<FreshConnection,
 }
 
 /// Checks that the right node answers.
-async fn prove(
+async fn verify_peer(
     context: &LinkContext,
     remote: &Remote,
     opened: FreshConnection,
@@ -114,7 +114,7 @@ async fn prove(
         FreshConnection::Tcp(tcp) => Stream::connect(context, tcp).await?,
         FreshConnection::Simulated(pipe) => Stream::Simulated(pipe),
     };
-    match stream.is_with(&remote.who.node, &context.cluster) {
+    match stream.peer_is(&remote.peer.node, &context.cluster) {
         true => Ok(BufferedStream { stream, buffer: BytesMut::new() }),
         false => Err(LinkError::Name),
     }
@@ -124,39 +124,40 @@ async fn prove(
 async fn open_lane(
     context: &LinkContext,
     remote: &Remote,
-    words: &mut BufferedStream,
+    control_stream: &mut BufferedStream,
 ) -> Result<BufferedStream, LinkError> {
-    let asked @ Control::Lane { .. } = connection::read_control(words, GREETING_BYTES_MAX).await? else {
-        return Err(LinkError::Turn);
+    let asked @ Control::Lane { .. } = connection::read_control(control_stream, HANDSHAKE_BYTES_MAX).await?
+    else {
+        return Err(LinkError::UnexpectedFrame);
     };
-    let mut lane = prove(context, remote, open(context, remote).await?).await?;
+    let mut lane = verify_peer(context, remote, open(context, remote).await?).await?;
     connection::write_control(&mut lane.stream, &[asked]).await?;
     Ok(lane)
 }
 
-async fn greet(
+async fn send_hello(
     context: &LinkContext,
     remote: &Remote,
     opened: FreshConnection,
 ) -> Result<(BufferedStream, Welcome), LinkError> {
-    let mut words = prove(context, remote, opened).await?;
+    let mut control_stream = verify_peer(context, remote, opened).await?;
     let hello = Hello {
         version_min: VERSION_MIN,
         version_max: VERSION_MAX,
         cluster: context.cluster.clone(),
         node: context.me.node.clone(),
         incarnation: context.me.incarnation,
-        expects: remote.who.incarnation,
+        expects: remote.peer.incarnation,
         received: remote.received.load(Ordering::Relaxed),
         epoch: context.epoch.load(Ordering::Relaxed),
     };
-    connection::write_control(&mut words.stream, &[Control::Hello(hello)]).await?;
-    match connection::read_control(&mut words, GREETING_BYTES_MAX).await? {
+    connection::write_control(&mut control_stream.stream, &[Control::Hello(hello)]).await?;
+    match connection::read_control(&mut control_stream, HANDSHAKE_BYTES_MAX).await? {
         Control::Welcome(welcome) => {
-            handshake::welcome(&welcome).map_err(LinkError::Refusing)?;
-            Ok((words, welcome))
+            handshake::check_welcome(&welcome).map_err(LinkError::RefusedHere)?;
+            Ok((control_stream, welcome))
         }
-        Control::Refuse(refusal) => Err(LinkError::Refused(refusal)),
-        _ => Err(LinkError::Turn),
+        Control::Refuse(refusal) => Err(LinkError::RefusedByPeer(refusal)),
+        _ => Err(LinkError::UnexpectedFrame),
     }
 }

@@ -28,7 +28,7 @@ pub(crate) fn version(hello: &Hello) -> Option<u16> {
 ///
 /// # Errors
 /// The refusal to send.
-pub(crate) fn judge(
+pub(crate) fn check_hello(
     own: &LocalNode<'_>,
     hello: &Hello,
     named: bool,
@@ -45,10 +45,10 @@ pub(crate) fn judge(
         return Err(Refusal::Incarnation);
     }
     if !member(hello.incarnation) {
-        return Err(Refusal::Stranger);
+        return Err(Refusal::NotMember);
     }
     if !dials(&hello.node, &own.me.node) {
-        return Err(Refusal::Turn);
+        return Err(Refusal::WrongDirection);
     }
     Ok(version)
 }
@@ -57,7 +57,7 @@ pub(crate) fn judge(
 ///
 /// # Errors
 /// The version is none that this side offered.
-pub(crate) fn welcome(answer: &Welcome) -> Result<(), Refusal> {
+pub(crate) fn check_welcome(answer: &Welcome) -> Result<(), Refusal> {
     if (VERSION_MIN..=VERSION_MAX).contains(&answer.version) { Ok(()) } else { Err(Refusal::Version) }
 }
 
@@ -86,7 +86,7 @@ mod tests {
         let mut hello = hello();
         change(&mut hello);
         let me = Peer { node: id("b"), incarnation: Incarnation(2) };
-        judge(&LocalNode { me: &me, cluster: "c" }, &hello, hello.node != id("false"), |i| {
+        check_hello(&LocalNode { me: &me, cluster: "c" }, &hello, hello.node != id("false"), |i| {
             i == Incarnation(1)
         })
     }
@@ -103,7 +103,7 @@ mod tests {
         assert_eq!(judged(|h| h.cluster = "d".into()), Err(Refusal::Cluster));
         assert_eq!(judged(|h| h.node = id("false")), Err(Refusal::Name));
         assert_eq!(judged(|h| h.expects = Incarnation(1)), Err(Refusal::Incarnation));
-        assert_eq!(judged(|h| h.incarnation = Incarnation(3)), Err(Refusal::Stranger));
-        assert_eq!(judged(|h| h.node = id("c")), Err(Refusal::Turn));
+        assert_eq!(judged(|h| h.incarnation = Incarnation(3)), Err(Refusal::NotMember));
+        assert_eq!(judged(|h| h.node = id("c")), Err(Refusal::WrongDirection));
     }
 }

@@ -10,10 +10,10 @@ use super::{LinkContext, Remote};
 use crate::wire::Control;
 
 /// Interval between two pings, in microseconds.
-const BEAT: u64 = 250_000;
+const PING_INTERVAL_MICROS: u64 = 250_000;
 /// The interval with many peers.
-const BEAT_OF_MANY: u64 = 500_000;
-pub(crate) const PEERS_MANY: usize = 16;
+const LARGE_CLUSTER_PING_INTERVAL_MICROS: u64 = 500_000;
+pub(crate) const LARGE_CLUSTER_PEERS: usize = 16;
 /// A peer that leaves so many pings in a row unanswered counts as silent. This does not apply with many peers, whose
 /// answers may be late.
 const UNANSWERED_MAX: u32 = 4;
@@ -22,22 +22,22 @@ const NO_PROMISE: u64 = 0;
 /// A lane that confirms nothing for so long, although the peer answers pings, is replaced with its link.
 const STUCK_TIME_MAX: Duration = Duration::from_secs(10);
 /// The same limit with many peers, whose threads may be busy that long.
-const STUCK_TIME_MAX_OF_MANY: Duration = Duration::from_secs(60);
+const LARGE_CLUSTER_STUCK_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Sends pings until the task ends, at multiples of the interval. Nodes that share a machine ping at the same moments,
 /// so each process is woken once for all of them.
-pub(crate) async fn beat(context: Arc<LinkContext>) {
+pub(crate) async fn send_pings(context: Arc<LinkContext>) {
     loop {
-        let (every, stuck_time_max) = match are_many(&context) {
-            true => (BEAT_OF_MANY, STUCK_TIME_MAX_OF_MANY),
-            false => (BEAT, STUCK_TIME_MAX),
+        let (every, stuck_time_max) = match is_large_cluster(&context) {
+            true => (LARGE_CLUSTER_PING_INTERVAL_MICROS, LARGE_CLUSTER_STUCK_TIME_MAX),
+            false => (PING_INTERVAL_MICROS, STUCK_TIME_MAX),
         };
         tokio::time::sleep(Duration::from_micros(every - now(&context) % every)).await;
         for remote in context.remotes.load_full().values() {
-            answer(&context, remote);
+            send_pong(&context, remote);
             ping(&context, remote);
             if remote.outbox.is_stuck(remote.is_up(), context.now(), stuck_time_max) {
-                tracing::warn!(peer = %remote.who.node, "a node answers pings but accepts no messages; the link is opened again");
+                tracing::warn!(peer = %remote.peer.node, "a node answers pings but accepts no messages; the link is opened again");
                 remote.reset();
             }
         }
@@ -46,38 +46,38 @@ pub(crate) async fn beat(context: Arc<LinkContext>) {
 
 /// Resets the state for a peer whose link was just established.
 pub(super) fn begin(context: &LinkContext, remote: &Remote) {
-    remote.owed.store(0, Ordering::Relaxed);
+    remote.pending_pong.store(0, Ordering::Relaxed);
     remote.unanswered.store(0, Ordering::Relaxed);
-    hear(context, remote);
+    record_activity(context, remote);
     ping(context, remote);
 }
 
 /// The peer has sent something. This is a sign of life only if the peer also receives what this node sends.
-pub(super) fn hear(context: &LinkContext, remote: &Remote) {
-    if !is_deaf(context, remote) {
+pub(super) fn record_activity(context: &LinkContext, remote: &Remote) {
+    if !ignores_pings(context, remote) {
         remote.heard.store(now(context), Ordering::Relaxed);
     }
 }
 
 /// Answers a ping at once, or with the next ping if there are many peers.
-pub(super) fn handle_received(context: &LinkContext, remote: &Remote, sent: u64) {
-    hear(context, remote);
-    remote.owed.store(now(context).wrapping_sub(sent).max(1), Ordering::Relaxed);
-    if !are_many(context) {
-        answer(context, remote);
+pub(super) fn handle_ping(context: &LinkContext, remote: &Remote, sent: u64) {
+    record_activity(context, remote);
+    remote.pending_pong.store(now(context).wrapping_sub(sent).max(1), Ordering::Relaxed);
+    if !is_large_cluster(context) {
+        send_pong(context, remote);
     }
 }
 
 /// The peer has answered the ping that was sent at that time.
-pub(super) fn answered(context: &LinkContext, remote: &Remote, sent: u64) {
+pub(super) fn handle_pong(context: &LinkContext, remote: &Remote, sent: u64) {
     remote.unanswered.store(0, Ordering::Relaxed);
-    hear(context, remote);
+    record_activity(context, remote);
     if sent == NO_PROMISE {
         return;
     }
     let rtt = now(context).saturating_sub(sent);
     remote.rtt.store(rtt.max(1), Ordering::Relaxed);
-    if remote.known.load(Ordering::Relaxed) <= context.epoch.load(Ordering::Relaxed) {
+    if remote.known_epoch.load(Ordering::Relaxed) <= context.epoch.load(Ordering::Relaxed) {
         remote.answered.fetch_max(sent, Ordering::Relaxed);
     }
 }
@@ -85,32 +85,35 @@ pub(super) fn answered(context: &LinkContext, remote: &Remote, sent: u64) {
 fn ping(context: &LinkContext, remote: &Remote) {
     if remote.is_up() {
         remote.unanswered.fetch_add(1, Ordering::Relaxed);
-        remote.say(&Control::Ping { sent: now(context), received: remote.received.load(Ordering::Relaxed) });
+        remote.send_control(&Control::Ping {
+            sent: now(context),
+            received: remote.received.load(Ordering::Relaxed),
+        });
     }
 }
 
 /// The time for which an answer was held back is added to the time of the ping. The sender cannot have sent the ping
 /// later than that, so neither the round trip nor the lease loses accuracy.
-fn answer(context: &LinkContext, remote: &Remote) {
-    let behind = remote.owed.swap(0, Ordering::Relaxed);
+fn send_pong(context: &LinkContext, remote: &Remote) {
+    let behind = remote.pending_pong.swap(0, Ordering::Relaxed);
     if behind == 0 {
         return;
     }
-    let promises = !remote.silenced.load(Ordering::Relaxed) && !is_deaf(context, remote);
+    let promises = !remote.withholds_promise.load(Ordering::Relaxed) && !ignores_pings(context, remote);
     let sent = if promises { now(context).wrapping_sub(behind) } else { NO_PROMISE };
-    remote.say(&Control::Pong { sent, received: remote.received.load(Ordering::Relaxed) });
+    remote.send_control(&Control::Pong { sent, received: remote.received.load(Ordering::Relaxed) });
 }
 
 /// Whether the peer leaves pings unanswered. Such a peer does not receive what others send, and must be removed as fast
 /// as a silent one.
-fn is_deaf(context: &LinkContext, remote: &Remote) -> bool {
-    remote.unanswered.load(Ordering::Relaxed) >= UNANSWERED_MAX && !are_many(context)
+fn ignores_pings(context: &LinkContext, remote: &Remote) -> bool {
+    remote.unanswered.load(Ordering::Relaxed) >= UNANSWERED_MAX && !is_large_cluster(context)
 }
 
 fn now(context: &LinkContext) -> u64 {
     context.now().as_micros() as u64
 }
 
-fn are_many(context: &LinkContext) -> bool {
-    context.remotes.load().len() > PEERS_MANY
+fn is_large_cluster(context: &LinkContext) -> bool {
+    context.remotes.load().len() > LARGE_CLUSTER_PEERS
 }

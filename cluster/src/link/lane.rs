@@ -61,7 +61,7 @@ impl Lanes {
 }
 
 async fn run(context: &LinkContext, remote: &Remote, mut lane: BufferedStream) -> Result<(), LinkError> {
-    lane.stream.settle()?;
+    lane.stream.move_to_this_thread()?;
     let (reader, writer) = tokio::io::split(lane.stream);
     tokio::select! {
         biased;
@@ -84,7 +84,9 @@ async fn read(
         let mut count = 0;
         while let Some((kind, payload)) = frame::split(&mut buffer, PAYLOAD_MAX)? {
             if kind == Kind::Control {
-                let Control::Ack { received } = codec::take(&payload)? else { return Err(LinkError::Turn) };
+                let Control::Ack { received } = codec::decode(&payload)? else {
+                    return Err(LinkError::UnexpectedFrame);
+                };
                 remote.outbox.confirm(received);
                 continue;
             }
@@ -100,8 +102,8 @@ async fn read(
                 }
                 remote.received.fetch_add(1, Ordering::Relaxed);
                 match decoded {
-                    Ok(deliver) => deliver(&remote.who),
-                    Err(whole) => take(context, remote, version, &whole),
+                    Ok(deliver) => deliver(&remote.peer),
+                    Err(whole) => deliver_message(context, remote, version, &whole),
                 }
                 continue;
             }
@@ -109,7 +111,7 @@ async fn read(
             // again.
             remote.received.fetch_add(1, Ordering::Relaxed);
             match kind {
-                Kind::Message(version) => take(context, remote, version, &payload),
+                Kind::Message(version) => deliver_message(context, remote, version, &payload),
                 Kind::Part(_) | Kind::Control => parts.add(&payload)?,
             }
         }
@@ -125,11 +127,11 @@ async fn read(
 }
 
 /// Delivers one message. A message that cannot be decoded is counted and logged with its kind.
-fn take(context: &LinkContext, remote: &Remote, version: u8, payload: &[u8]) {
-    let Err(error) = context.ends.sink.take(&remote.who, version, payload) else { return };
+fn deliver_message(context: &LinkContext, remote: &Remote, version: u8, payload: &[u8]) {
+    let Err(error) = context.receivers.sink.deliver(&remote.peer, version, payload) else { return };
     metrics::counter!(names::UNREADABLE, "kind" => error.kind).increment(1);
-    if let Some(times) = context.quiet.due(error.kind) {
-        let (peer, kind) = (&remote.who.node, error.kind);
+    if let Some(times) = context.log_throttle.due(error.kind) {
+        let (peer, kind) = (&remote.peer.node, error.kind);
         tracing::error!(%peer, kind, version, times, %error, "a message cannot be decoded");
     }
 }
@@ -170,12 +172,12 @@ impl<'a> PartialMessage<'a> {
         last: Bytes,
     ) -> Result<Result<Delivery, Vec<u8>>, LinkError> {
         self.check_length(&last)?;
-        let (first, sink) = (self.bytes.clone(), context.ends.sink.clone());
+        let (first, sink) = (self.bytes.clone(), context.receivers.sink.clone());
         let work = move || {
             let whole = [&first[..], &last[..]].concat();
             sink.decode(version, &whole).ok_or(whole)
         };
-        let decoded = match simulation::is_on() {
+        let decoded = match simulation::is_active() {
             true => work(),
             false => spawn_blocking(work).await.map_err(|_| LinkError::Reset)?,
         };
@@ -199,7 +201,7 @@ type LanesByKey = HashMap<u64, (NodeId, oneshot::Sender<BufferedStream>)>;
 
 /// When this is dropped, its lane is no longer expected.
 pub(super) struct ExpectedLaneGuard<'a> {
-    awaited: &'a ExpectedLanes,
+    lanes: &'a ExpectedLanes,
     /// The key with which the lane must begin.
     pub(super) key: u64,
     /// Receives the connection.
@@ -211,19 +213,19 @@ impl ExpectedLanes {
         let (sender, lane) = oneshot::channel();
         let key = simulation::random();
         self.lock().insert(key, (from.clone(), sender));
-        ExpectedLaneGuard { awaited: self, key, lane }
+        ExpectedLaneGuard { lanes: self, key, lane }
     }
 
     /// Passes a connection that began with that key to the task that waits for it.
     ///
     /// # Errors
     /// No task waits for the key, or the connection belongs to another node.
-    pub(super) fn came(&self, key: u64, lane: BufferedStream, cluster: &str) -> Result<(), LinkError> {
-        let Some((node, sender)) = self.lock().remove(&key) else { return Err(LinkError::Late) };
-        if !lane.stream.is_with(&node, cluster) {
+    pub(super) fn hand_over(&self, key: u64, lane: BufferedStream, cluster: &str) -> Result<(), LinkError> {
+        let Some((node, sender)) = self.lock().remove(&key) else { return Err(LinkError::UnexpectedLane) };
+        if !lane.stream.peer_is(&node, cluster) {
             return Err(LinkError::Name);
         }
-        sender.send(lane).map_err(|_| LinkError::Late)
+        sender.send(lane).map_err(|_| LinkError::UnexpectedLane)
     }
 
     fn lock(&self) -> MutexGuard<'_, LanesByKey> {
@@ -233,6 +235,6 @@ impl ExpectedLanes {
 
 impl Drop for ExpectedLaneGuard<'_> {
     fn drop(&mut self) {
-        self.awaited.lock().remove(&self.key);
+        self.lanes.lock().remove(&self.key);
     }
 }

@@ -19,9 +19,9 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tokio::sync::{Mutex, Notify, mpsc, watch};
 
-pub(crate) use accept::{listen, listen_to};
-pub(crate) use dial::keep;
-pub(crate) use heartbeat::{PEERS_MANY, beat};
+pub(crate) use accept::{listen, listen_simulated};
+pub(crate) use dial::maintain;
+pub(crate) use heartbeat::{LARGE_CLUSTER_PEERS, send_pings};
 pub(crate) use lane::{ExpectedLanes, Lanes};
 pub(crate) use outbox::Outbox;
 
@@ -43,7 +43,7 @@ pub(crate) trait Sink: Send + Sync {
     ///
     /// # Errors
     /// The message cannot be decoded. The application has been informed.
-    fn take<'a>(&self, from: &Peer, version: u8, payload: &'a [u8]) -> Result<(), Unreadable<'a>>;
+    fn deliver<'a>(&self, from: &Peer, version: u8, payload: &'a [u8]) -> Result<(), Unreadable<'a>>;
 
     /// Decodes a message that was encoded in that version, on any thread. `None`: it cannot be decoded, and the
     /// application has not been informed.
@@ -70,11 +70,11 @@ pub(crate) enum Event {
     /// No process listens there, or another incarnation does.
     Gone(Incarnation),
     /// The peer sent a control frame.
-    Said(Incarnation, Control),
+    Control(Incarnation, Control),
     /// A peer knows a view of that epoch.
     Epoch(u64),
     /// A node that is not in the view asked for a link. It may be a member of a newer view.
-    Stranger,
+    UnknownNode,
 }
 
 /// State that all links of one incarnation share.
@@ -95,11 +95,11 @@ pub(crate) struct LinkContext {
     /// The receiver of events.
     pub(crate) events: mpsc::UnboundedSender<Event>,
     /// The receiver of messages.
-    pub(crate) ends: Receivers,
+    pub(crate) receivers: Receivers,
     /// Lanes that peers will open.
-    pub(crate) awaited: Arc<ExpectedLanes>,
+    pub(crate) expected_lanes: Arc<ExpectedLanes>,
     /// Limits log lines about refused connections.
-    pub(crate) quiet: Arc<LogThrottle>,
+    pub(crate) log_throttle: Arc<LogThrottle>,
     /// The network of a simulation.
     pub(crate) environment: Option<Arc<dyn Environment>>,
 }
@@ -116,7 +116,7 @@ impl LinkContext {
         }
     }
 
-    pub(crate) fn tell(&self, event: Event) {
+    pub(crate) fn report(&self, event: Event) {
         // An error means that the incarnation has ended. Its links end with it.
         let _ = self.events.send(event);
     }
@@ -124,7 +124,7 @@ impl LinkContext {
     /// Counts a peer that was refused, and logs it once a minute.
     fn refused(&self, reason: &'static str, from: SocketAddr, error: &dyn std::fmt::Display) {
         metrics::counter!(names::REFUSED, "reason" => reason).increment(1);
-        if let Some(times) = self.quiet.due(reason) {
+        if let Some(times) = self.log_throttle.due(reason) {
             tracing::warn!(%from, reason, times, %error, "refused a link");
         }
     }
@@ -134,7 +134,7 @@ impl LinkContext {
 #[derive(Debug)]
 pub(crate) struct Remote {
     /// Its name and incarnation.
-    pub(crate) who: Peer,
+    pub(crate) peer: Peer,
     /// The address of its link listener.
     pub(crate) address: SocketAddr,
     /// The version of messages that both nodes support, if there is one.
@@ -142,7 +142,7 @@ pub(crate) struct Remote {
     /// Application messages that wait for the peer.
     pub(crate) outbox: Outbox,
     /// Control frames that wait for the peer.
-    pub(crate) words: Outbox,
+    pub(crate) control_outbox: Outbox,
     up: watch::Sender<bool>,
     received: AtomicU64,
     /// The received part of a message that takes several frames.
@@ -150,43 +150,43 @@ pub(crate) struct Remote {
     heard: AtomicU64,
     rtt: AtomicU64,
     /// The difference between this node's clock and the peer's last unanswered ping. Zero: every ping is answered.
-    owed: AtomicU64,
+    pending_pong: AtomicU64,
     /// Number of pings since the last answered one.
     unanswered: AtomicU32,
     /// When the last ping was sent that the peer answered while it knew no newer view than this node.
     answered: AtomicU64,
     /// The highest epoch that the peer has reported.
-    known: AtomicU64,
+    known_epoch: AtomicU64,
     /// Answers to the peer's pings promise nothing.
-    silenced: AtomicBool,
+    withholds_promise: AtomicBool,
     gone: AtomicBool,
     reset: Notify,
-    hurry: Notify,
-    turn: Arc<Mutex<()>>,
+    dial_now: Notify,
+    link_lock: Arc<Mutex<()>>,
 }
 
 impl Remote {
-    pub(crate) fn new(who: Peer, address: SocketAddr, version: Option<u8>, limits: &Limits) -> Remote {
+    pub(crate) fn new(peer: Peer, address: SocketAddr, version: Option<u8>, limits: &Limits) -> Remote {
         Remote {
-            who,
+            peer,
             address,
             version,
             outbox: Outbox::new(limits),
-            words: Outbox::new(limits),
+            control_outbox: Outbox::new(limits),
             up: watch::Sender::new(false),
             received: AtomicU64::new(0),
             parts: std::sync::Mutex::default(),
             heard: AtomicU64::new(0),
             rtt: AtomicU64::new(0),
-            owed: AtomicU64::new(0),
+            pending_pong: AtomicU64::new(0),
             unanswered: AtomicU32::new(0),
             answered: AtomicU64::new(0),
-            known: AtomicU64::new(0),
-            silenced: AtomicBool::new(false),
+            known_epoch: AtomicU64::new(0),
+            withholds_promise: AtomicBool::new(false),
             gone: AtomicBool::new(false),
             reset: Notify::new(),
-            hurry: Notify::new(),
-            turn: Arc::default(),
+            dial_now: Notify::new(),
+            link_lock: Arc::default(),
         }
     }
 
@@ -214,8 +214,8 @@ impl Remote {
     }
 
     /// Sets whether answers to the peer's pings contain a promise.
-    pub(crate) fn promises(&self, promises: bool) {
-        self.silenced.store(!promises, Ordering::Relaxed);
+    pub(crate) fn set_promises(&self, promises: bool) {
+        self.withholds_promise.store(!promises, Ordering::Relaxed);
     }
 
     /// Ends the current connection. Another one replaces it.
@@ -230,13 +230,13 @@ impl Remote {
     }
 
     /// Sends a control frame if the link is established.
-    pub(crate) fn say(&self, control: &Control) {
+    pub(crate) fn send_control(&self, control: &Control) {
         if !self.is_up() {
             return;
         }
         match codec::control(control) {
-            Ok(frame) => self.words.push_control(&frame),
-            Err(error) => tracing::error!(peer = %self.who.node, %error, "a control frame cannot be sent"),
+            Ok(frame) => self.control_outbox.push_control(&frame),
+            Err(error) => tracing::error!(peer = %self.peer.node, %error, "a control frame cannot be sent"),
         }
     }
 }
@@ -257,13 +257,13 @@ pub(crate) enum LinkError {
     #[error(transparent)]
     Codec(#[from] CodecError),
     #[error("an unexpected frame")]
-    Turn,
+    UnexpectedFrame,
     #[error("a lane that is no longer expected")]
-    Late,
+    UnexpectedLane,
     #[error("the peer refused: {0}")]
-    Refused(Refusal),
+    RefusedByPeer(Refusal),
     #[error("refused: {0}")]
-    Refusing(Refusal),
+    RefusedHere(Refusal),
     #[error("took too long")]
     Timeout,
     #[error("closed in favour of a newer connection")]
@@ -282,9 +282,9 @@ impl LinkError {
             LinkError::Frame(FrameError::Oversized(_)) => "oversized",
             LinkError::Frame(FrameError::Version(_)) => "version",
             LinkError::Frame(FrameError::Kind(_) | FrameError::Checksum) | LinkError::Codec(_) => "frame",
-            LinkError::Turn => "frame",
-            LinkError::Refused(refusal) | LinkError::Refusing(refusal) => refusal.label(),
-            LinkError::Timeout | LinkError::Late => "timeout",
+            LinkError::UnexpectedFrame => "frame",
+            LinkError::RefusedByPeer(refusal) | LinkError::RefusedHere(refusal) => refusal.label(),
+            LinkError::Timeout | LinkError::UnexpectedLane => "timeout",
             LinkError::Displaced => "busy",
             LinkError::Reset => "reset",
         }

@@ -29,7 +29,7 @@ struct Inner {
     /// Batches that were given to a connection and are not confirmed, oldest first.
     sent: VecDeque<Batch>,
     /// How many batches of `sent` the current connection has taken.
-    handed: usize,
+    batches_taken: usize,
     /// The number of the last message.
     last: u64,
     /// The number of the last message in `sent`.
@@ -39,7 +39,7 @@ struct Inner {
     /// The highest number that the peer has confirmed. It may lie within a batch.
     highest: u64,
     /// The value of `highest` when it last rose or the queue was empty, and the time of that.
-    named: Option<(u64, Duration)>,
+    last_progress: Option<(u64, Duration)>,
     /// Bytes in `pending` and `sent`.
     bytes: usize,
     /// A connection waits for frames.
@@ -60,7 +60,7 @@ pub(crate) struct NextFrames {
     /// Messages.
     pub(crate) messages: Bytes,
     /// How many of the messages were never written before.
-    pub(crate) fresh: u64,
+    pub(crate) new_messages: u64,
 }
 
 impl Outbox {
@@ -135,7 +135,7 @@ impl Outbox {
             return None;
         }
         inner.idle = false;
-        Some(NextFrames { control, messages, fresh: inner.batched - batched })
+        Some(NextFrames { control, messages, new_messages: inner.batched - batched })
     }
 
     /// The peer has all messages up to this number.
@@ -150,7 +150,7 @@ impl Outbox {
         let number = number.min(inner.batched);
         inner.confirm(number);
         inner.control.clear();
-        inner.handed = 0;
+        inner.batches_taken = 0;
         let skip = number.saturating_sub(inner.confirmed);
         inner.confirmed += skip;
         let Some(batch) = inner.sent.front_mut() else { return };
@@ -171,10 +171,10 @@ impl Outbox {
     pub(crate) fn is_stuck(&self, is_up: bool, now: Duration, time_max: Duration) -> bool {
         let mut inner = self.lock();
         let (named, waits) = (inner.highest, is_up && inner.bytes > 0);
-        match inner.named {
+        match inner.last_progress {
             Some((before, since)) if waits && before == named => now.saturating_sub(since) >= time_max,
             _ => {
-                inner.named = Some((named, now));
+                inner.last_progress = Some((named, now));
                 false
             }
         }
@@ -206,8 +206,8 @@ impl Outbox {
 
 impl Inner {
     fn next_batch(&mut self) -> Bytes {
-        if let Some(batch) = self.sent.get(self.handed) {
-            self.handed += 1;
+        if let Some(batch) = self.sent.get(self.batches_taken) {
+            self.batches_taken += 1;
             return batch.bytes.clone();
         }
         if self.pending.is_empty() {
@@ -216,7 +216,7 @@ impl Inner {
         let bytes = self.pending.split().freeze();
         self.batched = self.last;
         self.sent.push_back(Batch { last: self.last, bytes: bytes.clone() });
-        self.handed += 1;
+        self.batches_taken += 1;
         bytes
     }
 
@@ -226,7 +226,7 @@ impl Inner {
         while let Some(batch) = self.sent.front().filter(|b| b.last <= number) {
             self.confirmed = batch.last;
             self.bytes -= batch.bytes.len();
-            self.handed = self.handed.saturating_sub(1);
+            self.batches_taken = self.batches_taken.saturating_sub(1);
             self.sent.pop_front();
         }
     }
@@ -328,7 +328,7 @@ mod tests {
         outbox.push_control(b"control");
         assert_eq!(
             outbox.try_take(),
-            Some(NextFrames { control: b"control".to_vec(), messages: message(1).into(), fresh: 1 })
+            Some(NextFrames { control: b"control".to_vec(), messages: message(1).into(), new_messages: 1 })
         );
         outbox.push_control(b"control");
         outbox.rewind(1);

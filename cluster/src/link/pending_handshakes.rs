@@ -10,15 +10,15 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// The limit for each address that belongs to no member.
-const STRANGER_PLACES: usize = 4;
+const NON_MEMBER_HANDSHAKES_MAX: usize = 4;
 /// A handshake can be displaced after this time. Between members a handshake takes some milliseconds.
 const PROGRESS_TIME: Duration = Duration::from_secs(1);
 
 /// All handshakes in progress.
 #[derive(Debug)]
 pub(super) struct PendingHandshakes {
-    places: Mutex<Vec<PendingHandshake>>,
-    places_max: usize,
+    pending: Mutex<Vec<PendingHandshake>>,
+    pending_max: usize,
 }
 
 #[derive(Debug)]
@@ -39,21 +39,26 @@ pub(super) struct Permit {
 }
 
 impl PendingHandshakes {
-    pub(super) fn new(places_max: usize) -> Arc<PendingHandshakes> {
-        Arc::new(PendingHandshakes { places: Mutex::default(), places_max })
+    pub(super) fn new(pending_max: usize) -> Arc<PendingHandshakes> {
+        Arc::new(PendingHandshakes { pending: Mutex::default(), pending_max })
     }
 
     /// A permit for a connection from that address. At the limit another connection is displaced, if possible.
-    pub(super) fn enter(self: &Arc<Self>, source: IpAddr, is_member: bool, now: Duration) -> Option<Permit> {
-        let mut places = self.lock();
-        let of_source = places.iter().filter(|place| place.source == source).count();
-        if !is_member && of_source >= STRANGER_PLACES {
-            make_way(&mut places, now, |place| place.source == source)?;
-        } else if places.len() >= self.places_max {
-            make_way(&mut places, now, |_| true)?;
+    pub(super) fn acquire(
+        self: &Arc<Self>,
+        source: IpAddr,
+        is_member: bool,
+        now: Duration,
+    ) -> Option<Permit> {
+        let mut pending = self.lock();
+        let of_source = pending.iter().filter(|handshake| handshake.source == source).count();
+        if !is_member && of_source >= NON_MEMBER_HANDSHAKES_MAX {
+            displace_one(&mut pending, now, |handshake| handshake.source == source)?;
+        } else if pending.len() >= self.pending_max {
+            displace_one(&mut pending, now, |_| true)?;
         }
         let displaced = Arc::<Notify>::default();
-        places.push(PendingHandshake {
+        pending.push(PendingHandshake {
             source,
             since: now,
             has_sent_data: false,
@@ -63,30 +68,33 @@ impl PendingHandshakes {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<PendingHandshake>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Displaces the oldest connection that has sent nothing, or else the oldest one that makes no progress.
-fn make_way(
-    places: &mut Vec<PendingHandshake>,
+fn displace_one(
+    pending: &mut Vec<PendingHandshake>,
     now: Duration,
     may: impl Fn(&PendingHandshake) -> bool,
 ) -> Option<()> {
     // In the order in which the connections came.
-    let silent = places.iter().position(|place| may(place) && !place.has_sent_data);
-    let is_late = |place: &PendingHandshake| now.saturating_sub(place.since) >= PROGRESS_TIME;
-    let index = silent.or_else(|| places.iter().position(|place| may(place) && is_late(place)))?;
-    places.remove(index).displaced.notify_one();
+    let silent = pending.iter().position(|handshake| may(handshake) && !handshake.has_sent_data);
+    let is_late = |handshake: &PendingHandshake| now.saturating_sub(handshake.since) >= PROGRESS_TIME;
+    let index =
+        silent.or_else(|| pending.iter().position(|handshake| may(handshake) && is_late(handshake)))?;
+    pending.remove(index).displaced.notify_one();
     Some(())
 }
 
 impl Permit {
     /// Records that the peer has sent data.
     pub(super) fn has_sent_data(&self) {
-        let mut places = self.handshakes.lock();
-        if let Some(place) = places.iter_mut().find(|place| Arc::ptr_eq(&place.displaced, &self.displaced)) {
-            place.has_sent_data = true;
+        let mut pending = self.handshakes.lock();
+        if let Some(handshake) =
+            pending.iter_mut().find(|handshake| Arc::ptr_eq(&handshake.displaced, &self.displaced))
+        {
+            handshake.has_sent_data = true;
         }
     }
 
@@ -98,7 +106,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.handshakes.lock().retain(|place| !Arc::ptr_eq(&place.displaced, &self.displaced));
+        self.handshakes.lock().retain(|handshake| !Arc::ptr_eq(&handshake.displaced, &self.displaced));
     }
 }
 
@@ -117,12 +125,15 @@ mod tests {
     fn silent_strangers_keep_no_member_out() {
         let handshakes = PendingHandshakes::new(8);
         let silent: Vec<_> =
-            (0..8).map(|host| handshakes.enter(stranger(host), false, NOW).unwrap()).collect();
-        let members: Vec<_> = (0..8).map(|_| handshakes.enter(MEMBER, true, NOW).unwrap()).collect();
+            (0..8).map(|host| handshakes.acquire(stranger(host), false, NOW).unwrap()).collect();
+        let members: Vec<_> = (0..8).map(|_| handshakes.acquire(MEMBER, true, NOW).unwrap()).collect();
         members.iter().for_each(Permit::has_sent_data);
         assert_eq!(handshakes.lock().len(), 8);
-        assert!(handshakes.enter(stranger(9), false, NOW).is_none(), "those who greet are not disturbed");
-        assert!(handshakes.enter(stranger(9), false, NOW + PROGRESS_TIME).is_some(), "unless they take long");
+        assert!(handshakes.acquire(stranger(9), false, NOW).is_none(), "those who greet are not disturbed");
+        assert!(
+            handshakes.acquire(stranger(9), false, NOW + PROGRESS_TIME).is_some(),
+            "unless they take long"
+        );
         drop((silent, members));
         assert!(handshakes.lock().is_empty());
     }
@@ -130,10 +141,10 @@ mod tests {
     #[test]
     fn an_address_of_no_member_has_few_places() {
         let handshakes = PendingHandshakes::new(64);
-        let all: Vec<_> = (0..9).filter_map(|_| handshakes.enter(stranger(1), false, NOW)).collect();
-        assert_eq!((all.len(), handshakes.lock().len()), (9, STRANGER_PLACES));
+        let all: Vec<_> = (0..9).filter_map(|_| handshakes.acquire(stranger(1), false, NOW)).collect();
+        assert_eq!((all.len(), handshakes.lock().len()), (9, NON_MEMBER_HANDSHAKES_MAX));
         all.iter().for_each(Permit::has_sent_data);
-        assert!(handshakes.enter(stranger(1), false, NOW).is_none());
-        assert!(handshakes.enter(stranger(2), false, NOW).is_some());
+        assert!(handshakes.acquire(stranger(1), false, NOW).is_none());
+        assert!(handshakes.acquire(stranger(2), false, NOW).is_some());
     }
 }

@@ -40,7 +40,7 @@ impl Stream {
     }
 
     /// Moves the stream to the current thread, whose runtime wakes its reader and writer from now on.
-    pub(super) fn settle(&mut self) -> io::Result<()> {
+    pub(super) fn move_to_this_thread(&mut self) -> io::Result<()> {
         if let Stream::Tls(stream) = self {
             let same = stream.get_ref().as_fd().try_clone_to_owned()?;
             *stream.get_mut() = TcpStream::from_std(same.into())?;
@@ -49,7 +49,7 @@ impl Stream {
     }
 
     /// Whether the certificate of the peer is valid for this node.
-    pub(super) fn is_with(&self, node: &NodeId, cluster: &str) -> bool {
+    pub(super) fn peer_is(&self, node: &NodeId, cluster: &str) -> bool {
         match self {
             Stream::Tls(stream) => tls::peer_is(stream.ssl(), node, cluster),
             Stream::Simulated(_) => true,

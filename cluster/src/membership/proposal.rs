@@ -13,27 +13,29 @@ impl Membership {
     /// Requests the store's key, reads the register, or proposes a view, whichever is due.
     pub(super) fn act(&mut self, now: Duration, out: &mut Vec<Effect>) {
         self.claim(false, now, out);
-        match &self.calling {
-            Some(_) if now.saturating_sub(self.called) >= LATE_AFTER => self.register = false,
+        match &self.register_call {
+            Some(_) if now.saturating_sub(self.register_called_at) >= LATE_AFTER => {
+                self.is_register_up = false
+            }
             None if now >= self.load_at => {
                 self.call(None, now);
                 return out.push(Effect::Load);
             }
             _ => {}
         }
-        if self.ousted || self.left {
+        if self.is_evicted || self.left {
             return;
         }
-        if !self.register {
-            return self.propose_by_peer(now, out);
+        if !self.is_register_up {
+            return self.forward_proposal(now, out);
         }
-        if self.calling.is_some() || !self.loaded {
+        if self.register_call.is_some() || !self.loaded {
             return;
         }
         let follows = |view: &View| view.epoch == self.view.epoch + 1;
-        let of_peer = self.of_peer.take().filter(follows);
+        let of_peer = self.forwarded_proposal.take().filter(follows);
         if let Some(next) = of_peer.or_else(|| self.next(now, out)) {
-            self.give_up(&next, now);
+            self.revoke_promises(&next, now);
             out.push(Effect::Propose { expected: self.view.epoch, view: next.clone() });
             self.call(Some(next), now);
         }
@@ -41,41 +43,41 @@ impl Membership {
 
     /// A call to the register begins, with the view that it proposes.
     pub(super) fn call(&mut self, view: Option<View>, now: Duration) {
-        self.calling = Some(view);
-        self.called = now;
+        self.register_call = Some(view);
+        self.register_called_at = now;
     }
 
     /// Asks a peer that reaches the register to write the next view. This is as safe as a slow call: the register
     /// accepts the view only if no other one came first. A node that cannot reach the register neither enters the view
     /// nor goes up.
-    fn propose_by_peer(&mut self, now: Duration, out: &mut Vec<Effect>) {
+    fn forward_proposal(&mut self, now: Duration, out: &mut Vec<Effect>) {
         let is_member = self.view.member_of(self.me.incarnation).is_some();
-        if !is_member || now < self.ask_peer_at {
+        if !is_member || now < self.forward_at {
             return;
         }
         let Some(to) = self.suspicion.writer() else { return };
         if let Some(view) = self.next(now, out) {
-            self.ask_peer_at = now + RETRY_AFTER;
-            self.give_up(&view, now);
-            out.push(Effect::ProposeBy { to, view });
+            self.forward_at = now + RETRY_AFTER;
+            self.revoke_promises(&view, now);
+            out.push(Effect::ForwardProposal { to, view });
         }
     }
 
     /// Ends the promises to members that the proposed view removes. If the view takes this node's own vote, its
     /// promises to all members soon end, because it may not learn that the view was accepted.
-    fn give_up(&mut self, next: &View, now: Duration) {
+    fn revoke_promises(&mut self, next: &View, now: Duration) {
         let had_vote = |m: &Member| self.view.member_of(m.incarnation).is_some_and(|was| was.voter);
         let is_out = |m: &&Member| m.state == State::Down || (!m.voter && had_vote(m));
         let out: Vec<_> = next.members.iter().filter(is_out).map(|m| m.incarnation).collect();
         if out.contains(&self.me.incarnation) {
             self.resigned.get_or_insert(now);
         }
-        self.given_up.extend(out);
+        self.voted_against.extend(out);
     }
 
     fn claim(&mut self, needs: bool, now: Duration, out: &mut Vec<Effect>) {
-        if !self.ousted && !self.left && self.lease.claims(needs, now) {
-            out.push(Effect::Claim { epoch: self.view.epoch, asked: now });
+        if !self.is_evicted && !self.left && self.lease.should_claim(needs, now) {
+            out.push(Effect::Claim { epoch: self.view.epoch, requested_at: now });
         }
     }
 
@@ -83,14 +85,14 @@ impl Membership {
     fn next(&mut self, now: Duration, out: &mut Vec<Effect>) -> Option<View> {
         let me = self.me.incarnation;
         let Some(mine) = self.view.member_of(me) else {
-            return if self.wish == DesiredState::Gone {
+            return if self.desired_state == DesiredState::Gone {
                 self.left = true;
                 None
             } else {
-                Some(self.entered())
+                Some(self.view_with_self())
             };
         };
-        match (self.wish, mine.state) {
+        match (self.desired_state, mine.state) {
             (DesiredState::Gone, State::Joining | State::Up | State::Draining) => {
                 return self.view.with_state(me, State::Down);
             }
@@ -102,7 +104,7 @@ impl Membership {
                 return self.view.with_state(me, State::Up);
             }
             (DesiredState::Up, State::Up) | (DesiredState::Draining, State::Draining)
-                if self.yields(mine.state, now) =>
+                if self.should_leave(mine.state, now) =>
             {
                 tracing::warn!(
                     "this node lacks a link that others have; it leaves the cluster and joins again when its links work"
@@ -111,14 +113,14 @@ impl Membership {
             }
             _ => {}
         }
-        if let Some(next) = self.forget.take().and_then(|node| self.forgotten(&node)) {
+        if let Some(next) = self.forget.take().and_then(|node| self.view_without(&node)) {
             return Some(next);
         }
-        if self.alone {
+        if self.is_stand_alone {
             return None;
         }
         let is_back = |peer: &Incarnation| *peer == me || self.suspicion.is_heard(*peer, now);
-        if self.given_up.iter().any(is_back) {
+        if self.voted_against.iter().any(is_back) {
             // The member is reachable after all. A new epoch invalidates the vote against it, which another node may
             // still count.
             return Some(self.view.next(self.view.members.clone()));
@@ -133,45 +135,45 @@ impl Membership {
     /// the last change of the voters. Without voters there is no owner yet, and the first owner waits for no other
     /// node.
     fn may_go_up(&self) -> bool {
-        let is_first = self.me.owns() && self.view.voters().next().is_none();
+        let is_first = self.me.can_own() && self.view.voters().next().is_none();
         let reached =
             |m: &Member| self.suspicion.is_linked(m.incarnation) || m.incarnation == self.me.incarnation;
         let mut up = self.view.members.iter().filter(|m| m.state == State::Up);
-        let is_heard = self.majority() && up.all(reached) && self.lease.is_settled();
-        self.register && (self.alone || is_first || is_heard)
+        let is_heard = self.reaches_majority() && up.all(reached) && self.lease.is_settled();
+        self.is_register_up && (self.is_stand_alone || is_first || is_heard)
     }
 
     /// Whether this node leaves because it has no link to a live peer. The node that leaves is, in this order:
     /// one that drains, the one that lacks more links, the one that cannot reach the register, the one with the
     /// higher name. While the view changes, no node leaves: many nodes that start at once on a busy machine are
     /// silent at times, and leaving would add load.
-    fn yields(&self, state: State, now: Duration) -> bool {
-        let missed_after = self.suspicion.missed_after();
-        if now.saturating_sub(self.since) < missed_after {
+    fn should_leave(&self, state: State, now: Duration) -> bool {
+        let missed_after = self.suspicion.broken_after();
+        if now.saturating_sub(self.view_received_at) < missed_after {
             return false;
         }
         let missing = self.missing(now);
         let leaves = state == State::Draining;
-        let goes = |(peer, theirs): (&Member, super::GossipEntry)| {
-            let reaches = theirs.register.unwrap_or(self.register);
+        let loses_to = |(peer, theirs): (&Member, super::GossipEntry)| {
+            let reaches = theirs.register.unwrap_or(self.is_register_up);
             let (mine, its) =
-                ((missing, !self.register, &self.me.node), (theirs.missing, !reaches, &peer.node));
+                ((missing, !self.is_register_up, &self.me.node), (theirs.missing, !reaches, &peer.node));
             // A peer that reports no missing link may be about to fail itself.
             theirs.missing > 0 && peer.state == State::Up && (leaves || mine > its)
         };
-        let acting = self.view.members.iter().filter(|m| m.acts()).count();
-        acting > 2 && self.suspicion.missing(&self.view, now, missed_after).any(goes)
+        let acting = self.view.members.iter().filter(|m| m.is_active()).count();
+        acting > 2 && self.suspicion.missing(&self.view, now, missed_after).any(loses_to)
     }
 
     /// The view with this incarnation in it. It replaces an older incarnation of this node, and takes over its vote.
-    fn entered(&self) -> View {
+    fn view_with_self(&self) -> View {
         let before = self.view.member(&self.me.node);
         let voter = before.is_some_and(|m| m.voter);
         let next = self.view.with(Member { state: State::Joining, voter, ..self.me.clone() });
         View { identity: self.identity.clone(), ..next }
     }
 
-    fn forgotten(&self, node: &NodeId) -> Option<View> {
+    fn view_without(&self, node: &NodeId) -> Option<View> {
         let member = self.view.member(node)?;
         member.is_removable(self.suspicion.is_linked(member.incarnation)).then(|| self.view.without(node))
     }

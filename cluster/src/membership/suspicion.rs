@@ -4,23 +4,23 @@ use std::time::Duration;
 
 use super::{Effect, GossipEntry};
 use crate::lease::PROMISE;
-use crate::link::PEERS_MANY;
+use crate::link::LARGE_CLUSTER_PEERS;
 use crate::map::{HashMap, HashSet};
 use crate::{Incarnation, Member, State, View};
 
 /// Interval between two requests for votes on a suspect. A vote is valid a few times as long.
-const ASK_EVERY: Duration = Duration::from_millis(200);
-const VOTE_HOLDS: Duration = Duration::from_secs(1);
+const VOTE_REQUEST_EVERY: Duration = Duration::from_millis(200);
+const VOTE_VALID_FOR: Duration = Duration::from_secs(1);
 /// If gossip considers a peer alive, its silent link may take this time to be replaced.
 const REDIAL_TIME_MAX: Duration = Duration::from_secs(1);
 /// A peer that other nodes hear and that has been silent to this node for so long counts as a missing link in gossip.
 pub(super) const MISSING_AFTER: Duration = Duration::from_secs(1);
 /// After this silence the link counts as broken, and one of its two nodes leaves. Six pings fit into this time, and gossip has reached all
 /// nodes.
-const MISSED_AFTER: Duration = Duration::from_millis(1500);
+const BROKEN_AFTER: Duration = Duration::from_millis(1500);
 /// The same time with many peers: seven pings, and time to replace a silent link. Where many nodes share few cores,
 /// silence is often a lack of processor time, and each node that leaves and returns costs the others more of it.
-const MISSED_AFTER_OF_MANY: Duration = Duration::from_millis(3500);
+const LARGE_CLUSTER_BROKEN_AFTER: Duration = Duration::from_millis(3500);
 /// Members that fail together are removed by one view, because a new view invalidates all votes. After the first
 /// majority this node waits at most so long for votes against others. Two nodes can differ by this time in noticing a
 /// failure.
@@ -34,13 +34,13 @@ const STALL: Duration = Duration::from_millis(700);
 #[derive(Debug)]
 pub(super) struct Suspicion {
     silence_max: Duration,
-    contacts: HashMap<Incarnation, Contact>,
+    peers: HashMap<Incarnation, PeerState>,
     ticked: Duration,
     voters: Vec<Incarnation>,
     /// When the voters last changed. Promises that other nodes made under the previous view hold for a while.
     changed: Option<Duration>,
     /// When the first majority against a member was complete, while this node waits for votes against others.
-    gathering: Option<Duration>,
+    first_majority_at: Option<Duration>,
 }
 
 /// The result of evaluating all suspicions.
@@ -52,7 +52,7 @@ pub(super) struct Verdict {
 }
 
 #[derive(Debug)]
-struct Contact {
+struct PeerState {
     link: Link,
     /// The member has never been up, so it owns nothing. It is removed only if its process is dead. Otherwise it would
     /// come and go as long as its network is broken.
@@ -83,56 +83,56 @@ impl Suspicion {
     pub(super) fn new(silence_max: Duration) -> Suspicion {
         Suspicion {
             silence_max,
-            contacts: HashMap::default(),
+            peers: HashMap::default(),
             ticked: Duration::ZERO,
             voters: Vec::new(),
             changed: None,
-            gathering: None,
+            first_majority_at: None,
         }
     }
 
     /// Keeps an entry for each member of the view that is not down.
     pub(super) fn members(&mut self, view: &View, me: Incarnation, now: Duration) {
         let live = |m: &crate::Member| m.state != State::Down && m.incarnation != me;
-        self.contacts.retain(|peer, _| view.member_of(*peer).is_some_and(live));
+        self.peers.retain(|peer, _| view.member_of(*peer).is_some_and(live));
         let voters: Vec<_> = view.voters().map(|m| m.incarnation).collect();
         if voters != self.voters && !self.voters.is_empty() {
             self.changed = Some(now);
         }
         self.voters = voters;
-        self.gathering = None;
+        self.first_majority_at = None;
         for member in view.members.iter().filter(|m| live(m)) {
-            let contact = self.contacts.entry(member.incarnation).or_insert_with(|| Contact {
+            let state = self.peers.entry(member.incarnation).or_insert_with(|| PeerState {
                 link: Link::Lost { since: now, heard: now, gone: false, silent: false },
                 is_new: false,
                 gossiped: None,
                 asked: None,
                 agreed: HashMap::default(),
             });
-            contact.is_new = member.state == State::Joining && !member.voter;
+            state.is_new = member.state == State::Joining && !member.voter;
         }
         // Votes of another view are invalid.
-        self.contacts.values_mut().for_each(|contact| {
-            contact.agreed.clear();
-            contact.asked = None;
+        self.peers.values_mut().for_each(|state| {
+            state.agreed.clear();
+            state.asked = None;
         });
     }
 
     pub(super) fn up(&mut self, peer: Incarnation, now: Duration) {
-        if let Some(contact) = self.contacts.get_mut(&peer) {
-            contact.link = Link::Up { heard: now };
-            contact.asked = None;
-            contact.agreed.clear();
+        if let Some(state) = self.peers.get_mut(&peer) {
+            state.link = Link::Up { heard: now };
+            state.asked = None;
+            state.agreed.clear();
         }
         // A voter that was unreachable may have changed its vote.
-        for contact in self.contacts.values_mut() {
-            contact.agreed.remove(&peer);
+        for state in self.peers.values_mut() {
+            state.agreed.remove(&peer);
         }
     }
 
     pub(super) fn lost(&mut self, peer: Incarnation, now: Duration) {
-        let are_many = self.are_many();
-        if let Some(Contact { link, .. }) = self.contacts.get_mut(&peer)
+        let are_many = self.is_large_cluster();
+        if let Some(PeerState { link, .. }) = self.peers.get_mut(&peer)
             && let Link::Up { heard } = *link
         {
             let silent = now.saturating_sub(heard) >= self.silence_max;
@@ -144,13 +144,13 @@ impl Suspicion {
 
     /// The peer's process seems to be dead. Returns whether this is new.
     pub(super) fn gone(&mut self, peer: Incarnation) -> bool {
-        match self.contacts.get_mut(&peer) {
-            Some(Contact { link: Link::Lost { gone, .. }, .. }) => !std::mem::replace(gone, true),
+        match self.peers.get_mut(&peer) {
+            Some(PeerState { link: Link::Lost { gone, .. }, .. }) => !std::mem::replace(gone, true),
             _ => false,
         }
     }
 
-    pub(super) fn signs(
+    pub(super) fn update_peer(
         &mut self,
         peer: Incarnation,
         last: Duration,
@@ -158,22 +158,22 @@ impl Suspicion {
         now: Duration,
         out: &mut Vec<Effect>,
     ) {
-        let Some(contact) = self.contacts.get_mut(&peer) else { return };
-        contact.gossiped = gossiped;
-        let (Link::Up { heard } | Link::Lost { heard, .. }) = &mut contact.link;
+        let Some(state) = self.peers.get_mut(&peer) else { return };
+        state.gossiped = gossiped;
+        let (Link::Up { heard } | Link::Lost { heard, .. }) = &mut state.link;
         *heard = (*heard).max(last);
         let silent = now.saturating_sub(*heard) >= self.silence_max;
-        if silent && matches!(contact.link, Link::Up { .. }) {
+        if silent && matches!(state.link, Link::Up { .. }) {
             out.push(Effect::Reset(peer));
         }
     }
 
     pub(super) fn voted(&mut self, by: Incarnation, suspect: Incarnation, agree: bool, now: Duration) {
-        if let Some(contact) = self.contacts.get_mut(&suspect) {
+        if let Some(state) = self.peers.get_mut(&suspect) {
             if agree {
-                contact.agreed.insert(by, now);
+                state.agreed.insert(by, now);
             } else {
-                contact.agreed.remove(&by);
+                state.agreed.remove(&by);
             }
         }
     }
@@ -182,49 +182,49 @@ impl Suspicion {
     pub(super) fn tick(&mut self, now: Duration) {
         let gap = now.saturating_sub(self.ticked);
         self.ticked = now;
-        if gap < STALL || self.contacts.is_empty() {
+        if gap < STALL || self.peers.is_empty() {
             return;
         }
         metrics::counter!(crate::metrics::STALLS).increment(1);
-        for contact in self.contacts.values_mut() {
-            match &mut contact.link {
+        for state in self.peers.values_mut() {
+            match &mut state.link {
                 Link::Up { heard } => *heard = now,
                 Link::Lost { since, heard, gone, .. } => {
                     (*since, *heard) = (now, now);
                     *gone = false;
                 }
             }
-            contact.agreed.clear();
+            state.agreed.clear();
         }
     }
 
     /// Whether the link is established.
     pub(super) fn is_linked(&self, peer: Incarnation) -> bool {
-        matches!(self.contacts.get(&peer), Some(Contact { link: Link::Up { .. }, .. }))
+        matches!(self.peers.get(&peer), Some(PeerState { link: Link::Up { .. }, .. }))
     }
 
     /// Whether the link is established and has received something recently.
     pub(super) fn is_heard(&self, peer: Incarnation, now: Duration) -> bool {
         let is_late = |heard: Duration| now.saturating_sub(heard) >= self.silence_max;
-        matches!(self.contacts.get(&peer), Some(Contact { link: Link::Up { heard }, .. }) if !is_late(*heard))
+        matches!(self.peers.get(&peer), Some(PeerState { link: Link::Up { heard }, .. }) if !is_late(*heard))
     }
 
     /// How long a member may be silent before it counts as missing.
-    pub(super) fn missed_after(&self) -> Duration {
-        if self.are_many() { MISSED_AFTER_OF_MANY } else { MISSED_AFTER }
+    pub(super) fn broken_after(&self) -> Duration {
+        if self.is_large_cluster() { LARGE_CLUSTER_BROKEN_AFTER } else { BROKEN_AFTER }
     }
 
-    fn are_many(&self) -> bool {
-        self.contacts.len() > PEERS_MANY
+    fn is_large_cluster(&self) -> bool {
+        self.peers.len() > LARGE_CLUSTER_PEERS
     }
 
     /// A linked peer that reports that it reaches the register.
     pub(super) fn writer(&self) -> Option<Incarnation> {
-        let writes = |c: &Contact| {
+        let writes = |c: &PeerState| {
             matches!(c.link, Link::Up { .. })
                 && c.gossiped.is_some_and(|r| r.alive && r.register == Some(true))
         };
-        self.contacts.iter().filter(|(_, c)| writes(c)).map(|(peer, _)| *peer).min()
+        self.peers.iter().filter(|(_, c)| writes(c)).map(|(peer, _)| *peer).min()
     }
 
     /// Members that other nodes hear and that have been silent to this node for so long, with their entries in gossip.
@@ -234,9 +234,9 @@ impl Suspicion {
         now: Duration,
         silent: Duration,
     ) -> impl Iterator<Item = (&'a Member, GossipEntry)> {
-        let acting = view.members.iter().filter(|m| m.acts());
+        let acting = view.members.iter().filter(|m| m.is_active());
         acting.filter_map(move |member| {
-            let Contact { link, gossiped, .. } = self.contacts.get(&member.incarnation)?;
+            let PeerState { link, gossiped, .. } = self.peers.get(&member.incarnation)?;
             let (Link::Up { heard } | Link::Lost { heard, gone: false, .. }) = link else { return None };
             let gossiped = gossiped.filter(|gossiped| gossiped.alive)?;
             (now.saturating_sub(*heard) >= silent).then_some((member, gossiped))
@@ -245,14 +245,14 @@ impl Suspicion {
 
     /// Whether this node has lost the peer and has no promise to it. A node outside of the view is lost.
     pub(super) fn agrees(&self, suspect: Incarnation, now: Duration) -> bool {
-        self.contacts.get(&suspect).is_none_or(|contact| self.is_free(contact, now))
+        self.peers.get(&suspect).is_none_or(|state| self.has_no_promise(state, now))
     }
 
     /// Whether no promise of this node protects the peer: its process is dead, or it has been silent longer than a
     /// promise lasts.
-    fn is_free(&self, contact: &Contact, now: Duration) -> bool {
+    fn has_no_promise(&self, state: &PeerState, now: Duration) -> bool {
         let long_ago = |at: Duration| now.saturating_sub(at) >= self.silence_max.max(PROMISE);
-        match contact.link {
+        match state.link {
             Link::Lost { gone: true, .. } => true,
             Link::Up { heard } | Link::Lost { heard, .. } => {
                 long_ago(heard) && self.changed.is_none_or(long_ago)
@@ -274,14 +274,14 @@ impl Suspicion {
         if !view.member_of(me).is_some_and(|m| m.voter) {
             return verdict;
         }
-        let is_suspect = |c: &Contact| c.is_suspect(self.silence_max, now) && self.is_free(c, now);
+        let is_suspect = |c: &PeerState| c.is_suspect(self.silence_max, now) && self.has_no_promise(c, now);
         let mut suspects: Vec<Incarnation> =
-            self.contacts.iter().filter(|(_, c)| is_suspect(c)).map(|(i, _)| *i).collect();
+            self.peers.iter().filter(|(_, c)| is_suspect(c)).map(|(i, _)| *i).collect();
         suspects.sort();
         let mut lost = HashSet::default();
         for suspect in suspects {
-            let contact = self.contacts.get(&suspect).expect("suspects are contacts");
-            let agrees = |voter: Incarnation| voter == me || contact.is_agreed_by(voter, now);
+            let state = self.peers.get(&suspect).expect("suspects are contacts");
+            let agrees = |voter: Incarnation| voter == me || state.is_agreed_by(voter, now);
             let others = || view.voters().map(|m| m.incarnation).filter(|voter| *voter != suspect);
             let (voters, agreed) = (view.voters().count(), others().filter(|v| agrees(*v)).count());
             // The store decides between two halves that cannot reach each other. It does not vote against a member that
@@ -292,28 +292,28 @@ impl Suspicion {
             } else {
                 verdict.needs_key |= is_tie;
             }
-            self.ask(suspect, now, out);
+            self.request_votes(suspect, now, out);
         }
-        if !lost.is_empty() && !self.gathers(view, me, &lost, has_key, now) {
+        if !lost.is_empty() && !self.waits_for_more_votes(view, me, &lost, has_key, now) {
             verdict.next = Some(view.with_down(|member| lost.contains(&member)));
         }
         verdict
     }
 
-    fn ask(&mut self, suspect: Incarnation, now: Duration, out: &mut Vec<Effect>) {
-        let contact = self.contacts.get_mut(&suspect).expect("suspects are contacts");
-        if contact.asked.is_none_or(|at| now.saturating_sub(at) >= ASK_EVERY) {
-            if contact.asked.is_none() {
+    fn request_votes(&mut self, suspect: Incarnation, now: Duration, out: &mut Vec<Effect>) {
+        let state = self.peers.get_mut(&suspect).expect("suspects are contacts");
+        if state.asked.is_none_or(|at| now.saturating_sub(at) >= VOTE_REQUEST_EVERY) {
+            if state.asked.is_none() {
                 metrics::counter!(crate::metrics::SUSPICIONS).increment(1);
             }
-            contact.asked = Some(now);
-            out.push(Effect::Ask { suspect });
+            state.asked = Some(now);
+            out.push(Effect::RequestVotes { suspect });
         }
     }
 
     /// Whether to wait for votes against members that may have failed together with the lost ones. This node waits only
     /// while the remaining voters can still decide without the suspects.
-    fn gathers(
+    fn waits_for_more_votes(
         &mut self,
         view: &View,
         me: Incarnation,
@@ -321,23 +321,23 @@ impl Suspicion {
         has_key: bool,
         now: Duration,
     ) -> bool {
-        let since = *self.gathering.get_or_insert(now);
+        let since = *self.first_majority_at.get_or_insert(now);
         let may_follow = |peer: &Incarnation| {
-            let contact = self.contacts.get(peer).filter(|_| !lost.contains(peer));
-            contact.is_some_and(|c| c.may_be_lost(self.silence_max, self.changed, now))
+            let state = self.peers.get(peer).filter(|_| !lost.contains(peer));
+            state.is_some_and(|c| c.may_be_lost(self.silence_max, self.changed, now))
         };
         let is_heard = |peer: Incarnation| peer == me || (self.is_linked(peer) && !may_follow(&peer));
         let heard = view.voters().filter(|m| is_heard(m.incarnation)).count();
         let voters = view.voters().count();
         let decide = 2 * heard > voters || (2 * heard == voters && has_key);
-        decide && now.saturating_sub(since) < GATHER_TIME_MAX && self.contacts.keys().any(may_follow)
+        decide && now.saturating_sub(since) < GATHER_TIME_MAX && self.peers.keys().any(may_follow)
     }
 }
 
-impl Contact {
+impl PeerState {
     /// Whether that voter has recently agreed that the peer is lost.
     fn is_agreed_by(&self, voter: Incarnation, now: Duration) -> bool {
-        self.agreed.get(&voter).is_some_and(|at| now.saturating_sub(*at) < VOTE_HOLDS)
+        self.agreed.get(&voter).is_some_and(|at| now.saturating_sub(*at) < VOTE_VALID_FOR)
     }
 
     /// Whether the peer may soon be lost, too: its link broke recently, or it is silent and its time has nearly passed.
@@ -356,12 +356,12 @@ impl Contact {
             Link::Up { .. } => false,
             Link::Lost { since, gone, silent, .. } => {
                 let lost = now.saturating_sub(since);
-                let patience = match (silent, self.gossiped) {
+                let time_max = match (silent, self.gossiped) {
                     (true, Some(GossipEntry { alive: true, .. })) => REDIAL_TIME_MAX,
                     (true, _) => Duration::ZERO,
                     (false, _) => silence_max,
                 };
-                gone || (lost >= patience && !self.is_new)
+                gone || (lost >= time_max && !self.is_new)
             }
         }
     }

@@ -299,7 +299,7 @@ fn a_node_that_stood_still_suspects_nobody_when_it_wakes() {
     let sleeper = world.nodes.get_mut(&1).unwrap();
     sleeper.handle(Input::Lost(Incarnation(2)), now, &mut effects);
     sleeper.handle(Input::Tick, now, &mut effects);
-    assert!(!effects.iter().any(|e| matches!(e, Effect::Propose { .. } | Effect::Ask { .. })));
+    assert!(!effects.iter().any(|e| matches!(e, Effect::Propose { .. } | Effect::RequestVotes { .. })));
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn a_word_that_was_given_is_taken_back_by_a_new_epoch() {
     world.run(Duration::from_secs(1));
     world.away = BTreeSet::from([1, 2, 3]);
     world.run(Duration::from_millis(1700));
-    world.deliver(3, Input::Asked { by: Incarnation(1), suspect: Incarnation(2) });
+    world.deliver(3, Input::VoteRequested { by: Incarnation(1), suspect: Incarnation(2) });
     assert!(!world.nodes[&3].promises(Incarnation(2), world.now));
     world.cut.clear();
     world.away.clear();
@@ -440,6 +440,6 @@ fn two_nodes_with_the_same_start_time_do_not_conflict() {
     let mut out = vec![];
     second.handle(Input::Tick, Duration::from_secs(1), &mut out);
     second.handle(Input::Loaded(Some(first)), Duration::from_secs(1), &mut out);
-    assert_eq!(out, [Effect::Load, Effect::Ousted]);
+    assert_eq!(out, [Effect::Load, Effect::Evicted]);
     assert!(!second.is_ready() && second.view().epoch == 0, "it does not take the other's place for its own");
 }

@@ -202,10 +202,14 @@ fn the_quick_way_picks_whom_the_walk_picks() {
         for (i, member) in view.members.iter_mut().enumerate() {
             member.state = states[(i * i + count) % states.len()];
         }
-        let draws = MemberSeed::all(&view, Role::Sessions);
-        assert!(MemberSeed::are_even(&draws));
+        let seeds = MemberSeed::all(&view, Role::Sessions);
+        assert!(MemberSeed::are_uniform(&seeds));
         for slot in Slot::all() {
-            assert_eq!(Owners::pick_even(&view, &draws, slot), Owners::pick(&view, &draws, slot), "{slot:?}");
+            assert_eq!(
+                Owners::pick_uniform(&view, &seeds, slot),
+                Owners::pick(&view, &seeds, slot),
+                "{slot:?}"
+            );
         }
     }
 }

@@ -2,20 +2,20 @@
 //! Slots of a lost member are assigned again. With fifty members this takes a tenth of the time of a complete
 //! computation.
 
-use super::{MemberSeed, NOBODY, Owners, Table};
+use super::{MemberSeed, NO_MEMBER, Owners, Table};
 use crate::{Role, Slot, View};
 
 /// With more new members than this, a complete computation is faster.
-const CAME_MAX: usize = 4;
+const ADDED_MAX: usize = 4;
 
 /// The differences between two views.
 pub(super) struct ViewDiff<'a> {
     view: &'a View,
-    draws: &'a [MemberSeed],
+    seeds: &'a [MemberSeed],
     before: &'a [(u16, u16)],
     /// The seeds of the previous members that are still up.
-    stays: Vec<Option<&'a MemberSeed>>,
-    came: Vec<&'a MemberSeed>,
+    remaining: Vec<Option<&'a MemberSeed>>,
+    added: Vec<&'a MemberSeed>,
 }
 
 impl<'a> ViewDiff<'a> {
@@ -24,34 +24,35 @@ impl<'a> ViewDiff<'a> {
         before: &'a Table,
         role: Role,
         view: &'a View,
-        draws: &'a [MemberSeed],
+        seeds: &'a [MemberSeed],
     ) -> Option<Self> {
         let owners = before.owners(role);
-        if !MemberSeed::are_even(&owners.draws) {
+        if !MemberSeed::are_uniform(&owners.seeds) {
             return None;
         }
-        let mut came: Vec<&MemberSeed> = draws.iter().filter(|d| d.is_up(view)).collect();
-        let mut stays = vec![None; before.view.members.len()];
-        for draw in owners.draws.iter().filter(|d| d.is_up(&before.view)) {
-            let now = came.iter().position(|d| d.seed == draw.seed);
-            stays[usize::from(draw.member)] = now.map(|at| came.swap_remove(at));
+        let mut added: Vec<&MemberSeed> = seeds.iter().filter(|d| d.is_up(view)).collect();
+        let mut remaining = vec![None; before.view.members.len()];
+        for seed in owners.seeds.iter().filter(|d| d.is_up(&before.view)) {
+            let now = added.iter().position(|d| d.seed == seed.seed);
+            remaining[usize::from(seed.member)] = now.map(|at| added.swap_remove(at));
         }
-        if came.len() > CAME_MAX {
+        if added.len() > ADDED_MAX {
             return None;
         }
-        Some(ViewDiff { view, draws, before: &owners.pairs, stays, came })
+        Some(ViewDiff { view, seeds, before: &owners.pairs, remaining, added })
     }
 
     /// The slot's owner and backup.
     pub(super) fn pick(&self, slot: Slot) -> (u16, u16) {
         let (owner, backup) = self.before[slot.index()];
-        let stays = |member: u16| if member == NOBODY { None } else { self.stays[usize::from(member)] };
+        let stays =
+            |member: u16| if member == NO_MEMBER { None } else { self.remaining[usize::from(member)] };
         match (stays(owner), stays(backup)) {
             (Some(owner), Some(backup)) => {
-                let best = [owner, backup].into_iter().chain(self.came.iter().copied());
-                Owners::highest(best, slot).unwrap_or_else(|| Owners::pick(self.view, self.draws, slot))
+                let best = [owner, backup].into_iter().chain(self.added.iter().copied());
+                Owners::highest(best, slot).unwrap_or_else(|| Owners::pick(self.view, self.seeds, slot))
             }
-            _ => Owners::pick_even(self.view, self.draws, slot),
+            _ => Owners::pick_uniform(self.view, self.seeds, slot),
         }
     }
 }

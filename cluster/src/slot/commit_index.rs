@@ -18,7 +18,7 @@ impl fmt::Display for Lsn {
 #[derive(Debug, Clone, Default)]
 pub struct CommitIndex {
     appended: Lsn,
-    held: Lsn,
+    replicated: Lsn,
     copies: Copies,
 }
 
@@ -43,7 +43,7 @@ impl CommitIndex {
     pub fn committed(&self) -> Lsn {
         match self.copies {
             Copies::One => self.appended,
-            Copies::Two => self.held,
+            Copies::Two => self.replicated,
         }
     }
 
@@ -55,7 +55,7 @@ impl CommitIndex {
     /// A backup holds the replica up to `held`. From now on changes wait for its confirmation.
     pub fn add_backup(&mut self, held: Lsn) {
         self.copies = Copies::Two;
-        self.held = held.min(self.appended);
+        self.replicated = held.min(self.appended);
     }
 
     /// The backup is gone. All changes are committed.
@@ -64,9 +64,9 @@ impl CommitIndex {
     }
 
     /// The backup holds all records up to `lsn`. Returns whether more is committed than before.
-    pub fn backed(&mut self, lsn: Lsn) -> bool {
+    pub fn confirm(&mut self, lsn: Lsn) -> bool {
         let before = self.committed();
-        self.held = self.held.max(lsn.min(self.appended));
+        self.replicated = self.replicated.max(lsn.min(self.appended));
         self.committed() > before
     }
 }
@@ -89,8 +89,8 @@ mod tests {
         log.add_backup(Lsn(5));
         log.append(3);
         assert_eq!(log.committed(), Lsn(5));
-        assert!(log.backed(Lsn(7)));
-        assert!(!log.backed(Lsn(6)), "an older word takes nothing back");
+        assert!(log.confirm(Lsn(7)));
+        assert!(!log.confirm(Lsn(6)), "an older word takes nothing back");
         assert_eq!(log.committed(), Lsn(7));
         log.drop_backup();
         assert_eq!(log.committed(), Lsn(8));

@@ -23,6 +23,6 @@ impl Body<'_> {
     /// # Errors
     /// The bytes are no value of that type.
     pub fn decode<T: DeserializeOwned>(self) -> Result<T, BodyError> {
-        codec::take_message(self.0).map_err(BodyError)
+        codec::decode_message(self.0).map_err(BodyError)
     }
 }

@@ -62,7 +62,7 @@ fn write<T: Serialize>(out: &mut Vec<u8>, value: &T, payload_max: usize) -> Resu
 ///
 /// # Errors
 /// The message cannot be encoded within `bytes_max`; `out` is unchanged.
-pub(crate) fn put_message<T: Serialize>(
+pub(crate) fn encode_message<T: Serialize>(
     out: &mut Vec<u8>,
     version: u8,
     message: &T,
@@ -102,23 +102,23 @@ pub(crate) fn control(value: &Control) -> Result<Vec<u8>, CodecError> {
 ///
 /// # Errors
 /// It is no value of that type.
-pub(crate) fn take<T: DeserializeOwned>(payload: &[u8]) -> Result<T, CodecError> {
-    all(bincode::serde::decode_from_slice(payload, configuration())?, payload)
+pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, CodecError> {
+    require_whole(bincode::serde::decode_from_slice(payload, configuration())?, payload)
 }
 
 /// Reads a message, which may be larger than a frame.
 ///
 /// # Errors
-/// As [`take`].
-pub(crate) fn take_message<T: DeserializeOwned>(payload: &[u8]) -> Result<T, CodecError> {
-    all(take_prefix(payload)?, payload)
+/// As [`decode`].
+pub(crate) fn decode_message<T: DeserializeOwned>(payload: &[u8]) -> Result<T, CodecError> {
+    require_whole(decode_prefix(payload)?, payload)
 }
 
 /// Reads a value from the beginning of a message. Returns the value and its length in bytes.
 ///
 /// # Errors
 /// The message does not begin with a value of that type.
-pub(crate) fn take_prefix<T: DeserializeOwned>(payload: &[u8]) -> Result<(T, usize), CodecError> {
+pub(crate) fn decode_prefix<T: DeserializeOwned>(payload: &[u8]) -> Result<(T, usize), CodecError> {
     if payload.len() <= PAYLOAD_MAX {
         return Ok(bincode::serde::decode_from_slice(payload, configuration())?);
     }
@@ -126,7 +126,7 @@ pub(crate) fn take_prefix<T: DeserializeOwned>(payload: &[u8]) -> Result<(T, usi
     Ok(bincode::serde::decode_from_slice(payload, large)?)
 }
 
-fn all<T>((value, used): (T, usize), payload: &[u8]) -> Result<T, CodecError> {
+fn require_whole<T>((value, used): (T, usize), payload: &[u8]) -> Result<T, CodecError> {
     match payload.len() - used {
         0 => Ok(value),
         excess => Err(CodecError::Excess(excess)),
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn a_message_too_large_leaves_no_trace() {
         let mut out = b"before".to_vec();
-        assert!(matches!(put_message(&mut out, 1, &vec![1u8; 2000], 1000), Err(CodecError::Oversized(_))));
+        assert!(matches!(encode_message(&mut out, 1, &vec![1u8; 2000], 1000), Err(CodecError::Oversized(_))));
         assert_eq!(out, b"before");
     }
 
@@ -160,7 +160,7 @@ mod tests {
     fn a_large_message_takes_several_frames() {
         let message: Vec<u32> = (0..PAYLOAD_MAX as u32).collect();
         let mut out = Vec::new();
-        let count = put_message(&mut out, 3, &message, MESSAGE_MAX).unwrap();
+        let count = encode_message(&mut out, 3, &message, MESSAGE_MAX).unwrap();
         let (mut buffer, mut whole) = (BytesMut::from(&out[..]), Vec::new());
         for number in 1..=count {
             let (kind, part) = frame::split(&mut buffer, PAYLOAD_MAX).unwrap().unwrap();
@@ -168,7 +168,7 @@ mod tests {
             whole.extend_from_slice(&part);
         }
         assert!(buffer.is_empty() && count > 3);
-        assert_eq!(take_message::<Vec<u32>>(&whole).unwrap(), message);
+        assert_eq!(decode_message::<Vec<u32>>(&whole).unwrap(), message);
     }
 
     #[test]
@@ -177,19 +177,19 @@ mod tests {
         for (bytes, frames) in [(2 * PAYLOAD_MAX - 5, 2), (2 * PAYLOAD_MAX - 4, 3), (PAYLOAD_MAX - 5, 1)] {
             let message = vec![7u8; bytes];
             let mut out = b"before".to_vec();
-            assert_eq!(put_message(&mut out, 3, &message, MESSAGE_MAX).unwrap(), frames);
+            assert_eq!(encode_message(&mut out, 3, &message, MESSAGE_MAX).unwrap(), frames);
             let (mut buffer, mut whole) = (BytesMut::from(&out[6..]), Vec::new());
             for _ in 0..frames {
                 whole.extend_from_slice(&frame::split(&mut buffer, PAYLOAD_MAX).unwrap().unwrap().1);
             }
-            assert!(buffer.is_empty() && take_message::<Vec<u8>>(&whole).unwrap() == message);
+            assert!(buffer.is_empty() && decode_message::<Vec<u8>>(&whole).unwrap() == message);
         }
     }
 
     #[test]
     fn a_length_that_lies_claims_no_memory() {
         // The length prefix claims a vector of 2^40 bytes.
-        assert!(matches!(take::<Vec<u8>>(&[253, 0, 0, 0, 0, 0, 1, 0, 0]), Err(CodecError::Decode(_))));
+        assert!(matches!(decode::<Vec<u8>>(&[253, 0, 0, 0, 0, 0, 1, 0, 0]), Err(CodecError::Decode(_))));
     }
 
     #[test]
@@ -198,7 +198,7 @@ mod tests {
         let mut buffer = BytesMut::from(&control(&value).unwrap()[..]);
         let (kind, payload) = frame::split(&mut buffer, PAYLOAD_MAX).unwrap().unwrap();
         assert_eq!(kind, Kind::Control);
-        assert_eq!(take::<Control>(&payload).unwrap(), value);
-        assert!(matches!(take::<u8>(&payload), Err(CodecError::Excess(_))));
+        assert_eq!(decode::<Control>(&payload).unwrap(), value);
+        assert!(matches!(decode::<u8>(&payload), Err(CodecError::Excess(_))));
     }
 }

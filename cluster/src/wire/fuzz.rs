@@ -36,8 +36,8 @@ fn fuzz_frames() {
         let mut buffer = BytesMut::from(&bytes[..]);
         match frame::split(&mut buffer, PAYLOAD_MAX) {
             Ok(Some((_, payload))) => {
-                let _ = codec::take::<Control>(&payload);
-                let _ = codec::take_message::<(u64, String, Vec<u8>)>(&payload);
+                let _ = codec::decode::<Control>(&payload);
+                let _ = codec::decode_message::<(u64, String, Vec<u8>)>(&payload);
             }
             Ok(None) => {}
             Err(_) => refused += 1,

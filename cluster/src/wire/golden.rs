@@ -43,7 +43,7 @@ pub(super) fn all() -> Vec<(&'static str, Vec<u8>)> {
     let control = |c: Control| codec::control(&c).unwrap();
     let suspect = Incarnation(9);
     let mut message = Vec::new();
-    codec::put_message(&mut message, 1, &(1u64, "text", vec![1u8, 2, 3]), 100).unwrap();
+    codec::encode_message(&mut message, 1, &(1u64, "text", vec![1u8, 2, 3]), 100).unwrap();
     vec![
         ("hello", control(Control::Hello(hello()))),
         ("welcome", control(Control::Welcome(Welcome { version: 1, received: 4, epoch: 5 }))),
@@ -51,13 +51,13 @@ pub(super) fn all() -> Vec<(&'static str, Vec<u8>)> {
         ("refuse-cluster", control(Control::Refuse(Refusal::Cluster))),
         ("refuse-name", control(Control::Refuse(Refusal::Name))),
         ("refuse-incarnation", control(Control::Refuse(Refusal::Incarnation))),
-        ("refuse-stranger", control(Control::Refuse(Refusal::Stranger))),
-        ("refuse-turn", control(Control::Refuse(Refusal::Turn))),
+        ("refuse-stranger", control(Control::Refuse(Refusal::NotMember))),
+        ("refuse-turn", control(Control::Refuse(Refusal::WrongDirection))),
         ("ping", control(Control::Ping { sent: 1_000_000, received: 251 })),
         ("pong", control(Control::Pong { sent: 1_000_000, received: 250 })),
         ("ack", control(Control::Ack { received: 70_000 })),
         ("view-frame", control(Control::View { bytes: b"{}".to_vec() })),
-        ("ask", control(Control::Ask { epoch: 3, suspect })),
+        ("ask", control(Control::RequestVote { epoch: 3, suspect })),
         ("vote", control(Control::Vote { epoch: 3, suspect, agree: true })),
         ("known", control(Control::Known { epoch: 70_000 })),
         ("lane", control(Control::Lane { key: 70_000 })),

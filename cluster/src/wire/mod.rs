@@ -44,8 +44,8 @@ pub(crate) enum Control {
     /// The current view, as the register holds it.
     View { bytes: Vec<u8> },
     /// Asks whether the receiver has lost that incarnation, too.
-    Ask { epoch: u64, suspect: Incarnation },
-    /// The answer to [`Control::Ask`].
+    RequestVote { epoch: u64, suspect: Incarnation },
+    /// The answer to [`Control::RequestVote`].
     Vote { epoch: u64, suspect: Incarnation, agree: bool },
     /// The sender knows the view of that epoch. Its later answers to pings are valid for that view.
     Known { epoch: u64 },
@@ -107,10 +107,10 @@ pub(crate) enum Refusal {
     Incarnation,
     /// The dialling incarnation is not in the view that the accepting side knows.
     #[error("not a member")]
-    Stranger,
+    NotMember,
     /// The other side dials. It now knows that the link is wanted.
     #[error("the other side dials")]
-    Turn,
+    WrongDirection,
 }
 
 impl Refusal {
@@ -121,8 +121,8 @@ impl Refusal {
             Refusal::Cluster => "cluster",
             Refusal::Name => "name",
             Refusal::Incarnation => "incarnation",
-            Refusal::Stranger => "stranger",
-            Refusal::Turn => "turn",
+            Refusal::NotMember => "stranger",
+            Refusal::WrongDirection => "turn",
         }
     }
 }

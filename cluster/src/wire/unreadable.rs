@@ -49,15 +49,15 @@ mod tests {
     fn an_unreadable_message_is_named_by_its_kind() {
         let mut payload = codec::bytes(&Message::Long { slot: 700, name: "x".into(), flag: true });
         *payload.last_mut().unwrap() = 9;
-        let error = codec::take::<Message>(&payload).unwrap_err();
+        let error = codec::decode::<Message>(&payload).unwrap_err();
         let unreadable = Unreadable::new::<Message>(&payload, error);
         assert_eq!(unreadable.kind, "Long");
         assert_eq!(unreadable.head::<(u16, String)>(), Some((700, "x".into())));
         assert_eq!(unreadable.head::<(u16, String, bool)>(), None);
         for payload in [&[][..], &[7], &[255; 20]] {
-            let error = codec::take::<Message>(payload).unwrap_err();
+            let error = codec::decode::<Message>(payload).unwrap_err();
             assert_eq!(Unreadable::new::<Message>(payload, error).kind, "unknown");
         }
-        assert!(codec::take::<Message>(&codec::bytes(&Message::Short(3))).is_ok());
+        assert!(codec::decode::<Message>(&codec::bytes(&Message::Short(3))).is_ok());
     }
 }

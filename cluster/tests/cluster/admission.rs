@@ -14,7 +14,7 @@ fn id(name: &str) -> NodeId {
 }
 
 fn alone(name: &str, lock: &str) -> Config {
-    Config { lock: Some(ProcessLock { id: lock.into(), is_held: true }), ..Config::alone(id(name)) }
+    Config { lock: Some(ProcessLock { id: lock.into(), is_held: true }), ..Config::stand_alone(id(name)) }
 }
 
 async fn kill(node: &Node) {
@@ -153,7 +153,7 @@ async fn an_owner_that_finds_itself_removed_does_not_keep_its_incarnation() {
     let [a] = stage.form(["a"]).await;
     let view = stage.stored().await.without(&id("a"));
     stage.register.roll_back(view.epoch, Some(view.to_bytes()));
-    ends_as(&a, Liveness::Ousted).await;
+    ends_as(&a, Liveness::Evicted).await;
 }
 
 #[tokio::test]

@@ -105,7 +105,7 @@ async fn a_node_cut_off_is_put_down_by_the_majority_and_comes_back_as_a_new_inca
     // Both others dial z through the proxy. They stay linked with each other.
     proxy.block(true);
     let mut liveness = z.cluster.liveness();
-    timeout(PATIENCE, liveness.wait_for(|f| *f == Liveness::Ousted)).await.expect("ousted").unwrap();
+    timeout(PATIENCE, liveness.wait_for(|f| *f == Liveness::Evicted)).await.expect("ousted").unwrap();
     assert!(!z.cluster.holds_lease() && a.cluster.holds_lease() && b.cluster.holds_lease());
     a.sees("z", State::Down).await;
     b.sees("z", State::Down).await;

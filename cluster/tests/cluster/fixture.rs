@@ -99,7 +99,7 @@ impl Fixture {
             gossip_key: Secret(vec![7; 32]),
             tls: self.authority.issue(name),
         };
-        Config { network: Some(network), ..Config::alone(node) }
+        Config { network: Some(network), ..Config::stand_alone(node) }
     }
 
     /// Nodes that start from now on know this one.
@@ -160,9 +160,9 @@ impl Node {
         .await;
     }
 
-    pub(crate) async fn until(&self, what: &str, is_so: impl Fn(&Table) -> bool) {
+    pub(crate) async fn until(&self, what: &str, condition: impl Fn(&Table) -> bool) {
         let mut watch = self.cluster.watch();
-        if timeout(PATIENCE, watch.wait_for(|table| is_so(table))).await.is_err() {
+        if timeout(PATIENCE, watch.wait_for(|table| condition(table))).await.is_err() {
             panic!("{} waited in vain for {what}: {:#?}", self.cluster.me(), self.cluster.status());
         }
     }

@@ -10,7 +10,7 @@ use crate::fixture::{Fixture, PATIENCE, TestInbox};
 #[tokio::test]
 async fn a_node_alone_is_up_at_once_without_any_listener() {
     let register = std::sync::Arc::<MemoryRegister>::default();
-    let config = Config::alone(NodeId::new("only").unwrap());
+    let config = Config::stand_alone(NodeId::new("only").unwrap());
     let inbox = std::sync::Arc::<TestInbox>::default();
     let cluster = Cluster::<u64>::start(config, register, inbox, Vec::new()).await.unwrap();
     cluster.join().await.unwrap();

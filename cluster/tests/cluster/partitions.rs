@@ -9,7 +9,7 @@ use crate::fixture::{Fixture, Node, PATIENCE};
 impl Node {
     async fn is_ousted(&self) {
         let mut liveness = self.cluster.liveness();
-        timeout(PATIENCE, liveness.wait_for(|f| *f == Liveness::Ousted))
+        timeout(PATIENCE, liveness.wait_for(|f| *f == Liveness::Evicted))
             .await
             .expect("ousted in time")
             .unwrap();
@@ -50,21 +50,21 @@ async fn of_two_isolated_nodes_the_store_selects_one_and_the_other_rejoins() {
     a.holds_its_lease().await;
     b.holds_its_lease().await;
     wire.lose(true, true);
-    let (stays, goes) = {
+    let (stays, loses_to) = {
         let (mut one, mut other) = (a.cluster.liveness(), b.cluster.liveness());
         let lost = async {
             tokio::select! {
-                _ = one.wait_for(|f| *f == Liveness::Ousted) => (&b, &a),
-                _ = other.wait_for(|f| *f == Liveness::Ousted) => (&a, &b),
+                _ = one.wait_for(|f| *f == Liveness::Evicted) => (&b, &a),
+                _ = other.wait_for(|f| *f == Liveness::Evicted) => (&a, &b),
             }
         };
         timeout(PATIENCE, lost).await.expect("one of them goes")
     };
-    goes.is_ousted().await;
+    loses_to.is_ousted().await;
     stays.holds_its_lease().await;
     wire.lose(false, false);
-    goes.comes_back().await;
-    stays.sees(goes.cluster.me().as_str(), State::Up).await;
+    loses_to.comes_back().await;
+    stays.sees(loses_to.cluster.me().as_str(), State::Up).await;
     a.send(&b, 1).await;
     assert_eq!(b.inbox.of(1).await, [1]);
 }

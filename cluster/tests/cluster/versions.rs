@@ -54,9 +54,9 @@ struct RecordingInbox {
 
 impl RecordingInbox {
     fn push(&self, word: VersionedText) {
-        let mut words = self.words.lock().unwrap();
-        words.push(word);
-        self.count.send_replace(words.len());
+        let mut control_stream = self.words.lock().unwrap();
+        control_stream.push(word);
+        self.count.send_replace(control_stream.len());
     }
 
     async fn all(&self, count: usize) -> Vec<VersionedText> {
@@ -99,13 +99,17 @@ async fn two_nodes_use_the_older_version_and_messages_of_any_size_keep_their_ord
     let (older, heard) = start(&stage, "b", 4).await;
     let to = knows(&newer, &older).await;
     let long = "x".repeat(3_500_000);
-    let words = ["one", &long, "two"].map(|text| VersionedText::Text(text.into(), 4));
-    words.iter().for_each(|word| newer.send(to, word.clone()).unwrap());
+    let control_stream = ["one", &long, "two"].map(|text| VersionedText::Text(text.into(), 4));
+    control_stream.iter().for_each(|word| newer.send(to, word.clone()).unwrap());
     newer.send(to, VersionedText::Broken(7, Undecodable(0))).unwrap();
-    newer.send(to, words[0].clone()).unwrap();
+    newer.send(to, control_stream[0].clone()).unwrap();
     let heard = heard.all(5).await;
-    assert!(heard[..3] == words, "in order and whole");
-    assert_eq!(heard[3..], [VersionedText::Text("Broken".into(), 7), words[0].clone()], "the link goes on");
+    assert!(heard[..3] == control_stream, "in order and whole");
+    assert_eq!(
+        heard[3..],
+        [VersionedText::Text("Broken".into(), 7), control_stream[0].clone()],
+        "the link goes on"
+    );
 }
 
 #[tokio::test]

@@ -16,11 +16,11 @@ use muster_proto::{archive, datetime, export};
 use serde_json::{Value, json};
 
 /// The number of concurrent queries to the store.
-const ASKED_AT_ONCE: usize = 256;
+const CONCURRENT_QUERIES_MAX: usize = 256;
 /// The number of messages in one read.
 const PAGE: usize = 500;
 /// The number of messages in one size query.
-const MEASURED_AT_ONCE: usize = 4_096;
+const SIZE_PAGE: usize = 4_096;
 
 /// The error of an operation on an archive.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +48,7 @@ pub struct ArchiveSize {
     /// The account or the room.
     pub address: String,
     /// The stored messages: their number, their bytes as XML, and the first and the last id. An id contains a timestamp.
-    pub kept: Size,
+    pub stored: Size,
     /// The number of messages that were removed because of the limits of the configuration.
     pub removed: u64,
 }
@@ -77,15 +77,15 @@ impl Archives {
                 (rooms.into_iter().map(|(address, _)| address).collect(), collection::HISTORY),
             ];
             for (addresses, archive) in places {
-                for some in addresses.chunks(ASKED_AT_ONCE) {
+                for some in addresses.chunks(CONCURRENT_QUERIES_MAX) {
                     let measured =
                         some.iter().map(|address| self.measure(Key::new(archive, address.as_str())));
                     sizes.extend(try_join_all(measured).await?);
                 }
             }
         }
-        sizes.retain(|size| size.kept.entries > 0);
-        sizes.sort_by(|a, b| b.kept.bytes.cmp(&a.kept.bytes).then_with(|| a.address.cmp(&b.address)));
+        sizes.retain(|size| size.stored.entries > 0);
+        sizes.sort_by(|a, b| b.stored.bytes.cmp(&a.stored.bytes).then_with(|| a.address.cmp(&b.address)));
         Ok(sizes)
     }
 
@@ -101,12 +101,12 @@ impl Archives {
         let mut size = ArchiveSize { address: archive.owner.to_string(), ..ArchiveSize::default() };
         let document = self.storage.query(Query::Document(StoredSize::key(&archive)));
         loop {
-            let page = Page { after: Some(size.kept.last), limit: MEASURED_AT_ONCE, ..Page::default() };
+            let page = Page { after: Some(size.stored.last), limit: SIZE_PAGE, ..Page::default() };
             let Reply::Size(part) = self.storage.query(Query::Size(archive.clone(), page)).await? else {
                 break;
             };
-            size.kept.extend(part);
-            if part.entries < MEASURED_AT_ONCE as u64 {
+            size.stored.extend(part);
+            if part.entries < SIZE_PAGE as u64 {
                 break;
             }
         }
@@ -137,17 +137,21 @@ impl Archives {
             match name {
                 collection::CREDENTIALS | collection::ARCHIVE_SIZE => {}
                 collection::OFFLINE | collection::ARCHIVE => {
-                    self.each(key, |id, xml| {
+                    self.for_each_entry(key, |id, xml| {
                         let time = datetime::stamp(archive::time_of(id));
                         let line =
-                            json!({"kind": name, "id": id.to_string(), "time": time, "value": value(xml)});
+                            json!({"kind": name, "id": id.to_string(), "time": time, "value": to_json(xml)});
                         Ok(writeln!(out, "{line}")?)
                     })
                     .await?;
                 }
                 _ => {
                     for (field, content) in self.contents(key).await? {
-                        writeln!(out, "{}", json!({"kind": name, "name": field, "value": value(&content)}))?;
+                        writeln!(
+                            out,
+                            "{}",
+                            json!({"kind": name, "name": field, "value": to_json(&content)})
+                        )?;
                     }
                 }
             }
@@ -170,17 +174,21 @@ impl Archives {
         let [begin, end] = export::WAITING;
         out.write_all(begin)?;
         let key = |name: Collection| Key::new(name, account.as_str());
-        self.each(key(collection::OFFLINE), |_, xml| Ok(out.write_all(&export::waiting(xml))?)).await?;
+        self.for_each_entry(key(collection::OFFLINE), |_, xml| Ok(out.write_all(&export::waiting(xml))?))
+            .await?;
         out.write_all(end)?;
         let [begin, end] = export::ARCHIVE;
         out.write_all(begin)?;
-        self.each(key(collection::ARCHIVE), |id, xml| Ok(out.write_all(&export::archived(id, xml))?)).await?;
+        self.for_each_entry(key(collection::ARCHIVE), |id, xml| {
+            Ok(out.write_all(&export::archived(id, xml))?)
+        })
+        .await?;
         out.write_all(end)?;
         Ok(out.write_all(export::END)?)
     }
 
     /// Calls a function for each entry of a log, oldest first.
-    async fn each(
+    async fn for_each_entry(
         &self,
         log: Key,
         mut take: impl FnMut(u64, &[u8]) -> Result<(), ArchiveError>,
@@ -218,7 +226,7 @@ impl Archives {
     }
 
     async fn account(&self, address: &str) -> Result<BareJid, ArchiveError> {
-        let account = BareJid::new(address).map_err(|_| unknown(address))?;
+        let account = BareJid::new(address).map_err(|_| invalid_address(address))?;
         if self.archive_of(address)?.collection != collection::ARCHIVE {
             return Err(ArchiveError::Room(account));
         }
@@ -230,24 +238,26 @@ impl Archives {
 
     /// The key of the archive of an account or a room.
     fn archive_of(&self, address: &str) -> Result<Key, ArchiveError> {
-        let jid =
-            BareJid::new(address).ok().filter(|jid| jid.node().is_some()).ok_or_else(|| unknown(address))?;
+        let jid = BareJid::new(address)
+            .ok()
+            .filter(|jid| jid.node().is_some())
+            .ok_or_else(|| invalid_address(address))?;
         let is_at = |domain: &str| jid.domain().as_str() == domain;
         let name = match self.domains.iter().find(|domain| is_at(&domain.name) || is_at(&domain.conference)) {
             Some(domain) if is_at(&domain.name) => collection::ARCHIVE,
             Some(_) => collection::HISTORY,
-            None => return Err(unknown(address)),
+            None => return Err(invalid_address(address)),
         };
         Ok(Key::new(name, jid.as_str()))
     }
 }
 
-fn unknown(address: &str) -> ArchiveError {
+fn invalid_address(address: &str) -> ArchiveError {
     ArchiveError::Address(address.to_owned())
 }
 
 /// Parses stored JSON. Other content, such as XML, becomes a string.
-fn value(content: &[u8]) -> Value {
+fn to_json(content: &[u8]) -> Value {
     serde_json::from_slice(content)
         .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(content).into_owned()))
 }
@@ -294,7 +304,7 @@ mod tests {
         let archives = archives().await;
         let count = PAGE as u64 + 1;
         let size = archives.size(ROMEO).await.unwrap();
-        assert_eq!((size.kept.entries, size.kept.first, size.kept.last), (count, 1, count));
+        assert_eq!((size.stored.entries, size.stored.first, size.stored.last), (count, 1, count));
         assert_eq!(archives.all().await.unwrap(), [size]);
 
         let mut lines = vec![];

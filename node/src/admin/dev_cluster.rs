@@ -15,26 +15,26 @@ pub(crate) const ACCOUNTS_FILE: &str = "accounts";
 pub(crate) const DEMO_USERS: [&str; 2] = ["romeo", "juliet"];
 
 /// The time between SIGTERM and SIGKILL.
-const END_TIME_MAX: Duration = Duration::from_secs(30);
+const STOP_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The directories of the store servers, which are stopped after the nodes.
 const STORES: [&str; 2] = ["redis", "postgres"];
 
 /// Starts a process with its log and its pid file in this directory.
-pub(crate) fn spawn(folder: &Path, mut command: Command) -> io::Result<Child> {
-    let out = OpenOptions::new().create(true).append(true).open(folder.join("log"))?;
+pub(crate) fn spawn(directory: &Path, mut command: Command) -> io::Result<Child> {
+    let out = OpenOptions::new().create(true).append(true).open(directory.join("log"))?;
     let err = out.try_clone()?;
     // The child has its own process group, so Ctrl-C reaches only the parent. The parent stops its children in order.
     let child = command.stdin(Stdio::null()).stdout(out).stderr(err).process_group(0).spawn()?;
-    std::fs::write(folder.join("pid"), format!("{}\n", child.id()))?;
+    std::fs::write(directory.join("pid"), format!("{}\n", child.id()))?;
     Ok(child)
 }
 
 /// Starts the node whose configuration is in this directory.
-pub(crate) fn launch(folder: &Path) -> io::Result<Child> {
+pub(crate) fn launch(directory: &Path) -> io::Result<Child> {
     let mut command = Command::new(program());
-    command.arg("serve").arg("--config").arg(folder.join("muster.toml"));
-    spawn(folder, command)
+    command.arg("serve").arg("--config").arg(directory.join("muster.toml"));
+    spawn(directory, command)
 }
 
 /// The path of this program.
@@ -55,17 +55,17 @@ pub(crate) fn running(dir: &Path) -> Vec<(Pid, PathBuf)> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
     let mut found: Vec<_> =
-        pids.filter_map(|pid| Some((Pid::from_raw(pid)?, folder_of(pid, dir)?))).collect();
+        pids.filter_map(|pid| Some((Pid::from_raw(pid)?, directory_of(pid, dir)?))).collect();
     found.sort_by(|(_, one), (_, other)| one.cmp(other));
     found
 }
 
 /// The subdirectory of `dir` that belongs to a process.
-fn folder_of(pid: i32, dir: &Path) -> Option<PathBuf> {
+fn directory_of(pid: i32, dir: &Path) -> Option<PathBuf> {
     let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let command = String::from_utf8_lossy(&command);
     let cwd = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
-    let folder = if command.starts_with("redis-server") {
+    let directory = if command.starts_with("redis-server") {
         cwd
     } else if command.split('\0').next().is_some_and(|program| program.ends_with("/postgres")) {
         cwd.parent()?.to_path_buf()
@@ -78,7 +78,7 @@ fn folder_of(pid: i32, dir: &Path) -> Option<PathBuf> {
         cwd.join(config).parent()?.to_path_buf()
     };
     let real = |path: &Path| path.canonicalize().ok();
-    (real(folder.parent()?)? == real(dir)?).then_some(folder)
+    (real(directory.parent()?)? == real(dir)?).then_some(directory)
 }
 
 /// The id of any running process of this cluster.
@@ -88,8 +88,9 @@ pub(crate) fn any_running(dir: &Path) -> Option<i32> {
 
 /// Ends all processes of a cluster, nodes first, and returns how many.
 pub(crate) async fn stop_all(dir: &Path) -> usize {
-    let (stores, nodes): (Vec<_>, Vec<_>) =
-        running(dir).into_iter().partition(|(_, folder)| STORES.iter().any(|store| folder.ends_with(store)));
+    let (stores, nodes): (Vec<_>, Vec<_>) = running(dir)
+        .into_iter()
+        .partition(|(_, directory)| STORES.iter().any(|store| directory.ends_with(store)));
     let mut stopped = 0;
     for group in [nodes, stores] {
         stopped += stop(group, dir).await;
@@ -100,15 +101,15 @@ pub(crate) async fn stop_all(dir: &Path) -> usize {
 /// Stops processes and returns their number. Processes of other users cannot be stopped and do not count.
 async fn stop(mut group: Vec<(Pid, PathBuf)>, dir: &Path) -> usize {
     group.retain(|(pid, _)| kill_process(*pid, Signal::TERM).is_ok());
-    let deadline = Instant::now() + END_TIME_MAX;
-    for (pid, folder) in &group {
-        while folder_of(pid.as_raw_pid(), dir).is_some() {
+    let deadline = Instant::now() + STOP_TIME_MAX;
+    for (pid, directory) in &group {
+        while directory_of(pid.as_raw_pid(), dir).is_some() {
             if Instant::now() >= deadline {
                 let _ = kill_process(*pid, Signal::KILL);
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        let _ = std::fs::remove_file(folder.join("pid"));
+        let _ = std::fs::remove_file(directory.join("pid"));
     }
     group.len()
 }

@@ -62,11 +62,11 @@ pub(crate) fn of_node(system: &System, config: &Config) -> NodeHealth {
         until: expiry.until,
         days: expiry.days,
     });
-    let mut warnings = tls::concerns(config);
-    let (open, most) = metrics::descriptors();
-    if most > 0 && open * 100 / most >= DESCRIPTORS_WARN {
+    let mut warnings = tls::warnings(config);
+    let (open, limit) = metrics::descriptors();
+    if limit > 0 && open * 100 / limit >= DESCRIPTORS_WARN {
         warnings.push(format!(
-            "{open} of {most} file descriptors are open: raise the limit (LimitNOFILE), or add a node"
+            "{open} of {limit} file descriptors are open: raise the limit (LimitNOFILE), or add a node"
         ));
     }
     NodeHealth {

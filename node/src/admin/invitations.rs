@@ -45,15 +45,15 @@ pub struct Links {
 ///
 /// # Errors
 /// The request names an unknown domain or account, or reserves the name of an existing account.
-pub(crate) async fn make(
+pub(crate) async fn create(
     providers: &AccountProviders,
     options: &Options,
-    wish: &NewInvitation,
+    request: &NewInvitation,
     issuer: Option<&BareJid>,
 ) -> Result<Links, UserError> {
-    let (domain, owner, name) = addresses(options, wish)?;
+    let (domain, owner, name) = addresses(options, request)?;
     let storage = providers.storage();
-    for (jid, must_exist) in [(name.as_ref(), false), (wish.from.is_some().then_some(&owner), true)] {
+    for (jid, must_exist) in [(name.as_ref(), false), (request.from.is_some().then_some(&owner), true)] {
         let Some(jid) = jid else { continue };
         match (providers.exists(jid).await?.is_some(), must_exist) {
             (true, false) => return Err(UserError::Exists(jid.clone())),
@@ -63,19 +63,19 @@ pub(crate) async fn make(
     }
     let now = muster_actors::now();
     let invitation = Invitation {
-        expires: Timestamp(now.0 + u64::from(wish.days.clamp(1, DAYS_MAX)) * DAY),
+        expires: Timestamp(now.0 + u64::from(request.days.clamp(1, DAYS_MAX)) * DAY),
         account: true,
-        contact: wish.from.is_some(),
+        contact: request.from.is_some(),
         name: name.map(|name| name.to_string()),
         used_by: None,
         resource: Some(String::new()),
     };
     let token = Token::new(owner, rand::random());
-    let mut writes = forget_old(storage, collection::INVITATIONS, &token.owner, now).await?;
-    writes.extend(invitation.creation(&token));
+    let mut writes = remove_expired(storage, collection::INVITATIONS, &token.owner, now).await?;
+    writes.extend(invitation.creation_writes(&token));
     if let Some(issuer) = issuer {
         let issued = Key::new(collection::ISSUED_INVITATIONS, issuer.as_str());
-        writes.extend(forget_old(storage, collection::ISSUED_INVITATIONS, issuer, now).await?);
+        writes.extend(remove_expired(storage, collection::ISSUED_INVITATIONS, issuer, now).await?);
         writes.push(Write::SetField(issued, token.path(), invitation.to_json()));
     }
     storage.write(Batch::unfenced(writes)).await?;
@@ -86,17 +86,17 @@ pub(crate) async fn make(
 /// The domain of a new invitation, its owner, and the address that it reserves.
 pub(crate) fn addresses<'a>(
     options: &'a Options,
-    wish: &NewInvitation,
+    request: &NewInvitation,
 ) -> Result<(&'a Domain, BareJid, Option<BareJid>), UserError> {
-    let owner = match &wish.from {
+    let owner = match &request.from {
         Some(from) => account(from, options)?,
         None => {
-            BareJid::new(&domain(wish, options)?.name).map_err(|error| malformed("the domain", &error))?
+            BareJid::new(&domain(request, options)?.name).map_err(|error| malformed("the domain", &error))?
         }
     };
     let domain = options.domain(owner.domain().as_str());
     let domain = domain.ok_or_else(|| UserError::Domain(owner.domain().to_string()))?;
-    let name = match &wish.name {
+    let name = match &request.name {
         Some(name) => Some(BareJid::of(name, &domain.name).map_err(|error| malformed(name, &error))?),
         None => None,
     };
@@ -133,7 +133,7 @@ pub(crate) async fn find(
 }
 
 /// The writes that remove expired invitations. Fails if the owner has too many valid ones.
-async fn forget_old(
+async fn remove_expired(
     storage: &dyn Storage,
     collection: Collection,
     owner: &BareJid,
@@ -144,7 +144,7 @@ async fn forget_old(
     let is_old = |json: &[u8]| Invitation::read(json).is_none_or(|invitation| invitation.expires <= now);
     let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, json)| is_old(json));
     if open.len() >= OPEN_OF_ADMIN_MAX {
-        return Err(UserError::TooMany(owner.clone(), open.len()));
+        return Err(UserError::TooManyInvitations(owner.clone(), open.len()));
     }
     Ok(old.into_iter().map(|(id, _)| Write::RemoveField(key.clone(), id)).collect())
 }
@@ -162,10 +162,10 @@ fn account(text: &str, options: &Options) -> Result<BareJid, UserError> {
     }
 }
 
-fn domain<'a>(wish: &NewInvitation, options: &'a Options) -> Result<&'a Domain, UserError> {
-    match (&wish.domain, options.domains.as_slice()) {
+fn domain<'a>(request: &NewInvitation, options: &'a Options) -> Result<&'a Domain, UserError> {
+    match (&request.domain, options.domains.as_slice()) {
         (None, [only]) => Ok(only),
-        (None, _) => Err(UserError::WhichDomain),
+        (None, _) => Err(UserError::AmbiguousDomain),
         (Some(name), _) => options.domain(name).ok_or_else(|| UserError::Domain(name.clone())),
     }
 }

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 use super::AdminState;
 
 /// The interval between two checks of the members.
-const STEP: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of remembered events.
 const EVENTS_MAX: usize = 100;
 
@@ -54,44 +54,45 @@ pub(crate) struct Events(Mutex<VecDeque<Event>>);
 struct ObservedMember {
     incarnation: Incarnation,
     state: State,
-    lost: Option<Instant>,
+    lost_since: Option<Instant>,
 }
 
 #[derive(Default)]
 struct MemberWatcher {
-    seen: HashMap<String, ObservedMember>,
+    members: HashMap<String, ObservedMember>,
     /// When the present move of slots started.
-    moving: Option<Instant>,
+    moving_since: Option<Instant>,
 }
 
 /// Observes the members as long as the node runs.
-pub(crate) async fn follow(system: System, state: Arc<AdminState>) {
+pub(crate) async fn watch_members(system: System, state: Arc<AdminState>) {
     let mut watch = MemberWatcher::default();
-    let mut tick = tokio::time::interval(STEP);
+    let mut tick = tokio::time::interval(POLL_INTERVAL);
     loop {
         tick.tick().await;
-        let fresh: Vec<_> = system.members().iter().filter_map(|member| watch.look(member)).collect();
-        if !fresh.is_empty() {
-            watch.moving = Some(Instant::now());
-            state.events.add(fresh);
+        let new_events: Vec<_> = system.members().iter().filter_map(|member| watch.observe(member)).collect();
+        if !new_events.is_empty() {
+            watch.moving_since = Some(Instant::now());
+            state.events.add(new_events);
         }
-        if let Some(since) = watch.moving.filter(|since| since.elapsed() > STEP && system.slots_moving() == 0)
+        if let Some(since) =
+            watch.moving_since.filter(|since| since.elapsed() > POLL_INTERVAL && system.slots_moving() == 0)
         {
-            watch.moving = None;
-            state.events.moved(since.elapsed());
+            watch.moving_since = None;
+            state.events.finish_moves(since.elapsed());
         }
     }
 }
 
 impl MemberWatcher {
-    fn look(&mut self, member: &MemberStatus) -> Option<Event> {
+    fn observe(&mut self, member: &MemberStatus) -> Option<Event> {
         let now = Instant::now();
         let (node, state) = (member.member.node.to_string(), member.member.state);
         let is_lost = member.link == LinkStatus::Lost;
-        let before = self.seen.get(&node).copied();
-        let lost = is_lost.then(|| before.and_then(|before| before.lost).unwrap_or(now));
+        let before = self.members.get(&node).copied();
+        let lost_since = is_lost.then(|| before.and_then(|before| before.lost_since).unwrap_or(now));
         let incarnation = member.member.incarnation;
-        self.seen.insert(node.clone(), ObservedMember { incarnation, state, lost });
+        self.members.insert(node.clone(), ObservedMember { incarnation, state, lost_since });
         // Members that exist when this node starts are not new.
         let before = before?;
         if before.state == state && before.incarnation == incarnation {
@@ -100,9 +101,10 @@ impl MemberWatcher {
         let (what, took) = match (before.state, state) {
             (_, State::Up) => (EventKind::Joined, None),
             (_, State::Draining) => (EventKind::Drains, None),
-            (State::Up, State::Down) => {
-                (EventKind::Failed, Some(before.lost.map_or(STEP, |lost| now.duration_since(lost))))
-            }
+            (State::Up, State::Down) => (
+                EventKind::Failed,
+                Some(before.lost_since.map_or(POLL_INTERVAL, |lost_since| now.duration_since(lost_since))),
+            ),
             (State::Draining, State::Down) => (EventKind::Left, Some(Duration::ZERO)),
             _ => return None,
         };
@@ -120,15 +122,15 @@ impl Events {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn add(&self, fresh: Vec<Event>) {
+    fn add(&self, new_events: Vec<Event>) {
         let mut events = self.events();
-        events.extend(fresh);
+        events.extend(new_events);
         let surplus = events.len().saturating_sub(EVENTS_MAX);
         events.drain(..surplus);
     }
 
     /// Sets the duration of all unfinished events, after all slots have moved.
-    fn moved(&self, took: Duration) {
+    fn finish_moves(&self, took: Duration) {
         for event in self.events().iter_mut().filter(|event| event.took_ms.is_none()) {
             event.took_ms = Some(millis(took));
         }
@@ -143,10 +145,10 @@ impl Events {
 pub(crate) fn merged(observed: impl IntoIterator<Item = Event>) -> Vec<Event> {
     let mut all: Vec<Event> = Vec::new();
     for event in observed {
-        let is_it = |other: &&mut Event| {
+        let is_match = |other: &&mut Event| {
             (&other.node, other.incarnation, other.what) == (&event.node, event.incarnation, event.what)
         };
-        match all.iter_mut().find(is_it) {
+        match all.iter_mut().find(is_match) {
             Some(known) => {
                 known.at = known.at.min(event.at);
                 known.took_ms = known.took_ms.zip(event.took_ms).map(|(one, other)| one.max(other));

@@ -22,7 +22,7 @@ impl QueuedMessagesCache {
         let mut last = self.0.lock().await;
         let answer = match last.take().filter(|(at, _)| at.elapsed() < INTERVAL_MIN) {
             Some(answer) => answer,
-            None => (Instant::now(), json!(system.waiting(SESSIONS_MAX).await).to_string()),
+            None => (Instant::now(), json!(system.longest_queues(SESSIONS_MAX).await).to_string()),
         };
         request.answer(last.insert(answer).1.as_str());
     }

@@ -22,9 +22,9 @@ pub(crate) enum Topic {
     Traffic,
     Health,
     Settings,
-    Waiting,
+    QueuedMessages,
     Drain,
-    Return,
+    CancelDrain,
     /// A session of the dashboard has ended.
     Logout,
 }
@@ -35,9 +35,9 @@ impl Topic {
         Self::Traffic,
         Self::Health,
         Self::Settings,
-        Self::Waiting,
+        Self::QueuedMessages,
         Self::Drain,
-        Self::Return,
+        Self::CancelDrain,
         Self::Logout,
     ];
 
@@ -47,19 +47,19 @@ impl Topic {
             Self::Traffic => "traffic",
             Self::Health => "health",
             Self::Settings => "settings",
-            Self::Waiting => "waiting",
+            Self::QueuedMessages => "waiting",
             Self::Drain => "drain",
-            Self::Return => "return",
+            Self::CancelDrain => "return",
             Self::Logout => "logout",
         }
     }
 }
 
 /// Records the metrics and member events of this node, and answers the requests of all nodes.
-pub(crate) async fn answer_nodes(system: System, state: Arc<AdminState>, config: Config) {
+pub(crate) async fn serve_requests(system: System, state: Arc<AdminState>, config: Config) {
     actix_rt::spawn(traffic::sample(state.clone()));
-    actix_rt::spawn(member_events::follow(system.clone(), state.clone()));
-    let waiting = Arc::new(QueuedMessagesCache::default());
+    actix_rt::spawn(member_events::watch_members(system.clone(), state.clone()));
+    let queued_messages = Arc::new(QueuedMessagesCache::default());
     let mut requests = system.admin_requests();
     while let Some(request) = requests.recv().await {
         let topic = Topic::ALL.into_iter().find(|topic| topic.name() == &*request.text);
@@ -68,8 +68,8 @@ pub(crate) async fn answer_nodes(system: System, state: Arc<AdminState>, config:
             Some(Topic::Traffic) => json!(state.traffic.last_hour()),
             Some(Topic::Health) => json!(health::of_node(&system, &config)),
             Some(Topic::Settings) => settings::of_node(&config),
-            Some(Topic::Waiting) => {
-                actix_rt::spawn(waiting.clone().answer(system.clone(), request));
+            Some(Topic::QueuedMessages) => {
+                actix_rt::spawn(queued_messages.clone().answer(system.clone(), request));
                 continue;
             }
             Some(Topic::Drain) => {
@@ -81,7 +81,7 @@ pub(crate) async fn answer_nodes(system: System, state: Arc<AdminState>, config:
                 });
                 Value::Null
             }
-            Some(Topic::Return) => {
+            Some(Topic::CancelDrain) => {
                 let system = system.clone();
                 actix_rt::spawn(async move {
                     if let Err(error) = system.cancel_drain().await {
@@ -102,19 +102,19 @@ pub(crate) async fn answer_nodes(system: System, state: Arc<AdminState>, config:
 }
 
 /// The answers of all running nodes, by name; `None` if there is no readable answer.
-pub(crate) async fn ask_all<T: DeserializeOwned>(
+pub(crate) async fn query_all<T: DeserializeOwned>(
     system: &System,
     topic: Topic,
 ) -> BTreeMap<String, Option<T>> {
     /// The timeout of a request. A node that has just died causes this delay.
     const TIME_MAX: Duration = Duration::from_secs(2);
     let members = system.members().into_iter().map(|seen| seen.member);
-    let asked = members.filter(|member| member.state != State::Down).map(|member| async move {
+    let queries = members.filter(|member| member.state != State::Down).map(|member| async move {
         let answer =
-            tokio::time::timeout(TIME_MAX, system.ask_node(member.incarnation.0, topic.name())).await;
+            tokio::time::timeout(TIME_MAX, system.request_node(member.incarnation.0, topic.name())).await;
         let answer = answer.ok().and_then(Result::ok);
         let answer = answer.and_then(|text| serde_json::from_str(&text).ok());
         (member.node.to_string(), answer)
     });
-    join_all(asked).await.into_iter().collect()
+    join_all(queries).await.into_iter().collect()
 }

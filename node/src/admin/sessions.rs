@@ -114,7 +114,7 @@ impl SessionStore {
         let session = Session { expires, credentials: Some(token.fingerprint(credentials)) };
         let key = || records::dashboard_sessions(&token.account);
         match storage.query(Query::Map(key())).await {
-            Err(StoreError::Away(_)) => {}
+            Err(StoreError::Unavailable(_)) => {}
             reply => {
                 let mut others = if let Reply::Map(fields) = reply? { fields } else { vec![] };
                 others.sort_by_cached_key(|(_, json)| Reverse(read(json).map(|other| other.expires)));
@@ -125,7 +125,7 @@ impl SessionStore {
                 storage.write(Batch::unfenced(writes)).await?;
             }
         }
-        self.remember(token.id(), session, now);
+        self.insert_cached(token.id(), session, now);
         Ok(())
     }
 
@@ -142,7 +142,7 @@ impl SessionStore {
         let (session, validity) = match stored.await {
             Ok(Reply::Document(Some(json))) => (read(&json), Validity::Confirmed),
             Ok(_) => (None, Validity::Ended),
-            Err(StoreError::Away(_)) => {
+            Err(StoreError::Unavailable(_)) => {
                 let cached = self.cache().get(&id).cloned().filter(|(_, used)| now.0 < used.0 + CACHE_MILLIS);
                 (cached.map(|(session, _)| session), Validity::Cached)
             }
@@ -154,7 +154,7 @@ impl SessionStore {
             self.cache().remove(&id);
             return Ok(Validity::Ended);
         };
-        self.remember(id, session, now);
+        self.insert_cached(id, session, now);
         Ok(validity)
     }
 
@@ -170,7 +170,7 @@ impl SessionStore {
         self.cache().clear();
     }
 
-    fn remember(&self, id: String, session: Session, now: Timestamp) {
+    fn insert_cached(&self, id: String, session: Session, now: Timestamp) {
         let mut cache = self.cache();
         cache.insert(id, (session, now));
         if cache.len() > CACHED_MAX

@@ -10,10 +10,11 @@ use utoipa::ToSchema;
 use crate::config::{Config, Setting, Source};
 
 /// Sections that should be the same at all nodes.
-const COMMON: [&str; 7] =
+const SHARED_SECTIONS: [&str; 7] =
     ["admin.admins", "admin.viewers", "archive.", "component.", "domain.", "limits.", "rooms."];
 /// Keys in these sections that can differ between machines.
-const OWN: [&str; 4] = [".secret_file", ".web_url", ".logins_per_second_max", ".logins_at_once_max"];
+const PER_NODE_KEYS: [&str; 4] =
+    [".secret_file", ".web_url", ".logins_per_second_max", ".logins_at_once_max"];
 
 /// The answer of a node.
 #[derive(Serialize, Deserialize)]
@@ -57,7 +58,8 @@ pub(crate) fn of_node(config: &Config) -> Value {
 pub(crate) fn fingerprint(config: &Config) -> String {
     let is_common = |setting: &&Setting| {
         let key = setting.key.as_str();
-        COMMON.iter().any(|section| key.starts_with(section)) && !OWN.iter().any(|name| key.ends_with(name))
+        SHARED_SECTIONS.iter().any(|section| key.starts_with(section))
+            && !PER_NODE_KEYS.iter().any(|name| key.ends_with(name))
     };
     let common = config.settings.iter().filter(is_common).map(|setting| (&setting.key, &setting.value));
     let hash = openssl::sha::sha256(json!(common.collect::<Vec<_>>()).to_string().as_bytes());

@@ -11,34 +11,34 @@ use super::AdminState;
 use crate::runtime::metrics;
 
 /// The interval between two samples.
-const STEP: Duration = Duration::from_secs(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of samples in an hour.
 const SAMPLES: usize = 360;
 
 /// How a sample is derived from a metric.
 #[derive(Clone, Copy)]
-enum Figure {
+enum SeriesKind {
     /// The current value.
-    Level,
+    Gauge,
     /// The increase per second.
     Rate,
 }
 
 /// The series: name, metric with label, and kind.
-const FIGURES: [(&str, &str, Figure); 13] = [
-    ("messages", "muster_stanzas_total{kind=\"message\"", Figure::Rate),
-    ("presences", "muster_stanzas_total{kind=\"presence\"", Figure::Rate),
-    ("requests", "muster_stanzas_total{kind=\"iq\"", Figure::Rate),
-    ("logins", "muster_logins_total", Figure::Rate),
-    ("login_failures", "muster_login_failures_total", Figure::Rate),
-    ("refused", "muster_refused_total", Figure::Rate),
-    ("store_requests", "muster_storage_seconds_count", Figure::Rate),
-    ("store_seconds", "muster_storage_seconds_sum", Figure::Rate),
-    ("store_errors", "muster_storage_errors_total", Figure::Rate),
-    ("link_bytes", "muster_link_bytes_total", Figure::Rate),
-    ("cpu", "process_cpu_seconds_total", Figure::Rate),
-    ("memory", "process_resident_memory_bytes", Figure::Level),
-    ("connections", "muster_connections", Figure::Level),
+const SERIES: [(&str, &str, SeriesKind); 13] = [
+    ("messages", "muster_stanzas_total{kind=\"message\"", SeriesKind::Rate),
+    ("presences", "muster_stanzas_total{kind=\"presence\"", SeriesKind::Rate),
+    ("requests", "muster_stanzas_total{kind=\"iq\"", SeriesKind::Rate),
+    ("logins", "muster_logins_total", SeriesKind::Rate),
+    ("login_failures", "muster_login_failures_total", SeriesKind::Rate),
+    ("refused", "muster_refused_total", SeriesKind::Rate),
+    ("store_requests", "muster_storage_seconds_count", SeriesKind::Rate),
+    ("store_seconds", "muster_storage_seconds_sum", SeriesKind::Rate),
+    ("store_errors", "muster_storage_errors_total", SeriesKind::Rate),
+    ("link_bytes", "muster_link_bytes_total", SeriesKind::Rate),
+    ("cpu", "process_cpu_seconds_total", SeriesKind::Rate),
+    ("memory", "process_resident_memory_bytes", SeriesKind::Gauge),
+    ("connections", "muster_connections", SeriesKind::Gauge),
 ];
 
 /// The samples of the last hour, oldest first.
@@ -50,7 +50,7 @@ struct History {
     /// When the last sample was taken, in seconds since 1970.
     at: u64,
     last: BTreeMap<&'static str, f64>,
-    samples: VecDeque<[f32; FIGURES.len()]>,
+    samples: VecDeque<[f32; SERIES.len()]>,
 }
 
 /// The last hour of one node.
@@ -66,7 +66,7 @@ pub(crate) struct NodeTraffic {
 
 /// Takes samples as long as the node runs.
 pub(crate) async fn sample(state: Arc<AdminState>) {
-    let mut tick = tokio::time::interval(STEP);
+    let mut tick = tokio::time::interval(SAMPLE_INTERVAL);
     loop {
         tick.tick().await;
         state.traffic.add(&metrics::render());
@@ -77,8 +77,8 @@ pub(crate) async fn sample(state: Arc<AdminState>) {
 fn sum(text: &str, name: &str) -> f64 {
     let value = |line: &str| {
         let rest = line.strip_prefix(name)?;
-        let is_it = name.contains('{') || rest.starts_with([' ', '{']);
-        is_it.then(|| rest.rsplit_once(' ')?.1.parse::<f64>().ok())?
+        let is_match = name.contains('{') || rest.starts_with([' ', '{']);
+        is_match.then(|| rest.rsplit_once(' ')?.1.parse::<f64>().ok())?
     };
     text.lines().filter_map(value).sum()
 }
@@ -88,13 +88,13 @@ impl Traffic {
     fn add(&self, text: &str) {
         let mut history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_first = history.last.is_empty();
-        let mut figures = [0.0; FIGURES.len()];
-        for ((name, metric, how), figure) in FIGURES.iter().zip(&mut figures) {
+        let mut figures = [0.0; SERIES.len()];
+        for ((name, metric, how), figure) in SERIES.iter().zip(&mut figures) {
             let value = sum(text, metric);
             let before = history.last.insert(name, value).unwrap_or(value);
             *figure = match how {
-                Figure::Level => value as f32,
-                Figure::Rate => ((value - before).max(0.0) / STEP.as_secs_f64()) as f32,
+                SeriesKind::Gauge => value as f32,
+                SeriesKind::Rate => ((value - before).max(0.0) / SAMPLE_INTERVAL.as_secs_f64()) as f32,
             };
         }
         history.at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -109,12 +109,12 @@ impl Traffic {
 
     pub(crate) fn last_hour(&self) -> NodeTraffic {
         let history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let series = FIGURES.iter().enumerate().map(|(index, (name, ..))| {
+        let series = SERIES.iter().enumerate().map(|(index, (name, ..))| {
             let values =
                 history.samples.iter().map(|sample| (f64::from(sample[index]) * 100.0).round() / 100.0);
             ((*name).to_owned(), values.collect())
         });
-        NodeTraffic { until: history.at, step: STEP.as_secs(), series: series.collect() }
+        NodeTraffic { until: history.at, step: SAMPLE_INTERVAL.as_secs(), series: series.collect() }
     }
 }
 

@@ -55,10 +55,10 @@ pub enum UserError {
     Password(BareJid, String),
     /// The domain is missing, and there are several.
     #[error("there are several domains: choose one with --domain")]
-    WhichDomain,
+    AmbiguousDomain,
     /// The account has the maximum of valid invitations.
     #[error("{0} has {1} invitations that are valid; please wait until some have expired")]
-    TooMany(BareJid, usize),
+    TooManyInvitations(BareJid, usize),
     /// The store has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -127,7 +127,7 @@ impl Users {
         self.run(self.account(jid)?, Operation::Remove).await
     }
 
-    /// Creates the accounts that [`lines`] has read, or sets their passwords. The last line of an account wins. Returns the
+    /// Creates the accounts that [`parse_accounts`] has read, or sets their passwords. The last line of an account wins. Returns the
     /// number of lines.
     ///
     /// # Errors
@@ -154,7 +154,7 @@ impl Users {
             }
             (Some(old), None) => {
                 let (password, iterations) = (secret.clone(), self.iterations);
-                on_free_core(move || sasl::is_password(&password, Some(&old), iterations)).await
+                run_blocking(move || sasl::is_password(&password, Some(&old), iterations)).await
             }
         };
         let credentials = match keys {
@@ -197,7 +197,7 @@ impl Users {
             return Err(refused(format!("it is longer than {} bytes", records::PASSWORD_BYTES_MAX)));
         }
         let (password, iterations) = (password.to_owned(), self.iterations);
-        let derived = on_free_core(move || Credentials::derive(&password, rand::random(), iterations)).await;
+        let derived = run_blocking(move || Credentials::derive(&password, rand::random(), iterations)).await;
         derived.map(Box::new).map_err(|error| refused(error.to_string()))
     }
 
@@ -215,7 +215,7 @@ impl Users {
 }
 
 /// Runs CPU-bound work on a blocking thread. At most one such thread runs for each core.
-async fn on_free_core<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     static CORES: LazyLock<Semaphore> =
         LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)));
     let _core = CORES.acquire().await;
@@ -242,7 +242,7 @@ pub(crate) async fn resume_operations(system: System) {
 ///
 /// # Errors
 /// A line has no password, or has keys that cannot be read.
-pub fn lines(text: &str) -> Result<Vec<(String, String)>, UserError> {
+pub fn parse_accounts(text: &str) -> Result<Vec<(String, String)>, UserError> {
     let numbered =
         text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
     numbered
@@ -274,7 +274,7 @@ mod tests {
         users.add("Juliet@capulet.lit", "r0m30").await.unwrap();
         assert!(matches!(users.add("juliet@capulet.lit", "x").await, Err(UserError::Exists(_))));
         users
-            .import(lines("nurse@capulet.lit a b\n\n# no one\ntybalt@capulet.lit c\n").unwrap())
+            .import(parse_accounts("nurse@capulet.lit a b\n\n# no one\ntybalt@capulet.lit c\n").unwrap())
             .await
             .unwrap();
         assert_eq!(
@@ -286,16 +286,16 @@ mod tests {
         let both = join_all(["one", "two"].map(|password| users.add("nurse@capulet.lit", password))).await;
         assert!(matches!(both[..], [Ok(_), Err(UserError::Exists(_))] | [Err(UserError::Exists(_)), Ok(_)]));
         let keys = format!("SCRAM-SHA-1$16:c2FsdA==${0}=:{0}=", "A".repeat(27));
-        users.import(lines(&format!("paris@capulet.lit {keys}")).unwrap()).await.unwrap();
+        users.import(parse_accounts(&format!("paris@capulet.lit {keys}")).unwrap()).await.unwrap();
         let stored = users.host.providers.scram_keys(&"paris@capulet.lit".parse().unwrap()).await.unwrap();
         assert!(!sasl::is_password(&keys, stored.as_ref(), 16));
-        assert!(matches!(lines(&format!("paris@capulet.lit {keys}x")), Err(UserError::Keys(1))));
+        assert!(matches!(parse_accounts(&format!("paris@capulet.lit {keys}x")), Err(UserError::Keys(1))));
         assert!(matches!(users.add("romeo@montague.lit", "x").await, Err(UserError::Domain(_))));
         assert!(matches!(users.add("capulet.lit", "x").await, Err(UserError::Jid(..))));
     }
 
     #[test]
     fn a_line_without_a_password_is_named() {
-        assert!(matches!(lines("a@b c\nd@e\n"), Err(UserError::Line(2))));
+        assert!(matches!(parse_accounts("a@b c\nd@e\n"), Err(UserError::Line(2))));
     }
 }

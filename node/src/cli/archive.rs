@@ -6,7 +6,7 @@ use clap::{Subcommand, ValueEnum};
 use muster_proto::{archive, datetime, uri};
 
 use super::remote::Remote;
-use super::{ConfigFile, Failure, refused, user};
+use super::{ConfigFile, Failure, to_failure, user};
 use crate::admin::archives::{ArchiveError, ArchiveSize, Archives};
 
 #[derive(Subcommand)]
@@ -49,28 +49,33 @@ pub(super) enum Format {
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Size { address: None, file } => {
-            let sizes = with(&file, async |archives| archives.all().await)?;
+            let sizes = with_archives(&file, async |archives| archives.all().await)?;
             let say = |messages: u64, bytes: u64, removed: u64, address: &str| {
                 say!("{messages:>10} {bytes:>14} {removed:>10}  {address}");
             };
             say!("{:>10} {:>14} {:>10}", "messages", "bytes", "removed");
             sizes
                 .iter()
-                .for_each(|size| say(size.kept.entries, size.kept.bytes, size.removed, &size.address));
+                .for_each(|size| say(size.stored.entries, size.stored.bytes, size.removed, &size.address));
             let sum = |of: fn(&ArchiveSize) -> u64| sizes.iter().map(of).sum();
-            say(sum(|size| size.kept.entries), sum(|size| size.kept.bytes), sum(|size| size.removed), "all");
+            say(
+                sum(|size| size.stored.entries),
+                sum(|size| size.stored.bytes),
+                sum(|size| size.removed),
+                "all",
+            );
         }
         Command::Size { address: Some(address), file } => {
-            let size = with(&file, async |archives| archives.size(&address).await)?;
-            say!("messages  {}", size.kept.entries);
-            say!("bytes     {}", size.kept.bytes);
-            if size.kept.entries > 0 {
-                say!("first     {}", datetime::stamp(archive::time_of(size.kept.first)));
-                say!("last      {}", datetime::stamp(archive::time_of(size.kept.last)));
+            let size = with_archives(&file, async |archives| archives.size(&address).await)?;
+            say!("messages  {}", size.stored.entries);
+            say!("bytes     {}", size.stored.bytes);
+            if size.stored.entries > 0 {
+                say!("first     {}", datetime::stamp(archive::time_of(size.stored.first)));
+                say!("last      {}", datetime::stamp(archive::time_of(size.stored.last)));
             }
             say!("removed   {} because of the limits in [archive]", size.removed);
         }
-        Command::Export { address, format, file } => with(&file, async |archives| {
+        Command::Export { address, format, file } => with_archives(&file, async |archives| {
             let mut out = BufWriter::new(std::io::stdout());
             match format {
                 Format::Json => archives.export_json(&address, &mut out).await?,
@@ -85,8 +90,8 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             let path =
                 format!("/{}/{}/archive", if is_room { "rooms" } else { "accounts" }, uri::encode(&address));
             match Remote::find(&config)? {
-                Some(node) => drop(node.delete(&path)?.done()?),
-                None => with(&file, async |archives| archives.erase(&address).await)?,
+                Some(node) => drop(node.delete(&path)?.into_result()?),
+                None => with_archives(&file, async |archives| archives.erase(&address).await)?,
             }
             say!("{address}: the archive is empty");
         }
@@ -94,7 +99,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
     Ok(())
 }
 
-fn with<T>(
+fn with_archives<T>(
     file: &ConfigFile,
     work: impl AsyncFnOnce(Archives) -> Result<T, ArchiveError>,
 ) -> Result<T, Failure> {
@@ -102,6 +107,6 @@ fn with<T>(
     let domains = config.options.domains.clone();
     user::with_store(&config, async |storage| {
         let providers = muster_actors::AccountProviders::of_store(storage.clone());
-        work(Archives { storage, providers, domains }).await.map_err(refused)
+        work(Archives { storage, providers, domains }).await.map_err(to_failure)
     })
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::remote::Remote;
 use super::serve::is_store_missing;
 use super::user::with_store;
-use super::{ConfigFile, Failure, refused, shell};
+use super::{ConfigFile, Failure, shell, to_failure};
 use crate::runtime::{data_dir, setup};
 
 #[derive(Subcommand)]
@@ -60,13 +60,13 @@ pub(super) enum NodeCommand {
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Status { json, file } => {
-            let status = Remote::must_find(&file)?.get("/status")?.done()?;
+            let status = Remote::must_find(&file)?.get("/status")?.into_result()?;
             match json {
-                true => say!("{}", serde_json::to_string_pretty(&status).map_err(refused)?),
+                true => say!("{}", serde_json::to_string_pretty(&status).map_err(to_failure)?),
                 false => {
                     say!("{}", table(&status).trim_end());
                     for node in nodes_down(&status) {
-                        say!("{}", way_back(&file.absolute(), &node));
+                        say!("{}", restart_hint(&file.absolute(), &node));
                         say!("If it is permanently gone: muster node remove {node}");
                     }
                     if status["missing_majority"].as_array().is_some_and(|nodes| !nodes.is_empty()) {
@@ -80,7 +80,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Recover { copy, file } => recover(&file, copy)?,
         Command::Ring { jid, file } => {
             let path = format!("/ring?jid={}", uri::encode(&jid));
-            let ring = Remote::must_find(&file)?.get(&path)?.done()?;
+            let ring = Remote::must_find(&file)?.get(&path)?.into_result()?;
             say!("address     {}", text(&ring["jid"]));
             say!("slot        {}", text(&ring["slot"]));
             say!("owner       {}", text(&ring["owner"]));
@@ -94,11 +94,11 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
 pub(super) fn run_node(command: NodeCommand) -> Result<(), Failure> {
     match command {
         NodeCommand::Drain { file } => {
-            Remote::must_find(&file)?.post("/drain", &Value::Null)?.done()?;
+            Remote::must_find(&file)?.post("/drain", &Value::Null)?.into_result()?;
             say!("drained: the node is empty and can be stopped");
         }
         NodeCommand::Remove { node, file } => {
-            Remote::must_find(&file)?.delete(&format!("/nodes/{}", uri::encode(&node)))?.done()?;
+            Remote::must_find(&file)?.delete(&format!("/nodes/{}", uri::encode(&node)))?.into_result()?;
             say!("{node} was removed from the cluster");
         }
     }
@@ -108,12 +108,15 @@ pub(super) fn run_node(command: NodeCommand) -> Result<(), Failure> {
 fn recover(file: &ConfigFile, is_copy: bool) -> Result<(), Failure> {
     let config = file.load()?;
     if is_store_missing(&config) {
-        return Err(refused(format!("{} does not exist: restore it first", config.storage.path.display())));
+        return Err(to_failure(format!(
+            "{} does not exist: restore it first",
+            config.storage.path.display()
+        )));
     }
-    let mut cluster = setup::cluster(&config).map_err(refused)?;
+    let mut cluster = setup::cluster(&config).map_err(to_failure)?;
     cluster.lock = data_dir::inspect_lock(&config);
     let removed = with_store(&config, async |storage| {
-        admission::recover(&cluster, &*storage.register(), is_copy).await.map_err(refused)
+        admission::recover(&cluster, &*storage.register(), is_copy).await.map_err(to_failure)
     })?;
     for node in removed {
         say!("{node} was removed from the cluster");
@@ -129,7 +132,7 @@ fn nodes_down(status: &Value) -> Vec<String> {
 }
 
 /// Instructions to restart a node that is down. `muster up` keeps the configurations of all nodes in sibling directories.
-fn way_back(own_config: &Path, node: &str) -> String {
+fn restart_hint(own_config: &Path, node: &str) -> String {
     let beside = own_config.parent().and_then(Path::parent).map(|dir| dir.join(node).join("muster.toml"));
     match beside.filter(|config| config.is_file()) {
         Some(config) => format!("{node} is down. Start it again with:\n  {}", shell::serve(&config)),

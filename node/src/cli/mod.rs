@@ -84,7 +84,7 @@ enum Failure {
     #[error("{0}")]
     Start(#[from] crate::runtime::error::StartError),
     #[error("{0}")]
-    Refused(String),
+    Other(String),
 }
 
 /// Runs the command, and returns its exit code.
@@ -111,7 +111,7 @@ pub fn run(cli: Cli) -> ExitCode {
                 Failure::Config(_) | Failure::Start(StartError::Conflict(_)) => ExitCode::from(EXIT_CONFIG),
                 Failure::Start(StartError::Replaced(_)) => ExitCode::from(EXIT_REPLACED),
                 Failure::Start(_) => ExitCode::from(EXIT_UNAVAILABLE),
-                Failure::Refused(_) => ExitCode::FAILURE,
+                Failure::Other(_) => ExitCode::FAILURE,
             }
         }
     }
@@ -128,6 +128,6 @@ impl ConfigFile {
 }
 
 /// Converts any error into a failure with its message.
-fn refused(error: impl std::fmt::Display) -> Failure {
-    Failure::Refused(error.to_string())
+fn to_failure(error: impl std::fmt::Display) -> Failure {
+    Failure::Other(error.to_string())
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use super::{Failure, refused};
+use super::{Failure, to_failure};
 
 /// The source of a password.
 #[derive(Args)]
@@ -23,19 +23,19 @@ impl PasswordSource {
         match &self.password_file {
             Some(file) => {
                 let text = std::fs::read_to_string(file)
-                    .map_err(|error| refused(format!("{} cannot be read: {error}", file.display())))?;
+                    .map_err(|error| to_failure(format!("{} cannot be read: {error}", file.display())))?;
                 line.push_str(text.lines().next().unwrap_or_default());
             }
             None => {
                 let stdin = std::io::stdin();
                 let _quiet = stdin.is_terminal().then(EchoGuard::start);
-                stdin.lock().read_line(&mut line).map_err(refused)?;
+                stdin.lock().read_line(&mut line).map_err(to_failure)?;
             }
         }
         let password = line.trim_end_matches(['\r', '\n']);
         match password.is_empty() {
             true => {
-                Err(refused("the password is empty: write it on standard input, or give --password-file"))
+                Err(to_failure("the password is empty: write it on standard input, or give --password-file"))
             }
             false => Ok(password.to_owned()),
         }

@@ -6,11 +6,11 @@ use crate::admin::dev_cluster::program;
 
 /// The command that starts the node of a configuration file.
 pub(super) fn serve(config: &Path) -> String {
-    format!("{} serve --config {}", word(&program()), word(config))
+    format!("{} serve --config {}", quote(&program()), quote(config))
 }
 
 /// Quotes a path for a shell.
-pub(super) fn word(path: &Path) -> String {
+pub(super) fn quote(path: &Path) -> String {
     let text = path.to_string_lossy();
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-+=:,@%".contains(&byte));
     if is_plain { text.into_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
@@ -22,7 +22,7 @@ mod tests {
 
     #[test]
     fn a_path_stays_one_word() {
-        assert_eq!(word(Path::new("/srv/muster/up")), "/srv/muster/up");
-        assert_eq!(word(Path::new("/home/o'neil/my up")), r"'/home/o'\''neil/my up'");
+        assert_eq!(quote(Path::new("/srv/muster/up")), "/srv/muster/up");
+        assert_eq!(quote(Path::new("/home/o'neil/my up")), r"'/home/o'\''neil/my up'");
     }
 }

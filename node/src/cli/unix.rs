@@ -42,13 +42,13 @@ impl Transport for UnixTransport {
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
         self.stream.set_write_timeout(timeout.not_zero().map(|time| *time))?;
         let written = self.stream.write_all(&self.buffers.output()[..amount]);
-        written.map_err(|error| in_time(error, timeout))
+        written.map_err(|error| convert_error(error, timeout))
     }
 
     fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
         self.stream.set_read_timeout(timeout.not_zero().map(|time| *time))?;
         let read = self.stream.read(self.buffers.input_append_buf());
-        let count = read.map_err(|error| in_time(error, timeout))?;
+        let count = read.map_err(|error| convert_error(error, timeout))?;
         self.buffers.input_appended(count);
         Ok(count > 0)
     }
@@ -59,7 +59,7 @@ impl Transport for UnixTransport {
     }
 }
 
-fn in_time(error: std::io::Error, timeout: NextTimeout) -> Error {
+fn convert_error(error: std::io::Error, timeout: NextTimeout) -> Error {
     match error.kind() {
         ErrorKind::WouldBlock | ErrorKind::TimedOut => Error::Timeout(timeout.reason),
         _ => error.into(),

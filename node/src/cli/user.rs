@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::password::PasswordSource;
 use super::remote::Remote;
-use super::{ConfigFile, Failure, refused};
+use super::{ConfigFile, Failure, to_failure};
 use crate::admin::invitations::{self, Links, NewInvitation};
 use crate::admin::users::{self, UserError, Users};
 use crate::config::Config;
@@ -91,8 +91,10 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
 
 fn add(config: &Config, jid: &str, password: String) -> Result<(), Failure> {
     match Remote::find(config)? {
-        Some(node) => drop(node.post("/accounts", &NewAccount { jid: jid.to_owned(), password })?.done()?),
-        None => drop(in_store(config, async |users| users.add(jid, &password).await)?),
+        Some(node) => {
+            drop(node.post("/accounts", &NewAccount { jid: jid.to_owned(), password })?.into_result()?)
+        }
+        None => drop(with_users(config, async |users| users.add(jid, &password).await)?),
     }
     say!("{jid}: added");
     Ok(())
@@ -100,8 +102,8 @@ fn add(config: &Config, jid: &str, password: String) -> Result<(), Failure> {
 
 fn remove(config: &Config, jid: &str) -> Result<(), Failure> {
     match Remote::find(config)? {
-        Some(node) => drop(node.delete(&format!("/accounts/{}", uri::encode(jid)))?.done()?),
-        None => drop(in_store(config, async |users| users.remove(jid).await)?),
+        Some(node) => drop(node.delete(&format!("/accounts/{}", uri::encode(jid)))?.into_result()?),
+        None => drop(with_users(config, async |users| users.remove(jid).await)?),
     }
     say!("{jid}: removed");
     Ok(())
@@ -111,26 +113,28 @@ fn set_password(config: &Config, jid: &str, password: String) -> Result<(), Fail
     match Remote::find(config)? {
         Some(node) => {
             let change = json!({ "password": password });
-            drop(node.patch(&format!("/accounts/{}", uri::encode(jid)), &change)?.done()?);
+            drop(node.patch(&format!("/accounts/{}", uri::encode(jid)), &change)?.into_result()?);
         }
-        None => drop(in_store(config, async |users| users.set_password(jid, &password).await)?),
+        None => drop(with_users(config, async |users| users.set_password(jid, &password).await)?),
     }
     say!("{jid}: has a new password");
     Ok(())
 }
 
-fn invite(config: &Config, wish: &NewInvitation) -> Result<(), Failure> {
+fn invite(config: &Config, request: &NewInvitation) -> Result<(), Failure> {
     let links: Links = match Remote::find(config)? {
-        Some(node) => serde_json::from_value(node.post("/invitations", wish)?.done()?).map_err(refused)?,
+        Some(node) => {
+            serde_json::from_value(node.post("/invitations", request)?.into_result()?).map_err(to_failure)?
+        }
         None => with_store(config, async |storage| {
-            invitations::make(
+            invitations::create(
                 &muster_actors::AccountProviders::of_store(storage),
                 &config.options,
-                wish,
+                request,
                 None,
             )
             .await
-            .map_err(refused)
+            .map_err(to_failure)
         })?,
     };
     if let Some(page) = &links.page {
@@ -143,18 +147,18 @@ fn invite(config: &Config, wish: &NewInvitation) -> Result<(), Failure> {
 
 fn list(config: &Config) -> Result<(), Failure> {
     let all: Vec<String> = match Remote::find(config)? {
-        Some(node) => all_of(&node)?,
-        None => in_store(config, async |users| users.list().await)?,
+        Some(node) => list_remote(&node)?,
+        None => with_users(config, async |users| users.list().await)?,
     };
     all.iter().for_each(|jid| say!("{jid}"));
     Ok(())
 }
 
 /// Reads all pages of the list of accounts.
-fn all_of(node: &Remote) -> Result<Vec<String>, Failure> {
+fn list_remote(node: &Remote) -> Result<Vec<String>, Failure> {
     let (mut all, mut after) = (Vec::new(), String::new());
     loop {
-        let page = node.get(&format!("/accounts?limit=1000&after={}", uri::encode(&after)))?.done()?;
+        let page = node.get(&format!("/accounts?limit=1000&after={}", uri::encode(&after)))?.into_result()?;
         let accounts = page["accounts"].as_array().into_iter().flatten();
         all.extend(accounts.filter_map(|account| Some(account["jid"].as_str()?.to_owned())));
         match page["next"].as_str() {
@@ -169,27 +173,31 @@ fn import(config: &Config, file: &Path) -> Result<(), Failure> {
         true => std::io::read_to_string(std::io::stdin()),
         false => std::fs::read_to_string(file),
     };
-    let text = text.map_err(|error| refused(format!("{} cannot be read: {error}", file.display())))?;
-    let accounts = users::lines(&text).map_err(|error| refused(format!("{}: {error}", file.display())))?;
+    let text = text.map_err(|error| to_failure(format!("{} cannot be read: {error}", file.display())))?;
+    let accounts =
+        users::parse_accounts(&text).map_err(|error| to_failure(format!("{}: {error}", file.display())))?;
     let count = accounts.len();
     match Remote::find(config)? {
-        Some(node) => drop(node.post_text("/accounts/import", &text)?.done()?),
-        None => drop(in_store(config, async |users| users.import(accounts).await)?),
+        Some(node) => drop(node.post_text("/accounts/import", &text)?.into_result()?),
+        None => drop(with_users(config, async |users| users.import(accounts).await)?),
     }
     say!("{count} account{}", if count == 1 { "" } else { "s" });
     Ok(())
 }
 
 /// Runs an operation on accounts directly in the store, for when no local node runs.
-fn in_store<T>(config: &Config, work: impl AsyncFnOnce(Users) -> Result<T, UserError>) -> Result<T, Failure> {
+fn with_users<T>(
+    config: &Config,
+    work: impl AsyncFnOnce(Users) -> Result<T, UserError>,
+) -> Result<T, Failure> {
     let domains = config.options.domains.iter().map(|domain| domain.name.clone()).collect();
     let iterations = config.auth.iterations;
     // The key of a bucket is not read here, so a node deletes the files in a bucket later.
-    let in_folder = config.options.upload.as_deref().filter(|upload| upload.bucket.is_none());
-    let files = in_folder.map(|upload| file_store::deleter(config, upload));
+    let in_directory = config.options.upload.as_deref().filter(|upload| upload.bucket.is_none());
+    let files = in_directory.map(|upload| file_store::deleter(config, upload));
     with_store(config, async |storage| {
         let host = AccountHost::of_store(storage, config.options.clone(), files);
-        work(Users { host, domains, iterations }).await.map_err(refused)
+        work(Users { host, domains, iterations }).await.map_err(to_failure)
     })
 }
 
@@ -198,9 +206,9 @@ pub(super) fn with_store<T>(
     config: &Config,
     work: impl AsyncFnOnce(Arc<dyn Storage>) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(refused)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
     runtime.block_on(async {
-        let storage = storage::open(&config.storage).await.map_err(refused)?;
+        let storage = storage::open(&config.storage).await.map_err(to_failure)?;
         let done = work(storage.clone()).await;
         storage.close().await;
         done

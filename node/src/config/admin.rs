@@ -35,24 +35,24 @@ impl Admin {
         ClusterRoles { admins: accounts(&self.admins), viewers: accounts(&self.viewers) }
     }
 
-    pub(super) fn check(&self, faults: &mut ConfigErrors) {
+    pub(super) fn check(&self, errors: &mut ConfigErrors) {
         // The path of a socket has at most 108 bytes, including the final zero.
         if self.socket.as_ref().is_some_and(|path| path.as_os_str().len() > 107) {
             let fix = "name a shorter path, such as /run/muster/admin";
-            faults.at("admin.socket", "is longer than 107 bytes", fix);
+            errors.at("admin.socket", "is longer than 107 bytes", fix);
         }
         if let Some(error) = self.tokens_file.as_deref().and_then(|file| tokens::check(file).err()) {
             let fix =
                 "write lines such as: grafana read 4f1c… (openssl rand -hex 32), and chmod 600 the file";
-            faults.at("admin.tokens_file", format!("cannot be used: {error}"), fix);
+            errors.at("admin.tokens_file", format!("cannot be used: {error}"), fix);
         }
         for (key, list) in [("admins", &self.admins), ("viewers", &self.viewers)] {
             for (index, account) in list.iter().enumerate() {
                 if !BareJid::new(account).is_ok_and(|jid| jid.node().is_some()) {
-                    let what = format!("{account:?} is not the address of an account");
-                    faults.at(
+                    let message = format!("{account:?} is not the address of an account");
+                    errors.at(
                         &format!("admin.{key}.{index}"),
-                        what,
+                        message,
                         "write for example \"nurse@example.org\"",
                     );
                 }

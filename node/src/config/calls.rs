@@ -27,11 +27,11 @@ impl Calls {
 }
 
 /// Checks conditions between several keys.
-pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) {
+pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
     let calls = &sections.calls;
     for uri in calls.servers.iter().filter(|uri| CallServer::parse(uri).is_none()) {
         let fix = "for example \"turn:turn.example.org:3478?transport=udp\"";
-        faults.at("calls.servers", format!("{uri:?} is not the URI of a STUN or TURN server"), fix);
+        errors.at("calls.servers", format!("{uri:?} is not the URI of a STUN or TURN server"), fix);
     }
-    super::check::secret_of("calls.secret_file", &calls.secret_file, 1, faults);
+    super::check::secret_file("calls.secret_file", &calls.secret_file, 1, errors);
 }

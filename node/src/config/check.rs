@@ -20,90 +20,90 @@ use super::service::Service;
 use super::upload;
 
 /// Checks all sections, and returns the options of the domains.
-pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) -> Vec<options::Domain> {
-    node(sections, faults);
-    listeners(sections, faults);
-    tls(sections, faults);
-    storage(sections, faults);
-    upload::check(sections, faults);
-    calls::check(sections, faults);
-    cluster(sections, faults);
-    numbers(sections, faults);
-    let domains = super::domain::check(sections, faults);
-    components(sections, &domains, faults);
+pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) -> Vec<options::Domain> {
+    node(sections, errors);
+    listeners(sections, errors);
+    tls(sections, errors);
+    storage(sections, errors);
+    upload::check(sections, errors);
+    calls::check(sections, errors);
+    cluster(sections, errors);
+    numbers(sections, errors);
+    let domains = super::domain::check(sections, errors);
+    components(sections, &domains, errors);
     domains
 }
 
-fn node(sections: &Sections, faults: &mut ConfigErrors) {
+fn node(sections: &Sections, errors: &mut ConfigErrors) {
     let id = &sections.node.id;
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
     if id.is_empty() || id.len() > 63 || !id.bytes().all(plain) {
-        faults.at("node.id", "must be 1 to 63 of a-z, 0-9, - and .", "for example \"muster-0\"");
+        errors.at("node.id", "must be 1 to 63 of a-z, 0-9, - and .", "for example \"muster-0\"");
     }
     if sections.auth.secret_file.is_none() && sections.cluster.key_file.is_none() {
         let generated = sections.node.data.join(secret::GENERATED);
         // A missing file is generated at the start. The command line may run as a user who cannot read the file.
-        secret_of("node.data", &std::fs::File::open(&generated).is_ok().then_some(generated), 16, faults);
+        secret_file("node.data", &std::fs::File::open(&generated).is_ok().then_some(generated), 16, errors);
     }
     if sections.node.roles.is_empty() {
-        faults.at(
+        errors.at(
             "node.roles",
             "a node without a role does nothing",
             "leave it out for [\"edge\", \"core\"]",
         );
     }
     if sections.node.weight > 1000 {
-        faults.at("node.weight", "must be between 0 and 1000", "100 is a normal node's share");
+        errors.at("node.weight", "must be between 0 and 1000", "100 is a normal node's share");
     }
 }
 
 /// Each component has a domain of its own, and a secret.
-fn components(sections: &Sections, domains: &[options::Domain], faults: &mut ConfigErrors) {
+fn components(sections: &Sections, domains: &[options::Domain], errors: &mut ConfigErrors) {
     let mut names = HashSet::new();
     for (index, component) in sections.component.iter().enumerate() {
         let path = format!("component.{index}");
         let name = match BareJid::new(&component.name) {
             Ok(jid) if jid.node().is_none() => jid.domain().to_string(),
             _ => {
-                let what = format!("{:?} is not the name of a domain", component.name);
-                faults.at(&format!("{path}.name"), what, "for example \"irc.example.org\"");
+                let message = format!("{:?} is not the name of a domain", component.name);
+                errors.at(&format!("{path}.name"), message, "for example \"irc.example.org\"");
                 continue;
             }
         };
         let is_hosted = domains.iter().any(|domain| domain.name == name || domain.conference == name);
         if is_hosted || !names.insert(name.clone()) {
-            faults.at(
+            errors.at(
                 &format!("{path}.name"),
                 format!("{name} is taken"),
                 "give each component a name of its own",
             );
         }
         match &component.secret_file {
-            Some(_) => secret_of(&format!("{path}.secret_file"), &component.secret_file, 8, faults),
+            Some(_) => secret_file(&format!("{path}.secret_file"), &component.secret_file, 8, errors),
             None => {
                 let fix = "name a file that holds the secret";
-                faults.at(&format!("{path}.secret_file"), "is missing", fix);
+                errors.at(&format!("{path}.secret_file"), "is missing", fix);
             }
         }
     }
 }
 
-fn listeners(sections: &Sections, faults: &mut ConfigErrors) {
+fn listeners(sections: &Sections, errors: &mut ConfigErrors) {
     let mut seen = HashMap::new();
     for (index, listener) in sections.listener.iter().enumerate() {
         let path = format!("listener.{index}");
         let address = listener.address;
         if address.port() == 0 {
             let fix = "give it an IP address and a port, such as \"0.0.0.0:5222\"";
-            faults.at(&format!("{path}.address"), "has no port", fix);
+            errors.at(&format!("{path}.address"), "has no port", fix);
         }
         if let Some(other) = seen.insert((address, listener.kind == Kind::Gossip), index) {
-            let what = format!("{address} is also the address of listener {other}");
-            faults.at(&format!("{path}.address"), what, "use another port");
+            let message = format!("{address} is also the address of listener {other}");
+            errors.at(&format!("{path}.address"), message, "use another port");
         }
         let in_clear = listener.encryption() == ListenerTls::None && !address.ip().is_loopback();
         if listener.kind == Kind::Client && in_clear {
-            faults.at(
+            errors.at(
                 &format!("{path}.tls"),
                 format!("\"none\" on {address} would carry passwords in the clear"),
                 "use \"starttls\" or \"direct\", or a loopback address",
@@ -111,14 +111,14 @@ fn listeners(sections: &Sections, faults: &mut ConfigErrors) {
         }
         if listener.kind == Kind::Component && listener.encryption() == ListenerTls::StartTls {
             let fix = "use \"none\" on a network that you trust, or \"direct\"";
-            faults.at(&format!("{path}.tls"), "components do not support \"starttls\"", fix);
+            errors.at(&format!("{path}.tls"), "components do not support \"starttls\"", fix);
         }
         if listener.kind == Kind::Http {
-            http(listener, &path, in_clear, faults);
+            http(listener, &path, in_clear, errors);
         }
-        keys_of_kind(listener, &path, faults);
+        keys_of_kind(listener, &path, errors);
         if listener.kind == Kind::Server && listener.encryption() == ListenerTls::None {
-            faults.at(
+            errors.at(
                 &format!("{path}.tls"),
                 "server connections require TLS",
                 "use \"starttls\" or \"direct\"",
@@ -127,13 +127,13 @@ fn listeners(sections: &Sections, faults: &mut ConfigErrors) {
     }
     for kind in [Kind::Link, Kind::Gossip] {
         if sections.listener.iter().filter(|listener| listener.kind == kind).count() > 1 {
-            faults.at("listener", format!("more than one of kind {kind:?}"), "keep one");
+            errors.at("listener", format!("more than one of kind {kind:?}"), "keep one");
         }
     }
 }
 
 /// Checks the keys that only some kinds of listeners have.
-fn keys_of_kind(listener: &Listener, path: &str, faults: &mut ConfigErrors) {
+fn keys_of_kind(listener: &Listener, path: &str, errors: &mut ConfigErrors) {
     const KEYS: [(&[&str], &[Kind]); 3] = [
         (&["serves", "hosts", "origins", "websockets"], &[Kind::Http]),
         (&["connections_max", "threads"], &[Kind::Http, Kind::Upload]),
@@ -141,26 +141,26 @@ fn keys_of_kind(listener: &Listener, path: &str, faults: &mut ConfigErrors) {
     ];
     for key in KEYS.iter().filter(|(_, kinds)| !kinds.contains(&listener.kind)).flat_map(|(keys, _)| *keys) {
         let path = format!("{path}.{key}");
-        if faults.is_written(&path) {
-            faults.at(&path, "is not for a listener of this kind", "remove it");
+        if errors.is_written(&path) {
+            errors.at(&path, "is not for a listener of this kind", "remove it");
         }
     }
     if !(1..=64).contains(&listener.threads) {
-        faults.at(&format!("{path}.threads"), "must be between 1 and 64", "1 is the default");
+        errors.at(&format!("{path}.threads"), "must be between 1 and 64", "1 is the default");
     }
     if listener.connections_max == Some(0) {
-        faults.at(&format!("{path}.connections_max"), "must not be 0", "leave it out for the default");
+        errors.at(&format!("{path}.connections_max"), "must not be 0", "leave it out for the default");
     }
 }
 
-fn http(listener: &Listener, path: &str, in_clear: bool, faults: &mut ConfigErrors) {
+fn http(listener: &Listener, path: &str, in_clear: bool, errors: &mut ConfigErrors) {
     if listener.encryption() == ListenerTls::StartTls {
-        faults.at(&format!("{path}.tls"), "HTTP has no STARTTLS", "use \"direct\" or \"none\"");
+        errors.at(&format!("{path}.tls"), "HTTP has no STARTTLS", "use \"direct\" or \"none\"");
     }
     let secrets =
         |service: &Service| service.is_for_users() || [Service::Admin, Service::Dashboard].contains(service);
     if in_clear && listener.services().iter().any(secrets) {
-        faults.at(
+        errors.at(
             &format!("{path}.serves"),
             format!("on {} passwords would travel in the clear", listener.address),
             "set tls = \"direct\", use a loopback address, or serve only manual, metrics and health here",
@@ -168,64 +168,64 @@ fn http(listener: &Listener, path: &str, in_clear: bool, faults: &mut ConfigErro
     }
 }
 
-fn tls(sections: &Sections, faults: &mut ConfigErrors) {
+fn tls(sections: &Sections, errors: &mut ConfigErrors) {
     let federates = sections.federation.dns || !sections.peer.is_empty();
     let is_encrypted = |listener: &Listener| {
         let kinds = [Kind::Client, Kind::Component, Kind::Server, Kind::Http, Kind::Upload];
         kinds.contains(&listener.kind) && listener.encryption() != ListenerTls::None
     };
     let wanted = federates || sections.listener.iter().any(is_encrypted);
-    pair("tls", wanted, &sections.tls.certificate, &sections.tls.key, faults);
+    certificate_and_key("tls", wanted, &sections.tls.certificate, &sections.tls.key, errors);
     if let Some(ca) = &sections.tls.client_ca {
-        certificates("tls.client_ca", ca, faults);
+        certificates("tls.client_ca", ca, errors);
     }
     if let Some(ca) = &sections.federation.ca {
-        certificates("federation.ca", ca, faults);
+        certificates("federation.ca", ca, errors);
     }
-    peers::check(&sections.federation, &sections.peer, faults);
+    peers::check(&sections.federation, &sections.peer, errors);
 }
 
 /// Checks that a certificate and its key are configured, are readable, and match.
-fn pair(
+fn certificate_and_key(
     section: &str,
     wanted: bool,
     certificate: &Option<std::path::PathBuf>,
     key: &Option<std::path::PathBuf>,
-    faults: &mut ConfigErrors,
+    errors: &mut ConfigErrors,
 ) {
     let mut missing = |name: &str, file: &Option<std::path::PathBuf>| {
         if wanted && file.is_none() {
             let fix = "name a PEM file; certbot creates one, see \"A production server\" in the README";
-            faults.at(&format!("{section}.{name}"), "is needed by the listeners", fix);
+            errors.at(&format!("{section}.{name}"), "is needed by the listeners", fix);
         }
     };
     missing("certificate", certificate);
     missing("key", key);
     let (Some(certificate), Some(key)) = (certificate, key) else { return };
-    let chain = certificates(&format!("{section}.certificate"), certificate, faults);
+    let chain = certificates(&format!("{section}.certificate"), certificate, errors);
     let key_path = format!("{section}.key");
     let key = match read_secret(key) {
         Ok(pem) => match PKey::private_key_from_pem(&pem) {
             Ok(key) => key,
             Err(_) => {
-                return faults.at(&key_path, "holds no private key", "give a PEM file without a password");
+                return errors.at(&key_path, "holds no private key", "give a PEM file without a password");
             }
         },
-        Err(error) => return faults.at(&key_path, error.to_string(), secret::fix(&error)),
+        Err(error) => return errors.at(&key_path, error.to_string(), secret::fix(&error)),
     };
     if let Some(leaf) = chain.first()
         && !leaf.public_key().is_ok_and(|public| public.public_eq(&key))
     {
-        let what = format!("is not the key of the certificate in {}", certificate.display());
-        faults.at(&key_path, what, "give the two files that belong together");
+        let message = format!("is not the key of the certificate in {}", certificate.display());
+        errors.at(&key_path, message, "give the two files that belong together");
     }
 }
 
-fn certificates(path: &str, file: &Path, faults: &mut ConfigErrors) -> Vec<X509> {
+fn certificates(path: &str, file: &Path, errors: &mut ConfigErrors) -> Vec<X509> {
     let pem = match std::fs::read(file) {
         Ok(pem) => pem,
         Err(error) => {
-            faults.at(
+            errors.at(
                 path,
                 format!("{} cannot be read: {error}", file.display()),
                 "name a readable PEM file",
@@ -236,44 +236,44 @@ fn certificates(path: &str, file: &Path, faults: &mut ConfigErrors) -> Vec<X509>
     match X509::stack_from_pem(&pem) {
         Ok(chain) if !chain.is_empty() => chain,
         _ => {
-            faults.at(path, format!("{} holds no certificate", file.display()), "give a PEM file");
+            errors.at(path, format!("{} holds no certificate", file.display()), "give a PEM file");
             Vec::new()
         }
     }
 }
 
-fn storage(sections: &Sections, faults: &mut ConfigErrors) {
+fn storage(sections: &Sections, errors: &mut ConfigErrors) {
     let storage = &sections.storage;
     if storage.archive.as_ref().is_some_and(|archive| archive.archive.is_some()) {
-        faults.at("storage.archive.archive", "has no meaning", "remove it");
+        errors.at("storage.archive.archive", "has no meaning", "remove it");
     }
     match storage.kind {
         StoreKind::Sqlite if storage.path.as_os_str().is_empty() => {
-            faults.at("storage.path", "must name a file", "for example \"/var/lib/muster/muster.db\"");
+            errors.at("storage.path", "must name a file", "for example \"/var/lib/muster/muster.db\"");
         }
         StoreKind::Sqlite | StoreKind::Memory => {}
         StoreKind::Postgres => {
             if !storage.url.starts_with("postgres") {
                 let fix = "for example \"postgres://muster@db1:5432,db2:5432/muster\"";
-                faults.at("storage.url", "must be the URL of a PostgreSQL database", fix);
+                errors.at("storage.url", "must be the URL of a PostgreSQL database", fix);
             }
-            storage.ca.iter().for_each(|ca| drop(certificates("storage.ca", ca, faults)));
+            storage.ca.iter().for_each(|ca| drop(certificates("storage.ca", ca, errors)));
         }
         StoreKind::Redis => {
             if storage.addresses.is_empty() {
                 let fix = "for example [\"127.0.0.1:6379\"]";
-                faults.at("storage.addresses", "must name a server", fix);
+                errors.at("storage.addresses", "must name a server", fix);
             }
             for address in &storage.addresses {
-                host_port("storage.addresses", address, "for example \"127.0.0.1:6379\"", faults);
+                host_port("storage.addresses", address, "for example \"127.0.0.1:6379\"", errors);
             }
             if storage.prefix.is_empty() || storage.prefix.contains(['{', '}']) {
                 let fix = "\"m\" is the default";
-                faults.at("storage.prefix", "must not be empty, nor hold { or }", fix);
+                errors.at("storage.prefix", "must not be empty, nor hold { or }", fix);
             }
             match &storage.ca {
                 Some(_) if !storage.tls => {
-                    faults.at(
+                    errors.at(
                         "storage.ca",
                         "is for encrypted connections",
                         "set storage.tls = true, or remove it",
@@ -281,63 +281,63 @@ fn storage(sections: &Sections, faults: &mut ConfigErrors) {
                 }
                 Some(_) if storage.topology != Topology::Standalone => {
                     let fix = "name the file in the environment variable SSL_CERT_FILE instead";
-                    faults.at("storage.ca", "goes with topology \"standalone\" only", fix);
+                    errors.at("storage.ca", "goes with topology \"standalone\" only", fix);
                 }
-                Some(ca) => drop(certificates("storage.ca", ca, faults)),
+                Some(ca) => drop(certificates("storage.ca", ca, errors)),
                 None => {}
             }
             if storage.topology == Topology::Cluster && storage.database != 0 {
-                faults.at("storage.database", "a Redis Cluster has only database 0", "remove it");
+                errors.at("storage.database", "a Redis Cluster has only database 0", "remove it");
             }
         }
     }
-    sections.admin.check(faults);
-    receivers::check(&sections.webhook, &sections.redis_stream, faults);
+    sections.admin.check(errors);
+    receivers::check(&sections.webhook, &sections.redis_stream, errors);
     let password = &storage.sentinel_password_file;
-    secret_of("storage.sentinel_password_file", password, 1, faults);
-    secret_of("storage.password_file", &storage.password_file, 1, faults);
-    secret_of("auth.secret_file", &sections.auth.secret_file, 16, faults);
+    secret_file("storage.sentinel_password_file", password, 1, errors);
+    secret_file("storage.password_file", &storage.password_file, 1, errors);
+    secret_file("auth.secret_file", &sections.auth.secret_file, 16, errors);
 }
 
-pub(super) fn secret_of(
+pub(super) fn secret_file(
     path: &str,
     file: &Option<std::path::PathBuf>,
     bytes_min: usize,
-    faults: &mut ConfigErrors,
+    errors: &mut ConfigErrors,
 ) {
     let Some(file) = file else { return };
     match read_secret(file) {
         Ok(secret) if secret.len() < bytes_min => {
-            let what = format!("{} has {} bytes, fewer than {bytes_min}", file.display(), secret.len());
-            faults.at(path, what, format!("run: openssl rand -hex 32 > {}", file.display()));
+            let message = format!("{} has {} bytes, fewer than {bytes_min}", file.display(), secret.len());
+            errors.at(path, message, format!("run: openssl rand -hex 32 > {}", file.display()));
         }
         Ok(_) => {}
-        Err(error) => faults.at(path, error.to_string(), secret::fix(&error)),
+        Err(error) => errors.at(path, error.to_string(), secret::fix(&error)),
     }
 }
 
-fn cluster(sections: &Sections, faults: &mut ConfigErrors) {
+fn cluster(sections: &Sections, errors: &mut ConfigErrors) {
     let cluster = &sections.cluster;
     let has = |kind| sections.listener.iter().any(|listener| listener.kind == kind);
     let (link, gossip) = (has(Kind::Link), has(Kind::Gossip));
     if link != gossip {
         let fix = "add the other one, or remove both for a stand-alone node";
-        faults.at("listener", "kinds \"link\" and \"gossip\" go together", fix);
+        errors.at("listener", "kinds \"link\" and \"gossip\" go together", fix);
     }
-    pair("cluster", link, &cluster.certificate, &cluster.key, faults);
+    certificate_and_key("cluster", link, &cluster.certificate, &cluster.key, errors);
     match &cluster.ca {
-        Some(ca) => drop(certificates("cluster.ca", ca, faults)),
-        None if link => faults.at("cluster.ca", "is needed by the link listener", "name a PEM file"),
+        Some(ca) => drop(certificates("cluster.ca", ca, errors)),
+        None if link => errors.at("cluster.ca", "is needed by the link listener", "name a PEM file"),
         None => {}
     }
     if gossip && cluster.key_file.is_none() {
         let fix = "run: openssl rand -hex 32 > cluster.key, and copy it to every node";
-        faults.at("cluster.key_file", "is needed by the gossip listener", fix);
+        errors.at("cluster.key_file", "is needed by the gossip listener", fix);
     }
-    secret_of("cluster.key_file", &cluster.key_file, 32, faults);
+    secret_file("cluster.key_file", &cluster.key_file, 32, errors);
     for seed in &cluster.seeds {
         let fix = "for example \"10.0.0.1:5271\" or \"muster-peers:5271\"";
-        host_port("cluster.seeds", seed, fix, faults);
+        host_port("cluster.seeds", seed, fix, errors);
     }
     let unspecified = |kind| {
         sections
@@ -347,64 +347,64 @@ fn cluster(sections: &Sections, faults: &mut ConfigErrors) {
     };
     if cluster.advertise.is_none() && (unspecified(Kind::Link) || unspecified(Kind::Gossip)) {
         let fix = "set it to this node's own address (MUSTER_CLUSTER__ADVERTISE in a container)";
-        faults.at("cluster.advertise", "others cannot reach 0.0.0.0 or ::", fix);
+        errors.at("cluster.advertise", "others cannot reach 0.0.0.0 or ::", fix);
     }
 }
 
-pub(super) fn host_port(path: &str, text: &str, fix: &str, faults: &mut ConfigErrors) {
+pub(super) fn host_port(path: &str, text: &str, fix: &str, errors: &mut ConfigErrors) {
     let good =
         text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
     if !good {
-        faults.at(path, format!("{text:?} is not host:port"), fix);
+        errors.at(path, format!("{text:?} is not host:port"), fix);
     }
 }
 
-fn numbers(sections: &Sections, faults: &mut ConfigErrors) {
+fn numbers(sections: &Sections, errors: &mut ConfigErrors) {
     let limits = &sections.limits;
     if limits.stanza_bytes_max < 10_000 {
         let fix = "10000 is the least that RFC 6120 §13.12 allows; 262144 is the default";
-        faults.at("limits.stanza_bytes_max", "is too small", fix);
+        errors.at("limits.stanza_bytes_max", "is too small", fix);
     }
     // A limit of 0 would refuse every client. Only two keys give 0 a meaning.
     if let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(limits) {
         for (key, value) in fields {
             let allows_zero = ["logins_per_second_max", "registrations_per_address_max"].contains(&&*key);
             if value.as_u64() == Some(0) && !allows_zero {
-                faults.at(&format!("limits.{key}"), "must not be 0", "leave it out for the default");
+                errors.at(&format!("limits.{key}"), "must not be 0", "leave it out for the default");
             }
         }
     }
     if sections.storage.queue_bytes_max < sections.limits.stanza_bytes_max {
         let fix = "67108864 (64 MiB) is the default";
-        faults.at("storage.queue_bytes_max", "must hold at least limits.stanza_bytes_max", fix);
+        errors.at("storage.queue_bytes_max", "must hold at least limits.stanza_bytes_max", fix);
     }
     if sections.storage.timeout_ms == 0 {
-        faults.at("storage.timeout_ms", "must not be 0", "5000 is the default");
+        errors.at("storage.timeout_ms", "must not be 0", "5000 is the default");
     }
     if sections.node.drain_delay_seconds > 300 {
-        faults.at("node.drain_delay_seconds", "must be at most 300", "15 is enough for most load balancers");
+        errors.at("node.drain_delay_seconds", "must be at most 300", "15 is enough for most load balancers");
     }
     if !(1..=60).contains(&sections.cluster.fenced_seconds_max) {
-        faults.at("cluster.fenced_seconds_max", "must be 1 to 60", "2 is the default");
+        errors.at("cluster.fenced_seconds_max", "must be 1 to 60", "2 is the default");
     }
     if !(1..=2).contains(&sections.cluster.copies_min) {
-        faults.at("cluster.copies_min", "must be 1 or 2", "1 is the default");
+        errors.at("cluster.copies_min", "must be 1 or 2", "1 is the default");
     }
     if !(1..=3_600).contains(&sections.storage.queue_seconds_max) {
-        faults.at("storage.queue_seconds_max", "must be between 1 and 3600", "30 is the default");
+        errors.at("storage.queue_seconds_max", "must be between 1 and 3600", "30 is the default");
     }
     if sections.storage.recent_writes_seconds_max > 600 {
-        faults.at("storage.recent_writes_seconds_max", "must be at most 600", "10 is the default");
+        errors.at("storage.recent_writes_seconds_max", "must be at most 600", "10 is the default");
     }
     if !(ITERATIONS_MIN..=1_000_000).contains(&sections.auth.iterations) {
         let fix = "10000 is the default; RFC 7677 §4 asks for 4096 at least, and a client has to do them all";
-        faults.at("auth.iterations", "must be between 4096 and 1000000", fix);
+        errors.at("auth.iterations", "must be between 4096 and 1000000", fix);
     }
     if sections.tls.reload_seconds == 0 {
-        faults.at("tls.reload_seconds", "must not be 0", "60 is the default");
+        errors.at("tls.reload_seconds", "must not be 0", "60 is the default");
     }
     if sections.log.level.parse::<tracing_subscriber::filter::Targets>().is_err() {
         let fix = "for example \"info\", or \"info,muster_cluster=debug\"";
-        faults.at("log.level", format!("{:?} is not a level", sections.log.level), fix);
+        errors.at("log.level", format!("{:?} is not a level", sections.log.level), fix);
     }
 }

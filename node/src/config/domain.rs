@@ -54,11 +54,11 @@ impl Default for Domain {
 }
 
 /// Checks all domains, and returns their options.
-pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) -> Vec<options::Domain> {
+pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) -> Vec<options::Domain> {
     let mut names = HashMap::new();
     let mut domains = Vec::new();
     if sections.domain.is_empty() {
-        faults.at("domain", "there is none", "add [[domain]] and name = \"example.org\"");
+        errors.at("domain", "there is none", "add [[domain]] and name = \"example.org\"");
     }
     for (index, domain) in sections.domain.iter().enumerate() {
         let path = format!("domain.{index}");
@@ -76,7 +76,7 @@ pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) -> Vec<optio
             // Parsing normalises the name for comparisons (RFC 7622 §3.2).
             match BareJid::new(name) {
                 Ok(jid) if jid.node().is_none() => names_of.push(jid.domain().to_string()),
-                _ => faults.at(
+                _ => errors.at(
                     &format!("{path}.{key}"),
                     format!("{name:?} is not the name of a domain"),
                     "for example \"example.org\"",
@@ -85,12 +85,12 @@ pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) -> Vec<optio
         }
         for name in &names_of {
             if let Some(other) = names.insert(name.clone(), index) {
-                faults.at(&path, format!("{name} is also in entry {other}"), "name each domain once");
+                errors.at(&path, format!("{name} is also in entry {other}"), "name each domain once");
             }
         }
-        let admins = admins(domain, &path, faults);
-        contacts(domain, &path, faults);
-        web_url(domain, &path, faults);
+        let admins = admins(domain, &path, errors);
+        contacts(domain, &path, errors);
+        web_url(domain, &path, errors);
         if let [name, conference, pubsub, upload] = names_of.as_slice() {
             domains.push(options::Domain {
                 provider: Default::default(),
@@ -114,12 +114,12 @@ pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) -> Vec<optio
     domains
 }
 
-fn admins(domain: &Domain, path: &str, faults: &mut ConfigErrors) -> Vec<BareJid> {
+fn admins(domain: &Domain, path: &str, errors: &mut ConfigErrors) -> Vec<BareJid> {
     let mut admins = Vec::new();
     for admin in &domain.admins {
         match BareJid::new(admin) {
             Ok(jid) if jid.node().is_some() => admins.push(jid),
-            _ => faults.at(
+            _ => errors.at(
                 &format!("{path}.admins"),
                 format!("{admin:?} is not an account"),
                 format!("for example \"admin@{}\"", domain.name),
@@ -129,22 +129,22 @@ fn admins(domain: &Domain, path: &str, faults: &mut ConfigErrors) -> Vec<BareJid
     admins
 }
 
-fn web_url(domain: &Domain, path: &str, faults: &mut ConfigErrors) {
+fn web_url(domain: &Domain, path: &str, errors: &mut ConfigErrors) {
     let is_url = Url::parse(&domain.web_url).is_ok_and(|url| matches!(url.scheme(), "https" | "http"));
     if !domain.web_url.is_empty() && !is_url {
-        let what = format!("{:?} is not the address of a web site", domain.web_url);
-        faults.at(&format!("{path}.web_url"), what, "for example \"https://chat.example.org\"");
+        let message = format!("{:?} is not the address of a web site", domain.web_url);
+        errors.at(&format!("{path}.web_url"), message, "for example \"https://chat.example.org\"");
     }
 }
 
-fn contacts(domain: &Domain, path: &str, faults: &mut ConfigErrors) {
+fn contacts(domain: &Domain, path: &str, errors: &mut ConfigErrors) {
     for (purpose, addresses) in &domain.contacts {
         let path = format!("{path}.contacts");
         if !PURPOSES.contains(&purpose.as_str()) {
-            faults.at(&path, format!("{purpose:?} is not a known purpose"), PURPOSES.join(", "));
+            errors.at(&path, format!("{purpose:?} is not a known purpose"), PURPOSES.join(", "));
         }
         for address in addresses.iter().filter(|address| !address.contains(':')) {
-            faults.at(
+            errors.at(
                 &path,
                 format!("{address:?} is not a URI"),
                 format!("for example \"mailto:{address}\""),

@@ -10,9 +10,9 @@ use super::origin::Origin;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigIssue {
     /// File and line, or the environment variable.
-    pub place: String,
+    pub location: String,
     /// The description of the error.
-    pub what: String,
+    pub message: String,
     /// The solution.
     pub fix: String,
 }
@@ -21,14 +21,14 @@ pub struct ConfigIssue {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct ConfigError {
     /// At least one error, ordered by location.
-    pub faults: Vec<ConfigIssue>,
+    pub issues: Vec<ConfigIssue>,
 }
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, fault) in self.faults.iter().enumerate() {
+        for (index, issue) in self.issues.iter().enumerate() {
             let end = if index == 0 { "" } else { "\n" };
-            write!(out, "{end}{}: {}\n    fix: {}", fault.place, fault.what, fault.fix)?;
+            write!(out, "{end}{}: {}\n    fix: {}", issue.location, issue.message, issue.fix)?;
         }
         Ok(())
     }
@@ -47,7 +47,7 @@ impl ConfigErrors {
     }
 
     /// Stores where a key was written.
-    pub(super) fn came_from(&mut self, path: &str, origin: Origin) {
+    pub(super) fn record_origin(&mut self, path: &str, origin: Origin) {
         self.origins.insert(path.to_owned(), origin);
     }
 
@@ -62,28 +62,28 @@ impl ConfigErrors {
     }
 
     /// Adds an error at the location of this key, or of the nearest enclosing section that was written.
-    pub(super) fn at(&mut self, path: &str, what: impl Into<String>, fix: impl Into<String>) {
+    pub(super) fn at(&mut self, path: &str, message: impl Into<String>, fix: impl Into<String>) {
         let mut ancestors = std::iter::successors(Some(path), |path| Some(path.rsplit_once('.')?.0));
         let origin = ancestors.find_map(|path| self.origins.get(path).cloned());
-        let (order, place) = match origin {
+        let (order, location) = match origin {
             Some(Origin::Line(line)) => (line, format!("{}:{line}", self.file)),
             Some(Origin::Variable(name)) => (usize::MAX, format!("environment variable {name}")),
             None => (usize::MAX - 1, self.file.clone()),
         };
-        let what = format!("{path}: {}", what.into());
-        self.found.push((order, ConfigIssue { place, what, fix: fix.into() }));
+        let message = format!("{path}: {}", message.into());
+        self.found.push((order, ConfigIssue { location, message, fix: fix.into() }));
     }
 
     /// Adds a syntax error at a line of the file.
-    pub(super) fn at_line(&mut self, line: usize, what: impl Into<String>, fix: impl Into<String>) {
-        let place = format!("{}:{line}", self.file);
-        self.found.push((line, ConfigIssue { place, what: what.into(), fix: fix.into() }));
+    pub(super) fn at_line(&mut self, line: usize, message: impl Into<String>, fix: impl Into<String>) {
+        let location = format!("{}:{line}", self.file);
+        self.found.push((line, ConfigIssue { location, message: message.into(), fix: fix.into() }));
     }
 
     /// Adds an error in an environment variable.
-    pub(super) fn at_variable(&mut self, name: &str, what: impl Into<String>, fix: impl Into<String>) {
-        let place = format!("environment variable {name}");
-        self.found.push((usize::MAX, ConfigIssue { place, what: what.into(), fix: fix.into() }));
+    pub(super) fn at_variable(&mut self, name: &str, message: impl Into<String>, fix: impl Into<String>) {
+        let location = format!("environment variable {name}");
+        self.found.push((usize::MAX, ConfigIssue { location, message: message.into(), fix: fix.into() }));
     }
 
     pub(super) fn into_result(mut self) -> Result<(), ConfigError> {
@@ -91,6 +91,6 @@ impl ConfigErrors {
             return Ok(());
         }
         self.found.sort_by_key(|(order, _)| *order);
-        Err(ConfigError { faults: self.found.into_iter().map(|(_, fault)| fault).collect() })
+        Err(ConfigError { issues: self.found.into_iter().map(|(_, issue)| issue).collect() })
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mu
         }
         return Sections::default();
     }
-    origin::note_lines(text, lines.get_ref(), faults);
+    origin::record_lines(text, lines.get_ref(), faults);
     let mut table = match text.parse::<Table>() {
         Ok(table) => table,
         Err(error) => {
@@ -28,7 +28,7 @@ pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mu
             return Sections::default();
         }
     };
-    override_by(environment, &mut table, faults);
+    apply_environment(environment, &mut table, faults);
     retired::refuse(&mut table, "", faults);
     let sections = Sections {
         node: section(&mut table, "node", faults),
@@ -58,7 +58,7 @@ pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mu
 }
 
 /// `MUSTER_NODE__ID=a` sets `node.id`; `MUSTER_LISTENER__0__ADDRESS` sets a key of the first listener.
-fn override_by(environment: &[(String, String)], table: &mut Table, faults: &mut ConfigErrors) {
+fn apply_environment(environment: &[(String, String)], table: &mut Table, errors: &mut ConfigErrors) {
     // Variables without a double underscore are ignored: Kubernetes derives MUSTER_SERVICE_HOST from the name of a service.
     let ours = environment.iter().filter(|(name, _)| name.starts_with("MUSTER_") && name.contains("__"));
     for (name, value) in ours {
@@ -80,8 +80,8 @@ fn override_by(environment: &[(String, String)], table: &mut Table, faults: &mut
             _ => None,
         };
         match set {
-            Some(_) => faults.came_from(&steps.join("."), Origin::Variable(name.clone())),
-            None => faults.at_variable(
+            Some(_) => errors.record_origin(&steps.join("."), Origin::Variable(name.clone())),
+            None => errors.at_variable(
                 name,
                 "names no key",
                 "write MUSTER_<SECTION>__<KEY>, or MUSTER_<LIST>__<INDEX>__<KEY> for an entry that the file has",
@@ -93,13 +93,13 @@ fn override_by(environment: &[(String, String)], table: &mut Table, faults: &mut
 fn section<T: Serialize + DeserializeOwned + Default>(
     table: &mut Table,
     name: &str,
-    faults: &mut ConfigErrors,
+    errors: &mut ConfigErrors,
 ) -> T {
     match table.remove(name) {
         None => T::default(),
-        Some(Value::Table(section)) => keys(section, name, faults),
+        Some(Value::Table(section)) => keys(section, name, errors),
         Some(_) => {
-            faults.at(name, "must be a section", format!("write [{name}] on a line of its own"));
+            errors.at(name, "must be a section", format!("write [{name}] on a line of its own"));
             T::default()
         }
     }
@@ -108,20 +108,20 @@ fn section<T: Serialize + DeserializeOwned + Default>(
 fn list<T: Serialize + DeserializeOwned + Default>(
     table: &mut Table,
     name: &str,
-    faults: &mut ConfigErrors,
+    errors: &mut ConfigErrors,
 ) -> Vec<T> {
     let fix = format!("write [[{name}]] on a line of its own before each entry");
     let Some(value) = table.remove(name) else { return Vec::new() };
     let Value::Array(entries) = value else {
-        faults.at(name, "must be a list of sections", fix);
+        errors.at(name, "must be a list of sections", fix);
         return Vec::new();
     };
     let mut list = Vec::new();
     for (index, entry) in entries.into_iter().enumerate() {
         let path = format!("{name}.{index}");
         match entry {
-            Value::Table(entry) => list.push(keys(entry, &path, faults)),
-            _ => faults.at(&path, "must be a section", fix.clone()),
+            Value::Table(entry) => list.push(keys(entry, &path, errors)),
+            _ => errors.at(&path, "must be a section", fix.clone()),
         }
     }
     list
@@ -131,32 +131,32 @@ fn list<T: Serialize + DeserializeOwned + Default>(
 fn keys<T: Serialize + DeserializeOwned + Default>(
     section: Table,
     path: &str,
-    faults: &mut ConfigErrors,
+    errors: &mut ConfigErrors,
 ) -> T {
     let known = keys_of::<T>();
     let mut good = Table::new();
     for (key, value) in section {
         let path = format!("{path}.{key}");
         if !known.contains(&key) {
-            faults.at(&path, "no such key", format!("use one of: {}", known.join(", ")));
+            errors.at(&path, "no such key", format!("use one of: {}", known.join(", ")));
             continue;
         }
-        match accept::<T>(&key, value) {
+        match check_value::<T>(&key, value) {
             Ok(value) => drop(good.insert(key, value)),
-            Err(what) => faults.at(&path, what, "muster.toml shows each key with its unit and default"),
+            Err(message) => errors.at(&path, message, "muster.toml shows each key with its unit and default"),
         }
     }
     match T::deserialize(Value::Table(good)) {
         Ok(section) => section,
         Err(error) => {
-            faults.at(path, error.message(), "muster.toml shows each key with its unit and default");
+            errors.at(path, error.message(), "muster.toml shows each key with its unit and default");
             T::default()
         }
     }
 }
 
 /// Checks the value of a key. Environment variables are strings, so a refused string is parsed as TOML and checked again.
-fn accept<T: DeserializeOwned>(key: &str, value: Value) -> Result<Value, String> {
+fn check_value<T: DeserializeOwned>(key: &str, value: Value) -> Result<Value, String> {
     let attempt = |value: &Value| {
         let table = Table::from_iter([(key.to_owned(), value.clone())]);
         T::deserialize(Value::Table(table)).map(drop).map_err(|error| error.message().trim().to_owned())

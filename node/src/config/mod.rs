@@ -99,11 +99,11 @@ impl Config {
     pub fn load_with(file: &Path, environment: &[(String, String)]) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(file).map_err(|error| {
             let issue = ConfigIssue {
-                place: file.display().to_string(),
-                what: format!("cannot be read: {error}"),
+                location: file.display().to_string(),
+                message: format!("cannot be read: {error}"),
                 fix: "name an existing, readable file with --config".into(),
             };
-            ConfigError { faults: vec![issue] }
+            ConfigError { issues: vec![issue] }
         })?;
         Self::parse(file, &text, environment)
     }
@@ -113,16 +113,16 @@ impl Config {
     /// # Errors
     /// All errors, each with its location and its fix.
     pub fn parse(file: &Path, text: &str, environment: &[(String, String)]) -> Result<Self, ConfigError> {
-        let mut faults = error::ConfigErrors::new(file);
-        let mut sections = load::sections(text, environment, &mut faults);
+        let mut errors = error::ConfigErrors::new(file);
+        let mut sections = load::sections(text, environment, &mut errors);
         sections.resolve_paths(file.parent().unwrap_or(Path::new(".")));
-        sections.name_zone();
+        sections.default_empty_zone();
         if sections.node.id.is_empty() {
             sections.node.id = node_id::default(&sections.cluster);
         }
-        let domains = check::check(&sections, &mut faults);
-        let settings = settings::all(&sections, &faults);
-        faults.into_result()?;
+        let domains = check::check(&sections, &mut errors);
+        let settings = settings::all(&sections, &errors);
+        errors.into_result()?;
         Ok(Self {
             file: file.to_path_buf(),
             settings,

@@ -15,26 +15,26 @@ pub(super) enum Origin {
 }
 
 /// Records the line of every key, such as `node.id` or `listener.0.address`.
-pub(super) fn note_lines(text: &str, table: &DeTable<'_>, faults: &mut ConfigErrors) {
-    note_table(&Lines::new(text), "", table, faults);
+pub(super) fn record_lines(text: &str, table: &DeTable<'_>, errors: &mut ConfigErrors) {
+    record_table(&Lines::new(text), "", table, errors);
 }
 
-fn note_table(lines: &Lines, prefix: &str, table: &DeTable<'_>, faults: &mut ConfigErrors) {
+fn record_table(lines: &Lines, prefix: &str, table: &DeTable<'_>, errors: &mut ConfigErrors) {
     for (key, value) in table.iter() {
         let path = format!("{prefix}{}", key.get_ref());
-        faults.came_from(&path, Origin::Line(lines.of(key.span().start)));
-        note_value(lines, &path, value, faults);
+        errors.record_origin(&path, Origin::Line(lines.of(key.span().start)));
+        record_value(lines, &path, value, errors);
     }
 }
 
-fn note_value(lines: &Lines, path: &str, value: &Spanned<DeValue<'_>>, faults: &mut ConfigErrors) {
+fn record_value(lines: &Lines, path: &str, value: &Spanned<DeValue<'_>>, errors: &mut ConfigErrors) {
     match value.get_ref() {
-        DeValue::Table(table) => note_table(lines, &format!("{path}."), table, faults),
+        DeValue::Table(table) => record_table(lines, &format!("{path}."), table, errors),
         DeValue::Array(array) => {
             for (index, value) in array.iter().enumerate() {
                 let path = format!("{path}.{index}");
-                faults.came_from(&path, Origin::Line(lines.of(value.span().start)));
-                note_value(lines, &path, value, faults);
+                errors.record_origin(&path, Origin::Line(lines.of(value.span().start)));
+                record_value(lines, &path, value, errors);
             }
         }
         DeValue::String(_)

@@ -103,20 +103,22 @@ impl Default for Peer {
 
 /// The rules for all remote domains.
 pub(super) fn rules(federation: &Federation, peers: &[Peer]) -> Rules {
-    let others = Rule {
+    let default_rule = Rule {
         certificate_required: federation.certificates == Certificates::Required,
         connections_max: federation.connections_max,
         stanzas_per_minute_max: federation.stanzas_per_minute_max,
         bytes_per_minute_max: federation.bytes_per_minute_max,
     };
     let peer = |peer: &Peer| {
-        let route = Route { address: peer.address.clone(), direct: peer.tls == ListenerTls::Direct };
+        let route = Route { address: peer.address.clone(), direct_tls: peer.tls == ListenerTls::Direct };
         let certificates = peer.certificates.unwrap_or(federation.certificates);
         let rule = Rule {
             certificate_required: certificates == Certificates::Required,
-            connections_max: peer.connections_max.unwrap_or(others.connections_max),
-            stanzas_per_minute_max: peer.stanzas_per_minute_max.unwrap_or(others.stanzas_per_minute_max),
-            bytes_per_minute_max: peer.bytes_per_minute_max.unwrap_or(others.bytes_per_minute_max),
+            connections_max: peer.connections_max.unwrap_or(default_rule.connections_max),
+            stanzas_per_minute_max: peer
+                .stanzas_per_minute_max
+                .unwrap_or(default_rule.stanzas_per_minute_max),
+            bytes_per_minute_max: peer.bytes_per_minute_max.unwrap_or(default_rule.bytes_per_minute_max),
         };
         let route = (!peer.address.is_empty()).then_some(route);
         options::Peer { name: peer.name.clone(), route, rule }
@@ -128,7 +130,7 @@ pub(super) fn rules(federation: &Federation, peers: &[Peer]) -> Rules {
         allow: federation.allow.clone(),
         deny: federation.deny.clone(),
         peers: peers.iter().map(peer).collect(),
-        others,
+        default_rule,
     }
 }
 
@@ -147,19 +149,19 @@ pub struct Component {
 }
 
 /// Checks the names, the addresses and the limits.
-pub(super) fn check(federation: &Federation, peers: &[Peer], faults: &mut ConfigErrors) {
+pub(super) fn check(federation: &Federation, peers: &[Peer], errors: &mut ConfigErrors) {
     let example = "for example \"other.example\"";
     for (key, names) in [("allow", &federation.allow), ("deny", &federation.deny)] {
         for name in names.iter().filter(|name| !is_domain(name)) {
-            let what = format!("{name:?} is not the name of a domain");
-            faults.at(&format!("federation.{key}"), what, example);
+            let message = format!("{name:?} is not the name of a domain");
+            errors.at(&format!("federation.{key}"), message, example);
         }
     }
     let mut positive = |path: String, limits: [Option<u64>; 3]| {
         let keys = ["connections_max", "stanzas_per_minute_max", "bytes_per_minute_max"];
         for (key, _) in keys.iter().zip(limits).filter(|(_, limit)| *limit == Some(0)) {
             let fix = "leave it out for the default, or refuse the domain with federation.deny";
-            faults.at(&format!("{path}.{key}"), "must not be 0", fix);
+            errors.at(&format!("{path}.{key}"), "must not be 0", fix);
         }
     };
     let Federation { connections_max, stanzas_per_minute_max, bytes_per_minute_max, .. } = federation;
@@ -172,17 +174,17 @@ pub(super) fn check(federation: &Federation, peers: &[Peer], faults: &mut Config
     }
     for (index, peer) in peers.iter().enumerate() {
         if !is_domain(&peer.name) {
-            let what = format!("{:?} is not the name of a domain", peer.name);
-            faults.at(&format!("peer.{index}.name"), what, example);
+            let message = format!("{:?} is not the name of a domain", peer.name);
+            errors.at(&format!("peer.{index}.name"), message, example);
         }
         if peer.tls == ListenerTls::None {
-            faults.at(&format!("peer.{index}.tls"), "server connections require TLS", "leave it out");
+            errors.at(&format!("peer.{index}.tls"), "server connections require TLS", "leave it out");
         }
         let path = format!("peer.{index}.address");
         match peer.address.is_empty() {
             true if federation.dns => {}
-            true => faults.at(&path, "is needed, because federation.dns is false", "name a host and a port"),
-            false => host_port(&path, &peer.address, "for example \"192.0.2.7:5269\"", faults),
+            true => errors.at(&path, "is needed, because federation.dns is false", "name a host and a port"),
+            false => host_port(&path, &peer.address, "for example \"192.0.2.7:5269\"", errors),
         }
     }
 }

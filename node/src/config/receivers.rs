@@ -105,15 +105,15 @@ pub fn receivers(webhooks: &[Webhook], streams: &[RedisStream]) -> Vec<Receiver>
     webhooks.chain(streams.iter().map(|it| receiver(&it.name, &it.events, &it.addresses))).collect()
 }
 
-pub(super) fn check(webhooks: &[Webhook], streams: &[RedisStream], faults: &mut ConfigErrors) {
+pub(super) fn check(webhooks: &[Webhook], streams: &[RedisStream], errors: &mut ConfigErrors) {
     for (index, webhook) in webhooks.iter().enumerate() {
         let path = |key: &str| format!("webhook.{index}.{key}");
         if !super::urls::is_confidential(&webhook.url) {
             let fix = "write an address with https://, or http:// and localhost";
-            faults.at(&path("url"), "would send messages in the clear, or nowhere", fix);
+            errors.at(&path("url"), "would send messages in the clear, or nowhere", fix);
         }
         if let Err(error) = webhook.key() {
-            faults.at(
+            errors.at(
                 &path("secret_file"),
                 error,
                 "run: openssl rand -base64 32 > webhook.secret; chmod 600 webhook.secret",
@@ -124,20 +124,20 @@ pub(super) fn check(webhooks: &[Webhook], streams: &[RedisStream], faults: &mut 
         let path = |key: &str| format!("redis_stream.{index}.{key}");
         if let Err(error) = stream.client() {
             let fix = "write for example redis://127.0.0.1:6379, or rediss:// for TLS, and name a readable password_file";
-            faults.at(&path("url"), error, fix);
+            errors.at(&path("url"), error, fix);
         }
         if stream.key.is_empty() {
-            faults.at(&path("key"), "is empty", "name the key of the stream, for example muster:events");
+            errors.at(&path("key"), "is empty", "name the key of the stream, for example muster:events");
         }
         if stream.length_max == 0 {
-            faults.at(&path("length_max"), "would keep no event", "set it to the number of events to keep");
+            errors.at(&path("length_max"), "would keep no event", "set it to the number of events to keep");
         }
     }
-    check_filters(&receivers(webhooks, streams), webhooks.len(), faults);
+    check_filters(&receivers(webhooks, streams), webhooks.len(), errors);
 }
 
 /// Checks the keys that all receivers have. The first `webhooks` entries are webhooks, and the others are streams.
-fn check_filters(receivers: &[Receiver], webhooks: usize, faults: &mut ConfigErrors) {
+fn check_filters(receivers: &[Receiver], webhooks: usize, errors: &mut ConfigErrors) {
     for (index, receiver) in receivers.iter().enumerate() {
         let path = |key: &str| match index.checked_sub(webhooks) {
             None => format!("webhook.{index}.{key}"),
@@ -147,15 +147,15 @@ fn check_filters(receivers: &[Receiver], webhooks: usize, faults: &mut ConfigErr
         let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
         if name.is_empty() || !is_plain || receivers[..index].iter().any(|other| other.name == *name) {
             let fix = "give each webhook and redis_stream a name of its own, of letters, digits, - and _";
-            faults.at(&path("name"), "is missing, taken or has other characters", fix);
+            errors.at(&path("name"), "is missing, taken or has other characters", fix);
         }
         if receiver.kinds.is_empty() {
             let fix = "name some: message, room_message, connected, disconnected, available, unavailable, subscription";
-            faults.at(&path("events"), "has no event", fix);
+            errors.at(&path("events"), "has no event", fix);
         }
         if receiver.addresses.is_empty() {
             let fix = "name accounts, rooms or domains, or \"*\" for all";
-            faults.at(&path("addresses"), "is empty, so nothing would be sent", fix);
+            errors.at(&path("addresses"), "is empty, so nothing would be sent", fix);
         }
     }
 }

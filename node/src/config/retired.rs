@@ -46,18 +46,18 @@ pub(super) const RETIRED: [(&str, Change); 23] = [
 const RETIRED_VALUES: [(&str, &str, &str); 1] = [("upload.store", "folder", "directory")];
 
 /// Reports and removes the retired keys and values below this path, so that they cause no further errors.
-pub(super) fn refuse(table: &mut Table, path: &str, faults: &mut ConfigErrors) {
+pub(super) fn refuse(table: &mut Table, path: &str, errors: &mut ConfigErrors) {
     table.retain(|key, value| match value {
-        _ if report(path, key, faults) => false,
-        Value::String(text) => !report_value(&format!("{path}{key}"), text, faults),
+        _ if report(path, key, errors) => false,
+        Value::String(text) => !report_value(&format!("{path}{key}"), text, errors),
         Value::Table(section) if !section.is_empty() => {
-            refuse(section, &format!("{path}{key}."), faults);
+            refuse(section, &format!("{path}{key}."), errors);
             !section.is_empty()
         }
         Value::Array(entries) => {
             for (index, entry) in entries.iter_mut().enumerate() {
                 if let Value::Table(entry) = entry {
-                    refuse(entry, &format!("{path}{key}.{index}."), faults);
+                    refuse(entry, &format!("{path}{key}.{index}."), errors);
                 }
             }
             true
@@ -67,10 +67,10 @@ pub(super) fn refuse(table: &mut Table, path: &str, faults: &mut ConfigErrors) {
 }
 
 /// Reports the value of a setting if it is retired.
-fn report_value(setting: &str, value: &str, faults: &mut ConfigErrors) -> bool {
+fn report_value(setting: &str, value: &str, errors: &mut ConfigErrors) -> bool {
     let found = RETIRED_VALUES.iter().find(|(known, old, _)| (*known, *old) == (setting, value));
     if let Some((_, old, new)) = found {
-        faults.at(
+        errors.at(
             setting,
             format!("the value \"{old}\" was renamed to \"{new}\""),
             format!("write \"{new}\""),
@@ -80,13 +80,13 @@ fn report_value(setting: &str, value: &str, faults: &mut ConfigErrors) -> bool {
 }
 
 /// Reports the key if it is retired. `path` is its section with a final dot, such as `listener.0.` or `storage.archive.`.
-fn report(path: &str, key: &str, faults: &mut ConfigErrors) -> bool {
+fn report(path: &str, key: &str, errors: &mut ConfigErrors) -> bool {
     let Some((section, rest)) = path.split_once('.') else { return false };
     let Some((_, change)) = RETIRED.iter().find(|(old, _)| old.split_once('.') == Some((section, key)))
     else {
         return false;
     };
-    let (what, fix) = match change {
+    let (message, fix) = match change {
         Removed(value) => (format!("was removed; its value is always {value}"), "delete it".to_owned()),
         Renamed(new) => {
             let new = new.replacen('.', &format!(".{rest}"), 1);
@@ -94,6 +94,6 @@ fn report(path: &str, key: &str, faults: &mut ConfigErrors) -> bool {
             (format!("was renamed to {new}"), format!("use the new key, or the variable MUSTER_{variable}"))
         }
     };
-    faults.at(&format!("{path}{key}"), what, fix);
+    errors.at(&format!("{path}{key}"), message, fix);
     true
 }

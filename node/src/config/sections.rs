@@ -363,14 +363,14 @@ impl Listener {
 
 impl Sections {
     /// Replaces an empty zone with the default. The zone can come from a label that a machine does not have.
-    pub(super) fn name_zone(&mut self) {
+    pub(super) fn default_empty_zone(&mut self) {
         if self.node.zone.is_empty() {
             self.node.zone = Node::default().zone;
         }
     }
 
     /// Makes relative paths relative to the file's directory.
-    pub(super) fn resolve_paths(&mut self, folder: &Path) {
+    pub(super) fn resolve_paths(&mut self, directory: &Path) {
         let optional = [
             &mut self.tls.certificate,
             &mut self.tls.key,
@@ -394,7 +394,7 @@ impl Sections {
         let keys = keys.chain(passwords);
         let admin = self.admin.paths().into_iter().flatten();
         for path in optional.into_iter().flatten().chain(given).chain(secrets).chain(admin).chain(keys) {
-            *path = folder.join(&*path);
+            *path = directory.join(&*path);
         }
     }
 }

@@ -37,26 +37,26 @@ pub enum Source {
 }
 
 /// All settings, section by section.
-pub(super) fn all(sections: &Sections, faults: &ConfigErrors) -> Vec<Setting> {
+pub(super) fn all(sections: &Sections, errors: &ConfigErrors) -> Vec<Setting> {
     let mut settings = Vec::new();
     let Ok(Value::Object(sections)) = serde_json::to_value(sections) else { return settings };
     for (name, section) in &sections {
         match section {
             Value::Array(entries) => {
                 for (index, entry) in entries.iter().enumerate() {
-                    add(&format!("{name}.{index}"), entry, faults, &mut settings);
+                    add(&format!("{name}.{index}"), entry, errors, &mut settings);
                 }
             }
-            section => add(name, section, faults, &mut settings),
+            section => add(name, section, errors, &mut settings),
         }
     }
     settings
 }
 
-fn add(path: &str, section: &Value, faults: &ConfigErrors, settings: &mut Vec<Setting>) {
+fn add(path: &str, section: &Value, errors: &ConfigErrors, settings: &mut Vec<Setting>) {
     for (name, value) in section.as_object().into_iter().flatten() {
         let key = format!("{path}.{name}");
-        let (source, place) = match faults.origin(&key) {
+        let (source, place) = match errors.origin(&key) {
             None => (Source::Default, None),
             Some(Origin::Line(line)) => (Source::File, Some(format!("line {line}"))),
             Some(Origin::Variable(name)) => (Source::Environment, Some(name.clone())),

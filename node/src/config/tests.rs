@@ -20,19 +20,19 @@ fn a_short_file_is_enough() {
 fn all_errors_are_reported_together_each_with_its_line_and_a_fix() {
     let text = "[node]\nid = \"A B\"\nwieght = 2\nweight = \"x\"\n\n[[listener]]\nkind = \"client\"\n\
                 address = \"0.0.0.0:5222\"\ntls = \"none\"\n[limits]\nstanza_bytes_max = 10\n[nodes]\n";
-    let faults = parse(text, &[]).unwrap_err().faults;
+    let errors = parse(text, &[]).unwrap_err().issues;
     let found: Vec<_> =
-        faults.iter().map(|fault| fault.place.rsplit(':').next().unwrap().to_owned()).collect();
-    assert_eq!(found, ["2", "3", "4", "9", "11", "12", "/etc/muster/muster.toml"], "{faults:#?}");
-    assert!(faults.iter().all(|fault| !fault.fix.is_empty()));
-    assert!(faults[1].what.contains("no such key"), "{faults:#?}");
+        errors.iter().map(|issue| issue.location.rsplit(':').next().unwrap().to_owned()).collect();
+    assert_eq!(found, ["2", "3", "4", "9", "11", "12", "/etc/muster/muster.toml"], "{errors:#?}");
+    assert!(errors.iter().all(|issue| !issue.fix.is_empty()));
+    assert!(errors[1].message.contains("no such key"), "{errors:#?}");
 }
 
 #[test]
 fn text_that_is_not_toml_is_refused_with_its_line() {
-    let faults = parse("[node]\nid = muster\nweight = = 2\n", &[]).unwrap_err().faults;
-    assert!(faults[0].place.ends_with("muster.toml:2"), "{faults:#?}");
-    assert!(faults.iter().any(|fault| fault.place.ends_with(":3")), "{faults:#?}");
+    let errors = parse("[node]\nid = muster\nweight = = 2\n", &[]).unwrap_err().issues;
+    assert!(errors[0].location.ends_with("muster.toml:2"), "{errors:#?}");
+    assert!(errors.iter().any(|issue| issue.location.ends_with(":3")), "{errors:#?}");
 }
 
 #[test]
@@ -62,27 +62,27 @@ fn a_zone_that_the_environment_leaves_empty_is_the_default_one() {
 
 #[test]
 fn a_bad_variable_is_named() {
-    let faults =
-        parse(LEAST, &[("MUSTER_NODE__WEIGHT", "many"), ("MUSTER_NODE__COLOUR", "red")]).unwrap_err().faults;
-    let places: Vec<_> = faults.iter().map(|fault| fault.place.as_str()).collect();
-    assert!(places.contains(&"environment variable MUSTER_NODE__WEIGHT"), "{faults:#?}");
-    assert!(places.contains(&"environment variable MUSTER_NODE__COLOUR"), "{faults:#?}");
+    let errors =
+        parse(LEAST, &[("MUSTER_NODE__WEIGHT", "many"), ("MUSTER_NODE__COLOUR", "red")]).unwrap_err().issues;
+    let places: Vec<_> = errors.iter().map(|issue| issue.location.as_str()).collect();
+    assert!(places.contains(&"environment variable MUSTER_NODE__WEIGHT"), "{errors:#?}");
+    assert!(places.contains(&"environment variable MUSTER_NODE__COLOUR"), "{errors:#?}");
 }
 
 #[test]
 fn a_listener_without_tls_is_refused_off_loopback_and_for_servers_anywhere() {
     let text = LEAST.replace("127.0.0.1:5221", "192.0.2.1:5221")
         + "[[listener]]\nkind = \"server\"\naddress = \"127.0.0.1:5269\"\ntls = \"none\"\n";
-    let faults = parse(&text, &[]).unwrap_err().to_string();
-    assert!(faults.contains("muster.toml:6: listener.0.tls"), "{faults}");
-    assert!(faults.contains("listener.1.tls: server connections require TLS"), "{faults}");
+    let errors = parse(&text, &[]).unwrap_err().to_string();
+    assert!(errors.contains("muster.toml:6: listener.0.tls"), "{errors}");
+    assert!(errors.contains("listener.1.tls: server connections require TLS"), "{errors}");
 }
 
 #[test]
 fn a_secret_that_everybody_can_read_is_refused() {
     use std::os::unix::fs::PermissionsExt;
-    let folder = tempfile::tempdir().unwrap();
-    let secret = folder.path().join("secret");
+    let directory = tempfile::tempdir().unwrap();
+    let secret = directory.path().join("secret");
     std::fs::write(&secret, "0123456789abcdef").unwrap();
     let text = format!("{LEAST}[auth]\nsecret_file = {secret:?}\n");
     std::fs::set_permissions(&secret, std::fs::Permissions::from_mode(0o644)).unwrap();
@@ -108,16 +108,16 @@ fn a_retired_setting_gets_one_error_that_names_its_replacement() {
         for (parsed, place) in
             [(parse(&text, &[]), line), (parse(LEAST, &[(&variable(old), "1")]), variable(old))]
         {
-            let faults = parsed.unwrap_err().faults;
-            let [fault] = &faults[..] else { panic!("{faults:#?}") };
-            assert!(fault.place.ends_with(&place), "{fault:?}");
+            let faults = parsed.unwrap_err().issues;
+            let [issue] = &faults[..] else { panic!("{faults:#?}") };
+            assert!(issue.location.ends_with(&place), "{issue:?}");
             match change {
                 retired::Change::Renamed(new) => {
                     assert!(exists(new), "{new}");
-                    assert_eq!(fault.what, format!("{}: was renamed to {}", path(old), path(new)));
-                    assert!(fault.fix.ends_with(&variable(new)), "{fault:?}");
+                    assert_eq!(issue.message, format!("{}: was renamed to {}", path(old), path(new)));
+                    assert!(issue.fix.ends_with(&variable(new)), "{issue:?}");
                 }
-                retired::Change::Removed(_) => assert!(fault.what.contains("was removed"), "{fault:?}"),
+                retired::Change::Removed(_) => assert!(issue.message.contains("was removed"), "{issue:?}"),
             }
         }
     }
@@ -193,9 +193,9 @@ fn the_reference_shows_every_key_and_its_default() {
 #[test]
 fn the_reference_itself_lacks_only_its_files() {
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../muster.toml")).unwrap();
-    let faults = parse(&text, &[]).unwrap_err().faults;
+    let errors = parse(&text, &[]).unwrap_err().issues;
     let paths: Vec<_> =
-        faults.iter().map(|fault| fault.what.split(": ").next().unwrap().to_owned()).collect();
+        errors.iter().map(|issue| issue.message.split(": ").next().unwrap().to_owned()).collect();
     let mut paths = paths;
     paths.sort();
     assert_eq!(
@@ -211,7 +211,7 @@ fn the_reference_itself_lacks_only_its_files() {
             "tls.key",
             "webhook.0.secret_file"
         ],
-        "{faults:#?}"
+        "{errors:#?}"
     );
 }
 
@@ -224,6 +224,6 @@ fn the_configuration_for_kubernetes_lacks_only_its_secrets() {
         ("MUSTER_NODE__ZONE", ""),
         ("MUSTER_CLUSTER__ADVERTISE", "10.2.0.7"),
     ];
-    let faults = parse(&text, &environment).unwrap_err().faults;
-    assert!(faults.iter().all(|fault| fault.what.contains("cannot be read")), "{faults:#?}");
+    let errors = parse(&text, &environment).unwrap_err().issues;
+    assert!(errors.iter().all(|issue| issue.message.contains("cannot be read")), "{errors:#?}");
 }

@@ -93,7 +93,7 @@ impl Upload {
 }
 
 /// Checks conditions between several keys.
-pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) {
+pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
     let upload = &sections.upload;
     if upload.store == Store::Off {
         return;
@@ -102,37 +102,37 @@ pub(super) fn check(sections: &Sections, faults: &mut ConfigErrors) {
         Some(url) if is_safe(url) => {}
         _ => {
             let fix = "for example \"https://upload.example.org\", which must lead to the listeners of kind \"upload\"";
-            faults.at("upload.url", "must be an address with https://", fix);
+            errors.at("upload.url", "must be an address with https://", fix);
         }
     }
     if !(1..=DAYS_MAX).contains(&upload.days_max) {
-        faults.at("upload.days_max", format!("must be between 1 and {DAYS_MAX}"), "30 is the default");
+        errors.at("upload.days_max", format!("must be between 1 and {DAYS_MAX}"), "30 is the default");
     }
     if upload.file_bytes_max == 0 || upload.account_bytes_max < upload.file_bytes_max {
-        let what = "must be at least upload.file_bytes_max, which must not be 0";
-        faults.at("upload.account_bytes_max", what, "2000000000 is the default");
+        let message = "must be at least upload.file_bytes_max, which must not be 0";
+        errors.at("upload.account_bytes_max", message, "2000000000 is the default");
     }
     if upload.component_bytes_max.is_some_and(|bytes| bytes < upload.file_bytes_max) {
         let fix = "the default is ten times upload.account_bytes_max";
-        faults.at("upload.component_bytes_max", "must be at least upload.file_bytes_max", fix);
+        errors.at("upload.component_bytes_max", "must be at least upload.file_bytes_max", fix);
     }
     if upload.store == Store::S3 {
         if !upload.bucket_url.as_deref().is_some_and(is_safe) {
             let fix = "for example \"https://my-bucket.s3.eu-central-1.amazonaws.com\"";
-            faults.at("upload.bucket_url", "must be an address with https://", fix);
+            errors.at("upload.bucket_url", "must be an address with https://", fix);
         }
         if upload.access_key.is_none() {
-            faults.at(
+            errors.at(
                 "upload.access_key",
                 "is needed",
                 "give the id of a key that may read and write the bucket",
             );
         }
         if upload.secret_key_file.is_none() {
-            faults.at("upload.secret_key_file", "is needed", "name the file of the key's secret");
+            errors.at("upload.secret_key_file", "is needed", "name the file of the key's secret");
         }
     }
-    super::check::secret_of("upload.secret_key_file", &upload.secret_key_file, 1, faults);
+    super::check::secret_file("upload.secret_key_file", &upload.secret_key_file, 1, errors);
 }
 
 /// Whether the URL is confidential, and the path of a file can be appended to it.

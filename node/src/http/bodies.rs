@@ -36,7 +36,7 @@ pub(super) async fn limit<B: MessageBody + 'static>(
         return Ok(response.map_into_boxed_body());
     }
     let body = Rc::new(RefCell::new(payload));
-    let payload = Payload::Stream { payload: in_time(body.clone()) };
+    let payload = Payload::Stream { payload: with_timeout(body.clone()) };
     let response = next.call(ServiceRequest::from_parts(request, payload)).await?;
     Ok(response.map_body(|_, response| BoxBody::new(Response { body: Box::pin(response), _request: body })))
 }
@@ -60,7 +60,7 @@ impl<B: MessageBody> MessageBody for Response<B> {
     }
 }
 
-fn in_time(body: Body) -> BoxedPayloadStream {
+fn with_timeout(body: Body) -> BoxedPayloadStream {
     let begun = Instant::now();
     Box::pin(stream::unfold((body, 0), move |(body, bytes)| async move {
         let until = begun + TIME_MAX + Duration::from_secs(bytes / BYTES_PER_SECOND);

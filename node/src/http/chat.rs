@@ -112,5 +112,5 @@ fn find(request: &HttpRequest, site: &Site, name: &str) -> Option<HttpResponse> 
     let embedded = Assets::installed().chat.iter().copied();
     let mut files = embedded.chain(OMEMO.iter().map(|(file, bytes)| (*file, bytes.as_slice())));
     let (file, bytes) = files.find(|(file, _)| *file == name || file.strip_suffix(".gz") == Some(name))?;
-    Some(static_file::answer(request, name, bytes, file.len() > name.len(), &site.chat.policy()))
+    Some(static_file::respond(request, name, bytes, file.len() > name.len(), &site.chat.policy()))
 }

@@ -41,7 +41,7 @@ impl Connection {
     }
 
     /// Converts the connection into a stream for the actors.
-    pub(super) fn into_wire(self) -> io::Result<AcceptedStream> {
+    pub(super) fn into_stream(self) -> io::Result<AcceptedStream> {
         Ok(match self {
             Self::Clear(tcp) => AcceptedStream::Tcp(tcp.into_std()?),
             Self::Tls(stream) => AcceptedStream::Tls(stream),

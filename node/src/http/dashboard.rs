@@ -25,7 +25,7 @@ fn answer(request: &HttpRequest, site: &Site, name: &str) -> HttpResponse {
     let policy = format!(
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self' {}; form-action 'self'; \
          frame-ancestors 'none'; base-uri 'none'",
-        site.others.join(" ")
+        site.peer_origins.join(" ")
     );
-    static_file::answer(request, name, bytes, false, &policy)
+    static_file::respond(request, name, bytes, false, &policy)
 }

@@ -24,13 +24,14 @@ fn is_from_this_machine(request: &HttpRequest) -> bool {
     let is_loopback =
         |name: String| name == "localhost" || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     request.peer_addr().is_some_and(|peer| peer.ip().is_loopback())
-        && site::name(site::host(request.head())).is_some_and(is_loopback)
+        && site::host_name(site::host(request.head())).is_some_and(is_loopback)
         && ![FORWARDED, X_FORWARDED_FOR, VIA].iter().any(|name| request.headers().contains_key(name))
 }
 
 /// Whether a page of this listener has sent the request. A page on another port of this machine is another web site.
 fn is_from_own_page(request: &HttpRequest) -> bool {
-    let origin = site::text(request.headers(), ORIGIN).and_then(|origin| origin.strip_prefix("http://"));
+    let origin =
+        site::header_text(request.headers(), ORIGIN).and_then(|origin| origin.strip_prefix("http://"));
     origin.is_some() && origin == site::host(request.head())
 }
 
@@ -45,7 +46,7 @@ pub(super) async fn credentials(
         let is_allowed = is_from_own_page(&request) && DEMO_USERS.contains(&name.as_str());
         let file = directory(&request, &site, &shared).filter(|_| is_allowed)?.join(ACCOUNTS_FILE);
         let wanted = format!("{name}@{}", shared.domains.first()?);
-        let accounts = users::lines(&std::fs::read_to_string(file).ok()?).ok()?;
+        let accounts = users::parse_accounts(&std::fs::read_to_string(file).ok()?).ok()?;
         accounts.into_iter().find(|(jid, _)| *jid == wanted)
     };
     let Some((jid, password)) = find() else { return HttpResponse::NotFound().finish() };

@@ -13,7 +13,7 @@ use crate::config::Service;
 fn links(request: &HttpRequest, site: &Site) -> Vec<(&'static str, String)> {
     let Some(host) = site::host(request.head()) else { return vec![] };
     // §2.2 requires TLS. If this listener has none, a proxy is assumed to provide it, unless the host is local.
-    let is_local = site::name(Some(host)).is_none_or(|name| site::is_local(&name));
+    let is_local = site::host_name(Some(host)).is_none_or(|name| site::is_local(&name));
     let secure = if site.is_secure || !is_local { "s" } else { "" };
     let mut links = vec![];
     if site.serves(Service::Websocket) {

@@ -156,7 +156,7 @@ pub(super) async fn register(
     match made {
         Ok(()) => {
             // Another web site must not log the browser in to an account of its choice.
-            let password = site.admits_page(request.head()).then_some(password.as_str());
+            let password = site.allows_origin(request.head()).then_some(password.as_str());
             let has_contact = invitation.contact && token.owner.node().is_some();
             welcome(&account, password, has_contact.then_some(&token.owner))
         }

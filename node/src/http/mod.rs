@@ -41,7 +41,7 @@ pub(crate) use site::Site;
 use state::Shared;
 
 /// The bytes that a BOSH request may have in addition to one stanza of maximum size.
-const BOSH_BYTES_MORE: usize = 64 * 1024;
+const BOSH_OVERHEAD_BYTES: usize = 64 * 1024;
 
 /// Starts a server for each TCP listener, and the admin API on the Unix socket.
 pub(crate) fn serve(
@@ -75,7 +75,7 @@ fn app(
         .app_data(Data::from(shared))
         .app_data(Data::from(site.clone()))
         .configure(|app| routes(app, &site))
-        .wrap(from_fn(refuse_other_names))
+        .wrap(from_fn(refuse_unknown_hosts))
         .wrap(from_fn(bodies::limit))
         .wrap(security_headers())
 }
@@ -119,7 +119,7 @@ fn routes(app: &mut ServiceConfig, site: &Site) {
             .route("/admin/{file}", page::route().to(dashboard::file));
     }
     if site.serves(Service::Bosh) {
-        let limit = web::PayloadConfig::new(site.limits.stanza_bytes_max + BOSH_BYTES_MORE);
+        let limit = web::PayloadConfig::new(site.limits.stanza_bytes_max + BOSH_OVERHEAD_BYTES);
         let resource = web::resource(bosh::PATH).app_data(limit).route(web::post().to(bosh::request));
         app.service(resource.route(web::method(Method::OPTIONS).to(bosh::options)));
     }
@@ -131,14 +131,14 @@ fn routes(app: &mut ServiceConfig, site: &Site) {
 
 /// Answers only requests that name this server in their `Host` header. Probes may use any name, because their answers
 /// are not secret.
-async fn refuse_other_names(
+async fn refuse_unknown_hosts(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    let is_for_us = request.app_data::<Data<Site>>().is_some_and(|site| site.is_for_us(request.head()));
+    let is_for_us = request.app_data::<Data<Site>>().is_some_and(|site| site.allows_host(request.head()));
     if is_for_us || matches!(request.path(), "/live" | "/ready") {
         return Ok(next.call(request).await?.map_into_boxed_body());
     }
-    let words = "This server does not have this name. If it should, add the name to hosts in its [[listener]] (muster.toml).\n";
-    Ok(request.into_response(HttpResponse::MisdirectedRequest().body(words)))
+    let message = "This server does not have this name. If it should, add the name to hosts in its [[listener]] (muster.toml).\n";
+    Ok(request.into_response(HttpResponse::MisdirectedRequest().body(message)))
 }

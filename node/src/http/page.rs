@@ -64,12 +64,12 @@ pub(super) fn html(title: &str, body: &str) -> HttpResponse {
 
 /// `/theme.css`: the colours and fonts of all pages.
 pub(super) async fn theme(request: HttpRequest) -> HttpResponse {
-    static_file::answer(&request, "theme.css", include_bytes!("../../web/theme.css"), false, POLICY)
+    static_file::respond(&request, "theme.css", include_bytes!("../../web/theme.css"), false, POLICY)
 }
 
 /// `/logo.svg`.
 pub(super) async fn logo(request: HttpRequest) -> HttpResponse {
-    static_file::answer(&request, "logo.svg", include_bytes!("../../web/logo.svg"), false, POLICY)
+    static_file::respond(&request, "logo.svg", include_bytes!("../../web/logo.svg"), false, POLICY)
 }
 
 /// Escapes text for use in a page.

@@ -57,21 +57,21 @@ pub(crate) fn serve(listeners: Vec<StdListener>, shared: &Arc<Shared>) -> io::Re
 
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
-    let mut in_order: VecDeque<(IpAddr, AbortHandle)> = VecDeque::new();
+    let mut oldest_first: VecDeque<(IpAddr, AbortHandle)> = VecDeque::new();
     loop {
         while connections.try_join_next().is_some() {}
         match listener.accept().await {
             Ok((socket, peer)) => {
-                in_order.retain(|(_, connection)| !connection.is_finished());
-                if in_order.len() >= CONNECTIONS_MAX {
-                    displace(&mut in_order).inspect(AbortHandle::abort);
+                oldest_first.retain(|(_, connection)| !connection.is_finished());
+                if oldest_first.len() >= CONNECTIONS_MAX {
+                    evict(&mut oldest_first).inspect(AbortHandle::abort);
                 }
                 let shared = shared.clone();
                 let connection = connections.spawn(async move {
                     // Errors and timeouts concern only this probe.
                     drop(timeout(REQUEST_TIME_MAX, answer(socket, &shared)).await);
                 });
-                in_order.push_back((network(peer.ip()), connection));
+                oldest_first.push_back((network(peer.ip()), connection));
             }
             Err(error) => {
                 tracing::warn!(%error, "a probe cannot be accepted");
@@ -82,10 +82,10 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
 }
 
 /// Removes the oldest connection of the address that has the most.
-fn displace<T>(in_order: &mut VecDeque<(IpAddr, T)>) -> Option<T> {
-    let count = |address| in_order.iter().filter(|(other, _)| *other == address).count();
-    let index = (0..in_order.len()).rev().max_by_key(|index| count(in_order[*index].0))?;
-    in_order.remove(index).map(|(_, connection)| connection)
+fn evict<T>(oldest_first: &mut VecDeque<(IpAddr, T)>) -> Option<T> {
+    let count = |address| oldest_first.iter().filter(|(other, _)| *other == address).count();
+    let index = (0..oldest_first.len()).rev().max_by_key(|index| count(oldest_first[*index].0))?;
+    oldest_first.remove(index).map(|(_, connection)| connection)
 }
 
 async fn answer(mut socket: TcpStream, shared: &Shared) -> io::Result<()> {
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn a_flood_displaces_only_its_own_connections() {
         let (probe, flood) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
-        let mut in_order = VecDeque::from([(probe, 0), (flood, 1), (flood, 2), (flood, 3)]);
-        assert_eq!([displace(&mut in_order), displace(&mut in_order)], [Some(1), Some(2)]);
+        let mut oldest_first = VecDeque::from([(probe, 0), (flood, 1), (flood, 2), (flood, 3)]);
+        assert_eq!([evict(&mut oldest_first), evict(&mut oldest_first)], [Some(1), Some(2)]);
     }
 }

@@ -16,7 +16,7 @@ use crate::config::{Config, Listener, ListenerTls, Service};
 pub(crate) struct Site {
     services: Vec<Service>,
     /// The accepted host names, in lower case.
-    names: Vec<String>,
+    hosts: Vec<String>,
     /// Other origins whose pages may connect.
     origins: Vec<String>,
     /// Whether its connections are encrypted.
@@ -28,7 +28,7 @@ pub(crate) struct Site {
     /// The BOSH sessions of this listener.
     pub(super) sessions: bosh::Sessions,
     /// The origins of other nodes, to which the dashboard fails over.
-    pub(crate) others: Vec<String>,
+    pub(crate) peer_origins: Vec<String>,
     /// The settings of the chat page.
     pub(super) chat: chat::Settings,
     /// The listener and its certificate, for the connections.
@@ -40,18 +40,18 @@ impl Site {
     pub(crate) fn new(config: &Config, listener: &Listener, sockets: Arc<ClientListener>) -> Self {
         let domains = config.options.domains.iter().map(|domain| jid::dns_name(&domain.name).into_owned());
         let names = domains.chain(listener.hosts.iter().map(|host| host.to_lowercase()));
-        let others: Vec<_> = listener.websockets.iter().filter_map(|address| origin(address)).collect();
+        let peer_origins: Vec<_> = listener.websockets.iter().filter_map(|address| origin(address)).collect();
         // The chat of another node connects here when its node dies.
-        let origins = listener.origins.iter().chain(&others).map(|origin| origin.to_lowercase());
+        let origins = listener.origins.iter().chain(&peer_origins).map(|origin| origin.to_lowercase());
         Self {
             services: listener.services(),
-            names: names.collect(),
+            hosts: names.collect(),
             origins: origins.collect(),
             is_secure: listener.encryption() != ListenerTls::None,
             limits: config.options.limits.clone(),
             settings: listener.clone(),
             sessions: bosh::Sessions::default(),
-            others,
+            peer_origins,
             chat: chat::Settings::new(config, listener),
             listener: sockets,
         }
@@ -61,13 +61,13 @@ impl Site {
     pub(crate) fn administration() -> Self {
         Self {
             services: vec![Service::Admin, Service::Metrics, Service::Health],
-            names: vec![],
+            hosts: vec![],
             origins: vec![],
             is_secure: false,
             limits: Limits::default(),
             settings: Listener::default(),
             sessions: bosh::Sessions::default(),
-            others: vec![],
+            peer_origins: vec![],
             chat: chat::Settings::default(),
             listener: Arc::new(ClientListener::new(muster_actors::ListenerTls::WebSocket, false, None)),
         }
@@ -79,9 +79,9 @@ impl Site {
 
     /// Whether the request names this server. A foreign web page can make its own name resolve to this address (DNS
     /// rebinding). Then the browser sends that name, and the page could read the answer.
-    pub(super) fn is_for_us(&self, head: &RequestHead) -> bool {
-        match name(host(head)) {
-            Some(name) => is_local(&name) || self.names.contains(&name),
+    pub(super) fn allows_host(&self, head: &RequestHead) -> bool {
+        match host_name(host(head)) {
+            Some(name) => is_local(&name) || self.hosts.contains(&name),
             // HTTP/1.0 needs no `Host` header, and no browser uses that version.
             None => head.headers().get(HOST).is_none() && head.uri.authority().is_none(),
         }
@@ -89,15 +89,15 @@ impl Site {
 
     /// Whether the `Origin` of the request is allowed: this server, one of its domains, or a configured origin. A request without
     /// `Origin` is allowed.
-    pub(super) fn admits_page(&self, head: &RequestHead) -> bool {
+    pub(super) fn allows_origin(&self, head: &RequestHead) -> bool {
         let Some(origin) = head.headers().get(ORIGIN) else { return true };
         let origin = origin.to_str().unwrap_or_default().to_lowercase();
         self.origins.iter().any(|admitted| admitted == "*" || *admitted == origin)
             || Url::parse(&origin).is_ok_and(|url| {
                 // The nodes of one machine have different ports.
-                let page = name(Some(&url[Position::BeforeUsername..Position::AfterPort]));
-                page.is_some() && page == name(host(head))
-                    || page.is_some_and(|page| self.names.contains(&page))
+                let page = host_name(Some(&url[Position::BeforeUsername..Position::AfterPort]));
+                page.is_some() && page == host_name(host(head))
+                    || page.is_some_and(|page| self.hosts.contains(&page))
             })
     }
 }
@@ -111,11 +111,11 @@ fn origin(websocket: &str) -> Option<String> {
 
 /// The host of a request: a name or an address, perhaps with a port.
 pub(super) fn host(head: &RequestHead) -> Option<&str> {
-    text(head.headers(), HOST).or_else(|| head.uri.authority().map(|authority| authority.as_str()))
+    header_text(head.headers(), HOST).or_else(|| head.uri.authority().map(|authority| authority.as_str()))
 }
 
 /// A header's value, if it is text.
-pub(super) fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+pub(super) fn header_text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
 }
 
@@ -126,7 +126,7 @@ pub(super) fn is_local(name: &str) -> bool {
 
 /// The name or address in `host` or `host:port`, in lower case, without the brackets of IPv6. `None` if the text has
 /// other characters than a host and a port can have.
-pub(super) fn name(host: Option<&str>) -> Option<String> {
+pub(super) fn host_name(host: Option<&str>) -> Option<String> {
     let host = host.filter(|host| host.chars().all(|c| c.is_ascii_alphanumeric() || "-._:[]".contains(c)))?;
     let name = match host.strip_prefix('[') {
         Some(rest) => rest.split_once(']')?.0,

@@ -11,13 +11,13 @@ use crate::admin::AdminState;
 use crate::config::{Config, Node};
 
 /// The time without a heartbeat after which `/live` reports that the event loop hangs.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// State that the node's main thread and its HTTP threads share.
 pub(crate) struct Shared {
     system: OnceLock<System>,
-    since: Instant,
-    heard_ms: AtomicU64,
+    started: Instant,
+    heartbeat_ms: AtomicU64,
     /// The node's token for the admin API.
     pub(crate) token: String,
     /// The domains of accounts.
@@ -38,8 +38,8 @@ impl Shared {
     pub(crate) fn new(config: &Config, token: String) -> Self {
         Self {
             system: OnceLock::new(),
-            since: Instant::now(),
-            heard_ms: AtomicU64::new(0),
+            started: Instant::now(),
+            heartbeat_ms: AtomicU64::new(0),
             token,
             domains: config.options.domains.iter().map(|domain| domain.name.clone()).collect(),
             conferences: config.options.domains.iter().map(|domain| domain.conference.clone()).collect(),
@@ -51,7 +51,7 @@ impl Shared {
     }
 
     /// Makes the started actors available to the HTTP threads.
-    pub(crate) fn run(&self, system: System) {
+    pub(crate) fn set_system(&self, system: System) {
         // The system is set once in the life of a node.
         let _ = self.system.set(system);
     }
@@ -69,14 +69,14 @@ impl Shared {
     }
 
     /// Records a heartbeat of the event loop.
-    pub(crate) fn beat(&self) {
-        let now = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.heard_ms.store(now, Ordering::Relaxed);
+    pub(crate) fn record_heartbeat(&self) {
+        let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.heartbeat_ms.store(now, Ordering::Relaxed);
     }
 
     /// Whether the last heartbeat is recent.
     pub(crate) fn is_live(&self) -> bool {
-        let heard = Duration::from_millis(self.heard_ms.load(Ordering::Relaxed));
-        self.since.elapsed().saturating_sub(heard) < SILENCE_MAX
+        let heard = Duration::from_millis(self.heartbeat_ms.load(Ordering::Relaxed));
+        self.started.elapsed().saturating_sub(heard) < HEARTBEAT_AGE_MAX
     }
 }

@@ -6,10 +6,10 @@ use actix_web::http::header::{
 use actix_web::{HttpRequest, HttpResponse};
 use data_encoding::HEXLOWER;
 
-use super::site::text;
+use super::site::header_text;
 
 /// Responds with a file, or with 304 if the browser has cached it. `policy` is the content security policy.
-pub(super) fn answer(
+pub(super) fn respond(
     request: &HttpRequest,
     name: &str,
     bytes: &'static [u8],
@@ -18,7 +18,7 @@ pub(super) fn answer(
 ) -> HttpResponse {
     let tag = HEXLOWER.encode(&openssl::sha::sha1(bytes));
     let tag = format!("\"{tag}\"");
-    if text(request.headers(), IF_NONE_MATCH) == Some(tag.as_str()) {
+    if header_text(request.headers(), IF_NONE_MATCH) == Some(tag.as_str()) {
         // The browser applies these headers to its cached copy (RFC 9111 §4.3.4).
         return HttpResponse::NotModified()
             .insert_header((CONTENT_SECURITY_POLICY, policy))
@@ -27,7 +27,7 @@ pub(super) fn answer(
     }
     let mut response = HttpResponse::Ok();
     response
-        .insert_header((CONTENT_TYPE, kind(name)))
+        .insert_header((CONTENT_TYPE, media_type(name)))
         .insert_header((CONTENT_SECURITY_POLICY, policy))
         // The browser revalidates each time, because its copy can come from another version of the server.
         .insert_header((CACHE_CONTROL, "no-cache"))
@@ -38,7 +38,7 @@ pub(super) fn answer(
     response.body(bytes)
 }
 
-fn kind(name: &str) -> &'static str {
+fn media_type(name: &str) -> &'static str {
     match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",

@@ -17,7 +17,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use super::connection::Connection;
-use super::site::{Site, text};
+use super::site::{Site, header_text};
 use crate::config::Service;
 use crate::http::state::Shared;
 use crate::runtime::listen;
@@ -29,7 +29,7 @@ const XMPP: &str = "xmpp";
 /// The constant that is appended to the key of a handshake before hashing (RFC 6455 §1.3).
 const GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// How long a client may take to read the answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
+const WRITE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// An HTTP status and an error message.
 type Refusal = (&'static str, &'static str);
@@ -48,7 +48,7 @@ pub(super) async fn upgrade(
         if !parts.read_buf.is_empty() {
             return Err(("400 Bad Request", "the client did not wait for the answer"));
         }
-        let place = place(&shared).zip(request.peer_addr());
+        let place = system_with_capacity(&shared).zip(request.peer_addr());
         let (system, peer) = place.ok_or(("503 Service Unavailable", "this node accepts no clients now"))?;
         let admitted = system.admit(peer, &site.listener);
         let admitted = admitted.ok_or(("429 Too Many Requests", "too many connections from this address"))?;
@@ -57,8 +57,8 @@ pub(super) async fn upgrade(
     match accepted {
         Ok((answer, system, (admission, wait))) => {
             tokio::time::sleep(wait).await;
-            timeout(ANSWER_TIME_MAX, connection.write_all(answer.as_bytes())).await??;
-            system.accept(connection.into_wire()?, admission, &site.listener);
+            timeout(WRITE_TIME_MAX, connection.write_all(answer.as_bytes())).await??;
+            system.accept(connection.into_stream()?, admission, &site.listener);
             Ok(())
         }
         Err((status, why)) => {
@@ -66,14 +66,14 @@ pub(super) async fn upgrade(
                 "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{why}\n",
                 why.len() + 1
             );
-            timeout(ANSWER_TIME_MAX, connection.write_all(answer.as_bytes())).await??;
+            timeout(WRITE_TIME_MAX, connection.write_all(answer.as_bytes())).await??;
             connection.shutdown().await
         }
     }
 }
 
 /// The actors, if they run and the connection limit allows one more client.
-pub(super) fn place(shared: &Shared) -> Option<System> {
+pub(super) fn system_with_capacity(shared: &Shared) -> Option<System> {
     shared.system().filter(|system| system.connections() < listen::connections_max())
 }
 
@@ -83,13 +83,13 @@ fn accept(head: &RequestHead, site: &Site) -> Result<String, Refusal> {
     if head.uri.path() != PATH || !site.serves(Service::Websocket) {
         return Err(("404 Not Found", "there is no WebSocket here"));
     }
-    if !site.is_for_us(head) {
+    if !site.allows_host(head) {
         return Err(("421 Misdirected Request", "this server does not have this name"));
     }
-    if !site.admits_page(head) {
+    if !site.allows_origin(head) {
         return Err(("403 Forbidden", "this web site may not connect: see origins in muster.toml"));
     }
-    if head.method != Method::GET || text(headers, SEC_WEBSOCKET_VERSION) != Some("13") {
+    if head.method != Method::GET || header_text(headers, SEC_WEBSOCKET_VERSION) != Some("13") {
         return Err((
             "426 Upgrade Required\r\nsec-websocket-version: 13",
             "only version 13 of WebSocket is supported",
@@ -99,8 +99,8 @@ fn accept(head: &RequestHead, site: &Site) -> Result<String, Refusal> {
     if !offered.any(|value| value.split(',').any(|protocol| protocol.trim() == XMPP)) {
         return Err(("400 Bad Request", "the WebSocket must offer the subprotocol xmpp"));
     }
-    let key =
-        text(headers, SEC_WEBSOCKET_KEY).filter(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == 16));
+    let key = header_text(headers, SEC_WEBSOCKET_KEY)
+        .filter(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == 16));
     let Some(key) = key else { return Err(("400 Bad Request", "sec-websocket-key is not valid")) };
     let hash = openssl::sha::sha1(format!("{key}{GUID}").as_bytes());
     Ok(format!(

@@ -65,8 +65,8 @@ pub(crate) fn inspect_lock(config: &Config) -> Option<ProcessLock> {
 /// Identifies the directory within the running kernel. A copy of the directory has another id.
 fn lock_id(config: &Config) -> Option<String> {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    let folder = std::fs::metadata(&config.node.data).ok()?;
-    Some(format!("{}:{}:{}", boot.trim(), folder.dev(), folder.ino()))
+    let directory = std::fs::metadata(&config.node.data).ok()?;
+    Some(format!("{}:{}:{}", boot.trim(), directory.dev(), directory.ino()))
 }
 
 /// Writes 256 random bits in hexadecimal to a file that only this user can read, and returns the text.

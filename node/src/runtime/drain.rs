@@ -21,7 +21,7 @@ pub(crate) async fn drain(system: &System, node: &Node) -> Result<(), Elapsed> {
 }
 
 /// Drains the node, leaves the cluster and closes the store. The last argument is a future that cuts the drain short.
-pub(crate) async fn leave(system: &System, node: &Node, hurry: impl Future<Output = ()>) {
+pub(crate) async fn leave(system: &System, node: &Node, abort: impl Future<Output = ()>) {
     tokio::select! {
         drained = drain(system, node) => if drained.is_err() {
             tracing::warn!(
@@ -29,7 +29,7 @@ pub(crate) async fn leave(system: &System, node: &Node, hurry: impl Future<Outpu
                 "the drain took longer than node.drain_seconds_max; this node stops now"
             );
         },
-        () = hurry => tracing::warn!("second stop signal: not waiting for the drain"),
+        () = abort => tracing::warn!("second stop signal: not waiting for the drain"),
     }
     if tokio::time::timeout(LEAVE_TIME_MAX, system.stop()).await.is_err() {
         tracing::warn!("leaving the cluster took too long; other nodes will detect it");

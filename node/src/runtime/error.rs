@@ -10,7 +10,7 @@ use crate::runtime::tls::TlsError;
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// An address cannot be listened on.
-    #[error("cannot listen on {address} for {kind:?}: {error}{hint}", hint = hint(error))]
+    #[error("cannot listen on {address} for {kind:?}: {error}{hint}", hint = bind_hint(error))]
     Bind {
         /// The address.
         address: SocketAddr,
@@ -83,7 +83,7 @@ fn socket_hint(error: &std::io::Error) -> &'static str {
     }
 }
 
-fn hint(error: &std::io::Error) -> &'static str {
+fn bind_hint(error: &std::io::Error) -> &'static str {
     match error.kind() {
         std::io::ErrorKind::AddrInUse => {
             " (another program uses this port, perhaps another muster: stop it, or change the address of the listener)"

@@ -22,7 +22,7 @@ use crate::runtime::error::StartError;
 /// The number of connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 4096;
 /// File descriptors that clients cannot use: for HTTP connections and for links to up to a hundred nodes.
-const RESERVE: usize = 896;
+const RESERVED_DESCRIPTORS: usize = 896;
 /// The pause after `accept` has failed for lack of file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The size of the kernel's send buffer for each client, in bytes. It takes about twice as much memory.
@@ -32,7 +32,7 @@ const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(120);
 /// The interval between two keep-alive probes.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// The maximum jitter of both keep-alive times, in seconds. The port of the peer determines the jitter.
-const KEEP_ALIVE_SPREAD_SECONDS: u16 = 31;
+const KEEP_ALIVE_JITTER_SECONDS: u16 = 31;
 /// The number of unanswered probes after which the connection is closed.
 const KEEP_ALIVE_COUNT: u32 = 4;
 /// The interval at which the same error is logged again.
@@ -81,7 +81,8 @@ pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 /// # Errors The socket cannot be bound, or another process uses it.
 pub fn bind_unix(path: &Path) -> Result<UnixListener, StartError> {
     let failed = |error| StartError::Socket { path: path.to_path_buf(), error };
-    let is_left_behind = std::fs::symlink_metadata(path).is_ok_and(|facts| facts.file_type().is_socket());
+    let is_left_behind =
+        std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket());
     if is_left_behind {
         if UnixStream::connect(path).is_ok() {
             return Err(failed(io::ErrorKind::AddrInUse.into()));
@@ -100,7 +101,7 @@ pub fn connections_max() -> usize {
 }
 
 fn without_reserve(limit: usize) -> usize {
-    limit.saturating_sub(RESERVE).max(limit / 2)
+    limit.saturating_sub(RESERVED_DESCRIPTORS).max(limit / 2)
 }
 
 /// The number of connections on one listener that are delayed because of their address. Further ones are closed.
@@ -122,14 +123,14 @@ pub trait AdmissionPolicy: 'static {
     fn node_delay(&self) -> Duration;
 
     /// Takes over a connection.
-    fn take(&self, socket: TcpStream, permit: Self::Permit);
+    fn accept(&self, socket: TcpStream, permit: Self::Permit);
 }
 
 /// Accepts connections until the future is dropped. The limits for each address are checked first, so that one address
 /// cannot use up the common rate.
 pub async fn accept_all<A: AdmissionPolicy>(listener: TcpListener, admission: A) {
     let mut logged: Option<Instant> = None;
-    let mut complain = |error: &dyn std::fmt::Display| {
+    let mut report_error = |error: &dyn std::fmt::Display| {
         counter!("muster_accept_errors_total").increment(1);
         if logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
             logged = Some(Instant::now());
@@ -143,7 +144,7 @@ pub async fn accept_all<A: AdmissionPolicy>(listener: TcpListener, admission: A)
         while delayed.try_join_next().is_some() {}
         match listener.accept().await.and_then(|(socket, peer)| Ok((socket.into_std()?, peer))) {
             Ok(_) if admission.is_full(delayed.len()) => {
-                complain(&"clients use all available file descriptors")
+                report_error(&"clients use all available file descriptors")
             }
             Ok((socket, peer)) => {
                 let Some((permit, wait)) = admission.admit(peer) else { continue };
@@ -155,16 +156,16 @@ pub async fn accept_all<A: AdmissionPolicy>(listener: TcpListener, admission: A)
                         delayed.spawn_local(async move {
                             tokio::time::sleep(wait).await;
                             wait_for_node(&*admission).await;
-                            admission.take(socket, permit);
+                            admission.accept(socket, permit);
                         });
                     }
                     continue;
                 }
                 wait_for_node(&*admission).await;
-                admission.take(socket, permit);
+                admission.accept(socket, permit);
             }
             Err(error) if is_exhaustion(&error) => {
-                complain(&error);
+                report_error(&error);
                 tokio::time::sleep(PAUSE).await;
             }
             Err(_) => counter!("muster_accept_errors_total").increment(1),
@@ -185,15 +186,15 @@ async fn wait_for_node(admission: &impl AdmissionPolicy) {
 /// The kernel coalesces distant timers, and would probe thousands of clients at the same moment. That overflows the packet queue,
 /// and the dropped probes would be repeated together. So each connection has its own interval.
 fn keep_alive(socket: &TcpStream, peer: SocketAddr) -> rustix::io::Result<()> {
-    let spread = spread(peer);
-    sockopt::set_tcp_keepidle(socket, KEEP_ALIVE_IDLE + spread)?;
-    sockopt::set_tcp_keepintvl(socket, KEEP_ALIVE_INTERVAL + spread)?;
+    let jitter = keep_alive_jitter(peer);
+    sockopt::set_tcp_keepidle(socket, KEEP_ALIVE_IDLE + jitter)?;
+    sockopt::set_tcp_keepintvl(socket, KEEP_ALIVE_INTERVAL + jitter)?;
     sockopt::set_tcp_keepcnt(socket, KEEP_ALIVE_COUNT)?;
     sockopt::set_socket_keepalive(socket, true)
 }
 
-fn spread(peer: SocketAddr) -> Duration {
-    Duration::from_secs(u64::from(peer.port() % KEEP_ALIVE_SPREAD_SECONDS))
+fn keep_alive_jitter(peer: SocketAddr) -> Duration {
+    Duration::from_secs(u64::from(peer.port() % KEEP_ALIVE_JITTER_SECONDS))
 }
 
 fn is_exhaustion(error: &io::Error) -> bool {
@@ -212,7 +213,7 @@ mod tests {
     struct TestPolicy {
         is_full: bool,
         wait: Duration,
-        came: UnboundedSender<TcpStream>,
+        accepted: UnboundedSender<TcpStream>,
     }
 
     impl AdmissionPolicy for TestPolicy {
@@ -230,8 +231,8 @@ mod tests {
             Duration::ZERO
         }
 
-        fn take(&self, socket: TcpStream, (): ()) {
-            self.came.send(socket).unwrap();
+        fn accept(&self, socket: TcpStream, (): ()) {
+            self.accepted.send(socket).unwrap();
         }
     }
 
@@ -240,7 +241,7 @@ mod tests {
         let listener = bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address = listener.local_addr().unwrap();
         let (came, accepted) = unbounded_channel();
-        tokio::task::spawn_local(accept_all(listener, TestPolicy { is_full, wait, came }));
+        tokio::task::spawn_local(accept_all(listener, TestPolicy { is_full, wait, accepted: came }));
         (address, accepted)
     }
 
@@ -252,7 +253,7 @@ mod tests {
             let socket = accepted.recv().await.unwrap();
             assert!(sockopt::socket_keepalive(&socket).unwrap());
             assert_eq!(sockopt::socket_send_buffer_size(&socket).unwrap(), 2 * SEND_BUFFER_BYTES);
-            let spread_of = |port| spread(SocketAddr::from(([192, 0, 2, 1], port)));
+            let spread_of = |port| keep_alive_jitter(SocketAddr::from(([192, 0, 2, 1], port)));
             let own = spread_of(client.local_addr().unwrap().port());
             assert_eq!(sockopt::tcp_keepidle(&socket).unwrap(), KEEP_ALIVE_IDLE + own);
             assert_eq!(sockopt::tcp_keepintvl(&socket).unwrap(), KEEP_ALIVE_INTERVAL + own);
@@ -275,14 +276,14 @@ mod tests {
 
     #[test]
     fn only_its_user_can_connect_to_a_unix_socket_and_a_dead_one_is_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("admin");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("admin");
         let first = bind_unix(&path).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(bind_unix(&path).is_err(), "somebody answers there");
         drop(first);
         drop(bind_unix(&path).unwrap());
-        let file = folder.path().join("file");
+        let file = directory.path().join("file");
         std::fs::write(&file, "not a socket").unwrap();
         assert!(bind_unix(&file).is_err());
         assert!(file.exists(), "a file that is no socket is not removed");

@@ -86,15 +86,15 @@ fn process() -> Option<(f64, u64, u64)> {
 
 /// The number of open file descriptors, and their limit. An unknown value is 0.
 pub fn descriptors() -> (u64, u64) {
-    let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    (open_files().unwrap_or(0), most.unwrap_or(0))
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    (open_files().unwrap_or(0), limit.unwrap_or(0))
 }
 
 /// Since 6.2, Linux reports the number as the size of the directory. Listing the directory costs 1 KiB of kernel memory per file.
 fn open_files() -> Option<u64> {
-    let folder = std::path::Path::new("/proc/self/fd");
-    match folder.metadata().ok()?.len() {
-        0 => Some(folder.read_dir().ok()?.count() as u64),
+    let directory = std::path::Path::new("/proc/self/fd");
+    match directory.metadata().ok()?.len() {
+        0 => Some(directory.read_dir().ok()?.count() as u64),
         files => Some(files),
     }
 }

@@ -20,7 +20,7 @@ pub(crate) fn started(config: &Config) -> Option<Incarnation> {
 }
 
 /// Stores the start time of this replaced process, and returns the error with which it exits.
-pub(crate) fn remember(config: &Config, started: Incarnation) -> StartError {
+pub(crate) fn record(config: &Config, started: Incarnation) -> StartError {
     let file = file(config);
     if let Err(error) = std::fs::write(&file, format!("{started}\n")) {
         tracing::error!(file = %file.display(), %error, "cannot be written: a restart would replace the other process");

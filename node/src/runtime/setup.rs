@@ -40,7 +40,7 @@ pub enum SetupError {
 pub fn setup(config: &Config) -> Result<Setup, SetupError> {
     let mut options = config.options.clone();
     options.components = components(config)?;
-    options.sasl_secret = common_secret(config, "sasl")?;
+    options.sasl_secret = derive_secret(config, "sasl")?;
     options.upload = options.upload.map(|upload| with_secrets(&upload, config)).transpose()?;
     let secret = config.calls.secret_file.as_ref().map(|file| read_secret(file)).transpose()?;
     options.calls = config.calls.servers(secret.map(trimmed)).map(Arc::new);
@@ -89,7 +89,7 @@ pub(crate) fn cluster(config: &Config) -> Result<muster_cluster::Config, SetupEr
         version: env!("CARGO_PKG_VERSION").to_owned(),
         network: network(config)?,
         started: replaced::started(config),
-        ..muster_cluster::Config::alone(NodeId::new(&node.id)?)
+        ..muster_cluster::Config::stand_alone(NodeId::new(&node.id)?)
     })
 }
 
@@ -97,7 +97,9 @@ fn network(config: &Config) -> Result<Option<Network>, SetupError> {
     let of = |kind| config.listeners(kind).next().map(|listener| listener.address);
     let (Some(link), Some(gossip)) = (of(Kind::Link), of(Kind::Gossip)) else { return Ok(None) };
     let cluster = &config.cluster;
-    let (Some(tls), Some(key_file)) = (links(config)?, &cluster.key_file) else { return Ok(None) };
+    let (Some(tls), Some(key_file)) = (link_certificates(config)?, &cluster.key_file) else {
+        return Ok(None);
+    };
     let endpoint = |bind: std::net::SocketAddr| Endpoint {
         bind,
         advertise: cluster.advertise.map(|address| (address, bind.port()).into()),
@@ -116,7 +118,7 @@ fn network(config: &Config) -> Result<Option<Network>, SetupError> {
 ///
 /// # Errors
 /// A file cannot be read.
-pub fn links(config: &Config) -> Result<Option<TlsMaterial>, SetupError> {
+pub fn link_certificates(config: &Config) -> Result<Option<TlsMaterial>, SetupError> {
     let cluster = &config.cluster;
     let (Some(ca), Some(certificate), Some(key)) = (&cluster.ca, &cluster.certificate, &cluster.key) else {
         return Ok(None);
@@ -142,7 +144,7 @@ fn components(config: &Config) -> Result<Vec<Component>, SetupError> {
 /// Adds the secrets of uploads: the key that signs slots, and the secret key of the bucket.
 fn with_secrets(upload: &Upload, config: &Config) -> Result<Arc<Upload>, SetupError> {
     let mut upload = upload.clone();
-    upload.secret = common_secret(config, "upload")?;
+    upload.secret = derive_secret(config, "upload")?;
     if let (Some(bucket), Some(file)) = (&mut upload.bucket, &config.upload.secret_key_file) {
         bucket.secret_key = String::from_utf8_lossy(&trimmed(read_secret(file)?)).into_owned();
     }
@@ -151,7 +153,7 @@ fn with_secrets(upload: &Upload, config: &Config) -> Result<Arc<Upload>, SetupEr
 
 /// A secret for one purpose, the same on every node and after every restart. Login tokens, the salts of unknown accounts
 /// and upload slots depend on that.
-pub(crate) fn common_secret(config: &Config, purpose: &str) -> Result<[u8; 32], SetupError> {
+pub(crate) fn derive_secret(config: &Config, purpose: &str) -> Result<[u8; 32], SetupError> {
     let mut text = format!("muster {purpose} ").into_bytes();
     text.extend(trimmed(read_secret(&config.secret_file())?));
     Ok(sha256(&text))

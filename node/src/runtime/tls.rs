@@ -21,13 +21,13 @@ use url::Url;
 use crate::config::{Config, Kind, SecretError, Tls, TlsVersion, read_secret};
 
 /// The ALPN protocol of XMPP clients (XEP-0368 §4), preceded by its length.
-const XMPP: &[u8] = b"\x0bxmpp-client";
+const ALPN_CLIENT: &[u8] = b"\x0bxmpp-client";
 /// The ALPN protocol of other servers.
-const SERVERS: &[u8] = b"\x0bxmpp-server";
+const ALPN_SERVER: &[u8] = b"\x0bxmpp-server";
 /// The ALPN protocol of web clients.
-const HTTP: &[u8] = b"\x08http/1.1";
+const ALPN_HTTP1: &[u8] = b"\x08http/1.1";
 /// The ALPN protocols of browsers, the best first (RFC 9113 §3.2).
-const WEB: &[u8] = b"\x02h2\x08http/1.1";
+const ALPN_WEB: &[u8] = b"\x02h2\x08http/1.1";
 /// The number of days before the expiry of a certificate at which warnings begin.
 const WARN_DAYS: i32 = 14;
 
@@ -50,7 +50,7 @@ pub enum TlsError {
     },
     /// A file is invalid, or certificate and key do not belong together.
     #[error("{what}: {error}")]
-    Refused {
+    Invalid {
         /// The step that failed.
         what: String,
         /// OpenSSL's message.
@@ -65,28 +65,28 @@ pub type CurrentContext = Arc<ArcSwap<SslContext>>;
 ///
 /// # Errors A file is missing, unreadable, or does not fit the others.
 pub fn context(tls: &Tls) -> Result<SslContext, TlsError> {
-    Ok(acceptor(tls, XMPP)?.build().into_context())
+    Ok(acceptor(tls, ALPN_CLIENT)?.build().into_context())
 }
 
 /// The TLS context for web pages. Clients choose HTTP/2 or HTTP/1.1.
 ///
 /// # Errors As for [`context`].
 pub fn web_context(tls: &Tls) -> Result<SslContext, TlsError> {
-    Ok(acceptor(tls, WEB)?.build().into_context())
+    Ok(acceptor(tls, ALPN_WEB)?.build().into_context())
 }
 
 /// The TLS context for HTTPS.
 ///
 /// # Errors As for [`context`].
 pub fn http_context(tls: &Tls) -> Result<SslContext, TlsError> {
-    Ok(acceptor(tls, HTTP)?.build().into_context())
+    Ok(acceptor(tls, ALPN_HTTP1)?.build().into_context())
 }
 
 fn acceptor(tls: &Tls, protocol: &'static [u8]) -> Result<SslAcceptorBuilder, TlsError> {
     let (Some(certificate), Some(key)) = (&tls.certificate, &tls.key) else { return Err(TlsError::Missing) };
     let chain = chain(certificate)?;
     let key_pem = read_secret(key)?;
-    build(tls, protocol, chain, &key_pem).map_err(|error| TlsError::Refused {
+    build(tls, protocol, chain, &key_pem).map_err(|error| TlsError::Invalid {
         what: format!(
             "certificate {} and key {} cannot be used together (give the two files that belong together)",
             certificate.display(),
@@ -101,8 +101,8 @@ fn acceptor(tls: &Tls, protocol: &'static [u8]) -> Result<SslAcceptorBuilder, Tl
 ///
 /// # Errors As for [`context`].
 pub fn server_context(config: &Config) -> Result<SslContext, TlsError> {
-    let mut acceptor = acceptor(&config.tls, SERVERS)?;
-    trust_servers(&mut acceptor, config.federation.ca.as_deref()).map_err(|error| TlsError::Refused {
+    let mut acceptor = acceptor(&config.tls, ALPN_SERVER)?;
+    trust_servers(&mut acceptor, config.federation.ca.as_deref()).map_err(|error| TlsError::Invalid {
         what: "the certificate authorities for federation cannot be used".into(),
         error,
     })?;
@@ -116,7 +116,7 @@ fn build(
     key_pem: &[u8],
 ) -> Result<SslAcceptorBuilder, ErrorStack> {
     // In federation this node is both TLS client and TLS server.
-    let method = if protocol == SERVERS { SslMethod::tls() } else { SslMethod::tls_server() };
+    let method = if protocol == ALPN_SERVER { SslMethod::tls() } else { SslMethod::tls_server() };
     let mut builder = SslAcceptor::mozilla_intermediate_v5(method)?;
     builder.set_min_proto_version(Some(match tls.version_min {
         TlsVersion::V1_2 => SslVersion::TLS1_2,
@@ -143,7 +143,7 @@ fn build(
         select_next_proto(protocol, offered).ok_or(AlpnError::ALERT_FATAL)
     });
     // Only XMPP listeners request a client certificate, because a browser would prompt its user for one.
-    if let Some(ca) = tls.client_ca.as_ref().filter(|_| protocol == XMPP) {
+    if let Some(ca) = tls.client_ca.as_ref().filter(|_| protocol == ALPN_CLIENT) {
         let authorities = chain_of(ca)?;
         let mut store = X509StoreBuilder::new()?;
         let mut names = Stack::new()?;
@@ -178,7 +178,7 @@ fn trust_servers(builder: &mut SslAcceptorBuilder, ca: Option<&Path>) -> Result<
 fn chain(path: &Path) -> Result<Vec<X509>, TlsError> {
     let pem =
         std::fs::read(path).map_err(|error| TlsError::Unreadable { path: path.to_path_buf(), error })?;
-    X509::stack_from_pem(&pem).map_err(|error| TlsError::Refused {
+    X509::stack_from_pem(&pem).map_err(|error| TlsError::Invalid {
         what: format!("{} holds no certificate", path.display()),
         error,
     })
@@ -190,23 +190,23 @@ fn chain_of(path: &Path) -> Result<Vec<X509>, ErrorStack> {
 }
 
 /// Warnings about the certificate that do not prevent the start. Each warning names its fix.
-pub fn concerns(config: &Config) -> Vec<String> {
+pub fn warnings(config: &Config) -> Vec<String> {
     let Some(file) = &config.tls.certificate else { return Vec::new() };
     let Ok(Some(leaf)) = chain(file).map(|chain| chain.into_iter().next()) else { return Vec::new() };
-    let mut concerns = Vec::new();
+    let mut warnings = Vec::new();
     let file = file.display();
     let days = days_left(leaf.not_after());
     gauge!("muster_certificate_days_left").set(f64::from(days));
     if days < 0 {
-        concerns.push(format!(
+        warnings.push(format!(
             "the certificate in {file} expired on {}: clients refuse it; replace the file, which is reloaded without a restart",
             leaf.not_after()
         ));
     } else if days < WARN_DAYS {
-        concerns.push(format!("the certificate in {file} expires in {days} days; renew it"));
+        warnings.push(format!("the certificate in {file} expires in {days} days; renew it"));
     }
     if days_left(leaf.not_before()) > 0 {
-        concerns.push(format!(
+        warnings.push(format!(
             "the certificate in {file} is not valid before {}; check the clock",
             leaf.not_before()
         ));
@@ -221,12 +221,12 @@ pub fn concerns(config: &Config) -> Vec<String> {
     let upload_host = upload_host(config);
     for name in domains.chain(upload_host.as_deref()) {
         if !names.iter().any(|known| covers(known, &jid::dns_name(name))) {
-            concerns.push(format!(
+            warnings.push(format!(
                 "the certificate in {file} does not name {name}: clients refuse it; create one with that subjectAltName"
             ));
         }
     }
-    concerns
+    warnings
 }
 
 /// The host name in the URLs of uploaded files, if this node serves them.
@@ -281,7 +281,7 @@ pub fn changed_at(config: &Config) -> Vec<Option<SystemTime>> {
     [&tls.certificate, &tls.key, &tls.client_ca, &cluster.ca, &cluster.certificate, &cluster.key]
         .into_iter()
         .flatten()
-        .map(|path| std::fs::metadata(path).and_then(|facts| facts.modified()).ok())
+        .map(|path| std::fs::metadata(path).and_then(|metadata| metadata.modified()).ok())
         .collect()
 }
 

@@ -223,7 +223,7 @@ fn appoint(api: &Api, account: &str) {
         Write::SetField(Key::new(collection::SETTINGS, "capulet.lit"), "admins".into(), list.clone().into());
     let write = async { system.storage().write(muster_actors::storage::Batch::unfenced(vec![write])).await };
     actix_rt::Runtime::new().unwrap().block_on(write).unwrap();
-    system.options().live.set("capulet.lit", "admins", Some(&list));
+    system.options().runtime_settings.set("capulet.lit", "admins", Some(&list));
 }
 
 #[test]

@@ -20,7 +20,7 @@ impl Feature for StreamManagement {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.stream_feature(|_, _| Some(Element::bare("sm", ns::SM)));
-        hooks.with_bind(ns::SM, "enable", manage);
+        hooks.on_inline_bind(ns::SM, "enable", manage);
     }
 }
 
@@ -105,7 +105,7 @@ elsewhere! {
     /// Servers verify each other's domains: see [`muster_proto::stream::server`].
     Dialback "XEP-0220" "1.1.1" "Server Dialback";
     /// Server streams that carry stanzas in both directions: see [`muster_proto::stream::server`].
-    TwoWayStreams "XEP-0288" "1.0.1" "Bidirectional Server-to-Server Connections";
+    BidirectionalStreams "XEP-0288" "1.0.1" "Bidirectional Server-to-Server Connections";
     /// Direct TLS: see the listeners.
     DirectTls "XEP-0368" "1.1.0" "SRV records for XMPP over TLS";
     /// A login can include further requests of the client: see [`muster_proto::stream`].

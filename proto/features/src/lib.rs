@@ -95,7 +95,7 @@ fn is_own(cx: &Cx<'_, '_>, stanza: &Stanza) -> bool {
 }
 
 /// Whether the sender may know that the account exists: it is the account itself, or gets its presence.
-fn trusts(cx: &Cx<'_, '_>, stanza: &Stanza) -> bool {
+fn is_trusted_sender(cx: &Cx<'_, '_>, stanza: &Stanza) -> bool {
     let subscribed =
         |stanza: &Stanza| stanza.from.as_ref().is_some_and(|from| cx.session.roster.is_from(&from.to_bare()));
     cx.session.exists && (is_own(cx, stanza) || subscribed(stanza))

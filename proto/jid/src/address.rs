@@ -55,11 +55,11 @@ impl Jid {
 
     fn join(local: Option<&str>, domain: &str, resource: Option<&str>) -> Result<Self, Error> {
         let parts = [(local, JidPart::Local), (Some(domain), JidPart::Domain), (resource, JidPart::Resource)];
-        for (part, portion) in parts {
+        for (part, kind) in parts {
             match part.map_or(1, str::len) {
-                0 => return Err(Error::Empty(portion)),
+                0 => return Err(Error::Empty(kind)),
                 1..=PART_BYTES_MAX => {}
-                _ => return Err(Error::Long(portion)),
+                _ => return Err(Error::Long(kind)),
             }
         }
         let room = |part: Option<&str>| part.map_or(0, |part| part.len() + 1);

@@ -16,7 +16,7 @@ const DOTS: [char; 4] = ['.', '\u{3002}', '\u{FF0E}', '\u{FF61}'];
 
 /// Prepares a domainpart.
 pub(crate) fn prepare(text: &str) -> Result<Cow<'_, str>, Error> {
-    if is_plain(text) {
+    if is_normalized_ascii(text) {
         return Ok(text.into());
     }
     let text = text.strip_suffix(DOTS).unwrap_or(text);
@@ -45,7 +45,7 @@ pub fn dns_name(domain: &str) -> Cow<'_, str> {
 }
 
 /// A fast path: whether a short name is normalised already, as most names are.
-fn is_plain(text: &str) -> bool {
+fn is_normalized_ascii(text: &str) -> bool {
     let mut previous = b'.';
     let is_plain = text.bytes().all(|byte| {
         let before = std::mem::replace(&mut previous, byte);

@@ -27,7 +27,7 @@ pub(crate) fn prepare(text: &str) -> Result<Cow<'_, str>, Error> {
         let is_other = |c: &char| !NFKC.is_normalized(c.encode_utf8(&mut [0; 4]));
         return Err(refuse(prepared.chars().find(is_other).unwrap_or_default()));
     }
-    if !reads_one_way(&prepared) {
+    if !satisfies_bidi_rule(&prepared) {
         return Err(Error::Direction);
     }
     Ok(prepared)
@@ -38,8 +38,8 @@ fn map(text: &str) -> Cow<'_, str> {
     if text.is_ascii() {
         return text.to_ascii_lowercase().into();
     }
-    let stays = |c: char| !is_wide(c) && !unicode::is_ignorable(c) && c.to_lowercase().eq([c]);
-    if text.chars().all(stays) && NFC.is_normalized(text) {
+    let is_unchanged = |c: char| !is_wide(c) && !unicode::is_ignorable(c) && c.to_lowercase().eq([c]);
+    if text.chars().all(is_unchanged) && NFC.is_normalized(text) {
         return text.into();
     }
     let mut narrow = String::with_capacity(text.len());
@@ -118,7 +118,7 @@ fn is_letter_or_digit(c: char) -> bool {
 }
 
 /// Checks the Bidi Rule (RFC 5893 §2). Text without right-to-left characters always passes.
-fn reads_one_way(text: &str) -> bool {
+fn satisfies_bidi_rule(text: &str) -> bool {
     use BidiClass as Class;
     let classes = || text.chars().map(unicode::direction);
     let is_rtl = |class| matches!(class, Class::RightToLeft | Class::ArabicLetter | Class::ArabicNumber);

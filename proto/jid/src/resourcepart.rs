@@ -19,16 +19,16 @@ pub(crate) fn prepare(text: &str) -> Result<Cow<'_, str>, Error> {
 ///
 /// # Errors The text contains a control character or another character that is not text.
 pub fn opaque(text: &str) -> Result<Cow<'_, str>, Error> {
-    let stays = |c| c == ' ' || unicode::is_visible(c) || unicode::shapes_neighbours(c);
+    let is_unchanged = |c| c == ' ' || unicode::is_visible(c) || unicode::shapes_neighbours(c);
     if text.bytes().all(|byte| matches!(byte, b' '..=b'~'))
-        || text.chars().all(stays) && NFC.is_normalized(text)
+        || text.chars().all(is_unchanged) && NFC.is_normalized(text)
     {
         return Ok(text.into());
     }
     let mut mapped = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
-            c if stays(c) => mapped.push(c),
+            c if is_unchanged(c) => mapped.push(c),
             c if unicode::is_space(c) => mapped.push(' '),
             c if unicode::is_ignorable(c) => {}
             c => return Err(Error::Character(JidPart::Resource, c)),

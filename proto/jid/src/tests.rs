@@ -18,8 +18,8 @@ fn refused(text: &str, why: Error) {
     assert_eq!(Jid::new(text), Err(why), "{text:?}");
 }
 
-const fn bad(portion: JidPart, c: char) -> Error {
-    Error::Character(portion, c)
+const fn bad(kind: JidPart, c: char) -> Error {
+    Error::Character(kind, c)
 }
 
 #[test]

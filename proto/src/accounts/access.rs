@@ -43,7 +43,7 @@ impl Revocation {
 
     /// The write that removes the record.
     pub(crate) fn confirmation(&self, account: &BareJid) -> Write {
-        Write::RemoveField(records(account.domain().as_str()), self.field(account))
+        Write::RemoveField(revocations_key(account.domain().as_str()), self.field(account))
     }
 
     fn field(&self, account: &BareJid) -> String {
@@ -51,7 +51,7 @@ impl Revocation {
     }
 
     async fn is_recorded(&self, host: &impl Host, account: &BareJid) -> Result<bool, StoreError> {
-        Ok(value(host, Query::Field(records(account.domain().as_str()), self.field(account)))
+        Ok(value(host, Query::Field(revocations_key(account.domain().as_str()), self.field(account)))
             .await?
             .is_some())
     }
@@ -61,7 +61,7 @@ impl Revocation {
         let mut writes = self.invitation_writes(host, account).await?;
         let record = Self { until: Some(host.now()), ..self.clone() };
         let json = serde_json::to_vec(&record).expect("a revocation is plain data");
-        writes.push(Write::SetField(records(account.domain().as_str()), self.field(account), json));
+        writes.push(Write::SetField(revocations_key(account.domain().as_str()), self.field(account), json));
         Ok(writes)
     }
 
@@ -75,7 +75,7 @@ impl Revocation {
             let mut invitation = Invitation::read(&json).filter(|it| it.used_by.is_none())?;
             // Another invitation may have reserved the name of an expired invitation.
             invitation.name.take_if(|_| invitation.expires <= host.now());
-            self.covers(invitation.resource.as_deref()).then(|| invitation.removal(&token))
+            self.covers(invitation.resource.as_deref()).then(|| invitation.removal_writes(&token))
         };
         let stored = fields(host, Query::Map(Key::new(collection::INVITATIONS, account.as_str()))).await?;
         let own = stored.into_iter().map(|(id, json)| (Token { owner: account.clone(), id }, json));
@@ -115,7 +115,7 @@ impl Revocation {
     }
 }
 
-fn records(domain: &str) -> Key {
+fn revocations_key(domain: &str) -> Key {
     Key::new(collection::REVOCATIONS, domain)
 }
 
@@ -180,9 +180,9 @@ pub(super) async fn resume(host: &impl Host, domain: &str) -> Result<(), StoreEr
         let revocation = serde_json::from_slice(&json).ok()?;
         Some(Message::Order(Jid::stored(&name).ok()?.into_bare(), Order::Revoke(revocation)))
     };
-    let mut pages = Pages::of(records(domain));
+    let mut pages = Pages::of(revocations_key(domain));
     while let Some(names) = pages.next(host).await? {
-        let page = fields(host, Query::Fields(records(domain), names.into_iter().collect())).await?;
+        let page = fields(host, Query::Fields(revocations_key(domain), names.into_iter().collect())).await?;
         host.deliver(page.into_iter().filter_map(order).collect()).await;
     }
     Ok(())

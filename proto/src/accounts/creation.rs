@@ -28,7 +28,7 @@ pub(super) async fn create(
         let credentials = Credentials { generation, ..credentials.clone() };
         lock.check(host)?;
         // A slow write can outlast the lock. Then the provider decides.
-        let writes = records::creation(address).into_iter().chain(more).collect();
+        let writes = records::creation_writes(address).into_iter().chain(more).collect();
         host.change(address, Change::Create(&credentials), writes).await
     }
     .await;
@@ -69,7 +69,7 @@ pub async fn register(
         if let Some(name) = invitation.name.clone().filter(|name| name != address.as_str()) {
             return Err(AccountError::OtherName(name));
         }
-        let mut writes = invitation.usage(token, address);
+        let mut writes = invitation.usage_writes(token, address);
         let is_contact = invitation.contact && token.owner.node().is_some();
         if is_contact {
             // The newcomer requests the presence of the inviting user, and approves the opposite request.
@@ -91,7 +91,7 @@ pub(super) async fn redeem(host: &impl Host, contact: &BareJid, token: &Token) -
     let lock = lock(host, token).await?;
     let used = async {
         let invitation = invitation(host, token, host.now()).await?;
-        Ok(host.write(invitation.usage(token, contact)).await?)
+        Ok(host.write(invitation.usage_writes(token, contact)).await?)
     }
     .await;
     lock.release(host).await;

@@ -4,7 +4,7 @@
 
 use jid::BareJid;
 
-use super::{Host, PAGE, Pages};
+use super::{Host, PAGE_SIZE, Pages};
 use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
 use crate::upload::FileLocation;
 
@@ -28,14 +28,17 @@ fn enqueue(domain: &str, due: u64, path: &str) -> Write {
 }
 
 /// The writes that add a slot to the index, and remove the slots before `first_day`. `id` is in microseconds since 1970.
-pub fn record(account: &BareJid, id: u64, place: &FileLocation, first_day: u64) -> Vec<Write> {
+pub fn record(account: &BareJid, id: u64, location: &FileLocation, first_day: u64) -> Vec<Write> {
     let expired = (first_day * MICROSECONDS_PER_DAY).saturating_sub(1);
-    vec![Write::Trim(index(account), expired), Write::Append(index(account), id, place.path().into_bytes())]
+    vec![
+        Write::Trim(index(account), expired),
+        Write::Append(index(account), id, location.path().into_bytes()),
+    ]
 }
 
 /// Queues all files of an account for deletion.
 pub(super) async fn discard(host: &impl Host, account: &BareJid) -> Result<(), StoreError> {
-    let oldest = Query::Page(index(account), Page { limit: PAGE, ..Page::default() });
+    let oldest = Query::Page(index(account), Page { limit: PAGE_SIZE, ..Page::default() });
     while let Reply::Page(entries) = host.query(oldest.clone()).await?
         && let Some((last, _)) = entries.last()
     {
@@ -57,8 +60,8 @@ pub(super) async fn delete_due(host: &impl Host, domain: &str) -> Result<(), Sto
             if due > start || host.now().0 > start + WORK_TIME_MAX {
                 return Ok(());
             }
-            if let Some(place) = FileLocation::from_path(path)
-                && !host.delete_file(place).await
+            if let Some(location) = FileLocation::from_path(path)
+                && !host.delete_file(location).await
             {
                 return Ok(());
             }

@@ -1,6 +1,6 @@
 //! Locks in the store. They serialise operations on one name across nodes and processes.
 
-use super::{AccountError, Host, PAUSE, value};
+use super::{AccountError, Host, RETRY_DELAY, value};
 use crate::machine::Timestamp;
 use crate::store::{Key, Query, Write, collection};
 
@@ -20,7 +20,7 @@ impl Lock {
     pub(super) async fn take(host: &impl Host, name: &str) -> Result<Self, AccountError> {
         for _ in 0..ATTEMPTS_MAX {
             match Self::try_take(host, name).await {
-                Err(AccountError::Busy) => host.sleep(PAUSE).await,
+                Err(AccountError::Busy) => host.sleep(RETRY_DELAY).await,
                 taken => return taken,
             }
         }

@@ -34,9 +34,9 @@ use crate::store::{FieldRange, Key, Query, Reply, StoreError, Write};
 use crate::upload::FileLocation;
 
 /// The number of entries that an operation reads and handles at once.
-const PAGE: usize = 256;
+const PAGE_SIZE: usize = 256;
 /// The time between two attempts of a step.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The environment of an operation: a node, or the command line with a store.
 pub trait Host {
@@ -76,7 +76,7 @@ pub enum Message {
     /// A stanza for a room.
     Stanza(Stanza),
     /// A message for all nodes.
-    Nodes(NodeBroadcast),
+    Broadcast(NodeBroadcast),
     /// Delays the following messages until all nodes know the changes of credentials that this node has written.
     Barrier,
 }
@@ -222,7 +222,7 @@ impl Pages {
     }
 
     async fn next(&mut self, host: &impl Host) -> Result<Option<Vec<String>>, StoreError> {
-        let wanted = FieldRange { after: self.after.clone(), limit: PAGE, ..FieldRange::default() };
+        let wanted = FieldRange { after: self.after.clone(), limit: PAGE_SIZE, ..FieldRange::default() };
         let page = fields(host, Query::Names(self.key.clone(), wanted)).await?;
         let Some((last, _)) = page.last() else { return Ok(None) };
         self.after.clone_from(last);

@@ -9,7 +9,7 @@ use super::lock::Lock;
 use super::{AccountError, Host, Outcome, fields};
 use crate::hooks::{State, States};
 use crate::pubsub::index::{Entries, earlier_layout};
-use crate::pubsub::{Nodes, PubsubNode, content};
+use crate::pubsub::{Nodes, PubsubNode, content_location};
 use crate::store::{Key, Query, Write, collection};
 
 /// The number of items whose content is copied at once.
@@ -73,7 +73,7 @@ async fn move_node(
     for items in items.chunks(ITEMS_AT_ONCE) {
         let (old, new) =
             (Key::new(collection::PUBSUB, service), Key::new(collection::PUBSUB, address.as_str()));
-        let names = items.iter().map(|item| content(&address, name, &item.id).1).collect();
+        let names = items.iter().map(|item| content_location(&address, name, &item.id).1).collect();
         let found = fields(host, Query::Fields(old.clone(), names)).await?;
         removals.extend(found.iter().map(|(field, _)| Write::RemoveField(old.clone(), field.clone())));
         let writes: Vec<_> =

@@ -3,7 +3,7 @@
 use jid::BareJid;
 
 use crate::sasl::Credentials;
-use crate::session::offline::waiting;
+use crate::session::offline::waiting_index_key;
 use crate::store::{Key, Reply, StoreError, Write, collection};
 
 /// Longest password that can be set, in bytes: it is hashed on every login.
@@ -27,8 +27,8 @@ pub fn credentials(reply: Reply) -> Result<Option<Credentials>, StoreError> {
 }
 
 /// The writes for a new account. They also erase any data of an earlier account with this name.
-pub fn creation(address: &BareJid) -> Vec<Write> {
-    let mut writes: Vec<_> = erasure(address).collect();
+pub fn creation_writes(address: &BareJid) -> Vec<Write> {
+    let mut writes: Vec<_> = erasure_writes(address).collect();
     let (state, json) = NEW_ACCOUNT;
     let features = Key::new(collection::FEATURES, address.as_str());
     writes.push(Write::SetField(features, state.to_owned(), json.to_vec()));
@@ -37,15 +37,16 @@ pub fn creation(address: &BareJid) -> Vec<Write> {
 }
 
 /// Writes that remove the data of an account, except its credentials.
-pub(crate) fn erasure(address: &BareJid) -> impl Iterator<Item = Write> {
+pub(crate) fn erasure_writes(address: &BareJid) -> impl Iterator<Item = Write> {
     let data = collection::OF_ACCOUNT.into_iter().filter(|name| *name != collection::CREDENTIALS);
     data.map(|name| Write::Remove(Key::new(name, address.as_str())))
 }
 
 /// Writes that accompany the removal of the credentials. [`crate::accounts::Operation::Purge`] must follow and
 /// removes the rest.
-pub(crate) fn closing(address: &BareJid) -> Vec<Write> {
-    let directories = [waiting(address), Key::new(collection::DIRECTORY, address.domain().as_str())];
+pub(crate) fn closing_writes(address: &BareJid) -> Vec<Write> {
+    let directories =
+        [waiting_index_key(address), Key::new(collection::DIRECTORY, address.domain().as_str())];
     let leaves = directories.map(|directory| Write::RemoveField(directory, address.to_string()));
     [Write::Remove(dashboard_sessions(address))].into_iter().chain(leaves).collect()
 }

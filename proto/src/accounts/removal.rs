@@ -8,8 +8,8 @@ use jid::BareJid;
 use super::lock::Lock;
 use super::records;
 use super::{
-    AccountError, Change, Host, Message, Outcome, PAUSE, Pages, Revocation, fields, files, pubsub_upgrade,
-    references, value,
+    AccountError, Change, Host, Message, Outcome, Pages, RETRY_DELAY, Revocation, fields, files,
+    pubsub_upgrade, references, value,
 };
 use crate::options::HostKind;
 use crate::runtime_settings::NodeBroadcast;
@@ -21,9 +21,9 @@ use crate::store::{Key, Query, StoreError, Write, collection};
 /// How often a holder is notified before the removal is left to [`resume`].
 const ATTEMPTS_MAX: usize = 4;
 /// The reason of the references that the removal adds for contacts.
-const POSSIBLE: &str = "possible";
+const POSSIBLE_REFERENCE: &str = "possible";
 
-fn records(domain: &str) -> Key {
+fn removals_key(domain: &str) -> Key {
     Key::new(collection::REMOVALS, domain)
 }
 
@@ -46,9 +46,9 @@ pub(super) async fn close(host: &impl Host, address: &BareJid) -> Outcome {
     let closed = async {
         host.exists(address).await?.ok_or(AccountError::Unknown)?;
         // The record comes first, because a batch is atomic only within one slot.
-        let record = Write::SetField(records(address.domain().as_str()), address.to_string(), vec![]);
+        let record = Write::SetField(removals_key(address.domain().as_str()), address.to_string(), vec![]);
         host.write(vec![record]).await?;
-        host.change(address, Change::Remove, records::closing(address)).await
+        host.change(address, Change::Remove, records::closing_writes(address)).await
     }
     .await;
     lock.release(host).await;
@@ -69,7 +69,7 @@ pub(super) async fn purge(host: &impl Host, address: &BareJid) -> Outcome {
 
 /// Continues all recorded removals of a domain.
 pub(super) async fn resume(host: &impl Host, domain: &str) -> Result<(), StoreError> {
-    let mut pages = Pages::of(records(domain));
+    let mut pages = Pages::of(removals_key(domain));
     while let Some(names) = pages.next(host).await? {
         for address in names.iter().filter_map(|name| BareJid::stored(name).ok()) {
             let lock = match Lock::try_take(host, address.as_str()).await {
@@ -94,17 +94,17 @@ async fn erase_without_cluster(host: &impl Host, address: &BareJid) -> Outcome {
     }
     files::discard(host, address).await?;
     let mut writes = Revocation::default().invitation_writes(host, address).await?;
-    writes.extend(records::erasure(address).filter(|write| !NEEDED.contains(&write.key().collection)));
+    writes.extend(records::erasure_writes(address).filter(|write| !NEEDED.contains(&write.key().collection)));
     Ok(host.write(writes).await?)
 }
 
 /// Completes the removal of an account, if one is recorded. Every step can be repeated.
 pub(super) async fn complete(host: &impl Host, address: &BareJid, lock: &Lock) -> Outcome {
-    let records = records(address.domain().as_str());
+    let records = removals_key(address.domain().as_str());
     if value(host, Query::Field(records.clone(), address.to_string())).await?.is_none() {
         return Ok(());
     }
-    host.change(address, Change::Remove, preparation(host, address).await?).await?;
+    host.change(address, Change::Remove, preparation_writes(host, address).await?).await?;
     let mut is_complete = true;
     if host.has_cluster() {
         host.deliver(vec![Message::Barrier]).await;
@@ -125,8 +125,8 @@ pub(super) async fn complete(host: &impl Host, address: &BareJid, lock: &Lock) -
     }
     lock.check(host)?;
     // The sessions could write until they ended.
-    let mut writes = records::closing(address);
-    writes.extend(records::erasure(address));
+    let mut writes = records::closing_writes(address);
+    writes.extend(records::erasure_writes(address));
     writes.push(Revocation::default().confirmation(address));
     writes.push(Write::Put(tombstone(address), host.now().0.to_string().into_bytes()));
     host.change(address, Change::Remove, writes).await?;
@@ -134,8 +134,8 @@ pub(super) async fn complete(host: &impl Host, address: &BareJid, lock: &Lock) -
 }
 
 /// The writes that depend on data that the session removes.
-async fn preparation(host: &impl Host, address: &BareJid) -> Result<Vec<Write>, StoreError> {
-    let mut writes = records::closing(address);
+async fn preparation_writes(host: &impl Host, address: &BareJid) -> Result<Vec<Write>, StoreError> {
+    let mut writes = records::closing_writes(address);
     writes.extend(Revocation::default().invitation_writes(host, address).await?);
     // Contacts wrote no references before version 5 of the records.
     let mut holders = vec![];
@@ -144,7 +144,7 @@ async fn preparation(host: &impl Host, address: &BareJid) -> Result<Vec<Write>, 
         holders.extend(stored.into_iter().map(|(holder, _)| holder));
     }
     let holders = holders.iter().filter_map(|holder| BareJid::stored(holder).ok());
-    writes.extend(holders.map(|holder| references::write(address, &holder, POSSIBLE, true)));
+    writes.extend(holders.map(|holder| references::write(address, &holder, POSSIBLE_REFERENCE, true)));
     Ok(writes)
 }
 
@@ -187,7 +187,7 @@ async fn notify(
         let request = |holder: &String| Write::SetField(references::key(address), holder.clone(), vec![]);
         match attempt {
             0 => host.write(open.iter().map(request).collect()).await?,
-            _ => host.sleep(PAUSE).await,
+            _ => host.sleep(RETRY_DELAY).await,
         }
         lock.check(host)?;
         if !host.deliver(open.iter().filter_map(|holder| notice(host, address, holder)).collect()).await {
@@ -232,7 +232,7 @@ async fn remove_administrator(host: &impl Host, address: &BareJid, domain: &str)
         let Some(json) = others().await? else { return Ok(()) };
         host.write(vec![Write::SetField(key(), FIELD.into(), json.clone().into_bytes())]).await?;
         let changed = NodeBroadcast::Changed(domain.into(), FIELD.into(), Some(json.into()));
-        host.deliver(vec![Message::Nodes(changed)]).await;
+        host.deliver(vec![Message::Broadcast(changed)]).await;
         Ok(())
     }
     .await;

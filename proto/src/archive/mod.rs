@@ -20,9 +20,9 @@ use crate::stanza::{Facts, Stanza, StanzaError};
 use crate::store::{Query, Reply, StoreError};
 
 pub use owners::reading_points;
-pub use retention::{CHECKED_EVERY, StoredSize, keep_limits};
+pub use retention::{CHECKED_EVERY, StoredSize, enforce_limits};
 pub(crate) use search::result;
-pub use search::{LongSearch, Search, ends, form, metadata};
+pub use search::{ArchiveQuery, LongSearch, form, metadata, metadata_element};
 
 /// A day, in the unit of ids.
 pub const DAY: u64 = 86_400_000_000;
@@ -43,14 +43,14 @@ pub enum Preference {
 /// A machine that has an archive.
 pub trait Archiving: Machine {
     /// Sends a result to the requester: a client of the account, or a user who can read the room.
-    fn hand(&mut self, result: Stanza, env: &Env<'_>, out: &mut Out<Self>);
+    fn send_result(&mut self, result: Stanza, env: &Env<'_>, out: &mut Out<Self>);
 
     /// Reads entries of the archive and continues with `then`. An archive that is not in the store answers at once.
     fn read<F>(&mut self, query: Query, _: &Env<'_>, out: &mut Out<Self>, then: F)
     where
         F: FnOnce(&mut Self, Result<Reply, StoreError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
     {
-        out.ask(query, then);
+        out.query(query, then);
     }
 
     /// Checks at the end of a query that its sender still has access.
@@ -65,13 +65,13 @@ pub trait Archiving: Machine {
     fn redact(&self, _iq: &Stanza, _message: &mut Element, _: &Env<'_>) {}
 
     /// Whether a check of the archive's limits is in progress.
-    fn is_checked(&mut self) -> &mut bool;
+    fn retention_check_running(&mut self) -> &mut bool;
 
     /// Charges the requester for reading entries of this total size. A search for rare messages may read the whole archive.
-    fn charge_reading(&mut self, asker: Option<&Jid>, bytes: usize, env: &Env<'_>);
+    fn charge_reading(&mut self, requester: Option<&Jid>, bytes: usize, env: &Env<'_>);
 
     /// The long search of the requester. `None`: too many users are searching.
-    fn long_search(&mut self, asker: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch>;
+    fn long_search(&mut self, requester: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch>;
 }
 
 /// The next id of an archive.

@@ -25,7 +25,7 @@ pub fn reading_points(bytes: usize) -> u64 {
 struct RetentionCheck(bool);
 
 impl Archiving for Room {
-    fn hand(&mut self, result: Stanza, _: &Env<'_>, out: &mut Out<Self>) {
+    fn send_result(&mut self, result: Stanza, _: &Env<'_>, out: &mut Out<Self>) {
         out.route(result);
     }
 
@@ -33,9 +33,9 @@ impl Archiving for Room {
     where
         F: FnOnce(&mut Self, Result<Reply, StoreError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
     {
-        match self.unstored(&query) {
+        match self.query_in_memory(&query) {
             Some(reply) => then(self, Ok(reply), env, out),
-            None => out.ask(query, then),
+            None => out.query(query, then),
         }
     }
 
@@ -47,28 +47,28 @@ impl Archiving for Room {
         self.hide_author(iq, message, env);
     }
 
-    fn is_checked(&mut self) -> &mut bool {
+    fn retention_check_running(&mut self) -> &mut bool {
         self.is_archive_checked()
     }
 
-    fn charge_reading(&mut self, asker: Option<&Jid>, bytes: usize, env: &Env<'_>) {
-        self.charge_reading(asker, reading_points(bytes), env);
+    fn charge_reading(&mut self, requester: Option<&Jid>, bytes: usize, env: &Env<'_>) {
+        self.charge_reading(requester, reading_points(bytes), env);
     }
 
-    fn long_search(&mut self, asker: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch> {
-        self.long_search(asker, env)
+    fn long_search(&mut self, requester: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch> {
+        self.long_search(requester, env)
     }
 }
 
 impl Archiving for Session {
-    fn hand(&mut self, result: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let asker = self.resources.iter().find(|client| result.to.as_ref() == Some(&client.jid));
-        if let Some(sid) = asker.map(|client| client.sid) {
+    fn send_result(&mut self, result: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let requester = self.resources.iter().find(|client| result.to.as_ref() == Some(&client.jid));
+        if let Some(sid) = requester.map(|client| client.sid) {
             self.deliver(sid, result, env, out);
         }
     }
 
-    fn is_checked(&mut self) -> &mut bool {
+    fn retention_check_running(&mut self) -> &mut bool {
         &mut self.transient().value::<RetentionCheck>().0
     }
 

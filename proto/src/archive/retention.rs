@@ -69,11 +69,11 @@ impl StoredSize {
         self.removed += oldest.entries;
         // Tombstones are smaller than the messages that they replace. Counting again from time to time corrects the size.
         if self.turnover > self.entries.max(CHECKED_EVERY) {
-            self.count_anew();
+            self.reset();
         }
     }
 
-    fn count_anew(&mut self) {
+    fn reset(&mut self) {
         *self = Self { removed: self.removed, ..Self::default() };
     }
 }
@@ -101,7 +101,7 @@ struct Excess {
 
 /// Removes the oldest entries of an archive that exceeds a limit. `id` is that of the newest message, and `last` that of the message
 /// before it.
-pub fn keep_limits<M: Archiving>(
+pub fn enforce_limits<M: Archiving>(
     machine: &mut M,
     archive: Key,
     last: u64,
@@ -113,10 +113,10 @@ pub fn keep_limits<M: Archiving>(
     let is_limited = archive_days_max > 0 || archive_messages_max > 0 || archive_bytes_max > 0;
     // Ids follow the clock, so their last digits are not evenly distributed. The upper bits of this product are.
     let is_chosen = id.wrapping_mul(0x9e37_79b9_7f4a_7c15) < u64::MAX / CHECKED_EVERY;
-    if !is_limited || !(is_chosen || id / DAY != last / DAY) || *machine.is_checked() {
+    if !is_limited || !(is_chosen || id / DAY != last / DAY) || *machine.retention_check_running() {
         return;
     }
-    *machine.is_checked() = true;
+    *machine.retention_check_running() = true;
     let limit = |max: u64| if max == 0 { u64::MAX } else { max };
     let check = Check {
         oldest: id.saturating_sub(limit(archive_days_max).saturating_mul(DAY)),
@@ -126,23 +126,23 @@ pub fn keep_limits<M: Archiving>(
         steps_left: STEPS_MAX,
         archive,
     };
-    out.ask(Query::Document(StoredSize::key(&check.archive)), move |machine, reply, _, out| match reply {
+    out.query(Query::Document(StoredSize::key(&check.archive)), move |machine, reply, _, out| match reply {
         Ok(Reply::Document(document)) => {
             Check { size: StoredSize::read(document.as_deref()), ..check }.count(machine, out);
         }
-        _ => *machine.is_checked() = false,
+        _ => *machine.retention_check_running() = false,
     });
 }
 
 impl Check {
     /// Counts the entries that are not counted yet.
     fn count<M: Archiving>(mut self, machine: &mut M, out: &mut Out<M>) {
-        if !self.proceeds() {
+        if !self.take_step() {
             return self.end(machine, out);
         }
         let page = Page { after: Some(self.size.last), limit: COUNTED_MAX, ..Page::default() };
-        out.ask(Query::Size(self.archive.clone(), page), move |machine, reply, _, out| {
-            let Ok(Reply::Size(newer)) = reply else { return *machine.is_checked() = false };
+        out.query(Query::Size(self.archive.clone(), page), move |machine, reply, _, out| {
+            let Ok(Reply::Size(newer)) = reply else { return *machine.retention_check_running() = false };
             self.size.add(newer);
             match newer.entries < COUNTED_MAX as u64 {
                 true => self.shrink(machine, out),
@@ -151,7 +151,7 @@ impl Check {
         });
     }
 
-    fn proceeds(&mut self) -> bool {
+    fn take_step(&mut self) -> bool {
         self.steps_left = self.steps_left.saturating_sub(1);
         self.steps_left > 0
     }
@@ -159,7 +159,7 @@ impl Check {
     /// Removes the oldest entries until the archive is within its limits.
     fn shrink<M: Archiving>(mut self, machine: &mut M, out: &mut Out<M>) {
         match self.excess() {
-            Some(excess) if self.proceeds() => self.measure(excess, out),
+            Some(excess) if self.take_step() => self.measure(excess, out),
             _ => self.end(machine, out),
         }
     }
@@ -184,14 +184,14 @@ impl Check {
     fn measure<M: Archiving>(mut self, excess: Excess, out: &mut Out<M>) {
         let limit = usize::try_from(excess.entries).unwrap_or(usize::MAX);
         let page = Page { before: Some(excess.before), limit, ..Page::default() };
-        out.ask(Query::Size(self.archive.clone(), page), move |machine, reply, _, out| {
-            let Ok(Reply::Size(oldest)) = reply else { return *machine.is_checked() = false };
+        out.query(Query::Size(self.archive.clone(), page), move |machine, reply, _, out| {
+            let Ok(Reply::Size(oldest)) = reply else { return *machine.retention_check_running() = false };
             if oldest.first != self.size.first {
                 // Other entries were removed meanwhile, for example by the operator.
-                self.size.count_anew();
+                self.size.reset();
                 return self.count(machine, out);
             }
-            match oldest.entries > 1 && oldest.bytes > excess.bytes && self.proceeds() {
+            match oldest.entries > 1 && oldest.bytes > excess.bytes && self.take_step() {
                 true => self.measure(Excess { entries: oldest.entries / 2, ..excess }, out),
                 false => self.remove(oldest, out),
             }
@@ -200,8 +200,8 @@ impl Check {
 
     fn remove<M: Archiving>(mut self, oldest: Size, out: &mut Out<M>) {
         let next = Page { after: Some(oldest.last), limit: 1, ..Page::default() };
-        out.ask(Query::Size(self.archive.clone(), next), move |machine, reply, _, out| {
-            let Ok(Reply::Size(next)) = reply else { return *machine.is_checked() = false };
+        out.query(Query::Size(self.archive.clone(), next), move |machine, reply, _, out| {
+            let Ok(Reply::Size(next)) = reply else { return *machine.retention_check_running() = false };
             let is_first_time = self.size.removed == 0;
             self.size.remove(oldest, next.first);
             let writes = vec![Write::Trim(self.archive.clone(), oldest.last), self.size.write(&self.archive)];
@@ -218,7 +218,7 @@ impl Check {
 
     /// Keeps the size for the next check.
     fn end<M: Archiving>(self, machine: &mut M, out: &mut Out<M>) {
-        *machine.is_checked() = false;
+        *machine.retention_check_running() = false;
         out.persist(vec![self.size.write(&self.archive)]);
     }
 }

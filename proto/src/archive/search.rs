@@ -8,7 +8,7 @@ use minidom::Element;
 use super::full_text::SearchTerms;
 use super::with::{is_author, is_with};
 use super::{Archiving, conversation, is_possible_id, time_of};
-use crate::form::{Field, FieldKind, Form, FormKind, wrong};
+use crate::form::{Field, FieldKind, Form, FormKind, invalid_value};
 use crate::hooks::AddressKind;
 use crate::machine::{Env, Out, store_error};
 use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, Stanza, StanzaError};
@@ -38,7 +38,7 @@ const GROUPCHAT: &str = "include-groupchat";
 const FULL_TEXT: &str = "{urn:xmpp:fulltext:0}fulltext";
 
 /// A query, and the part of the result that has been found.
-pub struct Search {
+pub struct ArchiveQuery {
     key: Key,
     iq: Stanza,
     queryid: Option<String>,
@@ -49,7 +49,7 @@ pub struct Search {
     /// Only entries with lower ids.
     before: Option<u64>,
     /// Ids that must exist.
-    named: Vec<u64>,
+    required_ids: Vec<u64>,
     /// Only these entries are requested, if any are.
     ids: Vec<u64>,
     backwards: bool,
@@ -114,13 +114,13 @@ pub fn metadata<M: Archiving>(machine: &mut M, key: Key, iq: Stanza, env: &Env<'
         }
         machine.read(Query::Page(key, end(true)), env, out, move |_, last, _, out| match &last {
             Err(error) => out.refuse(&iq, store_error(error)),
-            Ok(_) => out.route(iq.result(Some(&ends(id(&first).zip(id(&last)))))),
+            Ok(_) => out.route(iq.result(Some(&metadata_element(id(&first).zip(id(&last)))))),
         });
     });
 }
 
 /// Describes an archive by the ids of its first and last entry (§7.2).
-pub fn ends(ids: Option<(u64, u64)>) -> Element {
+pub fn metadata_element(ids: Option<(u64, u64)>) -> Element {
     let entry = |name, id: u64| {
         el(name, ns::MAM).with("id", id.to_string()).with("timestamp", datetime::stamp(time_of(id)))
     };
@@ -128,7 +128,7 @@ pub fn ends(ids: Option<(u64, u64)>) -> Element {
     el("metadata", ns::MAM).children_of(ends.into_iter().flatten())
 }
 
-impl Search {
+impl ArchiveQuery {
     /// Reads a query of the archive with this key.
     ///
     /// # Errors
@@ -148,7 +148,7 @@ impl Search {
             words: None,
             after: None,
             before: None,
-            named: vec![],
+            required_ids: vec![],
             ids: vec![],
             backwards: false,
             flip: query.has_child("flip-page", ns::MAM),
@@ -172,11 +172,11 @@ impl Search {
 
     fn filter(&mut self, form: &Form, env: &Env<'_>) -> Result<(), StanzaError> {
         if form.form_type().is_some_and(|form_type| form_type != ns::MAM) {
-            return Err(wrong("FORM_TYPE", form.form_type().unwrap_or_default()));
+            return Err(invalid_value("FORM_TYPE", form.form_type().unwrap_or_default()));
         }
         let time = |field: &Field| {
             let text = field.values.first().map(String::as_str).unwrap_or_default();
-            datetime::parse(text).ok_or_else(|| wrong(&field.var, text))
+            datetime::parse(text).ok_or_else(|| invalid_value(&field.var, text))
         };
         for field in form.fields.iter().filter(|field| field.values.iter().any(|value| !value.is_empty())) {
             match field.var.as_str() {
@@ -201,9 +201,9 @@ impl Search {
                 }
                 "ids" => {
                     if field.values.len() > PAGE_MAX {
-                        return Err(wrong("ids", &format!("more than {PAGE_MAX}")));
+                        return Err(invalid_value("ids", &format!("more than {PAGE_MAX}")));
                     }
-                    self.ids = field.values.iter().map(|id| self.name(id)).collect::<Result<_, _>>()?;
+                    self.ids = field.values.iter().map(|id| self.require_id(id)).collect::<Result<_, _>>()?;
                 }
                 GROUPCHAT if !self.is_of_room() => drop(form.boolean(GROUPCHAT)?),
                 other => {
@@ -223,7 +223,7 @@ impl Search {
         }
         let text = |name| set.get_child(name, ns::RSM).map(Element::text);
         if let Some(max) = text("max") {
-            let wanted: usize = max.trim().parse().map_err(|_| wrong("max", &max))?;
+            let wanted: usize = max.trim().parse().map_err(|_| invalid_value("max", &max))?;
             self.max = wanted.min(PAGE_MAX);
         }
         if let Some(id) = text("after").filter(|id| !id.is_empty()) {
@@ -243,13 +243,13 @@ impl Search {
     /// Reads the id at which a page begins or ends. An id that this server can have assigned needs no entry. Clients get
     /// ids before the store has the messages, and must be able to continue after a crash.
     fn position(&mut self, id: &str, env: &Env<'_>) -> Result<u64, StanzaError> {
-        id.parse().ok().filter(|id| is_possible_id(*id, env.now)).map_or_else(|| self.name(id), Ok)
+        id.parse().ok().filter(|id| is_possible_id(*id, env.now)).map_or_else(|| self.require_id(id), Ok)
     }
 
-    fn name(&mut self, id: &str) -> Result<u64, StanzaError> {
-        let id = id.parse().ok().filter(|id| *id < 1 << 53).ok_or_else(|| unknown(id))?;
-        if !self.named.contains(&id) {
-            self.named.push(id);
+    fn require_id(&mut self, id: &str) -> Result<u64, StanzaError> {
+        let id = id.parse().ok().filter(|id| *id < 1 << 53).ok_or_else(|| unknown_id(id))?;
+        if !self.required_ids.contains(&id) {
+            self.required_ids.push(id);
         }
         Ok(id)
     }
@@ -264,11 +264,11 @@ impl Search {
 
     /// Answers the query: first the results, then the end of the page.
     pub fn run<M: Archiving>(mut self, machine: &mut M, env: &Env<'_>, out: &mut Out<M>) {
-        let Some(id) = self.named.pop() else {
+        let Some(id) = self.required_ids.pop() else {
             if !self.ids.is_empty() {
-                return self.choose(machine, env, out);
+                return self.finish_by_ids(machine, env, out);
             }
-            let is_filtered = self.selects() || self.after.is_some() || self.before.is_some();
+            let is_filtered = self.has_content_filter() || self.after.is_some() || self.before.is_some();
             return match self.max == 0 && !is_filtered {
                 true => self.count_all(machine, env, out),
                 false => self.read(machine, env, out),
@@ -284,14 +284,14 @@ impl Search {
                     }
                     self.run(machine, env, out);
                 }
-                Ok(_) => out.refuse(&self.iq, unknown(&id.to_string())),
+                Ok(_) => out.refuse(&self.iq, unknown_id(&id.to_string())),
                 Err(error) => out.refuse(&self.iq, store_error(&error)),
             }
         });
     }
 
     /// Answers with those of the requested entries that match the other filters. Their page is limited like others.
-    fn choose<M: Archiving>(mut self, machine: &mut M, env: &Env<'_>, out: &mut Out<M>) {
+    fn finish_by_ids<M: Archiving>(mut self, machine: &mut M, env: &Env<'_>, out: &mut Out<M>) {
         let mut found = std::mem::take(&mut self.found);
         found.retain(|(id, xml)| {
             let is_within =
@@ -299,7 +299,7 @@ impl Search {
             is_within && self.matches(xml, machine, env)
         });
         if self.max == 0 {
-            return out.route(self.counted(found.len() as u64));
+            return out.route(self.count_result(found.len() as u64));
         }
         found.sort_unstable_by_key(|(id, _)| *id);
         if self.backwards {
@@ -316,7 +316,7 @@ impl Search {
     }
 
     /// Whether entries have to be examined one by one.
-    fn selects(&self) -> bool {
+    fn has_content_filter(&self) -> bool {
         self.with.is_some() || self.words.is_some()
     }
 
@@ -339,13 +339,13 @@ impl Search {
     /// A query with a maximum of 0 asks only for the number of messages (XEP-0059 §2.7).
     fn count_all<M: Archiving>(self, machine: &mut M, env: &Env<'_>, out: &mut Out<M>) {
         machine.read(Query::Count(self.key.clone()), env, out, move |_, reply, _, out| match reply {
-            Ok(Reply::Count(count)) => out.route(self.counted(count)),
+            Ok(Reply::Count(count)) => out.route(self.count_result(count)),
             Ok(_) => out.refuse(&self.iq, Condition::InternalServerError),
             Err(error) => out.refuse(&self.iq, store_error(&error)),
         });
     }
 
-    fn counted(&self, count: u64) -> Stanza {
+    fn count_result(&self, count: u64) -> Stanza {
         let set = el("set", ns::RSM).child(el("count", ns::RSM).text_of(count.to_string()));
         self.iq.result(Some(&el("fin", ns::MAM).child(set)))
     }
@@ -370,7 +370,7 @@ impl Search {
             };
             let bytes = entries.iter().map(|(_, xml)| xml.len()).sum::<usize>();
             machine.charge_reading(self.iq.from.as_ref(), bytes, env);
-            self.note_read(entries.len(), bytes);
+            self.record_read(entries.len(), bytes);
             let is_last = entries.len() < limit;
             if self.backwards {
                 entries.reverse();
@@ -394,9 +394,9 @@ impl Search {
                 self.found.push((id, xml));
             }
             match is_last {
-                true if self.max == 0 => out.route(self.counted(self.count)),
+                true if self.max == 0 => out.route(self.count_result(self.count)),
                 true => self.finish(true, machine, env, out),
-                false if self.may_go_on(machine, env) => self.read(machine, env, out),
+                false if self.may_continue(machine, env) => self.read(machine, env, out),
                 false => {
                     let text = "Your previous search is still running. Please wait until it ends.";
                     out.refuse(&self.iq, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
@@ -406,14 +406,14 @@ impl Search {
     }
 
     /// The next read is larger if these entries were small.
-    fn note_read(&mut self, entries: usize, bytes: usize) {
+    fn record_read(&mut self, entries: usize, bytes: usize) {
         self.read = (self.read.0 + entries, self.read.1 + bytes);
         let fitting = CHUNK_BYTES * entries / bytes.max(1);
         self.chunk = (self.chunk * 2).min(fitting).clamp(FIRST_CHUNK / 2, CHUNK);
     }
 
     /// Whether the search is short, or the only long one of its user.
-    fn may_go_on<M: Archiving>(&self, machine: &mut M, env: &Env<'_>) -> bool {
+    fn may_continue<M: Archiving>(&self, machine: &mut M, env: &Env<'_>) -> bool {
         let (entries, bytes) = self.read;
         (entries <= SHORT_ENTRIES_MAX && bytes <= SHORT_BYTES_MAX)
             || machine.long_search(self.iq.from.as_ref(), env).is_some_and(|long| long.admits(&self.running))
@@ -443,9 +443,9 @@ impl Search {
         }
         for (id, xml) in found {
             let message = self.visible(&xml, machine, env);
-            machine.hand(self.result(id, message), env, out);
+            machine.send_result(self.result(id, message), env, out);
         }
-        machine.hand(self.iq.result(Some(&fin)), env, out);
+        machine.send_result(self.iq.result(Some(&fin)), env, out);
     }
 
     /// An archived message as clients get it (§4.2).
@@ -465,6 +465,6 @@ pub(crate) fn result(queryid: Option<&str>, id: u64, message: Option<Element>) -
     el("result", ns::MAM).with_some("queryid", queryid).with("id", id.to_string()).child(forwarded)
 }
 
-fn unknown(id: &str) -> StanzaError {
+fn unknown_id(id: &str) -> StanzaError {
     StanzaError::from(Condition::ItemNotFound).text(format!("The archive has no message with the id {id:?}."))
 }

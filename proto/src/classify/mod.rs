@@ -38,7 +38,7 @@ pub enum Content {
     /// Available or unavailable presence.
     Presence,
     /// A status message of a room (XEP-0045 §10.2.1).
-    Notice,
+    RoomStatus,
     /// A carbon copy (XEP-0280).
     Carbon,
     /// A result of an archive query (XEP-0313).
@@ -127,7 +127,7 @@ fn message_content(message: &Stanza, kind: MessageType) -> Content {
         _ if has(Facts::RECEIPT | Facts::MARKER) => Content::Receipt,
         _ if message.facts.only_chat_state() => Content::Typing,
         _ if !Facts::INCIDENTAL.contains(message.facts) => Content::Other,
-        _ if has(Facts::MUC_USER) => Content::Notice,
+        _ if has(Facts::MUC_USER) => Content::RoomStatus,
         _ => Content::Empty,
     }
 }
@@ -155,7 +155,9 @@ impl Class<'_> {
             Content::Text | Content::Call | Content::Invitation | Content::ContactRequest => Wake::Alert,
             Content::CallUpdate | Content::Amendment => Wake::Silent,
             Content::Carbon => {
-                return self.original(account).map_or(Wake::No, |original| classify(&original).wake(account));
+                return self
+                    .carbon_original(account)
+                    .map_or(Wake::No, |original| classify(&original).wake(account));
             }
             _ => return Wake::No,
         };
@@ -167,7 +169,7 @@ impl Class<'_> {
     pub fn urgency(self, account: &Session) -> Urgency {
         let can_wait = match (self.content, self.stanza.kind) {
             (Content::Typing, _) => return Urgency::Never,
-            (Content::Carbon, _) if self.copies_typing(account) => return Urgency::Never,
+            (Content::Carbon, _) if self.is_carbon_of_typing(account) => return Urgency::Never,
             (Content::Presence, _) => !self.is_self_presence(),
             // The user's own markers and events remove notifications from the phone (XEP-0333, XEP-0490).
             (Content::Event, Kind::Message(MessageType::Headline))
@@ -179,7 +181,7 @@ impl Class<'_> {
 
     /// Whether the archive of an account takes the stanza (XEP-0313 §6.1.1, XEP-0334 §4).
     pub fn is_for_account_archive(self) -> bool {
-        self.is_for_account() && self.is_for_archive()
+        self.is_normal_or_chat() && self.is_for_archive()
     }
 
     /// Whether the history and the archive of a room take the stanza (XEP-0313 §6.1.2). Each occupant sends receipts for
@@ -191,22 +193,22 @@ impl Class<'_> {
 
     /// Whether the stanza waits in the store for an absent user (XEP-0160 §3, XEP-0334 §4.2).
     pub fn is_for_offline_store(self) -> bool {
-        self.is_for_account() && !self.is_dispensable() && !self.stanza.facts.contains(Facts::NO_STORE)
+        self.is_normal_or_chat() && !self.may_be_discarded() && !self.stanza.facts.contains(Facts::NO_STORE)
     }
 
     /// Whether the message can be discarded without an error if no client takes it.
-    pub fn is_dispensable(self) -> bool {
+    pub fn may_be_discarded(self) -> bool {
         self.content == Content::Typing
             || self.content == Content::Empty && !self.stanza.facts.contains(Facts::STORE)
     }
 
-    fn is_for_account(self) -> bool {
+    fn is_normal_or_chat(self) -> bool {
         matches!(self.stanza.kind, Kind::Message(MessageType::Normal | MessageType::Chat))
     }
 
     fn is_for_archive(self) -> bool {
-        !matches!(self.content, Content::Notice | Content::ArchiveResult | Content::Error)
-            && !self.is_dispensable()
+        !matches!(self.content, Content::RoomStatus | Content::ArchiveResult | Content::Error)
+            && !self.may_be_discarded()
             && self.stanza.facts.may_be_archived()
     }
 
@@ -237,22 +239,24 @@ impl Class<'_> {
     pub fn is_self_presence(self) -> bool {
         let is_self = |child: &Element| child.name() == "status" && child.attr("code") == Some("110");
         self.stanza.facts.contains(Facts::MUC_USER)
-            && self.mentions("110")
+            && self.contains_text("110")
             && self.stanza.child("x", ns::MUC_USER).is_some_and(|x| x.children().any(is_self))
     }
 
-    fn copies_typing(self, account: &Session) -> bool {
-        self.mentions(ns::CHAT_STATES)
-            && self.original(account).is_some_and(|original| classify(&original).content == Content::Typing)
+    fn is_carbon_of_typing(self, account: &Session) -> bool {
+        self.contains_text(ns::CHAT_STATES)
+            && self
+                .carbon_original(account)
+                .is_some_and(|original| classify(&original).content == Content::Typing)
     }
 
     /// Whether the unparsed children contain this text. The search avoids parsing most stanzas.
-    fn mentions(self, text: &str) -> bool {
+    fn contains_text(self, text: &str) -> bool {
         memchr::memmem::find(&self.stanza.inner, text.as_bytes()).is_some()
     }
 
     /// The message in a carbon copy, sent or received. Only the account itself can make copies (XEP-0280 §11).
-    pub fn original(self, account: &Session) -> Option<Stanza> {
+    pub fn carbon_original(self, account: &Session) -> Option<Stanza> {
         if self.content != Content::Carbon || *self.stanza.from.as_ref()? != account.address {
             return None;
         }

@@ -18,10 +18,10 @@ pub use requests::{Request, RequestChange};
 
 /// The character between the name of a connection and the id of its request. The answer brings both back, whichever node owns
 /// the domain by then.
-const ASKED_BY: char = '~';
+const ID_SEPARATOR: char = '~';
 /// A new connection takes over some pairs of addresses. During this time, a pair stays with a connection that has its
 /// unconfirmed stanzas. This preserves the order.
-const SETTLING_MILLIS: u64 = 60_000;
+const REBALANCE_MILLIS: u64 = 60_000;
 
 /// The machine of a domain that external components serve.
 pub type Component = ExternalDomain<ComponentConnection>;
@@ -49,7 +49,7 @@ impl Protocol for ComponentConnection {
         self.requests.apply(change);
     }
 
-    fn enter(
+    fn on_authenticated(
         domain: &mut Component,
         socket: SocketId,
         _: SessionRequest,
@@ -76,12 +76,12 @@ impl Protocol for ComponentConnection {
     }
 
     fn send(domain: &mut Component, mut stanza: Stanza, env: &Env<'_>, out: &mut Output<Self>) {
-        let asked_by = stanza.is_answer().then(|| domain.asked_by(&mut stanza)).flatten();
+        let asked_by = stanza.is_answer().then(|| domain.requesting_connection(&mut stanza)).flatten();
         let Some(sid) = asked_by.or_else(|| domain.connection_for(&stanza, env)) else {
             return refuse(&stanza, Self::unavailable(&domain.address), out);
         };
         if let Some(request) = Request::of(&stanza) {
-            domain.commit(Change::State(sid, RequestChange::Came(request)), out);
+            domain.commit(Change::State(sid, RequestChange::Sent(request)), out);
         }
         domain.write(sid, stanza, env, out);
     }
@@ -104,14 +104,14 @@ impl Protocol for ComponentConnection {
             && stanza.is_request()
             && let (Some(id), Some(connection)) = (&stanza.id, domain.connection(sid))
         {
-            stanza.id = Some(format!("{}{ASKED_BY}{id}", connection.state.name).into());
+            stanza.id = Some(format!("{}{ID_SEPARATOR}{id}", connection.state.name).into());
         }
         true
     }
 
     /// The unconfirmed stanzas go to another connection, wait for one, or are refused. A request that the component has read
     /// and not answered is always refused: the component may have done what was requested.
-    fn lost(domain: &mut Component, sid: u64, env: &Env<'_>, out: &mut Output<Self>) {
+    fn on_connection_lost(domain: &mut Component, sid: u64, env: &Env<'_>, out: &mut Output<Self>) {
         let Some(sent) = domain.connection(sid).map(|connection| connection.queue.sent) else { return };
         let settings = env.options.component(domain.address.as_str());
         let refuses = settings.is_some_and(|settings| settings.unconfirmed == Unconfirmed::Refuse);
@@ -141,8 +141,8 @@ impl Protocol for ComponentConnection {
 
 impl Component {
     /// The connection that waits for this answer. The answer gets the original id of the request.
-    fn asked_by(&self, answer: &mut Stanza) -> Option<u64> {
-        let (name, id) = answer.id.as_deref()?.split_once(ASKED_BY)?;
+    fn requesting_connection(&self, answer: &mut Stanza) -> Option<u64> {
+        let (name, id) = answer.id.as_deref()?.split_once(ID_SEPARATOR)?;
         let connection = self.connections.iter().find(|connection| *connection.state.name == *name)?;
         answer.id = Some(id.into());
         connection.queue.is_attached().then_some(connection.sid)
@@ -161,7 +161,7 @@ impl Component {
             (connection.queue.is_attached(), hasher.finish())
         };
         let chosen = self.connections.iter().max_by_key(weight)?;
-        if env.now.0 > chosen.sid / 1_000 + SETTLING_MILLIS {
+        if env.now.0 > chosen.sid / 1_000 + REBALANCE_MILLIS {
             return Some(chosen.sid);
         }
         let has_some = |Connection { queue, .. }: &&Connection<ComponentConnection>| {

@@ -27,16 +27,16 @@ pub struct Request {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RequestChange {
     /// The connection gets a request.
-    Came(Request),
+    Sent(Request),
     /// The request was answered.
     Answered(Request),
 }
 
 impl Requests {
     pub(super) fn apply(&mut self, change: RequestChange) {
-        let (RequestChange::Came(request) | RequestChange::Answered(request)) = &change;
+        let (RequestChange::Sent(request) | RequestChange::Answered(request)) = &change;
         self.0.retain(|known| known != request);
-        if let RequestChange::Came(request) = change {
+        if let RequestChange::Sent(request) = change {
             self.0.push_back(request);
             self.0.drain(..self.0.len().saturating_sub(REQUESTS_MAX));
         }

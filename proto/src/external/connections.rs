@@ -86,13 +86,18 @@ impl<P: Protocol> ExternalDomain<P> {
         if connection.queue.is_attached() {
             out.socket(connection.socket, ToSocket::End(why));
         }
-        P::lost(self, sid, env, out);
+        P::on_connection_lost(self, sid, env, out);
     }
 
     /// Handles the loss of the selected sockets.
-    pub(super) fn lose(&mut self, is_gone: impl Fn(SocketId) -> bool, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn handle_lost_sockets(
+        &mut self,
+        is_gone: impl Fn(SocketId) -> bool,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         for sid in self.sids(|connection| connection.queue.is_attached() && is_gone(connection.socket)) {
-            P::lost(self, sid, env, out);
+            P::on_connection_lost(self, sid, env, out);
         }
     }
 

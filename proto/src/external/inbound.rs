@@ -33,7 +33,7 @@ impl<P: Protocol> ExternalDomain<P> {
                 }
             }
             SmEvent::AckRequested(number) => queue.acknowledge(number, socket, out),
-            SmEvent::Acked(h) => match queue.handled(h) {
+            SmEvent::Acked(h) => match queue.newly_acked(h) {
                 Ok(0) => {}
                 Ok(_) => self.commit(Change::Acked(sid, h), out),
                 Err(AckTooHigh) => {

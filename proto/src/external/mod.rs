@@ -30,7 +30,7 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
     fn apply(&mut self, change: Self::Change);
 
     /// A connection has authenticated for the domain.
-    fn enter(
+    fn on_authenticated(
         domain: &mut ExternalDomain<Self>,
         socket: SocketId,
         request: SessionRequest,
@@ -60,7 +60,7 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
     ) -> bool;
 
     /// A connection is lost.
-    fn lost(domain: &mut ExternalDomain<Self>, sid: u64, env: &Env<'_>, out: &mut Output<Self>);
+    fn on_connection_lost(domain: &mut ExternalDomain<Self>, sid: u64, env: &Env<'_>, out: &mut Output<Self>);
 
     /// No connection came in time, or too many stanzas wait. Removes the connection and refuses its stanzas.
     fn give_up(domain: &mut ExternalDomain<Self>, sid: u64, _env: &Env<'_>, out: &mut Output<Self>) {
@@ -71,7 +71,13 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
     fn unavailable(domain: &BareJid) -> StanzaError;
 
     /// Handles an order.
-    fn order(_domain: &mut ExternalDomain<Self>, _order: Order, _env: &Env<'_>, _out: &mut Output<Self>) {}
+    fn handle_order(
+        _domain: &mut ExternalDomain<Self>,
+        _order: Order,
+        _env: &Env<'_>,
+        _out: &mut Output<Self>,
+    ) {
+    }
 
     /// The domain has a new owner.
     fn on_takeover(_domain: &mut ExternalDomain<Self>, _out: &mut Output<Self>) {}
@@ -158,19 +164,20 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
 
     fn handle(&mut self, input: Input, env: &Env<'_>, out: &mut Out<Self>) {
         match input {
-            Input::Enter { socket, ask, .. } => P::enter(self, socket, ask, env, out),
+            Input::Login { socket, request, .. } => P::on_authenticated(self, socket, request, env, out),
             Input::Client { sid, stanza } => self.handle_inbound(sid, stanza, env, out),
-            Input::SmEvent { sid, socket, word } => self.handle_sm_event(sid, socket, word, env, out),
-            Input::Reattach { sid, socket, wrote } => {
+            Input::SmEvent { sid, socket, event } => self.handle_sm_event(sid, socket, event, env, out),
+            Input::Reattach { sid, socket, last_written } => {
                 let connection = self.connection(sid).filter(|connection| connection.socket == socket);
-                if !connection.is_some_and(|connection| connection.queue.reattach(wrote, socket, out)) {
+                if !connection.is_some_and(|connection| connection.queue.reattach(last_written, socket, out))
+                {
                     out.socket(socket, sm_queue::interruption());
                 }
             }
-            Input::Closed { socket, .. } => self.lose(|lost| lost == socket, env, out),
-            Input::NodeLost(node) => self.lose(|lost| lost.node == node, env, out),
+            Input::Closed { socket, .. } => self.handle_lost_sockets(|lost| lost == socket, env, out),
+            Input::NodeLost(node) => self.handle_lost_sockets(|lost| lost.node == node, env, out),
             Input::Stanza(stanza) => P::send(self, stanza, env, out),
-            Input::Order(order) => P::order(self, order, env, out),
+            Input::Order(order) => P::handle_order(self, order, env, out),
             Input::AddressesLost(_) => {}
         }
         while let Some(sid) = self.overflowing.pop() {
@@ -189,7 +196,8 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
                 self.sid_last = self.sid_last.max(sid);
                 self.change(old, |connection| {
                     if sid != old {
-                        (connection.queue.heard, connection.queue.pending) = (0, PendingInbound::default());
+                        (connection.queue.inbound_handled, connection.queue.pending) =
+                            (0, PendingInbound::default());
                     }
                     (connection.sid, connection.socket, connection.queue.detached) = (sid, socket, None);
                 });
@@ -199,12 +207,12 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
             }
             Change::Sent(sid, stanza, at) => {
                 self.change(sid, |connection| {
-                    connection.queue.push(UnackedStanza { stanza, at, share: 0, kept: 0 })
+                    connection.queue.push(UnackedStanza { stanza, at, copy_group: 0, offline_id: 0 })
                 });
             }
             Change::Acked(sid, h) => self.change(sid, |connection| drop(connection.queue.trim(h))),
             Change::InboundHandled(sid, number) => {
-                self.change(sid, |connection| connection.queue.count(number))
+                self.change(sid, |connection| connection.queue.set_inbound_handled(number))
             }
             Change::State(sid, change) => self.change(sid, |connection| connection.state.apply(change)),
             Change::Refused => {}
@@ -213,7 +221,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
 
     fn next_timer(&self) -> Option<Timestamp> {
         match self.connections.is_empty() {
-            true => self.budgets.until,
+            true => self.budgets.full_at,
             false => {
                 self.connections.iter().filter_map(|connection| Some(connection.queue.detached?.until)).min()
             }
@@ -226,7 +234,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
         for sid in self.sids(is_due) {
             self.expire(sid, env, out);
         }
-        self.budgets.until.take_if(|until| *until <= env.now);
+        self.budgets.full_at.take_if(|until| *until <= env.now);
     }
 
     fn on_takeover(&mut self, _: usize, _: &Env<'_>, out: &mut Out<Self>) {
@@ -234,7 +242,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
     }
 
     fn is_idle(&self) -> bool {
-        self.connections.is_empty() && self.budgets.until.is_none()
+        self.connections.is_empty() && self.budgets.full_at.is_none()
     }
 }
 
@@ -245,7 +253,7 @@ impl<P: Protocol> ExternalDomain<P> {
     }
 
     /// The number of stanzas that the peer has not confirmed.
-    pub fn records(&self) -> usize {
+    pub fn unconfirmed_count(&self) -> usize {
         self.connections.iter().map(|connection| connection.queue.queue.len()).sum()
     }
 

@@ -11,7 +11,7 @@ use crate::token_bucket::{Rate, TokenBucket};
 pub struct Budgets {
     buckets: BTreeMap<&'static str, TokenBucket>,
     /// The time at which all budgets have recovered.
-    pub(crate) until: Option<Timestamp>,
+    pub(crate) full_at: Option<Timestamp>,
 }
 
 impl Budgets {
@@ -19,13 +19,13 @@ impl Budgets {
     pub fn take(&mut self, name: &'static str, rate: &Rate, now: Timestamp) -> bool {
         let bucket = self.buckets.entry(name).or_default();
         let (is_taken, full_at) = (bucket.take(1, rate, Duration::from_millis(now.0)), bucket.full_at());
-        self.stay_until(full_at);
+        self.keep_until(full_at);
         is_taken
     }
 
     /// Keeps the machine in memory until this time since 1970.
-    pub(crate) fn stay_until(&mut self, full_at: Duration) {
+    pub(crate) fn keep_until(&mut self, full_at: Duration) {
         let until = Timestamp(u64::try_from(full_at.as_millis()).unwrap_or(u64::MAX).saturating_add(1));
-        self.until = self.until.max(Some(until));
+        self.full_at = self.full_at.max(Some(until));
     }
 }

@@ -88,16 +88,16 @@ pub trait Feature: Send + Sync + 'static {
 
 /// The answer of a feature to a request.
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum IqAnswer {
     /// A result.
     Result(Option<Element>),
     /// An error.
     Error(StanzaError),
     /// The feature sends the answer later, for example after a query of the store.
-    Later,
+    Deferred,
 }
 
-impl<E: Into<StanzaError>> From<Result<Self, E>> for Answer {
+impl<E: Into<StanzaError>> From<Result<Self, E>> for IqAnswer {
     fn from(result: Result<Self, E>) -> Self {
         result.unwrap_or_else(|error| Self::Error(error.into()))
     }
@@ -106,7 +106,7 @@ impl<E: Into<StanzaError>> From<Result<Self, E>> for Answer {
 /// The context of a hook at an account. With another `M`, the context at a host or at a node of a service.
 pub struct Cx<'a, 'e, M: Machine = Session> {
     /// The kind of address that the stanza was sent to.
-    pub place: AddressKind,
+    pub address_kind: AddressKind,
     /// The machine that runs the hook. Stanzas from a client, and its requests to a host, run at the sender's session. Other
     /// stanzas run at the receiver.
     pub session: &'a mut M,
@@ -121,7 +121,7 @@ pub struct Cx<'a, 'e, M: Machine = Session> {
 impl<'a, 'e> Cx<'a, 'e> {
     /// The context for actions of the account itself, and for answers of the store.
     pub fn of_account(session: &'a mut Session, env: &'a Env<'e>, out: &'a mut Out<Session>) -> Self {
-        Self { place: AddressKind::Account, session, sid: None, env, out }
+        Self { address_kind: AddressKind::Account, session, sid: None, env, out }
     }
 }
 
@@ -212,11 +212,11 @@ pub(crate) fn is_well_formed(iq: &Stanza) -> bool {
 }
 
 /// Sends the answer to a request. `None`: no feature answers it.
-pub(crate) fn respond(answer: Option<Answer>, iq: &Stanza, out: &mut Out<impl Machine>) {
+pub(crate) fn respond(answer: Option<IqAnswer>, iq: &Stanza, out: &mut Out<impl Machine>) {
     match answer {
-        Some(Answer::Result(payload)) => out.route(iq.result(payload.as_ref())),
-        Some(Answer::Error(error)) => out.refuse(iq, error),
-        Some(Answer::Later) => {}
+        Some(IqAnswer::Result(payload)) => out.route(iq.result(payload.as_ref())),
+        Some(IqAnswer::Error(error)) => out.refuse(iq, error),
+        Some(IqAnswer::Deferred) => {}
         None => out.refuse(iq, UNANSWERED),
     }
 }

@@ -6,7 +6,7 @@ use jid::BareJid;
 use minidom::Element;
 
 use super::room::RoomHooks;
-use super::{AddressKind, Answer, Budgets, Cx, Feature, Handler, Spec, State, state};
+use super::{AddressKind, Budgets, Cx, Feature, Handler, IqAnswer, Spec, State, state};
 use crate::accounts::Revocation;
 use crate::events::Receiver;
 use crate::form::Form;
@@ -20,7 +20,7 @@ use crate::store::Write;
 /// Where a feature may change, drop or refuse a stanza at an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Filter {
-    /// A local client has sent the stanza. `from` is set, and [`Cx::place`] is the kind of the receiver's address.
+    /// A local client has sent the stanza. `from` is set, and [`Cx::address_kind`] is the kind of the receiver's address.
     FromClient,
     /// The stanza has arrived at a local account and is not delivered yet.
     ToAccount,
@@ -47,17 +47,17 @@ pub enum Verdict {
 pub enum HookPoint {
     Sent,
     Delivered,
-    Kept,
+    StoredOffline,
     Bound,
     Available,
     Unavailable,
     Detached,
     Resumed,
     Closing,
-    Gone,
+    Closed,
     Evicted,
     Subscription,
-    Requested,
+    SubscriptionRequest,
     ClientState,
     Revoked,
     Timer,
@@ -71,7 +71,7 @@ pub enum Event<'a> {
     /// An incoming stanza was delivered to these clients. The list is empty if the stanza was stored, refused or answered.
     Delivered(&'a Stanza, &'a [u64]),
     /// An incoming message was stored offline under this id, because no client could take it.
-    Kept(&'a Stanza, u64),
+    StoredOffline(&'a Stanza, u64),
     /// A client has bound a resource.
     Bound,
     /// A client has sent its initial presence. The presence was broadcast, and the client was sent the presence of its
@@ -86,13 +86,13 @@ pub enum Event<'a> {
     /// A client's session is about to end. Its unavailable presence has not been sent yet.
     Closing,
     /// A client's session is over.
-    Gone,
+    Closed,
     /// The roster item of this contact has changed. The second value is the item before the change.
     Subscription(&'a BareJid, Option<&'a Item>),
     /// An administrator has ended the session of this resource. `None`: all sessions.
     Evicted(Option<&'a str>),
     /// A new subscription request waits for the user's answer. The available clients got it.
-    Requested(&'a Stanza),
+    SubscriptionRequest(&'a Stanza),
     /// A client has become active (`true`) or inactive (XEP-0352).
     ClientState(bool),
     /// Clients have lost their access. Their sessions end after this event, unless they have logged out themselves.
@@ -103,21 +103,21 @@ pub enum Event<'a> {
 
 impl Event<'_> {
     /// The kind of the event.
-    pub fn moment(&self) -> HookPoint {
+    pub fn hook_point(&self) -> HookPoint {
         match self {
             Self::Sent(_) => HookPoint::Sent,
             Self::Delivered(..) => HookPoint::Delivered,
-            Self::Kept(..) => HookPoint::Kept,
+            Self::StoredOffline(..) => HookPoint::StoredOffline,
             Self::Bound => HookPoint::Bound,
             Self::Available(_) => HookPoint::Available,
             Self::Unavailable(_) => HookPoint::Unavailable,
             Self::Detached => HookPoint::Detached,
             Self::Resumed => HookPoint::Resumed,
             Self::Closing => HookPoint::Closing,
-            Self::Gone => HookPoint::Gone,
+            Self::Closed => HookPoint::Closed,
             Self::Subscription(..) => HookPoint::Subscription,
             Self::Evicted(_) => HookPoint::Evicted,
-            Self::Requested(_) => HookPoint::Requested,
+            Self::SubscriptionRequest(_) => HookPoint::SubscriptionRequest,
             Self::ClientState(_) => HookPoint::ClientState,
             Self::Revoked(_) => HookPoint::Revoked,
             Self::Timer => HookPoint::Timer,
@@ -125,9 +125,9 @@ impl Event<'_> {
     }
 }
 
-type OnIq = Box<dyn Fn(&mut Cx<'_, '_>, &Stanza) -> Answer + Send + Sync>;
+type OnIq = Box<dyn Fn(&mut Cx<'_, '_>, &Stanza) -> IqAnswer + Send + Sync>;
 type OnStanza = Box<dyn Fn(&mut Cx<'_, '_>, &mut Stanza) -> Verdict + Send + Sync>;
-type OnHostIq = fn(&mut Cx<'_, '_, Host>, &Stanza) -> Answer;
+type OnHostIq = fn(&mut Cx<'_, '_, Host>, &Stanza) -> IqAnswer;
 type OnHostStanza = Box<dyn Fn(&mut Cx<'_, '_, Host>, &mut Stanza) -> Verdict + Send + Sync>;
 type OnEvent = Box<dyn Fn(&mut Cx<'_, '_>, &Event<'_>) + Send + Sync>;
 type HidesPresence = Box<dyn Fn(&Session, &BareJid) -> bool + Send + Sync>;
@@ -163,18 +163,18 @@ pub enum NodeChange {
 }
 
 /// The key of a request handler: the kind of address, the IQ type, and the namespace and name of the payload.
-pub(super) type Request = (AddressKind, IqType, &'static str, &'static str);
+pub(super) type RequestKey = (AddressKind, IqType, &'static str, &'static str);
 
 /// The registrations of all features.
 #[derive(Default)]
 pub struct Hooks {
     announced: Vec<(AddressKind, &'static str)>,
-    descriptions: Vec<DiscoForm>,
+    disco_forms: Vec<DiscoForm>,
     stream_features: Vec<StreamFeature>,
-    with_bind: Vec<((&'static str, &'static str), OnBind)>,
-    requests: Vec<(Request, OnIq)>,
-    host_requests: Vec<(Request, OnHostIq)>,
-    interceptors: Vec<Handler<Option<Answer>>>,
+    inline_bind: Vec<((&'static str, &'static str), OnBind)>,
+    requests: Vec<(RequestKey, OnIq)>,
+    host_requests: Vec<(RequestKey, OnHostIq)>,
+    interceptors: Vec<Handler<Option<IqAnswer>>>,
     filters: [Vec<OnStanza>; 4],
     host_filters: Vec<OnHostStanza>,
     events: [Vec<OnEvent>; HookPoint::Timer as usize + 1],
@@ -191,13 +191,13 @@ pub struct Hooks {
 
 impl Hooks {
     /// Adds features to disco#info of this kind of address.
-    pub fn announce(&mut self, place: AddressKind, names: &[&'static str]) {
-        self.announced.extend(names.iter().map(|name| (place, *name)));
+    pub fn announce(&mut self, address_kind: AddressKind, names: &[&'static str]) {
+        self.announced.extend(names.iter().map(|name| (address_kind, *name)));
     }
 
     /// Adds a form to disco#info of a domain (XEP-0128).
-    pub fn describe(&mut self, form: impl Fn(&Domain) -> Option<Form> + Send + Sync + 'static) {
-        self.descriptions.push(Box::new(form));
+    pub fn disco_form(&mut self, form: impl Fn(&Domain) -> Option<Form> + Send + Sync + 'static) {
+        self.disco_forms.push(Box::new(form));
     }
 
     /// Adds to the stream features that a logged-in client of a domain is offered (RFC 6120 §4.3.2).
@@ -211,43 +211,43 @@ impl Hooks {
     /// Handles a request that comes together with the binding of a resource (XEP-0386 §3.2), and returns the answer for
     /// the client. The request can be repeated if a node died before it answered. The hook must not deliver anything to
     /// the client yet.
-    pub fn with_bind(
+    pub fn on_inline_bind(
         &mut self,
         ns: &'static str,
         name: &'static str,
         answer: impl Fn(&mut Cx<'_, '_>, &Element) -> Option<Element> + Send + Sync + 'static,
     ) {
-        self.with_bind.push(((ns, name), Box::new(answer)));
+        self.inline_bind.push(((ns, name), Box::new(answer)));
     }
 
     /// Answers a request of type `get` at a session. `iq.from` and `iq.to` are set. If `place` is a host, only local clients
     /// get this answer; see [`Hooks::host_iq`].
-    pub fn iq_get<F>(&mut self, place: AddressKind, ns: &'static str, name: &'static str, answer: F)
+    pub fn iq_get<F>(&mut self, address_kind: AddressKind, ns: &'static str, name: &'static str, answer: F)
     where
-        F: Fn(&mut Cx<'_, '_>, &Stanza) -> Answer + Send + Sync + 'static,
+        F: Fn(&mut Cx<'_, '_>, &Stanza) -> IqAnswer + Send + Sync + 'static,
     {
-        self.requests.push(((place, IqType::Get, ns, name), Box::new(answer)));
+        self.requests.push(((address_kind, IqType::Get, ns, name), Box::new(answer)));
     }
 
     /// Answers a request of type `set`, as [`Hooks::iq_get`] does.
-    pub fn iq_set<F>(&mut self, place: AddressKind, ns: &'static str, name: &'static str, answer: F)
+    pub fn iq_set<F>(&mut self, address_kind: AddressKind, ns: &'static str, name: &'static str, answer: F)
     where
-        F: Fn(&mut Cx<'_, '_>, &Stanza) -> Answer + Send + Sync + 'static,
+        F: Fn(&mut Cx<'_, '_>, &Stanza) -> IqAnswer + Send + Sync + 'static,
     {
-        self.requests.push(((place, IqType::Set, ns, name), Box::new(answer)));
+        self.requests.push(((address_kind, IqType::Set, ns, name), Box::new(answer)));
     }
 
     /// Answers a request to one of [`AddressKind::HOSTS`] from any sender: a local client, another server or a component.
     pub fn host_iq(
         &mut self,
-        place: AddressKind,
+        address_kind: AddressKind,
         kind: IqType,
         ns: &'static str,
         name: &'static str,
-        answer: Handler<Answer>,
+        answer: Handler<IqAnswer>,
     ) {
-        self.requests.push(((place, kind, ns, name), Box::new(answer.at_session)));
-        self.host_requests.push(((place, kind, ns, name), answer.at_host));
+        self.requests.push(((address_kind, kind, ns, name), Box::new(answer.at_session)));
+        self.host_requests.push(((address_kind, kind, ns, name), answer.at_host));
     }
 
     /// Registers a filter for messages and presence that arrive at a [`Host`]. It may change, drop or refuse them.
@@ -273,11 +273,11 @@ impl Hooks {
     }
 
     /// Registers a hook for each event of this kind.
-    pub fn on<F>(&mut self, moment: HookPoint, hook: F)
+    pub fn on<F>(&mut self, point: HookPoint, hook: F)
     where
         F: Fn(&mut Cx<'_, '_>, &Event<'_>) + Send + Sync + 'static,
     {
-        self.events[moment as usize].push(Box::new(hook));
+        self.events[point as usize].push(Box::new(hook));
     }
 
     /// Registers a rule that hides the account's presence from a subscribed contact.
@@ -291,7 +291,7 @@ impl Hooks {
     }
 
     /// Registers a hook that sees each request before its handler. If the hook returns `None`, the request continues.
-    pub fn intercept_iq(&mut self, answer: Handler<Option<Answer>>) {
+    pub fn intercept_iq(&mut self, answer: Handler<Option<IqAnswer>>) {
         self.interceptors.push(answer);
     }
 
@@ -348,20 +348,20 @@ impl Features {
     }
 
     /// The features that disco#info announces at a kind of address: sorted, each once.
-    pub fn announced(&self, place: AddressKind) -> Vec<&'static str> {
-        let announced = self.hooks.announced.iter().filter(|(at, _)| *at == place);
+    pub fn announced(&self, address_kind: AddressKind) -> Vec<&'static str> {
+        let announced = self.hooks.announced.iter().filter(|(at, _)| *at == address_kind);
         let mut names: Vec<_> = announced.map(|(_, name)| *name).collect();
         names.dedup();
         names
     }
 
     /// The forms of a domain's disco#info.
-    pub fn descriptions(&self, domain: &Domain) -> Vec<Form> {
-        self.hooks.descriptions.iter().filter_map(|form| form(domain)).collect()
+    pub fn disco_forms(&self, domain: &Domain) -> Vec<Form> {
+        self.hooks.disco_forms.iter().filter_map(|form| form(domain)).collect()
     }
 
     /// All requests that are answered.
-    pub fn requests(&self) -> impl Iterator<Item = Request> {
+    pub fn requests(&self) -> impl Iterator<Item = RequestKey> {
         let rooms = self.hooks.room.requests.iter().map(|(request, _)| *request);
         self.hooks.requests.iter().map(|(request, _)| *request).chain(rooms)
     }
@@ -372,21 +372,21 @@ impl Features {
     }
 
     /// Namespaces of requests that can accompany the binding of a resource, each once.
-    pub fn with_bind(&self) -> Vec<&'static str> {
-        let mut names: Vec<_> = self.hooks.with_bind.iter().map(|((ns, _), _)| *ns).collect();
+    pub fn inline_bind_namespaces(&self) -> Vec<&'static str> {
+        let mut names: Vec<_> = self.hooks.inline_bind.iter().map(|((ns, _), _)| *ns).collect();
         names.dedup();
         names
     }
 
     /// Handles a request that accompanies the binding of a resource, and returns its answer.
-    pub fn bind_with(&self, cx: &mut Cx<'_, '_>, wish: &Element) -> Option<Element> {
-        let mut all = self.hooks.with_bind.iter();
-        let (_, answer) = all.find(|((ns, name), _)| wish.is(*name, *ns))?;
-        answer(cx, wish)
+    pub fn handle_inline_bind(&self, cx: &mut Cx<'_, '_>, request: &Element) -> Option<Element> {
+        let mut all = self.hooks.inline_bind.iter();
+        let (_, answer) = all.find(|((ns, name), _)| request.is(*name, *ns))?;
+        answer(cx, request)
     }
 
     /// The answer of a feature that intercepts this request.
-    pub fn intercept(&self, cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<Answer> {
+    pub fn intercept(&self, cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<IqAnswer> {
         self.hooks.interceptors.iter().find_map(|answer| (answer.at_session)(cx, iq))
     }
 
@@ -420,16 +420,18 @@ impl Features {
     }
 
     /// Answers a request; `None` if no feature does.
-    pub fn answer(&self, cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<Answer> {
-        let (_, answer) = self.hooks.requests.iter().find(|(request, _)| is_asked(request, cx.place, iq))?;
+    pub fn answer(&self, cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<IqAnswer> {
+        let (_, answer) =
+            self.hooks.requests.iter().find(|(request, _)| matches_request(request, cx.address_kind, iq))?;
         Some(answer(cx, iq))
     }
 
     /// Intercepts or answers a request at a host; `None` if no feature does.
-    pub(crate) fn answer_at_host(&self, cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Option<Answer> {
+    pub(crate) fn answer_at_host(&self, cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Option<IqAnswer> {
         let Hooks { interceptors, host_requests, .. } = &self.hooks;
         interceptors.iter().find_map(|answer| (answer.at_host)(cx, iq)).or_else(|| {
-            let (_, answer) = host_requests.iter().find(|(request, _)| is_asked(request, cx.place, iq))?;
+            let (_, answer) =
+                host_requests.iter().find(|(request, _)| matches_request(request, cx.address_kind, iq))?;
             Some(answer(cx, iq))
         })
     }
@@ -451,8 +453,8 @@ impl Features {
     }
 
     /// Runs the hooks for an event.
-    pub fn tell(&self, cx: &mut Cx<'_, '_>, event: &Event<'_>) {
-        self.hooks.events[event.moment() as usize].iter().for_each(|hook| hook(cx, event));
+    pub fn run_hooks(&self, cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+        self.hooks.events[event.hook_point() as usize].iter().for_each(|hook| hook(cx, event));
     }
 
     /// Whether no client of the account may get this stanza.
@@ -466,9 +468,13 @@ impl Features {
     }
 }
 
-pub(super) fn is_asked((at, kind, ns, name): &Request, place: AddressKind, iq: &Stanza) -> bool {
+pub(super) fn matches_request(
+    (at, kind, ns, name): &RequestKey,
+    address_kind: AddressKind,
+    iq: &Stanza,
+) -> bool {
     let payload = iq.payload.as_ref();
-    *at == place
+    *at == address_kind
         && iq.kind == Kind::Iq(*kind)
         && payload.is_some_and(|payload| *payload.name == **name && *payload.ns == **ns)
 }

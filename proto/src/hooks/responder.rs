@@ -70,11 +70,11 @@ pub trait Responder: AccountOrService {
     }
 
     /// Handles an answer to the machine itself. Only the receiver of the request can answer it.
-    fn answered(&mut self, answer: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle_response(&mut self, answer: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let (Kind::Iq(_), Some(from), Some(id)) = (answer.kind, &answer.from, &answer.id) else { return };
         let requests = &mut self.requests().0;
-        if let Some(place) = requests.iter().position(|request| *request.id == **id && request.to == *from) {
-            (requests.remove(place).then)(self, Some(answer), env, out);
+        if let Some(index) = requests.iter().position(|request| *request.id == **id && request.to == *from) {
+            (requests.remove(index).then)(self, Some(answer), env, out);
         }
     }
 
@@ -106,7 +106,7 @@ impl<'e, M: AccountOrService> Cx<'_, 'e, M> {
     /// The same context with access to the account. `None`: the machine is no session.
     pub fn as_account(&mut self) -> Option<Cx<'_, 'e>> {
         let (session, out) = self.session.account_mut(self.out)?;
-        Some(Cx { place: self.place, session, sid: self.sid, env: self.env, out })
+        Some(Cx { address_kind: self.address_kind, session, sid: self.sid, env: self.env, out })
     }
 }
 

@@ -3,8 +3,8 @@
 use jid::BareJid;
 use minidom::Element;
 
-use super::registry::{Request, first_decision, is_asked};
-use super::{AddressKind, Answer, Features, Hooks, Verdict};
+use super::registry::{RequestKey, first_decision, matches_request};
+use super::{AddressKind, Features, Hooks, IqAnswer, Verdict};
 use crate::form::Field;
 use crate::machine::{Env, Out};
 use crate::room::Room;
@@ -26,9 +26,9 @@ pub struct RoomCx<'a, 'e> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RoomFilter {
     /// The stanza has arrived at the room.
-    Into,
+    Incoming,
     /// The room reflects the message to its occupants. `from` is the occupant.
-    OutOf,
+    Outgoing,
 }
 
 /// The kinds of [`RoomEvent`].
@@ -99,7 +99,7 @@ pub struct RelayRule {
     pub anonymous: fn(&Element) -> Element,
 }
 
-type OnRoomIq = Box<dyn Fn(&mut RoomCx<'_, '_>, &Stanza) -> Answer + Send + Sync>;
+type OnRoomIq = Box<dyn Fn(&mut RoomCx<'_, '_>, &Stanza) -> IqAnswer + Send + Sync>;
 type OnRoomStanza = Box<dyn Fn(&mut RoomCx<'_, '_>, &mut Stanza) -> Verdict + Send + Sync>;
 type OnRoomEvent = Box<dyn Fn(&mut RoomCx<'_, '_>, &RoomEvent<'_>) + Send + Sync>;
 type Setting = (Field, fn(&str) -> bool);
@@ -107,7 +107,7 @@ type Setting = (Field, fn(&str) -> bool);
 /// The registrations for rooms.
 #[derive(Default)]
 pub(crate) struct RoomHooks {
-    pub(super) requests: Vec<(Request, OnRoomIq)>,
+    pub(super) requests: Vec<(RequestKey, OnRoomIq)>,
     filters: [Vec<OnRoomStanza>; 2],
     events: [Vec<OnRoomEvent>; 9],
     pub(crate) author: Option<fn(&Room, &BareJid) -> String>,
@@ -138,7 +138,7 @@ impl Hooks {
     /// Answers a request to a room.
     pub fn room_iq<F>(&mut self, kind: IqType, ns: &'static str, name: &'static str, answer: F)
     where
-        F: Fn(&mut RoomCx<'_, '_>, &Stanza) -> Answer + Send + Sync + 'static,
+        F: Fn(&mut RoomCx<'_, '_>, &Stanza) -> IqAnswer + Send + Sync + 'static,
     {
         self.room.requests.push(((AddressKind::Room, kind, ns, name), Box::new(answer)));
     }
@@ -201,9 +201,9 @@ impl Hooks {
 
 impl Features {
     /// Answers a request to a room; `None` if no feature does.
-    pub fn answer_for_room(&self, cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Option<Answer> {
+    pub fn answer_for_room(&self, cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Option<IqAnswer> {
         let mut all = self.hooks.room.requests.iter();
-        let (_, answer) = all.find(|(request, _)| is_asked(request, AddressKind::Room, iq))?;
+        let (_, answer) = all.find(|(request, _)| matches_request(request, AddressKind::Room, iq))?;
         Some(answer(cx, iq))
     }
 
@@ -214,7 +214,7 @@ impl Features {
     }
 
     /// Runs the hooks for an event of a room.
-    pub(crate) fn tell_room(&self, cx: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
+    pub(crate) fn run_room_hooks(&self, cx: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
         self.hooks.room.events[event.hook_point() as usize].iter().for_each(|hook| hook(cx, event));
     }
 

@@ -127,14 +127,14 @@ impl States {
 
     /// Applies a change. A state that equals its default is removed.
     pub(crate) fn apply(&mut self, FeatureChange { name, what }: FeatureChange) {
-        let place = self.0.iter().position(|entry| *entry.name() == *name);
-        let old = place.map(|place| self.0.remove(place));
+        let index = self.0.iter().position(|entry| *entry.name() == *name);
+        let old = index.map(|index| self.0.remove(index));
         let new = match what {
             StateUpdate::Change(change) => Entry::changed(old, &name, &change),
             StateUpdate::Replace(json) => json.map(|json| Entry::read(&name, &json)),
         };
         if let Some(new) = new {
-            self.0.insert(place.unwrap_or(self.0.len()), new);
+            self.0.insert(index.unwrap_or(self.0.len()), new);
         }
     }
 

@@ -14,17 +14,17 @@ struct RecordingFeature(Arc<Mutex<BTreeSet<String>>>);
 const MOMENTS: [HookPoint; 16] = [
     HookPoint::Sent,
     HookPoint::Delivered,
-    HookPoint::Kept,
+    HookPoint::StoredOffline,
     HookPoint::Bound,
     HookPoint::Available,
     HookPoint::Unavailable,
     HookPoint::Detached,
     HookPoint::Resumed,
     HookPoint::Closing,
-    HookPoint::Gone,
+    HookPoint::Closed,
     HookPoint::Evicted,
     HookPoint::Subscription,
-    HookPoint::Requested,
+    HookPoint::SubscriptionRequest,
     HookPoint::ClientState,
     HookPoint::Revoked,
     HookPoint::Timer,
@@ -69,7 +69,7 @@ impl Feature for RecordingFeature {
             at_host();
             Verdict::Pass
         });
-        for filter in [RoomFilter::Into, RoomFilter::OutOf] {
+        for filter in [RoomFilter::Incoming, RoomFilter::Outgoing] {
             let note = note(format!("{filter:?}"));
             hooks.room_filter(filter, move |_, _| {
                 note();
@@ -88,7 +88,7 @@ impl Feature for RecordingFeature {
         let asked = note("room_iq".into());
         hooks.room_iq(crate::stanza::IqType::Get, "urn:test", "query", move |_, _| {
             asked();
-            Answer::Result(None)
+            IqAnswer::Result(None)
         });
     }
 }
@@ -138,7 +138,7 @@ impl Feature for BannedWord {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.room_setting(crate::form::Field::text("word"), |word| !word.contains(' '));
-        hooks.room_filter(RoomFilter::OutOf, |cx, message| {
+        hooks.room_filter(RoomFilter::Outgoing, |cx, message| {
             match cx
                 .room
                 .setting("word")

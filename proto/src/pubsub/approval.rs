@@ -16,7 +16,12 @@ use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::xml::{Build, el};
 
 /// Sends the approval form to the owners of the node.
-pub(super) fn ask<C: NodeContainer>(session: &C, name: &str, subscriber: &Jid, out: &mut Out<C>) {
+pub(super) fn request_approval<C: NodeContainer>(
+    session: &C,
+    name: &str,
+    subscriber: &Jid,
+    out: &mut Out<C>,
+) {
     let Some(node) = session.node(name) else { return };
     let text = |var: &str, kind, value: &str| Field::new(kind, var).value(value);
     let form = Form::new(FormKind::Form, ns::PUBSUB_AUTHORIZATION)
@@ -38,7 +43,7 @@ pub fn at_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_answer = matches!(stanza.kind, Kind::Message(MessageType::Normal))
         && stanza.facts.contains(Facts::OTHER)
         && is_own();
-    if is_answer && answered(cx, stanza) { Verdict::Drop } else { Verdict::Pass }
+    if is_answer && handle_answer(cx, stanza) { Verdict::Drop } else { Verdict::Pass }
 }
 
 /// The form with an owner's answer, if the message has one.
@@ -48,7 +53,7 @@ pub(super) fn form_in(message: &Stanza) -> Option<Form> {
 }
 
 /// Acts on an owner's answer; returns `false` if the message is not such an answer.
-pub(super) fn answered<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, message: &Stanza) -> bool {
+pub(super) fn handle_answer<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, message: &Stanza) -> bool {
     let Some(form) = form_in(message) else { return false };
     let (Some(name), Ok(jids)) = (form.value("pubsub#node"), form.jids("pubsub#subscriber_jid")) else {
         return true;
@@ -62,13 +67,13 @@ pub(super) fn answered<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, message: &Stanz
         node.subscribers.get(jid) == Some(&Subscription::Pending) && require_owner(cx, node, from).is_ok()
     };
     if form.kind == FormKind::Submit && node.filter(is_pending).is_some() {
-        decide(cx, name, vec![(jid.clone(), is_allowed.then_some(Subscription::Subscribed))]);
+        set_subscriptions(cx, name, vec![(jid.clone(), is_allowed.then_some(Subscription::Subscribed))]);
     }
     true
 }
 
 /// Changes subscriptions without a request of their subscribers, and tells them (§8.8.4).
-pub(super) fn decide<C: NodeContainer>(
+pub(super) fn set_subscriptions<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
     name: &str,
     subscribers: Vec<(Jid, Option<Subscription>)>,
@@ -77,13 +82,13 @@ pub(super) fn decide<C: NodeContainer>(
     let name = name.to_owned();
     save(cx, change, vec![], move |session, saved, env, out| {
         if saved.is_ok() {
-            tell(session, &name, &subscribers, env, out);
+            notify_subscribers(session, &name, &subscribers, env, out);
         }
     });
 }
 
 /// Tells subscribers that somebody else has changed their subscriptions (§13.14).
-pub(super) fn tell<C: NodeContainer>(
+pub(super) fn notify_subscribers<C: NodeContainer>(
     session: &mut C,
     name: &str,
     subscribers: &[(Jid, Option<Subscription>)],
@@ -95,11 +100,11 @@ pub(super) fn tell<C: NodeContainer>(
         let event = notify::message(session, &node.config, &event(name, jid, *state));
         out.route(notify::for_subscriber(event).with_to(jid.clone()));
     }
-    changed(session, name, subscribers, env, out);
+    on_subscriptions_changed(session, name, subscribers, env, out);
 }
 
 /// Acts on stored changes of subscriptions: owners are notified, and new subscribers get the last item.
-pub(super) fn changed<C: NodeContainer>(
+pub(super) fn on_subscriptions_changed<C: NodeContainer>(
     session: &mut C,
     name: &str,
     subscribers: &[(Jid, Option<Subscription>)],

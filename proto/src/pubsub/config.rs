@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::nodes::ITEMS_MAX;
 use super::rights::unsupported;
-use crate::form::{Field, FieldKind, Form, FormKind, wrong};
+use crate::form::{Field, FieldKind, Form, FormKind, invalid_value};
 use crate::ns;
 use crate::stanza::{Condition, StanzaError};
 
@@ -240,7 +240,11 @@ fn name<T: PartialEq>(names: &[(&'static str, T)], value: &T) -> &'static str {
 }
 
 fn value<T: Copy>(names: &[(&str, T)], var: &str, text: &str) -> Result<T, StanzaError> {
-    names.iter().find(|(name, _)| *name == text).map(|(_, value)| *value).ok_or_else(|| wrong(var, text))
+    names
+        .iter()
+        .find(|(name, _)| *name == text)
+        .map(|(_, value)| *value)
+        .ok_or_else(|| invalid_value(var, text))
 }
 
 fn choice<T: PartialEq>(var: &str, label: &str, names: &[(&'static str, T)], chosen: &T) -> Field {
@@ -256,7 +260,7 @@ pub(super) fn require_leaf(kind: Option<&str>) -> Result<(), StanzaError> {
         "collection" => {
             Err(unsupported("collections", "This server has no collection nodes, only leaf nodes."))
         }
-        other => Err(wrong("pubsub#node_type", other)),
+        other => Err(invalid_value("pubsub#node_type", other)),
     }
 }
 
@@ -349,7 +353,7 @@ impl Config {
         }
         let number = |most: u64| match text {
             "max" => Ok(most),
-            _ => text.parse().map(|wanted: u64| wanted.min(most)).map_err(|_| wrong(var, text)),
+            _ => text.parse().map(|wanted: u64| wanted.min(most)).map_err(|_| invalid_value(var, text)),
         };
         match name {
             "roster_groups_allowed" => self.groups = list(field),
@@ -385,7 +389,7 @@ impl Config {
     ///
     /// # Errors
     /// `conflict` with `precondition-not-met`: then clients configure the node and publish again.
-    pub fn meets(&self, options: &Form) -> Result<(), StanzaError> {
+    pub fn check_preconditions(&self, options: &Form) -> Result<(), StanzaError> {
         let mut wanted = self.clone();
         let mut is_known = true;
         for field in &options.fields {

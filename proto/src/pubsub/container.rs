@@ -45,13 +45,13 @@ pub trait NodeContainer: AccountOrService {
     }
 
     /// Whether the nodes belong to the account of this address.
-    fn is_user(&self, who: &Jid) -> bool {
-        self.account().is_some_and(|account| account.is_own(who))
+    fn is_user(&self, user: &Jid) -> bool {
+        self.account().is_some_and(|account| account.is_own(user))
     }
 
     /// The roster item of this address. A service has no roster.
-    fn contact(&self, who: &Jid) -> Option<&Item> {
-        self.account()?.roster.item(&who.to_bare())
+    fn contact(&self, user: &Jid) -> Option<&Item> {
+        self.account()?.roster.item(&user.to_bare())
     }
 }
 
@@ -65,13 +65,13 @@ impl NodeContainer for Session {
         self.commit(session::Change::Feature(FeatureChange::new::<Nodes>(change)), out);
         let after = named_accounts(self, &change.node, env.options);
         let changed = before.symmetric_difference(&after);
-        changed.map(|who| reference(self, &change.node, who, after.contains(who))).collect()
+        changed.map(|user| reference(self, &change.node, user, after.contains(user))).collect()
     }
 
     fn index_entries(&self, name: &str, keys: &[Key], env: &Env<'_>) -> Vec<Write> {
         let named = named_accounts(self, name, env.options);
         let accounts = keys.iter().filter_map(|key| BareJid::stored(&key.owner).ok());
-        accounts.map(|who| reference(self, name, &who, named.contains(&who))).collect()
+        accounts.map(|user| reference(self, name, &user, named.contains(&user))).collect()
     }
 
     fn charge_events(&mut self, by: &BareJid, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool {

@@ -56,7 +56,10 @@ pub fn info<C: NodeContainer>(cx: &Cx<'_, '_, C>, iq: &Stanza, name: &str) -> Re
         .field(owners.values(rights::owners(cx.session, node).map(|owner| owner.as_str())))
         .field(Field::text("pubsub#num_subscribers").value(node.subscribers.len().to_string()))
         .field(Field::text("pubsub#num_items").value(node.current(cx.env.now.0).len().to_string()));
-    Ok(Info::new("pubsub", "leaf", config.title.clone()).with([ns::PUBSUB]).form(form).to_element(Some(name)))
+    Ok(Info::new("pubsub", "leaf", config.title.clone())
+        .with_features([ns::PUBSUB])
+        .with_form(form)
+        .to_element(Some(name)))
 }
 
 /// disco#items of one node: the names of its items.

@@ -6,7 +6,7 @@ use minidom::Element;
 
 use super::config::{Access, Config, WhenFull};
 use super::container::NodeContainer;
-use super::nodes::{Change, Item, LAST_BYTES_MAX, Node, Nodes, content};
+use super::nodes::{Change, Item, LAST_BYTES_MAX, Node, Nodes, content_location};
 use super::notify::{self, Notifications};
 use super::quota::{fits, fits_others};
 use super::rights::error;
@@ -50,7 +50,7 @@ pub fn edit<C: NodeContainer>(
         Err(error) => return then(cx.session, Err(error), cx.env, cx.out),
     };
     let events = events(&edit, &evicted, &node.config, cx.session.address());
-    let mut news = Notifications::of(cx, &edit.node, node, events);
+    let mut notifications = Notifications::of(cx, &edit.node, node, events);
     let mut change = Change { node: edit.node.clone(), removed: edit.retracted, ..Change::default() };
     change.config = known.is_none().then(|| node.config.clone());
     let mut writes = vec![];
@@ -67,7 +67,7 @@ pub fn edit<C: NodeContainer>(
             payload.iter().for_each(|payload| writer::element(payload, "", &mut bytes));
             change.added.push(Item { id: id.clone(), bytes: bytes.len(), at, by: edit.by.clone() });
             change.last = String::from_utf8(bytes.clone()).ok();
-            let (key, field) = content(cx.session.key_owner(), &edit.node, &id);
+            let (key, field) = content_location(cx.session.key_owner(), &edit.node, &id);
             writes.push(Write::SetField(key, field, bytes));
         }
         if change.added.is_empty() && node.items.last().is_some_and(|last| !change.removed.contains(&last.id))
@@ -79,14 +79,16 @@ pub fn edit<C: NodeContainer>(
     }
     let publisher = edit.by.clone().filter(|_| node.config.purges_offline);
     let fitting = check_quota(cx, node, &change, edit.by.as_ref());
-    if let Err(error) = fitting.and_then(|()| edit.by.as_ref().map_or(Ok(()), |by| news.charge(cx, by))) {
+    if let Err(error) =
+        fitting.and_then(|()| edit.by.as_ref().map_or(Ok(()), |by| notifications.charge(cx, by)))
+    {
         return then(cx.session, Err(error), cx.env, cx.out);
     }
     save(cx, change, writes, move |session, saved, env, out| {
         let is_saved = saved.is_ok();
         then(session, saved, env, out);
         if is_saved {
-            news.send(session, env, out);
+            notifications.send(session, env, out);
             if let Some(publisher) = publisher {
                 watch::start(session, &edit.node, Some(&publisher), env, out);
             }
@@ -152,8 +154,8 @@ fn events(edit: &Edit, evicted: &[String], config: &Config, address: &BareJid) -
         let content = content.clone().filter(|_| config.payloads);
         notify::item(&edit.node, Some(id), config.publisher(edit.by.as_ref(), address), content)
     });
-    let is_told = edit.notifies_retract || config.notifies_retract;
-    let retract = |id: &String| is_told.then(|| notify::retracted(&edit.node, id));
+    let notifies = edit.notifies_retract || config.notifies_retract;
+    let retract = |id: &String| notifies.then(|| notify::retracted(&edit.node, id));
     let evicted = evicted.iter().filter(|_| config.when_full == WhenFull::Retract).filter_map(retract);
     evicted.chain(published).chain(edit.retracted.iter().filter_map(retract)).collect()
 }

@@ -48,7 +48,7 @@ impl Usage {
     fn of(node: &Node, used: StorageUsage, options: &Options) -> Self {
         let mut all = BTreeMap::<&str, (usize, usize)>::new();
         for (jid, memory, stored) in node.entries_of_others() {
-            let sum = all.entry(options.origin(jid)).or_default();
+            let sum = all.entry(options.quota_key(jid)).or_default();
             *sum = (sum.0 + memory, sum.1 + stored);
         }
         let mut all = Vec::from_iter(all);
@@ -109,20 +109,20 @@ impl Entries {
         }
         let mut members = BTreeMap::<&str, Membership>::new();
         let creator = config.creator.iter().map(|creator| (creator, &Affiliation::Owner));
-        for (who, affiliation) in
-            node.members.iter().chain(creator).filter(|(who, _)| is_wanted(who.as_str()))
+        for (user, affiliation) in
+            node.members.iter().chain(creator).filter(|(user, _)| is_wanted(user.as_str()))
         {
-            members.entry(who.as_str()).or_default().affiliation = *affiliation;
+            members.entry(user.as_str()).or_default().affiliation = *affiliation;
         }
         for (jid, state) in node.subscribers.iter().filter(|(jid, _)| is_wanted(bare(jid))) {
             members.entry(bare(jid)).or_default().subscriptions.insert(jid.clone(), *state);
         }
         let publishers = node.items.iter().filter_map(|item| item.by.as_ref());
-        for who in publishers.filter(|who| who.node().is_some() && is_wanted(who.as_str())) {
-            members.entry(who.as_str()).or_default();
+        for user in publishers.filter(|user| user.node().is_some() && is_wanted(user.as_str())) {
+            members.entry(user.as_str()).or_default();
         }
-        for (who, membership) in &members {
-            entries.add(collection::PUBSUB_MEMBERSHIPS, who, membership);
+        for (user, membership) in &members {
+            entries.add(collection::PUBSUB_MEMBERSHIPS, user, membership);
         }
         entries
     }
@@ -164,9 +164,9 @@ pub(super) fn affected_users(node: Option<&Node>, change: &Change) -> BTreeSet<S
     let publishers = items.chain(&change.added).filter_map(|item| item.by.as_ref());
     let configs = node.map(|node| &node.config).into_iter().chain(&change.config);
     let creators = configs.filter_map(|config| config.creator.as_ref());
-    let users = publishers.chain(creators).chain(change.members.iter().map(|(who, _)| who));
+    let users = publishers.chain(creators).chain(change.members.iter().map(|(user, _)| user));
     let subscribers = change.subscribers.iter().map(|(jid, _)| bare(jid));
-    users.map(|who| who.as_str()).chain(subscribers).map(str::to_owned).collect()
+    users.map(|user| user.as_str()).chain(subscribers).map(str::to_owned).collect()
 }
 
 /// Finds one entry of a node that is still stored under the address of the service, as before version 7 of the records.

@@ -6,11 +6,11 @@ use jid::Jid;
 use minidom::Element;
 
 use super::container::NodeContainer;
-use super::nodes::{Item, content};
+use super::nodes::{Item, content_location};
 use super::requests::{not_found, sender};
 use super::rights::may_read;
-use crate::form::wrong;
-use crate::hooks::{Answer, Cx};
+use crate::form::invalid_value;
+use crate::hooks::{Cx, IqAnswer};
 use crate::machine::{Env, Out, store_error};
 use crate::ns;
 use crate::options::RemoteKind;
@@ -36,15 +36,16 @@ pub(super) fn read<C: NodeContainer>(
     iq: &Stanza,
     pubsub: &Element,
     request: &Element,
-) -> Result<Answer, StanzaError> {
-    let name = super::requests::named(request, "node")?;
+) -> Result<IqAnswer, StanzaError> {
+    let name = super::requests::name_attribute(request, "node")?;
     let node = cx.session.node(&name).ok_or_else(|| not_found(&name))?;
     may_read(cx.session, cx.env, node, sender(iq)?)?;
     let wanted: BTreeSet<_> = request.children().filter_map(|item| item.attr("id")).collect();
     let current = node.current(cx.env.now.0);
     let bytes_max = page_bytes_max(sender(iq)?, cx.env);
     let (items, set) = if wanted.is_empty() {
-        let max = request.attr("max_items").map(|max| max.parse().map_err(|_| wrong("max_items", max)));
+        let max =
+            request.attr("max_items").map(|max| max.parse().map_err(|_| invalid_value("max_items", max)));
         page(current, max.transpose()?, pubsub.get_child("set", ns::RSM), bytes_max)?
     } else {
         // An id that does not exist yields nothing (§6.5.8).
@@ -65,7 +66,7 @@ pub(super) fn read<C: NodeContainer>(
         }
         Err(error) => out.refuse(&iq, error),
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// The items of one page, oldest first, and its `<set/>` (XEP-0059). A request without `<set/>` gets the newest items.
@@ -81,7 +82,7 @@ fn page(
         all.iter().position(|item| item.id == id).ok_or_else(unknown)
     };
     let number =
-        |name| text(name).map(|text| text.trim().parse().map_err(|_| wrong(name, &text))).transpose();
+        |name| text(name).map(|text| text.trim().parse().map_err(|_| invalid_value(name, &text))).transpose();
     let mut start = number("index")?.unwrap_or(0).min(all.len());
     let mut end = all.len();
     if let Some(id) = text("after").filter(|id| !id.is_empty()) {
@@ -145,8 +146,8 @@ pub fn contents<C: NodeContainer>(
     if items.is_empty() {
         return then(cx.session, Ok(Contents::default()), cx.env, cx.out);
     }
-    let (key, _) = content(cx.session.key_owner(), node, "");
-    let field = |item: &Item| content(cx.session.key_owner(), node, &item.id).1;
+    let (key, _) = content_location(cx.session.key_owner(), node, "");
+    let field = |item: &Item| content_location(cx.session.key_owner(), node, &item.id).1;
     let config = cx.session.node(node).map(|node| &node.config);
     let shown = |item: Item| {
         let by = config.and_then(|config| config.publisher(item.by.as_ref(), cx.session.address())).cloned();
@@ -154,7 +155,7 @@ pub fn contents<C: NodeContainer>(
     };
     let items: Vec<_> = items.into_iter().map(|item| (field(&item), shown(item))).collect();
     let fields = items.iter().map(|(field, _)| field.clone()).collect();
-    cx.out.ask(Query::Fields(key, fields), move |session, reply, env, out| {
+    cx.out.query(Query::Fields(key, fields), move |session, reply, env, out| {
         let found = reply.map_err(|error| store_error(&error)).map(|reply| {
             let Reply::Map(found) = reply else { return Contents::default() };
             let mut found: BTreeMap<_, _> = found.into_iter().collect();

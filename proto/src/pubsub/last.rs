@@ -15,7 +15,7 @@ use minidom::Element;
 
 use super::config::SendLast;
 use super::container::NodeContainer;
-use super::nodes::{Item, Node, Nodes, content};
+use super::nodes::{Item, Node, Nodes, content_location};
 use super::rights::{is_subscribed, may_be_notified, may_read_as};
 use super::{notify, remote};
 use crate::hooks::{Cx, Event, Verdict};
@@ -94,7 +94,7 @@ pub fn answer_interests(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 }
 
 /// Sends a contact the last items of the nodes to which a change of its roster item has given it access.
-pub fn welcome_contact(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+pub fn on_access_granted(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Subscription(contact, before) = *event else { return };
     if !cx.session.roster.is_from(contact) {
         return;
@@ -106,20 +106,20 @@ pub fn welcome_contact(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     });
     match remote::is_remote(contact, cx.env) {
         true if names.is_empty() => {}
-        true => remote::welcome(cx, contact, &names),
+        true => remote::on_access_granted(cx, contact, &names),
         false => send(cx.session, names, contact, Basis::Interest, cx.env, cx.out),
     }
 }
 
 /// Sends a client the last items of the nodes that it wants. Only nodes whose setting includes this [`SendLast`] send them.
-pub fn to_client(cx: &mut Cx<'_, '_>, client: &Jid, wanted: &[String], moment: SendLast) {
+pub fn to_client(cx: &mut Cx<'_, '_>, client: &Jid, wanted: &[String], trigger: SendLast) {
     let wanted: BTreeSet<_> = wanted.iter().map(String::as_str).collect();
     if let Some(sid) = cx.session.resources.iter().find(|it| it.jid == *client).map(|it| it.sid) {
         let features = cx.env.features;
         wanted.iter().filter_map(|name| features.node(name).last_item).for_each(|send| send(cx, sid));
     }
     let is_wanted = |name: &str, node: &Node| wanted.contains(name) && !is_subscribed(node, client);
-    let names = select(cx.session, moment, is_wanted);
+    let names = select(cx.session, trigger, is_wanted);
     send(cx.session, names, client, Basis::Interest, cx.env, cx.out);
 }
 
@@ -128,28 +128,28 @@ pub(super) fn to_subscriber<C: NodeContainer>(
     session: &mut C,
     name: &str,
     to: &Jid,
-    moment: SendLast,
+    trigger: SendLast,
     env: &Env<'_>,
     out: &mut Out<C>,
 ) {
     let is_sent =
         |known: &str, node: &Node| known == name && (session.is_user(to) || is_subscribed(node, to));
-    let names = select(session, moment, is_sent);
+    let names = select(session, trigger, is_sent);
     send(session, names, to, Basis::Subscription, env, out);
 }
 
 fn select<C: NodeContainer>(
     session: &C,
-    moment: SendLast,
+    trigger: SendLast,
     is_selected: impl Fn(&str, &Node) -> bool,
 ) -> Vec<String> {
     let nodes = session.nodes().into_iter().flat_map(Nodes::iter);
-    let selected = nodes.filter(|(name, node)| node.config.send_last >= moment && is_selected(name, node));
+    let selected = nodes.filter(|(name, node)| node.config.send_last >= trigger && is_selected(name, node));
     selected.map(|(name, _)| name.to_owned()).collect()
 }
 
 /// The node and its last item, if the reader may get that item now.
-fn due<'a, C: NodeContainer>(
+fn sendable_item<'a, C: NodeContainer>(
     session: &'a C,
     name: &str,
     to: &Jid,
@@ -172,7 +172,7 @@ fn send<C: NodeContainer>(
 ) {
     let (mut events, mut stored, mut bytes) = (vec![], vec![], 0);
     for name in names {
-        let Some((node, item)) = due(session, &name, to, env) else { continue };
+        let Some((node, item)) = sendable_item(session, &name, to, env) else { continue };
         bytes += item.bytes;
         match node.last.as_deref().or((!node.config.payloads).then_some("")) {
             Some(payload) => events.push(event(session, &name, node, item, payload.as_bytes())),
@@ -202,23 +202,25 @@ fn send_stored<C: NodeContainer>(
 ) {
     let field = |(name, _): &(String, u64)| {
         let item = session.node(name)?.items.last()?;
-        Some(content(session.key_owner(), name, &item.id).1)
+        Some(content_location(session.key_owner(), name, &item.id).1)
     };
-    let query =
-        Query::Fields(content(session.key_owner(), "", "").0, stored.iter().filter_map(field).collect());
-    out.ask(query, move |session, reply, env, out| {
+    let query = Query::Fields(
+        content_location(session.key_owner(), "", "").0,
+        stored.iter().filter_map(field).collect(),
+    );
+    out.query(query, move |session, reply, env, out| {
         let found = match reply {
             Ok(Reply::Map(found)) => BTreeMap::from_iter(found),
             Ok(_) => return,
-            Err(StoreError::Away(_)) if retries > 0 => {
+            Err(StoreError::Unavailable(_)) if retries > 0 => {
                 return send_stored(session, stored, to, basis, retries - 1, out);
             }
             Err(error) => return tracing::warn!(%error, "last items cannot be read and are not sent"),
         };
         let event_of = |(name, at): &(String, u64)| {
             // The reader has been notified of an item that was published during the query.
-            let (node, item) = due(session, name, &to, env).filter(|(_, item)| item.at <= *at)?;
-            let payload = found.get(&content(session.key_owner(), name, &item.id).1)?;
+            let (node, item) = sendable_item(session, name, &to, env).filter(|(_, item)| item.at <= *at)?;
+            let payload = found.get(&content_location(session.key_owner(), name, &item.id).1)?;
             Some(event(session, name, node, item, payload))
         };
         let events = stored.iter().filter_map(event_of).collect();

@@ -13,7 +13,7 @@ use super::nodes::{Change, Nodes};
 use super::quota::event_rate;
 use super::{approval, ownership, removal, service, watch};
 use crate::accounts::{AccountQuery, records, references};
-use crate::hooks::{AccountOrService, AddressKind, Answer, Cx, FeatureChange, States};
+use crate::hooks::{AccountOrService, AddressKind, Cx, FeatureChange, IqAnswer, States};
 use crate::machine::{BudgetExcess, Env, Machine, Out, Timestamp, store_error};
 use crate::ns;
 use crate::options::{HostKind, Options};
@@ -105,7 +105,7 @@ impl PubsubNode {
 
     /// The context for the rules of publish-subscribe.
     pub(super) fn cx<'a, 'e>(&'a mut self, env: &'a Env<'e>, out: &'a mut Out<Self>) -> Cx<'a, 'e, Self> {
-        Cx { place: AddressKind::PubSub, session: self, sid: None, env, out }
+        Cx { address_kind: AddressKind::PubSub, session: self, sid: None, env, out }
     }
 
     /// The account whose quota a request can use: the creator of the node, its successor, or the sender if there is no node yet.
@@ -141,7 +141,7 @@ impl PubsubNode {
     fn read_usage(&mut self, payer: BareJid, stanza: Stanza, out: &mut Out<Self>) {
         // The queries of `load` are not atomic, so the upgrade can have finished between them.
         if self.nodes().is_none() && !self.transient.has_changed {
-            out.ask(self.count_entries(), |node, reply, _, _| {
+            out.query(self.count_entries(), |node, reply, _, _| {
                 node.transient.is_outdated |= matches!(reply, Ok(Reply::Count(1..)));
             });
         }
@@ -149,7 +149,7 @@ impl PubsubNode {
         let is_transfer = creator.is_some_and(|creator| *creator != payer);
         if is_transfer {
             let unknown = Condition::NotAcceptable.text(format!("{payer} has no account on this server."));
-            out.ask(AccountQuery::Exists(payer.clone()), |node, reply, _, _| {
+            out.query(AccountQuery::Exists(payer.clone()), |node, reply, _, _| {
                 node.transient.refusal = match reply {
                     Ok(reply) => (!records::exists(&reply)).then_some(unknown),
                     Err(error) => Some(store_error(&error)),
@@ -157,7 +157,7 @@ impl PubsubNode {
             });
         }
         self.transient.waiting += 1;
-        out.ask(
+        out.query(
             Query::Map(Key::new(collection::PUBSUB_USAGE, payer.as_str())),
             move |node, reply, env, out| {
                 node.transient.waiting -= 1;
@@ -170,7 +170,7 @@ impl PubsubNode {
                     }
                     // A write waits longer for the store than a query does. So an existing node continues with the usage
                     // that it knows, and a short outage refuses nothing.
-                    Err(StoreError::Away(_)) if node.nodes().is_some() && !is_transfer => {
+                    Err(StoreError::Unavailable(_)) if node.nodes().is_some() && !is_transfer => {
                         if node.transient.usage.as_ref().is_none_or(|(creator, ..)| *creator != payer) {
                             node.transient.usage = Some((payer, Timestamp(0), Usage::default()));
                         }
@@ -194,7 +194,7 @@ impl PubsubNode {
         }
         self.transient.waiting += 1;
         let cheap = Query::Field(Key::new(collection::FEATURES, self.entity.as_str()), String::new());
-        out.ask(cheap, move |node, _, env, out| {
+        out.query(cheap, move |node, _, env, out| {
             node.transient.waiting -= 1;
             then(node, env, out);
         });
@@ -218,16 +218,16 @@ impl PubsubNode {
             return self.read_usage(payer, stanza.clone(), out);
         }
         if let (Some((state, name)), Some(from)) = (watch::notice_in(stanza), &stanza.from) {
-            return watch::reported(&mut self.cx(env, out), &state, &name, from);
+            return watch::apply_report(&mut self.cx(env, out), &state, &name, from);
         }
         if !stanza.is_request() {
-            approval::answered(&mut self.cx(env, out), stanza);
+            approval::handle_answer(&mut self.cx(env, out), stanza);
             return;
         }
         match service::apply_rules(&mut self.cx(env, out), stanza) {
-            Ok(Answer::Result(result)) => out.route(stanza.result(result.as_ref())),
-            Ok(Answer::Error(error)) | Err(error) => out.refuse(stanza, error),
-            Ok(Answer::Later) => {}
+            Ok(IqAnswer::Result(result)) => out.route(stanza.result(result.as_ref())),
+            Ok(IqAnswer::Error(error)) | Err(error) => out.refuse(stanza, error),
+            Ok(IqAnswer::Deferred) => {}
         }
     }
 
@@ -317,7 +317,7 @@ impl NodeContainer for PubsubNode {
     fn change_node(&mut self, change: &Change, env: &Env<'_>, out: &mut Out<Self>) -> Vec<Write> {
         let users = index::affected_users(self.node(&change.node), change);
         let entries =
-            |node: &Self| Entries::of(&node.entity, node.nodes(), |who| users.contains(who), env.options);
+            |node: &Self| Entries::of(&node.entity, node.nodes(), |user| users.contains(user), env.options);
         let before = entries(self);
         self.commit(FeatureChange::new::<Nodes>(change), out);
         self.transient.has_changed = true;
@@ -325,13 +325,13 @@ impl NodeContainer for PubsubNode {
     }
 
     fn index_entries(&self, _: &str, keys: &[Key], env: &Env<'_>) -> Vec<Write> {
-        let is_wanted = |who: &str| keys.iter().any(|key| *key.owner == *who);
+        let is_wanted = |user: &str| keys.iter().any(|key| *key.owner == *user);
         Entries::of(&self.entity, self.nodes(), is_wanted, env.options).writes_at(&self.entity, keys)
     }
 
     fn charge_events(&mut self, by: &BareJid, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool {
         self.on_timer(env, out);
-        let (events, origin) = (&mut self.transient.events, env.options.origin(by));
+        let (events, origin) = (&mut self.transient.events, env.options.quota_key(by));
         let (rate, now) = (event_rate(&env.options.limits), Duration::from_millis(env.now.0));
         let has_bucket = events.len() < ORIGINS_MAX || events.contains_key(origin);
         if has_bucket && events.entry(origin.to_owned()).or_default().take(bytes as u64, &rate, now) {
@@ -339,7 +339,7 @@ impl NodeContainer for PubsubNode {
         }
         let is_logged = !std::mem::replace(&mut self.transient.has_logged, true);
         let limit = "room_sent_bytes_per_minute_max";
-        out.excess = Some(BudgetExcess { account: by.clone(), limit, is_refused: true, is_logged });
+        out.budget_excess = Some(BudgetExcess { account: by.clone(), limit, is_refused: true, is_logged });
         false
     }
 

@@ -40,12 +40,12 @@ pub use self::container::NodeContainer;
 pub use self::discovery::{info, items_of, visible};
 pub use self::edit::{Edit, edit};
 pub use self::machine::PubsubNode;
-pub use self::nodes::{ITEMS_MAX, Node, Nodes, content};
-pub use self::notify::tell_own_clients;
+pub use self::nodes::{ITEMS_MAX, Node, Nodes, content_location};
+pub use self::notify::notify_own_clients;
 pub(crate) use self::removal::{forget, unindex};
 
 /// Whether an address may read a node of this account.
-pub fn is_readable(cx: &Cx<'_, '_>, node: &str, who: &Jid) -> bool {
+pub fn is_readable(cx: &Cx<'_, '_>, node: &str, user: &Jid) -> bool {
     let node = cx.session.features.get::<Nodes>().and_then(|nodes| nodes.get(node));
-    node.is_some_and(|node| rights::may_read(cx.session, cx.env, node, who).is_ok())
+    node.is_some_and(|node| rights::may_read(cx.session, cx.env, node, user).is_ok())
 }

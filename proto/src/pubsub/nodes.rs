@@ -276,7 +276,7 @@ fn field(node: &str, kind: char, name: &str) -> String {
 }
 
 /// The key and the field of an item's content in the store.
-pub fn content(owner: &BareJid, node: &str, id: &str) -> (Key, String) {
+pub fn content_location(owner: &BareJid, node: &str, id: &str) -> (Key, String) {
     (Key::new(collection::PUBSUB, owner.as_str()), format!("{node}\n{id}"))
 }
 
@@ -334,13 +334,14 @@ impl Change {
         );
         let subscribers = self.subscribers.iter();
         writes.extend(subscribers.map(|(jid, value)| write('s', jid.as_str(), value.as_ref().map(json))));
-        let loud = self.subscribers.iter().filter(|(_, state)| state.is_none()).map(|(jid, _)| (jid, false));
-        let silent = loud.chain(self.silent.iter().map(|(jid, silent)| (jid, *silent)));
+        let unsubscribed =
+            self.subscribers.iter().filter(|(_, state)| state.is_none()).map(|(jid, _)| (jid, false));
+        let silent = unsubscribed.chain(self.silent.iter().map(|(jid, silent)| (jid, *silent)));
         writes
             .extend(silent.map(|(jid, silent)| write('o', jid.as_str(), silent.then(|| "true".to_owned()))));
         for id in &self.removed {
             writes.push(write('i', id, None));
-            let (key, field) = content(owner, &self.node, id);
+            let (key, field) = content_location(owner, &self.node, id);
             writes.push(Write::RemoveField(key, field));
         }
         writes.extend(self.added.iter().map(|item| write('i', &item.id, Some(json(item)))));

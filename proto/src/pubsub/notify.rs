@@ -119,30 +119,32 @@ impl Notifications {
             return Self::default();
         }
         let (session, env) = (&*cx.session, cx.env);
-        let sees = |reader: &Jid| may_be_notified(session, env, node, reader);
+        let may_see = |reader: &Jid| may_be_notified(session, env, node, reader);
         // A subscriber may have lost access since it subscribed.
         let subscribers = node.subscribers.iter().filter(|(jid, state)| {
-            **state == Subscription::Subscribed && !node.silent.contains(*jid) && sees(jid)
+            **state == Subscription::Subscribed && !node.silent.contains(*jid) && may_see(jid)
         });
         let (strangers, subscribers) = subscribers
             .map(|(jid, _)| jid.clone())
             .partition(|jid| !session.is_service() && is_stranger(cx, node, jid));
         let events = events.iter().map(|event| message(session, &node.config, event)).collect();
-        let mut news = Self { events, subscribers, strangers, ..Self::default() };
-        let Some(account) = session.account() else { return news };
+        let mut notifications = Self { events, subscribers, strangers, ..Self::default() };
+        let Some(account) = session.account() else { return notifications };
         let contacts = account.roster.iter().filter(|(contact, item)| {
-            item.from && !node.subscribers.contains_key::<Jid>(contact) && sees(contact)
+            item.from && !node.subscribers.contains_key::<Jid>(contact) && may_see(contact)
         });
         for (contact, _) in contacts {
             if !remote::is_remote(contact, env) {
-                news.contacts.push(contact.clone().into());
+                notifications.contacts.push(contact.clone().into());
             } else if let Some(clients) = remote::interested(account, contact, name) {
-                news.contacts.extend(clients.into_iter().filter(|it| !node.subscribers.contains_key(it)));
+                notifications
+                    .contacts
+                    .extend(clients.into_iter().filter(|it| !node.subscribers.contains_key(it)));
             } else {
-                news.unfiltered.push(contact.clone().into());
+                notifications.unfiltered.push(contact.clone().into());
             }
         }
-        news
+        notifications
     }
 
     /// Events about changed subscriptions, for the owners of a node (`pubsub#notify_sub`).
@@ -248,7 +250,7 @@ impl Notifications {
 }
 
 /// Sends an event with a converted item to the user's client `sid`, or to all clients.
-pub fn tell_own_clients(cx: &mut Cx<'_, '_>, sid: Option<u64>, node: &str, id: &str, content: Element) {
+pub fn notify_own_clients(cx: &mut Cx<'_, '_>, sid: Option<u64>, node: &str, id: &str, content: Element) {
     let event = message(cx.session, &Config::default(), &item(node, Some(id), None, Some(content)));
     let clients = cx.session.available().filter(|client| sid.is_none_or(|sid| sid == client.sid));
     for (sid, jid) in clients.map(|client| (client.sid, client.jid.clone())).collect::<Vec<_>>() {

@@ -5,11 +5,11 @@ use minidom::Element;
 use super::container::NodeContainer;
 use super::edit::save;
 use super::nodes::{Change, Node};
-use super::requests::{named, not_found};
+use super::requests::{name_attribute, not_found};
 use super::rights::error;
 use super::subscribe::subscriber;
 use crate::form::{Field, Form, FormKind};
-use crate::hooks::{Answer, Cx};
+use crate::hooks::{Cx, IqAnswer};
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use crate::xml::{Build, el};
@@ -39,7 +39,7 @@ fn subscription<'a, C: NodeContainer>(
     iq: &Stanza,
     request: &Element,
 ) -> Result<(String, jid::Jid, &'a Node), StanzaError> {
-    let (name, jid) = (named(request, "node")?, subscriber(iq, request)?);
+    let (name, jid) = (name_attribute(request, "node")?, subscriber(iq, request)?);
     let node = cx.session.node(&name).ok_or_else(|| not_found(&name))?;
     match node.subscribers.contains_key(&jid) {
         true => Ok((name, jid, node)),
@@ -52,17 +52,17 @@ pub(super) fn read<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     iq: &Stanza,
     request: &Element,
-) -> Result<Answer, StanzaError> {
+) -> Result<IqAnswer, StanzaError> {
     let (name, jid, node) = subscription(cx, iq, request)?;
     let form = form(!node.silent.contains(&jid)).to_element();
     let options = el("options", ns::PUBSUB).with("node", name).with("jid", jid.as_str()).child(form);
-    Ok(Answer::Result(Some(el("pubsub", ns::PUBSUB).child(options))))
+    Ok(IqAnswer::Result(Some(el("pubsub", ns::PUBSUB).child(options))))
 }
 
 /// §6.4.
-pub(super) fn defaults(request: &Element) -> Answer {
+pub(super) fn defaults(request: &Element) -> IqAnswer {
     let default = el("default", ns::PUBSUB).with_some("node", request.attr("node"));
-    Answer::Result(Some(el("pubsub", ns::PUBSUB).child(default.child(form(true).to_element()))))
+    IqAnswer::Result(Some(el("pubsub", ns::PUBSUB).child(default.child(form(true).to_element()))))
 }
 
 /// §6.3.5.
@@ -70,7 +70,7 @@ pub(super) fn write<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
     iq: &Stanza,
     request: &Element,
-) -> Result<Answer, StanzaError> {
+) -> Result<IqAnswer, StanzaError> {
     let (node, jid, _) = subscription(cx, iq, request)?;
     let form = Form::inside(request)?.ok_or(Condition::BadRequest)?;
     let wanted = match form.kind {
@@ -83,5 +83,5 @@ pub(super) fn write<C: NodeContainer>(
         Ok(()) => out.route(iq.result(None)),
         Err(error) => out.refuse(&iq, error),
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }

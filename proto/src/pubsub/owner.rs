@@ -10,11 +10,11 @@ use super::edit::save;
 use super::nodes::{Affiliation, Change, Node, Subscription};
 use super::notify::{self, Notifications};
 use super::quota::{fits, fits_others};
-use super::requests::{named, not_found, sender};
+use super::requests::{name_attribute, not_found, sender};
 use super::rights::require_owner;
 use super::{approval, ownership, subscribe, watch};
-use crate::form::{Form, FormKind, wrong};
-use crate::hooks::{Answer, Cx};
+use crate::form::{Form, FormKind, invalid_value};
+use crate::hooks::{Cx, IqAnswer};
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::xml::{Build, el};
@@ -36,7 +36,7 @@ fn owned<'a, C: NodeContainer>(
 }
 
 /// Answers a request of type `get`.
-pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Answer, StanzaError> {
+pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let request = request(iq)?;
     let answer = if request.name() == "default" {
         require_leaf(request.attr("type"))?;
@@ -46,7 +46,7 @@ pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Ans
         };
         el("default", ns::PUBSUB_OWNER).child(form(cx, iq, &config)?)
     } else {
-        let name = named(&request, "node")?;
+        let name = name_attribute(&request, "node")?;
         let node = owned(cx, iq, &name)?;
         match request.name() {
             "configure" => el("configure", ns::PUBSUB_OWNER).child(form(cx, iq, &node.config)?),
@@ -61,7 +61,7 @@ pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Ans
         }
         .with("node", name)
     };
-    Ok(Answer::Result(Some(el("pubsub", ns::PUBSUB_OWNER).child(answer))))
+    Ok(IqAnswer::Result(Some(el("pubsub", ns::PUBSUB_OWNER).child(answer))))
 }
 
 /// The configuration form. It offers the roster groups of an account only to its user.
@@ -85,9 +85,9 @@ fn affiliations<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node) -> Vec<Elemen
 }
 
 /// Answers a request of type `set`.
-pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Answer, StanzaError> {
+pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let request = request(iq)?;
-    let name = named(&request, "node")?;
+    let name = name_attribute(&request, "node")?;
     let node = owned(cx, iq, &name)?;
     let (change, event) = match request.name() {
         "configure" => {
@@ -126,25 +126,25 @@ pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<An
         _ if more > 0 => fits(cx, node.config.creator.as_ref(), 0, more, 0)?,
         _ => {}
     }
-    let told = if change.is_deleted { vec![] } else { change.subscribers.clone() };
+    let changed_subscribers = if change.is_deleted { vec![] } else { change.subscribers.clone() };
     let presence_options = |config: &Config| (config.watches_subscribers(), config.purges_offline);
     let watches =
         change.config.as_ref().is_some_and(|new| presence_options(new) != presence_options(&node.config));
-    let mut news = Notifications::of(cx, &name, node, event.into_iter().collect());
-    news.charge(cx, sender(iq)?)?;
+    let mut notifications = Notifications::of(cx, &name, node, event.into_iter().collect());
+    notifications.charge(cx, sender(iq)?)?;
     let iq = iq.clone();
     save(cx, change, vec![], move |session, saved, env, out| match saved {
         Ok(()) => {
             out.route(iq.result(None));
-            news.send(session, env, out);
-            approval::tell(session, &name, &told, env, out);
+            notifications.send(session, env, out);
+            approval::notify_subscribers(session, &name, &changed_subscribers, env, out);
             if watches {
                 watch::start(session, &name, None, env, out);
             }
         }
         Err(error) => out.refuse(&iq, error),
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// §8.2. A client may also cancel, which changes nothing.
@@ -177,7 +177,7 @@ fn subscriptions<C: NodeContainer>(
             Some("subscribed") => Some(Subscription::Subscribed),
             Some("pending") => Some(Subscription::Pending),
             Some("none") => None,
-            other => return Err(wrong("subscription", other.unwrap_or_default())),
+            other => return Err(invalid_value("subscription", other.unwrap_or_default())),
         };
         let is_known = node.subscribers.contains_key(&jid) || jid.to_bare() == owner;
         if state.is_some() && !is_known && !is_admin {

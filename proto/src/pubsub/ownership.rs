@@ -14,7 +14,7 @@ use super::nodes::{Affiliation, Change, Node};
 use super::quota::fits;
 use super::rights::{affiliation, is_implicit_owner};
 use crate::accounts::references;
-use crate::form::wrong;
+use crate::form::invalid_value;
 use crate::hooks::{Cx, State};
 use crate::machine::Env;
 use crate::ns;
@@ -32,7 +32,7 @@ pub(super) fn affiliate<C: NodeContainer>(
     for item in request.children() {
         let jid = Jid::new(item.attr("jid").ok_or(Condition::BadRequest)?)?.into_bare();
         let text = item.attr("affiliation").unwrap_or_default();
-        let affiliation = Affiliation::parse(text).ok_or_else(|| wrong("affiliation", text))?;
+        let affiliation = Affiliation::parse(text).ok_or_else(|| invalid_value("affiliation", text))?;
         if wanted.insert(jid, affiliation).is_some() {
             return Err(Condition::BadRequest.text("The request names an address twice."));
         }

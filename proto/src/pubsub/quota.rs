@@ -40,8 +40,8 @@ fn used_by<C: NodeContainer>(cx: &Cx<'_, '_, C>, creator: Option<&BareJid>) -> S
 }
 
 /// Whether the sender is neither a contact of the account nor affiliated with the node.
-pub(super) fn is_stranger<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, who: &Jid) -> bool {
-    cx.session.contact(who).is_none() && affiliation(cx.session, cx.env, node, who) <= Affiliation::None
+pub(super) fn is_stranger<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, user: &Jid) -> bool {
+    cx.session.contact(user).is_none() && affiliation(cx.session, cx.env, node, user) <= Affiliation::None
 }
 
 /// Checks that an addition fits into the quota of the creator.
@@ -72,7 +72,7 @@ pub(super) fn fits<C: NodeContainer>(
 pub(super) fn fits_others<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     node: &Node,
-    who: &Jid,
+    user: &Jid,
     more_memory: usize,
     more_stored: usize,
 ) -> Result<(), StanzaError> {
@@ -83,16 +83,16 @@ pub(super) fn fits_others<C: NodeContainer>(
             || (more_stored > 0 && stored + more_stored > STORED_MAX / 4 * quarters)
     };
     let of_origin = || {
-        let origin = options.origin(who);
+        let origin = options.quota_key(user);
         let elsewhere = cx.session.usage_elsewhere().and_then(|usage| usage.origins.get(origin).copied());
         let entries = all
             .iter()
             .flat_map(|(_, node)| node.entries_of_others())
-            .filter(|(jid, ..)| options.origin(jid) == origin);
+            .filter(|(jid, ..)| options.quota_key(jid) == origin);
         entries
             .fold(elsewhere.unwrap_or_default(), |sum, (_, memory, stored)| (sum.0 + memory, sum.1 + stored))
     };
-    let (used, is_stranger) = (used_by(cx, creator), is_stranger(cx, node, who));
+    let (used, is_stranger) = (used_by(cx, creator), is_stranger(cx, node, user));
     let used = (used.others_memory, used.others_stored);
     let text = match () {
         () if exceeds(used, if is_stranger { 4 } else { 6 }) => {

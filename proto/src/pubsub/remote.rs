@@ -20,7 +20,7 @@ use crate::store::{Key, Write, collection};
 use crate::write_queue::QueueState;
 
 /// The recorded clients of one contact. A further client replaces the oldest.
-const OF_CONTACT_MAX: usize = 32;
+const CLIENTS_PER_CONTACT_MAX: usize = 32;
 /// The recorded clients of all contacts. Further contacts get all events at their bare address.
 const CLIENTS_MAX: usize = 10_000;
 /// Lists of nodes that no client uses are removed above this number of lists.
@@ -30,7 +30,7 @@ const LISTS_BYTES_MAX: usize = 512 * 1024;
 /// The number of open queries. Further queries wait.
 const QUERIES_MAX: usize = 128;
 /// The number of open queries to one client. Each presence repeats an unanswered query.
-const OPEN_OF_CLIENT_MAX: usize = 3;
+const QUERIES_PER_CLIENT_MAX: usize = 3;
 /// The maximum length of the node in a query, in bytes.
 const NODE_BYTES_MAX: usize = 1_024;
 /// A probe and a presence belong to the same login if they are at most this far apart, in milliseconds.
@@ -247,7 +247,7 @@ pub(super) fn probed(cx: &mut Cx<'_, '_>, from: &Jid) {
 }
 
 /// A contact has got access to these nodes.
-pub(super) fn welcome(cx: &mut Cx<'_, '_>, contact: &BareJid, names: &[String]) {
+pub(super) fn on_access_granted(cx: &mut Cx<'_, '_>, contact: &BareJid, names: &[String]) {
     let now = cx.env.now.0;
     let Queries { approved, .. } = cx.session.transient().value();
     approved.retain(|_, at| now.saturating_sub(*at) < APPROVAL_MILLIS);
@@ -264,7 +264,7 @@ fn add(cx: &mut Cx<'_, '_>, jid: &Jid, caps: Caps) {
     let mut others = clients_of(cx.session, &jid.to_bare());
     others.retain(|(other, _)| other != jid);
     let oldest = others.iter().min_by_key(|(_, client)| (!client.caps.is_empty(), client.since));
-    if let Some((oldest, _)) = oldest.filter(|_| others.len() >= OF_CONTACT_MAX) {
+    if let Some((oldest, _)) = oldest.filter(|_| others.len() >= CLIENTS_PER_CONTACT_MAX) {
         set(cx, oldest, None);
     }
     if state(cx.session).clients.len() < CLIENTS_MAX || state(cx.session).clients.contains_key(jid) {
@@ -277,7 +277,7 @@ fn resolve(cx: &mut Cx<'_, '_>, jid: &Jid, caps: Caps, client: Client) {
     let client = Client { caps: caps.id, query: QueryState::Unanswered, ..client };
     if !use_cache(cx, jid, &client) {
         set(cx, jid, Some(client));
-        enqueue(cx, jid.clone(), caps.node, OPEN_OF_CLIENT_MAX);
+        enqueue(cx, jid.clone(), caps.node, QUERIES_PER_CLIENT_MAX);
         send_queries(cx);
     }
 }
@@ -297,12 +297,12 @@ fn use_list(cx: &mut Cx<'_, '_>, jid: &Jid, client: Client, list: String, nodes:
     set(cx, jid, fits.then_some(Client { list, query: QueryState::Answered, ..client }));
     let (contact, now) = (jid.to_bare(), cx.env.now.0);
     let approval = cx.session.transient().existing::<Queries>().and_then(|it| it.approved.get(&contact));
-    let moment = match approval.is_some_and(|at| now.saturating_sub(*at) < APPROVAL_MILLIS) {
+    let trigger = match approval.is_some_and(|at| now.saturating_sub(*at) < APPROVAL_MILLIS) {
         true => SendLast::OnSubscription,
         false => SendLast::OnPresence,
     };
     if cx.session.roster.is_from(&contact) {
-        last::to_client(cx, jid, &new, moment);
+        last::to_client(cx, jid, &new, trigger);
     }
 }
 

@@ -18,20 +18,20 @@ use crate::store::Write;
 
 /// Removes an account from all nodes. Its items in the nodes of others stay, with its domain as their publisher.
 /// A node of a service that it has created passes to another local owner, or is deleted.
-pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, who: &BareJid) {
+pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, user: &BareJid) {
     let Some(nodes) = cx.session.nodes() else { return };
     let change = |(name, node): (&str, &Node)| {
-        let subscribers = node.subscribers.keys().filter(|jid| jid.to_bare() == *who);
-        let published = node.items.iter().filter(|item| item.by.as_ref() == Some(who));
+        let subscribers = node.subscribers.keys().filter(|jid| jid.to_bare() == *user);
+        let published = node.items.iter().filter(|item| item.by.as_ref() == Some(user));
         let mut change = Change {
             node: name.to_owned(),
-            members: node.members.get(who).map(|_| (who.clone(), None)).into_iter().collect(),
+            members: node.members.get(user).map(|_| (user.clone(), None)).into_iter().collect(),
             subscribers: subscribers.map(|jid| (jid.clone(), None)).collect(),
-            added: published.map(|item| Item { by: Some(who.to_domain()), ..item.clone() }).collect(),
+            added: published.map(|item| Item { by: Some(user.to_domain()), ..item.clone() }).collect(),
             last: node.last.clone(),
             ..Change::default()
         };
-        if node.config.creator.as_ref() == Some(who) && !ownership::transfer(node, &mut change, cx.env) {
+        if node.config.creator.as_ref() == Some(user) && !ownership::transfer(node, &mut change, cx.env) {
             let event = node.config.notifies_delete.then(|| notify::of_node("delete", name));
             return (
                 Change::deletion(name, node),
@@ -41,11 +41,11 @@ pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, who: &BareJid) {
         (change, Notifications::default())
     };
     let changes: Vec<_> = nodes.iter().map(change).filter(|(change, _)| !change.is_empty()).collect();
-    for (change, news) in changes {
+    for (change, notifications) in changes {
         let mut writes = change.writes(cx.session.key_owner());
         writes.extend(cx.session.change_node(&change, cx.env, cx.out));
         cx.out.persist_then(writes, move |session, env, out| {
-            news.send(session, env, out);
+            notifications.send(session, env, out);
             if let Some(successor) = change.config.and_then(|config| config.creator) {
                 check_creator(successor, RETRIES_MAX, out);
             }
@@ -57,9 +57,11 @@ pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, who: &BareJid) {
 ///
 /// A removal closes the account first and reads the indexes afterwards. So either the removal finds the node, or this check fails.
 pub(super) fn check_creator<C: NodeContainer>(creator: BareJid, retries: u32, out: &mut Out<C>) {
-    out.ask(AccountQuery::Exists(creator.clone()), move |session, reply, env, out| match reply {
+    out.query(AccountQuery::Exists(creator.clone()), move |session, reply, env, out| match reply {
         Ok(reply) if records::exists(&reply) => {}
-        Ok(_) => forget(&mut Cx { place: AddressKind::PubSub, session, sid: None, env, out }, &creator),
+        Ok(_) => {
+            forget(&mut Cx { address_kind: AddressKind::PubSub, session, sid: None, env, out }, &creator)
+        }
         Err(_) if retries > 0 => check_creator(creator, retries - 1, out),
         Err(error) => tracing::warn!(%error, "the account of the creator of a node cannot be read"),
     });
@@ -71,7 +73,7 @@ pub(super) fn named_accounts(session: &Session, name: &str, options: &Options) -
     let Some(node) = nodes.and_then(|nodes| nodes.get(name)) else { return BTreeSet::new() };
     let publishers = node.items.iter().filter_map(|item| item.by.clone());
     let all = node.members.keys().cloned().chain(node.subscribers.keys().map(Jid::to_bare)).chain(publishers);
-    all.filter(|who| *who != session.address && references::is_local(who, options)).collect()
+    all.filter(|user| *user != session.address && references::is_local(user, options)).collect()
 }
 
 /// The writes that remove all nodes of this account from the index.
@@ -80,12 +82,12 @@ pub(crate) fn unindex(cx: &Cx<'_, '_>) -> Vec<Write> {
     let names = session.nodes().into_iter().flat_map(Nodes::iter).map(|(name, _)| name);
     let of_node = |name| {
         let named = named_accounts(session, name, cx.env.options).into_iter();
-        named.map(move |who| reference(session, name, &who, false))
+        named.map(move |user| reference(session, name, &user, false))
     };
     names.flat_map(of_node).collect()
 }
 
 /// The write that records whether a node of this account names another account.
-pub(super) fn reference(session: &Session, name: &str, who: &BareJid, exists: bool) -> Write {
-    references::write(who, &session.address, &format!("node {name}"), exists)
+pub(super) fn reference(session: &Session, name: &str, user: &BareJid, exists: bool) -> Write {
+    references::write(user, &session.address, &format!("node {name}"), exists)
 }

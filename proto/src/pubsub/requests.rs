@@ -13,7 +13,7 @@ use super::quota::fits;
 use super::rights::{affiliation, error, may_create, may_publish};
 use super::{items, options, service, subscribe};
 use crate::form::Form;
-use crate::hooks::{Answer, Cx};
+use crate::hooks::{Cx, IqAnswer};
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::xml::{Build, el, writer};
@@ -35,7 +35,7 @@ fn unsupported(what: &str) -> StanzaError {
 }
 
 /// The name of a node or an item. It has no control characters, which separate names in the store.
-pub(super) fn named(element: &Element, attribute: &str) -> Result<String, StanzaError> {
+pub(super) fn name_attribute(element: &Element, attribute: &str) -> Result<String, StanzaError> {
     let name = element.attr(attribute).filter(|name| !name.is_empty());
     let name = name.ok_or_else(|| invalid("nodeid-required", "The request names no node."))?;
     if name.chars().count() > NAME_CHARS_MAX || name.chars().any(char::is_control) {
@@ -49,7 +49,7 @@ pub(super) fn sender(iq: &Stanza) -> Result<&Jid, StanzaError> {
 }
 
 /// Answers a request of type `get`.
-pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Answer, StanzaError> {
+pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let pubsub = iq.child("pubsub", ns::PUBSUB).ok_or(Condition::BadRequest)?;
     let request = pubsub.children().next().ok_or(Condition::BadRequest)?;
     match request.name() {
@@ -63,7 +63,7 @@ pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Ans
 }
 
 /// Answers a request of type `set`.
-pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Answer, StanzaError> {
+pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let pubsub = iq.child("pubsub", ns::PUBSUB).ok_or(Condition::BadRequest)?;
     let request = pubsub.children().next().ok_or(Condition::BadRequest)?;
     match request.name() {
@@ -98,17 +98,17 @@ fn create<C: NodeContainer>(
     iq: &Stanza,
     pubsub: &Element,
     request: &Element,
-) -> Result<Answer, StanzaError> {
+) -> Result<IqAnswer, StanzaError> {
     let (random, is_unnamed) =
         (format!("{:016x}", cx.env.random), request.attr("node").is_none_or(str::is_empty));
-    let node = if is_unnamed { random.clone() } else { named(request, "node")? };
+    let node = if is_unnamed { random.clone() } else { name_attribute(request, "node")? };
     let is_instant = is_unnamed || request.attr(service::INSTANT).is_some();
     require_leaf(request.attr("type"))?;
     let config = new_config(cx, iq, form_in(pubsub, "configure")?.as_ref())?.for_node(&node);
     if cx.session.nodes().is_some_and(|nodes| nodes.get(&node).is_some()) {
         if is_instant && cx.session.is_service() {
             cx.out.route(service::create_instant(iq, pubsub, &random));
-            return Ok(Answer::Later);
+            return Ok(IqAnswer::Deferred);
         }
         return Err(Condition::Conflict.text(format!("The node {node:?} exists already.")));
     }
@@ -119,7 +119,7 @@ fn create<C: NodeContainer>(
         Ok(()) => out.route(iq.result(is_instant.then_some(&created))),
         Err(error) => out.refuse(&iq, error),
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// §7.1. The node is created if there is none (§7.1.4).
@@ -128,19 +128,19 @@ fn publish<C: NodeContainer>(
     iq: &Stanza,
     pubsub: &Element,
     request: &Element,
-) -> Result<Answer, StanzaError> {
-    let node = named(request, "node")?;
+) -> Result<IqAnswer, StanzaError> {
+    let node = name_attribute(request, "node")?;
     let options = form_in(pubsub, "publish-options")?;
     let config = match cx.session.node(&node) {
         Some(known) => {
             may_publish(cx, known, sender(iq)?)?;
-            options.map_or(Ok(()), |options| known.config.meets(&options))?;
+            options.map_or(Ok(()), |options| known.config.check_preconditions(&options))?;
             known.config.clone()
         }
         None => {
             let config = new_config(cx, iq, options.as_ref())?.for_node(&node);
             // Unknown options are refused here as well.
-            options.map_or(Ok(()), |options| config.meets(&options))?;
+            options.map_or(Ok(()), |options| config.check_preconditions(&options))?;
             config
         }
     };
@@ -149,7 +149,7 @@ fn publish<C: NodeContainer>(
     let published = items.map(|(place, item)| {
         let id = match item.attr("id").is_none_or(str::is_empty) {
             true => format!("{:016x}", random.wrapping_add(place as u64)),
-            false => named(item, "id")?,
+            false => name_attribute(item, "id")?,
         };
         Ok((id, payload(item, &config)?))
     });
@@ -176,7 +176,7 @@ fn publish<C: NodeContainer>(
         Ok(()) => out.route(answer),
         Err(error) => out.refuse(&iq, error),
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// §7.1.3.6: nodes with payloads need one, others may have one.
@@ -207,8 +207,8 @@ fn retract<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
     iq: &Stanza,
     request: &Element,
-) -> Result<Answer, StanzaError> {
-    let name = named(request, "node")?;
+) -> Result<IqAnswer, StanzaError> {
+    let name = name_attribute(request, "node")?;
     let (from, items) = (sender(iq)?, request.children().filter(|item| item.is("item", ns::PUBSUB)));
     let ids: Vec<_> = items.filter_map(|item| item.attr("id")).map(ToOwned::to_owned).collect();
     if ids.is_empty() {
@@ -235,5 +235,5 @@ fn retract<C: NodeContainer>(
         Ok(()) => out.route(iq.result(None)),
         Err(error) => out.refuse(&iq, error),
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }

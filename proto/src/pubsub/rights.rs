@@ -30,14 +30,14 @@ pub(super) fn is_implicit_owner<C: NodeContainer>(
     session: &C,
     env: &Env<'_>,
     node: &Node,
-    who: &BareJid,
+    user: &BareJid,
 ) -> bool {
     match session.is_service() {
         true => {
-            node.config.creator.as_ref() == Some(who)
-                || env.options.administers(who, session.address().domain().as_str())
+            node.config.creator.as_ref() == Some(user)
+                || env.options.administers(user, session.address().domain().as_str())
         }
-        false => *who == *session.address(),
+        false => *user == *session.address(),
     }
 }
 
@@ -46,13 +46,13 @@ pub(super) fn affiliation<C: NodeContainer>(
     session: &C,
     env: &Env<'_>,
     node: &Node,
-    who: &Jid,
+    user: &Jid,
 ) -> Affiliation {
-    let who = who.to_bare();
-    match is_implicit_owner(session, env, node, &who) {
+    let user = user.to_bare();
+    match is_implicit_owner(session, env, node, &user) {
         true => Affiliation::Owner,
         false if node.config.is_private => Affiliation::None,
-        false => node.members.get(&who).copied().unwrap_or_default(),
+        false => node.members.get(&user).copied().unwrap_or_default(),
     }
 }
 
@@ -66,9 +66,9 @@ pub(super) fn owners<'a, C: NodeContainer>(
 }
 
 /// Whether the address has a subscription that needs no further approval.
-pub(super) fn is_subscribed(node: &Node, who: &Jid) -> bool {
+pub(super) fn is_subscribed(node: &Node, user: &Jid) -> bool {
     let state = |jid: &Jid| node.subscribers.get(jid) == Some(&Subscription::Subscribed);
-    !node.subscribers.is_empty() && (state(who) || state(&who.to_bare()))
+    !node.subscribers.is_empty() && (state(user) || state(&user.to_bare()))
 }
 
 /// Whether an address may read and subscribe (§4.5).
@@ -76,15 +76,15 @@ pub(super) fn may_read<C: NodeContainer>(
     session: &C,
     env: &Env<'_>,
     node: &Node,
-    who: &Jid,
+    user: &Jid,
 ) -> Result<(), StanzaError> {
-    may_read_as(session, env, node, who, session.contact(who))
+    may_read_as(session, env, node, user, session.contact(user))
 }
 
 /// Whether an address may get events: it may read the node, and the account does not block it (XEP-0163 §4.3.3).
-pub(super) fn may_be_notified<C: NodeContainer>(session: &C, env: &Env<'_>, node: &Node, who: &Jid) -> bool {
-    may_read(session, env, node, who).is_ok()
-        && session.account().is_none_or(|account| !env.features.hides_presence(account, &who.to_bare()))
+pub(super) fn may_be_notified<C: NodeContainer>(session: &C, env: &Env<'_>, node: &Node, user: &Jid) -> bool {
+    may_read(session, env, node, user).is_ok()
+        && session.account().is_none_or(|account| !env.features.hides_presence(account, &user.to_bare()))
 }
 
 /// As [`may_read`], for an address with this roster item.
@@ -92,10 +92,10 @@ pub(super) fn may_read_as<C: NodeContainer>(
     session: &C,
     env: &Env<'_>,
     node: &Node,
-    who: &Jid,
+    user: &Jid,
     item: Option<&Item>,
 ) -> Result<(), StanzaError> {
-    match affiliation(session, env, node, who) {
+    match affiliation(session, env, node, user) {
         Affiliation::Outcast | Affiliation::PublishOnly => {
             return Err(Condition::Forbidden.text("You may not read this."));
         }
@@ -109,7 +109,7 @@ pub(super) fn may_read_as<C: NodeContainer>(
         Access::Open => Ok(()),
         Access::Presence if item.is_some_and(|item| item.from) => Ok(()),
         Access::Roster if is_in_group(&node.config.groups) => Ok(()),
-        Access::Authorize if is_subscribed(node, who) => Ok(()),
+        Access::Authorize if is_subscribed(node, user) => Ok(()),
         Access::Presence => {
             let text = "Only contacts who may see this user's presence can read this.";
             Err(error(Condition::NotAuthorized, "presence-subscription-required", text))
@@ -132,13 +132,13 @@ pub(super) fn may_read_as<C: NodeContainer>(
 pub(super) fn may_publish<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     node: &Node,
-    who: &Jid,
+    user: &Jid,
 ) -> Result<(), StanzaError> {
-    let affiliation = affiliation(cx.session, cx.env, node, who);
+    let affiliation = affiliation(cx.session, cx.env, node, user);
     let may = match node.config.publishers {
         _ if affiliation >= Affiliation::PublishOnly => true,
         Publishers::Affiliated => false,
-        Publishers::Subscribed => affiliation != Affiliation::Outcast && is_subscribed(node, who),
+        Publishers::Subscribed => affiliation != Affiliation::Outcast && is_subscribed(node, user),
         Publishers::Open => affiliation != Affiliation::Outcast,
     };
     if may { Ok(()) } else { Err(Condition::Forbidden.text("You may not publish here.")) }
@@ -148,9 +148,9 @@ pub(super) fn may_publish<C: NodeContainer>(
 pub(super) fn require_owner<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     node: &Node,
-    who: &Jid,
+    user: &Jid,
 ) -> Result<(), StanzaError> {
-    match affiliation(cx.session, cx.env, node, who) {
+    match affiliation(cx.session, cx.env, node, user) {
         Affiliation::Owner => Ok(()),
         _ => Err(Condition::Forbidden.text("Only an owner can do this.")),
     }

@@ -16,8 +16,8 @@ use super::nodes::{Affiliation, Change, Nodes};
 use super::requests::{self, sender};
 use super::{discovery, owner};
 use crate::disco;
-use crate::form::wrong;
-use crate::hooks::{Answer, Cx, FeatureChange, UNANSWERED};
+use crate::form::invalid_value;
+use crate::hooks::{Cx, FeatureChange, IqAnswer, UNANSWERED};
 use crate::machine::{Effect, Env, Machine, Out, store_error};
 use crate::ns;
 use crate::sasl::Hash;
@@ -37,7 +37,7 @@ type Fields = Vec<(String, Vec<u8>)>;
 ///
 /// # Errors
 /// The request is malformed, or needs the name of a node.
-pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<Answer, StanzaError> {
+pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let payload = iq.children().into_iter().next().ok_or(Condition::BadRequest)?;
     let (service, user) = (iq.to.as_ref().ok_or(Condition::BadRequest)?.to_domain(), sender(iq)?.to_bare());
     let request = payload.children().next().filter(|_| payload.is("pubsub", ns::PUBSUB)).map(Element::name);
@@ -47,7 +47,7 @@ pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<Answer, 
             let origin = format!("{} {}", sender(iq)?, iq.id.as_deref().unwrap_or_default());
             let name = HEXLOWER.encode(&Hash::Sha256.digest(origin.as_bytes())[..8]);
             cx.out.route(create_instant(iq, &payload, &name));
-            return Ok(Answer::Later);
+            return Ok(IqAnswer::Deferred);
         }
         (false, None) if payload.is("query", ns::DISCO_ITEMS) => true,
         (false, Some("affiliations")) => cx.env.options.administers(&user, service.as_str()),
@@ -56,19 +56,20 @@ pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<Answer, 
     };
     let set = payload.get_child("set", ns::RSM);
     let text = |name| set.and_then(|set| set.get_child(name, ns::RSM)).map(Element::text);
-    let max =
-        text("max").map(|max| max.trim().parse::<usize>().map_err(|_| wrong("max", &max))).transpose()?;
+    let max = text("max")
+        .map(|max| max.trim().parse::<usize>().map_err(|_| invalid_value("max", &max)))
+        .transpose()?;
     let limit = max.unwrap_or(PAGE_NODES_MAX).min(PAGE_NODES_MAX);
     let names =
         FieldRange { after: text("after").unwrap_or_default(), limit: limit + 1, ..FieldRange::default() };
     let list = List { iq: iq.clone(), service, user, limit, is_paged: set.is_some() };
     let page = Query::Names(if lists_all { list.listings() } else { list.memberships() }, names);
     list.read(page, cx.out);
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// Answers a request with the nodes that the machine holds.
-pub(super) fn apply_rules(cx: &mut Cx<'_, '_, PubsubNode>, iq: &Stanza) -> Result<Answer, StanzaError> {
+pub(super) fn apply_rules(cx: &mut Cx<'_, '_, PubsubNode>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     // An IQ has an `id` and one child (RFC 6120 §8.2.3).
     let children = iq.children();
     let (Some(_), Some(payload), [child]) = (&iq.id, &iq.payload, &children[..]) else {
@@ -90,7 +91,7 @@ pub(super) fn apply_rules(cx: &mut Cx<'_, '_, PubsubNode>, iq: &Stanza) -> Resul
         }
         _ => return Err(UNANSWERED.into()),
     };
-    Ok(Answer::Result(Some(query)))
+    Ok(IqAnswer::Result(Some(query)))
 }
 
 /// The request `iq` for an instant node, with the name that the server has chosen. `pubsub` is its payload.
@@ -114,17 +115,22 @@ pub(super) fn upgrading() -> StanzaError {
 pub(crate) fn forget_sender(presence: Stanza, retries: u32, out: &mut Out<impl Machine>) {
     let (Some(from), Some(to)) = (&presence.from, &presence.to) else { return };
     let (user, service) = (from.to_bare(), to.to_domain());
-    out.ask(Query::Map(Key::new(collection::PUBSUB_MEMBERSHIPS, user.as_str())), move |_, reply, _, out| {
-        let nodes = match reply {
-            Ok(Reply::Map(nodes)) => nodes,
-            Ok(_) => return,
-            Err(StoreError::Away(_)) if retries > 0 => return forget_sender(presence, retries - 1, out),
-            Err(error) => return out.refuse(&presence, store_error(&error)),
-        };
-        let nodes = nodes.iter().filter_map(|(node, _)| BareJid::stored(node).ok());
-        let here = nodes.filter(|node| node.domain() == service.domain());
-        out.effects.extend(here.map(|node| Effect::Order(node, Order::Forget(user.clone()))));
-    });
+    out.query(
+        Query::Map(Key::new(collection::PUBSUB_MEMBERSHIPS, user.as_str())),
+        move |_, reply, _, out| {
+            let nodes = match reply {
+                Ok(Reply::Map(nodes)) => nodes,
+                Ok(_) => return,
+                Err(StoreError::Unavailable(_)) if retries > 0 => {
+                    return forget_sender(presence, retries - 1, out);
+                }
+                Err(error) => return out.refuse(&presence, store_error(&error)),
+            };
+            let nodes = nodes.iter().filter_map(|(node, _)| BareJid::stored(node).ok());
+            let here = nodes.filter(|node| node.domain() == service.domain());
+            out.effects.extend(here.map(|node| Effect::Order(node, Order::Forget(user.clone()))));
+        },
+    );
 }
 
 /// A request for one page of a list of nodes.
@@ -153,7 +159,7 @@ impl List {
         out: &mut Out<M>,
         then: impl FnOnce(Self, Fields, &Env<'_>, &mut Out<M>) + Send + 'static,
     ) {
-        out.ask(query, move |_, reply, env, out| match reply {
+        out.query(query, move |_, reply, env, out| match reply {
             Ok(Reply::Map(fields)) => then(self, fields, env, out),
             Ok(_) => then(self, vec![], env, out),
             Err(error) => out.refuse(&self.iq, store_error(&error)),
@@ -210,7 +216,7 @@ impl List {
             }
         }
         match apply_rules(&mut view.cx(env, &mut Out::default()), &self.iq) {
-            Ok(Answer::Result(Some(result))) => {
+            Ok(IqAnswer::Result(Some(result))) => {
                 let end = |tag, name: Option<&&str>| name.map(|name| el(tag, ns::RSM).text_of(*name));
                 let set = el("set", ns::RSM)
                     .children_of(end("first", page.first()))

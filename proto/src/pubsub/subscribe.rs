@@ -9,17 +9,17 @@ use super::container::NodeContainer;
 use super::edit::save;
 use super::nodes::{Affiliation, Change, Node, Nodes, Subscription};
 use super::quota::fits_others;
-use super::requests::{named, not_found, sender};
+use super::requests::{name_attribute, not_found, sender};
 use super::rights::{affiliation, error, may_read, unsupported};
 use super::{approval, last, notify, options};
 use crate::form::Form;
-use crate::hooks::{Answer, Cx};
+use crate::hooks::{Cx, IqAnswer};
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use crate::xml::{Build, el};
 
 /// Subscriptions of one user to one node, each for another client.
-const OF_ONE_MAX: usize = 8;
+const SUBSCRIPTIONS_PER_USER_MAX: usize = 8;
 
 /// The value of the `subscription` attribute.
 pub(super) fn state_name(subscription: Option<Subscription>) -> &'static str {
@@ -60,9 +60,9 @@ pub(super) fn subscribe<C: NodeContainer>(
     iq: &Stanza,
     options: Option<&Form>,
     request: &Element,
-) -> Result<Answer, StanzaError> {
+) -> Result<IqAnswer, StanzaError> {
     let delivers = options.map(options::delivers).transpose()?.flatten();
-    let (name, jid) = (named(request, "node")?, subscriber(iq, request)?);
+    let (name, jid) = (name_attribute(request, "node")?, subscriber(iq, request)?);
     let answer = |state| el("pubsub", ns::PUBSUB).child(element(ns::PUBSUB, &name, &jid, Some(state)));
     // Users are notified of their own nodes without a subscription (XEP-0163 §4.3).
     if cx.session.is_user(&jid) {
@@ -73,7 +73,7 @@ pub(super) fn subscribe<C: NodeContainer>(
             _ => cx.out.route(result),
         }
         last::to_subscriber(cx.session, &name, &jid, SendLast::OnSubscription, cx.env, cx.out);
-        return Ok(Answer::Later);
+        return Ok(IqAnswer::Deferred);
     }
     let nodes = cx.session.nodes().ok_or_else(|| not_found(&name))?;
     let node = nodes.get(&name).ok_or_else(|| not_found(&name))?;
@@ -92,8 +92,12 @@ pub(super) fn subscribe<C: NodeContainer>(
         return Err(unsupported("subscribe", "The owner of this node allows no subscriptions."));
     }
     let is_same = |subscriber: &&Jid| subscriber.to_bare() == jid.to_bare();
-    if !node.subscribers.contains_key(&jid) && node.subscribers.keys().filter(is_same).count() >= OF_ONE_MAX {
-        let text = format!("You have {OF_ONE_MAX} subscriptions to this node. End one of them first.");
+    if !node.subscribers.contains_key(&jid)
+        && node.subscribers.keys().filter(is_same).count() >= SUBSCRIPTIONS_PER_USER_MAX
+    {
+        let text = format!(
+            "You have {SUBSCRIPTIONS_PER_USER_MAX} subscriptions to this node. End one of them first."
+        );
         return Err(error(Condition::PolicyViolation, "too-many-subscriptions", text));
     }
     if !node.subscribers.contains_key(&jid) {
@@ -111,12 +115,12 @@ pub(super) fn subscribe<C: NodeContainer>(
         }
         out.route(answer);
         match (state, is_new) {
-            (Subscription::Pending, _) => approval::ask(session, &name, &jid, out),
-            (_, true) => approval::changed(session, &name, &[(jid, Some(state))], env, out),
+            (Subscription::Pending, _) => approval::request_approval(session, &name, &jid, out),
+            (_, true) => approval::on_subscriptions_changed(session, &name, &[(jid, Some(state))], env, out),
             (_, false) => last::to_subscriber(session, &name, &jid, SendLast::OnSubscription, env, out),
         }
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 fn may_ask<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, jid: &Jid) -> bool {
@@ -128,10 +132,10 @@ pub(super) fn unsubscribe<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
     iq: &Stanza,
     request: &Element,
-) -> Result<Answer, StanzaError> {
-    let (name, jid) = (named(request, "node")?, subscriber(iq, request)?);
+) -> Result<IqAnswer, StanzaError> {
+    let (name, jid) = (name_attribute(request, "node")?, subscriber(iq, request)?);
     if cx.session.is_user(&jid) {
-        return Ok(Answer::Result(None));
+        return Ok(IqAnswer::Result(None));
     }
     let node = cx.session.node(&name);
     if !node.ok_or_else(|| not_found(&name))?.subscribers.contains_key(&jid) {
@@ -142,15 +146,15 @@ pub(super) fn unsubscribe<C: NodeContainer>(
     save(cx, change, vec![], move |session, saved, env, out| match saved {
         Ok(()) => {
             out.route(iq.result(None));
-            approval::changed(session, &name, &ended, env, out);
+            approval::on_subscriptions_changed(session, &name, &ended, env, out);
         }
         Err(error) => out.refuse(&iq, error),
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// The nodes that a request is about: one, or all.
-fn asked<'a, C: NodeContainer>(
+fn requested_nodes<'a, C: NodeContainer>(
     cx: &'a Cx<'_, '_, C>,
     request: &'a Element,
 ) -> impl Iterator<Item = (&'a str, &'a Node)> {
@@ -164,14 +168,14 @@ pub(super) fn own_subscriptions<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     iq: &Stanza,
     request: &Element,
-) -> Result<Answer, StanzaError> {
-    let who = sender(iq)?.to_bare();
+) -> Result<IqAnswer, StanzaError> {
+    let user = sender(iq)?.to_bare();
     let of_node = |(name, node): (&str, &Node)| -> Vec<Element> {
-        let own = node.subscribers.iter().filter(|(jid, _)| jid.to_bare() == who);
+        let own = node.subscribers.iter().filter(|(jid, _)| jid.to_bare() == user);
         own.map(|(jid, state)| element(ns::PUBSUB, name, jid, Some(*state))).collect()
     };
-    let list = el("subscriptions", ns::PUBSUB).children_of(asked(cx, request).flat_map(of_node));
-    Ok(Answer::Result(Some(el("pubsub", ns::PUBSUB).child(list))))
+    let list = el("subscriptions", ns::PUBSUB).children_of(requested_nodes(cx, request).flat_map(of_node));
+    Ok(IqAnswer::Result(Some(el("pubsub", ns::PUBSUB).child(list))))
 }
 
 /// §5.7.
@@ -179,14 +183,14 @@ pub(super) fn own_affiliations<C: NodeContainer>(
     cx: &Cx<'_, '_, C>,
     iq: &Stanza,
     request: &Element,
-) -> Result<Answer, StanzaError> {
-    let who = sender(iq)?;
+) -> Result<IqAnswer, StanzaError> {
+    let user = sender(iq)?;
     let of_node = |(name, node): (&str, &Node)| {
-        let affiliation = affiliation(cx.session, cx.env, node, who);
+        let affiliation = affiliation(cx.session, cx.env, node, user);
         let element =
             el("affiliation", ns::PUBSUB).with("node", name).with("affiliation", affiliation.name());
         (affiliation != Affiliation::None).then_some(element)
     };
-    let list = el("affiliations", ns::PUBSUB).children_of(asked(cx, request).filter_map(of_node));
-    Ok(Answer::Result(Some(el("pubsub", ns::PUBSUB).child(list))))
+    let list = el("affiliations", ns::PUBSUB).children_of(requested_nodes(cx, request).filter_map(of_node));
+    Ok(IqAnswer::Result(Some(el("pubsub", ns::PUBSUB).child(list))))
 }

@@ -92,7 +92,7 @@ pub(super) fn start<C: NodeContainer>(
 pub fn at_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let (Some((state, name)), Some(from)) = (notice_in(stanza), &stanza.from) else { return Verdict::Pass };
     if state != START && state != STOP {
-        reported(cx, &state, &name, from);
+        apply_report(cx, &state, &name, from);
     } else if from.is_bare() && !remote::is_remote(from, cx.env) && cx.session.exists {
         let (node, is_added) = ((from.to_bare(), name), state == START);
         if is_added && cx.session.resources.is_empty() {
@@ -146,7 +146,7 @@ pub fn remote_presence(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         && let Some(from) = stanza.from.as_ref().filter(|from| remote::is_remote(from, cx.env))
     {
         for name in names(cx, |node| node.config.purges_offline || node.config.temporary_subscriptions) {
-            reported(cx, OFFLINE, &name, from);
+            apply_report(cx, OFFLINE, &name, from);
         }
     }
 }
@@ -157,13 +157,13 @@ pub(crate) fn at_service(presence: &Stanza, out: &mut Out<impl Machine>) {
     let state = if presence.kind == Kind::Presence(PresenceType::Available) { ONLINE } else { OFFLINE };
     let memberships = Key::new(collection::PUBSUB_MEMBERSHIPS, from.to_bare().as_str());
     let service = to.to_domain();
-    out.ask(Query::Map(memberships), move |_, reply, _, out| {
+    out.query(Query::Map(memberships), move |_, reply, _, out| {
         let Ok(Reply::Map(nodes)) = reply else { return };
         if nodes.is_empty() {
             return;
         }
         let key = Key::new(collection::PUBSUB_NODES, service.as_str());
-        out.ask(
+        out.query(
             Query::Fields(key, nodes.into_iter().map(|(node, _)| node).collect()),
             move |_, reply, _, out| {
                 let Ok(Reply::Map(found)) = reply else { return };
@@ -178,7 +178,7 @@ pub(crate) fn at_service(presence: &Stanza, out: &mut Out<impl Machine>) {
 }
 
 /// Applies the report of a subscriber or publisher to a node.
-pub(super) fn reported<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, state: &str, name: &str, from: &Jid) {
+pub(super) fn apply_report<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, state: &str, name: &str, from: &Jid) {
     let (user, is_remote) = (from.to_bare(), remote::is_remote(from, cx.env));
     let node = cx.session.node(name);
     let Some(node) = node.filter(|node| watched(node).any(|who| who.to_bare() == user)) else {
@@ -203,7 +203,7 @@ pub(super) fn reported<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, state: &str, na
         purge(cx, name, &user);
     }
     if !ended.is_empty() {
-        approval::decide(cx, name, ended);
+        approval::set_subscriptions(cx, name, ended);
     }
 }
 

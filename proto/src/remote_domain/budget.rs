@@ -23,10 +23,10 @@ impl RemoteDomain {
     ) -> Result<(), StanzaError> {
         check_size(stanza, PRESENCE_BYTES_MAX)?;
         let (rules, now) = (env.options.federation.rules(), Duration::from_millis(env.now.0));
-        let (rule, budget) = (rules.of(self.address.as_str()), &mut self.transient.budget);
+        let (rule, budget) = (rules.rule_for(self.address.as_str()), &mut self.transient.budget);
         let bytes = budget.charge(true, stanza.content_bytes() as u64, &rule.bytes(), now);
         let stanzas = budget.charge(false, 1, &rule.stanzas(), now);
-        self.budgets.stay_until(self.transient.budget.full_at());
+        self.budgets.keep_until(self.transient.budget.full_at());
         let wait = bytes.max(stanzas);
         let Some(socket) =
             self.connection(sid).map(|connection| connection.socket).filter(|_| !wait.is_zero())
@@ -35,7 +35,7 @@ impl RemoteDomain {
         };
         let limit = if bytes > stanzas { "bytes_per_minute_max" } else { "stanzas_per_minute_max" };
         let is_refused = !slow_down(socket, wait, out);
-        out.excess = Some(self.transient.budget.excess(self.address.clone(), limit, is_refused, env));
+        out.budget_excess = Some(self.transient.budget.excess(self.address.clone(), limit, is_refused, env));
         if !is_refused {
             return Ok(());
         }

@@ -20,9 +20,9 @@ use crate::stream::error::{StreamCondition, StreamError};
 /// A placeholder for the socket while a connection is being made.
 const NO_SOCKET: SocketId = SocketId { node: 0, number: 0 };
 /// The backoff after a failed connection attempt.
-const PAUSE_MILLIS: u64 = 10_000;
+const BACKOFF_MILLIS: u64 = 10_000;
 /// A stanza older than this is refused when its connection is lost, because the stanza may be the cause.
-const TRIED_MILLIS_MAX: u64 = 60_000;
+const RETRY_MILLIS_MAX: u64 = 60_000;
 
 /// The machine of a domain that another server serves.
 pub type RemoteDomain = ExternalDomain<Direction>;
@@ -65,7 +65,7 @@ impl Protocol for Direction {
         *self = direction;
     }
 
-    fn enter(
+    fn on_authenticated(
         domain: &mut RemoteDomain,
         socket: SocketId,
         request: SessionRequest,
@@ -118,20 +118,20 @@ impl Protocol for Direction {
     ) -> bool {
         if !domain.is_allowed(env) {
             let why = "this server does not federate with yours";
-            domain.end(sid, StreamError::because(StreamCondition::PolicyViolation, why), env, out);
+            domain.end(sid, StreamError::with_text(StreamCondition::PolicyViolation, why), env, out);
             return false;
         }
         domain.charge(sid, stanza, env, out).map_err(|error| out.refuse(stanza, error)).is_ok()
     }
 
     /// Another connection is made if stanzas wait.
-    fn lost(domain: &mut RemoteDomain, sid: u64, env: &Env<'_>, out: &mut Output<Self>) {
+    fn on_connection_lost(domain: &mut RemoteDomain, sid: u64, env: &Env<'_>, out: &mut Output<Self>) {
         if !domain.is_allowed(env) {
             return domain.refuse_all(sid, &domain.denial(env), out);
         }
         let Some(connection) = domain.connection(sid) else { return };
         match (connection.queue.queue.front(), connection.state.sender()) {
-            (Some(oldest), _) if env.now.0 > oldest.at.0 + TRIED_MILLIS_MAX => {
+            (Some(oldest), _) if env.now.0 > oldest.at.0 + RETRY_MILLIS_MAX => {
                 Self::give_up(domain, sid, env, out)
             }
             (Some(_), Some(local)) => {
@@ -150,7 +150,7 @@ impl Protocol for Direction {
         let queue =
             connection.map(|it| &it.queue).filter(|it| it.detached.is_none_or(|it| it.until > env.now));
         let oldest = queue.and_then(|it| it.queue.front());
-        let error = match oldest.is_some_and(|oldest| env.now.0 <= oldest.at.0 + TRIED_MILLIS_MAX) {
+        let error = match oldest.is_some_and(|oldest| env.now.0 <= oldest.at.0 + RETRY_MILLIS_MAX) {
             true => Condition::ResourceConstraint.text(format!(
                 "This was not delivered: too much is waiting for the server of {}.",
                 domain.address
@@ -166,7 +166,7 @@ impl Protocol for Direction {
             .text(format!("This was not delivered: the server of {domain} does not answer."))
     }
 
-    fn order(domain: &mut RemoteDomain, order: Order, env: &Env<'_>, out: &mut Output<Self>) {
+    fn handle_order(domain: &mut RemoteDomain, order: Order, env: &Env<'_>, out: &mut Output<Self>) {
         if let Order::Unreachable(failure) = order
             && let Some(waiting) = domain.connection_from(&failure.from).filter(|it| !it.queue.is_attached())
         {
@@ -221,7 +221,8 @@ impl RemoteDomain {
                 return Err(Condition::Conflict.text("There is a connection between these domains already."));
             }
         }
-        if self.connections.len() >= env.options.federation.rules().of(self.address.as_str()).connections_max
+        if self.connections.len()
+            >= env.options.federation.rules().rule_for(self.address.as_str()).connections_max
         {
             return Err(
                 Condition::ResourceConstraint.text("There are too many connections between these servers.")
@@ -233,10 +234,14 @@ impl RemoteDomain {
     /// Refuses the stanzas of a connection. For a while, later stanzas of its local domain are refused at once.
     fn fail(&mut self, sid: u64, failure: Unreachable, env: &Env<'_>, out: &mut Output<Direction>) {
         self.refuse_all(sid, &failure.error, out);
-        self.transient.failures.push((Timestamp(env.now.0 + PAUSE_MILLIS), failure));
+        self.transient.failures.push((Timestamp(env.now.0 + BACKOFF_MILLIS), failure));
     }
 
-    fn connect(&self, local: &str, again: bool, out: &mut Output<Direction>) {
-        out.effects.push(Effect::Connect(Connect { from: local.into(), to: self.address.clone(), again }));
+    fn connect(&self, local: &str, is_reconnect: bool, out: &mut Output<Direction>) {
+        out.effects.push(Effect::Connect(Connect {
+            from: local.into(),
+            to: self.address.clone(),
+            is_reconnect,
+        }));
     }
 }

@@ -41,7 +41,7 @@ pub(super) enum Item {
 
 impl Item {
     /// The nickname or the address that the item names.
-    fn whom(&self) -> (Option<&str>, Option<&BareJid>) {
+    fn target(&self) -> (Option<&str>, Option<&BareJid>) {
         match self {
             Self::Role { nick, .. } => (Some(nick), None),
             Self::Affiliation { user, .. } => (None, Some(user)),
@@ -82,9 +82,12 @@ impl Room {
         }
         let items: Vec<_> = match (affiliation, role) {
             (Some(affiliation), _) => self.affiliated(affiliation).collect(),
-            (None, role) => {
-                self.occupants.iter().filter(|who| Some(who.role) == role).map(occupant_item).collect()
-            }
+            (None, role) => self
+                .occupants
+                .iter()
+                .filter(|occupant| Some(occupant.role) == role)
+                .map(occupant_item)
+                .collect(),
         };
         out.route(iq.result(Some(&el("query", ns::MUC_ADMIN).children_of(items))));
     }
@@ -104,11 +107,17 @@ impl Room {
     /// Administrators can read all lists except those of higher affiliations. In a non-anonymous room members can read
     /// the member lists (§9.5, §10.5, §10.8).
     pub(super) fn may_list(&self, list: Affiliation, user: &BareJid, env: &Env<'_>) -> bool {
-        self.shows_content(user, env) && self.shows(list, self.affiliation(user, env), || self.has_user(user))
+        self.shows_content(user, env)
+            && self.is_list_visible(list, self.affiliation(user, env), || self.has_user(user))
     }
 
     /// Whether somebody of this affiliation, who may be in the room, can read a list.
-    pub(super) fn shows(&self, list: Affiliation, own: Affiliation, is_there: impl FnOnce() -> bool) -> bool {
+    pub(super) fn is_list_visible(
+        &self,
+        list: Affiliation,
+        own: Affiliation,
+        is_there: impl FnOnce() -> bool,
+    ) -> bool {
         let least = if list >= Affiliation::Admin { Affiliation::Owner } else { Affiliation::Admin };
         let is_open = self.config.whois == Whois::Anyone && list >= Affiliation::Member;
         own >= least || (is_open && (own >= Affiliation::Member || is_there()))
@@ -130,32 +139,40 @@ impl Room {
             );
         }
         let items = iq.child("query", ns::MUC_ADMIN).ok_or_else(|| malformed("it is empty"));
-        let items = items.and_then(|query| self.read(&query));
-        let judged = items.and_then(|items| {
+        let items = items.and_then(|query| self.parse_items(&query));
+        let checked = items.and_then(|items| {
             items.iter().try_for_each(|item| self.check_permission(item, &iq, user, env))?;
             self.keeps_an_owner(&items)?;
             self.fits(&items, env)?;
             self.charge_changes(self.changed_by(&items), user, env, out)?;
             Ok(items)
         });
-        match judged {
-            Ok(items) => self.do_durably(items, iq, env, out),
+        match checked {
+            Ok(items) => self.store_and_apply(items, iq, env, out),
             Err(error) => out.refuse(&iq, error),
         }
     }
 
     /// Applies permitted items after the store has written them.
-    pub(super) fn do_durably(&mut self, items: Vec<Item>, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn store_and_apply(
+        &mut self,
+        items: Vec<Item>,
+        iq: Stanza,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         let writes = if self.config.persistent { self.affiliation_writes(&items) } else { vec![] };
-        self.durably(writes, iq, env, out, move |room, iq, env, out| room.do_items(items, iq, env, out));
+        self.store_then(writes, iq, env, out, move |room, iq, env, out| {
+            room.apply_items(items, iq, env, out)
+        });
     }
 
-    fn read(&self, query: &Element) -> Result<Vec<Item>, StanzaError> {
+    fn parse_items(&self, query: &Element) -> Result<Vec<Item>, StanzaError> {
         let items = query.children().filter(|child| child.is("item", ns::MUC_ADMIN));
         let mut items = items.map(|item| self.read_item(item)).collect::<Result<Vec<_>, _>>()?;
         // All occupants are told of each change, so a request can change each person once. The last item counts.
         let mut seen = BTreeSet::new();
-        let mut is_last: Vec<_> = items.iter().rev().map(|item| seen.insert(item.whom())).collect();
+        let mut is_last: Vec<_> = items.iter().rev().map(|item| seen.insert(item.target())).collect();
         items.retain(|_| is_last.pop().unwrap_or_default());
         if items.is_empty() { Err(malformed("it changes nothing")) } else { Ok(items) }
     }
@@ -177,17 +194,17 @@ impl Room {
                     (Some(jid), nick) => (jid.into_bare(), nick),
                     // Some clients send only the nickname.
                     (None, Some(nick)) => {
-                        let nick = self.prepared(&nick)?;
-                        (self.occupants.named(&nick).ok_or_else(no_occupant)?.user.clone(), None)
+                        let nick = self.normalize_nick(&nick)?;
+                        (self.occupants.by_nickname(&nick).ok_or_else(no_occupant)?.user.clone(), None)
                     }
                     (None, None) => return Err(malformed("it names no user")),
                 };
-                let nick = nick.map(|nick| self.prepared(&nick)).transpose()?;
+                let nick = nick.map(|nick| self.normalize_nick(&nick)).transpose()?;
                 Ok(Item::Affiliation { user, affiliation, nick, reason, self_registered: false })
             }
             (None, Some(role)) => {
                 let role = Role::parse(role).ok_or_else(|| malformed("there is no such role"))?;
-                let nick = self.prepared(&nick.ok_or_else(|| malformed("it names no user"))?)?;
+                let nick = self.normalize_nick(&nick.ok_or_else(|| malformed("it names no user"))?)?;
                 Ok(Item::Role { nick, role, reason })
             }
             _ => Err(malformed("it must change either an affiliation or a role")),
@@ -195,7 +212,7 @@ impl Room {
     }
 
     /// Normalises a nickname as in an occupant JID. An empty nickname stays empty.
-    pub(super) fn prepared(&self, nick: &str) -> Result<String, StanzaError> {
+    pub(super) fn normalize_nick(&self, nick: &str) -> Result<String, StanzaError> {
         if nick.is_empty() {
             return Ok(String::new());
         }
@@ -203,27 +220,27 @@ impl Room {
     }
 
     /// Applies permitted and stored items. Removed occupants are told first, then the sender, then all others (§8.2).
-    pub(super) fn do_items(&mut self, items: Vec<Item>, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn apply_items(&mut self, items: Vec<Item>, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let actor = self.sender(iq).map(|sender| sender.nick().to_owned());
-        let mut news = Vec::new();
+        let mut updates = Vec::new();
         let are_few = items.len() <= CHANGES_MAX;
         let bans_domains = items.iter().any(|item| item.user().is_some_and(|user| user.node().is_none()));
         for item in items {
             let version = if are_few { self.version_if_wanted() } else { None };
             // A larger request invites nobody, because one request must not cause thousands of messages.
             if let Some(user) = self.new_member(&item, env).filter(|_| are_few) {
-                self.welcome(user, iq, env, out);
+                self.invite_new_member(user, iq, env, out);
             }
-            let absent = self.do_item(item, (actor.as_ref(), version.clone()), env, &mut news, out);
+            let absent = self.apply_item(item, (actor.as_ref(), version.clone()), env, &mut updates, out);
             if let Some((user, old)) = absent.filter(|_| are_few) {
                 self.broadcast_absent_affiliation(&user, old, version, out);
             }
         }
         if bans_domains {
-            self.remove_outcasts(actor.as_ref(), env, &mut news, out);
+            self.remove_outcasts(actor.as_ref(), env, &mut updates, out);
         }
         out.route(iq.result(None));
-        self.announce(news, env, out);
+        self.announce(updates, env, out);
         self.destroy_if_empty(env, out);
     }
 
@@ -252,22 +269,22 @@ impl Room {
     }
 
     /// Applies an item. If it concerns a user who is not in the room, returns the user and the old affiliation.
-    fn do_item(
+    fn apply_item(
         &mut self,
         item: Item,
         (actor, version): (Option<&String>, Option<String>),
         env: &Env<'_>,
-        news: &mut Vec<OccupantUpdate>,
+        updates: &mut Vec<OccupantUpdate>,
         out: &mut Out<Self>,
     ) -> Option<(BareJid, Affiliation)> {
         let entry = self.entry(&item);
         match item {
             Item::Role { nick, role, reason } => {
-                let who = self.occupants.named(&nick).cloned()?;
+                let occupant = self.occupants.by_nickname(&nick).cloned()?;
                 let codes = if role == Role::None { vec![307] } else { vec![] };
                 let notice = Notice { codes, reason, actor: actor.cloned(), ..Notice::default() };
-                let affiliation = who.affiliation;
-                news.push(self.set_affiliation_and_role(who, affiliation, role, notice, env, out));
+                let affiliation = occupant.affiliation;
+                updates.push(self.set_affiliation_and_role(occupant, affiliation, role, notice, env, out));
                 None
             }
             Item::Affiliation { user, reason, .. } => {
@@ -276,11 +293,11 @@ impl Room {
                 let versions = self.versions_since(version);
                 let here: Vec<_> = self.occupants.of_user(&user).cloned().collect();
                 let is_absent = here.is_empty();
-                for who in here {
-                    let now = self.affiliation(&who.user, env);
+                for occupant in here {
+                    let now = self.affiliation(&occupant.user, env);
                     let (reason, versions) = (reason.clone(), versions.clone());
                     let notice = Notice { reason, actor: actor.cloned(), versions, ..Notice::default() };
-                    news.push(self.reaffiliate(who, now, notice, env, out));
+                    updates.push(self.reaffiliate(occupant, now, notice, env, out));
                 }
                 is_absent.then_some((user, old))
             }
@@ -292,14 +309,15 @@ impl Room {
         &mut self,
         actor: Option<&String>,
         env: &Env<'_>,
-        news: &mut Vec<OccupantUpdate>,
+        updates: &mut Vec<OccupantUpdate>,
         out: &mut Out<Self>,
     ) {
-        let is_banned = |who: &&Occupant| self.affiliation(&who.user, env) == Affiliation::Outcast;
-        for who in self.occupants.iter().filter(is_banned).cloned().collect::<Vec<_>>() {
-            let reason = self.affiliations.get(&who.user.to_domain()).and_then(|entry| entry.reason.clone());
+        let is_banned = |occupant: &&Occupant| self.affiliation(&occupant.user, env) == Affiliation::Outcast;
+        for occupant in self.occupants.iter().filter(is_banned).cloned().collect::<Vec<_>>() {
+            let reason =
+                self.affiliations.get(&occupant.user.to_domain()).and_then(|entry| entry.reason.clone());
             let notice = Notice { reason, actor: actor.cloned(), ..Notice::default() };
-            news.push(self.reaffiliate(who, Affiliation::Outcast, notice, env, out));
+            updates.push(self.reaffiliate(occupant, Affiliation::Outcast, notice, env, out));
         }
     }
 
@@ -310,7 +328,7 @@ impl Room {
     }
 
     /// Invites a new member of a members-only room (§9.5).
-    fn welcome(&mut self, user: &BareJid, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn invite_new_member(&mut self, user: &BareJid, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         if let Some(from) = iq.from.as_ref().filter(|_| self.config.members_only) {
             self.send_invitation(
                 user.clone().into(),
@@ -325,7 +343,7 @@ impl Room {
 
     fn reaffiliate(
         &mut self,
-        who: Occupant,
+        occupant: Occupant,
         now: Affiliation,
         notice: Notice,
         env: &Env<'_>,
@@ -336,39 +354,39 @@ impl Room {
         } else if now < Affiliation::Member && self.config.members_only {
             (Some(321), Role::None)
         } else {
-            (None, who.role.after(who.affiliation, now, &self.config))
+            (None, occupant.role.after(occupant.affiliation, now, &self.config))
         };
         let notice = Notice { codes: code.into_iter().collect(), ..notice };
-        self.set_affiliation_and_role(who, now, role, notice, env, out)
+        self.set_affiliation_and_role(occupant, now, role, notice, env, out)
     }
 
     /// Changes affiliation and role of an occupant, and tells it. Without a role the occupant is removed.
     pub(super) fn set_affiliation_and_role(
         &mut self,
-        mut who: Occupant,
+        mut occupant: Occupant,
         affiliation: Affiliation,
         role: Role,
         notice: Notice,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) -> OccupantUpdate {
-        let was_shown = self.config.broadcasts(who.role);
-        let sees = !self.sees_jids(who.role) && self.sees_jids(role);
-        (who.affiliation, who.role) = (affiliation, role);
+        let was_shown = self.config.broadcasts(occupant.role);
+        let gains_real_jids = !self.sees_jids(occupant.role) && self.sees_jids(role);
+        (occupant.affiliation, occupant.role) = (affiliation, role);
         if role == Role::None {
-            self.remove(&who, &notice, env, out);
+            self.remove(&occupant, &notice, env, out);
         } else {
-            self.commit(Change::Standing(who.nick().to_owned(), affiliation, role), out);
-            self.tell(&who, &who.shown().presence, &notice, Audience::Own, env, out);
+            self.commit(Change::AffiliationAndRole(occupant.nick().to_owned(), affiliation, role), out);
+            self.send_presence(&occupant, &occupant.shown().presence, &notice, Audience::Own, env, out);
         }
-        OccupantUpdate { who, notice, was_shown, sees }
+        OccupantUpdate { occupant, notice, was_shown, gains_real_jids }
     }
 }
 
-fn occupant_item(who: &Occupant) -> Element {
+fn occupant_item(occupant: &Occupant) -> Element {
     el("item", ns::MUC_ADMIN)
-        .with("affiliation", who.affiliation.name())
-        .with("role", who.role.name())
-        .with("nick", who.nick())
-        .with("jid", who.shown().jid.as_str())
+        .with("affiliation", occupant.affiliation.name())
+        .with("role", occupant.role.name())
+        .with("nick", occupant.nick())
+        .with("jid", occupant.shown().jid.as_str())
 }

@@ -148,7 +148,7 @@ impl Room {
 
     /// Whether a user administers the domain that this room belongs to, or is the server itself.
     pub(super) fn is_service_admin(&self, user: &BareJid, env: &Env<'_>) -> bool {
-        env.options.administers(user, self.address.domain().as_str()) || env.options.is_server(user)
+        env.options.administers(user, self.address.domain().as_str()) || env.options.is_host_address(user)
     }
 
     /// Whether the nickname is reserved for another user.

@@ -38,9 +38,9 @@ pub(super) fn remove_author(message: &mut Stanza) {
 
 impl Room {
     /// The message as it is archived, with its real author.
-    pub(super) fn with_author(&self, said: &Stanza) -> Stanza {
-        let mut archived = said.clone();
-        let Some(author) = self.author_of(said) else { return archived };
+    pub(super) fn with_author(&self, message: &Stanza) -> Stanza {
+        let mut archived = message.clone();
+        let Some(author) = self.author_of(message) else { return archived };
         let mut x = Vec::with_capacity(256);
         x.extend_from_slice(AUTHOR_TAG);
         x.extend_from_slice(b"<item");
@@ -92,10 +92,10 @@ impl Room {
         }
         // The secret key distinguishes this room from a later room with the same address.
         let identity = self.digest(b"");
-        out.ask(Query::Page(self.history_key(), page), move |room, reply, env, out| {
+        out.query(Query::Page(self.history_key(), page), move |room, reply, env, out| {
             let entries = match reply {
                 Ok(Reply::Page(entries)) if room.digest(b"") == identity => Ok(entries),
-                Ok(_) => Err(forgotten()),
+                Ok(_) => Err(no_such_message()),
                 Err(error) => Err(store_error(&error)),
             };
             then(room, entries, env, out);
@@ -117,7 +117,7 @@ impl Room {
             }
             if subject_id == Some(id) {
                 self.commit(Change::Subject(Subject::default()), out);
-                self.keep_subject(out);
+                self.persist_subject(out);
                 deliver(self.subject_message(), self.occupants.receivers(), out);
             }
         }
@@ -130,6 +130,6 @@ impl Room {
 }
 
 /// The error for a message id that the room does not have.
-pub fn forgotten() -> StanzaError {
+pub fn no_such_message() -> StanzaError {
     Condition::ItemNotFound.text("The room has no such message, or does not remember it any more.")
 }

@@ -24,7 +24,7 @@ fn is_local(user: &BareJid, env: &Env<'_>) -> bool {
 
 impl Room {
     /// Whether an error from this client says that the client is gone.
-    pub(super) fn says_gone(&mut self, from: &FullJid, stanza: &Stanza, env: &Env<'_>) -> bool {
+    pub(super) fn indicates_gone(&mut self, from: &FullJid, stanza: &Stanza, env: &Env<'_>) -> bool {
         let Some(error) = stanza.child("error", ns::CLIENT) else { return false };
         let mut conditions = error.children().filter(|child| child.ns() == ns::STANZAS);
         let user = from.to_bare();

@@ -43,9 +43,9 @@ pub(super) enum Audience<'a> {
     /// All connections of the occupant.
     Own,
     /// A connection of the occupant.
-    Seat(&'a FullJid),
+    Session(&'a FullJid),
     /// All connections of the occupant except one.
-    OwnBut(&'a FullJid),
+    OwnExcept(&'a FullJid),
 }
 
 impl Notice {
@@ -67,7 +67,7 @@ pub(super) fn status(code: u16) -> Element {
 impl Room {
     /// Sends the presence of an occupant to an audience. Only receivers who may see it get the real JID; only the
     /// occupant itself gets status 110.
-    pub(super) fn tell(
+    pub(super) fn send_presence(
         &self,
         who: &Occupant,
         presence: &Stanza,
@@ -79,20 +79,20 @@ impl Room {
         if matches!(audience, Audience::Others) && !self.config.broadcasts(who.role) {
             return;
         }
-        let (mut knowing, mut unknowing) = (Vec::new(), Vec::new());
+        let (mut with_real_jid, mut without_real_jid) = (Vec::new(), Vec::new());
         let mut add = |occupant: &Occupant| {
-            let list = if self.sees_jids(occupant.role) { &mut knowing } else { &mut unknowing };
+            let list = if self.sees_jids(occupant.role) { &mut with_real_jid } else { &mut without_real_jid };
             let wanted = |jid: &FullJid| match audience {
                 Audience::Others | Audience::Own => true,
-                Audience::Seat(seat) => jid == seat,
-                Audience::OwnBut(seat) => jid != seat,
+                Audience::Session(session) => jid == session,
+                Audience::OwnExcept(session) => jid != session,
             };
             list.extend(
                 occupant
-                    .seats
+                    .sessions
                     .iter()
-                    .filter(|seat| wanted(&seat.jid))
-                    .map(|seat| Jid::from(seat.jid.clone())),
+                    .filter(|session| wanted(&session.jid))
+                    .map(|session| Jid::from(session.jid.clone())),
             );
         };
         let own = !matches!(audience, Audience::Others);
@@ -101,7 +101,7 @@ impl Room {
         } else {
             self.occupants.iter().filter(|occupant| occupant.jid != who.jid).for_each(add);
         }
-        for (to, with_jid) in [(knowing, true), (unknowing, false)] {
+        for (to, with_jid) in [(with_real_jid, true), (without_real_jid, false)] {
             if !to.is_empty() {
                 let stanza = self.presence_of(who, presence, notice, with_jid, own, env);
                 deliver(stanza, to, out);
@@ -111,35 +111,42 @@ impl Room {
 
     /// Tells the others that an occupant is gone. The occupant is still in the room, but its new role hides its
     /// presence.
-    pub(super) fn hide(&self, who: &Occupant, env: &Env<'_>, out: &mut Out<Self>) {
-        let hidden = Occupant { role: Role::None, ..who.clone() };
-        self.tell(&hidden, &unavailable(), &Notice::default(), Audience::Others, env, out);
+    pub(super) fn hide(&self, occupant: &Occupant, env: &Env<'_>, out: &mut Out<Self>) {
+        let hidden = Occupant { role: Role::None, ..occupant.clone() };
+        self.send_presence(&hidden, &unavailable(), &Notice::default(), Audience::Others, env, out);
     }
 
     /// Sends the presence of some users again, after a feature has changed what it adds.
     pub fn rebroadcast_presence(&mut self, users: &[BareJid], env: &Env<'_>, out: &mut Out<Self>) {
-        let mut news = Vec::new();
-        for who in users.iter().flat_map(|user| self.occupants.of_user(user)) {
-            self.tell(who, &who.shown().presence, &Notice::default(), Audience::Own, env, out);
-            news.push(OccupantUpdate::of(who.clone(), self.config.broadcasts(who.role)));
+        let mut updates = Vec::new();
+        for occupant in users.iter().flat_map(|user| self.occupants.of_user(user)) {
+            self.send_presence(
+                occupant,
+                &occupant.shown().presence,
+                &Notice::default(),
+                Audience::Own,
+                env,
+                out,
+            );
+            updates.push(OccupantUpdate::of(occupant.clone(), self.config.broadcasts(occupant.role)));
         }
-        self.announce(news, env, out);
+        self.announce(updates, env, out);
     }
 
     /// Sends a new occupant the presence of all others.
     pub(super) fn send_occupant_list(
         &self,
-        who: &Occupant,
-        seat: &FullJid,
+        occupant: &Occupant,
+        session: &FullJid,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
-        let with_jid = self.sees_jids(who.role);
-        let is_shown = |other: &&Occupant| other.jid != who.jid && self.config.broadcasts(other.role);
+        let with_jid = self.sees_jids(occupant.role);
+        let is_shown = |other: &&Occupant| other.jid != occupant.jid && self.config.broadcasts(other.role);
         for other in self.occupants.iter().filter(is_shown) {
             let notice = Notice::default();
             let stanza = self.presence_of(other, &other.shown().presence, &notice, with_jid, false, env);
-            out.route(stanza.with_to(seat.clone()));
+            out.route(stanza.with_to(session.clone()));
         }
     }
 
@@ -149,7 +156,7 @@ impl Room {
     }
 
     /// Sends all occupants a message that contains only status codes (XEP-0045 §10.2.1).
-    pub fn tell_status(&self, codes: &[u16], out: &mut Out<Self>) {
+    pub fn broadcast_status(&self, codes: &[u16], out: &mut Out<Self>) {
         if codes.is_empty() || self.occupants.is_empty() {
             return;
         }
@@ -160,7 +167,7 @@ impl Room {
 
     fn presence_of(
         &self,
-        who: &Occupant,
+        occupant: &Occupant,
         presence: &Stanza,
         notice: &Notice,
         with_jid: bool,
@@ -169,19 +176,19 @@ impl Room {
     ) -> Stanza {
         let gone = presence.kind == Kind::Presence(PresenceType::Unavailable);
         // An occupant who changes its nickname keeps its role (§7.6).
-        let role = if gone && notice.nick.is_none() { Role::None } else { who.role };
+        let role = if gone && notice.nick.is_none() { Role::None } else { occupant.role };
         let mut stanza = presence.clone();
         stanza.id = if own { notice.id.clone() } else { None };
-        stanza.from = Some(who.jid.clone().into());
-        self.add_author(&who.user, &mut stanza, env);
-        env.features.room().presence.iter().for_each(|build| build(self, who, &mut stanza));
+        stanza.from = Some(occupant.jid.clone().into());
+        self.add_author(&occupant.user, &mut stanza, env);
+        env.features.room().presence.iter().for_each(|build| build(self, occupant, &mut stanza));
         // The element is written as text because a new occupant gets one for each other occupant.
         let mut x = Vec::with_capacity(256);
         x.extend_from_slice(b"<x xmlns='http://jabber.org/protocol/muc#user'><item");
-        writer::attribute("affiliation", who.affiliation.name(), &mut x);
+        writer::attribute("affiliation", occupant.affiliation.name(), &mut x);
         writer::attribute("role", role.name(), &mut x);
         if with_jid {
-            writer::attribute("jid", who.shown().jid.as_str(), &mut x);
+            writer::attribute("jid", occupant.shown().jid.as_str(), &mut x);
         }
         if let Some(nick) = &notice.nick {
             writer::attribute("nick", nick, &mut x);
@@ -224,14 +231,14 @@ pub(super) fn traced(trace: Trace, effects: &mut [Effect<Room>]) {
         match effect {
             Effect::Route(stanza) | Effect::Fanout { stanza, .. } => stanza.trace = trace,
             Effect::Socket(..)
-            | Effect::Ask(..)
+            | Effect::Query(..)
             | Effect::Store(..)
             | Effect::Persist(..)
-            | Effect::Derive(..)
+            | Effect::DeriveKeys(..)
             | Effect::Order(..)
-            | Effect::Tell(..)
+            | Effect::Broadcast(..)
             | Effect::Operate(..)
-            | Effect::Census(..)
+            | Effect::CountOnlineUsers(..)
             | Effect::Connect(_) => {}
         }
     }

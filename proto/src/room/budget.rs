@@ -33,9 +33,9 @@ const LARGE_BYTES: usize = 1_024;
 /// Messages below this total cost are not counted.
 const SENT_BYTES_FREE: usize = 64 * 1024;
 /// The wrong passwords of one user.
-const GUESSES: Rate = Rate { tokens: 5, period: MINUTE };
+const WRONG_PASSWORDS: Rate = Rate { tokens: 5, period: MINUTE };
 /// The wrong passwords of all users of another server, and those of all guests. Both can invent addresses.
-const GUESSES_OF_GROUP: Rate = Rate { tokens: 20, period: MINUTE };
+const WRONG_PASSWORDS_OF_GROUP: Rate = Rate { tokens: 20, period: MINUTE };
 /// The number of users with their own budget.
 const USERS_MAX: usize = 10_000;
 
@@ -43,7 +43,7 @@ const USERS_MAX: usize = 10_000;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Budget {
     /// By user, or by origin while the table is half full.
-    users: BTreeMap<String, Share>,
+    users: BTreeMap<String, UserBudget>,
     members: GroupBudget,
     strangers: GroupBudget,
     /// The time of the last charge.
@@ -65,7 +65,7 @@ struct GroupBudget {
 
 /// The remaining budget of one user.
 #[derive(Clone, Debug, Default)]
-struct Share {
+struct UserBudget {
     presences: TokenBucket,
     sent: TokenBucket,
     reading: TokenBucket,
@@ -76,8 +76,8 @@ struct Share {
     search: LongSearch,
 }
 
-impl Share {
-    fn is_whole(&self, now: Duration) -> bool {
+impl UserBudget {
+    fn is_recovered(&self, now: Duration) -> bool {
         [self.presences, self.sent, self.reading, self.guesses, self.group_guesses]
             .iter()
             .all(|bucket| bucket.is_full(now))
@@ -98,7 +98,7 @@ fn reading(env: &Env<'_>) -> Rate {
 
 impl Budget {
     /// The budget of a user. `None`: too many users have used theirs lately.
-    fn share(&mut self, user: &BareJid, env: &Env<'_>) -> Option<&mut Share> {
+    fn of_user(&mut self, user: &BareJid, env: &Env<'_>) -> Option<&mut UserBudget> {
         let now = Duration::from_millis(env.now.0);
         // The clock was set back: the budgets start again.
         if now + CLOCK_TOLERANCE < self.charged {
@@ -106,16 +106,16 @@ impl Budget {
         }
         let is_new_second = std::mem::replace(&mut self.charged, now).as_secs() != now.as_secs();
         if self.users.len() >= USERS_MAX / 2 && is_new_second {
-            self.users.retain(|_, share| !share.is_whole(now));
+            self.users.retain(|_, share| !share.is_recovered(now));
         }
         // Invented users of another server must not fill the table.
         let has_own = self.users.len() < USERS_MAX / 2 || self.users.contains_key(user.as_str());
-        let key = if has_own { user.as_str() } else { env.options.origin(user) };
+        let key = if has_own { user.as_str() } else { env.options.quota_key(user) };
         self.named(key)
     }
 
     /// The budget of this name, unless the table is full.
-    fn named(&mut self, key: &str) -> Option<&mut Share> {
+    fn named(&mut self, key: &str) -> Option<&mut UserBudget> {
         let is_known = self.users.len() < USERS_MAX || self.users.contains_key(key);
         is_known.then(|| self.users.entry(key.to_owned()).or_default())
     }
@@ -123,7 +123,7 @@ impl Budget {
     /// Reports that a user has exceeded a budget. Each user is logged at most once a minute.
     fn excess(&mut self, account: BareJid, limit: &'static str, env: &Env<'_>) -> Option<BudgetExcess> {
         let now = Duration::from_millis(env.now.0);
-        let share = self.share(&account, env);
+        let share = self.of_user(&account, env);
         let is_logged = share.is_some_and(|share| share.logged.take(1, &LOGGED, now));
         Some(BudgetExcess { account, limit, is_refused: true, is_logged })
     }
@@ -131,9 +131,9 @@ impl Budget {
 
 impl Room {
     /// The common budgets of the user's group. Moderators count as members.
-    fn common(&mut self, user: &BareJid, env: &Env<'_>) -> &mut GroupBudget {
+    fn group_budget(&mut self, user: &BareJid, env: &Env<'_>) -> &mut GroupBudget {
         match self.is_stranger(user, env)
-            && self.occupants.of_user(user).all(|who| who.role != Role::Moderator)
+            && self.occupants.of_user(user).all(|occupant| occupant.role != Role::Moderator)
         {
             true => &mut self.budget.strangers,
             false => &mut self.budget.members,
@@ -155,21 +155,21 @@ impl Room {
         let now = Duration::from_millis(env.now.0);
         let passes = |bucket: &mut TokenBucket, rate| match is_wrong {
             true => bucket.take(1, rate, now),
-            false => bucket.wait(1, rate, now).is_zero(),
+            false => bucket.wait_time(1, rate, now).is_zero(),
         };
-        let group = if is_guest && !env.options.is_foreign(user) { "" } else { env.options.origin(user) };
+        let group = if is_guest && !env.options.is_foreign(user) { "" } else { env.options.quota_key(user) };
         if is_wrong {
             self.budget.guessed_until = Some(Timestamp(env.now.0 + MINUTE.as_secs() * 1_000));
         }
-        if self.budget.share(user, env).is_some_and(|share| passes(&mut share.guesses, &GUESSES))
+        if self.budget.of_user(user, env).is_some_and(|share| passes(&mut share.guesses, &WRONG_PASSWORDS))
             && self
                 .budget
                 .named(group)
-                .is_some_and(|share| passes(&mut share.group_guesses, &GUESSES_OF_GROUP))
+                .is_some_and(|share| passes(&mut share.group_guesses, &WRONG_PASSWORDS_OF_GROUP))
         {
             return Ok(());
         }
-        out.excess = self.budget.excess(user.clone(), "room_passwords", env);
+        out.budget_excess = self.budget.excess(user.clone(), "room_passwords", env);
         let text = "Too many wrong passwords were entered for this room. Please wait a minute.";
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }
@@ -185,14 +185,14 @@ impl Room {
         out: &mut Out<Self>,
     ) -> Result<(), StanzaError> {
         let (user, now) = (from.to_bare(), Duration::from_millis(env.now.0));
-        let cost = self.occupants.seats_len() as u64;
-        let share = self.budget.share(&user, env);
+        let cost = self.occupants.session_count() as u64;
+        let share = self.budget.of_user(&user, env);
         if share.is_some_and(|share| share.presences.take(1, &PRESENCES_FREE, now))
-            || self.common(&user, env).presences.take(cost, &presences(env), now)
+            || self.group_budget(&user, env).presences.take(cost, &presences(env), now)
         {
             return Ok(());
         }
-        out.excess = self.budget.excess(user, PRESENCES_LIMIT, env);
+        out.budget_excess = self.budget.excess(user, PRESENCES_LIMIT, env);
         let text = "You have entered this room, or changed your status, too often. Please wait a minute.";
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }
@@ -213,15 +213,15 @@ impl Room {
             return Ok(());
         }
         let (now, rate) = (Duration::from_millis(env.now.0), presences(env));
-        let (people, cost) = (people as u64, (people * self.occupants.seats_len()) as u64);
-        let own = self.budget.share(user, env).filter(|_| people <= PRESENCES_FREE.tokens);
+        let (people, cost) = (people as u64, (people * self.occupants.session_count()) as u64);
+        let own = self.budget.of_user(user, env).filter(|_| people <= PRESENCES_FREE.tokens);
         if own.is_some_and(|share| share.presences.take(people, &PRESENCES_FREE, now))
-            || self.common(user, env).changes.take(cost, &rate, now)
+            || self.group_budget(user, env).changes.take(cost, &rate, now)
         {
             return Ok(());
         }
-        let minutes = self.common(user, env).changes.wait(cost, &rate, now).as_secs() / 60 + 1;
-        out.excess = self.budget.excess(user.clone(), PRESENCES_LIMIT, env);
+        let minutes = self.group_budget(user, env).changes.wait_time(cost, &rate, now).as_secs() / 60 + 1;
+        out.budget_excess = self.budget.excess(user.clone(), PRESENCES_LIMIT, env);
         let text = format!(
             "This room has reached its rate limit for changes of occupants. Please try again in {minutes} min."
         );
@@ -249,7 +249,7 @@ impl Room {
         let changed = |item: &Item| match item {
             Item::Role { role: Role::None, .. }
             | Item::Affiliation { affiliation: Affiliation::Outcast, .. } => 0,
-            Item::Role { nick, .. } => usize::from(self.occupants.named(nick).is_some()),
+            Item::Role { nick, .. } => usize::from(self.occupants.by_nickname(nick).is_some()),
             Item::Affiliation { user, .. } => {
                 self.occupants.of_user(user).count().max(usize::from(are_absent_told))
             }
@@ -264,26 +264,26 @@ impl Room {
     pub fn may_search(&mut self, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) -> Result<(), StanzaError> {
         let Some(from) = &iq.from else { return Ok(()) };
         let (now, rate) = (Duration::from_millis(env.now.0), reading(env));
-        let share = self.budget.share(&from.to_bare(), env);
-        if share.is_some_and(|share| share.reading.wait(1, &rate, now).is_zero()) {
+        let share = self.budget.of_user(&from.to_bare(), env);
+        if share.is_some_and(|share| share.reading.wait_time(1, &rate, now).is_zero()) {
             return Ok(());
         }
-        out.excess = self.budget.excess(from.to_bare(), "work_per_minute_max", env);
+        out.budget_excess = self.budget.excess(from.to_bare(), "work_per_minute_max", env);
         let text = "You have searched this room too often. Please wait a minute.";
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }
 
     /// Charges the user for a part of the history that was read.
-    pub fn charge_reading(&mut self, asker: Option<&Jid>, points: u64, env: &Env<'_>) {
+    pub fn charge_reading(&mut self, requester: Option<&Jid>, points: u64, env: &Env<'_>) {
         let now = Duration::from_millis(env.now.0);
-        if let Some(share) = asker.and_then(|asker| self.budget.share(&asker.to_bare(), env)) {
+        if let Some(share) = requester.and_then(|requester| self.budget.of_user(&requester.to_bare(), env)) {
             share.reading.charge(points, &reading(env), now);
         }
     }
 
     /// The long search of a user in this room's history.
-    pub fn long_search(&mut self, asker: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch> {
-        let share = self.budget.share(&asker?.to_bare(), env)?;
+    pub fn long_search(&mut self, requester: Option<&Jid>, env: &Env<'_>) -> Option<&mut LongSearch> {
+        let share = self.budget.of_user(&requester?.to_bare(), env)?;
         Some(&mut share.search)
     }
 
@@ -297,20 +297,21 @@ impl Room {
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) -> Result<(), StanzaError> {
-        let bytes = message.content_bytes() * self.occupants.seats_len();
+        let bytes = message.content_bytes() * self.occupants.session_count();
         let Some(from) = message.from.as_ref().filter(|_| bytes > SENT_BYTES_FREE) else { return Ok(()) };
         let now = Duration::from_millis(env.now.0);
         let tokens = env.options.limits.room_sent_bytes_per_minute_max as u64;
-        let share = self.budget.share(&from.to_bare(), env);
+        let share = self.budget.of_user(&from.to_bare(), env);
         let tokens = tokens * SENT_PERIOD.as_secs() / MINUTE.as_secs();
         let rate = |tokens| Rate { tokens, period: SENT_PERIOD };
         let is_large = message.content_bytes() > LARGE_BYTES;
         if share.is_some_and(|share| share.sent.take(bytes as u64, &rate(tokens / 2), now))
-            && (!is_large || self.common(&from.to_bare(), env).sent.take(bytes as u64, &rate(tokens), now))
+            && (!is_large
+                || self.group_budget(&from.to_bare(), env).sent.take(bytes as u64, &rate(tokens), now))
         {
             return Ok(());
         }
-        out.excess = self.budget.excess(from.to_bare(), "room_sent_bytes_per_minute_max", env);
+        out.budget_excess = self.budget.excess(from.to_bare(), "room_sent_bytes_per_minute_max", env);
         let text = "You have sent too much to the many occupants of this room. Please wait a minute.";
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::affiliations::Role;
 use super::errors::malformed;
 use super::settings::Settings;
-use crate::form::{Field, FieldKind, Form, FormKind, wrong};
+use crate::form::{Field, FieldKind, Form, FormKind, invalid_value};
 use crate::ns;
 use crate::options::{Limits, Options};
 use crate::stanza::{Condition, StanzaError};
@@ -307,7 +307,7 @@ impl Config {
 
     fn private_messages_in(&self, form: &Form) -> PrivateMessages {
         let name = form.value("muc#roomconfig_allowpm");
-        let named = PrivateMessages::ALL.into_iter().find(|who| Some(who.name()) == name);
+        let named = PrivateMessages::ALL.into_iter().find(|occupant| Some(occupant.name()) == name);
         named.unwrap_or(self.private_messages)
     }
 
@@ -325,7 +325,7 @@ impl Config {
             Some("" | "none" | "0") => Ok(None),
             Some(number) => match number.trim().parse::<usize>() {
                 Ok(max) => Ok(Some(max.min(limits.room_occupants_max))),
-                Err(_) => Err(wrong("muc#roomconfig_maxusers", number)),
+                Err(_) => Err(invalid_value("muc#roomconfig_maxusers", number)),
             },
         }
     }
@@ -336,7 +336,7 @@ impl Config {
         let Some((name, value)) = names.iter().find_map(|name| Some((*name, form.value(name)?))) else {
             return Ok(self.history_max);
         };
-        let number = value.trim().parse::<usize>().map_err(|_| wrong(name, value))?;
+        let number = value.trim().parse::<usize>().map_err(|_| invalid_value(name, value))?;
         Ok(number.min(limits.room_history_max))
     }
 }

@@ -12,28 +12,28 @@ use crate::xml::el;
 
 impl Room {
     /// Makes a persistent room that is open at once. The request has its name and its first owner.
-    pub(super) fn create_by_order(&mut self, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn create_by_admin(&mut self, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         if self.exists || self.writing.is_busy() {
             return out.refuse(&iq, Condition::Conflict.text("This room exists already."));
         }
-        let Some(wish) = iq.child("room", ns::INSPECTION) else {
+        let Some(requested) = iq.child("room", ns::INSPECTION) else {
             return out.refuse(&iq, Condition::BadRequest);
         };
         let initial = Config::initial(env.options);
-        let is = |name: &str, default: bool| wish.attr(name).map_or(default, |value| value == "true");
+        let is = |name: &str, default: bool| requested.attr(name).map_or(default, |value| value == "true");
         let config = Config {
-            name: wish.attr("name").unwrap_or_default().to_owned(),
+            name: requested.attr("name").unwrap_or_default().to_owned(),
             persistent: true,
             public: is("public", initial.public),
             members_only: is("members-only", initial.members_only),
             ..initial.clone()
         };
         self.commit(Change::Created { config: initial, locked: true }, out);
-        if let Some(Ok(owner)) = wish.attr("owner").map(jid::BareJid::new) {
+        if let Some(Ok(owner)) = requested.attr("owner").map(jid::BareJid::new) {
             let entry = Entry { affiliation: Affiliation::Owner, ..Entry::default() };
             self.set_affiliation(&owner, Some(entry), env, out);
         }
-        self.durably(self.everything(&config), iq, env, out, move |room, iq, env, out| {
+        self.store_then(self.store_all_writes(&config), iq, env, out, move |room, iq, env, out| {
             room.reconfigure(config, None, env, out);
             out.route(iq.result(None));
         });
@@ -47,7 +47,7 @@ impl Room {
                 "jid": occupant.user.as_str(),
                 "role": occupant.role.name(),
                 "affiliation": occupant.affiliation.name(),
-                "clients": occupant.seats.len(),
+                "clients": occupant.sessions.len(),
             })
         };
         let people = |affiliation| {

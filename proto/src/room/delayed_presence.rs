@@ -7,7 +7,7 @@ use jid::FullJid;
 use serde::{Deserialize, Serialize};
 
 use super::Room;
-use super::join::CROWD_PRESENCE_BYTES_MAX;
+use super::join::LARGE_ROOM_PRESENCE_BYTES_MAX;
 use crate::hooks::State;
 use crate::machine::{Env, Out, Timestamp};
 use crate::ns;
@@ -65,7 +65,7 @@ impl Room {
         let is_first = self.features.get::<DelayedPresence>().is_none();
         let enters = stanza.child("x", ns::MUC).or_else(|| self.delayed_presence(from)?.child("x", ns::MUC));
         let mut stanza = stanza.clone();
-        if stanza.content_bytes() > CROWD_PRESENCE_BYTES_MAX {
+        if stanza.content_bytes() > LARGE_ROOM_PRESENCE_BYTES_MAX {
             stanza.set_children([]);
         }
         stanza.remove(Facts::MUC, |child| child.is("x", ns::MUC));
@@ -91,9 +91,9 @@ impl Room {
             return;
         };
         self.change_state::<DelayedPresence>(&DelayedChange::Retry(Timestamp(env.now.0 + RETRY_MS)), out);
-        let mut allowed = self.people_in_step();
+        let mut allowed = self.changes_per_step();
         for from in senders {
-            if self.occupants.at(&from).is_none() {
+            if self.occupants.by_session(&from).is_none() {
                 self.cancel_delayed_presence(&from, out);
             } else if allowed > 0 && self.charge_presence(&from, env, out).is_ok() {
                 allowed -= 1;

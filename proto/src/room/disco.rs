@@ -36,7 +36,7 @@ impl Room {
         let name = Some(&self.config.name).filter(|name| is_described && !name.is_empty()).cloned();
         let name = name.or_else(|| self.address.node().map(|node| node.to_string())).unwrap_or_default();
         let mut features = vec![ns::DISCO_INFO, ns::DISCO_ITEMS, ns::PING];
-        features.extend(self.nature());
+        features.extend(self.type_features());
         features.extend(env.features.announced(AddressKind::Room));
         features.extend(env.options.archive_search.then_some(ns::FULL_TEXT));
         features.sort_unstable();
@@ -49,7 +49,7 @@ impl Room {
     }
 
     /// The features that describe the type of the room (§16.3).
-    fn nature(&self) -> [&'static str; 6] {
+    fn type_features(&self) -> [&'static str; 6] {
         let config = &self.config;
         let either = |yes: bool, one, other| if yes { one } else { other };
         [

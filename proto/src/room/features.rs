@@ -11,8 +11,8 @@ use crate::store::Write;
 
 impl Room {
     /// Runs the hooks for an event.
-    pub(super) fn tell_features(&mut self, event: &RoomEvent<'_>, env: &Env<'_>, out: &mut Out<Self>) {
-        env.features.tell_room(&mut RoomCx { room: self, env, out }, event);
+    pub(super) fn notify_features(&mut self, event: &RoomEvent<'_>, env: &Env<'_>, out: &mut Out<Self>) {
+        env.features.run_room_hooks(&mut RoomCx { room: self, env, out }, event);
     }
 
     /// Sets or removes an affiliation, and tells the features.
@@ -24,7 +24,7 @@ impl Room {
         out: &mut Out<Self>,
     ) {
         self.commit(Change::Affiliation(user.clone(), entry), out);
-        self.tell_features(&RoomEvent::AffiliationChanged(user), env, out);
+        self.notify_features(&RoomEvent::AffiliationChanged(user), env, out);
     }
 
     /// The element that identifies a user, as XML: see [`crate::hooks::Hooks::room_author`].
@@ -47,7 +47,7 @@ impl Room {
     }
 
     /// Changes the state of a feature and stores it. No request waits for the result.
-    pub fn remember_state<S: State>(&mut self, change: &S::Change, out: &mut Out<Self>) {
+    pub fn persist_state<S: State>(&mut self, change: &S::Change, out: &mut Out<Self>) {
         self.change_state::<S>(change, out);
         if self.config.persistent {
             let write = self.feature_write(S::NAME, self.features.json(S::NAME));
@@ -57,7 +57,7 @@ impl Room {
 
     /// Changes the state of a feature and stores one field of it: see [`State::from_fields`]. `json` is the new content of
     /// the field; `None` removes it.
-    pub fn remember_field<S: State>(
+    pub fn persist_field<S: State>(
         &mut self,
         change: &S::Change,
         field: &str,
@@ -84,13 +84,13 @@ impl Room {
         then: impl FnOnce(&mut Self, &Stanza, &Env<'_>, &mut Out<Self>) + Send + 'static,
     ) {
         if self.writing.is_busy() {
-            return self.wait(request, env, out);
+            return self.defer_request(request, env, out);
         }
         let change = FeatureChange::new::<S>(change);
         if self.config.persistent {
             writes.push(self.feature_write(S::NAME, self.features.json_after(&change)));
         }
-        self.durably(writes, request, env, out, move |room, request, env, out| {
+        self.store_then(writes, request, env, out, move |room, request, env, out| {
             room.commit(Change::Feature(change), out);
             then(room, request, env, out);
         });

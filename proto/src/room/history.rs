@@ -104,21 +104,21 @@ impl History {
         stanzas_max: usize,
         is_anonymous: bool,
     ) -> Vec<&HistoryEntry> {
-        let stanzas_max = wanted.stanzas_max.map_or(stanzas_max, |wish| wish.min(stanzas_max));
+        let stanzas_max = wanted.stanzas_max.map_or(stanzas_max, |requested| requested.min(stanzas_max));
         // The newcomer gets the subject by itself (XEP-0045 §7.2.15).
-        let messages = self.messages.iter().rev().filter(|past| !changes_subject(&past.stanza));
+        let messages = self.messages.iter().rev().filter(|entry| !changes_subject(&entry.stanza));
         let mut chars = 0usize;
-        let fits = |past: &&HistoryEntry| {
+        let fits = |entry: &&HistoryEntry| {
             // The limit counts the characters of the complete stanza, not bytes (XEP-0045 §7.2.14).
             chars = chars.saturating_add(match wanted.chars_max {
                 Some(_) => {
-                    String::from_utf8_lossy(&past.delayed(room, is_anonymous).to_xml()).chars().count()
+                    String::from_utf8_lossy(&entry.delayed(room, is_anonymous).to_xml()).chars().count()
                 }
                 None => 0,
             });
             wanted.chars_max.is_none_or(|max| chars <= max && max > 0)
         };
-        let recent = |past: &&HistoryEntry| wanted.since.is_none_or(|since| past.at >= since);
+        let recent = |entry: &&HistoryEntry| wanted.since.is_none_or(|since| entry.at >= since);
         let mut chosen: Vec<_> = messages.take(stanzas_max).take_while(recent).take_while(fits).collect();
         chosen.reverse();
         chosen
@@ -126,42 +126,42 @@ impl History {
 
     /// The message of this id.
     pub(super) fn get(&self, id: u64) -> Option<&HistoryEntry> {
-        let at = self.messages.binary_search_by_key(&id, |past| past.id).ok()?;
+        let at = self.messages.binary_search_by_key(&id, |entry| entry.id).ok()?;
         self.messages.get(at)
     }
 
     pub(super) fn replace(&mut self, new: HistoryEntry) {
-        if let Ok(at) = self.messages.binary_search_by_key(&new.id, |past| past.id) {
+        if let Ok(at) = self.messages.binary_search_by_key(&new.id, |entry| entry.id) {
             self.messages[at] = new;
         }
     }
 
-    pub(super) fn push(&mut self, past: HistoryEntry, messages_max: usize) {
-        self.last_id = past.id;
-        self.messages.push_back(past);
+    pub(super) fn push(&mut self, entry: HistoryEntry, messages_max: usize) {
+        self.last_id = entry.id;
+        self.messages.push_back(entry);
         self.shrink(messages_max);
     }
 
     /// Removes the oldest messages.
     pub(super) fn shrink(&mut self, messages_max: usize) {
-        let mut bytes: usize = self.messages.iter().map(|past| past.stanza.bytes()).sum();
+        let mut bytes: usize = self.messages.iter().map(|entry| entry.stanza.bytes()).sum();
         while self.messages.len() > messages_max || bytes > HISTORY_BYTES_MAX && self.messages.len() > 1 {
-            let Some(past) = self.messages.pop_front() else { break };
-            bytes -= past.stanza.bytes();
+            let Some(entry) = self.messages.pop_front() else { break };
+            bytes -= entry.stanza.bytes();
             self.surplus += 1;
         }
     }
 
     /// A page of the messages, as the store would return it.
     pub(super) fn page(&self, page: &Page) -> Entries {
-        let is_wanted = |past: &&HistoryEntry| {
-            page.after.is_none_or(|after| past.id > after)
-                && page.before.is_none_or(|before| past.id < before)
+        let is_wanted = |entry: &&HistoryEntry| {
+            page.after.is_none_or(|after| entry.id > after)
+                && page.before.is_none_or(|before| entry.id < before)
         };
         let wanted: Vec<_> = self.messages.iter().filter(is_wanted).collect();
         let skipped = if page.newest { wanted.len().saturating_sub(page.limit) } else { 0 };
         let wanted = wanted.into_iter().skip(skipped).take(page.limit);
-        wanted.map(|past| (past.id, past.stanza.to_xml())).collect()
+        wanted.map(|entry| (entry.id, entry.stanza.to_xml())).collect()
     }
 
     pub(super) fn trimmed(&mut self) {
@@ -185,7 +185,7 @@ impl Room {
     }
 
     /// The answer to a query of the archive if the room is temporary: it has its recent messages, and nothing in the store.
-    pub(crate) fn unstored(&self, query: &Query) -> Option<Reply> {
+    pub(crate) fn query_in_memory(&self, query: &Query) -> Option<Reply> {
         (!self.config.persistent).then(|| match query {
             Query::Page(_, page) => Reply::Page(self.history.page(page)),
             _ => Reply::Count(self.history.messages.len() as u64),
@@ -193,24 +193,24 @@ impl Room {
     }
 
     /// Adds a message to the history.
-    pub(super) fn remember(&mut self, said: &Stanza, id: u64, env: &Env<'_>, out: &mut Out<Self>) {
-        if !self.is_worth_keeping(said) {
+    pub(super) fn add_to_history(&mut self, message: &Stanza, id: u64, env: &Env<'_>, out: &mut Out<Self>) {
+        if !self.is_archivable(message) {
             return;
         }
-        let said = &self.with_author(said);
+        let message = &self.with_author(message);
         if self.config.persistent {
             let (archive, last) = (self.history_key(), self.history.last_id());
-            out.persist(vec![Write::Append(archive.clone(), id, said.to_xml())]);
-            archive::keep_limits(self, archive, last, id, env, out);
+            out.persist(vec![Write::Append(archive.clone(), id, message.to_xml())]);
+            archive::enforce_limits(self, archive, last, id, env, out);
         }
-        let past = HistoryEntry { id, at: archive::time_of(id), stanza: said.clone() };
-        self.commit(Change::Said(past), out);
+        let entry = HistoryEntry { id, at: archive::time_of(id), stanza: message.clone() };
+        self.commit(Change::MessageAdded(entry), out);
         self.trim(env, out);
     }
 
     /// Whether the message is remembered and archived. Changes of the subject are (XEP-0313 §5.1.2).
-    pub(super) fn is_worth_keeping(&self, said: &Stanza) -> bool {
-        classify(said).is_for_room_archive()
+    pub(super) fn is_archivable(&self, message: &Stanza) -> bool {
+        classify(message).is_for_room_archive()
     }
 
     /// Deletes removed messages from the store, several at a time.
@@ -220,17 +220,17 @@ impl Room {
         }
         // The archive keeps messages that new occupants no longer get.
         if self.config.persistent && env.options.archive == Preference::Never {
-            let kept = self.history.messages.front().map_or(self.history.last_id + 1, |past| past.id);
+            let kept = self.history.messages.front().map_or(self.history.last_id + 1, |entry| entry.id);
             out.persist(vec![Write::Trim(self.history_key(), kept.saturating_sub(1))]);
         }
         self.commit(Change::Trimmed, out);
     }
 
     /// Sends a new occupant the recent messages.
-    pub(super) fn send_history(&self, seat: &FullJid, wanted: HistoryRequest, out: &mut Out<Self>) {
+    pub(super) fn send_history(&self, session: &FullJid, wanted: HistoryRequest, out: &mut Out<Self>) {
         let is_anonymous = !self.sees_jids(Role::None);
-        for past in self.history.select(&self.address, wanted, self.config.history_max, is_anonymous) {
-            out.route(past.delayed(&self.address, is_anonymous).with_to(seat.clone()));
+        for entry in self.history.select(&self.address, wanted, self.config.history_max, is_anonymous) {
+            out.route(entry.delayed(&self.address, is_anonymous).with_to(session.clone()));
         }
     }
 }

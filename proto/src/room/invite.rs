@@ -62,7 +62,7 @@ impl Room {
         let open = self.invitations.0.iter().filter(|it| it.invitee == *user || it.inviter == *user);
         for invitation in open.cloned().collect::<Vec<_>>() {
             self.commit(Change::InvitationClosed(invitation), out);
-            self.keep_document(out);
+            self.persist_document(out);
         }
     }
 
@@ -127,7 +127,7 @@ impl Room {
         let strangers = strangers.filter(|user| self.affiliation(user, env) == Affiliation::None);
         let strangers: Vec<_> = strangers.filter(|_| self.config.members_only).collect();
         if !strangers.is_empty() && self.writing.is_busy() {
-            return self.wait(stanza, env, out);
+            return self.defer_request(stanza, env, out);
         }
         if let Some(from) = &stanza.from
             && let Err(error) = self.charge_changes(strangers.len(), &from.to_bare(), env, out)
@@ -137,7 +137,7 @@ impl Room {
         let entry = Entry { affiliation: Affiliation::Member, ..Entry::default() };
         let writes = strangers.iter().filter(|_| self.config.persistent);
         let writes = writes.flat_map(|user| self.entry_writes(user, Some(&entry))).collect();
-        self.durably(writes, stanza, env, out, move |room, stanza, env, out| {
+        self.store_then(writes, stanza, env, out, move |room, stanza, env, out| {
             for user in strangers {
                 let version = room.version_if_wanted();
                 room.set_affiliation(&user, Some(entry.clone()), env, out);
@@ -162,7 +162,7 @@ impl Room {
     ) {
         let invitation = Invitation { invitee: to.to_bare(), inviter: from.to_bare() };
         self.commit(Change::Invited(invitation), out);
-        self.keep_document(out);
+        self.persist_document(out);
         let shown = self.shown_inviter(from);
         let mut invite =
             el("invite", ns::MUC_USER).with("from", shown.as_str()).children_of(children.cloned());
@@ -187,7 +187,7 @@ impl Room {
             return inviter.clone();
         }
         let user = inviter.to_bare();
-        let occupant = self.occupants.at(inviter).or_else(|| self.occupants.of_user(&user).next());
+        let occupant = self.occupants.by_session(inviter).or_else(|| self.occupants.of_user(&user).next());
         occupant.map_or_else(|| self.address.clone().into(), |occupant| occupant.jid.clone().into())
     }
 
@@ -222,9 +222,10 @@ impl Room {
         }
         let is_alias = to.to_bare() == self.address;
         let named = match is_alias {
-            true => {
-                to.resource().and_then(|nick| self.occupants.named(nick.as_str())).map(|who| who.user.clone())
-            }
+            true => to
+                .resource()
+                .and_then(|nick| self.occupants.by_nickname(nick.as_str()))
+                .map(|occupant| occupant.user.clone()),
             false => Some(to.to_bare()),
         };
         let open = self.invitations.0.iter().filter(|invitation| invitation.invitee == *invitee);
@@ -244,7 +245,7 @@ impl Room {
     fn close_invitation(&mut self, invitation: Invitation, out: &mut Out<Self>) {
         if self.invitations.0.contains(&invitation) {
             self.commit(Change::InvitationClosed(invitation), out);
-            self.keep_document(out);
+            self.persist_document(out);
         }
     }
 

@@ -19,9 +19,9 @@ use crate::stanza::{Condition, ErrorType, Facts, MessageType, PresenceType, Stan
 use crate::xml::{Build, el};
 
 /// From this number of connections on, the room keeps no large presences: the snapshot of the room must stay small.
-const CROWD: usize = 100;
+const LARGE_ROOM_SESSIONS: usize = 100;
 /// A larger presence is shown without its content in such a room. Presences of ordinary clients have some hundred bytes.
-pub(super) const CROWD_PRESENCE_BYTES_MAX: usize = 4 * 1024;
+pub(super) const LARGE_ROOM_PRESENCE_BYTES_MAX: usize = 4 * 1024;
 
 impl Room {
     pub(super) fn presence(
@@ -69,7 +69,7 @@ impl Room {
         let Some(Ok(jid)) = stanza.to.clone().map(FullJid::try_from) else {
             return out.refuse(&stanza, no_nickname());
         };
-        match self.occupants.at(from) {
+        match self.occupants.by_session(from) {
             Some(occupant) if occupant.jid == jid => self.update(from, &stanza, env, out),
             Some(_) => self.rename(from, &jid, &stanza, env, out),
             None if !stanza.facts.contains(Facts::MUC) => self.not_inside(jid, &stanza, out),
@@ -109,38 +109,52 @@ impl Room {
             notice.own_codes.push(201);
             self.create_key(env, out);
         }
-        self.tell_features(&RoomEvent::Joining(&user, stanza), env, out);
+        self.notify_features(&RoomEvent::Joining(&user, stanza), env, out);
         let presence = self.shown_to_others(from, stanza, env);
         let affiliation = self.affiliation(&user, env);
         let before =
-            self.occupants.named(jid.resource().as_str()).map(|other| other.shown().presence.clone());
+            self.occupants.by_nickname(jid.resource().as_str()).map(|other| other.shown().presence.clone());
         let role = affiliation.default_role(&self.config);
-        let seats = vec![OccupantSession { jid: from.clone(), presence: presence.clone() }];
-        self.commit(Change::Entered(Occupant { jid, user, affiliation, role, seats }), out);
-        let Some(occupant) = self.occupants.at(from).cloned() else { return };
+        let sessions = vec![OccupantSession { jid: from.clone(), presence: presence.clone() }];
+        self.commit(Change::Entered(Occupant { jid, user, affiliation, role, sessions }), out);
+        let Some(occupant) = self.occupants.by_session(from).cloned() else { return };
         if before.as_ref().is_none_or(|before| differs(before, &presence)) {
-            self.tell(&occupant, &presence, &Notice::default(), Audience::Others, env, out);
-            self.tell(&occupant, &presence, &Notice::default(), Audience::OwnBut(from), env, out);
+            self.send_presence(&occupant, &presence, &Notice::default(), Audience::Others, env, out);
+            self.send_presence(&occupant, &presence, &Notice::default(), Audience::OwnExcept(from), env, out);
         }
         notice.versions = self.send_affiliations(x.as_ref(), &occupant, from, env, out);
-        self.greet(&occupant, from, &notice, HistoryRequest::parse(x.as_ref(), env.now), env, out);
-        self.tell_features(&RoomEvent::Joined(&occupant), env, out);
+        self.send_join_sequence(
+            &occupant,
+            from,
+            &notice,
+            HistoryRequest::parse(x.as_ref(), env.now),
+            env,
+            out,
+        );
+        self.notify_features(&RoomEvent::Joined(&occupant), env, out);
     }
 
     /// Sends a new occupant everything that it gets on entering, in the order of §7.1.
-    fn greet(
+    fn send_join_sequence(
         &self,
-        who: &Occupant,
-        seat: &FullJid,
+        occupant: &Occupant,
+        session: &FullJid,
         notice: &Notice,
         wanted: HistoryRequest,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
-        self.send_occupant_list(who, seat, env, out);
-        self.tell(who, &who.shown().presence, notice, Audience::Seat(seat), env, out);
-        self.send_history(seat, wanted, out);
-        out.route(self.subject_message().with_to(seat.clone()));
+        self.send_occupant_list(occupant, session, env, out);
+        self.send_presence(
+            occupant,
+            &occupant.shown().presence,
+            notice,
+            Audience::Session(session),
+            env,
+            out,
+        );
+        self.send_history(session, wanted, out);
+        out.route(self.subject_message().with_to(session.clone()));
     }
 
     /// The subject for new occupants. The room always sends it, also if it is empty (§7.2.15).
@@ -197,11 +211,11 @@ impl Room {
             }
         }
         self.nick_is_free(&nick, &user)?;
-        if !self.has_place_for(&user, env) {
+        if !self.has_capacity_for(&user, env) {
             return Err(room_full());
         }
         // Administrators can always enter (§7.2.9), up to the limit of the service.
-        let is_new = self.occupants.named(jid.resource().as_str()).is_none();
+        let is_new = self.occupants.by_nickname(jid.resource().as_str()).is_none();
         let is_full = self.config.occupants_max.is_some_and(|max| self.occupants.len() >= max);
         if is_new && is_full && affiliation < Affiliation::Admin {
             return Err(room_full());
@@ -238,32 +252,39 @@ impl Room {
     ) {
         let presence = self.shown_to_others(from, stanza, env);
         let again = stanza.facts.contains(Facts::MUC);
-        let Some(occupant) = self.occupants.at(from) else { return };
+        let Some(occupant) = self.occupants.by_session(from) else { return };
         let changes = differs(&occupant.shown().presence, &presence);
         self.commit(Change::Presence(from.clone(), presence.clone()), out);
-        let Some(occupant) = self.occupants.at(from).cloned() else { return };
+        let Some(occupant) = self.occupants.by_session(from).cloned() else { return };
         let plain = Notice { id: stanza.id.clone(), ..Notice::default() };
         if !again {
             // The room answers also if nothing changed, because the client may wait for the answer.
-            self.tell(&occupant, &presence, &plain, Audience::Others, env, out);
-            return self.tell(&occupant, &presence, &plain, Audience::Own, env, out);
+            self.send_presence(&occupant, &presence, &plain, Audience::Others, env, out);
+            return self.send_presence(&occupant, &presence, &plain, Audience::Own, env, out);
         }
         if changes {
-            self.tell(&occupant, &presence, &Notice::default(), Audience::Others, env, out);
-            self.tell(&occupant, &presence, &Notice::default(), Audience::OwnBut(from), env, out);
+            self.send_presence(&occupant, &presence, &Notice::default(), Audience::Others, env, out);
+            self.send_presence(&occupant, &presence, &Notice::default(), Audience::OwnExcept(from), env, out);
         }
         let x = stanza.child("x", ns::MUC);
         let versions = self.send_affiliations(x.as_ref(), &occupant, from, env, out);
         let notice = Notice { own_codes: self.room_codes(), versions, ..plain };
-        self.greet(&occupant, from, &notice, HistoryRequest::parse(x.as_ref(), env.now), env, out);
+        self.send_join_sequence(
+            &occupant,
+            from,
+            &notice,
+            HistoryRequest::parse(x.as_ref(), env.now),
+            env,
+            out,
+        );
     }
 
     /// The presence of a client as the room stores it, with the element that identifies the user. The element is computed
     /// once and not for each new occupant.
     fn shown_to_others(&self, from: &FullJid, stanza: &Stanza, env: &Env<'_>) -> Stanza {
         let mut presence = reflected(stanza, env);
-        let is_crowded = self.occupants.seats_len() >= CROWD;
-        if is_crowded && presence.content_bytes() > CROWD_PRESENCE_BYTES_MAX {
+        let is_crowded = self.occupants.session_count() >= LARGE_ROOM_SESSIONS;
+        if is_crowded && presence.content_bytes() > LARGE_ROOM_PRESENCE_BYTES_MAX {
             presence.set_children([]);
         }
         self.add_author(&from.to_bare(), &mut presence, env);
@@ -273,12 +294,12 @@ impl Room {
     /// Changes the nickname for all connections of the occupant (§7.6).
     fn rename(&mut self, from: &FullJid, jid: &FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let nick = jid.resource().as_str();
-        let Some(old) = self.occupants.at(from).cloned() else { return };
+        let Some(old) = self.occupants.by_session(from).cloned() else { return };
         if let Err(error) = nickname(jid).and_then(|nick| self.nick_is_free(&nick, &old.user)) {
             return out.refuse(stanza, error);
         }
         // Two occupants of one user are not merged.
-        if self.occupants.named(nick).is_some() {
+        if self.occupants.by_nickname(nick).is_some() {
             return out.refuse(stanza, nickname_taken());
         }
         if let Err(error) = self.charge_presence(from, env, out) {
@@ -286,14 +307,14 @@ impl Room {
         }
         self.cancel_delayed_presence(from, out);
         let notice = Notice { codes: vec![303], nick: Some(nick.to_owned()), ..Notice::default() };
-        self.tell(&old, &unavailable(), &notice, Audience::Others, env, out);
-        self.tell(&old, &unavailable(), &notice, Audience::Own, env, out);
+        self.send_presence(&old, &unavailable(), &notice, Audience::Others, env, out);
+        self.send_presence(&old, &unavailable(), &notice, Audience::Own, env, out);
         self.commit(Change::Renamed(old.nick().to_owned(), jid.clone()), out);
         self.commit(Change::Presence(from.clone(), self.shown_to_others(from, stanza, env)), out);
-        let Some(new) = self.occupants.at(from).cloned() else { return };
+        let Some(new) = self.occupants.by_session(from).cloned() else { return };
         let notice = Notice { id: stanza.id.clone(), ..Notice::default() };
-        self.tell(&new, &new.shown().presence, &notice, Audience::Others, env, out);
-        self.tell(&new, &new.shown().presence, &notice, Audience::Own, env, out);
+        self.send_presence(&new, &new.shown().presence, &notice, Audience::Others, env, out);
+        self.send_presence(&new, &new.shown().presence, &notice, Audience::Own, env, out);
     }
 }
 

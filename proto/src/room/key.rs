@@ -38,7 +38,7 @@ impl Room {
         if self.features.get::<RoomKey>().is_none() {
             let what = format!("key of a room {} {} {}", self.address, env.now.0, env.random);
             let key = Hash::Sha256.hmac(&env.options.sasl_secret, what.as_bytes());
-            self.remember_state::<RoomKey>(&RoomKey(URL_SAFE_NO_PAD.encode(key)), out);
+            self.persist_state::<RoomKey>(&RoomKey(URL_SAFE_NO_PAD.encode(key)), out);
         }
     }
 

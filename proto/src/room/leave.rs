@@ -16,10 +16,10 @@ use crate::stanza::Stanza;
 use crate::xml::{Build, el};
 
 /// The presence for an occupant whose room ended with its node (XEP-0045 §11.1).
-pub(crate) fn lost(seat: Jid) -> Stanza {
+pub(crate) fn room_lost_presence(session: Jid) -> Stanza {
     let item = el("item", ns::MUC_USER).with("affiliation", "none").with("role", "none");
     let x = el("x", ns::MUC_USER).child(item).children_of([110, 333].map(status));
-    unavailable().with_from(seat).with(&x)
+    unavailable().with_from(session).with(&x)
 }
 
 impl Room {
@@ -35,70 +35,79 @@ impl Room {
     /// Handles an error from a connection. If the error says that the client is gone, the connection leaves the room
     /// (§18.1.2).
     pub(super) fn bounced(&mut self, from: &FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        if self.occupants.at(from).is_some() && self.says_gone(from, stanza, env) {
+        if self.occupants.by_session(from).is_some() && self.indicates_gone(from, stanza, env) {
             self.depart(from, &unavailable(), &Notice::codes(&[333]), env, out);
         }
     }
 
     /// The sessions of these accounts ended with their node.
-    pub(super) fn lose(&mut self, lost: &LostAddresses, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn remove_lost_users(&mut self, lost: &LostAddresses, env: &Env<'_>, out: &mut Out<Self>) {
         let gone: Vec<_> = self.occupants.iter().filter(|occupant| lost(&occupant.user)).cloned().collect();
         // All of them are removed first, so that the room sends no presence to connections that are gone.
         for occupant in &gone {
-            occupant.seats.iter().for_each(|seat| self.remove_session(occupant, &seat.jid, env, out));
+            occupant
+                .sessions
+                .iter()
+                .for_each(|session| self.remove_session(occupant, &session.jid, env, out));
         }
-        let news = gone.into_iter().map(|who| {
+        let updates = gone.into_iter().map(|who| {
             let was_shown = self.config.broadcasts(who.role);
             OccupantUpdate {
                 notice: Notice::codes(&[333]),
                 ..OccupantUpdate::of(Occupant { role: Role::None, ..who }, was_shown)
             }
         });
-        self.announce(news.collect(), env, out);
+        self.announce(updates.collect(), env, out);
         self.destroy_if_empty(env, out);
     }
 
     /// Removes one connection. The occupant leaves with its last connection.
     fn depart(
         &mut self,
-        seat: &FullJid,
+        session: &FullJid,
         presence: &Stanza,
         notice: &Notice,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
-        let Some(occupant) = self.occupants.at(seat).cloned() else { return };
-        self.tell(&occupant, presence, notice, Audience::Seat(seat), env, out);
-        if occupant.seats.len() == 1 {
-            self.tell(&occupant, presence, notice, Audience::Others, env, out);
-            self.remove_session(&occupant, seat, env, out);
+        let Some(occupant) = self.occupants.by_session(session).cloned() else { return };
+        self.send_presence(&occupant, presence, notice, Audience::Session(session), env, out);
+        if occupant.sessions.len() == 1 {
+            self.send_presence(&occupant, presence, notice, Audience::Others, env, out);
+            self.remove_session(&occupant, session, env, out);
             return self.destroy_if_empty(env, out);
         }
-        self.remove_session(&occupant, seat, env, out);
-        let Some(rest) = self.occupants.named(occupant.nick()).cloned() else { return };
-        if occupant.shown().jid == *seat {
-            self.tell(&rest, &rest.shown().presence, &Notice::default(), Audience::Others, env, out);
-            self.tell(&rest, &rest.shown().presence, &Notice::default(), Audience::Own, env, out);
+        self.remove_session(&occupant, session, env, out);
+        let Some(rest) = self.occupants.by_nickname(occupant.nick()).cloned() else { return };
+        if occupant.shown().jid == *session {
+            self.send_presence(&rest, &rest.shown().presence, &Notice::default(), Audience::Others, env, out);
+            self.send_presence(&rest, &rest.shown().presence, &Notice::default(), Audience::Own, env, out);
         }
     }
 
-    fn remove_session(&mut self, who: &Occupant, seat: &FullJid, env: &Env<'_>, out: &mut Out<Self>) {
-        self.commit(Change::Left(seat.clone()), out);
-        self.tell_features(&RoomEvent::Left(&who.user), env, out);
+    fn remove_session(&mut self, occupant: &Occupant, session: &FullJid, env: &Env<'_>, out: &mut Out<Self>) {
+        self.commit(Change::Left(session.clone()), out);
+        self.notify_features(&RoomEvent::Left(&occupant.user), env, out);
     }
 
     /// Removes an occupant with all its connections, and tells only that occupant.
-    pub(super) fn remove(&mut self, who: &Occupant, notice: &Notice, env: &Env<'_>, out: &mut Out<Self>) {
-        self.tell(who, &unavailable(), notice, Audience::Own, env, out);
-        for seat in &who.seats {
-            self.remove_session(who, &seat.jid, env, out);
+    pub(super) fn remove(
+        &mut self,
+        occupant: &Occupant,
+        notice: &Notice,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        self.send_presence(occupant, &unavailable(), notice, Audience::Own, env, out);
+        for session in &occupant.sessions {
+            self.remove_session(occupant, &session.jid, env, out);
         }
     }
 
     /// Ends the room. The data of a persistent room was removed from the store before.
     pub(super) fn destroyed(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         let was_listed = self.is_listed();
-        self.tell_features(&RoomEvent::Destroying, env, out);
+        self.notify_features(&RoomEvent::Destroying, env, out);
         self.commit(Change::Destroyed, out);
         self.relist(was_listed, out);
     }

@@ -64,11 +64,13 @@ impl Room {
     }
 
     fn groupchat(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let is_server = |from: &Jid| env.options.is_server(from);
+        let is_server = |from: &Jid| env.options.is_host_address(from);
         let (role, from, author) = match self.sender(&stanza) {
-            Some(who) => (who.role, Jid::from(who.jid.clone()), self.author(&who.user, env)),
+            Some(occupant) => {
+                (occupant.role, Jid::from(occupant.jid.clone()), self.author(&occupant.user, env))
+            }
             // An administrator writes in the name of the room.
-            None if stanza.from.as_ref().is_some_and(is_server) => match self.name_of_program(&stanza) {
+            None if stanza.from.as_ref().is_some_and(is_server) => match self.server_sender(&stanza) {
                 Ok(name) => (Role::Moderator, name, None),
                 Err(error) => return out.refuse(&stanza, error),
             },
@@ -95,7 +97,7 @@ impl Room {
         // The sender recognises its own message by the id (§7.4).
         said.id.get_or_insert_with(|| format!("{:016x}", env.random).into());
         let verdict =
-            env.features.room_filter(RoomFilter::OutOf, &mut RoomCx { room: self, env, out }, &mut said);
+            env.features.room_filter(RoomFilter::Outgoing, &mut RoomCx { room: self, env, out }, &mut said);
         match verdict {
             Verdict::Pass => {}
             Verdict::Drop => return,
@@ -103,19 +105,19 @@ impl Room {
         }
         if is_subject {
             let id = self.next_message_id(env.now);
-            let is_kept = self.is_worth_keeping(&said);
+            let is_kept = self.is_archivable(&said);
             self.mark(&mut said, author, is_kept.then_some(id), env);
             deliver(said.clone(), self.occupants.receivers(), out);
-            self.remember(&said, id, env, out);
+            self.add_to_history(&said, id, env, out);
             self.commit(Change::Subject(Subject { message: Some(said), at: Some(env.now) }), out);
-            self.keep_subject(out);
+            self.persist_subject(out);
         } else {
             self.publish(said, author, env, out);
         }
     }
 
     /// The sender that occupants see when the server itself writes: the room, or a name that no person has (XEP-0172).
-    fn name_of_program(&self, stanza: &Stanza) -> Result<Jid, StanzaError> {
+    fn server_sender(&self, stanza: &Stanza) -> Result<Jid, StanzaError> {
         let (Some(nick), Some(server)) = (stanza.child("nick", ns::NICK), &stanza.from) else {
             return Ok(self.address.clone().into());
         };
@@ -128,25 +130,25 @@ impl Room {
     /// element that identifies the occupant, as XML.
     pub fn publish(&mut self, mut said: Stanza, author: Option<String>, env: &Env<'_>, out: &mut Out<Self>) {
         let id = archive::next_id(self.history.last_id(), env.now);
-        let is_kept = self.is_worth_keeping(&said);
+        let is_kept = self.is_archivable(&said);
         self.mark(&mut said, author, is_kept.then_some(id), env);
         deliver(said.clone(), self.occupants.receivers(), out);
-        self.remember(&said, id, env, out);
-        self.tell_features(&RoomEvent::MessageSent { message: &said, is_kept }, env, out);
+        self.add_to_history(&said, id, env, out);
+        self.notify_features(&RoomEvent::MessageSent { message: &said, is_kept }, env, out);
     }
 
     /// Adds the element that identifies the author, and the id in the history (XEP-0359). Ids that the sender added
     /// are removed.
-    fn mark(&self, said: &mut Stanza, author: Option<String>, id: Option<u64>, env: &Env<'_>) {
-        archive::remove_forged(said, &self.address);
-        env.features.room().remove_reserved(said);
+    fn mark(&self, message: &mut Stanza, author: Option<String>, id: Option<u64>, env: &Env<'_>) {
+        archive::remove_forged(message, &self.address);
+        env.features.room().remove_reserved(message);
         let mut facts = if author.is_some() { Facts::OCCUPANT } else { Facts::empty() };
         let mut marks = author.unwrap_or_default();
         if let Some(id) = id {
             marks.push_str(&archive::stanza_id(&self.address, id));
             facts |= Facts::STANZA_ID;
         }
-        said.splice(marks.as_bytes(), facts);
+        message.splice(marks.as_bytes(), facts);
     }
 
     /// The message as occupants get it, without elements that only the room can add.
@@ -183,7 +185,7 @@ impl Room {
         if kind == MessageType::Groupchat {
             return out.refuse(&stanza, malformed("a private message must not be of type groupchat"));
         }
-        let Some(target) = self.occupants.named(nick) else {
+        let Some(target) = self.occupants.by_nickname(nick) else {
             return out.refuse(&stanza, no_occupant());
         };
         if !self.config.private_messages.allow(sender.role) {

@@ -43,13 +43,13 @@ use serde::{Deserialize, Serialize};
 
 pub use broadcast::deliver;
 pub use creation::payload;
-pub(crate) use leave::lost;
+pub(crate) use leave::room_lost_presence;
 pub use persist::Listing;
 pub use sealed_sender::SealedSender;
 
 use crate::hooks::state::StateKind;
 use crate::hooks::{
-    Answer, FeatureChange, RoomCx, RoomEvent, RoomFilter, States, Transient, UNANSWERED, Verdict,
+    FeatureChange, IqAnswer, RoomCx, RoomEvent, RoomFilter, States, Transient, UNANSWERED, Verdict,
 };
 use crate::machine::{Env, Machine, Out, Timestamp};
 use crate::ns;
@@ -135,7 +135,7 @@ pub enum Change {
     /// An occupant changed its nickname: the old nickname and the new occupant JID.
     Renamed(String, FullJid),
     /// The new affiliation and role of an occupant, given by nickname.
-    Standing(String, Affiliation, Role),
+    AffiliationAndRole(String, Affiliation, Role),
     /// The new affiliation of a user; `None` removes it.
     Affiliation(BareJid, Option<Entry>),
     /// The room has a new configuration and is unlocked.
@@ -143,7 +143,7 @@ pub enum Change {
     /// The subject changed.
     Subject(Subject),
     /// A message was added to the history.
-    Said(HistoryEntry),
+    MessageAdded(HistoryEntry),
     /// Removed messages were deleted from the store.
     Trimmed,
     /// The room was destroyed.
@@ -211,8 +211,8 @@ impl Machine for Room {
 
     fn handle(&mut self, input: Input, env: &Env<'_>, out: &mut Out<Self>) {
         match input {
-            Input::Stanza(stanza) => self.take(stanza, env, out),
-            Input::AddressesLost(lost) => self.lose(&lost, env, out),
+            Input::Stanza(stanza) => self.handle_stanza(stanza, env, out),
+            Input::AddressesLost(lost) => self.remove_lost_users(&lost, env, out),
         }
         #[cfg(feature = "next-version")]
         crate::next::room(self, env, out);
@@ -234,10 +234,12 @@ impl Machine for Room {
                 self.invitations.accepted(&occupant.user);
                 self.occupants.add_session(occupant);
             }
-            Change::Presence(seat, presence) => self.occupants.show(&seat, &presence),
-            Change::Left(seat) => self.occupants.remove_session(&seat),
+            Change::Presence(session, presence) => self.occupants.set_presence(&session, &presence),
+            Change::Left(session) => self.occupants.remove_session(&session),
             Change::Renamed(nick, jid) => self.occupants.rename(&nick, &jid),
-            Change::Standing(nick, affiliation, role) => self.occupants.set(&nick, affiliation, role),
+            Change::AffiliationAndRole(nick, affiliation, role) => {
+                self.occupants.set(&nick, affiliation, role)
+            }
             Change::Affiliation(user, entry) => self.affiliate(user, entry),
             Change::Configured(config) => {
                 (self.locked, self.opens_at) = (false, None);
@@ -245,7 +247,7 @@ impl Machine for Room {
                 self.config = config;
             }
             Change::Subject(subject) => self.subject = subject,
-            Change::Said(past) => self.history.push(past, self.config.history_max),
+            Change::MessageAdded(past) => self.history.push(past, self.config.history_max),
             Change::Trimmed => self.history.trimmed(),
             Change::Destroyed => self.reset(),
             Change::Feature(change) => self.features.apply(change),
@@ -270,7 +272,7 @@ impl Machine for Room {
         self.announce_more(env, out);
         self.retry_delayed_presence(env, out);
         self.budget.guessed_until.take_if(|until| *until <= env.now);
-        self.tell_features(&RoomEvent::Timer, env, out);
+        self.notify_features(&RoomEvent::Timer, env, out);
     }
 
     fn is_idle(&self) -> bool {
@@ -280,7 +282,7 @@ impl Machine for Room {
 
 impl Room {
     /// Handles a stanza, at once or after an answer of the store.
-    fn take(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle_stanza(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         // A temporary room stores no messages.
         if write_queue::refuses(env.queue, &stanza)
             && (self.config.persistent || env.queue == QueueState::Overfull)
@@ -293,7 +295,7 @@ impl Room {
             self.create_key(env, out);
         }
         let verdict =
-            env.features.room_filter(RoomFilter::Into, &mut RoomCx { room: self, env, out }, &mut stanza);
+            env.features.room_filter(RoomFilter::Incoming, &mut RoomCx { room: self, env, out }, &mut stanza);
         match verdict {
             Verdict::Pass => {}
             Verdict::Drop => return,
@@ -316,8 +318,10 @@ impl Room {
         let Some(from) = iq.from.as_ref().filter(|_| iq.is_request()) else { return };
         let user = from.to_bare();
         let payload = iq.payload.as_ref().map(|payload| (&*payload.ns, &*payload.name));
-        if (kind, payload) == (IqType::Set, Some((ns::INSPECTION, "room"))) && env.options.is_server(from) {
-            return self.create_by_order(iq, env, out);
+        if (kind, payload) == (IqType::Set, Some((ns::INSPECTION, "room")))
+            && env.options.is_host_address(from)
+        {
+            return self.create_by_admin(iq, env, out);
         }
         // For everybody except its owner a locked room does not exist (§7.2.10).
         if !self.exists || (self.locked && self.affiliation(&user, env) < Affiliation::Owner) {
@@ -333,17 +337,17 @@ impl Room {
             (IqType::Set, Some((ns::MUC_ADMIN | ns::MUC_OWNER | ns::REGISTER, "query")))
                 if self.writing.is_busy() =>
             {
-                self.wait(iq, env, out);
+                self.defer_request(iq, env, out);
             }
             (IqType::Set, Some((ns::MUC_ADMIN, "query"))) => self.administer(iq, &user, env, out),
-            (IqType::Set, Some((ns::MUC_OWNER, "query"))) => self.own(iq, &user, env, out),
+            (IqType::Set, Some((ns::MUC_OWNER, "query"))) => self.handle_owner_request(iq, &user, env, out),
             (IqType::Set, Some((ns::REGISTER, "query"))) => self.register(iq, &user, env, out),
             _ => {
                 let answer = env.features.answer_for_room(&mut RoomCx { room: self, env, out }, &iq);
                 match answer {
-                    Some(Answer::Result(payload)) => out.route(iq.result(payload.as_ref())),
-                    Some(Answer::Error(error)) => out.refuse(&iq, error),
-                    Some(Answer::Later) => {}
+                    Some(IqAnswer::Result(payload)) => out.route(iq.result(payload.as_ref())),
+                    Some(IqAnswer::Error(error)) => out.refuse(&iq, error),
+                    Some(IqAnswer::Deferred) => {}
                     None => out.refuse(&iq, UNANSWERED.text("Rooms do not offer this.")),
                 }
             }
@@ -352,7 +356,7 @@ impl Room {
 
     /// The number of records in the state of the room: occupants, affiliations and messages.
     pub fn records(&self) -> usize {
-        self.occupants.seats_len() + self.affiliations.len() + self.history.iter().count()
+        self.occupants.session_count() + self.affiliations.len() + self.history.iter().count()
     }
 
     /// The number of occupants.
@@ -362,12 +366,12 @@ impl Room {
 
     /// The occupant who sent a stanza.
     pub fn sender(&self, stanza: &Stanza) -> Option<&Occupant> {
-        self.occupants.at(stanza.from.as_ref()?)
+        self.occupants.by_session(stanza.from.as_ref()?)
     }
 
     /// The occupant who wrote a message that the room sends.
     pub fn author_of(&self, message: &Stanza) -> Option<&Occupant> {
-        self.occupants.named(message.from.as_ref()?.resource()?.as_str())
+        self.occupants.by_nickname(message.from.as_ref()?.resource()?.as_str())
     }
 
     /// Whether a user is in the room with any client.
@@ -377,7 +381,7 @@ impl Room {
 
     /// Whether a client is in the room.
     pub fn has_client(&self, client: &Jid) -> bool {
-        self.occupants.at(client).is_some()
+        self.occupants.by_session(client).is_some()
     }
 
     /// The id of the newest message in the history.
@@ -402,7 +406,7 @@ impl Room {
 
     /// The occupant with this nickname.
     pub fn occupant(&self, nick: &str) -> Option<&Occupant> {
-        self.occupants.named(nick)
+        self.occupants.by_nickname(nick)
     }
 
     /// The nickname in the address of a stanza.

@@ -31,7 +31,7 @@ pub struct Occupant {
     /// The role.
     pub role: Role,
     /// The connections. The last one's presence is shown. Never empty.
-    pub seats: Vec<OccupantSession>,
+    pub sessions: Vec<OccupantSession>,
 }
 
 /// One client of an occupant.
@@ -51,12 +51,12 @@ impl Occupant {
 
     /// The connection whose presence is shown.
     pub fn shown(&self) -> &OccupantSession {
-        self.seats.last().expect("an occupant has a session")
+        self.sessions.last().expect("an occupant has a session")
     }
 
     /// The real JIDs of its connections.
     pub fn receivers(&self) -> impl Iterator<Item = Jid> {
-        self.seats.iter().map(|seat| seat.jid.clone().into())
+        self.sessions.iter().map(|session| session.jid.clone().into())
     }
 }
 
@@ -72,7 +72,7 @@ impl Occupants {
     }
 
     /// The number of connections.
-    pub fn seats_len(&self) -> usize {
+    pub fn session_count(&self) -> usize {
         self.nicks.len()
     }
 
@@ -82,13 +82,13 @@ impl Occupants {
     }
 
     /// The occupant with this nickname.
-    pub fn named(&self, nick: &str) -> Option<&Occupant> {
+    pub fn by_nickname(&self, nick: &str) -> Option<&Occupant> {
         self.by_nick.get(nick)
     }
 
     /// The occupant with this connection.
-    pub fn at(&self, seat: &Jid) -> Option<&Occupant> {
-        self.by_nick.get(self.nicks.get(seat)?)
+    pub fn by_session(&self, session: &Jid) -> Option<&Occupant> {
+        self.by_nick.get(self.nicks.get(session)?)
     }
 
     /// All occupants of one user.
@@ -112,13 +112,13 @@ impl Occupants {
 
     pub(super) fn add_session(&mut self, new: Occupant) {
         let nick = new.nick().to_owned();
-        for seat in &new.seats {
-            self.nicks.insert(seat.jid.clone(), nick.clone());
+        for session in &new.sessions {
+            self.nicks.insert(session.jid.clone(), nick.clone());
         }
         match self.by_nick.get_mut(&nick) {
             Some(occupant) => {
-                occupant.seats.retain(|seat| new.seats.iter().all(|other| other.jid != seat.jid));
-                occupant.seats.extend(new.seats);
+                occupant.sessions.retain(|session| new.sessions.iter().all(|other| other.jid != session.jid));
+                occupant.sessions.extend(new.sessions);
             }
             None => {
                 self.names.add(&nick, &new.user);
@@ -130,17 +130,17 @@ impl Occupants {
     pub(super) fn remove_session(&mut self, jid: &FullJid) {
         let Some(nick) = self.nicks.remove(jid) else { return };
         let Some(occupant) = self.by_nick.get_mut(&nick) else { return };
-        occupant.seats.retain(|seat| seat.jid != *jid);
-        if occupant.seats.is_empty() {
+        occupant.sessions.retain(|session| session.jid != *jid);
+        if occupant.sessions.is_empty() {
             self.names.remove(&nick, &occupant.user);
             self.by_nick.remove(&nick);
         }
     }
 
-    pub(super) fn show(&mut self, jid: &FullJid, presence: &Stanza) {
+    pub(super) fn set_presence(&mut self, jid: &FullJid, presence: &Stanza) {
         let Some(occupant) = self.nicks.get(jid).and_then(|nick| self.by_nick.get_mut(nick)) else { return };
-        occupant.seats.retain(|seat| seat.jid != *jid);
-        occupant.seats.push(OccupantSession { jid: jid.clone(), presence: presence.clone() });
+        occupant.sessions.retain(|session| session.jid != *jid);
+        occupant.sessions.push(OccupantSession { jid: jid.clone(), presence: presence.clone() });
     }
 
     pub(super) fn rename(&mut self, nick: &str, jid: &FullJid) {
@@ -149,8 +149,8 @@ impl Occupants {
         let new = occupant.nick().to_owned();
         self.names.remove(nick, &occupant.user);
         self.names.add(&new, &occupant.user);
-        for seat in &occupant.seats {
-            self.nicks.insert(seat.jid.clone(), new.clone());
+        for session in &occupant.sessions {
+            self.nicks.insert(session.jid.clone(), new.clone());
         }
         self.by_nick.insert(new, occupant);
     }

@@ -40,7 +40,7 @@ impl Room {
         let config = self.offered_config(env);
         if config.persistent && !self.config.persistent {
             self.count_for_creator(env, out);
-            out.persist(self.everything(&config));
+            out.persist(self.store_all_writes(&config));
         }
         self.reconfigure(config, None, env, out);
     }

@@ -36,7 +36,7 @@ impl Room {
         let people = |var: &str, label: &str, affiliation: Affiliation| {
             Field::new(FieldKind::JidMulti, var)
                 .label(label)
-                .values(self.having(affiliation).map(ToString::to_string))
+                .values(self.users_with(affiliation).map(ToString::to_string))
         };
         let mut form = self.offered_config(env).form(&env.options.limits);
         form.fields.extend(self.setting_fields(env));
@@ -46,7 +46,7 @@ impl Room {
         out.route(iq.result(Some(&el("query", ns::MUC_OWNER).child(form.to_element()))));
     }
 
-    fn having(&self, affiliation: Affiliation) -> impl Iterator<Item = &BareJid> {
+    fn users_with(&self, affiliation: Affiliation) -> impl Iterator<Item = &BareJid> {
         self.affiliations
             .iter()
             .filter(move |(_, entry)| entry.affiliation == affiliation)
@@ -54,7 +54,13 @@ impl Room {
     }
 
     /// Handles a submitted configuration or a request to destroy the room.
-    pub(super) fn own(&mut self, iq: Stanza, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn handle_owner_request(
+        &mut self,
+        iq: Stanza,
+        user: &BareJid,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         if self.affiliation(user, env) < Affiliation::Owner {
             return out.refuse(&iq, owners_only());
         }
@@ -62,8 +68,8 @@ impl Room {
             return out.refuse(&iq, malformed("it is empty"));
         };
         if let Some(destroy) = query.get_child("destroy", ns::MUC_OWNER) {
-            return match last_words(destroy) {
-                Ok(words) => self.destroy(iq, words, env, out),
+            return match destroy_element(destroy) {
+                Ok(destroy_element) => self.destroy(iq, destroy_element, env, out),
                 Err(error) => out.refuse(&iq, error),
             };
         }
@@ -82,14 +88,15 @@ impl Room {
     fn configure(&mut self, iq: Stanza, form: &Form, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
         self.form_requested(out);
         let charged = self.offered_config(env).changed(form, &env.options.limits).and_then(|mut config| {
-            let (settings, items) = (self.changed_settings(form, &mut config, env)?, self.people(form, env)?);
+            let (settings, items) =
+                (self.changed_settings(form, &mut config, env)?, self.affiliation_changes(form, env)?);
             let affected = affected(&self.occupants, &self.config, &config);
             let remain = affected.iter().filter(|(_, role)| *role != Role::None).count();
             self.charge_changes(remain + self.changed_by(&items), user, env, out)?;
             Ok((config, settings, items))
         });
         let (config, settings, items) = match charged {
-            Ok(wish) => wish,
+            Ok(requested) => requested,
             Err(error) => return out.refuse(&iq, error),
         };
         let becomes_persistent = config.persistent && !self.config.persistent;
@@ -120,14 +127,14 @@ impl Room {
                 writes.push(self.feature_write(Settings::NAME, json));
             }
         }
-        self.durably(writes, iq, env, out, move |room, iq, env, out| {
+        self.store_then(writes, iq, env, out, move |room, iq, env, out| {
             room.reconfigure(config, settings, env, out);
-            room.do_items(items, iq, env, out);
+            room.apply_items(items, iq, env, out);
         });
     }
 
     /// The changes of affiliation that follow from the complete lists of administrators and owners in the form (§10.2).
-    fn people(&self, form: &Form, env: &Env<'_>) -> Result<Vec<Item>, StanzaError> {
+    fn affiliation_changes(&self, form: &Form, env: &Env<'_>) -> Result<Vec<Item>, StanzaError> {
         let mut items = Vec::new();
         let mut named = BTreeSet::new();
         for (var, affiliation) in [(OWNERS, Affiliation::Owner), (ADMINS, Affiliation::Admin)] {
@@ -143,7 +150,7 @@ impl Room {
                 self_registered: false,
             };
             let lost =
-                self.having(affiliation).filter(|user| !wanted.contains(*user) && !named.contains(*user));
+                self.users_with(affiliation).filter(|user| !wanted.contains(*user) && !named.contains(*user));
             items.extend(lost.map(|user| change(user, Affiliation::Member)));
             let is = |user: &BareJid| {
                 self.affiliations.get(user).is_some_and(|entry| entry.affiliation == affiliation)
@@ -162,9 +169,9 @@ impl Room {
 
     fn config_writes(&self, new: &Config) -> Vec<Write> {
         match (self.config.persistent, new.persistent) {
-            (false, true) => self.everything(new),
+            (false, true) => self.store_all_writes(new),
             (true, true) => vec![self.document(new), self.listing(new)],
-            (true, false) => self.nothing(),
+            (true, false) => self.remove_all_writes(),
             (false, false) => vec![],
         }
     }
@@ -181,11 +188,12 @@ impl Room {
         let (was_locked, was_listed) = (self.locked, self.is_listed());
         self.commit(Change::Configured(config), out);
         settings.iter().for_each(|settings| self.change_state::<Settings>(settings, out));
-        self.tell_features(&RoomEvent::Configured(&old), env, out);
+        self.notify_features(&RoomEvent::Configured(&old), env, out);
         self.trim(env, out);
-        let says_the_same = was_listed && self.is_listed() && Listing::of(&old) == Listing::of(&self.config);
+        let is_listing_unchanged =
+            was_listed && self.is_listed() && Listing::of(&old) == Listing::of(&self.config);
         // The directory entry of a persistent room was written with the other data.
-        if !self.config.persistent && !says_the_same {
+        if !self.config.persistent && !is_listing_unchanged {
             self.relist(was_listed, out);
         }
         if self.config.persistent && !old.persistent {
@@ -199,35 +207,35 @@ impl Room {
         }
         self.adapt_occupants(&old, env, out);
         if !was_locked {
-            self.tell_status(&codes(&old, &self.config, settings.is_some()), out);
+            self.broadcast_status(&codes(&old, &self.config, settings.is_some()), out);
         }
     }
 
     /// Gives the occupants the roles that the new configuration implies, and shows or hides them.
     fn adapt_occupants(&mut self, old: &Config, env: &Env<'_>, out: &mut Out<Self>) {
-        let mut news = Vec::new();
-        for (who, role) in affected(&self.occupants, old, &self.config) {
-            let (affiliation, was_shown) = (who.affiliation, old.broadcasts(who.role));
-            let change = match role == who.role {
-                true => OccupantUpdate::of(who, was_shown),
+        let mut updates = Vec::new();
+        for (occupant, role) in affected(&self.occupants, old, &self.config) {
+            let (affiliation, was_shown) = (occupant.affiliation, old.broadcasts(occupant.role));
+            let change = match role == occupant.role {
+                true => OccupantUpdate::of(occupant, was_shown),
                 false => {
                     let codes: &[u16] = if role == Role::None { &[322] } else { &[] };
-                    self.set_affiliation_and_role(who, affiliation, role, Notice::codes(codes), env, out)
+                    self.set_affiliation_and_role(occupant, affiliation, role, Notice::codes(codes), env, out)
                 }
             };
-            news.push(OccupantUpdate { was_shown, ..change });
+            updates.push(OccupantUpdate { was_shown, ..change });
         }
-        self.announce(news, env, out);
+        self.announce(updates, env, out);
     }
 
-    fn destroy(&mut self, iq: Stanza, words: Element, env: &Env<'_>, out: &mut Out<Self>) {
-        let writes = if self.config.persistent { self.nothing() } else { vec![] };
-        self.durably(writes, iq, env, out, move |room, iq, env, out| {
-            let notice = Notice { destroy: Some(words), ..Notice::default() };
+    fn destroy(&mut self, iq: Stanza, destroy_element: Element, env: &Env<'_>, out: &mut Out<Self>) {
+        let writes = if self.config.persistent { self.remove_all_writes() } else { vec![] };
+        self.store_then(writes, iq, env, out, move |room, iq, env, out| {
+            let notice = Notice { destroy: Some(destroy_element), ..Notice::default() };
             for occupant in room.occupants.iter() {
                 // Each occupant is only told about itself, without an affiliation (§10.9).
                 let occupant = Occupant { affiliation: Affiliation::None, ..occupant.clone() };
-                room.tell(&occupant, &unavailable(), &notice, Audience::Own, env, out);
+                room.send_presence(&occupant, &unavailable(), &notice, Audience::Own, env, out);
             }
             if room.config.persistent {
                 room.remove_late_messages(out);
@@ -241,19 +249,22 @@ impl Room {
 /// The occupants who get another role or visibility by a new configuration, with their roles in it. Non-members leave a room
 /// that becomes members-only (§10.2). All get voice in a room that is no longer moderated.
 fn affected(occupants: &Occupants, old: &Config, new: &Config) -> Vec<(Occupant, Role)> {
-    let role = |who: &Occupant| match who.role {
-        _ if new.members_only && !old.members_only && who.affiliation < Affiliation::Member => Role::None,
+    let role = |occupant: &Occupant| match occupant.role {
+        _ if new.members_only && !old.members_only && occupant.affiliation < Affiliation::Member => {
+            Role::None
+        }
         Role::Visitor if old.moderated && !new.moderated => Role::Participant,
         role => role,
     };
-    let all = occupants.iter().map(|who| (who, role(who)));
-    let affected =
-        all.filter(|(who, role)| *role != who.role || old.broadcasts(who.role) != new.broadcasts(*role));
-    affected.map(|(who, role)| (who.clone(), role)).collect()
+    let all = occupants.iter().map(|occupant| (occupant, role(occupant)));
+    let affected = all.filter(|(occupant, role)| {
+        *role != occupant.role || old.broadcasts(occupant.role) != new.broadcasts(*role)
+    });
+    affected.map(|(occupant, role)| (occupant.clone(), role)).collect()
 }
 
 /// The information about a destruction for the occupants: alternate venue, its password, reason.
-fn last_words(destroy: &Element) -> Result<Element, StanzaError> {
+fn destroy_element(destroy: &Element) -> Result<Element, StanzaError> {
     let jid = destroy.attr("jid").map(Jid::new).transpose()?;
     let text = |name: &'static str| {
         destroy.get_child(name, ns::MUC_OWNER).map(|child| el(name, ns::MUC_USER).text_of(child.text()))

@@ -22,12 +22,12 @@ const STEP_MS: u64 = 1_000;
 /// A change of an occupant that the occupant itself has already received.
 pub(super) struct OccupantUpdate {
     /// The occupant after the change. Without a role it has left.
-    pub who: Occupant,
+    pub occupant: Occupant,
     pub notice: Notice,
     /// The others saw the presence of the occupant before.
     pub was_shown: bool,
     /// The occupant can see real addresses now, and could not before.
-    pub sees: bool,
+    pub gains_real_jids: bool,
 }
 
 /// The occupants whose changes are broadcast later, by nickname. The broadcast shows their state at that time.
@@ -73,27 +73,30 @@ impl State for PendingBroadcasts {
 }
 
 impl OccupantUpdate {
-    pub(super) fn of(who: Occupant, was_shown: bool) -> Self {
-        Self { who, notice: Notice::default(), was_shown, sees: false }
+    pub(super) fn of(occupant: Occupant, was_shown: bool) -> Self {
+        Self { occupant, notice: Notice::default(), was_shown, gains_real_jids: false }
     }
 
     /// The entry for [`PendingBroadcasts`].
     fn for_later(self) -> (String, Option<DepartedOccupant>) {
-        let nick = self.who.nick().to_owned();
-        let jid = self.who.shown().jid.clone();
-        let gone = DepartedOccupant { jid, affiliation: self.who.affiliation, codes: self.notice.codes };
-        (nick, (self.who.role == Role::None).then_some(gone))
+        let nick = self.occupant.nick().to_owned();
+        let jid = self.occupant.shown().jid.clone();
+        let gone = DepartedOccupant { jid, affiliation: self.occupant.affiliation, codes: self.notice.codes };
+        (nick, (self.occupant.role == Role::None).then_some(gone))
     }
 }
 
 impl Room {
     /// Broadcasts the first changes, and queues the others.
-    pub(super) fn announce(&mut self, news: Vec<OccupantUpdate>, env: &Env<'_>, out: &mut Out<Self>) {
-        let mut news = news.into_iter();
-        news.by_ref().take(self.people_in_step()).for_each(|change| self.tell_of_change(&change, env, out));
+    pub(super) fn announce(&mut self, updates: Vec<OccupantUpdate>, env: &Env<'_>, out: &mut Out<Self>) {
+        let mut updates = updates.into_iter();
+        updates
+            .by_ref()
+            .take(self.changes_per_step())
+            .for_each(|change| self.broadcast_change(&change, env, out));
         let concerns_others =
-            |change: &OccupantUpdate| change.was_shown || self.config.broadcasts(change.who.role);
-        let added: BTreeMap<_, _> = news.filter(concerns_others).map(OccupantUpdate::for_later).collect();
+            |change: &OccupantUpdate| change.was_shown || self.config.broadcasts(change.occupant.role);
+        let added: BTreeMap<_, _> = updates.filter(concerns_others).map(OccupantUpdate::for_later).collect();
         if !added.is_empty() {
             let next = self
                 .features
@@ -110,42 +113,55 @@ impl Room {
         else {
             return;
         };
-        let next = broadcasts.people.iter().take(self.people_in_step());
-        let told = next.map(|(nick, gone)| self.tell_late(nick, gone.as_ref(), env, out)).count();
+        let next = broadcasts.people.iter().take(self.changes_per_step());
+        let told = next.map(|(nick, gone)| self.broadcast_queued(nick, gone.as_ref(), env, out)).count();
         let next = Timestamp(env.now.0 + STEP_MS);
         self.change_state::<PendingBroadcasts>(&BroadcastStep { told, added: BTreeMap::new(), next }, out);
     }
 
-    pub(super) fn people_in_step(&self) -> usize {
-        (STEP_PRESENCES / self.occupants.seats_len().max(1)).max(1)
+    pub(super) fn changes_per_step(&self) -> usize {
+        (STEP_PRESENCES / self.occupants.session_count().max(1)).max(1)
     }
 
-    fn tell_of_change(
+    fn broadcast_change(
         &self,
-        OccupantUpdate { who, notice, was_shown, sees }: &OccupantUpdate,
+        OccupantUpdate { occupant, notice, was_shown, gains_real_jids }: &OccupantUpdate,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
-        if who.role == Role::None {
+        if occupant.role == Role::None {
             if *was_shown {
-                self.tell(who, &unavailable(), notice, Audience::Others, env, out);
+                self.send_presence(occupant, &unavailable(), notice, Audience::Others, env, out);
             }
             return;
         }
-        if *was_shown && !self.config.broadcasts(who.role) {
-            self.hide(who, env, out);
+        if *was_shown && !self.config.broadcasts(occupant.role) {
+            self.hide(occupant, env, out);
         }
-        self.tell(who, &who.shown().presence, notice, Audience::Others, env, out);
-        if *sees {
-            self.show_addresses(who, env, out);
+        self.send_presence(occupant, &occupant.shown().presence, notice, Audience::Others, env, out);
+        if *gains_real_jids {
+            self.show_addresses(occupant, env, out);
         }
     }
 
     /// Broadcasts a queued change. The occupant may have changed again, so the current state is sent.
-    fn tell_late(&self, nick: &str, gone: Option<&DepartedOccupant>, env: &Env<'_>, out: &mut Out<Self>) {
-        match (self.occupants.named(nick), gone) {
+    fn broadcast_queued(
+        &self,
+        nick: &str,
+        gone: Option<&DepartedOccupant>,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        match (self.occupants.by_nickname(nick), gone) {
             (Some(who), _) if self.config.broadcasts(who.role) => {
-                self.tell(who, &who.shown().presence, &Notice::default(), Audience::Others, env, out);
+                self.send_presence(
+                    who,
+                    &who.shown().presence,
+                    &Notice::default(),
+                    Audience::Others,
+                    env,
+                    out,
+                );
                 if who.role == Role::Moderator && self.config.whois == Whois::Moderators {
                     self.show_addresses(who, env, out);
                 }
@@ -153,10 +169,10 @@ impl Room {
             (Some(who), _) => self.hide(who, env, out),
             (None, Some(DepartedOccupant { jid, affiliation, codes })) => {
                 let Ok(occupant) = self.address.with_resource_str(nick) else { return };
-                let seats = vec![OccupantSession { jid: jid.clone(), presence: unavailable() }];
+                let sessions = vec![OccupantSession { jid: jid.clone(), presence: unavailable() }];
                 let (user, affiliation) = (jid.to_bare(), *affiliation);
-                let who = Occupant { jid: occupant, user, affiliation, role: Role::None, seats };
-                self.tell(&who, &unavailable(), &Notice::codes(codes), Audience::Others, env, out);
+                let who = Occupant { jid: occupant, user, affiliation, role: Role::None, sessions };
+                self.send_presence(&who, &unavailable(), &Notice::codes(codes), Audience::Others, env, out);
             }
             (None, None) => {}
         }
@@ -164,6 +180,9 @@ impl Room {
 
     /// A moderator sees the real addresses of the occupants (XEP-0045 §8).
     fn show_addresses(&self, moderator: &Occupant, env: &Env<'_>, out: &mut Out<Self>) {
-        moderator.seats.iter().for_each(|seat| self.send_occupant_list(moderator, &seat.jid, env, out));
+        moderator
+            .sessions
+            .iter()
+            .for_each(|session| self.send_occupant_list(moderator, &session.jid, env, out));
     }
 }

@@ -22,18 +22,19 @@ impl Room {
         env: &Env<'_>,
     ) -> Result<(), StanzaError> {
         match item {
-            Item::Role { nick, role, .. } => self.judge_role(nick, *role, iq, user, env),
+            Item::Role { nick, role, .. } => self.check_role_change(nick, *role, iq, user, env),
             Item::Affiliation { user: target, affiliation, nick, .. } => {
-                let wish = nick.as_ref().map(|nick| Nickname::new(nick)).filter(|wish| !wish.is_empty());
-                if wish.is_some_and(|wish| self.is_reserved(&wish, target)) {
+                let requested =
+                    nick.as_ref().map(|nick| Nickname::new(nick)).filter(|requested| !requested.is_empty());
+                if requested.is_some_and(|requested| self.is_reserved(&requested, target)) {
                     return Err(Condition::Conflict.text("This nickname belongs to another user."));
                 }
-                self.judge_affiliation(target, *affiliation, user, env)
+                self.check_affiliation_change(target, *affiliation, user, env)
             }
         }
     }
 
-    fn judge_role(
+    fn check_role_change(
         &self,
         nick: &str,
         role: Role,
@@ -44,7 +45,7 @@ impl Room {
         if !self.is_moderator(iq, user, env) {
             return Err(Condition::Forbidden.text("Only moderators may do that."));
         }
-        let target = self.occupants.named(nick).ok_or_else(no_occupant)?;
+        let target = self.occupants.by_nickname(nick).ok_or_else(no_occupant)?;
         let (own, theirs) = (self.affiliation(user, env), self.affiliation(&target.user, env));
         let is_admin = own >= Affiliation::Admin;
         let itself = target.user == *user;
@@ -67,7 +68,7 @@ impl Room {
         if allowed { Ok(()) } else { Err(higher_rank()) }
     }
 
-    fn judge_affiliation(
+    fn check_affiliation_change(
         &self,
         target: &BareJid,
         new: Affiliation,

@@ -72,7 +72,7 @@ pub(super) struct PendingStoreRequests {
     /// The document is being written with a newer subject or newer invitations.
     refreshing: bool,
     /// The directory still lists a temporary room that ended with its node.
-    listed_dead: bool,
+    has_stale_listing: bool,
     /// The creator has too many persistent rooms, so this one does not become persistent by default.
     stays_temporary: bool,
     /// A check of the archive's limits is in progress.
@@ -134,7 +134,7 @@ pub(super) fn queries(address: &jid::BareJid) -> Vec<Query> {
 impl Room {
     /// Restores the room from the store. Without a document the room does not exist, whatever else is stored.
     pub(super) fn restore(&mut self, replies: Vec<Reply>) {
-        self.writing.listed_dead =
+        self.writing.has_stale_listing =
             matches!(replies.as_slice(), [Reply::Document(None), .., Reply::Document(Some(_))]);
         let mut replies = replies.into_iter();
         let Some(Reply::Document(Some(bytes))) = replies.next() else { return };
@@ -165,7 +165,7 @@ impl Room {
 
     /// Writes, and continues when the store has written. If the write fails, the request is refused. Later changes wait
     /// meanwhile.
-    pub(super) fn durably<F>(
+    pub(super) fn store_then<F>(
         &mut self,
         writes: Vec<Write>,
         request: Stanza,
@@ -190,7 +190,7 @@ impl Room {
             }
             traced(request.trace, &mut out.effects[before..]);
             room.write_stale(out);
-            room.proceed(env, out);
+            room.handle_waiting(env, out);
             room.destroy_if_empty(env, out);
         });
     }
@@ -207,14 +207,14 @@ impl Room {
     {
         self.writing.busy = true;
         self.writing.pending += 1;
-        out.ask(query, move |room, reply, env, out| {
+        out.query(query, move |room, reply, env, out| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
             room.writing.busy = false;
             let (trace, before) = (request.trace, out.effects.len());
             then(room, reply, request, env, out);
             traced(trace, &mut out.effects[before..]);
             room.write_stale(out);
-            room.proceed(env, out);
+            room.handle_waiting(env, out);
             room.destroy_if_empty(env, out);
         });
     }
@@ -225,7 +225,7 @@ impl Room {
         F: FnOnce(&mut Self, Result<Reply, StoreError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
     {
         self.writing.pending += 1;
-        out.ask(query, |room, reply, env, out| {
+        out.query(query, |room, reply, env, out| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
             then(room, reply, env, out);
         });
@@ -242,7 +242,7 @@ impl Room {
     }
 
     /// Holds a request until the current change is stored.
-    pub(super) fn wait(&mut self, request: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn defer_request(&mut self, request: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let is_stranger = request.from.as_ref().is_none_or(|from| self.is_stranger(&from.to_bare(), env));
         if self.writing.waiting.len() >= if is_stranger { WAITING_MAX / 2 } else { WAITING_MAX } {
             return out.refuse(&request, Condition::ResourceConstraint);
@@ -251,15 +251,15 @@ impl Room {
     }
 
     /// Writes a new subject or new invitations. If another change is being written, this write follows it.
-    pub(super) fn keep_document(&mut self, out: &mut Out<Self>) {
+    pub(super) fn persist_document(&mut self, out: &mut Out<Self>) {
         self.writing.stale = self.config.persistent;
         self.write_stale(out);
     }
 
     /// Writes a new subject without waiting for the write of an earlier one, so that a new owner can repeat the write.
-    pub(super) fn keep_subject(&mut self, out: &mut Out<Self>) {
+    pub(super) fn persist_subject(&mut self, out: &mut Out<Self>) {
         self.writing.refreshing = false;
-        self.keep_document(out);
+        self.persist_document(out);
     }
 
     fn write_stale(&mut self, out: &mut Out<Self>) {
@@ -278,10 +278,10 @@ impl Room {
         });
     }
 
-    fn proceed(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle_waiting(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         while !self.writing.busy {
             let Some(request) = self.writing.waiting.pop_front() else { return };
-            self.take(request, env, out);
+            self.handle_stanza(request, env, out);
         }
     }
 
@@ -330,9 +330,9 @@ impl Room {
     }
 
     /// The writes that store the whole room.
-    pub(super) fn everything(&self, config: &Config) -> Vec<Write> {
+    pub(super) fn store_all_writes(&self, config: &Config) -> Vec<Write> {
         let mut writes = vec![self.document(config), self.listing(config)];
-        writes.extend(self.counting());
+        writes.extend(self.quota_write());
         writes
             .extend(self.affiliations.iter().flat_map(|(user, entry)| self.entry_writes(user, Some(entry))));
         writes.extend(self.history_writes());
@@ -342,11 +342,11 @@ impl Room {
 
     /// The writes that store the recent messages.
     pub(super) fn history_writes(&self) -> impl Iterator<Item = Write> {
-        self.history.iter().map(|past| Write::Append(self.history_key(), past.id, past.stanza.to_xml()))
+        self.history.iter().map(|entry| Write::Append(self.history_key(), entry.id, entry.stanza.to_xml()))
     }
 
     /// The writes that remove the whole room.
-    pub(super) fn nothing(&self) -> Vec<Write> {
+    pub(super) fn remove_all_writes(&self) -> Vec<Write> {
         let key = |collection| Key::new(collection, self.address.as_str());
         let mut writes = vec![
             Write::Remove(key(collection::ROOM)),
@@ -389,7 +389,7 @@ impl Room {
 
     /// Removes a temporary room that ended with its node from the directory.
     pub(super) fn unlist_lost_room(&mut self, out: &mut Out<Self>) {
-        if std::mem::take(&mut self.writing.listed_dead) {
+        if std::mem::take(&mut self.writing.has_stale_listing) {
             out.persist(vec![self.unlisting()]);
         }
     }
@@ -411,7 +411,7 @@ fn affiliations(fields: Vec<(String, Vec<u8>)>) -> Affiliations {
 /// The answer to a request that failed because of the store.
 pub(super) fn refusal(error: &StoreError) -> StanzaError {
     match error {
-        StoreError::Away(_) => Condition::ResourceConstraint.into(),
+        StoreError::Unavailable(_) => Condition::ResourceConstraint.into(),
         StoreError::Stale | StoreError::Failed(_) => {
             Condition::InternalServerError.text("The server could not store this change.")
         }

@@ -77,12 +77,12 @@ impl Room {
     /// The room does not count for a later account with the address of this removed account.
     pub(super) fn stop_counting_for(&mut self, user: &BareJid, out: &mut Out<Self>) {
         if self.features.get::<QuotaOwner>().is_some_and(|counted| counted.0.as_ref() == Some(user)) {
-            self.remember_state::<QuotaOwner>(&None, out);
+            self.persist_state::<QuotaOwner>(&None, out);
         }
     }
 
     /// The write that counts this room.
-    pub(super) fn counting(&self) -> Option<Write> {
+    pub(super) fn quota_write(&self) -> Option<Write> {
         let key = rooms_of(self.features.get::<QuotaOwner>()?.0.as_ref()?);
         Some(Write::SetField(key, self.address.to_string(), vec![]))
     }
@@ -96,7 +96,7 @@ impl Room {
 
 /// The address for which the rooms of a user count. All users of another server count together.
 fn payer(user: &BareJid, env: &Env<'_>) -> BareJid {
-    BareJid::new(env.options.origin(user)).unwrap_or_else(|_| user.to_domain())
+    BareJid::new(env.options.quota_key(user)).unwrap_or_else(|_| user.to_domain())
 }
 
 fn rooms_of(user: &BareJid) -> Key {

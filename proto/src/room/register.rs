@@ -50,7 +50,7 @@ impl Room {
             Ok(items)
         });
         match charged {
-            Ok(items) => self.do_durably(items, iq, env, out),
+            Ok(items) => self.store_and_apply(items, iq, env, out),
             Err(error) => out.refuse(&iq, error),
         }
     }
@@ -80,12 +80,12 @@ impl Room {
         self.may_register(user, env)?;
         let form = Form::inside(&query)?.filter(|form| form.kind == FormKind::Submit);
         let form = form.ok_or_else(|| malformed("there is no submitted form in it"))?;
-        let nick = self.prepared(form.value(NICK).unwrap_or_default().trim())?;
-        let wish = Nickname::new(&nick);
-        if wish.is_empty() {
+        let nick = self.normalize_nick(form.value(NICK).unwrap_or_default().trim())?;
+        let requested = Nickname::new(&nick);
+        if requested.is_empty() {
             return Err(malformed("it has no nickname"));
         }
-        if self.occupants.is_taken(&wish, user) || self.is_reserved(&wish, user) {
+        if self.occupants.is_taken(&requested, user) || self.is_reserved(&requested, user) {
             return Err(nickname_taken());
         }
         Ok(change(listed.max(Affiliation::Member), nick))
@@ -121,7 +121,7 @@ impl Room {
             Affiliation::None if self.config.is_restricted() => {
                 Err(Condition::NotAllowed.text("Ask an administrator of this room to make you a member."))
             }
-            Affiliation::None if !self.takes_registration(user, env) => Err(lists_full()),
+            Affiliation::None if !self.fits_registration(user, env) => Err(lists_full()),
             _ => Ok(()),
         }
     }

@@ -36,7 +36,7 @@ impl Room {
             };
             return out.refuse(&iq, refusal);
         };
-        let Some(target) = Self::addressee(&iq).and_then(|nick| self.occupants.named(nick)) else {
+        let Some(target) = Self::addressee(&iq).and_then(|nick| self.occupants.by_nickname(nick)) else {
             return out.refuse(&iq, no_occupant());
         };
         if target.jid == sender.jid && asks("ping", ns::PING) {
@@ -52,10 +52,10 @@ impl Room {
         } else {
             Jid::from(target.shown().jid.clone())
         };
-        if sender.seats.len() > 1
-            && let Some(seat) = &iq.from
+        if sender.sessions.len() > 1
+            && let Some(session) = &iq.from
         {
-            id.insert_str(0, &self.id_prefix(seat.as_str()));
+            id.insert_str(0, &self.id_prefix(session.as_str()));
         }
         if !self.sees_jids(target.role) {
             hide_sender(&mut iq, &sender.user, &sender.jid);
@@ -65,13 +65,15 @@ impl Room {
     }
 
     fn relay_answer(&mut self, mut iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let Some(asker) = Self::addressee(&iq).and_then(|nick| self.occupants.named(nick)) else { return };
+        let Some(requester) = Self::addressee(&iq).and_then(|nick| self.occupants.by_nickname(nick)) else {
+            return;
+        };
         let id = iq.id.clone().unwrap_or_default();
-        let (seat, id) = self.seat_of(asker, &id);
+        let (session, id) = self.requesting_session(requester, &id);
         let Some(from) = iq.from.clone() else { return };
         let user = from.to_bare();
         let answerer = match from.try_into_full() {
-            Ok(full) => self.occupants.at(&full).map(|occupant| (occupant, id)),
+            Ok(full) => self.occupants.by_session(&full).map(|occupant| (occupant, id)),
             // The answer comes from the nickname that was asked. Another nickname would reveal that both belong to one
             // person.
             Err(_) => self.occupants.of_user(&user).find_map(|occupant| {
@@ -79,20 +81,19 @@ impl Room {
             }),
         };
         let Some((answerer, id)) = answerer else { return };
-        (iq.from, iq.to, iq.id) = (Some(answerer.jid.clone().into()), Some(seat.into()), Some(id.into()));
-        if !self.sees_jids(asker.role) && asker.user != answerer.user {
+        (iq.from, iq.to, iq.id) = (Some(answerer.jid.clone().into()), Some(session.into()), Some(id.into()));
+        if !self.sees_jids(requester.role) && requester.user != answerer.user {
             hide_answerer(&mut iq, &answerer.user, &answerer.jid, env);
         }
         out.route(iq);
     }
 
     /// The connection of the occupant that sent the request, and the original id.
-    fn seat_of<'a>(&self, asker: &Occupant, id: &'a str) -> (FullJid, &'a str) {
-        let marked = asker
-            .seats
-            .iter()
-            .find_map(|seat| Some((&seat.jid, id.strip_prefix(&self.id_prefix(seat.jid.as_str()))?)));
-        let (jid, id) = marked.unwrap_or((&asker.shown().jid, id));
+    fn requesting_session<'a>(&self, requester: &Occupant, id: &'a str) -> (FullJid, &'a str) {
+        let marked = requester.sessions.iter().find_map(|session| {
+            Some((&session.jid, id.strip_prefix(&self.id_prefix(session.jid.as_str()))?))
+        });
+        let (jid, id) = marked.unwrap_or((&requester.shown().jid, id));
         (jid.clone(), id)
     }
 

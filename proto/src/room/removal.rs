@@ -19,12 +19,12 @@ impl Room {
         let Some(user) = notice.from.as_ref().map(jid::Jid::to_bare) else { return };
         // The change that is being written can contain the account.
         if self.writing.is_busy() {
-            return self.wait(notice.clone(), env, out);
+            return self.defer_request(notice.clone(), env, out);
         }
         if self.has_user(&user) {
             let user = user.clone();
             let lost: LostAddresses = Arc::new(move |other| *other == user);
-            self.lose(&lost, env, out);
+            self.remove_lost_users(&lost, env, out);
         }
         if self.affiliations.get(&user).is_some_and(|entry| entry.affiliation != Affiliation::Outcast) {
             if self.config.persistent {
@@ -32,7 +32,7 @@ impl Room {
             }
             self.set_affiliation(&user, None, env, out);
         }
-        self.tell_features(&RoomEvent::AccountRemoved(&user), env, out);
+        self.notify_features(&RoomEvent::AccountRemoved(&user), env, out);
         self.close_invitations_of(&user, out);
         if references::is_local(&user, env.options) {
             self.stop_counting_for(&user, out);

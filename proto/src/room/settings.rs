@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Room;
 use super::compat::IN_CONFIG;
 use super::config::{Config, TEXT_BYTES_MAX};
-use crate::form::{Field, FieldKind, Form, wrong};
+use crate::form::{Field, FieldKind, Form, invalid_value};
 use crate::hooks::State;
 use crate::machine::Env;
 use crate::stanza::StanzaError;
@@ -73,7 +73,7 @@ impl Room {
             } else if value.len() <= TEXT_BYTES_MAX && is_offered && is_valid(value) {
                 values.insert(var.clone(), value.to_owned());
             } else {
-                return Err(wrong(var, value));
+                return Err(invalid_value(var, value));
             }
         }
         Ok((new != old).then_some(new))

@@ -12,7 +12,7 @@ use crate::options::RoomCreators;
 use crate::stanza::{Condition, StanzaError};
 
 /// Members have `room_occupants_max` divided by this number as additional places.
-const RESERVE_SHARES: usize = 20;
+const RESERVE_DIVISOR: usize = 20;
 
 impl Room {
     /// Checks that a user may create this room. `x` is the user's request to enter.
@@ -46,24 +46,25 @@ impl Room {
     }
 
     /// Whether the limit of the service allows one more connection of this user. Another server may fill half of the room.
-    pub(super) fn has_place_for(&self, user: &BareJid, env: &Env<'_>) -> bool {
-        let (taken, max) = (self.occupants.seats_len(), env.options.limits.room_occupants_max);
+    pub(super) fn has_capacity_for(&self, user: &BareJid, env: &Env<'_>) -> bool {
+        let (taken, max) = (self.occupants.session_count(), env.options.limits.room_occupants_max);
         if !self.is_stranger(user, env) {
-            return taken < max.saturating_add(max / RESERVE_SHARES);
+            return taken < max.saturating_add(max / RESERVE_DIVISOR);
         }
-        let origin = env.options.origin(user);
+        let origin = env.options.quota_key(user);
         let of_origin = || {
-            let related = self.occupants.iter().filter(|who| env.options.origin(&who.user) == origin);
-            related.map(|who| who.seats.len()).sum::<usize>()
+            let related =
+                self.occupants.iter().filter(|occupant| env.options.quota_key(&occupant.user) == origin);
+            related.map(|occupant| occupant.sessions.len()).sum::<usize>()
         };
         taken < max && (taken <= max / 2 || !env.options.is_foreign(user) || of_origin() <= max / 2)
     }
 
     /// Whether one more stranger can register. Strangers may use half of `room_affiliations_max`, and one origin a quarter of
     /// that half.
-    pub(super) fn takes_registration(&self, user: &BareJid, env: &Env<'_>) -> bool {
-        let (origin, max) = (env.options.origin(user), env.options.limits.room_affiliations_max / 2);
-        let related = self.self_registered().filter(|other| env.options.origin(other) == origin);
+    pub(super) fn fits_registration(&self, user: &BareJid, env: &Env<'_>) -> bool {
+        let (origin, max) = (env.options.quota_key(user), env.options.limits.room_affiliations_max / 2);
+        let related = self.self_registered().filter(|other| env.options.quota_key(other) == origin);
         self.self_registered().count() < max && related.count() < max.div_ceil(4)
     }
 

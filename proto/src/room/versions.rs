@@ -76,15 +76,16 @@ impl Room {
     pub(super) fn send_affiliations(
         &mut self,
         x: Option<&Element>,
-        who: &Occupant,
-        seat: &jid::FullJid,
+        occupant: &Occupant,
+        session: &jid::FullJid,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) -> Option<Versions> {
         let known = x?.get_child("mav", ns::MUC_AFFILIATIONS)?.attr("since").map(ToOwned::to_owned);
         let lists = [Affiliation::Outcast, Affiliation::Member, Affiliation::Admin, Affiliation::Owner];
-        let visible: Vec<_> = lists.into_iter().filter(|list| self.may_list(*list, &who.user, env)).collect();
-        let message = |kind| Stanza::message(kind).with_from(self.address.clone()).with_to(seat.clone());
+        let visible: Vec<_> =
+            lists.into_iter().filter(|list| self.may_list(*list, &occupant.user, env)).collect();
+        let message = |kind| Stanza::message(kind).with_from(self.address.clone()).with_to(session.clone());
         if visible.is_empty() {
             let error = Condition::Forbidden.text("You may not see the lists of this room.");
             out.route(message(MessageType::Error).with(&error.to_element()));
@@ -125,15 +126,16 @@ impl Room {
         if new == old && since.is_none() {
             return;
         }
-        let may_see = |who: &&Occupant| {
-            let is_visible = |list| list == Affiliation::None || self.shows(list, who.affiliation, || true);
+        let may_see = |occupant: &&Occupant| {
+            let is_visible =
+                |list| list == Affiliation::None || self.is_list_visible(list, occupant.affiliation, || true);
             is_visible(Affiliation::Member) && is_visible(old) && is_visible(new)
         };
         let versions = self.versions_since(since).map(|versions| versions.to_element());
         let x = el("x", ns::MUC_USER).children_of(versions).child(item(user, new).with("role", "none"));
         let message = Stanza::message(MessageType::Normal).with_from(self.address.clone()).with(&x);
-        let hearers = self.occupants.iter().filter(may_see).flat_map(Occupant::receivers).collect();
-        deliver(message, hearers, out);
+        let receivers = self.occupants.iter().filter(may_see).flat_map(Occupant::receivers).collect();
+        deliver(message, receivers, out);
     }
 }
 

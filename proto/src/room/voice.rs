@@ -63,13 +63,13 @@ impl Room {
     }
 
     fn grant_voice(&mut self, stanza: &Stanza, form: &Form, env: &Env<'_>, out: &mut Out<Self>) {
-        let named = form.value("muc#roomnick").and_then(|nick| self.occupants.named(nick)).cloned();
+        let named = form.value("muc#roomnick").and_then(|nick| self.occupants.by_nickname(nick)).cloned();
         let Some(visitor) = named else {
             return out.refuse(stanza, no_occupant());
         };
         if visitor.role == Role::Visitor {
             let affiliation = visitor.affiliation;
-            let news = self.set_affiliation_and_role(
+            let updates = self.set_affiliation_and_role(
                 visitor,
                 affiliation,
                 Role::Participant,
@@ -77,7 +77,7 @@ impl Room {
                 env,
                 out,
             );
-            self.announce(vec![news], env, out);
+            self.announce(vec![updates], env, out);
         }
     }
 }

@@ -82,7 +82,7 @@ impl Hash {
     }
 
     /// `Hi(password, salt, iterations)`: PBKDF2.
-    pub(crate) fn stretch(self, password: &[u8], salt: &[u8], iterations: u32) -> Vec<u8> {
+    pub(crate) fn pbkdf2(self, password: &[u8], salt: &[u8], iterations: u32) -> Vec<u8> {
         match self {
             Self::Sha1 => pbkdf2::pbkdf2_hmac_array::<Sha1, 20>(password, salt, iterations).to_vec(),
             Self::Sha256 => pbkdf2::pbkdf2_hmac_array::<Sha256, 32>(password, salt, iterations).to_vec(),
@@ -182,7 +182,7 @@ impl Credentials {
 impl Keys {
     /// Derives keys from a prepared password.
     pub(crate) fn derive(hash: Hash, password: &[u8], salt: &[u8], iterations: u32) -> Self {
-        Self::of_salted(hash, &hash.stretch(password, salt, iterations), salt, iterations)
+        Self::of_salted(hash, &hash.pbkdf2(password, salt, iterations), salt, iterations)
     }
 
     /// Derives keys from a `SaltedPassword`.
@@ -201,7 +201,7 @@ pub struct Derivation {
     salt: Vec<u8>,
     iterations: u32,
     expected: Vec<u8>,
-    known: bool,
+    account_exists: bool,
     upgrade: Option<Upgrade>,
 }
 
@@ -217,7 +217,7 @@ pub fn is_password(password: &str, stored: Option<&Credentials>, iterations: u32
     let nothing = || Keys { salt: vec![0; 16], iterations, stored_key: vec![0; 32], server_key: vec![] };
     let keys = stored.and_then(Credentials::primary);
     let known = keys.is_some();
-    Derivation::new(password, keys.unwrap_or_else(|| (Hash::Sha256, nothing())), known, None).run().is_right
+    Derivation::new(password, keys.unwrap_or_else(|| (Hash::Sha256, nothing())), known, None).run().is_correct
 }
 
 /// A password that the provider of the account has to check.
@@ -238,7 +238,7 @@ impl fmt::Debug for PasswordCheck {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Derived {
     /// Whether the password was correct.
-    pub(super) is_right: bool,
+    pub(super) is_correct: bool,
     /// The keys that the account lacks, if the password was correct.
     pub(super) new_keys: Option<NewKeys>,
 }
@@ -249,19 +249,19 @@ impl Derivation {
     pub(super) fn new(
         password: String,
         (hash, keys): (Hash, Keys),
-        known: bool,
+        account_exists: bool,
         upgrade: Option<Upgrade>,
     ) -> Self {
         let Keys { salt, iterations, stored_key: expected, .. } = keys;
-        Self { password, hash, salt, iterations, expected, known, upgrade }
+        Self { password, hash, salt, iterations, expected, account_exists, upgrade }
     }
 
     /// Derives the keys and compares them. Takes milliseconds.
     pub fn run(self) -> Derived {
         let keys = Keys::derive(self.hash, self.password.as_bytes(), &self.salt, self.iterations);
-        let is_right = bool::from(keys.stored_key.ct_eq(&self.expected)) & self.known;
-        let new_keys = self.upgrade.filter(|_| is_right).map(|keys| keys.derive(self.password.as_bytes()));
-        Derived { is_right, new_keys }
+        let is_correct = bool::from(keys.stored_key.ct_eq(&self.expected)) & self.account_exists;
+        let new_keys = self.upgrade.filter(|_| is_correct).map(|keys| keys.derive(self.password.as_bytes()));
+        Derived { is_correct, new_keys }
     }
 }
 

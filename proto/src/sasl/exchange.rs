@@ -70,7 +70,7 @@ const NO_ACCOUNT: &str = "there is no such account";
 /// A login attempt.
 #[derive(Debug)]
 pub struct Exchange {
-    at: SaslContext,
+    context: SaslContext,
     mechanism: Mechanism,
     /// The account, once it is known.
     account: Option<BareJid>,
@@ -90,7 +90,7 @@ pub struct Exchange {
 #[derive(Debug)]
 enum State {
     /// Waits for the first message of the client.
-    Silent,
+    Initial,
     /// SCRAM waits for the stored keys.
     Keys { first: ClientFirst, hash: Hash, binding: Vec<u8> },
     /// SCRAM waits for the proof of the client.
@@ -106,14 +106,14 @@ enum State {
     /// The proof of a token waits for the tokens of the client.
     Tokens(Vec<u8>),
     /// The exchange has ended.
-    Over,
+    Finished,
 }
 
 impl Exchange {
     /// Starts an exchange, with the initial response if the client has sent one.
-    pub fn start(mechanism: Mechanism, initial: Option<&[u8]>, at: SaslContext) -> (Self, Step) {
+    pub fn start(mechanism: Mechanism, initial: Option<&[u8]>, context: SaslContext) -> (Self, Step) {
         let mut exchange = Self {
-            at,
+            context,
             mechanism,
             account: None,
             owner: None,
@@ -121,7 +121,7 @@ impl Exchange {
             is_disabled: false,
             upgrade: None,
             new_keys: None,
-            state: State::Silent,
+            state: State::Initial,
         };
         let step = match initial {
             Some(message) => exchange.respond(message),
@@ -133,10 +133,10 @@ impl Exchange {
 
     /// Handles a response of the client.
     pub fn respond(&mut self, message: &[u8]) -> Step {
-        let state = std::mem::replace(&mut self.state, State::Over);
+        let state = std::mem::replace(&mut self.state, State::Finished);
         let step = match (state, std::str::from_utf8(message)) {
-            (State::Silent, _) if matches!(self.mechanism, Mechanism::Token(_)) => self.token(message),
-            (State::Silent, Ok(message)) => self.first(message),
+            (State::Initial, _) if matches!(self.mechanism, Mechanism::Token(_)) => self.token(message),
+            (State::Initial, Ok(message)) => self.first(message),
             (State::Proof { challenged, known }, Ok(message)) => self.proof(challenged, known, message),
             _ => Err(Failure::MalformedRequest.into()),
         };
@@ -144,14 +144,15 @@ impl Exchange {
     }
 
     /// Handles the credentials from the store.
-    pub fn found(&mut self, credentials: Result<Option<Credentials>, StoreError>) -> Step {
-        let state = std::mem::replace(&mut self.state, State::Over);
+    pub fn handle_credentials(&mut self, credentials: Result<Option<Credentials>, StoreError>) -> Step {
+        let state = std::mem::replace(&mut self.state, State::Finished);
         if let Ok(Some(found)) = &credentials {
             self.is_disabled = found.disabled;
-            let can_upgrade = found.has_keys() && !self.at.provider.is_read_only;
-            self.upgrade = Upgrade::of(found, &self.at.nonce, self.at.iterations).filter(|_| can_upgrade);
-            if let (Some(account), Some(client)) = (&self.account, &self.at.client) {
-                self.owner = Some(TokenOwner::new(account.as_str(), client, found, &self.at.secret));
+            let can_upgrade = found.has_keys() && !self.context.provider.is_read_only;
+            self.upgrade =
+                Upgrade::of(found, &self.context.nonce, self.context.iterations).filter(|_| can_upgrade);
+            if let (Some(account), Some(client)) = (&self.account, &self.context.client) {
+                self.owner = Some(TokenOwner::new(account.as_str(), client, found, &self.context.secret));
             }
         }
         let step = match (state, credentials) {
@@ -160,14 +161,14 @@ impl Exchange {
                 Ok(self.challenge(first, hash, &binding, found))
             }
             (State::Password { sent, prepared }, Ok(found)) => Ok(match self.account.clone() {
-                Some(account) if self.at.provider.verifies(found.as_ref()) => {
+                Some(account) if self.context.provider.verifies(found.as_ref()) => {
                     self.state = State::Comparison { known: found.is_some() };
                     Step::Verify(PasswordCheck { account, password: sent })
                 }
                 _ => self.compare(prepared, found),
             }),
             (State::Existence, Ok(Some(_))) => self.success(None),
-            (State::Token(proof), Ok(Some(_))) => match (self.account.clone(), self.at.client.clone()) {
+            (State::Token(proof), Ok(Some(_))) => match (self.account.clone(), self.context.client.clone()) {
                 (Some(account), Some(client)) => {
                     self.state = State::Tokens(proof);
                     Ok(Step::Tokens(account, client))
@@ -180,8 +181,8 @@ impl Exchange {
     }
 
     /// Handles the tokens from the store.
-    pub fn found_tokens(&mut self, found: Result<Option<ClientTokens>, StoreError>, now: Timestamp) -> Step {
-        let step = match (std::mem::replace(&mut self.state, State::Over), found) {
+    pub fn handle_tokens(&mut self, found: Result<Option<ClientTokens>, StoreError>, now: Timestamp) -> Step {
+        let step = match (std::mem::replace(&mut self.state, State::Finished), found) {
             (State::Tokens(proof), Ok(Some(tokens))) => self.check(&proof, tokens, now),
             (_, Err(error)) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
             _ => Err(Failure::NotAuthorized.because("the client has no token")),
@@ -204,24 +205,24 @@ impl Exchange {
     /// The changes of the client's tokens after its login, and the new token: see [`ClientTokens::after_login`].
     pub fn renew_tokens(
         self,
-        wish: TokenRequest,
+        token_request: TokenRequest,
         nonce: String,
         now: Timestamp,
         days: u64,
     ) -> (Option<Option<ClientTokens>>, Option<(String, Timestamp)>) {
         let Some(owner) = self.owner else { return (None, None) };
-        ClientTokens::after_login(self.used, wish, &owner, nonce, now, days)
+        ClientTokens::after_login(self.used, token_request, &owner, nonce, now, days)
     }
 
     /// Handles the result of a comparison.
-    pub fn derived(&mut self, derived: Derived) -> Step {
+    pub fn handle_derived(&mut self, derived: Derived) -> Step {
         self.new_keys = derived.new_keys;
-        self.verified(Ok(derived.is_right))
+        self.handle_verified(Ok(derived.is_correct))
     }
 
     /// Handles the answer whether the password is correct.
-    pub fn verified(&mut self, is_right: Result<bool, StoreError>) -> Step {
-        let step = match (std::mem::replace(&mut self.state, State::Over), is_right) {
+    pub fn handle_verified(&mut self, is_right: Result<bool, StoreError>) -> Step {
+        let step = match (std::mem::replace(&mut self.state, State::Finished), is_right) {
             (_, Err(error)) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
             (State::Comparison { known: true }, Ok(true)) => self.success(None),
             (State::Comparison { known: false }, _) => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
@@ -272,7 +273,7 @@ impl Exchange {
             Mechanism::Plain => self.plain(message),
             Mechanism::External => self.external(message),
             Mechanism::Anonymous => {
-                let name: String = self.at.nonce.chars().filter(char::is_ascii_alphanumeric).collect();
+                let name: String = self.context.nonce.chars().filter(char::is_ascii_alphanumeric).collect();
                 let account = self.account_of(&name).ok_or(Failure::TemporaryAuthFailure)?;
                 Ok(Step::Success { account, anonymous: true, data: None })
             }
@@ -294,9 +295,9 @@ impl Exchange {
         let first = ClientFirst::parse(message)?;
         self.account = self.account_of(&first.user);
         let binding = match (&first.binding, bound) {
-            (Binding::Cannot, false) => Vec::new(),
+            (Binding::Unsupported, false) => Vec::new(),
             // An attacker has removed `-PLUS` from the offered mechanisms (RFC 5802 §6).
-            (Binding::NotOffered, false) if self.at.binding_offered => {
+            (Binding::NotOffered, false) if self.context.binding_offered => {
                 let why = "the client did not see that channel binding is offered: possible downgrade attack";
                 return Err(Failure::NotAuthorized.because(why));
             }
@@ -305,7 +306,7 @@ impl Exchange {
                 let name: String = name.chars().take(LOGGED_CHARS_MAX).collect();
                 Failure::MalformedRequest.because(format!("channel binding {name} is not offered"))
             })?,
-            (Binding::Used(_), false) | (Binding::Cannot | Binding::NotOffered, true) => {
+            (Binding::Used(_), false) | (Binding::Unsupported | Binding::NotOffered, true) => {
                 let why = "the client uses channel binding with one of the mechanism's two names only";
                 return Err(Failure::MalformedRequest.because(why));
             }
@@ -322,7 +323,7 @@ impl Exchange {
     }
 
     fn binding(&self, name: &str) -> Option<Vec<u8>> {
-        let tls = self.at.tls.as_ref()?;
+        let tls = self.context.tls.as_ref()?;
         tls.bindings().find(|(known, _)| *known == name).map(|(_, data)| data.to_vec())
     }
 
@@ -335,8 +336,8 @@ impl Exchange {
     ) -> Step {
         let keys = found.and_then(|found| found.keys(hash).cloned());
         let known = keys.is_some();
-        let keys = keys.unwrap_or_else(|| self.pretended(hash, &first.user));
-        let (message, challenged) = AwaitingProof::new(first, hash, keys, &self.at, binding);
+        let keys = keys.unwrap_or_else(|| self.fake_keys(hash, &first.user));
+        let (message, challenged) = AwaitingProof::new(first, hash, keys, &self.context, binding);
         self.state = State::Proof { challenged, known };
         Step::Challenge(message.into_bytes())
     }
@@ -352,19 +353,20 @@ impl Exchange {
 
     /// Keys for an unknown user. They are the same for each attempt, so unknown users cannot be distinguished from
     /// known ones (RFC 5802 §9).
-    fn pretended(&self, hash: Hash, user: &str) -> Keys {
+    fn fake_keys(&self, hash: Hash, user: &str) -> Keys {
         // All spellings of a name mean the same account, so they have the same salt.
-        let whose = match &self.account {
+        let owner = match &self.account {
             Some(account) => account.to_string(),
-            None => format!("{user}@{}", self.at.domain),
+            None => format!("{user}@{}", self.context.domain),
         };
         let len = hash.digest(b"").len();
         let source = if len > 32 { hash } else { Hash::Sha256 };
-        let say = |what: &str| source.hmac(&self.at.secret, format!("{what} {hash:?} {whose}").as_bytes());
-        let key = |what: &str| say(what)[..len].to_vec();
+        let derive =
+            |what: &str| source.hmac(&self.context.secret, format!("{what} {hash:?} {owner}").as_bytes());
+        let key = |what: &str| derive(what)[..len].to_vec();
         Keys {
-            salt: say("salt")[..16].to_vec(),
-            iterations: self.at.iterations,
+            salt: derive("salt")[..16].to_vec(),
+            iterations: self.context.iterations,
             stored_key: key("stored key"),
             server_key: key("server key"),
         }
@@ -396,15 +398,15 @@ impl Exchange {
     fn compare(&mut self, password: String, found: Option<Credentials>) -> Step {
         let keys = found.and_then(|found| found.primary());
         let known = keys.is_some();
-        let keys = keys.unwrap_or_else(|| (Hash::Sha256, self.pretended(Hash::Sha256, &password)));
+        let keys = keys.unwrap_or_else(|| (Hash::Sha256, self.fake_keys(Hash::Sha256, &password)));
         self.state = State::Comparison { known };
         Step::Derive(Derivation::new(password, keys, known, self.upgrade.take()))
     }
 
     /// The certificate names the accounts (XEP-0178 §3). If there are several, the client chooses one.
     fn external(&mut self, authzid: &str) -> Result<Step, Refusal> {
-        let tls = self.at.tls.as_ref().ok_or(Failure::EncryptionRequired)?;
-        let names = tls.identities_at(&self.at.domain);
+        let tls = self.context.tls.as_ref().ok_or(Failure::EncryptionRequired)?;
+        let names = tls.identities_at(&self.context.domain);
         let account = match (authzid, names.as_slice()) {
             (_, []) => {
                 let why = "the client's certificate names no account of this domain";
@@ -430,7 +432,7 @@ impl Exchange {
     }
 
     fn account_of(&self, user: &str) -> Option<BareJid> {
-        account_of(user, &self.at.domain)
+        account_of(user, &self.context.domain)
     }
 
     /// A client can only act for its own account (RFC 6120 §6.3.8).

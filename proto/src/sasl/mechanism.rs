@@ -76,13 +76,15 @@ impl Mechanism {
             // No mechanism is offered before STARTTLS (RFC 6120 §5.3.1).
             Channel::Clear => return false,
             Channel::Plain => None,
-            Channel::Tls(facts) => facts.as_deref(),
+            Channel::Tls(tls_info) => tls_info.as_deref(),
         };
         match self {
-            Self::External => tls.is_some_and(|facts| !facts.identities_at(&domain.name).is_empty()),
-            Self::Scram { bound: true, .. } => tls.is_some_and(|facts| facts.bindings().next().is_some()),
+            Self::External => tls.is_some_and(|tls_info| !tls_info.identities_at(&domain.name).is_empty()),
+            Self::Scram { bound: true, .. } => {
+                tls.is_some_and(|tls_info| tls_info.bindings().next().is_some())
+            }
             Self::Token(Some(binding)) => {
-                tls.is_some_and(|facts| facts.bindings().any(|(name, _)| name == binding))
+                tls.is_some_and(|tls_info| tls_info.bindings().any(|(name, _)| name == binding))
             }
             Self::Scram { bound: false, .. } | Self::Plain | Self::Token(None) => true,
             Self::Anonymous => domain.anonymous,

@@ -30,7 +30,7 @@ pub(super) struct ClientFirst {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Binding {
     /// `n`: the client does not support it.
-    Cannot,
+    Unsupported,
     /// `y`: the client supports it, but assumes that the server does not.
     NotOffered,
     /// `p`: the client uses this channel binding.
@@ -47,7 +47,7 @@ impl ClientFirst {
         let (flag, rest) = message.split_once(',').ok_or(bad)?;
         let (authzid, bare) = rest.split_once(',').ok_or(bad)?;
         let binding = match flag.split_once('=') {
-            None if flag == "n" => Binding::Cannot,
+            None if flag == "n" => Binding::Unsupported,
             None if flag == "y" => Binding::NotOffered,
             Some(("p", name)) if !name.is_empty() => Binding::Used(name.to_owned()),
             _ => return Err(bad),
@@ -110,14 +110,14 @@ impl AwaitingProof {
         first: ClientFirst,
         hash: Hash,
         keys: Keys,
-        at: &SaslContext,
+        context: &SaslContext,
         binding: &[u8],
     ) -> (String, Self) {
-        let nonce = format!("{}{}", first.nonce, at.nonce);
+        let nonce = format!("{}{}", first.nonce, context.nonce);
         let mut message = format!("r={nonce},s={},i={}", STANDARD.encode(&keys.salt), keys.iterations);
-        if !at.offer.is_empty() {
+        if !context.offer.is_empty() {
             // The proof of the client covers the mechanisms that it saw (XEP-0474 §5.1).
-            message.push_str(&format!(",h={}", STANDARD.encode(hash.digest(at.offer.as_bytes()))));
+            message.push_str(&format!(",h={}", STANDARD.encode(hash.digest(context.offer.as_bytes()))));
         }
         let channel = [first.header.as_bytes(), binding].concat();
         let signed = format!("{},{message}", first.bare);

@@ -23,13 +23,13 @@ fn at(nonce: &str) -> SaslContext {
 }
 
 fn with_tls(identities: &[&str]) -> SaslContext {
-    let facts = TlsInfo {
+    let tls_info = TlsInfo {
         exporter: Some(vec![1; 32]),
         server_end_point: Some(vec![2; 32]),
         client_identities: identities.iter().map(|name| jid::BareJid::new(name).unwrap()).collect(),
         server_names: vec![],
     };
-    SaslContext { tls: Some(facts), binding_offered: true, ..at("server") }
+    SaslContext { tls: Some(tls_info), binding_offered: true, ..at("server") }
 }
 
 fn scram(hash: Hash, bound: bool) -> Mechanism {
@@ -64,13 +64,13 @@ fn log_in(
     let header = format!("{flag},,");
     let bare = format!("n={user},r=client");
     let (mut exchange, step) = Exchange::start(mechanism, Some(format!("{header}{bare}").as_bytes()), at);
-    let step = if matches!(step, Step::Lookup(_)) { exchange.found(Ok(stored)) } else { step };
+    let step = if matches!(step, Step::Lookup(_)) { exchange.handle_credentials(Ok(stored)) } else { step };
     let Step::Challenge(challenge) = step else { return step };
     let first = String::from_utf8(challenge).unwrap();
     let mut parts = first.split(',').map(|part| &part[2..]);
     let (nonce, salt, rounds) = (parts.next().unwrap(), parts.next().unwrap(), parts.next().unwrap());
     let salt = STANDARD.decode(salt).unwrap();
-    let salted = hash.stretch(prepare(password).unwrap().as_bytes(), &salt, rounds.parse().unwrap());
+    let salted = hash.pbkdf2(prepare(password).unwrap().as_bytes(), &salt, rounds.parse().unwrap());
     let key = hash.hmac(&salted, b"Client Key");
     let channel = STANDARD.encode([header.as_bytes(), binding].concat());
     let last = format!("c={channel},r={nonce}");
@@ -111,7 +111,10 @@ fn the_vectors_of_the_rfcs_hold() {
         let first = format!("n,,n=user,r={client}");
         let (mut exchange, step) = Exchange::start(scram(hash, false), Some(first.as_bytes()), at(server));
         assert!(matches!(step, Step::Lookup(account) if account.as_str() == "user@capulet.lit"));
-        assert_eq!(text(exchange.found(Ok(Some(stored)))), format!("r={client}{server},s={salt},i=4096"));
+        assert_eq!(
+            text(exchange.handle_credentials(Ok(Some(stored)))),
+            format!("r={client}{server},s={salt},i=4096")
+        );
         let last = format!("c=biws,r={client}{server},p={proof}");
         assert_eq!(text(exchange.respond(last.as_bytes())), format!("v={signature}"));
     }
@@ -153,7 +156,7 @@ fn an_unknown_user_looks_like_a_known_one() {
     let challenge = |user: &str, stored: Option<Credentials>| {
         let first = format!("n,,n={user},r=client");
         let (mut exchange, step) = Exchange::start(scram(Hash::Sha1, false), Some(first.as_bytes()), at("s"));
-        text(if matches!(step, Step::Lookup(_)) { exchange.found(Ok(stored)) } else { step })
+        text(if matches!(step, Step::Lookup(_)) { exchange.handle_credentials(Ok(stored)) } else { step })
     };
     let known = challenge("juliet", Some(Credentials::derive("r0m30", [5; 32], ITERATIONS).unwrap()));
     let unknown = challenge("tybalt", None);
@@ -226,7 +229,7 @@ fn malformed_scram_messages_are_refused() {
     ] {
         let (mut exchange, _) =
             Exchange::start(scram(Hash::Sha1, false), Some(b"n,,n=juliet,r=client"), at("s"));
-        exchange.found(Ok(juliet()));
+        exchange.handle_credentials(Ok(juliet()));
         assert_eq!(failure(&exchange.respond(message.as_bytes())), Failure::MalformedRequest, "{message}");
     }
     let (_, step) = Exchange::start(scram(Hash::Sha1, false), Some(b"\xff"), at("s"));
@@ -253,8 +256,8 @@ fn a_plain_password_is_derived_and_compared() {
         let message = format!("\0juliet\0{password}");
         let (mut exchange, step) = Exchange::start(Mechanism::Plain, Some(message.as_bytes()), at("s"));
         assert!(matches!(step, Step::Lookup(_)));
-        let Step::Derive(derivation) = exchange.found(Ok(stored)) else { panic!() };
-        let step = exchange.derived(derivation.run());
+        let Step::Derive(derivation) = exchange.handle_credentials(Ok(stored)) else { panic!() };
+        let step = exchange.handle_derived(derivation.run());
         match right {
             true => assert!(matches!(step, Step::Success { data: None, .. })),
             false => assert_eq!(failure(&step), Failure::NotAuthorized),
@@ -272,10 +275,10 @@ fn a_certificate_identifies_the_account() {
         |authzid: &str, at: SaslContext| Exchange::start(Mechanism::External, Some(authzid.as_bytes()), at);
     let (mut exchange, step) = start("", with_tls(&["juliet@capulet.lit", "juliet@other.lit"]));
     assert!(matches!(step, Step::Lookup(_)));
-    assert!(matches!(exchange.found(Ok(juliet())), Step::Success { .. }));
+    assert!(matches!(exchange.handle_credentials(Ok(juliet())), Step::Success { .. }));
     let (mut exchange, _) =
         start("juliet@capulet.lit", with_tls(&["nurse@capulet.lit", "juliet@capulet.lit"]));
-    assert_eq!(failure(&exchange.found(Ok(None))), Failure::NotAuthorized);
+    assert_eq!(failure(&exchange.handle_credentials(Ok(None))), Failure::NotAuthorized);
     let two = &["juliet@capulet.lit", "nurse@capulet.lit"];
     assert_eq!(failure(&start("", with_tls(two)).1), Failure::InvalidAuthzid);
     assert_eq!(failure(&start("romeo@capulet.lit", with_tls(two)).1), Failure::InvalidAuthzid);
@@ -285,7 +288,7 @@ fn a_certificate_identifies_the_account() {
 #[test]
 fn an_unavailable_store_causes_a_temporary_failure() {
     let (mut exchange, _) = Exchange::start(Mechanism::Plain, Some(b"\0juliet\0r0m30"), at("s"));
-    let step = exchange.found(Err(StoreError::Away("gone".into())));
+    let step = exchange.handle_credentials(Err(StoreError::Unavailable("gone".into())));
     assert_eq!(failure(&step), Failure::TemporaryAuthFailure);
 }
 

@@ -76,17 +76,17 @@ pub fn client_name(agent: &str) -> String {
 }
 
 /// The part of a resource's name that is the same each time for a client of this name (XEP-0386 §3.2.1).
-pub fn resource_of(account: &str, client: &str, secret: &[u8; 32]) -> String {
+pub fn device_id(account: &str, client: &str, secret: &[u8; 32]) -> String {
     let id = Hash::Sha256.hmac(secret, format!("resource {account} {client}").as_bytes());
     URL_SAFE_NO_PAD.encode(&id[..DEVICE_BYTES])
 }
 
-/// The device of a resource: its last part if that has the length of a result of [`resource_of`], or else the whole resource.
+/// The device of a resource: its last part if that has the length of a result of [`device_id`], or else the whole resource.
 pub fn device_of(resource: &str) -> &str {
     resource.rsplit('/').next().filter(|id| id.len() == DEVICE_BYTES * 4 / 3).unwrap_or(resource)
 }
 
-/// Whether a resource belongs to a device. `device` is a whole resource, or a result of [`resource_of`].
+/// Whether a resource belongs to a device. `device` is a whole resource, or a result of [`device_id`].
 pub fn is_device(resource: &str, device: &str) -> bool {
     resource.strip_suffix(device).is_some_and(|tag| tag.is_empty() || tag.ends_with('/'))
 }
@@ -151,19 +151,19 @@ impl ClientTokens {
     /// returns the new token and its expiry, if the client gets one.
     pub fn after_login(
         used: Option<(Self, Self)>,
-        wish: TokenRequest,
+        token_request: TokenRequest,
         owner: &TokenOwner,
         nonce: String,
         now: Timestamp,
         days: u64,
     ) -> (Option<Option<Self>>, Option<(String, Timestamp)>) {
         let (before, mut after) = used.clone().unwrap_or_default();
-        if wish.invalidate {
+        if token_request.invalidate {
             after = Self::default();
         }
         let is_old = |token: &&Token| now.0.saturating_sub(token.issued.0) >= ROTATION_TIME;
         let rotated = after.current.as_ref().filter(is_old).and_then(|old| Mechanism::token(&old.mechanism));
-        let Some(mechanism) = wish.request.or(rotated).filter(|_| days > 0) else {
+        let Some(mechanism) = token_request.request.or(rotated).filter(|_| days > 0) else {
             let is_same = before == after;
             let left = (after.current.is_some() || after.new.is_some()).then_some(after);
             return ((!is_same).then_some(left), None);
@@ -172,7 +172,7 @@ impl ClientTokens {
         let given = (token.derive(owner), token.expires);
         let name = |name: Option<String>| name.map(|name| name.chars().take(NAME_CHARS_MAX).collect());
         after.new = Some(token);
-        (after.software, after.device) = (name(wish.software), name(wish.device));
+        (after.software, after.device) = (name(token_request.software), name(token_request.device));
         if after.since == Timestamp(0) {
             after.since = now;
         }
@@ -252,8 +252,9 @@ mod tests {
     }
 
     fn first(owner: &TokenOwner) -> (ClientTokens, String) {
-        let wish = TokenRequest { request: Some(mechanism()), ..TokenRequest::default() };
-        let (stored, given) = ClientTokens::after_login(None, wish, owner, "1".into(), Timestamp(DAY), 30);
+        let token_request = TokenRequest { request: Some(mechanism()), ..TokenRequest::default() };
+        let (stored, given) =
+            ClientTokens::after_login(None, token_request, owner, "1".into(), Timestamp(DAY), 30);
         (stored.unwrap().unwrap(), given.unwrap().0)
     }
 
@@ -293,9 +294,9 @@ mod tests {
             let before = tokens.clone();
             check(tokens, token, &owner, now).unwrap();
             let used = Some((before, tokens.clone()));
-            let wish = TokenRequest::default();
+            let token_request = TokenRequest::default();
             let (stored, given) =
-                ClientTokens::after_login(used, wish, &owner, now.to_string(), Timestamp(now), 30);
+                ClientTokens::after_login(used, token_request, &owner, now.to_string(), Timestamp(now), 30);
             stored.into_iter().flatten().for_each(|stored| *tokens = stored);
             given.map(|(token, _)| token)
         };
@@ -314,10 +315,10 @@ mod tests {
         let (before, token) = first(&owner);
         let mut after = before.clone();
         check(&mut after, &token, &owner, DAY).unwrap();
-        let wish = TokenRequest { invalidate: true, ..TokenRequest::default() };
+        let token_request = TokenRequest { invalidate: true, ..TokenRequest::default() };
         let outcome = ClientTokens::after_login(
             Some((before, after)),
-            wish,
+            token_request,
             &owner,
             "2".into(),
             Timestamp(9 * DAY),

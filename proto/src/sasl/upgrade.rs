@@ -24,14 +24,14 @@ pub struct Upgrade {
     /// The hashes without keys.
     missing: Vec<Hash>,
     /// The fingerprint of the password.
-    known: Vec<u8>,
+    fingerprint: Vec<u8>,
 }
 
 /// Derived keys that an account lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewKeys {
     keys: Vec<(Hash, Keys)>,
-    known: Vec<u8>,
+    fingerprint: Vec<u8>,
 }
 
 impl Upgrade {
@@ -39,7 +39,7 @@ impl Upgrade {
     pub(super) fn of(found: &Credentials, nonce: &str, iterations: u32) -> Option<Self> {
         let salt = Hash::Sha256.digest(nonce.as_bytes())[..16].to_vec();
         let missing: Vec<_> = Hash::ALL.into_iter().filter(|hash| found.keys(*hash).is_none()).collect();
-        (!missing.is_empty()).then(|| Self { salt, iterations, missing, known: found.fingerprint() })
+        (!missing.is_empty()).then(|| Self { salt, iterations, missing, fingerprint: found.fingerprint() })
     }
 
     /// Whether the account lacks the keys that [`TASK`] derives.
@@ -51,7 +51,7 @@ impl Upgrade {
     pub(super) fn derive(self, password: &[u8]) -> NewKeys {
         let derive = |hash: &Hash| (*hash, Keys::derive(*hash, password, &self.salt, self.iterations));
         let keys = self.missing.iter().map(derive).collect();
-        NewKeys { keys, known: self.known }
+        NewKeys { keys, fingerprint: self.fingerprint }
     }
 
     /// Takes the `SaltedPassword` (RFC 5802 §3) that the client has derived.
@@ -63,7 +63,7 @@ impl Upgrade {
             return Err(Failure::MalformedRequest);
         }
         let keys = vec![(HASH, Keys::of_salted(HASH, salted, &self.salt, self.iterations))];
-        Ok(NewKeys { keys, known: self.known })
+        Ok(NewKeys { keys, fingerprint: self.fingerprint })
     }
 }
 
@@ -72,7 +72,7 @@ impl NewKeys {
     /// credentials cannot be read. Fields of a newer version stay.
     pub fn add_to(&self, stored: &[u8]) -> Option<Vec<u8>> {
         let found: Credentials = serde_json::from_slice(stored).ok()?;
-        if !bool::from(found.fingerprint().ct_eq(&self.known)) {
+        if !bool::from(found.fingerprint().ct_eq(&self.fingerprint)) {
             return None;
         }
         let mut all: Map<String, Value> = serde_json::from_slice(stored).ok()?;
@@ -118,7 +118,7 @@ mod tests {
     fn keys_are_added_unless_the_password_has_changed() {
         let credentials = old("r0m30");
         let upgrade = Upgrade::of(&credentials, "nonce", 16).unwrap();
-        let salted = HASH.stretch(b"r0m30", &upgrade.salt, 16);
+        let salted = HASH.pbkdf2(b"r0m30", &upgrade.salt, 16);
         assert_eq!(upgrade.clone().finish(&salted[1..]), Err(Failure::MalformedRequest));
         let new = upgrade.clone().finish(&salted).unwrap();
         assert_eq!(new, upgrade.derive(b"r0m30"));

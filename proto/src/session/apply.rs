@@ -23,19 +23,19 @@ impl Session {
             Change::Unbound(sid) => {
                 self.resources.retain(|resource| resource.sid != sid);
                 if self.anonymous && self.resources.is_empty() {
-                    self.forget();
+                    self.reset();
                 }
             }
             Change::Managed(..)
             | Change::InboundHandled(..)
             | Change::Sent(..)
             | Change::Acked(..)
-            | Change::Read(_)
+            | Change::SharedReceived(_)
             | Change::Detached(..)
             | Change::Attached(..)
-            | Change::Ended(_)
-            | Change::EndedForgotten(_) => self.apply_managed(change),
-            Change::Presence(sid, presence) => self.change(sid, |resource| {
+            | Change::Expired(_)
+            | Change::ExpiredPruned(_) => self.apply_managed(change),
+            Change::Presence(sid, presence) => self.update_resource(sid, |resource| {
                 if presence.is_none() {
                     // The unavailable presence has also gone to the receivers of directed presence (RFC 6121 §4.6.3).
                     resource.directed.clear();
@@ -43,13 +43,13 @@ impl Session {
                 let (stanza, priority) = presence.unzip();
                 (resource.presence, resource.priority) = (stanza, priority.unwrap_or_default());
             }),
-            Change::Interested(sid) => self.change(sid, |resource| resource.interested = true),
-            Change::Archived(id) => self.archived = id,
+            Change::Interested(sid) => self.update_resource(sid, |resource| resource.interested = true),
+            Change::Archived(id) => self.last_archive_id = id,
             Change::Feature(change) => self.features.apply(change),
             Change::ClientFeature(sid, change) => {
-                self.change(sid, |resource| resource.features.apply(change));
+                self.update_resource(sid, |resource| resource.features.apply(change));
             }
-            Change::Directed(sid, to, on) => self.change(sid, |resource| {
+            Change::Directed(sid, to, on) => self.update_resource(sid, |resource| {
                 resource.directed.retain(|known| *known != to);
                 if on {
                     resource.directed.push(to);
@@ -62,15 +62,15 @@ impl Session {
             Change::Request(contact, None) => {
                 self.requests.remove(&contact);
             }
-            Change::Kept(id) => {
+            Change::OfflineStored(id) => {
                 self.offline.id_last = id;
                 self.offline.count += 1;
             }
-            Change::Lost => self.offline.count = self.offline.count.saturating_sub(1),
-            Change::Taken(count, id) => self.offline.hand_over(count, id),
-            Change::Confirmed(id) => self.offline.confirm(id),
-            Change::TakenBack(id) => self.offline.take_back(id),
-            Change::Forgotten => self.forget(),
+            Change::OfflineBypassed => self.offline.count = self.offline.count.saturating_sub(1),
+            Change::OfflineSent(count, id) => self.offline.mark_sent(count, id),
+            Change::OfflineConfirmed(id) => self.offline.confirm(id),
+            Change::OfflineRequeued(id) => self.offline.requeue(id),
+            Change::Removed => self.reset(),
             // The change only makes sure that both replicas have seen the message.
             Change::Refused => {}
             #[cfg(feature = "next-version")]
@@ -82,49 +82,51 @@ impl Session {
     fn apply_managed(&mut self, change: Change) {
         match change {
             Change::Managed(sid, managed) => {
-                self.change(sid, |resource| resource.managed = Some(Box::new(managed)));
+                self.update_resource(sid, |resource| resource.managed = Some(Box::new(managed)));
             }
-            Change::InboundHandled(sid, number) => self.manage(sid, |managed| managed.count(number)),
+            Change::InboundHandled(sid, number) => {
+                self.update_sm_queue(sid, |managed| managed.set_inbound_handled(number))
+            }
             Change::Sent(sid, queued) => {
-                self.shares = self.shares.max(queued.share);
-                self.manage(sid, |managed| managed.push(queued));
+                self.last_shared_number = self.last_shared_number.max(queued.copy_group);
+                self.update_sm_queue(sid, |managed| managed.push(queued));
             }
             Change::Acked(sid, h) => {
-                let has = self.manage(sid, |managed| managed.trim(h));
-                self.mark_had(has);
+                let has = self.update_sm_queue(sid, |managed| managed.trim(h));
+                self.apply_ack_result(has);
             }
-            Change::Read(share) => self.mark_read(vec![share]),
+            Change::SharedReceived(share) => self.mark_read(vec![share]),
             Change::Detached(sid, detached) => {
-                self.manage(sid, |managed| managed.detached = Some(detached));
+                self.update_sm_queue(sid, |managed| managed.detached = Some(detached));
             }
             Change::Attached(sid, socket, h) => {
-                self.change(sid, |resource| resource.socket = socket);
-                let has = self.manage(sid, |managed| managed.resume(h));
-                self.mark_had(has);
+                self.update_resource(sid, |resource| resource.socket = socket);
+                let has = self.update_sm_queue(sid, |managed| managed.resume(h));
+                self.apply_ack_result(has);
             }
-            Change::Ended(ended) => {
-                self.ended.push(ended);
-                self.ended.drain(..self.ended.len().saturating_sub(ENDED_MAX));
+            Change::Expired(ended) => {
+                self.expired.push(ended);
+                self.expired.drain(..self.expired.len().saturating_sub(ENDED_MAX));
             }
-            Change::EndedForgotten(now) => self.ended.retain(|ended| ended.until > now),
+            Change::ExpiredPruned(now) => self.expired.retain(|ended| ended.until > now),
             _ => {}
         }
     }
 
-    fn change(&mut self, sid: u64, change: impl FnOnce(&mut Resource)) {
+    fn update_resource(&mut self, sid: u64, change: impl FnOnce(&mut Resource)) {
         if let Some(resource) = self.resources.iter_mut().find(|resource| resource.sid == sid) {
             change(resource);
         }
     }
 
-    fn manage<T: Default>(&mut self, sid: u64, change: impl FnOnce(&mut SmQueue) -> T) -> T {
+    fn update_sm_queue<T: Default>(&mut self, sid: u64, change: impl FnOnce(&mut SmQueue) -> T) -> T {
         let resource = self.resources.iter_mut().find(|resource| resource.sid == sid);
         resource.and_then(|resource| resource.managed.as_deref_mut()).map(change).unwrap_or_default()
     }
 
-    fn mark_had(&mut self, has: AckResult) {
-        self.offline.confirm(has.kept);
-        self.mark_read(has.shares);
+    fn apply_ack_result(&mut self, has: AckResult) {
+        self.offline.confirm(has.offline_id);
+        self.mark_read(has.copy_groups);
     }
 
     /// Marks shared messages as received: one of the clients has them.
@@ -134,16 +136,16 @@ impl Session {
         }
         shares.sort_unstable();
         for managed in self.resources.iter_mut().filter_map(|resource| resource.managed.as_mut()) {
-            managed.mark_read(&shares);
+            managed.mark_delivered_elsewhere(&shares);
         }
     }
 
     /// Resets the account but keeps the last session number, so that a late input for an old session matches no new one.
-    fn forget(&mut self) {
+    fn reset(&mut self) {
         self.exists = false;
         self.anonymous = false;
         self.resources.clear();
-        self.ended.clear();
+        self.expired.clear();
         self.roster = Roster::default();
         self.requests.clear();
         self.features = States::default();

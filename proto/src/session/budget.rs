@@ -32,7 +32,7 @@ const DEBT_MAX: Duration = Duration::from_secs(10);
 /// A longer debt means that the clock was set back. The budget is then reset.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// After a refusal, stanzas are accepted again when the budget divided by this number has recovered.
-const REFUSING_UNTIL: u64 = 30;
+const RECOVERY_DIVISOR: u64 = 30;
 /// The maximum pause between two reads of a connection, so that its client does not seem to be silent.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The pause after a first refusal for each client of the account, because refusals have a cost, too.
@@ -45,13 +45,13 @@ pub(crate) const PRESENCE_BYTES_MAX: usize = 16 * 1_024;
 const CLIENTS_FREE: usize = 4;
 /// The maximum size of a presence of an account with more clients, because each gets it. Presences of ordinary clients have some hundred
 /// bytes.
-const CROWD_PRESENCE_BYTES_MAX: usize = 4 * 1_024;
+const MANY_CLIENTS_PRESENCE_BYTES_MAX: usize = 4 * 1_024;
 /// Bytes of unacknowledged stanzas that an account gets again because its clients resume their sessions.
 const REPLAYED: Rate = Rate { tokens: 32 * 1024 * 1024, period: Duration::from_secs(10) };
 /// The minimum interval between two log lines about the same account.
-const LOG_AGAIN: Duration = MINUTE;
+const LOG_INTERVAL: Duration = MINUTE;
 /// The name of the daily limit.
-const PER_DAY: &str = "sent_bytes_per_day_max";
+const DAILY_LIMIT: &str = "sent_bytes_per_day_max";
 /// The maximum length of a stanza id, in bytes.
 const ID_BYTES_MAX: usize = 1_024;
 
@@ -62,7 +62,7 @@ mod points {
     /// A read of the directory of rooms.
     pub(super) const DIRECTORY: u64 = 50;
     /// A join of a room: all occupants get a presence, and the new occupant gets the history. The room has its own budget.
-    pub(super) const ENTER: u64 = 25;
+    pub(super) const JOIN: u64 = 25;
     /// The configuration of a room, which can create and store it.
     pub(super) const ROOM: u64 = 250;
     /// A key derivation from a password.
@@ -70,9 +70,9 @@ mod points {
     /// A write to the store.
     pub(super) const WRITE: u64 = 10;
     /// Bytes of a request that changes the affiliations of a room, for one point.
-    pub(super) const PERSON_BYTES: u64 = 64;
+    pub(super) const ADMIN_ITEM_BYTES: u64 = 64;
     /// A query to a room or a service, or a directed presence.
-    pub(super) const COLLECT: u64 = 5;
+    pub(super) const QUERY: u64 = 5;
     /// The number of contacts that get a broadcast for one point.
     pub(super) const CONTACTS: u64 = 10;
     /// A probe to one contact at login. Only the first contacts cost this much, so that a user with thousands can log in.
@@ -91,7 +91,7 @@ mod points {
 pub(crate) struct Budget {
     messages: TokenBucket,
     work: TokenBucket,
-    rare: Option<Box<ExtraBudgets>>,
+    extra: Option<Box<ExtraBudgets>>,
 }
 
 /// State that few accounts have: mostly those that have exceeded a budget.
@@ -107,7 +107,7 @@ struct ExtraBudgets {
     users: BTreeMap<String, TokenBucket>,
     refusals: TokenBucket,
     /// The earliest time of the next log line about the account.
-    logged: Duration,
+    next_log_at: Duration,
     /// Whether all stanzas are refused until the budget has recovered: for messages, for work.
     is_refusing: [bool; 2],
 }
@@ -117,20 +117,20 @@ impl Budget {
     /// was refused.
     pub(crate) fn charge(&mut self, is_message: bool, cost: u64, rate: &Rate, now: Duration) -> Duration {
         let bucket = if is_message { &mut self.messages } else { &mut self.work };
-        let mut wait = bucket.wait(cost, rate, now);
+        let mut wait = bucket.wait_time(cost, rate, now);
         if wait > WAIT_MAX {
             (*bucket, wait) = (TokenBucket::default(), Duration::ZERO);
         }
         let which = usize::from(!is_message);
-        let was_refusing = self.rare.as_ref().is_some_and(|rare| rare.is_refusing[which]);
+        let was_refusing = self.extra.as_ref().is_some_and(|extra| extra.is_refusing[which]);
         // An account that continues to send is refused until much of its budget has recovered. Otherwise it would be
         // slowed down without end.
         let is_refusing = match was_refusing {
-            true => !bucket.wait(rate.tokens / REFUSING_UNTIL, rate, now).is_zero(),
+            true => !bucket.wait_time(rate.tokens / RECOVERY_DIVISOR, rate, now).is_zero(),
             false => wait > DEBT_MAX,
         };
         if is_refusing != was_refusing {
-            self.rare.get_or_insert_default().is_refusing[which] = is_refusing;
+            self.extra.get_or_insert_default().is_refusing[which] = is_refusing;
         }
         if is_refusing {
             return wait.max(DEBT_MAX + Duration::from_millis(1));
@@ -144,7 +144,7 @@ impl Budget {
         self.messages.full_at().max(self.work.full_at())
     }
 
-    /// Reports that an account exceeds a budget. A refusal is logged at most once in [`LOG_AGAIN`].
+    /// Reports that an account exceeds a budget. A refusal is logged at most once in [`LOG_INTERVAL`].
     pub(crate) fn excess(
         &mut self,
         account: BareJid,
@@ -153,10 +153,10 @@ impl Budget {
         env: &Env<'_>,
     ) -> BudgetExcess {
         let now = Duration::from_millis(env.now.0);
-        let rare = self.rare.get_or_insert_default();
-        let is_logged = is_refused && now >= rare.logged;
+        let extra = self.extra.get_or_insert_default();
+        let is_logged = is_refused && now >= extra.next_log_at;
         if is_logged {
-            rare.logged = now + LOG_AGAIN;
+            extra.next_log_at = now + LOG_INTERVAL;
         }
         BudgetExcess { account, limit, is_refused, is_logged }
     }
@@ -170,14 +170,14 @@ impl Budget {
         out: &mut Out<M>,
     ) -> Option<StreamError> {
         let now = Duration::from_millis(env.now.0);
-        let refusals = &mut self.rare.get_or_insert_default().refusals;
+        let refusals = &mut self.extra.get_or_insert_default().refusals;
         let is_flood = !refusals.take(1, &REFUSALS, now);
         // The pause grows with the number of recent refusals, up to a factor of eleven.
         let times = 1 + refusals.full_at().saturating_sub(now).min(MINUTE).as_secs() / 6;
         let times = times.saturating_mul(connections as u64);
         out.socket(socket, pause(PAUSE_AFTER_REFUSAL * u32::try_from(times).unwrap_or(u32::MAX)));
-        let why = "you keep sending although the server has refused thousands of your stanzas";
-        is_flood.then(|| StreamError::because(StreamCondition::PolicyViolation, why))
+        let reason = "you keep sending although the server has refused thousands of your stanzas";
+        is_flood.then(|| StreamError::with_text(StreamCondition::PolicyViolation, reason))
     }
 }
 
@@ -202,15 +202,18 @@ impl Session {
         &mut self,
         sid: u64,
         stanza: &Stanza,
-        place: AddressKind,
+        address_kind: AddressKind,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) -> Result<(), StanzaError> {
         let limits = &env.options.limits;
-        let presence_bytes_max =
-            if self.resources.len() > CLIENTS_FREE { CROWD_PRESENCE_BYTES_MAX } else { PRESENCE_BYTES_MAX };
+        let presence_bytes_max = if self.resources.len() > CLIENTS_FREE {
+            MANY_CLIENTS_PRESENCE_BYTES_MAX
+        } else {
+            PRESENCE_BYTES_MAX
+        };
         if let Err(error) = check_size(stanza, presence_bytes_max) {
-            self.refused(sid, env, out);
+            self.count_refusal(sid, env, out);
             return Err(error);
         }
         if let Some(charged) = self.charge_requester(stanza, env, out) {
@@ -220,34 +223,34 @@ impl Session {
         let is_message = matches!(stanza.kind, Kind::Message(_) | Kind::Iq(IqType::Result | IqType::Error));
         let now = Duration::from_millis(env.now.0);
         let (cost, rate) = match is_message {
-            true => (stanza.content_bytes() as u64, sent(limits)),
-            false => (self.work_of(sid, stanza, place), work(limits)),
+            true => (stanza.content_bytes() as u64, message_rate(limits)),
+            false => (self.work_cost(sid, stanza, address_kind), work_rate(limits)),
         };
-        if is_message && !self.has_left_today(cost, env) {
-            return self.exceeds(sid, PER_DAY, Duration::MAX, env, out);
+        if is_message && !self.fits_daily_quota(cost, env) {
+            return self.throttle_or_refuse(sid, DAILY_LIMIT, Duration::MAX, env, out);
         }
-        if !is_message && self.takes_reserve(stanza, place, cost, env) {
+        if !is_message && self.try_charge_reserve(stanza, address_kind, cost, env) {
             return Ok(());
         }
         let wait = self.transient.budget.charge(is_message, cost, &rate, now);
         if is_message && wait <= DEBT_MAX {
             self.transient.unstored.add(cost, env.now);
         }
-        let copies = if is_message { self.copies(stanza) } else { 0 };
+        let copies = if is_message { self.copy_cost(stanza) } else { 0 };
         let wait_for_work = match copies {
             0 => Duration::ZERO,
-            copies => self.transient.budget.charge(false, copies, &work(limits), now),
+            copies => self.transient.budget.charge(false, copies, &work_rate(limits), now),
         };
         if wait.max(wait_for_work).is_zero() {
             return Ok(());
         }
         let is_too_long = is_message && wait >= wait_for_work;
         let limit = if is_too_long { "sent_bytes_per_minute_max" } else { "work_per_minute_max" };
-        self.exceeds(sid, limit, wait.max(wait_for_work), env, out)
+        self.throttle_or_refuse(sid, limit, wait.max(wait_for_work), env, out)
     }
 
     /// Slows down the client of an account that exceeds its budget, or refuses its stanza. The debt ends after `wait`.
-    fn exceeds(
+    fn throttle_or_refuse(
         &mut self,
         sid: u64,
         limit: &'static str,
@@ -256,11 +259,13 @@ impl Session {
         out: &mut Out<Self>,
     ) -> Result<(), StanzaError> {
         let is_refused = !self.resource(sid).is_some_and(|client| slow_down(client.socket, wait, out));
-        out.excess = Some(self.transient.budget.excess(self.address.clone(), limit, is_refused, env));
+        out.budget_excess = Some(self.transient.budget.excess(self.address.clone(), limit, is_refused, env));
         if is_refused {
-            self.refused(sid, env, out);
+            self.count_refusal(sid, env, out);
             let text = match limit {
-                PER_DAY => "You have sent as much as this server allows in a day. Please try again later.",
+                DAILY_LIMIT => {
+                    "You have sent as much as this server allows in a day. Please try again later."
+                }
                 _ => "You have exceeded the rate limit of this server. Please try again in a minute.",
             };
             return Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
@@ -269,28 +274,28 @@ impl Session {
     }
 
     /// Counts a stanza that a limit has refused. Thousands of refusals end the stream.
-    fn refused(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    fn count_refusal(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(socket) = self.resource(sid).map(|client| client.socket) else { return };
-        if let Some(why) = self.transient.budget.count_refusal(socket, self.resources.len(), env, out) {
-            self.end(sid, why, env, out);
+        if let Some(reason) = self.transient.budget.count_refusal(socket, self.resources.len(), env, out) {
+            self.end(sid, reason, env, out);
         }
     }
 
     /// Charges work whose cost is only known afterwards. The debt has a limit, because one request of an honest user can cost much.
     pub fn charge_work(&mut self, points: u64, env: &Env<'_>) {
-        let (now, rate) = (Duration::from_millis(env.now.0), work(&env.options.limits));
+        let (now, rate) = (Duration::from_millis(env.now.0), work_rate(&env.options.limits));
         let per_minute = rate.tokens * (MINUTE.as_secs() / WORK_PERIOD.as_secs());
         let work = &mut self.transient.budget.work;
-        if work.wait(0, &rate, now) < MINUTE {
+        if work.wait_time(0, &rate, now) < MINUTE {
             work.charge(points.min(per_minute), &rate, now);
         }
     }
 
     /// Charges work that follows from a message, unless the account is far over its budget. Then the work is not done.
-    pub fn takes_work(&mut self, points: u64, env: &Env<'_>) -> bool {
-        let (now, rate) = (Duration::from_millis(env.now.0), work(&env.options.limits));
+    pub fn try_charge_work(&mut self, points: u64, env: &Env<'_>) -> bool {
+        let (now, rate) = (Duration::from_millis(env.now.0), work_rate(&env.options.limits));
         let work = &mut self.transient.budget.work;
-        let may = work.wait(0, &rate, now) <= DEBT_MAX;
+        let may = work.wait_time(0, &rate, now) <= DEBT_MAX;
         if may {
             work.charge(points, &rate, now);
         }
@@ -299,7 +304,7 @@ impl Session {
 
     /// The long search in the archive of the account.
     pub(crate) fn long_search(&mut self) -> &mut LongSearch {
-        &mut self.transient.budget.rare.get_or_insert_default().search
+        &mut self.transient.budget.extra.get_or_insert_default().search
     }
 
     /// Charges the bytes that the server writes to the store because of a change, which can be more than the client sent.
@@ -336,15 +341,15 @@ impl Session {
     /// Charges the stanzas that the account's clients get because one of them has sent a stanza. For example a client that comes
     /// online gets unanswered subscription requests and the last items of all nodes.
     pub(super) fn charge_notifications(&mut self, effects: &[Effect<Self>], env: &Env<'_>) {
-        let told = effects.iter().filter_map(|effect| match effect {
+        let delivered = effects.iter().filter_map(|effect| match effect {
             Effect::Socket(_, ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza)) => Some(stanza),
             _ => None,
         });
         let request = Kind::Presence(PresenceType::Subscribe);
-        let is_free = told.clone().any(|stanza| stanza.kind == request) && self.takes_free_login(env);
-        let told = told.filter(|stanza| !is_free || stanza.kind != request);
-        let (count, bytes) =
-            told.fold((0, 0), |(count, bytes), stanza| (count + 1, bytes + stanza.content_bytes() as u64));
+        let is_free = delivered.clone().any(|stanza| stanza.kind == request) && self.try_free_login(env);
+        let delivered = delivered.filter(|stanza| !is_free || stanza.kind != request);
+        let (count, bytes) = delivered
+            .fold((0, 0), |(count, bytes), stanza| (count + 1, bytes + stanza.content_bytes() as u64));
         let points = count / points::STANZAS + bytes / points::SENT_BYTES;
         if points > 0 {
             self.charge_work(points, env);
@@ -370,19 +375,19 @@ impl Session {
     }
 
     /// The cost of the copies that the many clients of this account get of a stanza, in points.
-    fn copies(&self, stanza: &Stanza) -> u64 {
+    fn copy_cost(&self, stanza: &Stanza) -> u64 {
         let clients = self.resources.len().saturating_sub(CLIENTS_FREE) as u64;
         clients + clients * stanza.content_bytes() as u64 / points::SENT_BYTES
     }
 
     /// Whether a client may get so many bytes of unacknowledged stanzas again now.
     pub(super) fn may_replay(&mut self, bytes: usize, env: &Env<'_>) -> bool {
-        let rare = self.transient.budget.rare.get_or_insert_default();
-        rare.replayed.take(bytes as u64, &REPLAYED, Duration::from_millis(env.now.0))
+        let extra = self.transient.budget.extra.get_or_insert_default();
+        extra.replayed.take(bytes as u64, &REPLAYED, Duration::from_millis(env.now.0))
     }
 
     /// The cost of a stanza other than a message, in points.
-    fn work_of(&self, sid: u64, stanza: &Stanza, place: AddressKind) -> u64 {
+    fn work_cost(&self, sid: u64, stanza: &Stanza, address_kind: AddressKind) -> u64 {
         let contacts = self.roster.len() as u64 / points::CONTACTS;
         let more = match stanza.kind {
             Kind::Message(_) | Kind::Iq(IqType::Result | IqType::Error) => 0,
@@ -391,16 +396,18 @@ impl Session {
                 let asked =
                     if kind == PresenceType::Available && is_away() { self.roster.len() as u64 } else { 0 };
                 let first = asked.min(points::FIRST_CONTACTS);
-                1 + first * points::CONTACT + contacts + self.copies(stanza)
+                1 + first * points::CONTACT + contacts + self.copy_cost(stanza)
             }
-            Kind::Presence(PresenceType::Available) if stanza.facts.contains(Facts::MUC) => points::ENTER,
-            Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => points::COLLECT,
+            Kind::Presence(PresenceType::Available) if stanza.facts.contains(Facts::MUC) => points::JOIN,
+            Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => points::QUERY,
             Kind::Presence(_) => points::WRITE,
             Kind::Iq(kind) => {
                 let payload = stanza.payload.as_ref().map(|payload| &*payload.ns);
                 match (kind, payload.unwrap_or_default()) {
                     (IqType::Set, ns::MAM) => points::ARCHIVE,
-                    (_, ns::DISCO_ITEMS) if matches!(place, AddressKind::Rooms | AddressKind::PubSub) => {
+                    (_, ns::DISCO_ITEMS)
+                        if matches!(address_kind, AddressKind::Rooms | AddressKind::PubSub) =>
+                    {
                         points::DIRECTORY
                     }
                     (IqType::Get, ns::ROSTER) => 1 + contacts,
@@ -408,11 +415,11 @@ impl Session {
                     (IqType::Set, ns::REGISTER) => points::PASSWORD,
                     // The room stores each item of the request.
                     (IqType::Set, ns::MUC_ADMIN) => {
-                        points::WRITE + stanza.content_bytes() as u64 / points::PERSON_BYTES
+                        points::WRITE + stanza.content_bytes() as u64 / points::ADMIN_ITEM_BYTES
                     }
                     (IqType::Set, _) => points::WRITE,
-                    (_, ns::PUBSUB) => points::COLLECT,
-                    _ if place == AddressKind::Room => points::COLLECT,
+                    (_, ns::PUBSUB) => points::QUERY,
+                    _ if address_kind == AddressKind::Room => points::QUERY,
                     _ => 1,
                 }
             }
@@ -421,11 +428,11 @@ impl Session {
     }
 }
 
-fn sent(limits: &Limits) -> Rate {
+fn message_rate(limits: &Limits) -> Rate {
     Rate { tokens: limits.sent_bytes_per_minute_max as u64, period: MINUTE }
 }
 
-fn work(limits: &Limits) -> Rate {
+fn work_rate(limits: &Limits) -> Rate {
     let tokens = limits.work_per_minute_max as u64 * WORK_PERIOD.as_secs() / MINUTE.as_secs();
     Rate { tokens, period: WORK_PERIOD }
 }

@@ -20,19 +20,19 @@ enum Destination {
     /// To this account or one of its resources.
     Own,
     /// To another account, a room, a component or another server.
-    Away,
+    Other,
 }
 
 impl Session {
     /// Handles a stanza from a client of the account, or defers it.
-    pub(super) fn client(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn on_client_stanza(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         if let Some(stanza) = self.pace(sid, stanza, env, out) {
-            self.client_now(sid, stanza, env, out);
+            self.handle_admitted(sid, stanza, env, out);
         }
     }
 
     /// Handles a client's stanza that flow control has admitted.
-    pub(super) fn client_now(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn handle_admitted(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let first = out.effects.len();
         self.handle_client(sid, stanza, env, out);
         self.charge_notifications(out.effects.get(first..).unwrap_or_default(), env);
@@ -56,20 +56,20 @@ impl Session {
         if let Err(error) = write_queue::check(&stanza, env.queue, || self.commit(Change::Refused, out)) {
             return self.bounce(sid, &stanza, error, env, out);
         }
-        let place = self.place(stanza.to.as_ref(), env);
-        let charged = self.charge(sid, &stanza, place, env, out);
+        let address_kind = self.address_kind(stanza.to.as_ref(), env);
+        let charged = self.charge(sid, &stanza, address_kind, env, out);
         if let Err(error) = charged.and_then(|()| self.restrict_guest(&mut stanza, env)) {
             return self.bounce(sid, &stanza, error, env, out);
         }
-        let mut cx = Cx { place, session: self, sid: Some(sid), env, out };
+        let mut cx = Cx { address_kind, session: self, sid: Some(sid), env, out };
         match env.features.filter(Filter::FromClient, &mut cx, &mut stanza) {
-            Verdict::Pass => env.features.tell(&mut cx, &Event::Sent(&stanza)),
+            Verdict::Pass => env.features.run_hooks(&mut cx, &Event::Sent(&stanza)),
             Verdict::Drop => return,
             Verdict::Refuse(error) => return self.bounce(sid, &stanza, error, env, out),
         }
-        match (stanza.kind, self.way(stanza.to.as_ref(), env)) {
-            (Kind::Presence(kind), way) => {
-                if stanza.to.is_none() || !matches!(way, Destination::Host(_)) {
+        match (stanza.kind, self.destination(stanza.to.as_ref(), env)) {
+            (Kind::Presence(kind), destination) => {
+                if stanza.to.is_none() || !matches!(destination, Destination::Host(_)) {
                     self.presence_out(sid, kind, stanza, env, out);
                 } else if kind == PresenceType::Subscribe {
                     let error = Condition::ServiceUnavailable.text("A server has no presence.");
@@ -88,19 +88,20 @@ impl Session {
                     self.bounce(sid, &stanza, error, env, out);
                 }
             }
-            (Kind::Iq(_) | Kind::Message(_), Destination::Own) => self.arrive(stanza, env, out),
-            (Kind::Iq(_) | Kind::Message(_), Destination::Away) => out.route(stanza),
+            (Kind::Iq(_) | Kind::Message(_), Destination::Own) => self.handle_inbound(stanza, env, out),
+            (Kind::Iq(_) | Kind::Message(_), Destination::Other) => out.route(stanza),
         }
     }
 
     /// Sends a message in the name of the account, for a component that may do so (XEP-0356 §4.2).
     pub fn send_as_account(&mut self, message: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let (place, way) = (self.place(message.to.as_ref(), env), self.way(message.to.as_ref(), env));
-        let mut cx = Cx { place, session: self, sid: None, env, out };
-        env.features.tell(&mut cx, &Event::Sent(&message));
-        match way {
-            Destination::Own => self.arrive(message, env, out),
-            Destination::Host(_) | Destination::Away => out.route(message),
+        let (address_kind, destination) =
+            (self.address_kind(message.to.as_ref(), env), self.destination(message.to.as_ref(), env));
+        let mut cx = Cx { address_kind, session: self, sid: None, env, out };
+        env.features.run_hooks(&mut cx, &Event::Sent(&message));
+        match destination {
+            Destination::Own => self.handle_inbound(message, env, out),
+            Destination::Host(_) | Destination::Other => out.route(message),
         }
     }
 
@@ -108,7 +109,7 @@ impl Session {
     /// because the old presence would follow and replace the newer one.
     pub fn repeat_presence(&mut self, sid: u64, presence: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         if !self.has_deferred_broadcast(sid) {
-            self.client(sid, presence, env, out);
+            self.on_client_stanza(sid, presence, env, out);
         }
     }
 
@@ -127,23 +128,23 @@ impl Session {
         self.deliver(sid, error, env, out);
     }
 
-    fn way(&self, to: Option<&Jid>, env: &Env<'_>) -> Destination {
+    fn destination(&self, to: Option<&Jid>, env: &Env<'_>) -> Destination {
         let Some(to) = to else { return Destination::Own };
         if self.is_own(to) {
             return Destination::Own;
         }
         let host = if to.node().is_none() { env.options.host(to.domain().as_str()) } else { None };
-        host.map_or(Destination::Away, Destination::Host)
+        host.map_or(Destination::Other, Destination::Host)
     }
 
     /// The kind of an address, for features.
-    pub(super) fn place(&self, to: Option<&Jid>, env: &Env<'_>) -> AddressKind {
-        match (self.way(to, env), to) {
+    pub(super) fn address_kind(&self, to: Option<&Jid>, env: &Env<'_>) -> AddressKind {
+        match (self.destination(to, env), to) {
             (Destination::Host(host), _) => host.into(),
-            (Destination::Away, Some(to)) if env.options.conference(to.domain().as_str()).is_some() => {
+            (Destination::Other, Some(to)) if env.options.conference(to.domain().as_str()).is_some() => {
                 AddressKind::Room
             }
-            (Destination::Own | Destination::Away, _) => AddressKind::Account,
+            (Destination::Own | Destination::Other, _) => AddressKind::Account,
         }
     }
 }

@@ -15,9 +15,9 @@ use crate::token_bucket::{Rate, TokenBucket};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The usage is stored when it has grown by this number of bytes. Most accounts never send so much.
-const STORED_FROM: u64 = 64 * 1024;
+const STORE_THRESHOLD_BYTES: u64 = 64 * 1024;
 /// The delay before the usage is stored, in milliseconds. A message must not change the account: see `ARCHITECTURE.md`.
-const STORED_AFTER_MILLIS: u64 = 10_000;
+const STORE_DELAY_MILLIS: u64 = 10_000;
 
 /// The stored budget of an account.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ impl State for DailyUsage {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct UnstoredUsage {
     bytes: u64,
-    /// The time at which the bytes are stored. Set when they reach [`STORED_FROM`].
+    /// The time at which the bytes are stored. Set when they reach [`STORE_THRESHOLD_BYTES`].
     due: Option<Timestamp>,
 }
 
@@ -52,8 +52,8 @@ impl UnstoredUsage {
     /// Counts a message that was accepted.
     pub(super) fn add(&mut self, bytes: u64, now: Timestamp) {
         self.bytes += bytes;
-        if self.bytes >= STORED_FROM && self.due.is_none() {
-            self.due = Some(Timestamp(now.0 + STORED_AFTER_MILLIS));
+        if self.bytes >= STORE_THRESHOLD_BYTES && self.due.is_none() {
+            self.due = Some(Timestamp(now.0 + STORE_DELAY_MILLIS));
         }
     }
 }
@@ -64,16 +64,16 @@ fn rate(limits: &Limits) -> Rate {
 
 impl Session {
     /// Whether the account can send a message of this size today.
-    pub(super) fn has_left_today(&self, bytes: u64, env: &Env<'_>) -> bool {
+    pub(super) fn fits_daily_quota(&self, bytes: u64, env: &Env<'_>) -> bool {
         let (now, rate) = (Duration::from_millis(env.now.0), rate(&env.options.limits));
         let budget = self.features.get::<DailyUsage>().map(|sent| sent.budget).unwrap_or_default();
-        let wait = budget.wait(self.transient.unstored.bytes + bytes, &rate, now);
+        let wait = budget.wait_time(self.transient.unstored.bytes + bytes, &rate, now);
         // After a longer time the clock must have been set back.
         wait.is_zero() || wait > DAY
     }
 
     /// Stores the budget when it is due.
-    pub(super) fn store_sent(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn store_daily_usage(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         if self.transient.unstored.due.is_none_or(|due| due > env.now) {
             return;
         }

@@ -15,7 +15,7 @@ pub enum DeliveryDecision {
     /// Deliver it to these sessions.
     Deliver(Vec<u64>),
     /// Store it until the user is available (XEP-0160), if it is worth storing.
-    Keep,
+    StoreOffline,
     /// Refuse it with an error.
     Refuse(Condition),
     /// Ignore it.
@@ -32,9 +32,9 @@ pub fn decide_delivery(
     resources: &[Resource],
 ) -> DeliveryDecision {
     if !exists {
-        return fate_of_no_account(kind, resource);
+        return decide_for_missing_account(kind, resource);
     }
-    let Some(name) = resource else { return fate_at_bare(kind, resources) };
+    let Some(name) = resource else { return decide_for_bare_jid(kind, resources) };
     // Subscriptions and probes are for the account, also if they name a resource (§3.1.3, §4.3.2).
     if let Kind::Presence(PresenceType::Available | PresenceType::Unavailable | PresenceType::Error)
     | Kind::Message(_)
@@ -45,7 +45,7 @@ pub fn decide_delivery(
     }
     // §8.5.3.2: no resource matches.
     match kind {
-        Kind::Message(MessageType::Chat) => fate_at_bare(kind, resources),
+        Kind::Message(MessageType::Chat) => decide_for_bare_jid(kind, resources),
         Kind::Message(MessageType::Normal | MessageType::Groupchat) => {
             DeliveryDecision::Refuse(Condition::ServiceUnavailable)
         }
@@ -60,7 +60,7 @@ pub fn decide_delivery(
 }
 
 /// §8.5.1: the account does not exist.
-fn fate_of_no_account(kind: Kind, resource: Option<&str>) -> DeliveryDecision {
+fn decide_for_missing_account(kind: Kind, resource: Option<&str>) -> DeliveryDecision {
     match kind {
         // Features answer a stranger in the same way whether the account exists or not (XEP-0030 §8, XEP-0054 §3.3).
         Kind::Iq(IqType::Get | IqType::Set) if resource.is_none() => DeliveryDecision::Server,
@@ -75,7 +75,7 @@ fn fate_of_no_account(kind: Kind, resource: Option<&str>) -> DeliveryDecision {
 }
 
 /// §8.5.2: the address is bare.
-fn fate_at_bare(kind: Kind, resources: &[Resource]) -> DeliveryDecision {
+fn decide_for_bare_jid(kind: Kind, resources: &[Resource]) -> DeliveryDecision {
     let sids = |wanted: fn(&Resource) -> bool| -> Vec<u64> {
         resources.iter().filter(|resource| wanted(resource)).map(|resource| resource.sid).collect()
     };
@@ -84,7 +84,7 @@ fn fate_at_bare(kind: Kind, resources: &[Resource]) -> DeliveryDecision {
     };
     match kind {
         Kind::Message(MessageType::Normal | MessageType::Chat) => {
-            or(sids(Resource::wants_messages), DeliveryDecision::Keep)
+            or(sids(Resource::wants_messages), DeliveryDecision::StoreOffline)
         }
         Kind::Message(MessageType::Headline) => or(sids(Resource::wants_messages), DeliveryDecision::Drop),
         Kind::Message(MessageType::Groupchat) => DeliveryDecision::Refuse(Condition::ServiceUnavailable),
@@ -108,29 +108,31 @@ impl Session {
     /// Handles a stanza from another address.
     pub(super) fn receive(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         if self.exists || stanza.is_answer() {
-            return self.arrive(stanza, env, out);
+            return self.handle_inbound(stanza, env, out);
         }
         // The account may have been created after this machine was loaded.
-        out.ask(AccountQuery::Exists(self.address.clone()), move |session, reply, env, out| match reply {
+        out.query(AccountQuery::Exists(self.address.clone()), move |session, reply, env, out| match reply {
             Ok(reply) => {
                 if records::exists(&reply) && !session.exists {
                     session.created(reply, out);
                 }
-                session.arrive(stanza, env, out);
+                session.handle_inbound(stanza, env, out);
             }
             Err(error) => out.refuse(&stanza, store_error(&error)),
         });
     }
 
     /// Handles a stanza to this account: first the filters, then the delivery rules.
-    pub(super) fn arrive(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn handle_inbound(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         match stanza.kind {
-            Kind::Message(_) => self.together(out, |session, out| session.enter(stanza, env, out)),
-            Kind::Presence(_) | Kind::Iq(_) => self.enter(stanza, env, out),
+            Kind::Message(_) => {
+                self.with_shared_delivery(out, |session, out| session.filter_and_deliver(stanza, env, out))
+            }
+            Kind::Presence(_) | Kind::Iq(_) => self.filter_and_deliver(stanza, env, out),
         }
     }
 
-    fn enter(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn filter_and_deliver(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         if stanza.to.is_none() || stanza.from.is_none() || Self::is_stale_leave_confirmation(&stanza) {
             return;
         }
@@ -147,7 +149,7 @@ impl Session {
             return self.refuse_message(&stanza, error, out);
         }
         let sid = self.sid_of_sender(&stanza);
-        let mut cx = Cx { place: AddressKind::Account, session: self, sid, env, out };
+        let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid, env, out };
         match env.features.filter(Filter::ToAccount, &mut cx, &mut stanza) {
             Verdict::Pass => {}
             Verdict::Drop => return,
@@ -167,11 +169,11 @@ impl Session {
                 {
                     self.commit(Change::Refused, out);
                 }
-                sids.iter().for_each(|sid| self.follow_room(*sid, &stanza, out));
+                sids.iter().for_each(|sid| self.track_nickname(*sid, &stanza, out));
                 self.deliver_to_sessions(sids, &stanza, env, out)
             }
-            DeliveryDecision::Keep => {
-                self.keep(stanza.clone(), env, out);
+            DeliveryDecision::StoreOffline => {
+                self.store_offline(stanza.clone(), env, out);
                 vec![]
             }
             DeliveryDecision::Refuse(_) if matches!(stanza.kind, Kind::Message(_)) => {
@@ -183,7 +185,7 @@ impl Session {
                 vec![]
             }
             DeliveryDecision::Drop => {
-                self.answered(&stanza, env, out);
+                self.handle_response(&stanza, env, out);
                 vec![]
             }
             DeliveryDecision::Server => {
@@ -191,8 +193,8 @@ impl Session {
                 vec![]
             }
         };
-        let mut cx = Cx { place: AddressKind::Account, session: self, sid, env, out };
-        env.features.tell(&mut cx, &Event::Delivered(&stanza, &delivered));
+        let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid, env, out };
+        env.features.run_hooks(&mut cx, &Event::Delivered(&stanza, &delivered));
     }
 
     /// Refuses a message that no client received. The `by` attribute names the account, so that a room can distinguish
@@ -219,15 +221,15 @@ impl Session {
         let is_message = matches!(stanza.kind, Kind::Message(_));
         // Stored messages are still there although a reader is available: the former owner died during their delivery.
         if is_message && self.transient.delivery.retry_at.is_none() {
-            self.hand_over(out);
+            self.deliver_offline(out);
         }
         // While older messages are being written to the store or read from it, newer ones wait behind them (RFC 6120
         // §10.1). Stored messages go to all readers, so only a message for all readers can wait.
-        let is_for_readers = || sids == self.readers();
+        let is_for_readers = || sids == self.message_receivers();
         let queues =
             self.has_older_messages(env) && classify(stanza).is_for_offline_store() && is_for_readers();
-        if queues && self.has_room(stanza, env) {
-            self.keep(stanza.clone(), env, out);
+        if queues && self.fits_offline_store(stanza, env) {
+            self.store_offline(stanza.clone(), env, out);
             return vec![];
         }
         for sid in &sids {
@@ -235,7 +237,7 @@ impl Session {
         }
         // The store was not reachable, and may be reachable now.
         if is_message {
-            self.hand_over(out);
+            self.deliver_offline(out);
         }
         sids
     }
@@ -244,7 +246,7 @@ impl Session {
     fn serve(&mut self, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         match stanza.kind {
             Kind::Iq(_) => self.answer(AddressKind::Account, stanza, env, out),
-            Kind::Presence(PresenceType::Probe) => self.probed(stanza, out),
+            Kind::Presence(PresenceType::Probe) => self.answer_probe(stanza, out),
             Kind::Presence(PresenceType::Error) => self.subscription_failed(stanza, env, out),
             Kind::Presence(_) => self.subscription_in(stanza, env, out),
             Kind::Message(_) => {}
@@ -258,7 +260,7 @@ impl Session {
         }
         self.charge_answer(&stanza, env);
         self.transient.windows.note(sid, &stanza, env.now);
-        let mut cx = Cx { place: AddressKind::Account, session: self, sid: Some(sid), env, out };
+        let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid: Some(sid), env, out };
         // This refusal concerns one client only, so the sender is not told.
         if env.features.filter(Filter::ToClient, &mut cx, &mut stanza) == Verdict::Pass {
             self.write(sid, stanza, env, out);

@@ -14,7 +14,7 @@ const ADDRESS_BYTES_MAX: usize = 128 * 1024;
 
 impl Session {
     /// A client has sent presence to a specific address.
-    pub(super) fn direct(
+    pub(super) fn send_directed_presence(
         &mut self,
         sid: u64,
         kind: PresenceType,
@@ -34,8 +34,8 @@ impl Session {
         if kind == PresenceType::Available {
             let is_full =
                 !has_nickname && resource.directed.len() >= env.options.limits.directed_presence_max;
-            let is_told = resource.is_available() && self.receives_broadcasts(&to);
-            if !is_tracked && !is_told {
+            let gets_broadcast = resource.is_available() && self.receives_broadcasts(&to);
+            if !is_tracked && !gets_broadcast {
                 let bytes: usize = resource.directed.iter().map(|to| to.as_str().len()).sum();
                 if is_full || bytes > ADDRESS_BYTES_MAX {
                     let text = "You send your presence to too many addresses at once.";
@@ -51,7 +51,7 @@ impl Session {
             self.commit(Change::Directed(sid, jid, false), out);
         }
         if self.is_own(&to) {
-            self.arrive(stanza, env, out);
+            self.handle_inbound(stanza, env, out);
         } else {
             out.route(stanza);
         }
@@ -62,19 +62,21 @@ impl Session {
         let is_lost =
             |jid: &&Jid| env.options.conference(jid.domain().as_str()).is_some() && lost(&jid.to_bare());
         let of = |resource: &Resource| -> Vec<_> {
-            let seats = resource.directed.iter().filter(is_lost);
-            seats.map(|seat| (resource.sid, resource.jid.clone(), seat.clone())).collect()
+            let occupant_jids = resource.directed.iter().filter(is_lost);
+            occupant_jids
+                .map(|occupant_jid| (resource.sid, resource.jid.clone(), occupant_jid.clone()))
+                .collect()
         };
-        let seats: Vec<_> = self.resources.iter().flat_map(of).collect();
-        for (sid, me, seat) in seats {
-            self.commit(Change::Directed(sid, seat.clone(), false), out);
-            self.deliver(sid, room::lost(seat).with_to(me), env, out);
+        let occupant_jids: Vec<_> = self.resources.iter().flat_map(of).collect();
+        for (sid, me, occupant_jid) in occupant_jids {
+            self.commit(Change::Directed(sid, occupant_jid.clone(), false), out);
+            self.deliver(sid, room::room_lost_presence(occupant_jid).with_to(me), env, out);
         }
     }
 
     /// Keeps the nickname of a client equal to the one that it has in a room. A room can assign another nickname, or refuse
     /// one (XEP-0045 §7.2.2, §7.6).
-    pub(super) fn follow_room(&mut self, sid: u64, presence: &Stanza, out: &mut Out<Self>) {
+    pub(super) fn track_nickname(&mut self, sid: u64, presence: &Stanza, out: &mut Out<Self>) {
         let is_confirmed = match presence.kind {
             Kind::Presence(PresenceType::Available) if classify(presence).is_self_presence() => true,
             Kind::Presence(PresenceType::Error) => false,

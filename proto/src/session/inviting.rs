@@ -26,19 +26,19 @@ impl Session {
     pub(super) fn redeem(&mut self, token: Token, mut stanza: Stanza, contact: BareJid, out: &mut Out<Self>) {
         let children = stanza.children();
         stanza.set_children(children.iter().filter(|child| !child.is("preauth", ns::PARS)));
-        out.ask(Query::Field(token.key(), token.id.clone()), move |session, reply, env, out| {
+        out.query(Query::Field(token.key(), token.id.clone()), move |session, reply, env, out| {
             let found = match reply {
                 Ok(Reply::Document(Some(json))) => Invitation::read(&json),
                 _ => None,
             };
             match found.filter(|invitation| invitation.admits(&contact, env.now)) {
-                Some(invitation) if session.has_room_for(&contact, env) => {
+                Some(invitation) if session.fits_roster(&contact, env) => {
                     if invitation.used_by.is_some() {
-                        return session.befriend(contact, env, out);
+                        return session.subscribe_mutually(contact, env, out);
                     }
                     out.operate(contact.clone(), Operation::Redeem(token), move |session, used, env, out| {
                         match used {
-                            Ok(()) if session.exists => session.befriend(contact, env, out),
+                            Ok(()) if session.exists => session.subscribe_mutually(contact, env, out),
                             Err(_) if session.exists => session.subscription_in(&stanza, env, out),
                             _ => {}
                         }
@@ -49,21 +49,21 @@ impl Session {
         });
     }
 
-    fn has_room_for(&self, contact: &BareJid, env: &Env<'_>) -> bool {
+    fn fits_roster(&self, contact: &BareJid, env: &Env<'_>) -> bool {
         self.roster.item(contact).is_some() || !self.is_roster_full(env)
     }
 
     /// Grants a contact the subscription that it has asked for, and asks for one in return.
-    fn befriend(&mut self, contact: BareJid, env: &Env<'_>, out: &mut Out<Self>) {
-        let before = self.state(&contact);
-        let after = State { from: true, ask: !before.to, asked: false, approved: false, ..before };
-        let item = self.item_in(&contact, after);
+    fn subscribe_mutually(&mut self, contact: BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+        let before = self.subscription_state(&contact);
+        let after = State { from: true, ask: !before.to, pending_in: false, approved: false, ..before };
+        let item = self.item_for_state(&contact, after);
         self.approve(&contact, out);
-        self.show_to(&contact, env, out);
+        self.send_presence_to(&contact, env, out);
         if !before.to {
             let ask = Stanza::presence(PresenceType::Subscribe).with_from(self.address.clone());
             out.route(ask.with_to(contact.clone()));
         }
-        self.persist(contact, item, None, env, out);
+        self.persist_contact(contact, item, None, env, out);
     }
 }

@@ -11,18 +11,25 @@ use crate::stanza::{Condition, Stanza};
 
 impl Session {
     /// Informs the features about an event, which can concern one client.
-    pub(super) fn tell_features(
+    pub(super) fn notify_features(
         &mut self,
         sid: Option<u64>,
         event: &Event<'_>,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
-        env.features.tell(&mut Cx { place: AddressKind::Account, session: self, sid, env, out }, event);
+        env.features
+            .run_hooks(&mut Cx { address_kind: AddressKind::Account, session: self, sid, env, out }, event);
     }
 
     /// Answers an IQ to `place`. Results and errors are ignored.
-    pub(super) fn answer(&mut self, place: AddressKind, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn answer(
+        &mut self,
+        address_kind: AddressKind,
+        iq: &Stanza,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         if !iq.is_request() {
             return;
         }
@@ -30,10 +37,10 @@ impl Session {
             return out.refuse(iq, Condition::BadRequest);
         };
         let sid = self.sid_of_sender(iq);
-        let mut cx = Cx { place, session: self, sid, env, out };
+        let mut cx = Cx { address_kind, session: self, sid, env, out };
         let intercepted = env.features.intercept(&mut cx, iq);
         let is_roster =
-            place == AddressKind::Account && *payload.ns == *ns::ROSTER && *payload.name == *"query";
+            address_kind == AddressKind::Account && *payload.ns == *ns::ROSTER && *payload.name == *"query";
         if is_roster && intercepted.is_none() {
             return self.roster_iq(iq, env, out);
         }

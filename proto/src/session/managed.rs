@@ -39,18 +39,18 @@ pub struct ExpiredResource {
     /// See [`SmQueue::nonce`](crate::sm_queue::SmQueue::nonce).
     pub nonce: u64,
     /// The number of handled stanzas of the client.
-    pub heard: u32,
+    pub handled: u32,
     /// The entry is removed at this time.
     pub until: Timestamp,
 }
 
 /// The id for resumption. Clients do not interpret it, and it is only valid for this account.
-pub fn id(sid: u64, nonce: u64) -> String {
+pub fn resumption_id(sid: u64, nonce: u64) -> String {
     STANDARD.encode([sid.to_be_bytes(), nonce.to_be_bytes()].concat())
 }
 
 /// The number of the session and the nonce in an id.
-pub fn read_id(id: &str) -> Option<(u64, u64)> {
+pub fn parse_resumption_id(id: &str) -> Option<(u64, u64)> {
     let bytes: [u8; 16] = STANDARD.decode(id).ok()?.try_into().ok()?;
     let both = u128::from_be_bytes(bytes);
     Some((u64::try_from(both >> 64).ok()?, u64::try_from(both & u128::from(u64::MAX)).ok()?))
@@ -62,9 +62,11 @@ mod tests {
 
     #[test]
     fn an_id_round_trips_and_malformed_ids_are_rejected() {
-        assert_eq!(read_id(&id(5, u64::MAX)), Some((5, u64::MAX)));
-        for other in ["", "=", "AAAA", "juliet", &id(1, 2)[1..], &format!("{}AA", id(1, 2))] {
-            assert_eq!(read_id(other), None, "{other}");
+        assert_eq!(parse_resumption_id(&resumption_id(5, u64::MAX)), Some((5, u64::MAX)));
+        for other in
+            ["", "=", "AAAA", "juliet", &resumption_id(1, 2)[1..], &format!("{}AA", resumption_id(1, 2))]
+        {
+            assert_eq!(parse_resumption_id(other), None, "{other}");
         }
     }
 }

@@ -73,11 +73,11 @@ pub struct Session {
     /// The greatest number given to a session so far.
     pub sid_last: u64,
     /// Managed sessions that have expired recently.
-    pub ended: Vec<managed::ExpiredResource>,
+    pub expired: Vec<managed::ExpiredResource>,
     /// The last number given to a message with copies in the queues of several clients.
-    pub shares: u64,
+    pub last_shared_number: u64,
     /// The id of the newest message in the account's archive (XEP-0313).
-    pub archived: u64,
+    pub last_archive_id: u64,
     /// The state of features for the account.
     pub features: States,
     /// See [`crate::next`].
@@ -118,13 +118,13 @@ pub enum SessionRequest {
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Input {
     /// A socket has logged in and wants a session.
-    Enter {
+    Login {
         /// The connection.
         socket: SocketId,
         /// The session.
-        ask: SessionRequest,
+        request: SessionRequest,
         /// Another connection holds the requested session. The requesting connection was informed and has confirmed
-        /// that it still exists ([`ToSocket::AskAgain`](crate::machine::ToSocket::AskAgain)).
+        /// that it still exists ([`ToSocket::HeldBy`](crate::machine::ToSocket::AskAgain)).
         instead_of: Option<SocketId>,
     },
     /// A client of this account sent a stanza. `from` is not set yet.
@@ -141,7 +141,7 @@ pub enum Input {
         /// The connection.
         socket: SocketId,
         /// The event.
-        word: SmEvent,
+        event: SmEvent,
     },
     /// The owner of this account has died, but the connection has not. It continues with the new owner.
     Reattach {
@@ -150,7 +150,7 @@ pub enum Input {
         /// The connection.
         socket: SocketId,
         /// The number of the last stanza that the connection has written, if its stream is managed.
-        wrote: Option<u32>,
+        last_written: Option<u32>,
     },
     /// A connection is closed.
     Closed {
@@ -223,15 +223,15 @@ pub enum Change {
     /// The client has handled the stanzas up to this number.
     Acked(u64, u32),
     /// A client without stream management has received the shared message with this number.
-    Read(u64),
+    SharedReceived(u64),
     /// A managed client has no connection.
     Detached(u64, Detached),
     /// The client continues on this connection, and has handled the server's stanzas up to this number.
     Attached(u64, SocketId, u32),
     /// The time limit for resumption of a session has passed.
-    Ended(managed::ExpiredResource),
+    Expired(managed::ExpiredResource),
     /// Sessions that ended before this time are removed from the list.
-    EndedForgotten(Timestamp),
+    ExpiredPruned(Timestamp),
     /// A resource has sent a presence: it is available with this priority, or `None`: unavailable.
     Presence(u64, Option<(Stanza, i8)>),
     /// A resource has asked for the roster.
@@ -243,13 +243,13 @@ pub enum Change {
     /// A request for a subscription waits, or was answered.
     Request(BareJid, Option<Stanza>),
     /// A message was added to the offline store with this id.
-    Kept(u64),
+    OfflineStored(u64),
     /// An offline message was delivered from memory during an outage of the store, and is not counted any more.
-    Lost,
+    OfflineBypassed,
     /// This number of offline messages, up to this id, was sent to clients.
-    Taken(u64, u64),
+    OfflineSent(u64, u64),
     /// The account was removed.
-    Forgotten,
+    Removed,
     /// A message was refused, or reached a client that did not expect it. The change only replicates its idempotency key.
     Refused,
     /// A message was archived under this id.
@@ -259,9 +259,9 @@ pub enum Change {
     /// The state of a feature for a client has changed.
     ClientFeature(u64, FeatureChange),
     /// A client has confirmed the offline messages up to this id.
-    Confirmed(u64),
+    OfflineConfirmed(u64),
     /// No client has confirmed the offline messages after this id, so they will be sent again.
-    TakenBack(u64),
+    OfflineRequeued(u64),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] crate::next::Fragile),
@@ -304,7 +304,7 @@ impl Machine for Session {
         let exists = records::exists(&credentials);
         let (roster, requests) = (Roster::read(next()), roster::read_requests(next()));
         let offline = Offline::read(&next(), &next());
-        let archived = offline::newest(&next());
+        let last_archive_id = offline::newest_id(&next());
         let mut features = match next() {
             Reply::Map(fields) => States::read(fields),
             _ => States::default(),
@@ -320,9 +320,9 @@ impl Machine for Session {
             requests,
             offline,
             sid_last: 0,
-            ended: vec![],
-            shares: 0,
-            archived,
+            expired: vec![],
+            last_shared_number: 0,
+            last_archive_id,
             features,
             #[cfg(feature = "next-version")]
             steps: 0,
@@ -335,12 +335,14 @@ impl Machine for Session {
         self.transient.share = None;
         self.transient.archived = None;
         let is_stanza_of_client =
-            matches!(input, Input::Client { .. } | Input::SmEvent { word: SmEvent::Stanza(..), .. });
+            matches!(input, Input::Client { .. } | Input::SmEvent { event: SmEvent::Stanza(..), .. });
         match input {
-            Input::Enter { socket, ask, instead_of } => self.asked(socket, ask, instead_of, env, out),
-            Input::Client { sid, stanza } => self.client(sid, stanza, env, out),
-            Input::SmEvent { sid, socket, word } => self.handle_sm_event(sid, socket, word, env, out),
-            Input::Reattach { sid, socket, wrote } => self.reattach(sid, socket, wrote, out),
+            Input::Login { socket, request, instead_of } => {
+                self.handle_session_request(socket, request, instead_of, env, out)
+            }
+            Input::Client { sid, stanza } => self.on_client_stanza(sid, stanza, env, out),
+            Input::SmEvent { sid, socket, event } => self.handle_sm_event(sid, socket, event, env, out),
+            Input::Reattach { sid, socket, last_written } => self.reattach(sid, socket, last_written, out),
             Input::Closed { socket, resumable } => self.closed(socket, resumable, env, out),
             Input::Stanza(stanza) => self.receive(stanza, env, out),
             Input::NodeLost(node) => self.node_lost(node, env, out),
@@ -361,7 +363,7 @@ impl Machine for Session {
         if !is_stanza_of_client {
             self.release_deferred(env, out);
         }
-        self.settle(first, env, out);
+        self.finish_step(first, env, out);
         #[cfg(feature = "next-version")]
         crate::next::session(self, env, out);
     }
@@ -372,21 +374,21 @@ impl Machine for Session {
 
     fn on_takeover(&mut self, writes: usize, env: &Env<'_>, out: &mut Out<Self>) {
         let first = out.effects.len();
-        self.transient.writes_again = writes;
-        match self.offline.is_unconfirmed() && !self.readers().is_empty() {
-            true => self.await_written(self.offline.taken, out),
-            false => self.return_unconfirmed(out),
+        self.transient.repeated_writes = writes;
+        match self.offline.is_unconfirmed() && !self.message_receivers().is_empty() {
+            true => self.await_written(self.offline.last_sent, out),
+            false => self.requeue_unconfirmed(out),
         }
-        self.hand_over(out);
+        self.deliver_offline(out);
         self.inherit_deferred(env, out);
-        self.settle(first, env, out);
+        self.finish_step(first, env, out);
     }
 
     fn is_idle(&self) -> bool {
         self.resources.is_empty()
-            && self.ended.is_empty()
+            && self.expired.is_empty()
             && self.features.next_timer().is_none()
-            && self.transient.questions == 0
+            && self.transient.pending_queries == 0
             && self.transient.requests.next_timeout().is_none()
             && self.transient.unstored.due().is_none()
             && self.reserve_timer().is_none()
@@ -399,11 +401,11 @@ impl Machine for Session {
     fn on_timer(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         let first = out.effects.len();
         self.expire_all(env, out);
-        self.store_sent(env, out);
+        self.store_daily_usage(env, out);
         self.retry_delivery(env, out);
         self.expire_reserve(env);
         self.release_deferred(env, out);
-        self.tell_features(None, &Event::Timer, env, out);
-        self.settle(first, env, out);
+        self.notify_features(None, &Event::Timer, env, out);
+        self.finish_step(first, env, out);
     }
 }

@@ -12,7 +12,7 @@ use crate::stanza::Condition;
 use crate::store::{Key, Page, Query, Reply, collection};
 use crate::stream::StreamError;
 use crate::stream::error::StreamCondition;
-use crate::stream::management::{enable, enabled, failed};
+use crate::stream::management::{enabled, failed, parse_enable};
 use crate::write_queue::QueueState;
 use crate::xml::{self, Build, el, writer};
 use crate::{archive, ns};
@@ -47,21 +47,21 @@ impl Session {
     pub(super) fn bind_inline(
         &mut self,
         socket: SocketId,
-        wish: BindRequest,
+        request: BindRequest,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
-        if self.archived == 0 || env.queue != QueueState::Normal {
-            return self.bind(socket, wish, env, out);
+        if self.last_archive_id == 0 || env.queue != QueueState::Normal {
+            return self.bind(socket, request, env, out);
         }
         let oldest = Page { limit: 1, ..Page::default() };
         let key = Key::new(collection::ARCHIVE, self.address.as_str());
-        out.ask(Query::Page(key, oldest), move |session, reply, env, out| {
+        out.query(Query::Page(key, oldest), move |session, reply, env, out| {
             let oldest = match reply {
                 Ok(Reply::Page(entries)) => entries.first().map(|(id, _)| *id),
                 _ => None,
             };
-            session.bind(socket, BindRequest { oldest, ..wish }, env, out);
+            session.bind(socket, BindRequest { oldest, ..request }, env, out);
         });
     }
 
@@ -74,14 +74,14 @@ impl Session {
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) -> Box<str> {
-        let ends = oldest.map(|oldest| (oldest, self.archived));
+        let ends = oldest.map(|oldest| (oldest, self.last_archive_id));
         // An archive that could not be read is not reported as empty.
-        let is_known = ends.is_some() || self.archived == 0;
-        let mut bound = el("bound", ns::BIND2).children_of(is_known.then(|| archive::ends(ends)));
+        let is_known = ends.is_some() || self.last_archive_id == 0;
+        let mut bound = el("bound", ns::BIND2).children_of(is_known.then(|| archive::metadata_element(ends)));
         let requests = xml::parse(requests.as_bytes());
-        for wish in requests.iter().flat_map(Element::children) {
-            let mut cx = Cx { place: AddressKind::Account, session: self, sid: Some(sid), env, out };
-            bound = bound.children_of(env.features.bind_with(&mut cx, wish));
+        for request in requests.iter().flat_map(Element::children) {
+            let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid: Some(sid), env, out };
+            bound = bound.children_of(env.features.handle_inline_bind(&mut cx, request));
         }
         if let Some((first, last)) = ends {
             let part = ReadsArchive::Between(first.max(archive::oldest_retained(env)), last);
@@ -93,7 +93,7 @@ impl Session {
     }
 
     /// Ends the former session of the same client. Its resource has the same client part but another random part.
-    pub(super) fn end_earlier(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn end_previous_session(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
         let id = |name: &str| name.rsplit('/').next().map(ToOwned::to_owned);
         let Some(own) = self.resource(sid).and_then(|resource| id(resource.jid.resource().as_str())) else {
             return;
@@ -101,15 +101,15 @@ impl Session {
         let others = self.resources.iter().filter(|other| other.sid != sid);
         let same = others.filter(|other| id(other.jid.resource().as_str()).as_ref() == Some(&own));
         for sid in same.map(|other| other.sid).collect::<Vec<_>>() {
-            let why = "this client has connected again";
-            self.end(sid, StreamError::because(StreamCondition::Conflict, why), env, out);
+            let reason = "this client has connected again";
+            self.end(sid, StreamError::with_text(StreamCondition::Conflict, reason), env, out);
         }
     }
 }
 
 /// Starts stream management for a client that requests it with its resource (XEP-0198 §9.1).
-pub fn manage(cx: &mut Cx<'_, '_>, wish: &Element) -> Option<Element> {
-    let managed = cx.sid.zip(enable(wish)).and_then(|(sid, word)| match word {
+pub fn manage(cx: &mut Cx<'_, '_>, request: &Element) -> Option<Element> {
+    let managed = cx.sid.zip(parse_enable(request)).and_then(|(sid, event)| match event {
         SmEvent::Enable { resume, max } => cx.session.enable(sid, resume, max, cx.env, cx.out),
         _ => None,
     });

@@ -22,41 +22,41 @@ pub struct Offline {
     /// The highest id so far.
     pub id_last: u64,
     /// Messages up to this id were sent to clients.
-    pub taken: u64,
+    pub last_sent: u64,
     /// Messages up to this id are at a client: it has acknowledged them, or they were written to its connection.
     pub confirmed: u64,
     /// The number of messages that were sent and not all confirmed.
-    pub handed: u64,
+    pub unconfirmed_count: u64,
 }
 
 impl Offline {
     /// Reads the number of messages and the newest id.
     pub(super) fn read(count: &Reply, newest: &Reply) -> Self {
         let count = if let Reply::Count(count) = count { *count } else { 0 };
-        Self { count, id_last: self::newest(newest), ..Self::default() }
+        Self { count, id_last: self::newest_id(newest), ..Self::default() }
     }
 
     /// Marks this number of messages, up to this id, as sent.
-    pub(super) fn hand_over(&mut self, count: u64, id: u64) {
+    pub(super) fn mark_sent(&mut self, count: u64, id: u64) {
         self.count = self.count.saturating_sub(count);
         // The same id again: there were fewer messages than counted.
-        if id > self.taken {
-            (self.taken, self.handed) = (id, self.handed + count);
+        if id > self.last_sent {
+            (self.last_sent, self.unconfirmed_count) = (id, self.unconfirmed_count + count);
         }
     }
 
     /// A client has the messages up to this id.
     pub(super) fn confirm(&mut self, id: u64) {
-        self.confirmed = self.confirmed.max(id.min(self.taken));
-        if self.confirmed == self.taken {
-            self.handed = 0;
+        self.confirmed = self.confirmed.max(id.min(self.last_sent));
+        if self.confirmed == self.last_sent {
+            self.unconfirmed_count = 0;
         }
     }
 
     /// No client has the messages after this id: they wait again.
-    pub(super) fn take_back(&mut self, id: u64) {
-        self.taken = id;
-        self.count += std::mem::take(&mut self.handed);
+    pub(super) fn requeue(&mut self, id: u64) {
+        self.last_sent = id;
+        self.count += std::mem::take(&mut self.unconfirmed_count);
     }
 
     /// Whether the store has no message for the account.
@@ -66,17 +66,17 @@ impl Offline {
 
     /// Whether messages were sent that no client has confirmed.
     pub(super) fn is_unconfirmed(&self) -> bool {
-        self.confirmed < self.taken
+        self.confirmed < self.last_sent
     }
 }
 
 /// The key of the index of accounts with offline messages in this domain. Administrators read it.
-pub(crate) fn waiting(address: &BareJid) -> Key {
+pub(crate) fn waiting_index_key(address: &BareJid) -> Key {
     Key::new(collection::WAITING, address.domain().as_str())
 }
 
 /// The id of the newest entry of a log; 0 if it is empty.
-pub(super) fn newest(page: &Reply) -> u64 {
+pub(super) fn newest_id(page: &Reply) -> u64 {
     match page {
         Reply::Page(entries) => entries.last().map_or(0, |(id, _)| *id),
         _ => 0,
@@ -85,19 +85,19 @@ pub(super) fn newest(page: &Reply) -> u64 {
 
 impl Session {
     /// Stores a message for an absent user.
-    pub(super) fn keep(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn store_offline(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let class = classify(&stanza);
         if !class.is_for_offline_store() {
             // A lost chat state needs no error. The sender of any other message is told (RFC 6121 §8.5.2.2.1).
-            if !class.is_dispensable() {
+            if !class.may_be_discarded() {
                 self.refuse_message(&stanza, recipient_unavailable(), out);
             }
             return;
         }
         let domain = self.address.domain();
         // A message that returns from a disconnected client has a time stamp already.
-        let is_new = !says_delay(&stanza, domain.as_str());
-        if !self.has_room(&stanza, env) {
+        let is_new = !has_own_delay(&stanza, domain.as_str());
+        if !self.fits_offline_store(&stanza, env) {
             return self.overflow(&stanza, is_new, env, out);
         }
         if is_new {
@@ -106,12 +106,12 @@ impl Session {
         let id = (env.now.0 * 1_000).max(self.offline.id_last + 1);
         let mut writes = vec![Write::Append(self.offline_key(), id, stanza.to_xml())];
         if self.offline.is_empty() {
-            writes.push(Write::SetField(waiting(&self.address), self.address.to_string(), vec![]));
+            writes.push(Write::SetField(waiting_index_key(&self.address), self.address.to_string(), vec![]));
         }
         writes.extend(self.count_sender(&stanza, env, out));
-        self.commit(Change::Kept(id), out);
+        self.commit(Change::OfflineStored(id), out);
         if is_new {
-            self.tell_features(None, &Event::Kept(&stanza, id), env, out);
+            self.notify_features(None, &Event::StoredOffline(&stanza, id), env, out);
         }
         self.transient.delivery.unwritten.push_back((id, stanza));
         out.persist_then(writes, move |session, _, out| session.offline_written(id, out));
@@ -124,7 +124,7 @@ impl Session {
             return self.refuse_message(message, Condition::ServiceUnavailable.text(text), out);
         };
         if is_new {
-            self.tell_features(None, &Event::Kept(message, id), env, out);
+            self.notify_features(None, &Event::StoredOffline(message, id), env, out);
         }
     }
 
@@ -134,12 +134,12 @@ impl Session {
 }
 
 /// The time stamp of a delayed message: the name of the server, the time and the reason (XEP-0203 §2).
-pub(super) fn delay(domain: &str, at: Timestamp, why: Option<&str>) -> Element {
+pub(super) fn delay(domain: &str, at: Timestamp, reason: Option<&str>) -> Element {
     let delay = el("delay", ns::DELAY).with("from", domain).with("stamp", datetime::stamp(at));
-    delay.text_of(why.unwrap_or_default())
+    delay.text_of(reason.unwrap_or_default())
 }
 
-fn says_delay(stanza: &Stanza, domain: &str) -> bool {
+fn has_own_delay(stanza: &Stanza, domain: &str) -> bool {
     let is_ours = |child: &Element| child.is("delay", ns::DELAY) && child.attr("from") == Some(domain);
     stanza.facts.contains(Facts::DELAY) && stanza.children().iter().any(is_ours)
 }

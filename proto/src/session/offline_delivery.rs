@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use super::negotiation::ReadsArchive;
-use super::offline::waiting;
+use super::offline::waiting_index_key;
 use super::{Change, Session};
 use crate::archive;
 use crate::machine::{Env, Machine, Out, Timestamp, ToSocket};
@@ -79,19 +79,20 @@ impl Session {
     /// Delivers the stored messages once and in order to the clients that accept messages. Only clients that are
     /// available when the delivery starts get them (XEP-0160 §2). Clients that become available later get newer
     /// messages.
-    pub(super) fn hand_over(&mut self, out: &mut Out<Self>) {
+    pub(super) fn deliver_offline(&mut self, out: &mut Out<Self>) {
         if self.offline.count > 0 && !self.transient.delivery.is_active {
-            self.hand_over_to(self.readers(), self.offline.id_last, out);
+            self.deliver_offline_to(self.message_receivers(), self.offline.id_last, out);
         }
     }
 
     /// Continues the delivery: these clients get the messages up to that id.
-    fn hand_over_to(&mut self, first: Vec<u64>, until: u64, out: &mut Out<Self>) {
+    fn deliver_offline_to(&mut self, first: Vec<u64>, until: u64, out: &mut Out<Self>) {
         self.transient.delivery.is_active = self.offline.count > 0 && !first.is_empty();
         if !self.transient.delivery.is_active {
             return;
         }
-        let (after, takes_more) = (self.offline.taken, first.iter().any(|sid| self.takes_more(*sid)));
+        let (after, takes_more) =
+            (self.offline.last_sent, first.iter().any(|sid| self.has_small_backlog(*sid)));
         let reads_unwritten = takes_more && self.are_all_unwritten();
         let delivery = &mut self.transient.delivery;
         delivery.reads_unwritten = reads_unwritten;
@@ -101,7 +102,7 @@ impl Session {
         }
         let page =
             Page { after: Some(after), limit: self.transient.delivery.page_messages(), ..Page::default() };
-        out.ask(Query::Page(self.offline_key(), page), move |session, reply, env, out| {
+        out.query(Query::Page(self.offline_key(), page), move |session, reply, env, out| {
             let Ok(Reply::Page(messages)) = reply else { return session.page_failed(env, out) };
             session.page_read(after, &messages, first, until, env, out);
         });
@@ -113,7 +114,7 @@ impl Session {
         while std::mem::take(&mut self.transient.delivery.reads_unwritten)
             && let Some((first, until)) = self.transient.delivery.paused.take()
         {
-            let (after, delivery) = (self.offline.taken, &self.transient.delivery);
+            let (after, delivery) = (self.offline.last_sent, &self.transient.delivery);
             let page = delivery.unwritten_after(after).take(delivery.page_messages());
             let page: Vec<_> = page.map(|(id, message)| (*id, message.to_xml())).collect();
             self.page_read(after, &page, first, until, env, out);
@@ -122,7 +123,7 @@ impl Session {
 
     /// Whether all waiting messages are still in memory.
     fn are_all_unwritten(&self) -> bool {
-        self.transient.delivery.unwritten_after(self.offline.taken).len() as u64 >= self.offline.count
+        self.transient.delivery.unwritten_after(self.offline.last_sent).len() as u64 >= self.offline.count
     }
 
     /// The store has written the messages up to this id.
@@ -132,13 +133,13 @@ impl Session {
         if unwritten.is_empty() {
             unwritten.shrink_to_fit();
         }
-        self.hand_over(out);
+        self.deliver_offline(out);
     }
 
     /// Repeats a failed query when it is due.
     pub(super) fn retry_delivery(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         if self.transient.delivery.timer().is_some_and(|at| at <= env.now) {
-            self.hand_over(out);
+            self.deliver_offline(out);
             if !self.transient.delivery.is_active {
                 self.transient.delivery.retry_at = None;
             }
@@ -154,7 +155,7 @@ impl Session {
 
     /// A page could not be read. In a long outage, the messages that are still in memory are delivered first.
     fn page_failed(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        let readers = self.readers();
+        let readers = self.message_receivers();
         let delivery = &mut self.transient.delivery;
         delivery.is_active = false;
         if delivery.retry_at.replace(Timestamp(env.now.0 + RETRY_MILLIS)).is_none() {
@@ -163,11 +164,11 @@ impl Session {
         if !delivery.is_overtaken() || readers.is_empty() {
             return;
         }
-        let delivered = delivery.unwritten.len() - delivery.unwritten_after(self.offline.taken).len();
+        let delivered = delivery.unwritten.len() - delivery.unwritten_after(self.offline.last_sent).len();
         for (id, message) in delivery.unwritten.split_off(delivered) {
-            self.commit(Change::Lost, out);
+            self.commit(Change::OfflineBypassed, out);
             out.persist(vec![Write::RemoveEntry(self.offline_key(), id)]);
-            self.together(out, |session, out| {
+            self.with_shared_delivery(out, |session, out| {
                 readers.iter().for_each(|sid| session.deliver(*sid, message.clone(), env, out));
             });
         }
@@ -184,32 +185,32 @@ impl Session {
         out: &mut Out<Self>,
     ) {
         (self.transient.delivery.is_active, self.transient.delivery.retry_at) = (false, None);
-        let all = self.readers();
+        let all = self.message_receivers();
         let first: Vec<u64> = first.into_iter().filter(|sid| all.contains(sid)).collect();
-        if first.is_empty() || self.offline.taken != after {
-            return self.hand_over(out); // the readers or the position changed during the query
+        if first.is_empty() || self.offline.last_sent != after {
+            return self.deliver_offline(out); // the readers or the position changed during the query
         }
         let Some((last, _)) = messages.last() else {
             if self.transient.is_storing() {
                 return; // the delivery continues when the write completes
             }
-            let (count, taken) = (self.offline.count, self.offline.taken);
-            return self.commit(Change::Taken(count, taken), out);
+            let (count, taken) = (self.offline.count, self.offline.last_sent);
+            return self.commit(Change::OfflineSent(count, taken), out);
         };
         let last = *last;
-        self.commit(Change::Taken(messages.len() as u64, last), out);
-        self.hand_over_page(messages, &first, until, env, out);
+        self.commit(Change::OfflineSent(messages.len() as u64, last), out);
+        self.deliver_page(messages, &first, until, env, out);
         self.await_written(last, out);
-        self.hand_over_to(first, until, out);
+        self.deliver_offline_to(first, until, out);
     }
 
     /// Whether a client has read most of its messages.
-    fn takes_more(&self, sid: u64) -> bool {
+    fn has_small_backlog(&self, sid: u64) -> bool {
         let managed = self.resource(sid).and_then(|resource| resource.managed.as_ref());
         managed.map_or(self.transient.delivery.bytes, |managed| managed.bytes) < AHEAD_BYTES
     }
 
-    fn hand_over_page(
+    fn deliver_page(
         &mut self,
         messages: &[(u64, Vec<u8>)],
         first: &[u64],
@@ -220,13 +221,13 @@ impl Session {
         let bytes = messages.iter().map(|(_, text)| text.len()).sum::<usize>();
         self.transient.delivery.bytes += bytes;
         self.transient.delivery.message_bytes = (bytes / messages.len()).max(1);
-        let all = self.readers();
+        let all = self.message_receivers();
         for (id, text) in messages {
             let Ok(message) = Stanza::parse(text) else { continue };
             self.transient.delivery.id = *id;
-            self.together(out, |session, out| {
+            self.with_shared_delivery(out, |session, out| {
                 for sid in if *id <= until { first } else { &all } {
-                    if !session.finds_in_archive(*sid, &message) {
+                    if !session.is_in_announced_archive(*sid, &message) {
                         session.deliver(*sid, message.clone(), env, out);
                     }
                 }
@@ -237,7 +238,7 @@ impl Session {
 
     /// Requests a report from the connections of all readers when the messages up to that id are written.
     pub(super) fn await_written(&mut self, id: u64, out: &mut Out<Self>) {
-        for sid in self.readers() {
+        for sid in self.message_receivers() {
             let Some(resource) = self.resource(sid) else { continue };
             let (socket, is_managed) = (resource.socket, resource.managed.is_some());
             if !is_managed {
@@ -249,21 +250,21 @@ impl Session {
         }
         // Filters may have removed all messages.
         if !self.is_awaited() {
-            self.have(id, out);
+            self.confirm_offline(id, out);
         }
     }
 
     /// The messages up to that id were written to the connection of a client.
-    pub(super) fn written(&mut self, sid: u64, id: u64, out: &mut Out<Self>) {
+    pub(super) fn on_written(&mut self, sid: u64, id: u64, out: &mut Out<Self>) {
         self.transient.delivery.awaited.retain(|(of, until)| *of != sid || *until > id);
-        self.have(id, out);
+        self.confirm_offline(id, out);
     }
 
     /// A client has all messages up to that id.
-    fn have(&mut self, id: u64, out: &mut Out<Self>) {
+    fn confirm_offline(&mut self, id: u64, out: &mut Out<Self>) {
         let before = self.offline.confirmed;
         if id > before {
-            self.commit(Change::Confirmed(id), out);
+            self.commit(Change::OfflineConfirmed(id), out);
         }
         self.continue_delivery(before, out);
     }
@@ -272,13 +273,13 @@ impl Session {
     pub(super) fn continue_delivery(&mut self, confirmed_before: u64, out: &mut Out<Self>) {
         // The newest messages of a page may have been withheld from all clients, so that no acknowledgement covers them.
         if self.offline.is_unconfirmed() && self.offline.confirmed > confirmed_before && !self.is_awaited() {
-            self.commit(Change::Confirmed(self.offline.taken), out);
+            self.commit(Change::OfflineConfirmed(self.offline.last_sent), out);
         }
         let confirmed = self.offline.confirmed;
         if confirmed > confirmed_before {
             let mut writes = vec![Write::Trim(self.offline_key(), confirmed)];
             if self.offline.is_empty() {
-                writes.push(Write::RemoveField(waiting(&self.address), self.address.to_string()));
+                writes.push(Write::RemoveField(waiting_index_key(&self.address), self.address.to_string()));
             }
             out.persist(writes);
         }
@@ -289,9 +290,9 @@ impl Session {
             first.retain(|sid| self.resource(*sid).is_some_and(super::Resource::wants_messages));
             if first.is_empty() {
                 self.transient.delivery.is_active = false;
-                return self.hand_over(out);
+                return self.deliver_offline(out);
             }
-            self.hand_over_to(first, until, out);
+            self.deliver_offline_to(first, until, out);
         }
     }
 
@@ -301,35 +302,35 @@ impl Session {
         let is_there = |(sid, id): &(u64, u64)| *id > confirmed && self.resource(*sid).is_some();
         let holds = |resource: &super::Resource| {
             let managed = resource.managed.as_ref();
-            managed.is_some_and(|managed| managed.queue.iter().any(|queued| queued.kept > confirmed))
+            managed.is_some_and(|managed| managed.queue.iter().any(|queued| queued.offline_id > confirmed))
         };
         self.transient.delivery.awaited.iter().any(is_there) || self.resources.iter().any(holds)
     }
 
     /// A client has left. Messages that only this client got, and did not confirm, wait again.
-    pub(super) fn return_unconfirmed(&mut self, out: &mut Out<Self>) {
+    pub(super) fn requeue_unconfirmed(&mut self, out: &mut Out<Self>) {
         if !self.offline.is_unconfirmed() || self.is_awaited() {
             // Another client may be able to read more than this one.
             return self.continue_delivery(self.offline.confirmed, out);
         }
-        self.commit(Change::TakenBack(self.offline.confirmed), out);
+        self.commit(Change::OfflineRequeued(self.offline.confirmed), out);
         let delivery = &mut self.transient.delivery;
         (delivery.bytes, delivery.awaited) = (0, Vec::new());
         if delivery.paused.take().is_some() {
             delivery.is_active = false;
         }
-        self.hand_over(out);
+        self.deliver_offline(out);
     }
 
     /// Whether the message was in the archive when the client was told to read it there (XEP-0386 §3.2).
-    fn finds_in_archive(&self, sid: u64, message: &Stanza) -> bool {
+    fn is_in_announced_archive(&self, sid: u64, message: &Stanza) -> bool {
         let part = self.resource(sid).and_then(|client| client.features.get::<ReadsArchive>());
         let Some(&ReadsArchive::Between(first, last)) = part else { return false };
         archive::id_in(message, &self.address).is_some_and(|id| (first..=last).contains(&id))
     }
 
     /// The clients that get stored messages.
-    pub(super) fn readers(&self) -> Vec<u64> {
+    pub(super) fn message_receivers(&self) -> Vec<u64> {
         self.resources
             .iter()
             .filter(|resource| resource.wants_messages())

@@ -28,7 +28,7 @@ pub(super) const REPORT_ID: u64 = 0;
 /// A client without stream management must have received this number of bytes before it causes more.
 const UNREPORTED_BYTES_MAX: usize = 256 * 1024;
 /// A managed client causes no more stanzas while its unacknowledged bytes exceed their limit divided by this number.
-const UNACKED_SHARES: usize = 4;
+const UNACKED_DIVISOR: usize = 4;
 /// The bytes of all deferred stanzas of an account.
 const DEFERRED_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// The number of deferred stanzas is at most `limits.work_per_minute_max` divided by this number.
@@ -64,7 +64,7 @@ impl Session {
     ) -> Option<Stanza> {
         if matches!(stanza.kind, Kind::Message(_)) {
             if !self.transient.windows.is_empty() {
-                self.join_before(sid, &stanza, env, out);
+                self.flush_deferred_join(sid, &stanza, env, out);
             }
             return Some(stanza);
         }
@@ -103,11 +103,11 @@ impl Session {
         };
         let xml = String::from_utf8_lossy(&stanza.to_xml()).into_owned();
         self.change_deferred(sid, &DeferredChange::Push(DeferredStanza { xml, precedes }), out);
-        self.transient.windows.of(sid).wake_at(env.now);
+        self.transient.windows.entry(sid).wake_at(env.now);
     }
 
     /// A message never waits. So the stanzas that wait for its room are handled first, if the client joins it (RFC 6120 §10.1).
-    fn join_before(&mut self, sid: u64, message: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn flush_deferred_join(&mut self, sid: u64, message: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(to) = &message.to else { return };
         while let Some(index) = self.deferred(sid).and_then(|deferred| deferred.first_up_to_join(to)) {
             self.handle_deferred(sid, index, env, out);
@@ -119,19 +119,19 @@ impl Session {
         self.change_deferred(sid, &DeferredChange::Remove(index), out);
         if let Some(stanza) = stanza {
             self.expect_answer(sid, &stanza, env);
-            self.client_now(sid, stanza, env, out);
+            self.handle_admitted(sid, stanza, env, out);
         }
     }
 
     /// Occupies a part of the client's window until a join or a query is answered.
     fn expect_answer(&mut self, sid: u64, stanza: &Stanza, env: &Env<'_>) {
         let expected = match &stanza.id {
-            _ if is_join(stanza) => Expected::Greeting,
+            _ if is_join(stanza) => Expected::JoinComplete,
             Some(id) if is_archive_query(stanza) => Expected::Answer(id.clone()),
             _ => return,
         };
         let from = stanza.to.as_ref().map_or_else(|| self.address.clone(), Jid::to_bare);
-        self.transient.windows.of(sid).expect(from, expected, env);
+        self.transient.windows.entry(sid).expect(from, expected, env);
     }
 }
 
@@ -141,7 +141,7 @@ impl Session {
     /// such a step must have the same changes when it is repeated.
     pub(super) fn release_deferred(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         for sid in self.transient.windows.sids() {
-            self.transient.windows.of(sid).begin_release(env.now);
+            self.transient.windows.entry(sid).begin_release(env.now);
             self.release_stanzas(sid, env, out);
             self.release_probes(sid, env, out);
             let (is_bound, has_work) = (self.resource(sid).is_some(), self.deferred(sid).is_some());
@@ -152,16 +152,16 @@ impl Session {
     /// A new owner continues the deferred work with empty windows.
     pub(super) fn inherit_deferred(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         for client in self.resources.iter().filter(|client| client.features.get::<DeferredWork>().is_some()) {
-            self.transient.windows.of(client.sid);
+            self.transient.windows.entry(client.sid);
         }
         self.release_deferred(env, out);
     }
 
     fn release_stanzas(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
         while self.deferred(sid).is_some_and(|deferred| !deferred.stanzas.is_empty()) {
-            let not_before = self.transient.windows.of(sid).not_before;
+            let not_before = self.transient.windows.entry(sid).not_before;
             if not_before > env.now {
-                return self.transient.windows.of(sid).wake_at(not_before);
+                return self.transient.windows.entry(sid).wake_at(not_before);
             }
             if !self.has_window(sid, env, out) {
                 return;
@@ -170,7 +170,7 @@ impl Session {
             match next.map(|next| self.work_delay(sid, &next, env)).filter(|delay| !delay.is_zero()) {
                 Some(delay) => {
                     let millis = u64::try_from(delay.as_millis()).unwrap_or_default() + 1;
-                    self.transient.windows.of(sid).not_before = Timestamp(env.now.0 + millis);
+                    self.transient.windows.entry(sid).not_before = Timestamp(env.now.0 + millis);
                 }
                 None => self.handle_deferred(sid, 0, env, out),
             }
@@ -187,13 +187,13 @@ impl Session {
     fn has_read_enough(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) -> bool {
         let Some(Resource { socket, managed, .. }) = self.resource(sid) else { return false };
         if let Some(managed) = managed {
-            return managed.bytes <= self.unacked_bytes_max(env) / UNACKED_SHARES;
+            return managed.bytes <= self.unacked_bytes_max(env) / UNACKED_DIVISOR;
         }
         let socket = *socket;
         if self.transient.windows.get(sid).is_none_or(|window| window.unreported < UNREPORTED_BYTES_MAX) {
             return true;
         }
-        if !std::mem::replace(&mut self.transient.windows.of(sid).awaits_report, true) {
+        if !std::mem::replace(&mut self.transient.windows.entry(sid).awaits_report, true) {
             out.socket(socket, ToSocket::ReportWritten(REPORT_ID));
         }
         false

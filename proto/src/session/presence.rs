@@ -10,11 +10,11 @@ use crate::machine::{Effect, Env, Machine, Out};
 use crate::stanza::{Condition, Kind, PresenceType, Stanza};
 
 /// The id of unavailable presence to rooms for a client that is gone. Rooms repeat it in their confirmation.
-const FOR_GONE: &str = "gone";
+const ENDED_SESSION_ID: &str = "gone";
 
 /// The presence with which the server leaves a room for a client that is gone. No client gets the confirmation.
 pub fn gone_presence(client: FullJid) -> Stanza {
-    Stanza::presence(PresenceType::Unavailable).with_from(client).with_id(FOR_GONE)
+    Stanza::presence(PresenceType::Unavailable).with_from(client).with_id(ENDED_SESSION_ID)
 }
 
 impl Session {
@@ -31,12 +31,12 @@ impl Session {
             return self.subscription_out(sid, verb, stanza, env, out);
         }
         match (kind, stanza.to.is_some()) {
-            (PresenceType::Available, false) => self.come(sid, stanza, env, out),
-            (PresenceType::Unavailable, false) => self.leave(sid, &stanza, true, env, out),
+            (PresenceType::Available, false) => self.broadcast_available(sid, stanza, env, out),
+            (PresenceType::Unavailable, false) => self.broadcast_unavailable(sid, &stanza, true, env, out),
             (PresenceType::Available | PresenceType::Unavailable, true) => {
-                self.direct(sid, kind, stanza, env, out);
+                self.send_directed_presence(sid, kind, stanza, env, out);
             }
-            (_, true) if self.is_to_own(&stanza) => self.arrive(stanza, env, out),
+            (_, true) if self.is_to_own(&stanza) => self.handle_inbound(stanza, env, out),
             (_, true) => out.route(stanza),
             (PresenceType::Probe, false) => self.bounce(sid, &stanza, Condition::BadRequest, env, out),
             (_, false) => {}
@@ -44,17 +44,17 @@ impl Session {
     }
 
     /// Initial presence and its updates (§4.2, §4.4).
-    fn come(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn broadcast_available(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(priority) = priority(&stanza) else {
             let text = "The priority of a client is a number from -128 to 127.";
             return self.bounce(sid, &stanza, Condition::BadRequest.text(text), env, out);
         };
         let is_initial = self.resource(sid).is_some_and(|resource| !resource.is_available());
         self.commit(Change::Presence(sid, Some((stanza.clone(), priority))), out);
-        let contacts = self.watchers(env);
+        let contacts = self.presence_subscribers(env);
         fanout(&stanza, contacts, out);
         // The user's resources get the presence of each other and their own (§4.2.2).
-        self.tell_own(&stanza, None, env, out);
+        self.deliver_to_own_resources(&stanza, None, env, out);
         if is_initial {
             let mut probe = Stanza::presence(PresenceType::Probe);
             probe.from.clone_from(&stanza.from);
@@ -62,18 +62,18 @@ impl Session {
             env.features.filter(Filter::Probe, &mut cx, &mut probe);
             self.probe_contacts(sid, probe, ProbeScope::All, env, out);
             self.repeat_requests(env, out);
-            self.hear_own(sid, env, out);
+            self.send_own_presences(sid, env, out);
             let requests: Vec<_> = self.requests.values().cloned().collect();
             for request in requests {
                 self.deliver(sid, request, env, out); // §3.1.3: until it is answered
             }
-            self.tell_features(Some(sid), &Event::Available(&stanza), env, out);
+            self.notify_features(Some(sid), &Event::Available(&stanza), env, out);
         }
-        self.hand_over(out);
+        self.deliver_offline(out);
     }
 
     /// Unavailable presence, sent by the client itself or by the server for a lost client (§4.5).
-    pub(super) fn leave(
+    pub(super) fn broadcast_unavailable(
         &mut self,
         sid: u64,
         stanza: &Stanza,
@@ -83,10 +83,10 @@ impl Session {
     ) {
         let Some(resource) = self.resource(sid) else { return };
         let was_available = resource.is_available();
-        let mut to = if was_available { self.watchers(env) } else { vec![] };
+        let mut to = if was_available { self.presence_subscribers(env) } else { vec![] };
         // Receivers of directed presence who do not get it as a contact or as a resource of the user (§4.6.3).
-        let is_told = |jid: &&Jid| was_available && self.receives_broadcasts(jid);
-        let directed = resource.directed.iter().filter(|jid| !is_told(jid)).cloned();
+        let gets_broadcast = |jid: &&Jid| was_available && self.receives_broadcasts(jid);
+        let directed = resource.directed.iter().filter(|jid| !gets_broadcast(jid)).cloned();
         let may_confirm =
             |jid: &Jid| !by_itself && jid.is_full() && env.options.domain(jid.domain().as_str()).is_none();
         let (rooms, others): (Vec<_>, Vec<_>) = directed.partition(may_confirm);
@@ -94,39 +94,39 @@ impl Session {
         fanout(stanza, to, out);
         if !rooms.is_empty() {
             let mut for_rooms = stanza.clone();
-            for_rooms.id = Some(FOR_GONE.into());
+            for_rooms.id = Some(ENDED_SESSION_ID.into());
             fanout(&for_rooms, rooms, out);
         }
         if was_available {
-            self.tell_own(stanza, (!by_itself).then_some(sid), env, out);
+            self.deliver_to_own_resources(stanza, (!by_itself).then_some(sid), env, out);
         }
         self.commit(Change::Presence(sid, None), out);
         if was_available {
-            self.tell_features(Some(sid), &Event::Unavailable(stanza), env, out);
+            self.notify_features(Some(sid), &Event::Unavailable(stanza), env, out);
         }
     }
 
     /// A client is gone: the server sends unavailable presence for it (§4.5.2) and releases its resource.
     pub(super) fn close(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
-        self.tell_features(Some(sid), &Event::Closing, env, out);
+        self.notify_features(Some(sid), &Event::Closing, env, out);
         let Some(resource) = self.resource(sid) else { return };
         if resource.is_available() || !resource.directed.is_empty() {
             let unavailable = Stanza::presence(PresenceType::Unavailable).with_from(resource.jid.clone());
-            self.leave(sid, &unavailable, false, env, out);
+            self.broadcast_unavailable(sid, &unavailable, false, env, out);
         }
         let managed = self.resource(sid).and_then(|resource| resource.managed.as_ref());
         let unacked = managed.map(|managed| managed.queue.iter().cloned().collect()).unwrap_or_default();
-        self.tell_features(Some(sid), &Event::Gone, env, out);
+        self.notify_features(Some(sid), &Event::Closed, env, out);
         self.commit(Change::Unbound(sid), out);
-        self.send_on(unacked, env, out);
-        self.return_unconfirmed(out);
+        self.redeliver(unacked, env, out);
+        self.requeue_unconfirmed(out);
     }
 
     /// Whether a room confirms the leave of an ended session. A new session with the same address would take the confirmation as
     /// its own. Prosody repeats the id for the other occupants too, who need that presence.
     pub(super) fn is_stale_leave_confirmation(stanza: &Stanza) -> bool {
         stanza.kind == Kind::Presence(PresenceType::Unavailable)
-            && stanza.id.as_deref() == Some(FOR_GONE)
+            && stanza.id.as_deref() == Some(ENDED_SESSION_ID)
             && classify(stanza).is_self_presence()
     }
 
@@ -137,7 +137,7 @@ impl Session {
     }
 
     /// Answers a probe (§4.3.2).
-    pub(super) fn probed(&mut self, probe: &Stanza, out: &mut Out<Self>) {
+    pub(super) fn answer_probe(&mut self, probe: &Stanza, out: &mut Out<Self>) {
         let (Some(from), Some(to)) = (&probe.from, &probe.to) else { return };
         if !self.exists || !self.receives_broadcasts(from) {
             let no = Stanza::presence(PresenceType::Unsubscribed).with_from(self.address.clone());
@@ -163,12 +163,17 @@ impl Session {
             .map(|(contact, _)| contact.clone())
             .collect();
         for contact in gone {
-            self.tell_own(&Stanza::presence(PresenceType::Unavailable).with_from(contact), None, env, out);
+            self.deliver_to_own_resources(
+                &Stanza::presence(PresenceType::Unavailable).with_from(contact),
+                None,
+                env,
+                out,
+            );
         }
     }
 
     /// Sends a contact the presence of all available resources, after a new subscription (§3.1.5).
-    pub fn show_to(&mut self, contact: &Jid, env: &Env<'_>, out: &mut Out<Self>) {
+    pub fn send_presence_to(&mut self, contact: &Jid, env: &Env<'_>, out: &mut Out<Self>) {
         if env.features.hides_presence(self, &contact.to_bare()) {
             return;
         }
@@ -178,7 +183,7 @@ impl Session {
     }
 
     /// Sends a contact unavailable presence for all resources, after the end of a subscription (§3.2.2).
-    pub fn hide_from(&mut self, contact: &Jid, out: &mut Out<Self>) {
+    pub fn send_unavailable_to(&mut self, contact: &Jid, out: &mut Out<Self>) {
         for resource in self.available() {
             let gone = Stanza::presence(PresenceType::Unavailable).with_from(resource.jid.clone());
             out.route(gone.with_to(contact.clone()));
@@ -186,7 +191,7 @@ impl Session {
     }
 
     /// The contacts that are subscribed to the user's presence.
-    fn watchers(&self, env: &Env<'_>) -> Vec<Jid> {
+    fn presence_subscribers(&self, env: &Env<'_>) -> Vec<Jid> {
         let watchers = self.roster.iter().filter(|(_, item)| item.from).map(|(contact, _)| contact);
         let seeing = watchers.filter(|contact| !env.features.hides_presence(self, contact));
         seeing.map(|contact| contact.clone().into()).collect()
@@ -201,7 +206,13 @@ impl Session {
     }
 
     /// Delivers a presence to the available resources of the account.
-    fn tell_own(&mut self, stanza: &Stanza, without: Option<u64>, env: &Env<'_>, out: &mut Out<Self>) {
+    fn deliver_to_own_resources(
+        &mut self,
+        stanza: &Stanza,
+        without: Option<u64>,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         let own: Vec<_> = self
             .available()
             .filter(|resource| Some(resource.sid) != without)
@@ -213,7 +224,7 @@ impl Session {
     }
 
     /// Delivers the presence of the account's other resources to a new resource.
-    fn hear_own(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    fn send_own_presences(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(me) = self.resource(sid).map(|resource| resource.jid.clone()) else { return };
         let others: Vec<_> = self
             .available()

@@ -7,7 +7,7 @@ use crate::machine::Timestamp;
 use crate::stanza::Kind;
 
 /// Messages that a connected client has had for less than this time do not count, in milliseconds.
-const ON_THE_WAY_MILLIS: u64 = 10_000;
+const IN_FLIGHT_MILLIS: u64 = 10_000;
 
 /// The messages that the clients of an account have not confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,10 +24,10 @@ pub struct QueuedMessages {
 
 impl Session {
     /// The unacknowledged messages (XEP-0198) of clients that are disconnected or slow to acknowledge. `None`: there are none.
-    pub fn waiting(&self, now: Timestamp) -> Option<QueuedMessages> {
+    pub fn queued_messages(&self, now: Timestamp) -> Option<QueuedMessages> {
         let (mut messages, mut since) = (0, now);
         for managed in self.resources.iter().filter_map(|resource| resource.managed.as_ref()) {
-            let is_late = |at: Timestamp| at.0 + ON_THE_WAY_MILLIS <= now.0;
+            let is_late = |at: Timestamp| at.0 + IN_FLIGHT_MILLIS <= now.0;
             let late = managed.queue.iter().take_while(|queued| !managed.is_attached() || is_late(queued.at));
             for queued in late.filter(|queued| matches!(queued.stanza.kind, Kind::Message(_))) {
                 messages += 1;

@@ -43,12 +43,12 @@ impl Session {
     /// Ends all streams, so that the clients have to log in again.
     pub(super) fn end_streams(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         self.end_revoked(&Revocation::default(), env, out);
-        self.tell_features(None, &Event::Evicted(None), env, out);
+        self.notify_features(None, &Event::Evicted(None), env, out);
     }
 
     /// Clients have lost their access. Features are told first, because the end of a session can cause notifications.
     pub(super) fn revoke(&mut self, revocation: &Revocation, env: &Env<'_>, out: &mut Out<Self>) {
-        self.tell_features(None, &Event::Revoked(revocation), env, out);
+        self.notify_features(None, &Event::Revoked(revocation), env, out);
         self.end_revoked(revocation, env, out);
         out.persist(vec![revocation.confirmation(&self.address)]);
     }
@@ -56,14 +56,14 @@ impl Session {
     /// A device has given up its access. The client ends its session itself.
     pub(super) fn log_out(&mut self, device: String, env: &Env<'_>, out: &mut Out<Self>) {
         let revocation = Revocation { device: Some(device), ..Revocation::default() };
-        self.tell_features(None, &Event::Revoked(&revocation), env, out);
+        self.notify_features(None, &Event::Revoked(&revocation), env, out);
     }
 
     fn end_revoked(&mut self, revocation: &Revocation, env: &Env<'_>, out: &mut Out<Self>) {
-        let why = StreamError::because(StreamCondition::NotAuthorized, "please log in again");
+        let reason = StreamError::with_text(StreamCondition::NotAuthorized, "please log in again");
         for sid in self.sids() {
             if self.resource(sid).is_some_and(|client| revocation.ends(client)) {
-                self.end(sid, why.clone(), env, out);
+                self.end(sid, reason.clone(), env, out);
             }
         }
     }
@@ -71,38 +71,39 @@ impl Session {
     /// Another account was removed. Its roster item goes too, because groups and pre-approvals are rights.
     pub(super) fn forget_account(&mut self, account: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
         pubsub::forget(&mut Cx::of_account(self, env, out), account);
-        self.persist(account.clone(), None, None, env, out);
+        self.persist_contact(account.clone(), None, None, env, out);
         out.persist(vec![references::confirmation(account, &self.address)]);
     }
 
     /// An administrator ends the session of one client (XEP-0133 §4.5).
     pub(super) fn end_resource(&mut self, name: &str, env: &Env<'_>, out: &mut Out<Self>) {
         if let Some(sid) = self.resource_named(name).map(|resource| resource.sid) {
-            let why = "this session was ended by its user or by an administrator";
-            self.end(sid, StreamError::because(StreamCondition::NotAuthorized, why), env, out);
+            let reason = "this session was ended by its user or by an administrator";
+            self.end(sid, StreamError::with_text(StreamCondition::NotAuthorized, reason), env, out);
         }
-        self.tell_features(None, &Event::Evicted(Some(name)), env, out);
+        self.notify_features(None, &Event::Evicted(Some(name)), env, out);
     }
 
     /// The account was deleted (XEP-0077 §3.2): contacts and clients are told, and all its data is removed.
     pub(super) fn remove(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        self.tell_features(None, &Event::Revoked(&Revocation::default()), env, out);
-        let why =
-            StreamError::because(StreamCondition::NotAuthorized, "this account does not exist any more");
+        self.notify_features(None, &Event::Revoked(&Revocation::default()), env, out);
+        let reason =
+            StreamError::with_text(StreamCondition::NotAuthorized, "this account does not exist any more");
         for sid in self.sids() {
-            self.end(sid, why.clone(), env, out);
+            self.end(sid, reason.clone(), env, out);
         }
-        let mut goodbye = vec![];
+        let mut cancellations = vec![];
         for (contact, item) in self.roster.iter() {
             if item.to || item.ask {
-                goodbye.push((PresenceType::Unsubscribe, contact.clone()));
+                cancellations.push((PresenceType::Unsubscribe, contact.clone()));
             }
             if item.from {
-                goodbye.push((PresenceType::Unsubscribed, contact.clone()));
+                cancellations.push((PresenceType::Unsubscribed, contact.clone()));
             }
         }
-        goodbye.extend(self.requests.keys().map(|contact| (PresenceType::Unsubscribed, contact.clone())));
-        for (kind, contact) in goodbye {
+        cancellations
+            .extend(self.requests.keys().map(|contact| (PresenceType::Unsubscribed, contact.clone())));
+        for (kind, contact) in cancellations {
             out.route(Stanza::presence(kind).with_from(self.address.clone()).with_to(contact));
         }
         // A node with version 4 of the records sends only this order. So the session also notifies the service and the rooms.
@@ -112,7 +113,7 @@ impl Session {
                 .extend(BareJid::new(&domain.pubsub).map(|service| Effect::Route(gone.with_to(service))));
         }
         let memberships = Key::new(collection::MEMBERSHIPS, self.address.as_str());
-        out.ask(Query::Map(memberships), |session, reply, _, out| {
+        out.query(Query::Map(memberships), |session, reply, _, out| {
             let Ok(Reply::Map(rooms)) = reply else { return };
             for room in rooms.iter().filter_map(|(room, _)| BareJid::stored(room).ok()) {
                 let gone = Stanza::presence(PresenceType::Unsubscribed).with_from(session.address.clone());
@@ -120,14 +121,14 @@ impl Session {
             }
         });
         // The keys of the password were removed before (`records::closing`). Keys that exist now belong to a new account.
-        let mut writes: Vec<_> = records::erasure(&self.address).collect();
+        let mut writes: Vec<_> = records::erasure_writes(&self.address).collect();
         writes.extend(pubsub::unindex(&Cx::of_account(self, env, out)));
         for (contact, _) in self.roster.iter().filter(|(it, _)| references::is_local(it, env.options)) {
             writes.push(references::write(contact, &self.address, references::CONTACT, false));
         }
         writes.push(references::confirmation(&self.address, &self.address));
         out.persist(writes);
-        self.commit(Change::Forgotten, out);
+        self.commit(Change::Removed, out);
     }
 
     pub(super) fn sids(&self) -> Vec<u64> {

@@ -106,7 +106,7 @@ impl Session {
     /// A connection has logged in and requests a session. If another connection has that session, the requesting connection must
     /// first confirm that it is still open. Requests can be delayed, so the client may have reconnected through another node
     /// since.
-    pub(super) fn asked(
+    pub(super) fn handle_session_request(
         &mut self,
         socket: SocketId,
         ask: SessionRequest,
@@ -117,17 +117,17 @@ impl Session {
         if let Some(holder) = self.holder(&ask).filter(|holder| *holder != socket)
             && instead_of != Some(holder)
         {
-            return out.socket(socket, ToSocket::AskAgain(holder));
+            return out.socket(socket, ToSocket::HeldBy(holder));
         }
         match ask {
             SessionRequest::Bind { .. } if env.queue == QueueState::Overfull => {
                 out.socket(socket, ToSocket::Refused(write_queue::refusal()));
             }
             SessionRequest::Bind { resource, anonymous, inline } => {
-                let wish = BindRequest { resource, anonymous, inline, oldest: None };
-                match wish.inline.is_some() {
-                    true => self.bind_inline(socket, wish, env, out),
-                    false => self.bind(socket, wish, env, out),
+                let request = BindRequest { resource, anonymous, inline, oldest: None };
+                match request.inline.is_some() {
+                    true => self.bind_inline(socket, request, env, out),
+                    false => self.bind(socket, request, env, out),
                 }
             }
             SessionRequest::Resume { id, h } => self.resume(socket, &id, h, env, out),
@@ -144,7 +144,7 @@ impl Session {
                 resource.as_deref().and_then(|name| self.resource_named(name))
             }
             SessionRequest::Resume { id, h } => {
-                managed::read_id(id).and_then(|(sid, _)| self.resource(sid)).filter(|it| {
+                managed::parse_resumption_id(id).and_then(|(sid, _)| self.resource(sid)).filter(|it| {
                     let managed = it.managed.as_ref();
                     managed.is_some_and(|managed| managed.is_attached() || is_ahead(managed.acked(), *h))
                 })
@@ -154,28 +154,34 @@ impl Session {
         holder.map(|resource| resource.socket)
     }
 
-    pub(super) fn bind(&mut self, socket: SocketId, wish: BindRequest, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn bind(
+        &mut self,
+        socket: SocketId,
+        request: BindRequest,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         // The connection has asked before, and the answer was lost with a node.
         if let Some(resource) = self.resources.iter().find(|resource| resource.socket == socket) {
             let (sid, jid) = (resource.sid, resource.jid.clone());
-            return self.tell_bound(socket, sid, jid, &wish, env, out);
+            return self.confirm_bind(socket, sid, jid, &request, env, out);
         }
-        let name = wish.resource.as_deref();
+        let name = request.resource.as_deref();
         let is_new = |name: &str| self.resource_named(name).is_none();
         if self.resources.len() >= env.options.limits.resources_max && name.is_none_or(is_new) {
-            self.make_room(env, out);
+            self.evict_detached(env, out);
         }
-        if self.exists || wish.anonymous {
-            return match self.choose(name, env) {
-                Ok(jid) => self.bound(jid, socket, &wish, env, out),
+        if self.exists || request.anonymous {
+            return match self.choose_jid(name, env) {
+                Ok(jid) => self.add_resource(jid, socket, &request, env, out),
                 Err(error) => refuse(socket, error, out),
             };
         }
         // The client has logged in, so the account may have been created after this machine was loaded.
-        out.ask(AccountQuery::Exists(self.address.clone()), move |session, reply, env, out| match reply {
+        out.query(AccountQuery::Exists(self.address.clone()), move |session, reply, env, out| match reply {
             Ok(reply @ Reply::Document(Some(_))) => {
                 session.created(reply, out);
-                session.bind(socket, wish, env, out);
+                session.bind(socket, request, env, out);
             }
             Ok(_) => {
                 let text = "This account does not exist any more.";
@@ -186,11 +192,11 @@ impl Session {
     }
 
     /// The full JID that the client requested, or a generated one.
-    fn choose(&self, wish: Option<&str>, env: &Env<'_>) -> Result<FullJid, StanzaError> {
-        let jid = match wish.filter(|wish| !wish.is_empty()) {
-            Some(wish) => self
+    fn choose_jid(&self, request: Option<&str>, env: &Env<'_>) -> Result<FullJid, StanzaError> {
+        let jid = match request.filter(|request| !request.is_empty()) {
+            Some(request) => self
                 .address
-                .with_resource_str(wish)
+                .with_resource_str(request)
                 .map_err(|_| Condition::BadRequest.text("This cannot be the name of a resource."))?,
             None => {
                 let name = format!("{:016x}", env.random);
@@ -206,19 +212,19 @@ impl Session {
         Ok(jid)
     }
 
-    fn bound(
+    fn add_resource(
         &mut self,
         jid: FullJid,
         socket: SocketId,
-        wish: &BindRequest,
+        request: &BindRequest,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
         // The new session replaces an old one with the same resource (RFC 6120 §7.7.2.2).
         let old = self.resources.iter().find(|resource| resource.jid == jid).map(|resource| resource.sid);
         if let Some(old) = old {
-            let why = "another client of yours has connected with the same name";
-            self.end(old, StreamError::because(StreamCondition::Conflict, why), env, out);
+            let reason = "another client of yours has connected with the same name";
+            self.end(old, StreamError::with_text(StreamCondition::Conflict, reason), env, out);
         }
         // Session numbers rise over all owners of the account. So a late input for an old session never matches a new
         // one.
@@ -234,33 +240,33 @@ impl Session {
             managed: None,
             features: States::default(),
         };
-        self.commit(Change::Bound(resource, wish.anonymous), out);
-        self.tell_bound(socket, sid, jid, wish, env, out);
-        if wish.inline.is_some() {
-            self.end_earlier(sid, env, out);
+        self.commit(Change::Bound(resource, request.anonymous), out);
+        self.confirm_bind(socket, sid, jid, request, env, out);
+        if request.inline.is_some() {
+            self.end_previous_session(sid, env, out);
         }
-        self.tell_features(Some(sid), &Event::Bound, env, out);
+        self.notify_features(Some(sid), &Event::Bound, env, out);
     }
 
-    fn tell_bound(
+    fn confirm_bind(
         &mut self,
         socket: SocketId,
         sid: u64,
         jid: FullJid,
-        wish: &BindRequest,
+        request: &BindRequest,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
         let inline =
-            wish.inline.as_ref().map(|requests| self.negotiate(sid, requests, wish.oldest, env, out));
+            request.inline.as_ref().map(|requests| self.negotiate(sid, requests, request.oldest, env, out));
         out.socket(socket, ToSocket::Bound { sid, jid, inline });
     }
 
     /// Ends one stream and releases its resource.
-    pub(super) fn end(&mut self, sid: u64, why: StreamError, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn end(&mut self, sid: u64, reason: StreamError, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(resource) = self.resource(sid) else { return };
         if resource.is_attached() {
-            out.socket(resource.socket, ToSocket::End(why));
+            out.socket(resource.socket, ToSocket::End(reason));
         }
         self.close(sid, env, out);
     }

@@ -9,9 +9,9 @@ use crate::stanza::{Facts, Kind, Stanza};
 use crate::stream::error::{StreamCondition, StreamError};
 
 /// Timeouts of at least this many seconds get up to 10 % jitter, so that sessions lost together do not expire together.
-const LONG_SECONDS: u64 = 60;
+const JITTER_FROM_SECONDS: u64 = 60;
 /// The maximum jitter, in milliseconds.
-const MORE_MILLIS_MAX: u64 = 60_000;
+const JITTER_MILLIS_MAX: u64 = 60_000;
 /// The extension for a session whose stanzas are not stored yet: six hours.
 const UNSTORED_MILLIS_MAX: u64 = 6 * 3_600_000;
 
@@ -21,36 +21,38 @@ impl Session {
         &mut self,
         sid: u64,
         socket: SocketId,
-        word: SmEvent,
+        event: SmEvent,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
         let Some(resource) = self.resource(sid).filter(|resource| resource.socket == socket) else { return };
-        match (&resource.managed, word) {
+        match (&resource.managed, event) {
             (_, SmEvent::Active(is_active)) => {
-                self.tell_features(Some(sid), &Event::ClientState(is_active), env, out);
+                self.notify_features(Some(sid), &Event::ClientState(is_active), env, out);
             }
             (_, SmEvent::Written(pacing::REPORT_ID)) => self.transient.windows.written(sid),
-            (None, SmEvent::Written(id)) => self.written(sid, id, out),
+            (None, SmEvent::Written(id)) => self.on_written(sid, id, out),
             // The stream lets a client request management once. If the session is managed already, the answer was lost
             // with a node.
             (_, SmEvent::Enable { resume, max }) => {
                 let answer = self.enable(sid, resume, max, env, out);
                 answer.into_iter().for_each(|answer| out.socket(socket, answer));
             }
-            (Some(managed), word) if managed.is_attached() => self.handle_managed_event(sid, word, env, out),
+            (Some(managed), event) if managed.is_attached() => {
+                self.handle_managed_event(sid, event, env, out)
+            }
             // Late events of an abandoned connection: the client repeats them when it resumes.
             (Some(_) | None, _) => {}
         }
     }
 
-    fn handle_managed_event(&mut self, sid: u64, word: SmEvent, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle_managed_event(&mut self, sid: u64, event: SmEvent, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(resource) = self.resources.iter_mut().find(|resource| resource.sid == sid) else { return };
         let (socket, Some(managed)) = (resource.socket, &mut resource.managed) else { return };
-        match word {
+        match event {
             SmEvent::Stanza(number, stanza) => {
                 if managed.accept(number, socket, out) {
-                    self.client(sid, stanza, env, out);
+                    self.on_client_stanza(sid, stanza, env, out);
                 }
             }
             SmEvent::Answered(number, answer) => {
@@ -65,7 +67,7 @@ impl Session {
     }
 
     /// All effects of the client's stanzas up to that number are safe, so they count as handled.
-    pub fn count(&mut self, sid: u64, number: u32, out: &mut Out<Self>) {
+    pub fn mark_handled(&mut self, sid: u64, number: u32, out: &mut Out<Self>) {
         if self.managed(sid).is_some_and(|(_, managed)| managed.can_count(number)) {
             self.commit(Change::InboundHandled(sid, number), out);
         }
@@ -73,11 +75,17 @@ impl Session {
 
     /// The owner of the account has died. The connection continues with this owner, and gets the stanzas that it has
     /// not written yet.
-    pub(super) fn reattach(&mut self, sid: u64, socket: SocketId, wrote: Option<u32>, out: &mut Out<Self>) {
+    pub(super) fn reattach(
+        &mut self,
+        sid: u64,
+        socket: SocketId,
+        last_written: Option<u32>,
+        out: &mut Out<Self>,
+    ) {
         let resource = self.resource(sid).filter(|resource| resource.socket == socket);
         let continues = resource.is_some_and(|resource| match &resource.managed {
-            Some(managed) => managed.reattach(wrote, socket, out),
-            None => wrote.is_none(),
+            Some(managed) => managed.reattach(last_written, socket, out),
+            None => last_written.is_none(),
         });
         if !continues {
             out.socket(socket, sm_queue::interruption());
@@ -98,8 +106,8 @@ impl Session {
         }
         let limit = u32::try_from(env.options.limits.resume_seconds_max).unwrap_or(u32::MAX);
         // Anonymous users cannot resume, because they get another address with each login.
-        let seconds_max = if resume && !self.anonymous { max.unwrap_or(limit).min(limit) } else { 0 };
-        let managed = SmQueue { nonce: env.random, seconds_max, ..SmQueue::default() };
+        let resume_seconds_max = if resume && !self.anonymous { max.unwrap_or(limit).min(limit) } else { 0 };
+        let managed = SmQueue { nonce: env.random, resume_seconds_max, ..SmQueue::default() };
         let answer = enabled(sid, &managed);
         self.commit(Change::Managed(sid, managed), out);
         Some(answer)
@@ -107,7 +115,7 @@ impl Session {
 
     fn acked(&mut self, sid: u64, h: u32, env: &Env<'_>, out: &mut Out<Self>) {
         let Some((socket, managed)) = self.managed(sid) else { return };
-        match managed.handled(h) {
+        match managed.newly_acked(h) {
             Ok(0) => {}
             Ok(_) => {
                 let confirmed = self.offline.confirmed;
@@ -124,22 +132,22 @@ impl Session {
     /// A connection has logged in and requests to resume a session (§5).
     pub(super) fn resume(&mut self, socket: SocketId, id: &str, h: u32, env: &Env<'_>, out: &mut Out<Self>) {
         self.expire_all(env, out);
-        let found = managed::read_id(id).and_then(|(sid, nonce)| {
+        let found = managed::parse_resumption_id(id).and_then(|(sid, nonce)| {
             let resource = self.resource(sid)?;
             let managed = resource.managed.as_ref()?;
             (managed.nonce == nonce && managed.is_resumable()).then_some((resource, managed))
         });
         let Some((resource, managed)) = found else {
             let known =
-                |(sid, nonce)| self.ended.iter().find(|ended| (ended.sid, ended.nonce) == (sid, nonce));
-            let h = managed::read_id(id).and_then(known).map(|ended| ended.heard);
+                |(sid, nonce)| self.expired.iter().find(|ended| (ended.sid, ended.nonce) == (sid, nonce));
+            let h = managed::parse_resumption_id(id).and_then(known).map(|ended| ended.handled);
             return out.socket(socket, ToSocket::NotResumed(h));
         };
         let (sid, bytes) = (resource.sid, managed.bytes);
         if !self.may_replay(bytes, env) {
-            let why = "your session was resumed too often; please wait some seconds";
-            let why = StreamError::because(StreamCondition::ResourceConstraint, why);
-            return out.socket(socket, ToSocket::End(why));
+            let reason = "your session was resumed too often; please wait some seconds";
+            let reason = StreamError::with_text(StreamCondition::ResourceConstraint, reason);
+            return out.socket(socket, ToSocket::End(reason));
         }
         let Some((resource, managed)) =
             self.resource(sid).and_then(|resource| Some((resource, resource.managed.as_ref()?)))
@@ -147,10 +155,10 @@ impl Session {
             return;
         };
         if resource.socket != socket && managed.is_attached() {
-            let why = StreamError::because(StreamCondition::Conflict, "resumed by another connection");
-            out.socket(resource.socket, ToSocket::End(why));
+            let reason = StreamError::with_text(StreamCondition::Conflict, "resumed by another connection");
+            out.socket(resource.socket, ToSocket::End(reason));
         }
-        if managed.handled(h).is_err() {
+        if managed.newly_acked(h).is_err() {
             out.socket(socket, ToSocket::End(StreamError::handled_too_high(h, managed.sent)));
             return self.close(sid, env, out);
         }
@@ -159,7 +167,7 @@ impl Session {
         self.remove_withheld(sid, env, out);
         self.replay(sid, env, out);
         self.continue_delivery(confirmed, out);
-        self.tell_features(Some(sid), &Event::Resumed, env, out);
+        self.notify_features(Some(sid), &Event::Resumed, env, out);
     }
 
     /// Confirms the resumption, and then sends all unacknowledged stanzas in order.
@@ -167,9 +175,15 @@ impl Session {
         let Some(resource) = self.resource(sid) else { return };
         let (socket, Some(managed)) = (resource.socket, &resource.managed) else { return };
         let domain = self.address.domain().as_str();
-        let late = |queued: &UnackedStanza| stamped(queued.stanza.clone(), domain, queued.at);
+        let late = |queued: &UnackedStanza| with_delay(queued.stanza.clone(), domain, queued.at);
         managed.replay((sid, resource.jid.clone()), socket, late, out);
-        tracing::debug!(sid, h = managed.heard, again = managed.queue.len(), now = env.now.0, "resumed");
+        tracing::debug!(
+            sid,
+            h = managed.inbound_handled,
+            again = managed.queue.len(),
+            now = env.now.0,
+            "resumed"
+        );
     }
 
     /// A connection is closed.
@@ -178,7 +192,7 @@ impl Session {
         let sid = resource.sid;
         match resource.managed.as_ref().map(|managed| managed.is_attached()) {
             Some(false) => {} // the session is detached already
-            Some(true) if resumable => self.lost(sid, env, out),
+            Some(true) if resumable => self.detach(sid, env, out),
             Some(true) | None => self.close(sid, env, out),
         }
     }
@@ -192,16 +206,17 @@ impl Session {
     }
 
     /// A client has lost its connection and can resume for a limited time.
-    fn lost(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    fn detach(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
         let Some((_, managed)) = self.managed(sid) else { return };
         if !managed.is_resumable() {
             return self.close(sid, env, out);
         }
-        let seconds = u64::from(managed.seconds_max);
-        let more = if seconds < LONG_SECONDS { 0 } else { env.random % MORE_MILLIS_MAX.min(seconds * 100) };
+        let seconds = u64::from(managed.resume_seconds_max);
+        let more =
+            if seconds < JITTER_FROM_SECONDS { 0 } else { env.random % JITTER_MILLIS_MAX.min(seconds * 100) };
         let until = Timestamp(env.now.0 + seconds * 1_000 + more);
         self.commit(Change::Detached(sid, Detached { until, sent: managed.sent }), out);
-        self.tell_features(Some(sid), &Event::Detached, env, out);
+        self.notify_features(Some(sid), &Event::Detached, env, out);
     }
 
     /// Ends a session whose timeout has passed, or whose queue has exceeded its limit.
@@ -212,8 +227,8 @@ impl Session {
         }
         if managed.is_resumable() {
             let until = Timestamp(env.now.0 + env.options.limits.resume_seconds_max * 1_000);
-            let (nonce, heard) = (managed.nonce, managed.heard);
-            self.commit(Change::Ended(ExpiredResource { sid, nonce, heard, until }), out);
+            let (nonce, handled) = (managed.nonce, managed.inbound_handled);
+            self.commit(Change::Expired(ExpiredResource { sid, nonce, handled, until }), out);
         }
         self.close(sid, env, out);
     }
@@ -225,8 +240,8 @@ impl Session {
         for sid in due.map(|(sid, _)| sid).collect::<Vec<_>>() {
             self.expire(sid, env, out);
         }
-        if self.ended.iter().any(|ended| ended.until <= env.now) {
-            self.commit(Change::EndedForgotten(env.now), out);
+        if self.expired.iter().any(|ended| ended.until <= env.now) {
+            self.commit(Change::ExpiredPruned(env.now), out);
         }
     }
 
@@ -236,7 +251,7 @@ impl Session {
         let requests = self.transient.requests.next_timeout();
         let features = self.resources.iter().filter_map(|resource| resource.features.next_timer());
         let features = features.chain(self.features.next_timer());
-        let ended = self.ended.iter().map(|ended| ended.until);
+        let ended = self.expired.iter().map(|ended| ended.until);
         detached
             .chain(ended)
             .chain(requests)
@@ -249,7 +264,7 @@ impl Session {
     }
 
     /// Ends the disconnected session that would expire first, so that another client can bind a resource.
-    pub(super) fn make_room(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn evict_detached(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         let first = self.detached().min_by_key(|(_, detached)| detached.until).map(|(sid, _)| sid);
         if let Some(sid) = first {
             self.expire(sid, env, out);
@@ -262,7 +277,7 @@ impl Session {
         self.resources.iter().filter_map(|resource| {
             let managed = resource.managed.as_ref()?;
             let mut detached = managed.detached?;
-            if managed.received() != managed.heard {
+            if managed.received() != managed.inbound_handled {
                 detached.until.0 += UNSTORED_MILLIS_MAX;
             }
             Some((resource.sid, detached))
@@ -277,12 +292,12 @@ impl Session {
 
 /// The answer to a client whose stream is now managed.
 fn enabled(sid: u64, managed: &SmQueue) -> ToSocket {
-    let id = managed.is_resumable().then(|| managed::id(sid, managed.nonce));
-    ToSocket::Enabled { id, max: managed.seconds_max }
+    let id = managed.is_resumable().then(|| managed::resumption_id(sid, managed.nonce));
+    ToSocket::Enabled { id, max: managed.resume_seconds_max }
 }
 
 /// Adds the original time to a delayed message (XEP-0203 §2), unless it has one.
-pub(super) fn stamped(mut stanza: Stanza, domain: &str, at: Timestamp) -> Stanza {
+pub(super) fn with_delay(mut stanza: Stanza, domain: &str, at: Timestamp) -> Stanza {
     if matches!(stanza.kind, Kind::Message(_)) && !stanza.facts.contains(Facts::DELAY) {
         stanza.push(&super::offline::delay(domain, at, None));
     }

@@ -15,9 +15,9 @@ use crate::store::{Key, Write, collection};
 /// roster fit.
 const REQUESTS_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// One origin may use [`REQUESTS_BYTES_MAX`] divided by this number.
-const REQUESTS_SHARES: usize = 8;
+const REQUESTS_DIVISOR: usize = 8;
 /// In a full offline store, an origin may still have `offline_messages_max` divided by this number.
-const OFFLINE_SHARES: u64 = 100;
+const OFFLINE_DIVISOR: u64 = 100;
 
 /// The relation of another address to the user. Each has budgets of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +73,7 @@ impl Session {
 
     /// Whether the offline store takes this message. Above its limit it has a reserve for contacts, who may use all of it.
     /// Strangers who have not filled the store may use half of the reserve.
-    pub(super) fn has_room(&self, message: &Stanza, env: &Env<'_>) -> bool {
+    pub(super) fn fits_offline_store(&self, message: &Stanza, env: &Env<'_>) -> bool {
         let max = env.options.limits.offline_messages_max as u64;
         match self.offline.count.checked_sub(max) {
             _ if self.anonymous => false,
@@ -108,26 +108,26 @@ impl Session {
     /// The origin of a message, unless it has used up its share of the offline store.
     fn origin_with_share<'a>(&self, message: &'a Stanza, env: &Env<'_>) -> Option<&'a str> {
         let (origin, max) =
-            (env.options.origin(message.from.as_ref()?), env.options.limits.offline_messages_max);
+            (env.options.quota_key(message.from.as_ref()?), env.options.limits.offline_messages_max);
         let senders = self.features.get::<OfflineSenders>();
         let count = senders.and_then(|senders| senders.0.get(origin)).copied().unwrap_or_default();
-        (count < max as u64 / OFFLINE_SHARES && senders.is_none_or(|senders| senders.0.len() < max))
+        (count < max as u64 / OFFLINE_DIVISOR && senders.is_none_or(|senders| senders.0.len() < max))
             .then_some(origin)
     }
 
     /// Whether one more subscription request of this sender can wait for the user's answer. Contacts have 50 % more space.
-    pub(super) fn takes_request(&self, from: &Jid, env: &Env<'_>) -> bool {
-        let (origin, count_max) = (env.options.origin(from), env.options.limits.roster_items_max);
+    pub(super) fn fits_subscription_request(&self, from: &Jid, env: &Env<'_>) -> bool {
+        let (origin, count_max) = (env.options.quota_key(from), env.options.limits.roster_items_max);
         let (mut all, mut own) = (0, 0);
         for (sender, request) in &self.requests {
             all += request.bytes();
-            own += if env.options.origin(sender) == origin { request.bytes() } else { 0 };
+            own += if env.options.quota_key(sender) == origin { request.bytes() } else { 0 };
         }
         match self.relation(Some(from)) {
             Relation::Contact => all <= REQUESTS_BYTES_MAX + REQUESTS_BYTES_MAX / 2,
             Relation::Room | Relation::Stranger => {
                 all <= REQUESTS_BYTES_MAX
-                    && own <= REQUESTS_BYTES_MAX / REQUESTS_SHARES
+                    && own <= REQUESTS_BYTES_MAX / REQUESTS_DIVISOR
                     && self.requests.len() < count_max
             }
         }

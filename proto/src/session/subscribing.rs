@@ -17,13 +17,13 @@ const REQUEST_BYTES_MAX: usize = 2 * 1024;
 
 impl Session {
     /// The subscription state between the user and a contact.
-    pub fn state(&self, contact: &BareJid) -> State {
-        let asked = self.requests.contains_key(contact);
+    pub fn subscription_state(&self, contact: &BareJid) -> State {
+        let pending_in = self.requests.contains_key(contact);
         match self.roster.item(contact) {
             Some(item) => {
-                State { to: item.to, from: item.from, ask: item.ask, asked, approved: item.approved }
+                State { to: item.to, from: item.from, ask: item.ask, pending_in, approved: item.approved }
             }
-            None => State { asked, ..State::default() },
+            None => State { pending_in, ..State::default() },
         }
     }
 
@@ -45,23 +45,23 @@ impl Session {
             return self.bounce(sid, &stanza, error, env, out);
         }
         stanza.to = Some(contact.clone().into());
-        let before = self.state(&contact);
+        let before = self.subscription_state(&contact);
         let step = before.sends(verb);
-        let item = self.item_in(&contact, step.state);
+        let item = self.item_for_state(&contact, step.state);
         if item.is_some() && self.roster.item(&contact).is_none() && self.is_roster_full(env) {
             return self.bounce(sid, &stanza, roster_full(env), env, out);
         }
-        let request = if step.state.asked { self.requests.get(&contact).cloned() } else { None };
+        let request = if step.state.pending_in { self.requests.get(&contact).cloned() } else { None };
         if verb == Verb::Unsubscribed && before.from {
-            self.hide_from(&contact, out);
+            self.send_unavailable_to(&contact, out);
         }
-        if step.passes {
+        if step.is_forwarded {
             out.route(stanza.clone());
         }
-        if verb == Verb::Subscribed && step.passes {
-            self.show_to(&contact, env, out);
+        if verb == Verb::Subscribed && step.is_forwarded {
+            self.send_presence_to(&contact, env, out);
         }
-        self.persist(contact, item, request, env, out);
+        self.persist_contact(contact, item, request, env, out);
     }
 
     /// A subscription stanza of the user could not be delivered (RFC 6121 §3.1.2). The server had replaced the client's
@@ -71,16 +71,16 @@ impl Session {
             self.deliver(sid, error.clone(), env, out);
         }
         let Some(contact) = error.from.as_ref().map(jid::Jid::to_bare) else { return };
-        let state = self.state(&contact);
-        let may_pass = |error: &minidom::Element| error.attr("type") == Some(ErrorType::Wait.name());
-        if !state.ask || error.child("error", ns::CLIENT).as_ref().is_some_and(may_pass) {
+        let state = self.subscription_state(&contact);
+        let is_temporary = |error: &minidom::Element| error.attr("type") == Some(ErrorType::Wait.name());
+        if !state.ask || error.child("error", ns::CLIENT).as_ref().is_some_and(is_temporary) {
             return; // after a temporary error, the next login repeats the request
         }
         // The roster has no trace of a request that was not delivered, unless the user named the contact or put it into a group.
-        let item = self.item_in(&contact, State { ask: false, ..state });
+        let item = self.item_for_state(&contact, State { ask: false, ..state });
         let item = item.filter(|item| *item != Item::default());
         let request = self.requests.get(&contact).cloned();
-        self.persist(contact, item, request, env, out);
+        self.persist_contact(contact, item, request, env, out);
     }
 
     /// Handles a subscription stanza from a contact to the user.
@@ -98,7 +98,7 @@ impl Session {
         {
             return self.redeem(token, stanza, contact, out);
         }
-        let before = self.state(&contact);
+        let before = self.subscription_state(&contact);
         let step = before.receives(verb);
         if step.state == before {
             // The state is unchanged. The server only repeats an earlier approval (§3.1.3).
@@ -106,41 +106,43 @@ impl Session {
                 self.approve(&contact, out)
             };
         }
-        let is_new_request = step.state.asked && !before.asked;
+        let is_new_request = step.state.pending_in && !before.pending_in;
         if is_new_request {
             if stanza.bytes() > REQUEST_BYTES_MAX {
                 (stanza.extra, stanza.id, stanza.lang) = (None, None, None);
                 stanza.set_children([]);
             }
-            if !self.takes_request(&contact, env) {
+            if !self.fits_subscription_request(&contact, env) {
                 let text = "Too many requests wait for the answer of this user. Please try again later.";
                 return out
                     .refuse(&stanza, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
             }
         }
-        let item = self.item_in(&contact, step.state);
-        let request =
-            step.state.asked.then(|| self.requests.get(&contact).cloned().unwrap_or_else(|| stanza.clone()));
+        let item = self.item_for_state(&contact, step.state);
+        let request = step
+            .state
+            .pending_in
+            .then(|| self.requests.get(&contact).cloned().unwrap_or_else(|| stanza.clone()));
         if verb == Verb::Unsubscribe && before.from {
-            self.hide_from(&contact, out);
+            self.send_unavailable_to(&contact, out);
         }
-        if step.passes {
-            self.tell_subscription(verb, &stanza, env, out);
+        if step.is_forwarded {
+            self.deliver_subscription(verb, &stanza, env, out);
         }
         if is_new_request {
-            self.tell_features(None, &Event::Requested(&stanza), env, out);
+            self.notify_features(None, &Event::SubscriptionRequest(&stanza), env, out);
         }
         if step.approves {
             self.approve(&contact, out);
-            self.show_to(&contact, env, out);
+            self.send_presence_to(&contact, env, out);
         }
-        self.persist(contact, item, request, env, out);
+        self.persist_contact(contact, item, request, env, out);
     }
 
     /// Removes a request that waits for the user's answer. The contact is not told.
     pub fn discard_request(&mut self, contact: BareJid, env: &Env<'_>, out: &mut Out<Self>) {
         let item = self.roster.item(&contact).cloned();
-        self.persist(contact, item, None, env, out);
+        self.persist_contact(contact, item, None, env, out);
     }
 
     /// Sends `subscribed` on behalf of the user.
@@ -150,25 +152,25 @@ impl Session {
     }
 
     /// Requests go to available resources (§3.1.3); the other types also go to interested resources (§3.1.6).
-    fn tell_subscription(&mut self, verb: Verb, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn deliver_subscription(&mut self, verb: Verb, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let is_for_roster = verb != Verb::Subscribe;
-        let hears = self
+        let receivers = self
             .resources
             .iter()
             .filter(|resource| resource.is_available() || (is_for_roster && resource.interested))
             .map(|resource| resource.sid);
-        for sid in hears.collect::<Vec<_>>() {
+        for sid in receivers.collect::<Vec<_>>() {
             self.deliver(sid, stanza.clone(), env, out);
         }
     }
 
     /// The roster item that goes with a state; `None` if no item exists and the state needs none.
-    pub(super) fn item_in(&self, contact: &BareJid, state: State) -> Option<Item> {
+    pub(super) fn item_for_state(&self, contact: &BareJid, state: State) -> Option<Item> {
         let known = self.roster.item(contact);
         if known.is_none() && !(state.to || state.from || state.ask || state.approved) {
             return None;
         }
-        let State { to, from, ask, approved, asked: _ } = state;
+        let State { to, from, ask, approved, pending_in: _ } = state;
         Some(Item { to, from, ask, approved, ..known.cloned().unwrap_or_default() })
     }
 }

@@ -12,7 +12,7 @@ pub struct State {
     /// The user has requested the contact's presence: "pending out".
     pub ask: bool,
     /// The contact has requested the user's presence: "pending in".
-    pub asked: bool,
+    pub pending_in: bool,
     /// The user has approved a future request of the contact.
     pub approved: bool,
 }
@@ -33,7 +33,7 @@ pub struct Step {
     /// The new state.
     pub state: State,
     /// Whether the stanza is forwarded: out to the contact, or in to the user's clients.
-    pub passes: bool,
+    pub is_forwarded: bool,
     /// Whether the user's server answers `subscribed` by itself (RFC 6121 §3.1.3, §3.4.2).
     pub approves: bool,
 }
@@ -57,35 +57,38 @@ impl Verb {
 impl State {
     /// The transition for an outbound stanza (RFC 6121 §A.2).
     pub fn sends(self, verb: Verb) -> Step {
-        let (state, passes) = match verb {
+        let (state, is_forwarded) = match verb {
             Verb::Subscribe => (Self { ask: !self.to, ..self }, true),
             Verb::Unsubscribe => (Self { to: false, ask: false, ..self }, true),
-            Verb::Subscribed if self.asked => {
-                (Self { from: true, asked: false, approved: false, ..self }, true)
+            Verb::Subscribed if self.pending_in => {
+                (Self { from: true, pending_in: false, approved: false, ..self }, true)
             }
             // Without a request this is a pre-approval (§3.4.2), which is not sent to the contact.
             Verb::Subscribed => (Self { approved: !self.from, ..self }, false),
-            Verb::Unsubscribed => {
-                (Self { from: false, asked: false, approved: false, ..self }, self.from || self.asked)
-            }
+            Verb::Unsubscribed => (
+                Self { from: false, pending_in: false, approved: false, ..self },
+                self.from || self.pending_in,
+            ),
         };
-        Step { state, passes, approves: false }
+        Step { state, is_forwarded, approves: false }
     }
 
     /// The transition for an inbound stanza (RFC 6121 §A.3).
     pub fn receives(self, verb: Verb) -> Step {
         let approves = verb == Verb::Subscribe && (self.from || self.approved);
-        let (state, passes) = match verb {
+        let (state, is_forwarded) = match verb {
             Verb::Subscribe if self.from => (self, false),
             Verb::Subscribe if self.approved => {
-                (Self { from: true, asked: false, approved: false, ..self }, false)
+                (Self { from: true, pending_in: false, approved: false, ..self }, false)
             }
-            Verb::Subscribe => (Self { asked: true, ..self }, !self.asked),
-            Verb::Unsubscribe => (Self { from: false, asked: false, ..self }, self.from || self.asked),
+            Verb::Subscribe => (Self { pending_in: true, ..self }, !self.pending_in),
+            Verb::Unsubscribe => {
+                (Self { from: false, pending_in: false, ..self }, self.from || self.pending_in)
+            }
             Verb::Subscribed => (Self { to: self.to || self.ask, ask: false, ..self }, self.ask),
             Verb::Unsubscribed => (Self { to: false, ask: false, ..self }, self.to || self.ask),
         };
-        Step { state, passes, approves }
+        Step { state, is_forwarded, approves }
     }
 }
 
@@ -93,12 +96,12 @@ impl State {
 mod tests {
     use super::*;
 
-    const NONE: State = State { to: false, from: false, ask: false, asked: false, approved: false };
+    const NONE: State = State { to: false, from: false, ask: false, pending_in: false, approved: false };
     const NONE_OUT: State = State { ask: true, ..NONE };
-    const NONE_IN: State = State { asked: true, ..NONE };
-    const NONE_OUT_IN: State = State { ask: true, asked: true, ..NONE };
+    const NONE_IN: State = State { pending_in: true, ..NONE };
+    const NONE_OUT_IN: State = State { ask: true, pending_in: true, ..NONE };
     const TO: State = State { to: true, ..NONE };
-    const TO_IN: State = State { to: true, asked: true, ..NONE };
+    const TO_IN: State = State { to: true, pending_in: true, ..NONE };
     const FROM: State = State { from: true, ..NONE };
     const FROM_OUT: State = State { from: true, ask: true, ..NONE };
     const BOTH: State = State { to: true, from: true, ..NONE };
@@ -112,7 +115,7 @@ mod tests {
         for (before, (passes, after)) in ALL.into_iter().zip(table) {
             let step = step(before, verb);
             let seen = State { approved: false, ..step.state };
-            assert_eq!((step.passes, seen), (passes, after), "{verb:?} in {before:?}");
+            assert_eq!((step.is_forwarded, seen), (passes, after), "{verb:?} in {before:?}");
         }
     }
 
@@ -250,7 +253,7 @@ mod tests {
             assert_eq!(state.receives(Verb::Subscribe).approves, state.from, "{state:?}");
             let approved = State { approved: true, ..state };
             let step = approved.receives(Verb::Subscribe);
-            assert!(step.approves && step.state.from && !step.passes, "{state:?}");
+            assert!(step.approves && step.state.from && !step.is_forwarded, "{state:?}");
         }
     }
 
@@ -258,7 +261,10 @@ mod tests {
     fn a_pre_approval_is_noted_until_it_is_used_or_cancelled() {
         let approved = State { approved: true, ..NONE };
         assert_eq!(NONE.sends(Verb::Subscribed).state, approved);
-        assert_eq!(approved.sends(Verb::Unsubscribed), Step { state: NONE, passes: false, approves: false });
+        assert_eq!(
+            approved.sends(Verb::Unsubscribed),
+            Step { state: NONE, is_forwarded: false, approves: false }
+        );
         assert_eq!(approved.receives(Verb::Subscribe).state, FROM);
         assert_eq!(FROM.sends(Verb::Subscribed).state, FROM, "a subscribed contact needs no pre-approval");
     }

@@ -16,9 +16,9 @@ use crate::stanza::Stanza;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TransientState {
     /// The number of open queries to the store.
-    pub(super) questions: usize,
+    pub(super) pending_queries: usize,
     /// The number of writes of a former owner that are being repeated. They can contain stored messages.
-    pub(super) writes_again: usize,
+    pub(super) repeated_writes: usize,
     /// The remaining budget of the account for messages.
     pub(super) budget: Budget,
     /// The usage of the daily quota that is not stored yet.
@@ -57,7 +57,7 @@ type Continuation<A> = Box<dyn FnOnce(&mut Session, A, &Env<'_>, &mut Out<Sessio
 impl TransientState {
     /// Whether messages may be in the process of being stored.
     pub(super) fn is_storing(&self) -> bool {
-        !self.delivery.unwritten.is_empty() || self.writes_again > 0
+        !self.delivery.unwritten.is_empty() || self.repeated_writes > 0
     }
 }
 
@@ -90,7 +90,7 @@ impl Session {
     }
 
     /// Ends a step whose effects start at index `first`: charges broadcasts, delivers local answers and counts pending queries.
-    pub(super) fn settle(&mut self, first: usize, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn finish_step(&mut self, first: usize, env: &Env<'_>, out: &mut Out<Self>) {
         self.deliver_unwritten(env, out);
         self.end_overflowing(env, out);
         self.charge_fanout(&out.effects[first..], env);
@@ -98,12 +98,12 @@ impl Session {
             Effect::Route(stanza) => self.sid_of_answered(stanza).is_none(),
             Effect::Fanout { .. } | Effect::Socket(..) | Effect::Order(..) | Effect::Connect(_) => true,
             Effect::Persist(_, then) => then.is_none(),
-            Effect::Ask(..)
+            Effect::Query(..)
             | Effect::Store(..)
-            | Effect::Derive(..)
-            | Effect::Tell(..)
+            | Effect::DeriveKeys(..)
+            | Effect::Broadcast(..)
             | Effect::Operate(..)
-            | Effect::Census(..) => false,
+            | Effect::CountOnlineUsers(..) => false,
         };
         if out.effects[first..].iter().all(is_plain) {
             return;
@@ -117,13 +117,15 @@ impl Session {
                     }
                     None => Effect::Route(stanza),
                 },
-                Effect::Ask(query, then) => Effect::Ask(query, self.counted(then)),
+                Effect::Query(query, then) => Effect::Query(query, self.counted(then)),
                 Effect::Store(writes, then) => Effect::Store(writes, self.counted(then)),
                 Effect::Persist(writes, then) => Effect::Persist(writes, then.map(|then| self.counted(then))),
-                Effect::Derive(password, then) => Effect::Derive(password, self.counted(then)),
-                Effect::Tell(what, then) => Effect::Tell(what, self.counted(then)),
+                Effect::DeriveKeys(password, then) => Effect::DeriveKeys(password, self.counted(then)),
+                Effect::Broadcast(what, then) => Effect::Broadcast(what, self.counted(then)),
                 Effect::Operate(account, what, then) => Effect::Operate(account, what, self.counted(then)),
-                Effect::Census(domain, then) => Effect::Census(domain, self.counted(then)),
+                Effect::CountOnlineUsers(domain, then) => {
+                    Effect::CountOnlineUsers(domain, self.counted(then))
+                }
                 effect @ (Effect::Fanout { .. }
                 | Effect::Socket(..)
                 | Effect::Order(..)
@@ -142,12 +144,12 @@ impl Session {
 
     /// Counts a query until it is answered, and ends the step that the answer causes.
     fn counted<A: 'static>(&mut self, then: Continuation<A>) -> Continuation<A> {
-        self.transient.questions += 1;
+        self.transient.pending_queries += 1;
         Box::new(move |session, answer, env, out| {
-            session.transient.questions = session.transient.questions.saturating_sub(1);
+            session.transient.pending_queries = session.transient.pending_queries.saturating_sub(1);
             let first = out.effects.len();
             then(session, answer, env, out);
-            session.settle(first, env, out);
+            session.finish_step(first, env, out);
         })
     }
 }

@@ -8,7 +8,7 @@ use super::{Change, Session};
 use crate::machine::{Env, Machine, Out, ToSocket};
 use crate::room::SealedSender;
 use crate::session::delivery::{DeliveryDecision, decide_delivery, recipient_unavailable};
-use crate::session::resume::stamped;
+use crate::session::resume::with_delay;
 use crate::sm_queue::{self, SmQueue, UnackedStanza};
 use crate::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 
@@ -25,19 +25,19 @@ pub(super) struct SharedDelivery {
 impl Session {
     /// Marks everything that the closure delivers as copies of one message. If one client has a copy, the copies of disconnected
     /// clients are not delivered again.
-    pub(super) fn together<T>(
+    pub(super) fn with_shared_delivery<T>(
         &mut self,
         out: &mut Out<Self>,
-        give: impl FnOnce(&mut Self, &mut Out<Self>) -> T,
+        deliver: impl FnOnce(&mut Self, &mut Out<Self>) -> T,
     ) -> T {
-        let number = self.shares + 1;
+        let number = self.last_shared_number + 1;
         let outer = self.transient.share.replace(SharedDelivery { number, ..SharedDelivery::default() });
-        let given = give(self, out);
+        let result = deliver(self, out);
         let share = std::mem::replace(&mut self.transient.share, outer);
         if share.is_some_and(|share| share.read && share.queued) {
-            self.commit(Change::Read(number), out);
+            self.commit(Change::SharedReceived(number), out);
         }
-        given
+        result
     }
 
     /// Sends a stanza to the connection of a client, if there is one, and queues it until it is acknowledged.
@@ -47,19 +47,19 @@ impl Session {
         }
         let Some(resource) = self.resources.iter().find(|resource| resource.sid == sid) else { return };
         let shown = SealedSender::removed_from(&stanza);
-        let share = self.transient.share.as_mut().filter(|_| matches!(stanza.kind, Kind::Message(_)));
+        let copy_group = self.transient.share.as_mut().filter(|_| matches!(stanza.kind, Kind::Message(_)));
         let Some(managed) = &resource.managed else {
-            share.into_iter().for_each(|share| share.read = true);
+            copy_group.into_iter().for_each(|copy_group| copy_group.read = true);
             return out.socket(resource.socket, ToSocket::Stanza(shown.unwrap_or(stanza)));
         };
         managed.send(shown.as_ref().unwrap_or(&stanza), resource.socket, out);
-        let share = share.map_or(0, |share| {
-            share.queued = true;
-            share.number
+        let copy_group = copy_group.map_or(0, |copy_group| {
+            copy_group.queued = true;
+            copy_group.number
         });
-        let kept = self.transient.delivery.id;
-        self.commit(Change::Sent(sid, UnackedStanza { stanza, at: env.now, share, kept }), out);
-        if self.is_too_much(sid, env) && !self.transient.overflowing.contains(&sid) {
+        let offline_id = self.transient.delivery.id;
+        self.commit(Change::Sent(sid, UnackedStanza { stanza, at: env.now, copy_group, offline_id }), out);
+        if self.is_queue_overflowing(sid, env) && !self.transient.overflowing.contains(&sid) {
             self.transient.overflowing.push(sid);
         }
     }
@@ -95,7 +95,7 @@ impl Session {
         sm_queue::bytes_max(clients, &env.options.limits)
     }
 
-    fn is_too_much(&self, sid: u64, env: &Env<'_>) -> bool {
+    fn is_queue_overflowing(&self, sid: u64, env: &Env<'_>) -> bool {
         let bytes_max = self.unacked_bytes_max(env);
         self.managed(sid).is_some_and(|(_, managed)| {
             managed.overflows(bytes_max, (0, 0), env)
@@ -135,7 +135,7 @@ impl Session {
     }
 
     /// Delivers the unacknowledged stanzas of an ended session again, in order, as if the session had never existed.
-    pub(super) fn send_on(&mut self, unacked: Vec<UnackedStanza>, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn redeliver(&mut self, unacked: Vec<UnackedStanza>, env: &Env<'_>, out: &mut Out<Self>) {
         for queued in unacked {
             let is_held = |share| {
                 let mut managed = self.resources.iter().filter_map(|resource| resource.managed.as_ref());
@@ -143,7 +143,11 @@ impl Session {
             };
             let is_result = queued.stanza.facts.contains(Facts::RESULT);
             // A stored message is still in the store.
-            if queued.is_read() || queued.kept > 0 || is_held(queued.share) || is_result {
+            if queued.is_delivered_elsewhere()
+                || queued.offline_id > 0
+                || is_held(queued.copy_group)
+                || is_result
+            {
                 continue;
             }
             let UnackedStanza { stanza, at, .. } = queued;
@@ -158,8 +162,8 @@ impl Session {
             match stanza.kind {
                 Kind::Message(_) if env.features.withholds(self, &stanza, env) => {}
                 Kind::Message(MessageType::Normal | MessageType::Chat) => {
-                    let stanza = stamped(stanza, self.address.domain().as_str(), at);
-                    self.send_message_on(stanza, env, out);
+                    let stanza = with_delay(stanza, self.address.domain().as_str(), at);
+                    self.redeliver_message(stanza, env, out);
                 }
                 Kind::Iq(_) if stanza.is_request() && stanza.from.is_some() => {
                     out.refuse(&stanza, Condition::ServiceUnavailable);
@@ -172,12 +176,14 @@ impl Session {
     }
 
     /// Delivers the message as if it had just arrived for the account.
-    fn send_message_on(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn redeliver_message(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         match decide_delivery(stanza.kind, self.exists, None, &self.resources) {
             DeliveryDecision::Deliver(sids) => {
-                self.together(out, |session, out| session.deliver_to_sessions(sids, &stanza, env, out));
+                self.with_shared_delivery(out, |session, out| {
+                    session.deliver_to_sessions(sids, &stanza, env, out)
+                });
             }
-            DeliveryDecision::Keep => self.keep(stanza, env, out),
+            DeliveryDecision::StoreOffline => self.store_offline(stanza, env, out),
             DeliveryDecision::Refuse(_) => self.refuse_message(&stanza, recipient_unavailable(), out),
             DeliveryDecision::Drop | DeliveryDecision::Server => {}
         }

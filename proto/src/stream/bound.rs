@@ -13,22 +13,28 @@ use crate::xml::{Build, el};
 
 impl Stream {
     /// Handles a stanza before resource binding. Only a bind request is allowed.
-    pub(super) fn unbound(&mut self, stanza: Stanza, out: &mut Output<'_>) -> Result<State, StreamError> {
-        let (Peer::LoggedIn(who), true) = (&self.peer, is_bind(&stanza)) else {
+    pub(super) fn handle_unbound_stanza(
+        &mut self,
+        stanza: Stanza,
+        out: &mut Output<'_>,
+    ) -> Result<State, StreamError> {
+        let (Peer::LoggedIn(user), true) = (&self.peer, is_bind(&stanza)) else {
             return Err(StreamCondition::NotAuthorized.into());
         };
-        match resource(&stanza, &who.account) {
+        match resource(&stanza, &user.account) {
             Ok(resource) => {
                 // The server can override the requested resource (RFC 6120 §7.7.1).
-                let resource = match (resource, self.shown.as_ref().and_then(|shown| shown.device.as_deref()))
-                {
+                let resource = match (
+                    resource,
+                    self.presented_tokens.as_ref().and_then(|shown| shown.device.as_deref()),
+                ) {
                     (Some(name), Some(device)) if !is_device(&name, device) => {
                         Some(format!("{name}/{device}"))
                     }
                     (name, device) => name.or(device.map(str::to_owned)),
                 };
-                let anonymous = who.anonymous;
-                out.push(Effect::Enter(SessionRequest::Bind { resource, anonymous, inline: None }));
+                let anonymous = user.anonymous;
+                out.push(Effect::RequestSession(SessionRequest::Bind { resource, anonymous, inline: None }));
                 Ok(State::Binding(Box::new(stanza)))
             }
             Err(error) => {
@@ -39,7 +45,7 @@ impl Stream {
     }
 
     /// Answers the bind request with the client's address.
-    pub(super) fn bound(&mut self, iq: &Stanza, jid: FullJid, out: &mut Output<'_>) -> State {
+    pub(super) fn finish_bind(&mut self, iq: &Stanza, jid: FullJid, out: &mut Output<'_>) -> State {
         let name = el("jid", ns::BIND).text_of(jid.as_str());
         let mut answer = iq.result(Some(&el("bind", ns::BIND).child(name)));
         (answer.to, answer.from) = (None, None);
@@ -48,7 +54,7 @@ impl Stream {
     }
 
     /// Whether the stanza answers the last ping. Each ping has one answer.
-    pub(super) fn take_ping_answer(&mut self, stanza: &Stanza) -> bool {
+    pub(super) fn take_keepalive_answer(&mut self, stanza: &Stanza) -> bool {
         let is_answer = self.is_pinged
             && matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))
             && stanza.id.as_deref().and_then(|id| id.strip_prefix("idle-")) == Some(&self.pings.to_string());
@@ -57,7 +63,7 @@ impl Stream {
     }
 
     /// Handles a stanza of a bound client.
-    pub(super) fn stanza(
+    pub(super) fn handle_client_stanza(
         &mut self,
         jid: FullJid,
         mut stanza: Stanza,
@@ -65,7 +71,7 @@ impl Stream {
     ) -> Result<State, StreamError> {
         self.check_from(&jid, &stanza)?;
         stanza.from = None;
-        if self.take_ping_answer(&stanza) {
+        if self.take_keepalive_answer(&stanza) {
             self.answer(None, &jid, out);
         } else if is_bind(&stanza) {
             // One resource for each stream (RFC 6120 §7.6.2.2).
@@ -83,7 +89,7 @@ impl Stream {
     }
 
     /// Handles the idle timeout: pings the client, or ends the stream if the previous ping got no answer.
-    pub(super) fn idle(
+    pub(super) fn handle_idle_timeout(
         &mut self,
         state: State,
         env: &Env<'_>,
@@ -97,16 +103,16 @@ impl Stream {
             return Ok(state);
         }
         let State::Open(jid) = state else { return Ok(state) };
-        if self.is_silent {
-            return Err(StreamError::because(StreamCondition::ConnectionTimeout, "no answer to a ping"));
+        if self.awaits_keepalive {
+            return Err(StreamError::with_text(StreamCondition::ConnectionTimeout, "no answer to a ping"));
         }
         if self.framing() == Framing::WebSocket {
             out.write(|_, bytes| websocket::write_ping(bytes));
-            self.is_silent = true;
+            self.awaits_keepalive = true;
             return Ok(State::Open(jid));
         }
-        if self.ask(out) {
-            self.is_silent = true;
+        if self.request_ack(out) {
+            self.awaits_keepalive = true;
             return Ok(State::Open(jid));
         }
         self.pings += 1;
@@ -117,7 +123,7 @@ impl Stream {
             false => (Some(jid.to_domain().into()), own_domain(env)),
         };
         out.stanza(&ping);
-        (self.is_pinged, self.is_silent) = (true, true);
+        (self.is_pinged, self.awaits_keepalive) = (true, true);
         Ok(State::Open(jid))
     }
 
@@ -144,14 +150,14 @@ fn own_domain(env: &Env<'_>) -> Option<Jid> {
 
 /// Whether the stanza is a bind request.
 pub(super) fn is_bind(stanza: &Stanza) -> bool {
-    asks(stanza, "bind", ns::BIND)
+    is_set_request(stanza, "bind", ns::BIND)
 }
 
 fn is_session(stanza: &Stanza) -> bool {
-    asks(stanza, "session", ns::SESSION)
+    is_set_request(stanza, "session", ns::SESSION)
 }
 
-fn asks(stanza: &Stanza, name: &str, ns: &str) -> bool {
+fn is_set_request(stanza: &Stanza, name: &str, ns: &str) -> bool {
     let payload = stanza.payload.as_ref();
     let is_that = payload.is_some_and(|payload| *payload.name == *name && *payload.ns == *ns);
     stanza.kind == Kind::Iq(IqType::Set) && is_that
@@ -160,11 +166,11 @@ fn asks(stanza: &Stanza, name: &str, ns: &str) -> bool {
 /// The requested resource, if any. Profanity also sends `<required/>`, which is ignored.
 fn resource(stanza: &Stanza, account: &BareJid) -> Result<Option<String>, StanzaError> {
     let bind = stanza.child("bind", ns::BIND).ok_or(Condition::BadRequest)?;
-    let wish = bind.children().find(|child| child.is("resource", ns::BIND)).map(minidom::Element::text);
-    match wish.filter(|wish| !wish.is_empty()) {
+    let request = bind.children().find(|child| child.is("resource", ns::BIND)).map(minidom::Element::text);
+    match request.filter(|request| !request.is_empty()) {
         None => Ok(None),
         // The resource is normalised here, so that an invalid one never reaches the session (RFC 6120 §7.7.2.1).
-        Some(wish) => match account.with_resource_str(&wish) {
+        Some(request) => match account.with_resource_str(&request) {
             Ok(jid) => Ok(Some(jid.resource().as_str().to_owned())),
             Err(error) => Err(StanzaError { condition: Condition::BadRequest, ..error.into() }),
         },

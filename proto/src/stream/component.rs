@@ -19,9 +19,9 @@ use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::xml::reader::Header;
 
 /// The prefixes of stanzas that can arrive before the header.
-const EARLY: [&[u8]; 3] = [b"<message", b"<presence", b"<iq"];
+const STANZA_PREFIXES: [&[u8]; 3] = [b"<message", b"<presence", b"<iq"];
 /// The prefixes of a header.
-const HEADERS: [&[u8]; 2] = [b"<?xml", b"<stream:stream"];
+const HEADER_PREFIXES: [&[u8]; 2] = [b"<?xml", b"<stream:stream"];
 
 impl Stream {
     /// The component opened the stream; `to` names the domain that it wants to serve (§3).
@@ -35,44 +35,45 @@ impl Stream {
         let known = domain.filter(|domain| env.options.component(domain.as_str()).is_some());
         let domain = known.ok_or(StreamCondition::HostUnknown)?;
         self.domain = Some(domain.as_str().into());
-        self.greet(None, env, out);
-        Ok(State::Proving(domain))
+        self.write_header(None, env, out);
+        Ok(State::AwaitingHandshake(domain))
     }
 
     /// Checks the handshake: the hash of the stream's id and the secret (§3).
-    pub(super) fn prove(
+    pub(super) fn check_handshake(
         &mut self,
         domain: BareJid,
-        shown: &str,
+        received: &str,
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
         let secret = env.options.component(domain.as_str()).map(|component| component.secret.as_slice());
         let expected = handshake(&self.id(), secret.unwrap_or_default());
-        let is_right = expected.as_bytes().ct_eq(shown.trim().to_ascii_lowercase().as_bytes());
+        let is_right = expected.as_bytes().ct_eq(received.trim().to_ascii_lowercase().as_bytes());
         if secret.is_none() || !bool::from(is_right) {
             let refusal = Failure::NotAuthorized.because("the secret of the component is wrong");
-            out.push(Effect::LogInFailed { account: Some(domain), mechanism: "handshake".into(), refusal });
+            out.push(Effect::LoginFailed { account: Some(domain), mechanism: "handshake".into(), refusal });
             return Err(StreamCondition::NotAuthorized.into());
         }
         self.raise_size_limit(env);
         self.peer = Peer::LoggedIn(AuthenticatedClient { account: domain, anonymous: false });
-        out.push(Effect::Enter(SessionRequest::Component));
-        Ok(State::Joining)
+        out.push(Effect::RequestSession(SessionRequest::Component));
+        Ok(State::AwaitingDomain)
     }
 
     /// The machine of the domain has accepted the connection.
-    pub(super) fn joined(&mut self, how: Resumption, env: &Env<'_>, out: &mut Output<'_>) -> State {
+    pub(super) fn joined(&mut self, resumption: Resumption, env: &Env<'_>, out: &mut Output<'_>) -> State {
         match self.profile {
             Profile::Component => out.write(|_, bytes| bytes.extend_from_slice(b"<handshake/>")),
             Profile::Server => self.server_joined(out),
             Profile::Client => {}
         }
-        self.numbers = Some(Box::new(SmCounters::joined(&how, self.is_acknowledged(), self.egress(env))));
+        self.sm_counters =
+            Some(Box::new(SmCounters::joined(&resumption, self.is_acknowledged(), self.egress(env))));
         if self.profile == Profile::Component {
             self.begin_pings(env, out);
         }
-        State::Open(how.jid)
+        State::Open(resumption.jid)
     }
 
     /// Handles a stanza from another server or a component.
@@ -88,7 +89,7 @@ impl Stream {
             Profile::Component | Profile::Client => self.check_from(&jid, &stanza)?,
         }
         stanza.from.get_or_insert_with(|| jid.to_domain().into());
-        if self.take_ping_reply(&stanza, out) || self.take_ping_answer(&stanza) {
+        if self.take_ping_reply(&stanza, out) || self.take_keepalive_answer(&stanza) {
             // The answer to a ping is not routed.
         } else if stanza.to.is_none() {
             self.answer(stanza.error(Condition::BadRequest.text("This stanza has no `to`.")), &jid, out);
@@ -103,20 +104,22 @@ impl Stream {
 /// writes them first on the next connection. They wait in `pending` until after the handshake.
 impl Stream {
     /// Whether `pending` must wait for the handshake of a component.
-    pub(super) fn holds_early(&self) -> bool {
-        self.profile == Profile::Component && matches!(self.state, State::Opening | State::Proving(_))
+    pub(super) fn awaits_handshake(&self) -> bool {
+        self.profile == Profile::Component
+            && matches!(self.state, State::Opening | State::AwaitingHandshake(_))
     }
 
     /// Keeps stanzas that come before the header. Returns the header and what follows it.
     pub(super) fn hold_early_bytes<'a>(&mut self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
-        let begins = |bytes: &[u8]| EARLY.iter().any(|start| bytes.trim_ascii_start().starts_with(start));
+        let begins =
+            |bytes: &[u8]| STANZA_PREFIXES.iter().any(|start| bytes.trim_ascii_start().starts_with(start));
         let is_component = self.profile == Profile::Component;
         let is_first = is_component && matches!(self.state, State::Opening) && self.reader.is_none();
         if !is_first || self.pending.is_empty() && !begins(bytes) {
             return Cow::Borrowed(bytes);
         }
         self.pending.extend_from_slice(bytes);
-        let starts = HEADERS.iter().filter_map(|start| memmem::find(&self.pending, start));
+        let starts = HEADER_PREFIXES.iter().filter_map(|start| memmem::find(&self.pending, start));
         match starts.min() {
             Some(at) => Cow::Owned(self.pending.split_off(at)),
             None => Cow::Borrowed(&[]),
@@ -133,7 +136,7 @@ impl Stream {
         Framing::Document.stanza(stanza, &mut self.pending);
         match self.pending.len() > env.options.limits.stanza_bytes_max {
             true => Err(StreamCondition::NotAuthorized.into()),
-            false => Ok(State::Proving(domain)),
+            false => Ok(State::AwaitingHandshake(domain)),
         }
     }
 }
@@ -141,7 +144,7 @@ impl Stream {
 /// The stream error after the machine of the domain has refused the connection.
 pub(super) fn refused(error: StanzaError) -> StreamError {
     let text = error.text.unwrap_or_else(|| error.condition.usual_text().to_owned());
-    StreamError::because(StreamCondition::ResourceConstraint, text)
+    StreamError::with_text(StreamCondition::ResourceConstraint, text)
 }
 
 pub(super) fn handshake(id: &str, secret: &[u8]) -> String {

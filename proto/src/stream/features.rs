@@ -14,18 +14,18 @@ impl Stream {
     pub(super) fn features(&self, state: &State, env: &Env<'_>) -> Vec<Element> {
         let domain = self.domain.as_deref().and_then(|name| env.options.domain(name));
         match (state, domain) {
-            (State::Clear, _) => vec![el("starttls", ns::TLS).child(el("required", ns::TLS))],
-            (State::LogIn, Some(domain)) => self.log_in_features(domain, env),
+            (State::AwaitingStartTls, _) => vec![el("starttls", ns::TLS).child(el("required", ns::TLS))],
+            (State::Unauthenticated, Some(domain)) => self.login_features(domain, env),
             (State::Unbound, Some(domain)) => {
                 let bind = [
                     el("bind", ns::BIND).child(el("required", ns::BIND)),
                     // Clients of RFC 3921 request a session. It has no effect, and is announced as optional.
                     el("session", ns::SESSION).child(el("optional", ns::SESSION)),
                 ];
-                bind.into_iter().chain(logged_in(domain, env)).collect()
+                bind.into_iter().chain(authenticated_features(domain, env)).collect()
             }
             (State::Open(_), Some(domain)) => {
-                let mut features = logged_in(domain, env);
+                let mut features = authenticated_features(domain, env);
                 // Clients such as xmpp.js enable whatever is offered, but it was enabled with the login.
                 features.retain(|feature| !(self.is_managed() && feature.is("sm", ns::SM)));
                 features
@@ -51,13 +51,13 @@ impl Stream {
     /// The channel bindings that are offered (XEP-0440).
     fn bindings(&self) -> Vec<&'static str> {
         match &self.channel {
-            Channel::Tls(Some(facts)) => facts.bindings().map(|(name, _)| name).collect(),
+            Channel::Tls(Some(tls_info)) => tls_info.bindings().map(|(name, _)| name).collect(),
             Channel::Clear | Channel::Plain | Channel::Tls(None) => vec![],
         }
     }
 
     /// The offered mechanisms, in the form that client and server hash to detect a manipulation (XEP-0474 §5.1).
-    pub(super) fn offer(&self, domain: &Domain) -> String {
+    pub(super) fn downgrade_protection_input(&self, domain: &Domain) -> String {
         let mut mechanisms: Vec<_> = self.mechanisms(domain).into_iter().map(Mechanism::name).collect();
         let mut bindings = self.bindings();
         mechanisms.sort_unstable();
@@ -79,7 +79,7 @@ impl Stream {
     /// Features that a client can negotiate together with its login (XEP-0388 §2.1).
     fn inline(&self, domain: &Domain, env: &Env<'_>) -> Element {
         let feature = |name: &str| el("feature", ns::BIND2).with("var", name);
-        let with_bind = env.features.with_bind().into_iter().map(feature);
+        let with_bind = env.features.inline_bind_namespaces().into_iter().map(feature);
         let bind = el("bind", ns::BIND2).child(el("inline", ns::BIND2).children_of(with_bind));
         let tokens = self.token_mechanisms(domain, env);
         let name = |mechanism: &Mechanism| el("mechanism", ns::FAST).text_of(mechanism.name());
@@ -87,7 +87,7 @@ impl Stream {
         el("inline", ns::SASL2).child(bind).child(el("sm", ns::SM)).children_of(fast)
     }
 
-    fn log_in_features(&self, domain: &Domain, env: &Env<'_>) -> Vec<Element> {
+    fn login_features(&self, domain: &Domain, env: &Env<'_>) -> Vec<Element> {
         let mechanisms = self.mechanisms(domain);
         let names = |ns: &'static str| {
             mechanisms.iter().map(move |mechanism| el("mechanism", ns).text_of(mechanism.name()))
@@ -114,7 +114,7 @@ impl Stream {
 }
 
 /// Features for logged-in clients.
-fn logged_in(domain: &Domain, env: &Env<'_>) -> Vec<Element> {
+fn authenticated_features(domain: &Domain, env: &Env<'_>) -> Vec<Element> {
     let mut features = vec![el("ver", ns::ROSTER_VER), el("sub", ns::PRE_APPROVAL)];
     features.extend(env.features.stream_features(domain, env));
     features

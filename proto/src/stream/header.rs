@@ -19,7 +19,7 @@ const LANG_BYTES_MAX: usize = 64;
 
 impl Stream {
     /// Checks the peer's header, and answers with a header and the stream features.
-    pub(super) fn opened(
+    pub(super) fn handle_header(
         &mut self,
         state: State,
         header: Header,
@@ -41,8 +41,8 @@ impl Stream {
         let from = header.from.as_deref().and_then(|from| Jid::new(from).ok()).map(|from| from.to_bare());
         self.lang = header.lang.filter(|lang| is_language(lang)).map(Into::into);
         let next = match state {
-            State::Opening if self.channel == Channel::Clear => State::Clear,
-            State::Opening => State::LogIn,
+            State::Opening if self.channel == Channel::Clear => State::AwaitingStartTls,
+            State::Opening => State::Unauthenticated,
             State::Reopening => {
                 if header.from.is_some() && from.as_ref() != self.account() {
                     return Err(StreamCondition::InvalidFrom.into());
@@ -55,43 +55,43 @@ impl Stream {
         check_version(header.version.as_deref())?;
         let is_ours =
             |from: &BareJid| from.node().is_some() && Some(from.domain().as_str()) == self.domain.as_deref();
-        if let (State::LogIn, Some(account)) = (&next, from.clone().filter(is_ours)) {
+        if let (State::Unauthenticated, Some(account)) = (&next, from.clone().filter(is_ours)) {
             // The offered mechanisms depend on the account. The answer serves the login, too. The header leaves together with
             // the features, in one write.
             out.push(Effect::Lookup(account.clone()));
-            return Ok(State::Greeting(Box::new(account)));
+            return Ok(State::LookingUpAccount(Box::new(account)));
         }
-        self.greet(from.as_ref(), env, out);
-        Ok(self.offers(next, env, out))
+        self.write_header(from.as_ref(), env, out);
+        Ok(self.send_features(next, env, out))
     }
 
     /// Continues after the lookup of the account that the client named in its header.
-    pub(super) fn recognized(
+    pub(super) fn handle_header_lookup(
         &mut self,
         account: BareJid,
         found: Result<Option<Credentials>, StoreError>,
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> State {
-        self.greet(Some(&account), env, out);
+        self.write_header(Some(&account), env, out);
         if let Ok(found) = found {
             // An account that does not exist looks like a new one.
             let has_keys = |hash: &Hash| found.as_ref().is_none_or(|found| found.keys(*hash).is_some());
             let hashes = Hash::ALL.into_iter().filter(has_keys).collect();
             self.peer = Peer::Named(Box::new(ClaimedAccount { account, hashes, credentials: Some(found) }));
         }
-        self.offers(State::LogIn, env, out)
+        self.send_features(State::Unauthenticated, env, out)
     }
 
     /// Writes the stream features for this state.
-    pub(super) fn offers(&self, state: State, env: &Env<'_>, out: &mut Output<'_>) -> State {
+    pub(super) fn send_features(&self, state: State, env: &Env<'_>, out: &mut Output<'_>) -> State {
         write_features(&self.features(&state, env), out);
         state
     }
 
     /// Writes the server's header.
-    pub(super) fn greet(&mut self, to: Option<&BareJid>, env: &Env<'_>, out: &mut Output<'_>) {
-        let id = self.nonces.draw(env);
+    pub(super) fn write_header(&mut self, to: Option<&BareJid>, env: &Env<'_>, out: &mut Output<'_>) {
+        let id = self.nonces.generate(env);
         let number = u128::from_str_radix(&id, 16).expect("32 hexadecimal digits are 128 bits");
         self.id = number.to_be_bytes();
         let first = env.options.domains.first().map(|domain| domain.name.as_str());
@@ -111,7 +111,7 @@ impl Stream {
         let attributes: Vec<_> =
             attributes.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
         out.write(|framing, bytes| framing.open(self.profile.content(), &attributes, bytes));
-        self.greeted = true;
+        self.is_header_sent = true;
     }
 }
 

@@ -10,7 +10,7 @@ use super::{Effect, Input, Peer, State, Stream, StreamCondition, StreamError};
 use crate::datetime;
 use crate::machine::{Env, Resumption};
 use crate::ns;
-use crate::sasl::tokens::{TokenRequest, client_name, resource_of};
+use crate::sasl::tokens::{TokenRequest, client_name, device_id};
 use crate::sasl::{Exchange, Mechanism};
 use crate::session::{Order, SessionRequest};
 use crate::stanza::Condition;
@@ -27,7 +27,7 @@ pub(super) struct InlineRequests {
     /// The request to issue or invalidate a token (XEP-0484).
     token: TokenRequest,
     /// The new token. The client gets it after it is stored.
-    given: Option<Element>,
+    new_token: Option<Element>,
     /// The client invalidates its token.
     invalidates: bool,
     /// The id of the session to resume, and the number of stanzas that the client has handled.
@@ -43,7 +43,7 @@ impl InlineRequests {
     pub(super) fn read(element: &Element) -> Self {
         let agent = element.get_child("user-agent", ns::SASL2);
         let resume = element.get_child("resume", ns::SM);
-        let session = resume.and_then(super::management::session);
+        let session = resume.and_then(super::management::parse_resume);
         let is_bad = resume.is_some() && session.is_none();
         let fast = element.get_child("fast", ns::FAST);
         let request = element.get_child("request-token", ns::FAST);
@@ -60,7 +60,7 @@ impl InlineRequests {
         Self {
             upgrade: super::tasks::is_wanted(element),
             token,
-            given: None,
+            new_token: None,
             invalidates: false,
             agent: agent
                 .and_then(|agent| agent.attr("id"))
@@ -80,7 +80,7 @@ impl InlineRequests {
 
 impl Stream {
     /// Handles the inline requests after a successful authentication. SASL2 does not restart the stream.
-    pub(super) fn logged_in(
+    pub(super) fn start_inline_requests(
         &mut self,
         mut requests: Box<InlineRequests>,
         exchange: Exchange,
@@ -91,36 +91,36 @@ impl Stream {
         self.raise_size_limit(env);
         let data = data.map(|data| el("additional-data", ns::SASL2).text_of(data));
         requests.answers.splice(0..0, data);
-        let (wish, nonce) = (std::mem::take(&mut requests.token), self.nonces.draw(env));
-        requests.invalidates = wish.invalidate;
-        let has_token = wish.request.is_some() || matches!(exchange.mechanism(), Mechanism::Token(_));
-        if let (Peer::LoggedIn(who), Some(client), true) = (&self.peer, requests.client(), has_token) {
-            self.shown.get_or_insert_default().device =
-                Some(resource_of(who.account.as_str(), &client, &env.options.sasl_secret));
+        let (request, nonce) = (std::mem::take(&mut requests.token), self.nonces.generate(env));
+        requests.invalidates = request.invalidate;
+        let has_token = request.request.is_some() || matches!(exchange.mechanism(), Mechanism::Token(_));
+        if let (Peer::LoggedIn(user), Some(client), true) = (&self.peer, requests.client(), has_token) {
+            self.presented_tokens.get_or_insert_default().device =
+                Some(device_id(user.account.as_str(), &client, &env.options.sasl_secret));
         }
-        let (stored, given) = exchange.renew_tokens(wish, nonce, env.now, env.options.token_days_max);
+        let (stored, given) = exchange.renew_tokens(request, nonce, env.now, env.options.token_days_max);
         if let (Some(tokens), Some(client), Some(account)) = (stored, requests.client(), self.account()) {
-            requests.given = given.map(|(token, expires)| {
+            requests.new_token = given.map(|(token, expires)| {
                 el("token", ns::FAST).with("expiry", datetime::stamp(expires)).with("token", token)
             });
             out.push(Effect::SaveTokens { account: account.clone(), client, tokens });
-            return State::Saving(requests);
+            return State::SavingTokens(requests);
         }
-        self.fulfil(requests, env, out)
+        self.next_inline_request(requests, env, out)
     }
 
     /// Continues after the tokens were written. If the write has failed, the client gets no new token.
-    pub(super) fn saved(
+    pub(super) fn handle_tokens_saved(
         &mut self,
         mut requests: Box<InlineRequests>,
         saved: Result<(), StoreError>,
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
-        let given = requests.given.take();
+        let given = requests.new_token.take();
         match saved {
             Ok(()) if requests.invalidates && given.is_none() => {
-                let device = self.shown.as_ref().and_then(|shown| shown.device.clone());
+                let device = self.presented_tokens.as_ref().and_then(|shown| shown.device.clone());
                 if let Some((account, device)) = self.account().zip(device) {
                     out.push(Effect::Order(account.clone(), Order::LogOut(device)));
                 }
@@ -128,38 +128,43 @@ impl Stream {
             Ok(()) => requests.answers.extend(given),
             Err(_) if requests.invalidates => {
                 let why = "your token could not be ended; please try again";
-                return Err(StreamError::because(StreamCondition::InternalServerError, why));
+                return Err(StreamError::with_text(StreamCondition::InternalServerError, why));
             }
             Err(_) => {}
         }
-        Ok(self.fulfil(requests, env, out))
+        Ok(self.next_inline_request(requests, env, out))
     }
 
     /// Handles the next request. A resumed session has a resource already (XEP-0386 §3.2).
-    fn fulfil(&mut self, requests: Box<InlineRequests>, env: &Env<'_>, out: &mut Output<'_>) -> State {
-        let Peer::LoggedIn(who) = self.peer.clone() else { return State::Closed };
+    fn next_inline_request(
+        &mut self,
+        requests: Box<InlineRequests>,
+        env: &Env<'_>,
+        out: &mut Output<'_>,
+    ) -> State {
+        let Peer::LoggedIn(user) = self.peer.clone() else { return State::Closed };
         if let Some((id, h)) = &requests.resume {
-            out.push(Effect::Enter(SessionRequest::Resume { id: id.clone(), h: *h }));
-            return State::Entering(requests);
+            out.push(Effect::RequestSession(SessionRequest::Resume { id: id.clone(), h: *h }));
+            return State::AwaitingSession(requests);
         }
         let Some(bind) = &requests.bind else {
-            succeed(who.account.as_str(), requests.answers, out);
-            return self.offers(State::Unbound, env, out);
+            write_success(user.account.as_str(), requests.answers, out);
+            return self.send_features(State::Unbound, env, out);
         };
-        let resource = self.resource(&who.account, bind, requests.agent.as_deref(), env);
+        let resource = self.resource(&user.account, bind, requests.agent.as_deref(), env);
         let mut request = Vec::new();
         writer::element(bind, ns::CLIENT, &mut request);
         let inline = String::from_utf8(request).ok().map(Into::into);
-        out.push(Effect::Enter(SessionRequest::Bind {
+        out.push(Effect::RequestSession(SessionRequest::Bind {
             resource: Some(resource),
-            anonymous: who.anonymous,
+            anonymous: user.anonymous,
             inline,
         }));
-        State::Entering(requests)
+        State::AwaitingSession(requests)
     }
 
     /// Handles the session's answer to an inline bind or resumption.
-    pub(super) fn entered(
+    pub(super) fn handle_session_answer(
         &mut self,
         mut requests: Box<InlineRequests>,
         input: Input<'_>,
@@ -167,37 +172,42 @@ impl Stream {
         out: &mut Output<'_>,
     ) -> State {
         match input {
-            Input::Resumed(how) => self.goes_on(requests, how, out),
+            Input::Resumed(resumption) => self.finish_inline_resume(requests, resumption, out),
             Input::NotResumed(h) => {
                 requests.resume = None;
                 requests.answers.push(failed(h, Condition::ItemNotFound));
-                self.fulfil(requests, env, out)
+                self.next_inline_request(requests, env, out)
             }
             Input::Bound(jid, answer) => {
                 let answer = answer.and_then(|answer| xml::parse(answer.as_bytes()));
-                self.is_there(requests, jid, answer, env, out)
+                self.finish_inline_bind(requests, jid, answer, env, out)
             }
             // The client may still ask for another resource.
             Input::Refused(_) => {
                 let account = self.account().map(ToString::to_string).unwrap_or_default();
-                succeed(&account, requests.answers, out);
-                self.offers(State::Unbound, env, out)
+                write_success(&account, requests.answers, out);
+                self.send_features(State::Unbound, env, out)
             }
-            _ => State::Entering(requests),
+            _ => State::AwaitingSession(requests),
         }
     }
 
     /// Completes a login that resumed a session. No stream features follow (XEP-0198 §9.2).
-    fn goes_on(&mut self, mut requests: Box<InlineRequests>, how: Resumption, out: &mut Output<'_>) -> State {
-        self.shown = None;
+    fn finish_inline_resume(
+        &mut self,
+        mut requests: Box<InlineRequests>,
+        resumption: Resumption,
+        out: &mut Output<'_>,
+    ) -> State {
+        self.presented_tokens = None;
         let (previd, _) = requests.resume.take().unwrap_or_default();
-        let (jid, resumed) = self.resumed_as(previd, how);
+        let (jid, resumed) = self.restore_counters(previd, resumption);
         requests.answers.push(resumed);
-        succeed(jid.as_str(), requests.answers, out);
+        write_success(jid.as_str(), requests.answers, out);
         State::Open(jid)
     }
 
-    fn is_there(
+    fn finish_inline_bind(
         &mut self,
         mut requests: Box<InlineRequests>,
         jid: FullJid,
@@ -205,7 +215,7 @@ impl Stream {
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> State {
-        self.shown = None;
+        self.presented_tokens = None;
         let answer = answer.unwrap_or_else(|| {
             // An owner with the previous version binds the resource and ignores the other requests.
             let manages = requests.bind.as_ref().is_some_and(|bind| bind.has_child("enable", ns::SM));
@@ -213,17 +223,17 @@ impl Stream {
             el("bound", ns::BIND2).children_of(failed)
         });
         if answer.has_child("enabled", ns::SM) {
-            self.numbers = Some(Box::new(SmCounters::default()));
+            self.sm_counters = Some(Box::new(SmCounters::default()));
         }
         requests.answers.push(answer);
-        succeed(jid.as_str(), requests.answers, out);
-        self.offers(State::Open(jid), env, out)
+        write_success(jid.as_str(), requests.answers, out);
+        self.send_features(State::Open(jid), env, out)
     }
 
     /// The name of a resource (XEP-0386 §3.2.1). A client with a stable id always gets the same name.
     fn resource(&mut self, account: &BareJid, bind: &Element, agent: Option<&str>, env: &Env<'_>) -> String {
-        let client = agent.map_or_else(|| self.nonces.draw(env), client_name);
-        let id = resource_of(account.as_str(), &client, &env.options.sasl_secret);
+        let client = agent.map_or_else(|| self.nonces.generate(env), client_name);
+        let id = device_id(account.as_str(), &client, &env.options.sasl_secret);
         let tag = bind.get_child("tag", ns::BIND2).map(Element::text).unwrap_or_default();
         let named = format!("{}/{id}", tag.trim());
         let is_name = !tag.trim().is_empty() && account.with_resource_str(&named).is_ok();
@@ -232,7 +242,7 @@ impl Stream {
 }
 
 /// Writes `<success/>` with this address and the answers to the inline requests.
-fn succeed(address: &str, answers: Vec<Element>, out: &mut Output<'_>) {
+fn write_success(address: &str, answers: Vec<Element>, out: &mut Output<'_>) {
     let (mut before, mut after) = (vec![], vec![]);
     for answer in answers {
         if answer.ns() == ns::SASL2 { before.push(answer) } else { after.push(answer) }

@@ -57,26 +57,27 @@ impl Stream {
         let begins = element.name() == if ns == ns::SASL2 { "authenticate" } else { "auth" };
         let mut begun = None;
         let failure = match (state, element.name()) {
-            (State::Clear, _) if begins => Failure::EncryptionRequired,
-            (State::LogIn, _) if begins => match self.start(element, env) {
-                Ok((log_in, step)) => return self.proceed(log_in, step, env, out),
+            (State::AwaitingStartTls, _) if begins => Failure::EncryptionRequired,
+            (State::Unauthenticated, _) if begins => match self.start_login(element, env) {
+                Ok((login, step)) => return self.perform_sasl_step(login, step, env, out),
                 Err(failure) => failure,
             },
-            (State::Responding(mut log_in), "response") if log_in.ns() == ns => match decode(element) {
+            (State::AwaitingSaslResponse(mut login), "response") if login.ns() == ns => match decode(element)
+            {
                 Ok(message) => {
-                    let step = log_in.exchange.respond(&message.unwrap_or_default());
-                    return self.proceed(log_in, step, env, out);
+                    let step = login.exchange.respond(&message.unwrap_or_default());
+                    return self.perform_sasl_step(login, step, env, out);
                 }
                 Err(failure) => {
-                    begun = Some(log_in);
+                    begun = Some(login);
                     failure
                 }
             },
-            (State::Responding(log_in), "abort") => {
-                begun = Some(log_in);
+            (State::AwaitingSaslResponse(login), "abort") => {
+                begun = Some(login);
                 Failure::Aborted
             }
-            (State::LogIn, "abort") => Failure::Aborted,
+            (State::Unauthenticated, "abort") => Failure::Aborted,
             _ => Failure::MalformedRequest,
         };
         let named = || name(element.attr("mechanism").unwrap_or_default());
@@ -89,16 +90,16 @@ impl Stream {
                 .flatten()
                 .and_then(|message| account_named(&message, self.domain.as_deref().unwrap_or_default())),
         };
-        self.refuse(ns, failure.into(), mechanism, account, env, out)
+        self.refuse_login(ns, failure.into(), mechanism, account, env, out)
     }
 
-    fn start(&mut self, element: &Element, env: &Env<'_>) -> Result<(Box<LoginState>, Step), Failure> {
+    fn start_login(&mut self, element: &Element, env: &Env<'_>) -> Result<(Box<LoginState>, Step), Failure> {
         let domain = self.domain.as_deref().and_then(|name| env.options.domain(name));
         let domain = domain.ok_or(Failure::TemporaryAuthFailure)?;
         let name = element.attr("mechanism").unwrap_or_default();
         let mechanism = match element.has_child("fast", ns::FAST) {
             true => self.choose_for_token(name, domain, env)?,
-            false => self.choose(name, domain)?,
+            false => self.choose_mechanism(name, domain)?,
         };
         let initial = initial(element)?;
         let is_bound = |mechanism: &Mechanism| matches!(mechanism, Mechanism::Scram { bound: true, .. });
@@ -106,13 +107,13 @@ impl Stream {
         let at = SaslContext {
             domain: domain.name.clone(),
             tls: match &self.channel {
-                Channel::Tls(facts) => facts.as_deref().cloned(),
+                Channel::Tls(tls_info) => tls_info.as_deref().cloned(),
                 Channel::Clear | Channel::Plain => None,
             },
             binding_offered: self.mechanisms(domain).iter().any(is_bound),
-            offer: self.offer(domain),
+            offer: self.downgrade_protection_input(domain),
             client: requests.as_ref().and_then(|requests| requests.client()),
-            nonce: self.nonces.draw(env),
+            nonce: self.nonces.generate(env),
             secret: env.options.sasl_secret,
             iterations: env.options.sasl_iterations,
             provider: domain.provider,
@@ -121,7 +122,7 @@ impl Stream {
         Ok((Box::new(LoginState { exchange, requests }), step))
     }
 
-    fn choose(&self, name: &str, domain: &Domain) -> Result<Mechanism, Failure> {
+    fn choose_mechanism(&self, name: &str, domain: &Domain) -> Result<Mechanism, Failure> {
         let mechanism = Mechanism::parse(name).ok_or(Failure::InvalidMechanism)?;
         if self.mechanisms(domain).contains(&mechanism) {
             Ok(mechanism)
@@ -139,89 +140,89 @@ impl Stream {
     }
 
     /// Passes the result of a lookup or a password check to the exchange.
-    pub(super) fn answered(
+    pub(super) fn handle_credentials_input(
         &mut self,
-        mut log_in: Box<LoginState>,
+        mut login: Box<LoginState>,
         input: Input<'_>,
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
         let step = match input {
-            Input::Credentials(found) => log_in.exchange.found(found),
-            Input::Tokens(found) => log_in.exchange.found_tokens(found, env.now),
-            Input::Derived(derived) => log_in.exchange.derived(derived),
-            Input::PasswordVerified(is_right) => log_in.exchange.verified(is_right),
-            _ => return Ok(State::Asking(log_in)),
+            Input::Credentials(found) => login.exchange.handle_credentials(found),
+            Input::Tokens(found) => login.exchange.handle_tokens(found, env.now),
+            Input::Derived(derived) => login.exchange.handle_derived(derived),
+            Input::PasswordVerified(is_right) => login.exchange.handle_verified(is_right),
+            _ => return Ok(State::CheckingCredentials(login)),
         };
-        self.proceed(log_in, step, env, out)
+        self.perform_sasl_step(login, step, env, out)
     }
 
     /// Performs the next step of an exchange.
-    pub(super) fn proceed(
+    pub(super) fn perform_sasl_step(
         &mut self,
-        mut log_in: Box<LoginState>,
+        mut login: Box<LoginState>,
         step: Step,
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
-        let ns = log_in.ns();
+        let ns = login.ns();
         match step {
             Step::Challenge(data) => {
                 out.element(&el("challenge", ns).text_of(STANDARD.encode(data)));
-                Ok(State::Responding(log_in))
+                Ok(State::AwaitingSaslResponse(login))
             }
-            Step::Lookup(account) => match self.looked_up(&account) {
+            Step::Lookup(account) => match self.take_cached_credentials(&account) {
                 Some(found) => {
-                    let step = log_in.exchange.found(Ok(found));
-                    self.proceed(log_in, step, env, out)
+                    let step = login.exchange.handle_credentials(Ok(found));
+                    self.perform_sasl_step(login, step, env, out)
                 }
                 None => {
                     out.push(Effect::Lookup(account));
-                    Ok(State::Asking(log_in))
+                    Ok(State::CheckingCredentials(login))
                 }
             },
             Step::Tokens(account, client) => {
                 out.push(Effect::FindTokens { account, client });
-                Ok(State::Asking(log_in))
+                Ok(State::CheckingCredentials(login))
             }
             Step::Derive(derivation) => {
                 out.push(Effect::Derive(derivation));
-                Ok(State::Asking(log_in))
+                Ok(State::CheckingCredentials(login))
             }
             Step::Verify(check) => {
                 out.push(Effect::VerifyPassword(check));
-                Ok(State::Asking(log_in))
+                Ok(State::CheckingCredentials(login))
             }
             Step::Success { account, anonymous, data } => {
                 let data = data.map(|data| STANDARD.encode(data));
-                if let Some(upgrade) = log_in.take_upgrade() {
-                    return Ok(Self::give_task(log_in, upgrade, data, out));
+                if let Some(upgrade) = login.take_upgrade() {
+                    return Ok(Self::start_task(login, upgrade, data, out));
                 }
                 out.push(Effect::LoggedIn(account.clone()));
-                if let Some(keys) = log_in.exchange.take_new_keys() {
+                if let Some(keys) = login.exchange.take_new_keys() {
                     out.push(Effect::SaveKeys { account: account.clone(), keys });
                 }
                 self.peer = Peer::LoggedIn(AuthenticatedClient { account, anonymous });
-                if let Channel::Tls(facts) = &mut self.channel {
-                    *facts = None;
+                if let Channel::Tls(tls_info) = &mut self.channel {
+                    *tls_info = None;
                 }
-                if let Some(requests) = log_in.requests {
-                    return Ok(self.logged_in(requests, log_in.exchange, data, env, out));
+                if let Some(requests) = login.requests {
+                    return Ok(self.start_inline_requests(requests, login.exchange, data, env, out));
                 }
                 out.element(&el("success", ns).text_of(data.unwrap_or_default()));
                 self.restart();
                 Ok(State::Reopening)
             }
             Step::Failure(refusal, account) => {
-                let mechanism = log_in.exchange.mechanism().name().to_owned();
-                self.refuse(ns, refusal, mechanism, account, env, out)
+                let mechanism = login.exchange.mechanism().name().to_owned();
+                self.refuse_login(ns, refusal, mechanism, account, env, out)
             }
         }
     }
 
     /// The stored credentials of the account, if they were looked up when the client named it in its header. They are
     /// valid for the first attempt only, because each lookup counts as one attempt against the limits.
-    fn looked_up(&mut self, account: &BareJid) -> Option<Option<Credentials>> {
+    fn take_cached_credentials(&mut self, account: &BareJid) -> Option<Option<Credentials>> {
         match &mut self.peer {
             Peer::Named(named) => named.credentials.take().filter(|_| named.account == *account),
             _ => None,
@@ -229,7 +230,7 @@ impl Stream {
     }
 
     /// Reports a failed login. The client may try again a few times (RFC 6120 §6.4.5).
-    pub(super) fn refuse(
+    pub(super) fn refuse_login(
         &mut self,
         ns: &'static str,
         refusal: Refusal,
@@ -243,13 +244,13 @@ impl Stream {
             named.credentials = None;
         }
         let failure = refusal.failure;
-        out.push(Effect::LogInFailed { account, mechanism, refusal });
+        out.push(Effect::LoginFailed { account, mechanism, refusal });
         out.element(&el("failure", ns).child(Element::bare(failure.name(), ns::SASL)));
         self.failures += 1;
         if self.failures >= env.options.limits.login_attempts_max {
-            return Err(StreamError::because(StreamCondition::PolicyViolation, "too many failed logins"));
+            return Err(StreamError::with_text(StreamCondition::PolicyViolation, "too many failed logins"));
         }
-        Ok(if self.channel == Channel::Clear { State::Clear } else { State::LogIn })
+        Ok(if self.channel == Channel::Clear { State::AwaitingStartTls } else { State::Unauthenticated })
     }
 }
 

@@ -19,18 +19,18 @@ use crate::xml::reader::Reader;
 use crate::xml::{Build, el};
 
 /// The number of stanzas after which an acknowledgement is requested.
-const ASK_EVERY: u32 = 8;
-const ASK: &[u8] = b"<r xmlns='urn:xmpp:sm:3'/>";
+const ACK_REQUEST_INTERVAL: u32 = 8;
+const ACK_REQUEST: &[u8] = b"<r xmlns='urn:xmpp:sm:3'/>";
 
 /// The result of writing a numbered stanza.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
     /// The stanza was written now.
-    Now,
+    Written,
     /// The stanza was written before.
-    Before,
+    Duplicate,
     /// The stanza was not written, because an earlier stanza is missing.
-    NotYet,
+    OutOfOrder,
     /// The stanza exceeds a limit of the other side and counts as written. The caller passes this error to the session, like
     /// [`Effect::Stanza`].
     Refused(Option<Stanza>),
@@ -40,18 +40,18 @@ pub enum WriteOutcome {
 #[derive(Debug, Default)]
 pub(super) struct SmCounters {
     /// The number of the last received stanza.
-    heard: u32,
+    received: u32,
     /// The number of the last written stanza.
-    pub(super) wrote: u32,
+    pub(super) written: u32,
     /// Stanzas written since the last request for an acknowledgement.
-    unasked: u32,
+    since_ack_request: u32,
     /// The number that the client acknowledged last. An acknowledgement that repeats it costs the session nothing.
     pub(super) acked: u32,
     /// The highest number that this server has acknowledged.
-    told: u32,
+    ack_sent: u32,
     /// The other side does not support stream management. Written stanzas count as acknowledged, and only the session
     /// counts.
-    is_silent: bool,
+    is_unacknowledged: bool,
     /// Set if the other side is a component.
     pub(super) pings: Option<Box<Pings>>,
     /// Set if the other side is a component or a server.
@@ -59,69 +59,69 @@ pub(super) struct SmCounters {
     /// The difference between the numbers of the session and the count of the other side.
     base: u32,
     /// The number of the last stanza that was received before the peer began to count. Only other servers begin late.
-    heard_base: u32,
+    received_base: u32,
 }
 
 /// `<r/>` or `<a/>`, which managed clients send with every few stanzas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AckElement {
     /// `<r/>`
-    Asks,
+    Request,
     /// `<a/>`
-    Has(u32),
+    Ack(u32),
 }
 
 impl SmCounters {
     /// The counters of a connection that resumes a session.
-    fn resumed(how: &Resumption) -> Self {
-        let Resumption { heard, sent, .. } = *how;
-        Self { heard, wrote: sent, acked: sent, told: heard, ..Self::default() }
+    fn resumed(resumption: &Resumption) -> Self {
+        let Resumption { handled, sent, .. } = *resumption;
+        Self { received: handled, written: sent, acked: sent, ack_sent: handled, ..Self::default() }
     }
 
     /// The counters of a new connection of an external domain. A peer that acknowledges stanzas starts counting here.
-    pub(super) fn joined(how: &Resumption, is_acknowledged: bool, egress: Egress) -> Self {
+    pub(super) fn joined(resumption: &Resumption, is_acknowledged: bool, egress: Egress) -> Self {
         let egress = Some(Box::new(egress));
         Self {
-            base: how.sent,
-            heard_base: how.heard,
-            is_silent: !is_acknowledged,
+            base: resumption.sent,
+            received_base: resumption.handled,
+            is_unacknowledged: !is_acknowledged,
             egress,
-            ..Self::resumed(how)
+            ..Self::resumed(resumption)
         }
     }
 
     /// The number to acknowledge when the session reports `h`. It never decreases, although the report of a former owner can
     /// arrive late.
-    fn tell(&mut self, h: u32) -> u32 {
-        if is_ahead(h, self.told) {
-            self.told = h;
+    fn next_ack(&mut self, h: u32) -> u32 {
+        if is_ahead(h, self.ack_sent) {
+            self.ack_sent = h;
         }
-        self.told
+        self.ack_sent
     }
 
     /// Counts a stanza of the other side, and returns its number.
     fn count(&mut self) -> u32 {
-        self.heard = self.heard.wrapping_add(1);
-        self.heard
+        self.received = self.received.wrapping_add(1);
+        self.received
     }
 
     /// Whether the peer confirms stanzas, by acknowledgements or by answers to pings.
-    fn is_answered(&self) -> bool {
-        !self.is_silent || self.pings.as_ref().is_some_and(|pings| pings.are_answered)
+    fn peer_confirms(&self) -> bool {
+        !self.is_unacknowledged || self.pings.as_ref().is_some_and(|pings| pings.are_answered)
     }
 
     /// Writes a request for an acknowledgement: `<r/>`, or a ping for a component.
-    fn write_question(&mut self, bytes: &mut Vec<u8>) {
-        self.unasked = 0;
+    fn write_ack_request(&mut self, bytes: &mut Vec<u8>) {
+        self.since_ack_request = 0;
         match &self.pings {
-            Some(pings) => pings.write(self.wrote, bytes),
-            None => bytes.extend_from_slice(ASK),
+            Some(pings) => pings.write(self.written, bytes),
+            None => bytes.extend_from_slice(ACK_REQUEST),
         }
     }
 
-    fn take(&mut self, short: AckElement, out: &mut Output<'_>) {
-        let AckElement::Has(h) = short else {
-            return out.push(Effect::SmEvent(SmEvent::AckRequested(self.heard)));
+    fn handle_ack_element(&mut self, ack: AckElement, out: &mut Output<'_>) {
+        let AckElement::Ack(h) = ack else {
+            return out.push(Effect::SmEvent(SmEvent::AckRequested(self.received)));
         };
         if let Some(egress) = &mut self.egress {
             self.base = self.base.wrapping_add(egress.acknowledge(h.wrapping_add(self.base)));
@@ -136,14 +136,14 @@ impl SmCounters {
 
 impl Stream {
     /// Handles an element of stream management.
-    pub(super) fn manage(
+    pub(super) fn handle_sm_element(
         &mut self,
         state: State,
         element: &Element,
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
-        match (state, element.name(), &mut self.numbers) {
-            (State::Open(jid), "enable", None) => match enable(element) {
+        match (state, element.name(), &mut self.sm_counters) {
+            (State::Open(jid), "enable", None) => match parse_enable(element) {
                 Some(word) => {
                     out.push(Effect::SmEvent(word));
                     Ok(State::Enabling(jid))
@@ -154,16 +154,16 @@ impl Stream {
             (State::Open(..), "enable", Some(_)) => {
                 write_failed(None, Condition::UnexpectedRequest, out);
                 let why = "stream management is enabled already";
-                Err(StreamError::because(StreamCondition::PolicyViolation, why))
+                Err(StreamError::with_text(StreamCondition::PolicyViolation, why))
             }
             (State::Unbound, "resume", _) => Ok(Self::resume(element, out)),
-            (state @ State::Open(..), "r", Some(numbers)) => {
-                numbers.take(AckElement::Asks, out);
+            (state @ State::Open(..), "r", Some(counters)) => {
+                counters.handle_ack_element(AckElement::Request, out);
                 Ok(state)
             }
-            (state @ State::Open(..), "a", Some(numbers)) => match h(element) {
+            (state @ State::Open(..), "a", Some(counters)) => match h(element) {
                 Some(h) => {
-                    numbers.take(AckElement::Has(h), out);
+                    counters.handle_ack_element(AckElement::Ack(h), out);
                     Ok(state)
                 }
                 None => Ok(refuse(state, Condition::BadRequest, out)),
@@ -180,19 +180,19 @@ impl Stream {
     /// Consumes `<r/>` or `<a/>` in its usual spelling without the XML parser. These elements are frequent, and parsing one
     /// costs half as much as a stanza.
     pub(super) fn take_ack_element(&mut self, bytes: &mut &[u8], out: &mut Output<'_>) -> bool {
-        let (State::Open(_), Some(numbers)) = (&self.state, &mut self.numbers) else { return false };
-        if numbers.is_silent {
+        let (State::Open(_), Some(counters)) = (&self.state, &mut self.sm_counters) else { return false };
+        if counters.is_unacknowledged {
             return false;
         }
-        let is_between = self.reader.as_ref().is_some_and(Reader::is_between);
-        let Some((short, rest)) = short(bytes).filter(|_| is_between) else { return false };
-        numbers.take(short, out);
+        let is_between = self.reader.as_ref().is_some_and(Reader::is_between_stanzas);
+        let Some((ack, rest)) = parse_ack_element(bytes).filter(|_| is_between) else { return false };
+        counters.handle_ack_element(ack, out);
         *bytes = rest;
         true
     }
 
     /// Handles an answer of the session about stream management, or the timeout for an acknowledgement request.
-    pub(super) fn managed(
+    pub(super) fn handle_sm_input(
         &mut self,
         state: State,
         input: Input<'_>,
@@ -202,15 +202,15 @@ impl Stream {
         match (state, input) {
             (State::Enabling(jid), Input::Enabled { id, max }) => self.enabled(jid, id, max, out),
             (State::Enabling(jid), Input::NotEnabled(condition)) => refuse(State::Open(jid), condition, out),
-            (State::Joining, Input::Resumed(how)) => self.joined(how, env, out),
-            (State::Resuming(id), Input::Resumed(how)) => self.resumed(id, how, out),
+            (State::AwaitingDomain, Input::Resumed(resumption)) => self.joined(resumption, env, out),
+            (State::Resuming(id), Input::Resumed(resumption)) => self.resumed(id, resumption, out),
             (State::Resuming(_), Input::NotResumed(h)) => {
                 // §5: the client may bind a resource now.
                 write_failed(h, Condition::ItemNotFound, out);
                 State::Unbound
             }
             (state, Input::Timeout(_)) if self.needs_ack_request() => {
-                self.ask(out);
+                self.request_ack(out);
                 state
             }
             // The input is outdated.
@@ -221,40 +221,43 @@ impl Stream {
     /// Confirms `<enable/>` and starts counting.
     fn enabled(&mut self, jid: FullJid, id: Option<String>, max: u32, out: &mut Output<'_>) -> State {
         out.element(&enabled(id, max));
-        self.numbers = Some(Box::default());
+        self.sm_counters = Some(Box::default());
         State::Open(jid)
     }
 
     /// Handles `<resume/>` (§5).
     fn resume(element: &Element, out: &mut Output<'_>) -> State {
-        let Some((id, h)) = session(element) else {
+        let Some((id, h)) = parse_resume(element) else {
             return refuse(State::Unbound, Condition::BadRequest, out);
         };
-        out.push(Effect::Enter(SessionRequest::Resume { id: id.clone(), h }));
+        out.push(Effect::RequestSession(SessionRequest::Resume { id: id.clone(), h }));
         State::Resuming(id)
     }
 
     /// The session continues on this connection.
-    fn resumed(&mut self, previd: String, how: Resumption, out: &mut Output<'_>) -> State {
-        let (jid, resumed) = self.resumed_as(previd, how);
+    fn resumed(&mut self, previd: String, resumption: Resumption, out: &mut Output<'_>) -> State {
+        let (jid, resumed) = self.restore_counters(previd, resumption);
         out.element(&resumed);
         State::Open(jid)
     }
 
     /// Restores the counters of a resumed session. Returns the client's address and `<resumed/>`.
-    pub(super) fn resumed_as(&mut self, previd: String, how: Resumption) -> (FullJid, Element) {
-        self.numbers = Some(Box::new(SmCounters::resumed(&how)));
-        (how.jid, el("resumed", ns::SM).with("previd", previd).with("h", how.heard.to_string()))
+    pub(super) fn restore_counters(&mut self, previd: String, resumption: Resumption) -> (FullJid, Element) {
+        self.sm_counters = Some(Box::new(SmCounters::resumed(&resumption)));
+        (
+            resumption.jid,
+            el("resumed", ns::SM).with("previd", previd).with("h", resumption.handled.to_string()),
+        )
     }
 
     /// Whether the session counts the client's stanzas.
     pub fn is_managed(&self) -> bool {
-        self.numbers.is_some()
+        self.sm_counters.is_some()
     }
 
     /// Whether the connection ends without the end of the stream: the node stops, and the client can resume at another one.
     /// RFC 7395 §3.6 expects `<close/>` before a WebSocket closes.
-    pub(super) fn may_stay_unfinished(&self, error: &StreamError) -> bool {
+    pub(super) fn skips_stream_close(&self, error: &StreamError) -> bool {
         error.condition == StreamCondition::SystemShutdown
             && self.is_client()
             && self.is_managed()
@@ -263,7 +266,10 @@ impl Stream {
 
     /// Counts a stanza of the client; its number, if the stream is managed.
     pub(super) fn count(&mut self) -> Option<u32> {
-        self.numbers.as_mut().filter(|numbers| !numbers.is_silent).map(|numbers| numbers.count())
+        self.sm_counters
+            .as_mut()
+            .filter(|counters| !counters.is_unacknowledged)
+            .map(|counters| counters.count())
     }
 
     /// Passes a stanza of the peer to its session, with a number if the stream is managed.
@@ -276,9 +282,9 @@ impl Stream {
 
     /// The stream itself answers a stanza. Counted stanzas must pass the session, in both directions.
     pub(super) fn answer(&mut self, answer: Option<Stanza>, jid: &FullJid, out: &mut Output<'_>) {
-        let number = match (self.profile, &mut self.numbers) {
+        let number = match (self.profile, &mut self.sm_counters) {
             // The session chooses the connection to another server, so it needs the answer also without stream management.
-            (Profile::Server, Some(numbers)) => Some(numbers.count()),
+            (Profile::Server, Some(counters)) => Some(counters.count()),
             _ => self.count(),
         };
         let to_client = |answer: Stanza| if self.is_client() { answer.with_to(jid.clone()) } else { answer };
@@ -291,38 +297,42 @@ impl Stream {
 
     /// Asks a managed client for an acknowledgement, perhaps only to check the connection. Returns whether the client
     /// is managed.
-    pub(super) fn ask(&mut self, out: &mut Output<'_>) -> bool {
-        let Some(numbers) = self.numbers.as_mut().filter(|numbers| numbers.is_answered()) else {
+    pub(super) fn request_ack(&mut self, out: &mut Output<'_>) -> bool {
+        let Some(counters) = self.sm_counters.as_mut().filter(|counters| counters.peer_confirms()) else {
             return false;
         };
-        out.write(|framing, bytes| framing.enclose(bytes, |bytes| numbers.write_question(bytes)));
+        out.write(|framing, bytes| framing.enclose(bytes, |bytes| counters.write_ack_request(bytes)));
         true
     }
 
     /// Writes a numbered stanza if it is the next one. Requests an acknowledgement after every few stanzas.
     pub fn write_counted(&mut self, number: u32, stanza: &Stanza, bytes: &mut Vec<u8>) -> WriteOutcome {
         let framing = self.framing();
-        let Some(numbers) = self.numbers.as_mut() else { return WriteOutcome::NotYet };
-        if number != numbers.wrote.wrapping_add(1) {
-            return if is_ahead(number, numbers.wrote) { WriteOutcome::NotYet } else { WriteOutcome::Before };
+        let Some(counters) = self.sm_counters.as_mut() else { return WriteOutcome::OutOfOrder };
+        if number != counters.written.wrapping_add(1) {
+            return if is_ahead(number, counters.written) {
+                WriteOutcome::OutOfOrder
+            } else {
+                WriteOutcome::Duplicate
+            };
         }
-        let (mut wrote, start) = (WriteOutcome::Now, bytes.len());
-        match &mut numbers.egress {
+        let (mut wrote, start) = (WriteOutcome::Written, bytes.len());
+        match &mut counters.egress {
             None => framing.stanza(stanza, bytes),
             Some(egress) => {
                 wrote = egress.write(stanza, bytes);
-                if bytes.len() == start && !numbers.is_silent {
+                if bytes.len() == start && !counters.is_unacknowledged {
                     egress.skipped.push_back(number);
                 }
             }
         }
-        numbers.wrote = number;
-        if !numbers.is_answered() {
+        counters.written = number;
+        if !counters.peer_confirms() {
             return wrote;
         }
-        numbers.unasked += 1;
-        if numbers.unasked >= ASK_EVERY {
-            framing.enclose(bytes, |bytes| numbers.write_question(bytes));
+        counters.since_ack_request += 1;
+        if counters.since_ack_request >= ACK_REQUEST_INTERVAL {
+            framing.enclose(bytes, |bytes| counters.write_ack_request(bytes));
         }
         wrote
     }
@@ -330,50 +340,51 @@ impl Stream {
     /// Writes `<a/>` with the number of stanzas that the session has handled.
     pub fn write_handled(&mut self, h: u32, bytes: &mut Vec<u8>) {
         let framing = self.framing();
-        let Some(numbers) = &mut self.numbers else { return };
-        let h = numbers.tell(h).wrapping_sub(numbers.heard_base);
+        let Some(counters) = &mut self.sm_counters else { return };
+        let h = counters.next_ack(h).wrapping_sub(counters.received_base);
         framing.enclose(bytes, |bytes| drop(write!(bytes, "<a xmlns='{}' h='{h}'/>", ns::SM)));
     }
 
     /// The other server has enabled stream management. From now on both sides count.
-    pub(super) fn acknowledge(&mut self) {
-        if let Some(numbers) = &mut self.numbers {
-            (numbers.is_silent, numbers.base) = (false, numbers.wrote);
-            numbers.egress.iter_mut().for_each(|egress| egress.skipped.clear());
+    pub(super) fn enable_acks(&mut self) {
+        if let Some(counters) = &mut self.sm_counters {
+            (counters.is_unacknowledged, counters.base) = (false, counters.written);
+            counters.egress.iter_mut().for_each(|egress| egress.skipped.clear());
         }
         self.start_counting();
     }
 
     /// The other server counts its stanzas from now on.
     pub(super) fn start_counting(&mut self) {
-        if let Some(numbers) = &mut self.numbers {
-            (numbers.heard_base, numbers.told) = (numbers.heard, numbers.heard);
+        if let Some(counters) = &mut self.sm_counters {
+            (counters.received_base, counters.ack_sent) = (counters.received, counters.received);
         }
     }
 
     /// The peer has refused stream management.
-    pub(super) fn stop_counting(&mut self) {
-        if let Some(numbers) = &mut self.numbers {
-            numbers.is_silent = true;
+    pub(super) fn disable_acks(&mut self) {
+        if let Some(counters) = &mut self.sm_counters {
+            counters.is_unacknowledged = true;
         }
     }
 
     /// Reports that all output of [`Stream::write_counted`] was flushed. For a peer without acknowledgements, returns the
     /// number of the last stanza if it is new.
-    pub fn has_left(&mut self) -> Option<u32> {
-        let numbers = self.numbers.as_mut().filter(|it| !it.is_answered() && it.acked != it.wrote)?;
-        numbers.acked = numbers.wrote;
-        Some(numbers.wrote)
+    pub fn confirm_flushed(&mut self) -> Option<u32> {
+        let counters =
+            self.sm_counters.as_mut().filter(|it| !it.peer_confirms() && it.acked != it.written)?;
+        counters.acked = counters.written;
+        Some(counters.written)
     }
 
     /// The number of the last stanza that was written, if the stream is managed.
-    pub fn wrote(&self) -> Option<u32> {
-        self.numbers.as_ref().map(|numbers| numbers.wrote)
+    pub fn last_written(&self) -> Option<u32> {
+        self.sm_counters.as_ref().map(|counters| counters.written)
     }
 
     /// Whether stanzas were written since the last request for an acknowledgement; see [`super::Timeout::Ack`].
     pub fn needs_ack_request(&self) -> bool {
-        self.numbers.as_ref().is_some_and(|numbers| numbers.unasked > 0)
+        self.sm_counters.as_ref().is_some_and(|counters| counters.since_ack_request > 0)
     }
 }
 
@@ -386,7 +397,7 @@ pub(crate) fn enabled(id: Option<String>, max: u32) -> Element {
 }
 
 /// Reads `<enable/>`.
-pub(crate) fn enable(element: &Element) -> Option<SmEvent> {
+pub(crate) fn parse_enable(element: &Element) -> Option<SmEvent> {
     let resume = match element.attr("resume") {
         None | Some("false" | "0") => false,
         Some("true" | "1") => true,
@@ -404,27 +415,27 @@ pub(crate) fn enable(element: &Element) -> Option<SmEvent> {
 
 /// Reads `<r/>` or `<a/>` at the front of these bytes, if it is written as nearly all clients do. Returns the rest,
 /// too.
-fn short(bytes: &[u8]) -> Option<(AckElement, &[u8])> {
+fn parse_ack_element(bytes: &[u8]) -> Option<(AckElement, &[u8])> {
     let (name, rest) = bytes.strip_prefix(b"<")?.split_first()?;
     let single = rest.strip_prefix(b" xmlns='urn:xmpp:sm:3'");
     let rest = single.or_else(|| rest.strip_prefix(b" xmlns=\"urn:xmpp:sm:3\""))?;
-    let (short, rest) = match name {
-        b'r' => (AckElement::Asks, rest),
+    let (ack, rest) = match name {
+        b'r' => (AckElement::Request, rest),
         b'a' => {
             let (quote, rest) = rest.strip_prefix(b" h=")?.split_first()?;
             let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
             let h = std::str::from_utf8(&rest[..digits]).ok()?.parse().ok()?;
             let rest = rest[digits..].strip_prefix(&[*quote])?;
-            (AckElement::Has(h), Some(rest).filter(|_| matches!(quote, b'\'' | b'"'))?)
+            (AckElement::Ack(h), Some(rest).filter(|_| matches!(quote, b'\'' | b'"'))?)
         }
         _ => return None,
     };
     let end = rest.strip_prefix(b"/>").or_else(|| rest.strip_prefix(b" />"));
-    Some((short, end?))
+    Some((ack, end?))
 }
 
 /// The session that a client wants to resume, and how many stanzas it has handled there.
-pub(super) fn session(element: &Element) -> Option<(String, u32)> {
+pub(super) fn parse_resume(element: &Element) -> Option<(String, u32)> {
     Some((element.attr("previd")?.to_owned(), h(element)?))
 }
 

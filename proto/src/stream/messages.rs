@@ -13,7 +13,7 @@ use crate::xml::reader::Header;
 
 thread_local! {
     /// A buffer for the text of a frame. All streams of a thread share it.
-    static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    static TEXT_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
 /// The state of the WebSocket message that is being read.
@@ -29,7 +29,7 @@ impl Stream {
     /// Consumes `bytes` until a part of a message or a control frame is decoded.
     pub(super) fn receive_frame(&mut self, bytes: &mut &[u8], env: &Env<'_>, out: &mut Output<'_>) {
         let Some(messages) = &mut self.messages else { return };
-        let mut text = SPARE.take();
+        let mut text = TEXT_BUFFER.take();
         text.clear();
         let done = match messages.frames.read(bytes, &mut text) {
             Ok(None) => Ok(()),
@@ -47,7 +47,7 @@ impl Stream {
             }
             Err(why) => Err(bad_format(why)),
         };
-        SPARE.set(text);
+        TEXT_BUFFER.set(text);
         if let Err(error) = done {
             self.fail(error, env, out);
         }
@@ -89,7 +89,7 @@ impl Stream {
 }
 
 fn bad_format(why: &str) -> StreamError {
-    StreamError::because(StreamCondition::BadFormat, why)
+    StreamError::with_text(StreamCondition::BadFormat, why)
 }
 
 /// Converts `<open/>` to a stream header (§3.4).

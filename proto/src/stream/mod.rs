@@ -56,8 +56,8 @@ pub enum Channel {
 
 impl Channel {
     /// A channel that TLS protects.
-    pub fn tls(facts: TlsInfo) -> Self {
-        Self::Tls(Some(Box::new(facts)))
+    pub fn tls(tls_info: TlsInfo) -> Self {
+        Self::Tls(Some(Box::new(tls_info)))
     }
 }
 
@@ -82,7 +82,7 @@ pub enum Input<'a> {
     Bytes(&'a [u8]),
     /// The outgoing connection is established: see [`Stream::outgoing`].
     Connected,
-    /// The answer to [`Effect::Verify`], or why there is none.
+    /// The answer to [`Effect::VerifyDialback`], or why there is none.
     Verified(Result<bool, Condition>),
     /// The answer to [`Effect::StartTls`]: TLS is established.
     Encrypted(TlsInfo),
@@ -94,7 +94,7 @@ pub enum Input<'a> {
     TokensSaved(Result<(), StoreError>),
     /// The answer to [`Effect::SaveKeys`]: whether the account still has the same password.
     KeysSaved(Result<bool, StoreError>),
-    /// The answer to [`Effect::Derive`].
+    /// The answer to [`Effect::DeriveKeys`].
     Derived(Derived),
     /// The answer to [`Effect::VerifyPassword`]: whether the password is correct.
     PasswordVerified(Result<bool, StoreError>),
@@ -106,7 +106,7 @@ pub enum Input<'a> {
     /// The answer to [`Effect::Register`].
     Registered(Result<(), StanzaError>),
     /// The answer to [`Effect::CheckInvitation`].
-    Invited(Result<Token, StanzaError>),
+    InvitationChecked(Result<Token, StanzaError>),
     /// The answer to [`SmEvent::Enable`]: the stream is managed.
     Enabled {
         /// The id for resumption, if the stream can be resumed.
@@ -181,13 +181,13 @@ pub enum Effect {
     /// Ask the provider of the account, and answer with [`Input::PasswordVerified`].
     VerifyPassword(PasswordCheck),
     /// Ask the server of the claimed domain whether the key is valid, and answer with [`Input::Verified`].
-    Verify(server::DialbackClaim),
+    VerifyDialback(server::DialbackClaim),
     /// The peer has answered whether the dialback key is valid. The stream was opened only for this request.
     Verified(bool),
     /// The client has authenticated as this account.
     LoggedIn(BareJid),
     /// A login failed: for rate limits, metrics and the log.
-    LogInFailed {
+    LoginFailed {
         /// The account, if the client has named it. It may not exist.
         account: Option<BareJid>,
         /// The mechanism that the client requested. It may be unknown.
@@ -195,12 +195,12 @@ pub enum Effect {
         /// The reason.
         refusal: Refusal,
     },
-    /// Check that this invitation permits a new account, and answer with [`Input::Invited`].
+    /// Check that this invitation permits a new account, and answer with [`Input::InvitationChecked`].
     CheckInvitation(Token),
     /// Create this account unless it exists, and answer with [`Input::Registered`].
     Register(Registrant),
     /// Request a session. Answer with [`Input::Bound`], [`Input::Refused`], [`Input::Resumed`] or [`Input::NotResumed`].
-    Enter(SessionRequest),
+    RequestSession(SessionRequest),
     /// A bound client's stanza: `from` is checked and removed, `to` as sent.
     Stanza(Stanza),
     /// An element of stream management. The session must receive it in this order. For stanzas there is
@@ -238,7 +238,7 @@ pub struct Stream {
     /// See [`Stream::in_batches`].
     batching: batches::Batching,
     /// Whether the server's header was written since the last stream restart.
-    greeted: bool,
+    is_header_sent: bool,
     /// The domain that the client has addressed in its header.
     domain: Option<Box<str>>,
     /// The authenticated peer. It is kept after the end of the stream.
@@ -248,15 +248,15 @@ pub struct Stream {
     /// Failed logins.
     failures: u32,
     /// Rare results of the negotiation. The box keeps the stream small.
-    shown: Option<Box<login::PresentedTokens>>,
+    presented_tokens: Option<Box<login::PresentedTokens>>,
     /// The number of pings so far. The id of a ping contains its number.
     pings: u32,
     /// The client has not answered the last ping.
     is_pinged: bool,
     /// A keep-alive was sent, and no byte has arrived since.
-    is_silent: bool,
+    awaits_keepalive: bool,
     /// Set if the stream is managed.
-    numbers: Option<Box<management::SmCounters>>,
+    sm_counters: Option<Box<management::SmCounters>>,
     /// Set if the peer is another server.
     server: Option<Box<server::Server>>,
 }
@@ -267,28 +267,28 @@ enum State {
     /// The client must open the stream.
     Opening,
     /// The client must start TLS.
-    Clear,
+    AwaitingStartTls,
     /// TLS is being negotiated.
-    Securing,
+    TlsHandshake,
     /// The credentials of the account that the client named are being looked up. They decide which mechanisms are
     /// offered.
-    Greeting(Box<BareJid>),
+    LookingUpAccount(Box<BareJid>),
     /// The client must log in.
-    LogIn,
+    Unauthenticated,
     /// The caller must create an account or check an invitation. The result answers this IQ.
     Registering(Box<Stanza>),
     /// The client must send the next message of the exchange.
-    Responding(Box<login::LoginState>),
+    AwaitingSaslResponse(Box<login::LoginState>),
     /// The SASL exchange waits for a lookup or a password check.
-    Asking(Box<login::LoginState>),
+    CheckingCredentials(Box<login::LoginState>),
     /// The client has logged in and must do a task first.
-    Tasked(Box<tasks::Task>),
+    RunningTask(Box<tasks::Task>),
     /// The client has done the task, and the result must be stored.
-    Completing(Box<login::LoginState>),
+    SavingKeys(Box<login::LoginState>),
     /// The client has logged in, and its tokens must be stored.
-    Saving(Box<inline::InlineRequests>),
+    SavingTokens(Box<inline::InlineRequests>),
     /// The client has logged in, and its session must accept the requests that came with the login.
-    Entering(Box<inline::InlineRequests>),
+    AwaitingSession(Box<inline::InlineRequests>),
     /// The client has logged in and must open the stream again.
     Reopening,
     /// The client must bind a resource.
@@ -302,9 +302,9 @@ enum State {
     /// The session must enable stream management.
     Enabling(FullJid),
     /// A component must send the handshake for this domain.
-    Proving(BareJid),
+    AwaitingHandshake(BareJid),
     /// The machine of the external domain must accept the authenticated connection.
-    Joining,
+    AwaitingDomain,
     /// Two servers negotiate TLS and authenticate.
     Server(server::Step),
     /// The stream has ended.
@@ -359,16 +359,16 @@ impl Stream {
             state: State::Opening,
             pending: Vec::new(),
             batching: batches::Batching::Nothing,
-            greeted: false,
+            is_header_sent: false,
             domain: None,
             peer: Peer::Unknown,
             lang: None,
             failures: 0,
-            shown: None,
+            presented_tokens: None,
             pings: 0,
             is_pinged: false,
-            is_silent: false,
-            numbers: None,
+            awaits_keepalive: false,
+            sm_counters: None,
             server: None,
         }
     }
@@ -397,23 +397,23 @@ impl Stream {
     /// Whether the stream accepts bytes now. While it waits for an answer (TLS, look-up, derivation, bind) the socket
     /// stops reading. Bytes that were read already are kept, up to the limit of one stanza.
     pub fn wants_bytes(&self) -> bool {
-        !self.is_waiting_for_server() && !matches!(self.state, State::Securing | State::Closed)
+        !self.is_waiting_for_server() && !matches!(self.state, State::TlsHandshake | State::Closed)
     }
 
     /// Whether the client waits for this server: for a look-up, a derivation, a session.
     pub fn is_waiting_for_server(&self) -> bool {
         matches!(
             self.state,
-            State::Greeting(_)
-                | State::Asking(_)
-                | State::Completing(_)
-                | State::Saving(_)
-                | State::Entering(_)
+            State::LookingUpAccount(_)
+                | State::CheckingCredentials(_)
+                | State::SavingKeys(_)
+                | State::SavingTokens(_)
+                | State::AwaitingSession(_)
                 | State::Registering(_)
                 | State::Binding(..)
                 | State::Resuming(..)
                 | State::Enabling(..)
-                | State::Joining
+                | State::AwaitingDomain
                 | State::Server(server::Step::Verifying(_))
         )
     }
@@ -436,7 +436,7 @@ impl Stream {
     /// The account that is logged in, or was when the stream ended.
     pub fn account(&self) -> Option<&BareJid> {
         match &self.peer {
-            Peer::LoggedIn(who) => Some(&who.account),
+            Peer::LoggedIn(user) => Some(&user.account),
             Peer::Unknown | Peer::Named(_) => None,
         }
     }

@@ -36,7 +36,7 @@ impl Egress {
         if self.is_receive_only {
             return WriteOutcome::Refused(None);
         }
-        let Err(excess) = self.write_checked(stanza, bytes) else { return WriteOutcome::Now };
+        let Err(excess) = self.write_checked(stanza, bytes) else { return WriteOutcome::Written };
         let error = refusal("The receiving server or service", &excess);
         if stanza.is_answer() && self.write_checked(&failed_answer(stanza, &error), bytes).is_err() {
             tracing::debug!(trace = stanza.trace.0, "the head of an answer exceeds the limit of the peer");
@@ -78,7 +78,9 @@ impl Stream {
         Egress {
             limits: Outbound::new(&limits.xml(), bytes_max),
             profile: self.profile,
-            is_receive_only: self.profile == Profile::Server && !self.is_outgoing() && !self.is_two_way(),
+            is_receive_only: self.profile == Profile::Server
+                && !self.is_outgoing()
+                && !self.is_bidirectional(),
             skipped: VecDeque::new(),
         }
     }
@@ -94,7 +96,7 @@ impl Stream {
     ) -> Result<State, StreamError> {
         let error = refusal("The server", excess);
         match (stanza.is_answer(), self.is_client()) {
-            (true, true) => self.stanza(jid, failed_answer(&stanza, &error), out),
+            (true, true) => self.handle_client_stanza(jid, failed_answer(&stanza, &error), out),
             (true, false) if stanza.to.is_some() => {
                 self.remote_stanza(jid, failed_answer(&stanza, &error), env, out)
             }

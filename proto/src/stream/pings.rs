@@ -14,7 +14,7 @@ use crate::sm_queue::is_ahead;
 use crate::stanza::{IqType, Kind, Stanza};
 
 /// The prefix of a ping's id. The number of the last written stanza follows.
-const ID: &str = "read-";
+const ID_PREFIX: &str = "read-";
 
 /// The pings of a connection.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl Pings {
         let ping = ns::PING;
         let _ = write!(
             bytes,
-            "<iq type='get' id='{ID}{number}' from='{from}' to='{to}'><ping xmlns='{ping}'/></iq>"
+            "<iq type='get' id='{ID_PREFIX}{number}' from='{from}' to='{to}'><ping xmlns='{ping}'/></iq>"
         );
     }
 }
@@ -42,27 +42,27 @@ impl Pings {
 impl Stream {
     /// Sends the first ping, which shows whether the component answers pings.
     pub(super) fn begin_pings(&mut self, env: &Env<'_>, out: &mut Output<'_>) {
-        let (Some(numbers), Some(to), Some(own)) =
-            (&mut self.numbers, &self.domain, env.options.domains.first())
+        let (Some(counters), Some(to), Some(own)) =
+            (&mut self.sm_counters, &self.domain, env.options.domains.first())
         else {
             return;
         };
         let pings = Pings { from: own.name.as_str().into(), to: to.clone(), are_answered: false };
-        out.write(|_, bytes| pings.write(numbers.wrote, bytes));
-        numbers.pings = Some(Box::new(pings));
+        out.write(|_, bytes| pings.write(counters.written, bytes));
+        counters.pings = Some(Box::new(pings));
     }
 
     /// Whether the stanza answers such a ping. An error is an answer, too.
     pub(super) fn take_ping_reply(&mut self, stanza: &Stanza, out: &mut Output<'_>) -> bool {
-        let Some(numbers) = &mut self.numbers else { return false };
-        let Some(pings) = &mut numbers.pings else { return false };
+        let Some(counters) = &mut self.sm_counters else { return false };
+        let Some(pings) = &mut counters.pings else { return false };
         let is_answer = matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))
             && stanza.to.as_ref().is_some_and(|to| to.as_str() == &*pings.from);
-        let number = stanza.id.as_deref().and_then(|id| id.strip_prefix(ID)?.parse().ok());
+        let number = stanza.id.as_deref().and_then(|id| id.strip_prefix(ID_PREFIX)?.parse().ok());
         let Some(number) = number.filter(|_| is_answer) else { return false };
         pings.are_answered = true;
-        if is_ahead(number, numbers.acked) && !is_ahead(number, numbers.wrote) {
-            numbers.acked = number;
+        if is_ahead(number, counters.acked) && !is_ahead(number, counters.written) {
+            counters.acked = number;
             out.push(super::Effect::SmEvent(SmEvent::Acked(number)));
         }
         true

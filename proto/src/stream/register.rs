@@ -41,11 +41,11 @@ pub(super) fn features(domain: &Domain) -> Vec<Element> {
 
 impl Stream {
     fn invitation(&self) -> Option<&Token> {
-        self.shown.as_ref()?.invitation.as_ref()
+        self.presented_tokens.as_ref()?.invitation.as_ref()
     }
 
     /// A client that is not logged in sends a stanza. Only a registration is accepted, and only where it is allowed.
-    pub(super) fn stranger(
+    pub(super) fn handle_unauthenticated_stanza(
         &mut self,
         state: State,
         iq: Stanza,
@@ -54,7 +54,8 @@ impl Stream {
     ) -> Result<State, StreamError> {
         let domain = self.domain.as_deref().and_then(|name| env.options.domain(name));
         let is_open = |domain: &&Domain| domain.registration || domain.invitations != Inviters::Nobody;
-        let (State::LogIn, Some(domain), Some(payload)) = (&state, domain.filter(is_open), &iq.payload)
+        let (State::Unauthenticated, Some(domain), Some(payload)) =
+            (&state, domain.filter(is_open), &iq.payload)
         else {
             return Err(StreamCondition::NotAuthorized.into());
         };
@@ -87,7 +88,7 @@ impl Stream {
                 Ok(state)
             }
             (Kind::Iq(IqType::Set), ns::REGISTER) => {
-                match wish(&iq, domain).and_then(|wish| unreserved(wish, env)) {
+                match parse_registration(&iq, domain).and_then(|request| check_not_reserved(request, env)) {
                     Ok((account, password)) => {
                         let invitation = self.invitation().cloned();
                         out.push(Effect::Register(Registrant { account, password, invitation }));
@@ -104,7 +105,7 @@ impl Stream {
     }
 
     /// Handles the result of [`Effect::CheckInvitation`].
-    pub(super) fn invited(
+    pub(super) fn handle_invitation_checked(
         &mut self,
         iq: &Stanza,
         found: Result<Token, StanzaError>,
@@ -112,29 +113,29 @@ impl Stream {
     ) -> State {
         match found {
             Ok(token) => {
-                self.shown.get_or_insert_default().invitation = Some(token);
+                self.presented_tokens.get_or_insert_default().invitation = Some(token);
                 out.stanza(&iq.result(None));
             }
             Err(error) => out.answer_error(iq, error),
         }
-        State::LogIn
+        State::Unauthenticated
     }
 
     /// Handles the result of [`Effect::Register`].
-    pub(super) fn registered(
+    pub(super) fn handle_registered(
         &mut self,
         iq: &Stanza,
-        made: Result<(), StanzaError>,
+        result: Result<(), StanzaError>,
         out: &mut Output<'_>,
     ) -> State {
-        match made {
+        match result {
             Ok(()) => {
-                self.shown = None;
+                self.presented_tokens = None;
                 out.stanza(&iq.result(None));
             }
             Err(error) => out.answer_error(iq, error),
         }
-        State::LogIn
+        State::Unauthenticated
     }
 }
 
@@ -145,14 +146,14 @@ fn without_content(mut iq: Stanza) -> Stanza {
 }
 
 /// Refuses a reserved name, because the new account would get the rights of that name.
-fn unreserved(wish: (BareJid, String), env: &Env<'_>) -> Result<(BareJid, String), StanzaError> {
-    match env.options.is_reserved(&wish.0) {
+fn check_not_reserved(request: (BareJid, String), env: &Env<'_>) -> Result<(BareJid, String), StanzaError> {
+    match env.options.is_reserved(&request.0) {
         true => Err(Condition::Conflict.text("This user name is taken.")),
-        false => Ok(wish),
+        false => Ok(request),
     }
 }
 
-fn wish(iq: &Stanza, domain: &Domain) -> Result<(BareJid, String), StanzaError> {
+fn parse_registration(iq: &Stanza, domain: &Domain) -> Result<(BareJid, String), StanzaError> {
     let query = iq.child("query", ns::REGISTER).ok_or(Condition::BadRequest)?;
     if query.has_child("remove", ns::REGISTER) {
         let text = "Log in first to remove your account.";

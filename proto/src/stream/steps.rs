@@ -19,7 +19,7 @@ impl Stream {
         let out = &mut Output::new(self.framing(), out);
         // Consumed by each step: an error leaves the stream closed.
         let state = std::mem::replace(&mut self.state, State::Closed);
-        let securing = matches!(state, State::Securing);
+        let securing = matches!(state, State::TlsHandshake);
         let next = match (state, input) {
             (State::Closed, _) => return,
             (state, Input::Bytes(bytes)) => {
@@ -33,11 +33,11 @@ impl Stream {
             }
             (_, Input::PeerClosed) => return out.push(Effect::Close(CloseReason::Lost)),
             // Clear text must not follow <proceed/>.
-            (State::Securing, Input::End(error)) => {
+            (State::TlsHandshake, Input::End(error)) => {
                 return out.push(Effect::Close(CloseReason::Failed(error)));
             }
             // A closed stream cannot be resumed (XEP-0198 §7), so Gajim would forget its session and leave its rooms.
-            (_, Input::End(error)) if self.may_stay_unfinished(&error) => {
+            (_, Input::End(error)) if self.skips_stream_close(&error) => {
                 return out.push(Effect::Close(CloseReason::Failed(error)));
             }
             (state, input) => self.step(state, input, env, out),
@@ -45,7 +45,7 @@ impl Stream {
         match next {
             Ok(state) => {
                 self.state = state;
-                if !self.holds_early() {
+                if !self.awaits_handshake() {
                     let pending = std::mem::take(&mut self.pending);
                     self.receive(&pending, env, out);
                 }
@@ -67,37 +67,49 @@ impl Stream {
             (_, Input::End(error)) => Err(error),
             (state @ (State::Open(..) | State::Enabling(..)), Input::Timeout(Timeout::Login)) => Ok(state),
             (_, Input::Timeout(Timeout::Login)) => {
-                Err(StreamError::because(StreamCondition::ConnectionTimeout, "the login has timed out"))
+                Err(StreamError::with_text(StreamCondition::ConnectionTimeout, "the login has timed out"))
             }
-            (state, Input::Timeout(Timeout::Idle)) => self.idle(state, env, out),
-            (State::Securing, Input::Encrypted(facts)) => {
-                self.channel = Channel::tls(facts);
+            (state, Input::Timeout(Timeout::Idle)) => self.handle_idle_timeout(state, env, out),
+            (State::TlsHandshake, Input::Encrypted(tls_info)) => {
+                self.channel = Channel::tls(tls_info);
                 self.restart();
-                self.call(env, out);
+                self.open_outgoing(env, out);
                 Ok(State::Opening)
             }
-            (State::Greeting(account), Input::Credentials(found)) => {
-                Ok(self.recognized(*account, found, env, out))
+            (State::LookingUpAccount(account), Input::Credentials(found)) => {
+                Ok(self.handle_header_lookup(*account, found, env, out))
             }
             (state, Input::Connected) => {
-                self.call(env, out);
+                self.open_outgoing(env, out);
                 Ok(state)
             }
             (State::Server(Step::Verifying(claim)), Input::Verified(verdict)) => {
-                self.verified(*claim, verdict, env, out)
+                self.handle_claim_verdict(*claim, verdict, env, out)
             }
-            (State::Asking(log_in), input) => self.answered(log_in, input, env, out),
-            (State::Completing(log_in), Input::KeysSaved(saved)) => self.completed(log_in, saved, env, out),
-            (State::Saving(requests), Input::TokensSaved(saved)) => self.saved(requests, saved, env, out),
-            (State::Entering(requests), input) => Ok(self.entered(requests, input, env, out)),
-            (State::Registering(iq), Input::Registered(made)) => Ok(self.registered(&iq, made, out)),
-            (State::Registering(iq), Input::Invited(found)) => Ok(self.invited(&iq, found, out)),
-            (State::Binding(iq), Input::Bound(jid, _)) => Ok(self.bound(&iq, jid, out)),
+            (State::CheckingCredentials(login), input) => {
+                self.handle_credentials_input(login, input, env, out)
+            }
+            (State::SavingKeys(login), Input::KeysSaved(saved)) => {
+                self.handle_keys_saved(login, saved, env, out)
+            }
+            (State::SavingTokens(requests), Input::TokensSaved(saved)) => {
+                self.handle_tokens_saved(requests, saved, env, out)
+            }
+            (State::AwaitingSession(requests), input) => {
+                Ok(self.handle_session_answer(requests, input, env, out))
+            }
+            (State::Registering(iq), Input::Registered(result)) => {
+                Ok(self.handle_registered(&iq, result, out))
+            }
+            (State::Registering(iq), Input::InvitationChecked(found)) => {
+                Ok(self.handle_invitation_checked(&iq, found, out))
+            }
+            (State::Binding(iq), Input::Bound(jid, _)) => Ok(self.finish_bind(&iq, jid, out)),
             (State::Binding(iq), Input::Refused(error)) => {
                 out.answer_error(&iq, error);
                 Ok(State::Unbound)
             }
-            (State::Joining, Input::Refused(error)) => Err(super::component::refused(error)),
+            (State::AwaitingDomain, Input::Refused(error)) => Err(super::component::refused(error)),
             (
                 state,
                 input @ (Input::Enabled { .. }
@@ -105,7 +117,7 @@ impl Stream {
                 | Input::Resumed(_)
                 | Input::NotResumed(_)
                 | Input::Timeout(Timeout::Ack)),
-            ) => Ok(self.managed(state, input, env, out)),
+            ) => Ok(self.handle_sm_input(state, input, env, out)),
             // An answer that comes too late, as after an abort. Bytes and the end of the connection have been handled.
             (
                 state,
@@ -120,7 +132,7 @@ impl Stream {
                 | Input::Derived(_)
                 | Input::PasswordVerified(_)
                 | Input::Registered(_)
-                | Input::Invited(_)
+                | Input::InvitationChecked(_)
                 | Input::Bound(..)
                 | Input::Refused(_),
             ) => Ok(state),
@@ -129,7 +141,7 @@ impl Stream {
 
     /// Reads bytes as far as they can be used now, and keeps the rest.
     fn receive(&mut self, bytes: &[u8], env: &Env<'_>, out: &mut Output<'_>) {
-        self.is_silent &= bytes.is_empty();
+        self.awaits_keepalive &= bytes.is_empty();
         let bytes = self.hold_early_bytes(bytes);
         let mut rest = &*bytes;
         while self.wants_bytes() && !rest.is_empty() && !self.is_batch_full(bytes.len() - rest.len(), out) {
@@ -140,7 +152,7 @@ impl Stream {
         }
         match self.state {
             // Unencrypted bytes after <starttls/> may come from an attacker (RFC 6120 §5.4.3.3).
-            State::Securing | State::Closed => self.pending = Vec::new(),
+            State::TlsHandshake | State::Closed => self.pending = Vec::new(),
             _ if !self.is_batch_full(bytes.len() - rest.len(), out)
                 && self.pending.len() + rest.len() > env.options.limits.stanza_bytes_max =>
             {
@@ -176,7 +188,7 @@ impl Stream {
     pub(super) fn raise_size_limit(&mut self, env: &Env<'_>) {
         if let Some(reader) = &mut self.reader {
             reader.set_bytes_max(env.options.limits.stanza_bytes_max);
-            reader.skip_excess(self.profile);
+            reader.skip_oversized(self.profile);
         }
     }
 
@@ -188,7 +200,7 @@ impl Stream {
         if self.account().is_none() {
             reader.set_bytes_max(NONZA_BYTES_MAX.min(env.options.limits.stanza_bytes_max));
         } else {
-            reader.skip_excess(self.profile);
+            reader.skip_oversized(self.profile);
         }
         reader
     }
@@ -201,27 +213,33 @@ impl Stream {
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
         match (state, event) {
-            (state, Event::Header(header)) => self.opened(state, header, env, out),
+            (state, Event::Header(header)) => self.handle_header(state, header, env, out),
             (_, Event::End) => Ok(out.end(CloseReason::Closed)),
-            (State::Open(jid), Event::Stanza(stanza)) if self.is_client() => self.stanza(jid, stanza, out),
+            (State::Open(jid), Event::Stanza(stanza)) if self.is_client() => {
+                self.handle_client_stanza(jid, stanza, out)
+            }
             (State::Open(jid), Event::Stanza(stanza)) => self.remote_stanza(jid, stanza, env, out),
-            (State::Open(jid), Event::Bad(stanza, error)) => self.refuse_stanza(jid, stanza, error, env, out),
+            (State::Open(jid), Event::Malformed(stanza, error)) => {
+                self.refuse_stanza(jid, stanza, error, env, out)
+            }
             (State::Open(jid), Event::TooLarge(stanza, bytes, excess)) => {
                 let reason = excess.text.clone().unwrap_or_default();
                 out.push(Effect::TooLarge { kind: stanza.kind, bytes, reason });
                 self.too_large(jid, stanza, &excess, env, out)
             }
-            (State::Unbound, Event::Stanza(stanza)) => self.unbound(stanza, out),
-            (State::Unbound, Event::Bad(stanza, error)) if super::bound::is_bind(&stanza) => {
+            (State::Unbound, Event::Stanza(stanza)) => self.handle_unbound_stanza(stanza, out),
+            (State::Unbound, Event::Malformed(stanza, error)) if super::bound::is_bind(&stanza) => {
                 out.answer_error(&stanza, error);
                 Ok(State::Unbound)
             }
-            (state @ State::LogIn, Event::Stanza(stanza)) => self.stranger(state, stanza, env, out),
-            (State::Proving(domain), Event::Stanza(stanza)) => {
+            (state @ State::Unauthenticated, Event::Stanza(stanza)) => {
+                self.handle_unauthenticated_stanza(state, stanza, env, out)
+            }
+            (State::AwaitingHandshake(domain), Event::Stanza(stanza)) => {
                 self.buffer_before_handshake(domain, &stanza, env)
             }
             // RFC 6120 §4.9.3.12: only after login and bind.
-            (_, Event::Stanza(_) | Event::Bad(..) | Event::TooLarge(..)) => {
+            (_, Event::Stanza(_) | Event::Malformed(..) | Event::TooLarge(..)) => {
                 Err(StreamCondition::NotAuthorized.into())
             }
             (state, Event::Nonza(element)) => self.nonza(state, &element, env, out),
@@ -241,7 +259,7 @@ impl Stream {
         match (state, element.name(), &*element.ns()) {
             (state, name @ ("open" | "close"), namespace) if self.framing() != Framing::Document => {
                 match (name, namespace) {
-                    ("open", ns::FRAMING) => self.opened(state, messages::header(element), env, out),
+                    ("open", ns::FRAMING) => self.handle_header(state, messages::header(element), env, out),
                     (_, ns::FRAMING) => Ok(out.end(CloseReason::Closed)),
                     // RFC 7395 §3.3.2.
                     _ => Err(StreamCondition::InvalidNamespace.into()),
@@ -249,29 +267,33 @@ impl Stream {
             }
             // This happens only with WebSocket and BOSH. In an XML document, no element precedes the header.
             (State::Opening | State::Reopening, ..) => {
-                Err(StreamError::because(StreamCondition::BadFormat, "a stream begins with <open/>"))
+                Err(StreamError::with_text(StreamCondition::BadFormat, "a stream begins with <open/>"))
             }
             // The client reports a stream error and disconnects (RFC 6120 §4.9.1.1).
             (_, "error", ns::STREAM) => Ok(out.end(CloseReason::Closed)),
-            (State::Clear, "starttls", ns::TLS) => {
+            (State::AwaitingStartTls, "starttls", ns::TLS) => {
                 out.element(&Element::bare("proceed", ns::TLS));
                 out.push(Effect::StartTls);
-                Ok(State::Securing)
+                Ok(State::TlsHandshake)
             }
             (_, "starttls", ns::TLS) => {
                 out.element(&Element::bare("failure", ns::TLS));
                 Ok(out.end(CloseReason::Failed(StreamCondition::UnsupportedFeature.into())))
             }
-            (State::Proving(domain), "handshake", _) => self.prove(domain, &element.text(), env, out),
-            (state @ (State::Clear | State::LogIn | State::Responding(_)), _, ns::SASL | ns::SASL2) => {
-                self.sasl(state, element, env, out)
+            (State::AwaitingHandshake(domain), "handshake", _) => {
+                self.check_handshake(domain, &element.text(), env, out)
             }
-            (State::Tasked(task), _, ns::SASL2) => self.task(task, element, env, out),
+            (
+                state @ (State::AwaitingStartTls | State::Unauthenticated | State::AwaitingSaslResponse(_)),
+                _,
+                ns::SASL | ns::SASL2,
+            ) => self.sasl(state, element, env, out),
+            (State::RunningTask(task), _, ns::SASL2) => self.handle_task_element(task, element, env, out),
             (state @ State::Open(..), what @ ("active" | "inactive"), ns::CSI) if self.is_client() => {
                 out.push(Effect::SmEvent(SmEvent::Active(what == "active")));
                 Ok(state)
             }
-            (state, _, ns::SM) if self.is_client() => self.manage(state, element, out),
+            (state, _, ns::SM) if self.is_client() => self.handle_sm_element(state, element, out),
             _ => Err(StreamCondition::UnsupportedStanzaType.into()),
         }
     }
@@ -279,13 +301,13 @@ impl Stream {
     /// Prepares a stream restart on the same connection (RFC 6120 §4.3.3).
     pub(super) fn restart(&mut self) {
         self.reader = None;
-        self.greeted = false;
+        self.is_header_sent = false;
     }
 
     /// Ends the stream with an error. Writes the server's header first if necessary (RFC 6120 §4.9.1.2).
     pub(super) fn fail(&mut self, error: StreamError, env: &Env<'_>, out: &mut Output<'_>) {
-        if !self.greeted {
-            self.greet(None, env, out);
+        if !self.is_header_sent {
+            self.write_header(None, env, out);
         }
         out.write(|framing, bytes| {
             framing.stream_element("error", bytes, |bytes| error.write_content(bytes))

@@ -17,7 +17,7 @@ use crate::xml::{Build, el};
 /// A task in progress.
 #[derive(Debug)]
 pub(super) struct Task {
-    log_in: Box<LoginState>,
+    login: Box<LoginState>,
     upgrade: Upgrade,
     /// Whether the client knows the salt.
     is_started: bool,
@@ -35,8 +35,8 @@ pub(super) fn offer() -> Element {
 
 impl Stream {
     /// Gives the client its task. `data` is the last message of the mechanism, as base64.
-    pub(super) fn give_task(
-        log_in: Box<LoginState>,
+    pub(super) fn start_task(
+        login: Box<LoginState>,
         upgrade: Upgrade,
         data: Option<String>,
         out: &mut Output<'_>,
@@ -46,11 +46,11 @@ impl Stream {
         let text = "Your account gets keys for a stronger login.";
         let text = el("text", ns::SASL2).text_of(text);
         out.element(&el("continue", ns::SASL2).children_of(data).child(tasks).child(text));
-        State::Tasked(Box::new(Task { log_in, upgrade, is_started: false }))
+        State::RunningTask(Box::new(Task { login, upgrade, is_started: false }))
     }
 
     /// The client continues its task.
-    pub(super) fn task(
+    pub(super) fn handle_task_element(
         &mut self,
         mut task: Box<Task>,
         element: &Element,
@@ -64,15 +64,15 @@ impl Stream {
                 let salt = salt_element.text_of(STANDARD.encode(salt));
                 out.element(&el("task-data", ns::SASL2).child(salt));
                 task.is_started = true;
-                return Ok(State::Tasked(task));
+                return Ok(State::RunningTask(task));
             }
             ("task-data", true) => match derived(element, task.upgrade) {
                 Ok(keys) => {
-                    let Some(account) = task.log_in.exchange.account().cloned() else {
+                    let Some(account) = task.login.exchange.account().cloned() else {
                         return Ok(State::Closed);
                     };
                     out.push(Effect::SaveKeys { account, keys });
-                    return Ok(State::Completing(task.log_in));
+                    return Ok(State::SavingKeys(task.login));
                 }
                 Err(failure) => failure,
             },
@@ -81,20 +81,20 @@ impl Stream {
             // XEP-0388 §6.2: no second login.
             _ => return Err(StreamCondition::PolicyViolation.into()),
         };
-        let account = task.log_in.exchange.account().cloned();
-        self.refuse(ns::SASL2, failure.into(), TASK.to_owned(), account, env, out)
+        let account = task.login.exchange.account().cloned();
+        self.refuse_login(ns::SASL2, failure.into(), TASK.to_owned(), account, env, out)
     }
 
     /// Continues after the keys were written. `Ok(false)`: the password has changed during the login. If the store is
     /// unavailable, the login succeeds, and the next login repeats the task.
-    pub(super) fn completed(
+    pub(super) fn handle_keys_saved(
         &mut self,
-        log_in: Box<LoginState>,
+        login: Box<LoginState>,
         saved: Result<bool, StoreError>,
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
-        let Some(account) = log_in.exchange.account().cloned() else { return Ok(State::Closed) };
+        let Some(account) = login.exchange.account().cloned() else { return Ok(State::Closed) };
         let step = match saved {
             Ok(true) | Err(_) => Step::Success { account, anonymous: false, data: None },
             Ok(false) => {
@@ -102,7 +102,7 @@ impl Stream {
                 Step::Failure(Failure::NotAuthorized.because(why), Some(account))
             }
         };
-        self.proceed(log_in, step, env, out)
+        self.perform_sasl_step(login, step, env, out)
     }
 }
 

@@ -80,10 +80,10 @@ impl Decoder {
             };
             let is_control = frame.opcode >= CLOSE;
             let buffer = if is_control { &mut self.control } else { &mut *text };
-            let came = frame.unmask(input, buffer);
+            let has_payload = frame.unmask(input, buffer);
             if frame.bytes_left > 0 {
                 self.frame = Some(frame);
-                return Ok((came && !is_control).then_some(Piece::Text { is_last: false }));
+                return Ok((has_payload && !is_control).then_some(Piece::Text { is_last: false }));
             }
             match frame.opcode {
                 PING => return Ok(Some(Piece::Ping(std::mem::take(&mut self.control)))),

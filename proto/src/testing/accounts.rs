@@ -84,7 +84,7 @@ impl Host for TestHost<'_> {
 
     async fn query(&self, query: Query) -> Result<Reply, StoreError> {
         yield_once().await;
-        self.world.borrow().store.ask(&query)
+        self.world.borrow().store.query(&query)
     }
 
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
@@ -115,7 +115,7 @@ impl Host for TestHost<'_> {
             match message {
                 Message::Order(account, order) => world.order(account, order),
                 Message::Stanza(stanza) => world.route(stanza),
-                Message::Nodes(what) => world.tell_nodes(what),
+                Message::Broadcast(what) => world.broadcast(what),
                 Message::Barrier => {}
             }
         }

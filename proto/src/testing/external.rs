@@ -28,15 +28,15 @@ impl ExternalDomains {
     }
 
     pub(super) fn remove_idle(&mut self) {
-        self.servers.retain(|_, copies| !copies.machine().is_idle());
-        self.components.retain(|_, copies| !copies.machine().is_idle());
+        self.servers.retain(|_, replicated| !replicated.machine().is_idle());
+        self.components.retain(|_, replicated| !replicated.machine().is_idle());
     }
 }
 
 impl World {
     /// A connection between this server and another one has authenticated.
     pub fn connect_server(&mut self, domain: &str, direction: Direction) -> Client {
-        self.comes_in(
+        self.request_session(
             &BareJid::new(domain).expect("the test's domain is valid"),
             SessionRequest::Server(direction),
         )
@@ -44,7 +44,10 @@ impl World {
 
     /// A component has authenticated.
     pub fn connect_component(&mut self, domain: &str) -> Client {
-        self.comes_in(&BareJid::new(domain).expect("the test's domain is valid"), SessionRequest::Component)
+        self.request_session(
+            &BareJid::new(domain).expect("the test's domain is valid"),
+            SessionRequest::Component,
+        )
     }
 
     /// The machine of a remote domain, if it is in memory.
@@ -80,8 +83,8 @@ impl World {
     ) {
         let mut env = env(&mut self.random, self.now, &self.options, &self.features);
         env.queue = self.queue;
-        let copies = machines.entry(address.clone()).or_insert_with(|| load(&self.store, &address));
-        let out = copies.step(&env, |machine, env, out| {
+        let replicated = machines.entry(address.clone()).or_insert_with(|| load(&self.store, &address));
+        let out = replicated.step(&env, |machine, env, out| {
             let Some(input) = input else { return machine.on_timer(env, out) };
             let counted = counted(&input);
             machine.handle(input, env, out);
@@ -91,7 +94,7 @@ impl World {
         for effect in out.effects {
             match effect {
                 Effect::Route(stanza) => self.route(stanza),
-                Effect::Socket(socket, what) => self.tell(socket, what),
+                Effect::Socket(socket, what) => self.send_to_socket(socket, what),
                 Effect::Connect(connect) => self.connects.push(connect),
                 _ => panic!("not for external domains"),
             }

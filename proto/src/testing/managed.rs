@@ -12,16 +12,16 @@ use crate::session::{self, SmEvent};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SmCounts {
     /// The number of sent stanzas.
-    pub said: u32,
+    pub sent: u32,
     /// The number of received stanzas.
-    pub heard: u32,
+    pub received: u32,
 }
 
 impl World {
     /// The client enables stream management. Returns the id and the time limit in seconds for resumption.
     pub fn enables(&mut self, client: Client, resume: bool, max: Option<u32>) -> (Option<String>, u32) {
         self.handle_sm_event(client, SmEvent::Enable { resume, max });
-        let enabled = self.takes(client).into_iter().find_map(|told| match told {
+        let enabled = self.takes(client).into_iter().find_map(|message| match message {
             ToSocket::Enabled { id, max } => Some((id, max)),
             _ => None,
         });
@@ -34,10 +34,10 @@ impl World {
     }
 
     /// The client asks how many of its stanzas were handled. Stanzas received before are removed.
-    pub fn asks(&mut self, client: Client) -> Option<u32> {
-        let said = self.counted(client)?.said;
+    pub fn requests_ack(&mut self, client: Client) -> Option<u32> {
+        let said = self.counted(client)?.sent;
         self.handle_sm_event(client, SmEvent::AckRequested(said));
-        self.takes(client).into_iter().find_map(|told| match told {
+        self.takes(client).into_iter().find_map(|message| match message {
             ToSocket::Ack(h) => Some(h),
             _ => None,
         })
@@ -51,7 +51,7 @@ impl World {
     /// A client that has just logged in requests to resume a session; see [`World::resumed`] for the result.
     pub fn resumes(&mut self, account: &str, id: &str, h: u32) -> Client {
         let account = BareJid::new(account).expect("the test's JID is valid");
-        self.comes_in(&account, session::SessionRequest::Resume { id: id.to_owned(), h })
+        self.request_session(&account, session::SessionRequest::Resume { id: id.to_owned(), h })
     }
 
     /// The result of the resumption. The error contains the number of handled stanzas if it is known.
@@ -60,24 +60,24 @@ impl World {
     }
 
     /// The client sends an element that is not a stanza.
-    pub fn handle_sm_event(&mut self, client: Client, word: SmEvent) {
+    pub fn handle_sm_event(&mut self, client: Client, event: SmEvent) {
         let socket = &self.sockets[client.0];
         let (Some(account), Some((sid, _))) = (socket.address.clone(), &socket.bound) else {
             panic!("{client:?} is not bound");
         };
-        let input = session::Input::SmEvent { sid: *sid, socket: client.socket(), word };
-        self.happens(Event::Session(account, input));
+        let input = session::Input::SmEvent { sid: *sid, socket: client.socket(), event };
+        self.run_event(Event::Session(account, input));
     }
 
     /// Takes all messages that the client's connection has received since the last call.
     pub fn takes(&mut self, client: Client) -> Vec<ToSocket> {
-        std::mem::take(&mut self.sockets[client.0].told)
+        std::mem::take(&mut self.sockets[client.0].inbox)
     }
 
     /// The first message from the session that the test has not taken yet.
     pub fn takes_next(&mut self, client: Client) -> Option<ToSocket> {
-        let told = &mut self.sockets[client.0].told;
-        (!told.is_empty()).then(|| told.remove(0))
+        let message = &mut self.sockets[client.0].inbox;
+        (!message.is_empty()).then(|| message.remove(0))
     }
 
     /// From now on the client does not read, so its connection reports nothing as written.
@@ -86,16 +86,18 @@ impl World {
     }
 
     /// Delivers a message of a session to a connection.
-    pub(super) fn tell(&mut self, socket_id: SocketId, what: ToSocket) {
+    pub(super) fn send_to_socket(&mut self, socket_id: SocketId, what: ToSocket) {
         let socket = &mut self.sockets[usize::try_from(socket_id.number).expect("the world's own number")];
         socket.count(&what);
         match &what {
             ToSocket::Bound { sid, jid, .. } => socket.bound = Some((*sid, jid.clone())),
             ToSocket::Refused(error) => socket.refused = Some(error.clone()),
             ToSocket::End(error) | ToSocket::Interrupt(error) => socket.ended = Some(error.clone()),
-            ToSocket::AskAgain(holder) => {
-                let (Some(account), Some(ask)) = (socket.address.clone(), socket.ask.clone()) else { return };
-                let input = session::Input::Enter { socket: socket_id, ask, instead_of: Some(*holder) };
+            ToSocket::HeldBy(holder) => {
+                let (Some(account), Some(request)) = (socket.address.clone(), socket.request.clone()) else {
+                    return;
+                };
+                let input = session::Input::Login { socket: socket_id, request, instead_of: Some(*holder) };
                 return self.events.push_back(Event::Session(account, input));
             }
             // The client reads at once. A managed client acknowledges when the test requests it.
@@ -105,24 +107,28 @@ impl World {
                     return;
                 };
                 if !socket.is_slow {
-                    let word = session::SmEvent::Written(*id);
-                    let input = session::Input::SmEvent { sid: *sid, socket: socket_id, word };
+                    let event = session::SmEvent::Written(*id);
+                    let input = session::Input::SmEvent { sid: *sid, socket: socket_id, event };
                     return self.events.push_back(Event::Session(account.clone(), input));
                 }
             }
             _ => {}
         }
-        socket.told.push(what);
+        socket.inbox.push(what);
     }
 
     /// Advances the clock, and runs the timers that are due.
     pub fn wait(&mut self, seconds: u64) {
         let until = Timestamp(self.now.0 + seconds * 1_000);
         loop {
-            let sessions =
-                self.sessions.iter().map(|(address, copies)| (copies.machine().next_timer(), address));
-            let rooms = self.rooms.iter().map(|(address, copies)| (copies.machine().next_timer(), address));
-            let hosts = self.hosts.iter().map(|(address, copies)| (copies.machine().next_timer(), address));
+            let sessions = self
+                .sessions
+                .iter()
+                .map(|(address, replicated)| (replicated.machine().next_timer(), address));
+            let rooms =
+                self.rooms.iter().map(|(address, replicated)| (replicated.machine().next_timer(), address));
+            let hosts =
+                self.hosts.iter().map(|(address, replicated)| (replicated.machine().next_timer(), address));
             let alarms = sessions
                 .chain(hosts)
                 .chain(self.external.timers())
@@ -134,7 +140,7 @@ impl World {
                 break;
             };
             self.now = self.now.max(alarm);
-            self.happens(if is_room { Event::RoomAlarm(address) } else { Event::SessionAlarm(address) });
+            self.run_event(if is_room { Event::RoomTimer(address) } else { Event::SessionTimer(address) });
         }
         self.now = until;
     }
@@ -142,22 +148,22 @@ impl World {
 
 impl Socket {
     /// Updates the counters and the resumption state for a message of the session.
-    pub(super) fn count(&mut self, told: &ToSocket) {
-        match told {
+    pub(super) fn count(&mut self, message: &ToSocket) {
+        match message {
             ToSocket::Enabled { .. } => self.counted = Some(SmCounts::default()),
             ToSocket::Bound { inline: Some(inline), .. } if inline.contains("<enabled ") => {
                 self.counted = Some(SmCounts::default());
             }
             ToSocket::Resumed(how) => {
-                self.counted = Some(SmCounts { said: how.heard, heard: how.sent });
+                self.counted = Some(SmCounts { sent: how.handled, received: how.sent });
                 self.bound = Some((how.sid, how.jid.clone()));
                 self.resumed = Some(Ok((**how).clone()));
             }
             ToSocket::NotResumed(h) => self.resumed = Some(Err(*h)),
             ToSocket::SmStanza(number, _) => {
                 let counted = self.counted.as_mut().expect("only a managed client's stanzas have numbers");
-                counted.heard = counted.heard.wrapping_add(1);
-                assert_eq!(counted.heard, *number, "no number is left out");
+                counted.received = counted.received.wrapping_add(1);
+                assert_eq!(counted.received, *number, "no number is left out");
             }
             _ => {}
         }

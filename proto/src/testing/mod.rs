@@ -75,9 +75,9 @@ pub struct World {
 struct Socket {
     address: Option<BareJid>,
     /// The request that opened its session.
-    ask: Option<session::SessionRequest>,
+    request: Option<session::SessionRequest>,
     bound: Option<(u64, FullJid)>,
-    told: Vec<ToSocket>,
+    inbox: Vec<ToSocket>,
     counted: Option<SmCounts>,
     resumed: Option<Result<Resumption, Option<u32>>>,
     ended: Option<StreamError>,
@@ -91,8 +91,8 @@ enum Event {
     Session(BareJid, session::Input),
     Room(BareJid, room::Input),
     Service(Box<dyn FnOnce(&mut World) + Send>),
-    SessionAlarm(BareJid),
-    RoomAlarm(BareJid),
+    SessionTimer(BareJid),
+    RoomTimer(BareJid),
     SessionThen(BareJid, OnReply<Session>, Result<Reply, StoreError>),
     SessionWrite(BareJid, Vec<Write>, OnReply<Session>),
     SessionPersist(BareJid, Vec<Write>, Option<OnPersisted<Session>>),
@@ -104,8 +104,8 @@ enum Event {
 
 /// The session and the number of a managed client's stanza.
 fn counted(input: &session::Input) -> Option<(u64, u32)> {
-    let session::Input::SmEvent { sid, word, .. } = input else { return None };
-    let (session::SmEvent::Stanza(number, _) | session::SmEvent::Answered(number, _)) = word else {
+    let session::Input::SmEvent { sid, event, .. } = input else { return None };
+    let (session::SmEvent::Stanza(number, _) | session::SmEvent::Answered(number, _)) = event else {
         return None;
     };
     Some((*sid, *number))
@@ -174,7 +174,7 @@ impl World {
     /// Requests a resource; see [`World::refused`] for a refusal.
     pub fn connect(&mut self, account: &BareJid, resource: Option<&str>, anonymous: bool) -> Client {
         let resource = resource.map(ToOwned::to_owned);
-        self.comes_in(account, session::SessionRequest::Bind { resource, anonymous, inline: None })
+        self.request_session(account, session::SessionRequest::Bind { resource, anonymous, inline: None })
     }
 
     /// The client sends a stanza.
@@ -189,19 +189,20 @@ impl World {
             panic!("{client:?} is not bound");
         };
         if let Some(counted) = &mut socket.counted {
-            counted.said = counted.said.wrapping_add(1);
-            let word = session::SmEvent::Stanza(counted.said, stanza);
+            counted.sent = counted.sent.wrapping_add(1);
+            let word = session::SmEvent::Stanza(counted.sent, stanza);
             return self.handle_sm_event(client, word);
         }
         let input = session::Input::Client { sid: *sid, stanza };
-        self.happens(Event::Session(account, input));
+        self.run_event(Event::Session(account, input));
     }
 
     /// The stanzas that the client has received since the last call.
     pub fn hears(&mut self, client: Client) -> Vec<Stanza> {
-        let is_stanza = |told: &mut ToSocket| matches!(told, ToSocket::Stanza(_) | ToSocket::SmStanza(..));
-        let heard = self.sockets[client.0].told.extract_if(.., is_stanza);
-        let stanza = |told| match told {
+        let is_stanza =
+            |message: &mut ToSocket| matches!(message, ToSocket::Stanza(_) | ToSocket::SmStanza(..));
+        let heard = self.sockets[client.0].inbox.extract_if(.., is_stanza);
+        let stanza = |message| match message {
             ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza) => Some(stanza),
             _ => None,
         };
@@ -232,7 +233,7 @@ impl World {
         let socket = &mut self.sockets[client.0];
         if let (Some(account), Some(_)) = (socket.address.clone(), socket.bound.take()) {
             let input = session::Input::Closed { socket: client.socket(), resumable };
-            self.happens(Event::Session(account, input));
+            self.run_event(Event::Session(account, input));
         }
     }
 
@@ -265,7 +266,7 @@ impl World {
 
     /// Passes an input to the session of an account.
     pub fn session_input(&mut self, account: &str, input: session::Input) {
-        self.happens(Event::Session(BareJid::new(account).expect("the test's JID is valid"), input));
+        self.run_event(Event::Session(BareJid::new(account).expect("the test's JID is valid"), input));
     }
 
     /// Tells every machine in memory that these accounts and rooms are lost, and forgets them.
@@ -318,7 +319,7 @@ impl World {
         self.run();
     }
 
-    fn happens(&mut self, event: Event) {
+    fn run_event(&mut self, event: Event) {
         self.events.push_back(event);
         self.run();
     }
@@ -331,11 +332,11 @@ impl World {
             assert!(steps < 100_000, "this never ends");
             self.step(event);
         }
-        self.sessions.retain(|_, copies| !copies.machine().is_idle());
-        self.rooms.retain(|_, copies| !copies.machine().is_idle());
+        self.sessions.retain(|_, replicated| !replicated.machine().is_idle());
+        self.rooms.retain(|_, replicated| !replicated.machine().is_idle());
         self.external.remove_idle();
-        self.hosts.retain(|_, copies| !copies.machine().is_idle());
-        self.pubsub_nodes.retain(|_, copies| !copies.machine().is_idle());
+        self.hosts.retain(|_, replicated| !replicated.machine().is_idle());
+        self.pubsub_nodes.retain(|_, replicated| !replicated.machine().is_idle());
     }
 
     fn answer(&mut self, event: Event) {
@@ -372,7 +373,7 @@ impl World {
             return self.pubsub_input(node, session::Input::Stanza(stanza));
         }
         let domain = to.domain().as_str();
-        if self.options.is_server(&to) {
+        if self.options.is_host_address(&to) {
             self.events.push_back(services::event(
                 |world| &mut world.hosts,
                 &to.to_bare(),
@@ -391,12 +392,12 @@ impl World {
     }
 
     /// A client that has just logged in requests a session.
-    pub fn comes_in(&mut self, account: &BareJid, ask: session::SessionRequest) -> Client {
+    pub fn request_session(&mut self, account: &BareJid, request: session::SessionRequest) -> Client {
         let client = Client(self.sockets.len());
         let address = Some(account.clone());
-        self.sockets.push(Socket { address, ask: Some(ask.clone()), ..Socket::default() });
-        let input = session::Input::Enter { socket: client.socket(), ask, instead_of: None };
-        self.happens(Event::Session(account.clone(), input));
+        self.sockets.push(Socket { address, request: Some(request.clone()), ..Socket::default() });
+        let input = session::Input::Login { socket: client.socket(), request, instead_of: None };
+        self.run_event(Event::Session(account.clone(), input));
         client
     }
 }

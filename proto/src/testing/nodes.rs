@@ -22,7 +22,7 @@ impl World {
         self.events.push_back(Event::SessionStep(address.clone(), step));
     }
 
-    pub(super) fn tell_nodes(&mut self, what: NodeBroadcast) {
+    pub(super) fn broadcast(&mut self, what: NodeBroadcast) {
         match what {
             NodeBroadcast::Announce(domain, message) => {
                 let sessions = self.sessions.keys();
@@ -32,12 +32,12 @@ impl World {
                 }
             }
             NodeBroadcast::Changed(domain, name, json) => {
-                self.options.live.set(&domain, &name, json.as_deref())
+                self.options.runtime_settings.set(&domain, &name, json.as_deref())
             }
         }
     }
 
-    pub(super) fn census(&self, domain: &str) -> OnlineUsers {
+    pub(super) fn online_users(&self, domain: &str) -> OnlineUsers {
         let mut census = OnlineUsers::default();
         let sessions = self.sessions.values().map(Replicated::machine);
         let online = sessions.filter(|session| !session.resources.is_empty());

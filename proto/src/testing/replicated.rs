@@ -9,14 +9,14 @@ use crate::store::Reply;
 /// A machine, and the replica that its changes produce from its snapshot.
 pub(super) struct Replicated<M: Machine> {
     machine: M,
-    shadow: serde_json::Value,
+    replica: serde_json::Value,
 }
 
 impl<M: Machine> Replicated<M> {
     pub(super) fn new(address: BareJid, replies: Vec<Reply>) -> Self {
         let machine = M::new(address, replies);
-        let shadow = snapshot(&machine);
-        Self { machine, shadow }
+        let replica = snapshot(&machine);
+        Self { machine, replica }
     }
 
     pub(super) fn machine(&self) -> &M {
@@ -27,13 +27,13 @@ impl<M: Machine> Replicated<M> {
     pub(super) fn step(&mut self, env: &Env<'_>, step: impl FnOnce(&mut M, &Env<'_>, &mut Out<M>)) -> Out<M> {
         let mut out = Out::default();
         step(&mut self.machine, env, &mut out);
-        let mut shadow: M = serde_json::from_value(self.shadow.take()).expect("a snapshot can be read");
+        let mut shadow: M = serde_json::from_value(self.replica.take()).expect("a snapshot can be read");
         for change in &out.changes {
             let record = serde_json::to_vec(change).expect("a change can be written");
             shadow.apply(serde_json::from_slice(&record).expect("a change can be read"));
         }
-        self.shadow = snapshot(&shadow);
-        assert_eq!(snapshot(&self.machine), self.shadow, "the changes alone must lead to the same state");
+        self.replica = snapshot(&shadow);
+        assert_eq!(snapshot(&self.machine), self.replica, "the changes alone must lead to the same state");
         out
     }
 }

@@ -25,15 +25,17 @@ pub(super) fn event<M: Machine, A: Send + 'static>(
 
 impl World {
     pub(super) fn service_step<M: Machine>(&mut self, table: Table<M>, address: &BareJid, step: Step<M>) {
-        let mut copies = table(self).remove(address).unwrap_or_else(|| load(&self.store, address));
-        let out = copies.step(&env(&mut self.random, self.now, &self.options, &self.features), step);
-        table(self).insert(address.clone(), copies);
+        let mut replicated = table(self).remove(address).unwrap_or_else(|| load(&self.store, address));
+        let out = replicated.step(&env(&mut self.random, self.now, &self.options, &self.features), step);
+        table(self).insert(address.clone(), replicated);
         for effect in out.effects {
             match effect {
                 Effect::Route(stanza) => self.route(stanza),
                 Effect::Fanout { stanza, to } => self.fanout(&stanza, to),
                 Effect::Order(account, order) => self.order(account, order),
-                Effect::Ask(query, then) => self.answer(event(table, address, then, self.store.read(query))),
+                Effect::Query(query, then) => {
+                    self.answer(event(table, address, then, self.store.read(query)))
+                }
                 Effect::Store(writes, then) => {
                     let reply = self.store.write(&writes);
                     self.answer(event(table, address, then, reply));
@@ -42,17 +44,19 @@ impl World {
                     self.store.persist(&writes);
                     then.into_iter().for_each(|then| self.answer(event(table, address, then, ())));
                 }
-                Effect::Derive(password, then) => self.answer(event(table, address, then, derive(&password))),
+                Effect::DeriveKeys(password, then) => {
+                    self.answer(event(table, address, then, derive(&password)))
+                }
                 Effect::Operate(account, operation, then) => {
                     let outcome = self.operate(&account, *operation);
                     self.answer(event(table, address, then, outcome));
                 }
-                Effect::Tell(what, then) => {
-                    self.tell_nodes(what);
+                Effect::Broadcast(what, then) => {
+                    self.broadcast(what);
                     self.answer(event(table, address, then, 0));
                 }
-                Effect::Census(domain, then) => {
-                    self.answer(event(table, address, then, self.census(&domain)))
+                Effect::CountOnlineUsers(domain, then) => {
+                    self.answer(event(table, address, then, self.online_users(&domain)))
                 }
                 Effect::Socket(..) | Effect::Connect(_) => panic!("a service has no connections"),
             }

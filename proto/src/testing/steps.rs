@@ -8,20 +8,20 @@ impl World {
             Event::Session(address, input) if self.is_external(&address) => {
                 self.external_step(address, Some(input))
             }
-            Event::SessionAlarm(address) if self.is_external(&address) => self.external_step(address, None),
+            Event::SessionTimer(address) if self.is_external(&address) => self.external_step(address, None),
             Event::Session(address, input) => {
                 let counted = counted(&input);
                 self.session_step(address.clone(), |machine, env, out| {
                     machine.handle(input, env, out);
                     // Effects are performed at once here, so the stanza counts as handled.
-                    counted.into_iter().for_each(|(sid, number)| machine.count(sid, number, out));
+                    counted.into_iter().for_each(|(sid, number)| machine.mark_handled(sid, number, out));
                 });
             }
             Event::Service(step) => step(self),
-            Event::SessionAlarm(address) if self.options.is_server(&address) => {
+            Event::SessionTimer(address) if self.options.is_host_address(&address) => {
                 self.service_step(|world| &mut world.hosts, &address, Box::new(Host::on_timer));
             }
-            Event::SessionAlarm(address) => {
+            Event::SessionTimer(address) => {
                 self.session_step(address, |machine, env, out| machine.on_timer(env, out));
             }
             Event::SessionThen(address, then, answer) => {
@@ -44,7 +44,7 @@ impl World {
                 self.room_step(address, |machine, env, out| then(machine, (), env, out));
             }
             Event::SessionStep(address, step) => self.session_step(address, step),
-            Event::RoomAlarm(address) => {
+            Event::RoomTimer(address) => {
                 self.room_step(address, |machine, env, out| machine.on_timer(env, out));
             }
             Event::Room(address, input) => {
@@ -67,11 +67,11 @@ impl World {
     ) {
         let Self { sessions, store, features, options, now, random, .. } = self;
         let env = Env { queue: self.queue, ..env(random, *now, options, features) };
-        let copies = sessions.entry(address.clone()).or_insert_with(|| load(store, &address));
-        let out = copies.step(&env, step);
+        let replicated = sessions.entry(address.clone()).or_insert_with(|| load(store, &address));
+        let out = replicated.step(&env, step);
         for effect in out.effects {
             match effect {
-                Effect::Ask(query, then) => {
+                Effect::Query(query, then) => {
                     let answer = self.store.read(query);
                     self.answer(Event::SessionThen(address.clone(), then, answer));
                 }
@@ -79,21 +79,23 @@ impl World {
                 Effect::Persist(writes, then) => {
                     self.write(Event::SessionPersist(address.clone(), writes, then))
                 }
-                Effect::Derive(password, then) => self.continue_with(&address, then, derive(&password)),
+                Effect::DeriveKeys(password, then) => self.continue_with(&address, then, derive(&password)),
                 Effect::Route(stanza) => self.route(stanza),
                 Effect::Fanout { stanza, to } => self.fanout(&stanza, to),
-                Effect::Socket(socket, what) => self.tell(socket, what),
+                Effect::Socket(socket, what) => self.send_to_socket(socket, what),
                 Effect::Order(account, order) => self.order(account, order),
                 Effect::Connect(connect) => self.connects.push(connect),
-                Effect::Tell(what, then) => {
-                    self.tell_nodes(what);
+                Effect::Broadcast(what, then) => {
+                    self.broadcast(what);
                     self.continue_with(&address, then, 0);
                 }
                 Effect::Operate(account, operation, then) => {
                     let outcome = self.operate(&account, *operation);
                     self.continue_with(&address, then, outcome);
                 }
-                Effect::Census(domain, then) => self.continue_with(&address, then, self.census(&domain)),
+                Effect::CountOnlineUsers(domain, then) => {
+                    self.continue_with(&address, then, self.online_users(&domain))
+                }
             }
         }
     }
@@ -105,11 +107,11 @@ impl World {
     ) {
         let Self { rooms, store, features, options, now, random, .. } = self;
         let env = Env { queue: self.queue, ..env(random, *now, options, features) };
-        let copies = rooms.entry(address.clone()).or_insert_with(|| load(store, &address));
-        let out = copies.step(&env, step);
+        let replicated = rooms.entry(address.clone()).or_insert_with(|| load(store, &address));
+        let out = replicated.step(&env, step);
         for effect in out.effects {
             match effect {
-                Effect::Ask(query, then) => {
+                Effect::Query(query, then) => {
                     let answer = self.store.read(query);
                     self.answer(Event::RoomThen(address.clone(), then, answer));
                 }
@@ -122,15 +124,17 @@ impl World {
                     then.into_iter()
                         .for_each(|then| self.answer(Event::RoomPersisted(address.clone(), then)));
                 }
-                Effect::Derive(password, then) => {
+                Effect::DeriveKeys(password, then) => {
                     self.events.push_back(Event::RoomDerived(address.clone(), then, password));
                 }
                 Effect::Route(stanza) => self.route(stanza),
                 Effect::Fanout { stanza, to } => self.fanout(&stanza, to),
-                Effect::Socket(socket, what) => self.tell(socket, what),
+                Effect::Socket(socket, what) => self.send_to_socket(socket, what),
                 Effect::Order(account, order) => self.order(account, order),
                 Effect::Connect(connect) => self.connects.push(connect),
-                Effect::Tell(..) | Effect::Operate(..) | Effect::Census(..) => panic!("not for rooms"),
+                Effect::Broadcast(..) | Effect::Operate(..) | Effect::CountOnlineUsers(..) => {
+                    panic!("not for rooms")
+                }
             }
         }
     }

@@ -9,9 +9,9 @@ use crate::store::{Collection, Key, Page, Query, Reply, Size, StoreError, Write}
 /// A store in memory.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore {
-    things: BTreeMap<(Collection, Box<str>), StoredValue>,
-    /// Whether every query and write fails with [`StoreError::Away`].
-    pub away: bool,
+    values: BTreeMap<(Collection, Box<str>), StoredValue>,
+    /// Whether every query and write fails with [`StoreError::Unavailable`].
+    pub is_unavailable: bool,
 }
 
 /// A stored document, map or log.
@@ -26,23 +26,23 @@ impl MemoryStore {
     /// Answers a query of a machine. This store is the provider of all accounts.
     ///
     /// # Errors
-    /// As [`MemoryStore::ask`].
+    /// As [`MemoryStore::query`].
     pub fn read(&self, read: Read) -> Result<Reply, StoreError> {
         match read {
-            Read::Store(query) => self.ask(&query),
-            Read::Accounts(query) => self.ask(&stored::query(query)),
+            Read::Store(query) => self.query(&query),
+            Read::Accounts(query) => self.query(&stored::query(query)),
         }
     }
 
     /// Answers a query.
     ///
     /// # Errors
-    /// [`StoreError::Away`] if it was told to fail.
-    pub fn ask(&self, query: &Query) -> Result<Reply, StoreError> {
-        self.reach()?;
+    /// [`StoreError::Unavailable`] if it was told to fail.
+    pub fn query(&self, query: &Query) -> Result<Reply, StoreError> {
+        self.check_available()?;
         let key = query.key();
-        let thing = self.things.get(&(key.collection, key.owner.clone()));
-        Ok(match (query, thing) {
+        let stored = self.values.get(&(key.collection, key.owner.clone()));
+        Ok(match (query, stored) {
             (Query::Document(_), Some(StoredValue::Document(value))) => Reply::Document(Some(value.clone())),
             (Query::Field(_, name), Some(StoredValue::Map(fields))) => {
                 Reply::Document(fields.get(name).cloned())
@@ -52,7 +52,7 @@ impl MemoryStore {
                 Reply::Map(fields.iter().map(|(name, value)| (name.clone(), value.clone())).collect())
             }
             (Query::Names(_, names), Some(StoredValue::Map(fields))) => {
-                let wanted = fields.keys().filter(|name| names.has(name)).take(names.limit);
+                let wanted = fields.keys().filter(|name| names.contains(name)).take(names.limit);
                 Reply::Map(wanted.map(|name| (name.clone(), vec![])).collect())
             }
             (Query::Fields(_, names), Some(StoredValue::Map(fields))) => {
@@ -61,14 +61,14 @@ impl MemoryStore {
             }
             (Query::Map(_) | Query::Fields(..) | Query::Names(..), _) => Reply::Map(vec![]),
             (Query::Page(_, page), Some(StoredValue::Log(entries))) => {
-                Reply::Page(cut(entries, page, |_| true))
+                Reply::Page(read_page(entries, page, |_| true))
             }
             (Query::Tagged(_, page, tag), Some(StoredValue::Log(entries))) => {
-                Reply::Page(cut(entries, page, |value| key.tag(value) == Some(*tag)))
+                Reply::Page(read_page(entries, page, |value| key.tag(value) == Some(*tag)))
             }
             (Query::Page(..) | Query::Tagged(..), _) => Reply::Page(vec![]),
             (Query::Size(_, page), Some(StoredValue::Log(entries))) => Reply::Size(Size::of(
-                cut(entries, page, |_| true).iter().map(|(id, value)| (*id, value.len())),
+                read_page(entries, page, |_| true).iter().map(|(id, value)| (*id, value.len())),
             )),
             (Query::Size(..), _) => Reply::Size(Size::default()),
             (Query::Count(_), Some(StoredValue::Map(fields))) => Reply::Count(fields.len() as u64),
@@ -80,9 +80,9 @@ impl MemoryStore {
     /// Does all the writes, or none.
     ///
     /// # Errors
-    /// [`StoreError::Away`] if it was told to fail.
+    /// [`StoreError::Unavailable`] if it was told to fail.
     pub fn write(&mut self, writes: &[Write]) -> Result<Reply, StoreError> {
-        self.reach()?;
+        self.check_available()?;
         self.persist(writes);
         Ok(Reply::Done)
     }
@@ -92,15 +92,15 @@ impl MemoryStore {
         writes.iter().for_each(|write| self.write_one(write));
     }
 
-    fn reach(&self) -> Result<(), StoreError> {
-        if self.away { Err(StoreError::Away("a test says so".into())) } else { Ok(()) }
+    fn check_available(&self) -> Result<(), StoreError> {
+        if self.is_unavailable { Err(StoreError::Unavailable("a test says so".into())) } else { Ok(()) }
     }
 
     fn write_one(&mut self, write: &Write) {
         let key = (write.key().collection, write.key().owner.clone());
         match write {
             Write::Put(_, value) => {
-                self.things.insert(key, StoredValue::Document(value.clone()));
+                self.values.insert(key, StoredValue::Document(value.clone()));
             }
             Write::SetField(_, name, value) => {
                 self.fields(key).insert(name.clone(), value.clone());
@@ -116,26 +116,27 @@ impl MemoryStore {
                 self.entries(key).remove(id);
             }
             Write::Swap(swap) => {
-                if self.ask(&Query::Document(swap.key.clone())) == Ok(Reply::Document(swap.expected.clone()))
+                if self.query(&Query::Document(swap.key.clone()))
+                    == Ok(Reply::Document(swap.expected.clone()))
                 {
-                    self.things.insert(key, StoredValue::Document(swap.value.clone()));
+                    self.values.insert(key, StoredValue::Document(swap.value.clone()));
                 }
             }
             Write::Remove(_) => {
-                self.things.remove(&key);
+                self.values.remove(&key);
             }
         }
     }
 
     fn fields(&mut self, key: (Collection, Box<str>)) -> &mut BTreeMap<String, Vec<u8>> {
-        match self.things.entry(key.clone()).or_insert_with(|| StoredValue::Map(BTreeMap::new())) {
+        match self.values.entry(key.clone()).or_insert_with(|| StoredValue::Map(BTreeMap::new())) {
             StoredValue::Map(fields) => fields,
             StoredValue::Document(_) | StoredValue::Log(_) => panic!("{key:?} is not a map"),
         }
     }
 
     fn entries(&mut self, key: (Collection, Box<str>)) -> &mut BTreeMap<u64, Vec<u8>> {
-        match self.things.entry(key.clone()).or_insert_with(|| StoredValue::Log(BTreeMap::new())) {
+        match self.values.entry(key.clone()).or_insert_with(|| StoredValue::Log(BTreeMap::new())) {
             StoredValue::Log(entries) => entries,
             StoredValue::Document(_) | StoredValue::Map(_) => panic!("{key:?} is not a log"),
         }
@@ -143,9 +144,9 @@ impl MemoryStore {
 
     /// The writes that recreate the content of the store.
     pub fn writes(&self) -> Vec<Write> {
-        let of = |((collection, owner), thing): (&(Collection, Box<str>), &StoredValue)| {
+        let of = |((collection, owner), stored): (&(Collection, Box<str>), &StoredValue)| {
             let key = || Key::new(collection, owner.clone());
-            match thing {
+            match stored {
                 StoredValue::Document(value) => vec![Write::Put(key(), value.clone())],
                 StoredValue::Map(fields) => {
                     let field = |(name, value): (&String, &Vec<u8>)| {
@@ -158,7 +159,7 @@ impl MemoryStore {
                 }
             }
         };
-        self.things.iter().flat_map(of).collect()
+        self.values.iter().flat_map(of).collect()
     }
 
     /// Sets a document.
@@ -168,7 +169,7 @@ impl MemoryStore {
 
     /// Whether anything is stored there.
     pub fn has(&self, collection: Collection, owner: &str) -> bool {
-        match self.things.get(&(collection, owner.into())) {
+        match self.values.get(&(collection, owner.into())) {
             None => false,
             Some(StoredValue::Document(_)) => true,
             Some(StoredValue::Map(fields)) => !fields.is_empty(),
@@ -177,7 +178,7 @@ impl MemoryStore {
     }
 }
 
-fn cut(
+fn read_page(
     entries: &BTreeMap<u64, Vec<u8>>,
     page: &Page,
     is_wanted: impl Fn(&[u8]) -> bool,

@@ -37,7 +37,7 @@ impl std::fmt::Debug for Bucket {
 }
 
 /// The parameters of a signed URL.
-struct Permit<'a> {
+struct SignedRequest<'a> {
     method: &'a str,
     /// The end of the URL's path.
     path: &'a str,
@@ -50,44 +50,50 @@ struct Permit<'a> {
 
 impl Bucket {
     /// The URL for the upload of a file of this length and type.
-    pub(super) fn upload(
+    pub(super) fn upload_url(
         &self,
-        place: &FileLocation,
-        wanted: &UploadRequest,
+        location: &FileLocation,
+        request: &UploadRequest,
         seconds: u64,
         now: Timestamp,
     ) -> String {
-        let mut headers = vec![("content-length", wanted.bytes.to_string())];
-        headers.extend(wanted.media_type.clone().map(|media_type| ("content-type", media_type)));
-        let path = place.path();
-        self.sign(&Permit { method: "PUT", path: &path, seconds, headers: &headers, query: &[] }, now)
+        let mut headers = vec![("content-length", request.bytes.to_string())];
+        headers.extend(request.media_type.clone().map(|media_type| ("content-type", media_type)));
+        let path = location.path();
+        self.sign(&SignedRequest { method: "PUT", path: &path, seconds, headers: &headers, query: &[] }, now)
     }
 
     /// The URL for a download by this method, GET or HEAD.
-    pub fn download(&self, method: &str, place: &FileLocation, now: Timestamp) -> String {
-        let (how, media_type) = match place.media_type() {
+    pub fn download_url(&self, method: &str, location: &FileLocation, now: Timestamp) -> String {
+        let (how, media_type) = match location.media_type() {
             Some(media_type) => ("inline", media_type),
             None => ("attachment", "application/octet-stream"),
         };
         let query = [("response-content-disposition", how), ("response-content-type", media_type)];
-        let path = place.path();
+        let path = location.path();
         self.sign(
-            &Permit { method, path: &path, seconds: DOWNLOAD_SECONDS, headers: &[], query: &query },
+            &SignedRequest { method, path: &path, seconds: DOWNLOAD_SECONDS, headers: &[], query: &query },
             now,
         )
     }
 
     /// The URL for the deletion of a file.
-    pub fn deletion(&self, place: &FileLocation, now: Timestamp) -> String {
-        let path = place.path();
+    pub fn deletion_url(&self, location: &FileLocation, now: Timestamp) -> String {
+        let path = location.path();
         self.sign(
-            &Permit { method: "DELETE", path: &path, seconds: DOWNLOAD_SECONDS, headers: &[], query: &[] },
+            &SignedRequest {
+                method: "DELETE",
+                path: &path,
+                seconds: DOWNLOAD_SECONDS,
+                headers: &[],
+                query: &[],
+            },
             now,
         )
     }
 
     /// Signs a URL ("Authenticating Requests: Using Query Parameters" in the API reference of Amazon S3).
-    fn sign(&self, permit: &Permit<'_>, now: Timestamp) -> String {
+    fn sign(&self, permit: &SignedRequest<'_>, now: Timestamp) -> String {
         // 2013-05-24T00:00:00.000Z becomes 20130524T000000Z.
         let stamp = datetime::stamp(now).replace(['-', ':'], "");
         let (date, time) = (&stamp[..8], format!("{}Z", &stamp[..15]));
@@ -142,7 +148,8 @@ mod tests {
             access_key: "AKIAIOSFODNN7EXAMPLE".into(),
             secret_key: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".into(),
         };
-        let permit = Permit { method: "GET", path: "test.txt", seconds: 86_400, headers: &[], query: &[] };
+        let permit =
+            SignedRequest { method: "GET", path: "test.txt", seconds: 86_400, headers: &[], query: &[] };
         let url = bucket.sign(&permit, Timestamp(1_369_353_600_000));
         assert_eq!(
             url,

@@ -23,7 +23,7 @@ const ID_BYTES: usize = 18;
 /// Bytes of the longest file name. A file system takes 255, the id included.
 const NAME_BYTES_MAX: usize = 200;
 /// Bytes of the longest file extension that stays when a name is truncated, the dot included.
-const ENDING_BYTES_MAX: usize = 16;
+const EXTENSION_BYTES_MAX: usize = 16;
 const MS_PER_DAY: u64 = 86_400_000;
 
 /// Types that a browser may show by itself, because they carry no script. A browser saves files of any other type.
@@ -94,49 +94,49 @@ pub struct Slot {
     /// The URL for downloads.
     pub get: String,
     /// The file.
-    pub place: FileLocation,
+    pub location: FileLocation,
 }
 
 impl Upload {
     /// Makes a slot. `unique` differs between any two slots.
-    pub fn slot(&self, name: &str, wanted: &UploadRequest, unique: &str, now: Timestamp) -> Slot {
+    pub fn slot(&self, name: &str, request: &UploadRequest, unique: &str, now: Timestamp) -> Slot {
         let mut id = Hash::Sha256.hmac(&self.secret, format!("id\n{unique}").as_bytes());
         id.truncate(ID_BYTES);
-        let name = file_name(name, wanted.media_type.as_deref());
-        let place = FileLocation { day: day(now), id: URL_SAFE_NO_PAD.encode(id), name };
-        let get = format!("{}/{}", self.url, place.path());
+        let name = file_name(name, request.media_type.as_deref());
+        let location = FileLocation { day: day(now), id: URL_SAFE_NO_PAD.encode(id), name };
+        let get = format!("{}/{}", self.url, location.path());
         let put = match &self.bucket {
-            Some(bucket) => bucket.upload(&place, wanted, SLOT_SECONDS, now),
-            None => format!("{get}?{}", self.ticket(&place, wanted, now.0 / 1_000 + SLOT_SECONDS)),
+            Some(bucket) => bucket.upload_url(&location, request, SLOT_SECONDS, now),
+            None => format!("{get}?{}", self.signed_query(&location, request, now.0 / 1_000 + SLOT_SECONDS)),
         };
-        Slot { put, get, place }
+        Slot { put, get, location }
     }
 
     /// The upload that the server has agreed to, from the query of the upload's address. `None`: the signature is
     /// invalid, or the slot has expired.
-    pub fn agreed(&self, place: &FileLocation, query: &str, now: Timestamp) -> Option<UploadRequest> {
+    pub fn verify_slot(&self, location: &FileLocation, query: &str, now: Timestamp) -> Option<UploadRequest> {
         let field = |name: &str| {
             let mut fields = query.split('&').filter_map(|field| field.split_once('='));
             fields.find(|(key, _)| *key == name).and_then(|(_, value)| decode(value))
         };
         let until: u64 = field("until")?.parse().ok()?;
         let media_type = field("type").filter(|media_type| !media_type.is_empty());
-        let wanted = UploadRequest { bytes: field("bytes")?.parse().ok()?, media_type };
-        let signature = self.signature(place, &wanted, until);
+        let request = UploadRequest { bytes: field("bytes")?.parse().ok()?, media_type };
+        let signature = self.signature(location, &request, until);
         let is_signed: bool = signature.as_bytes().ct_eq(field("signature")?.as_bytes()).into();
-        (is_signed && now.0 / 1_000 <= until).then_some(wanted)
+        (is_signed && now.0 / 1_000 <= until).then_some(request)
     }
 
     /// The query of an address for an upload.
-    fn ticket(&self, place: &FileLocation, wanted: &UploadRequest, until: u64) -> String {
-        let media_type = wanted.media_type.as_deref().map(encode).unwrap_or_default();
-        let signature = self.signature(place, wanted, until);
-        format!("bytes={}&type={media_type}&until={until}&signature={signature}", wanted.bytes)
+    fn signed_query(&self, location: &FileLocation, request: &UploadRequest, until: u64) -> String {
+        let media_type = request.media_type.as_deref().map(encode).unwrap_or_default();
+        let signature = self.signature(location, request, until);
+        format!("bytes={}&type={media_type}&until={until}&signature={signature}", request.bytes)
     }
 
-    fn signature(&self, place: &FileLocation, wanted: &UploadRequest, until: u64) -> String {
-        let media_type = wanted.media_type.as_deref().unwrap_or_default();
-        let terms = format!("put\n{}\n{}\n{until}\n{media_type}", place.path(), wanted.bytes);
+    fn signature(&self, location: &FileLocation, request: &UploadRequest, until: u64) -> String {
+        let media_type = request.media_type.as_deref().unwrap_or_default();
+        let terms = format!("put\n{}\n{}\n{until}\n{media_type}", location.path(), request.bytes);
         URL_SAFE_NO_PAD.encode(Hash::Sha256.hmac(&self.secret, terms.as_bytes()))
     }
 
@@ -188,7 +188,7 @@ impl FileLocation {
 
 impl UploadRequest {
     /// Whether this `Content-Type` matches the requested type. Parameters of the type are ignored.
-    pub fn is_of(&self, content_type: Option<&str>) -> bool {
+    pub fn matches_type(&self, content_type: Option<&str>) -> bool {
         let essence = |kind: &str| kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
         let Some(media_type) = &self.media_type else { return true };
         content_type.is_some_and(|content_type| essence(content_type) == essence(media_type))
@@ -208,20 +208,20 @@ fn file_name(name: &str, media_type: Option<&str>) -> String {
         name = "file".into();
     }
     let known = MEDIA.iter().find(|(_, known)| media_type == Some(known));
-    if let (None, Some((ending, _))) = (media_type_of(&name), known) {
-        name = format!("{name}.{ending}");
+    if let (None, Some((extension, _))) = (media_type_of(&name), known) {
+        name = format!("{name}.{extension}");
     }
     if name.len() > NAME_BYTES_MAX {
         // The extension stays, because clients recognise pictures by it.
-        let dot = name.rfind('.').filter(|dot| name.len() - dot <= ENDING_BYTES_MAX).unwrap_or(name.len());
-        let ending = name.split_off(dot);
-        name.truncate(name.floor_char_boundary(NAME_BYTES_MAX - ending.len()));
-        name.push_str(&ending);
+        let dot = name.rfind('.').filter(|dot| name.len() - dot <= EXTENSION_BYTES_MAX).unwrap_or(name.len());
+        let extension = name.split_off(dot);
+        name.truncate(name.floor_char_boundary(NAME_BYTES_MAX - extension.len()));
+        name.push_str(&extension);
     }
     name
 }
 
 fn media_type_of(name: &str) -> Option<&'static str> {
-    let (_, ending) = name.rsplit_once('.')?;
-    MEDIA.iter().find(|(known, _)| known.eq_ignore_ascii_case(ending)).map(|(_, media_type)| *media_type)
+    let (_, extension) = name.rsplit_once('.')?;
+    MEDIA.iter().find(|(known, _)| known.eq_ignore_ascii_case(extension)).map(|(_, media_type)| *media_type)
 }

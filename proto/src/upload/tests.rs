@@ -30,27 +30,31 @@ fn any_node_verifies_a_slot_and_refuses_a_changed_one() {
     let upload = upload();
     let slot = upload.slot("très cool.jpg", &wanted("image/jpeg"), "1", NOW);
     assert!(slot.get.ends_with("/tr%C3%A8s%20cool.jpg") && slot.put.starts_with(&slot.get), "{slot:?}");
-    let (place, query) = parts(&slot.put);
-    assert_eq!(upload.agreed(&place, query, NOW), Some(wanted("image/jpeg")));
+    let (location, query) = parts(&slot.put);
+    assert_eq!(upload.verify_slot(&location, query, NOW), Some(wanted("image/jpeg")));
     // Some HTTP libraries write a query again.
-    assert!(upload.agreed(&place, &query.replace("%2F", "/"), NOW).is_some());
+    assert!(upload.verify_slot(&location, &query.replace("%2F", "/"), NOW).is_some());
     for (from, to) in
         [("23456", "23457"), ("jpeg", "png"), ("until=", "until=9"), ("signature=", "signature=x")]
     {
-        assert_eq!(upload.agreed(&place, &query.replace(from, to), NOW), None, "{from}");
+        assert_eq!(upload.verify_slot(&location, &query.replace(from, to), NOW), None, "{from}");
     }
     let (other, _) = parts(&upload.slot("très cool.jpg", &wanted("image/jpeg"), "2", NOW).get);
-    assert_eq!(upload.agreed(&other, query, NOW), None);
-    assert_eq!(upload.agreed(&place, query, Timestamp(NOW.0 + 301_000)), None, "the slot has expired");
-    assert_eq!(upload.agreed(&place, "", NOW), None);
+    assert_eq!(upload.verify_slot(&other, query, NOW), None);
+    assert_eq!(
+        upload.verify_slot(&location, query, Timestamp(NOW.0 + 301_000)),
+        None,
+        "the slot has expired"
+    );
+    assert_eq!(upload.verify_slot(&location, "", NOW), None);
 }
 
 #[test]
 fn the_type_of_an_upload_may_have_parameters() {
-    assert!(wanted("image/jpeg").is_of(Some("Image/JPEG; q=1")));
-    assert!(!wanted("image/jpeg").is_of(Some("text/html")));
-    assert!(!wanted("image/jpeg").is_of(None));
-    assert!(UploadRequest { bytes: 1, media_type: None }.is_of(Some("text/html")));
+    assert!(wanted("image/jpeg").matches_type(Some("Image/JPEG; q=1")));
+    assert!(!wanted("image/jpeg").matches_type(Some("text/html")));
+    assert!(!wanted("image/jpeg").matches_type(None));
+    assert!(UploadRequest { bytes: 1, media_type: None }.matches_type(Some("text/html")));
 }
 
 #[test]
@@ -110,7 +114,7 @@ fn an_upload_to_a_bucket_is_bound_to_its_length_and_type() {
          &X-Amz-SignedHeaders=content-length%3Bcontent-type%3Bhost\
          &X-Amz-Signature=c04db8e9ce6420bf89c8cc898c08fef7634b431633ef93c232dd091a06fb0804"
     );
-    let (place, _) = parts(&slot.get);
-    let get = bucket.download("GET", &place, NOW);
+    let (location, _) = parts(&slot.get);
+    let get = bucket.download_url("GET", &location, NOW);
     assert!(get.contains("response-content-disposition=attachment"), "{get}");
 }

@@ -17,17 +17,17 @@ pub type Collection = &'static str;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Key {
     /// The collection.
-    #[serde(deserialize_with = "name")]
+    #[serde(deserialize_with = "deserialize_collection")]
     pub collection: Collection,
     /// The owner: a bare JID or a domain. Its slot decides where the data is stored and which node may write it.
     pub owner: Box<str>,
 }
 
 /// The maximum number of unknown collection names. They come from newer versions, and stay in memory for ever.
-const NEWER_MAX: usize = 256;
+const UNKNOWN_COLLECTIONS_MAX: usize = 256;
 
 /// Reads the name of a collection. An unknown name is interned, because writes from newer versions must still be executed.
-fn name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Collection, D::Error> {
+fn deserialize_collection<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Collection, D::Error> {
     static NEWER: Mutex<Vec<Collection>> = Mutex::new(Vec::new());
     let name = String::deserialize(deserializer)?;
     if let Some(known) = collection::ALL.into_iter().find(|known| *known == name) {
@@ -37,7 +37,7 @@ fn name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Collection, D::Err
     if let Some(known) = newer.iter().find(|known| **known == name) {
         return Ok(known);
     }
-    if newer.len() >= NEWER_MAX {
+    if newer.len() >= UNKNOWN_COLLECTIONS_MAX {
         return Err(D::Error::custom("too many unknown collections"));
     }
     newer.push(name.leak());
@@ -142,7 +142,7 @@ pub struct FieldRange {
 
 impl FieldRange {
     /// Whether a name lies in the range. The limit is ignored.
-    pub fn has(&self, name: &str) -> bool {
+    pub fn contains(&self, name: &str) -> bool {
         name.starts_with(&self.prefix) && (self.after.is_empty() || name > self.after.as_str())
     }
 }
@@ -239,7 +239,7 @@ impl Query {
 pub enum StoreError {
     /// The store cannot be reached, or its queue is full. Trying again later may help.
     #[error("the store is unavailable: {0}")]
-    Away(String),
+    Unavailable(String),
     /// A newer owner of the slot has written. The writer is no longer the owner and must stop.
     #[error("the slot has a newer owner")]
     Stale,

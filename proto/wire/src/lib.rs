@@ -43,7 +43,7 @@ pub const OLDEST: u8 = 7;
 pub const VERSION: u8 = if cfg!(feature = "next-version") { NEXT } else { NEXT - 1 };
 
 thread_local! {
-    static IN_FORCE: Cell<u8> = const { Cell::new(VERSION) };
+    static CURRENT_VERSION: Cell<u8> = const { Cell::new(VERSION) };
 }
 
 /// Sets the version in which this thread writes and reads records.
@@ -52,20 +52,20 @@ pub struct VersionGuard(u8);
 impl VersionGuard {
     /// Sets the version for this thread until the guard is dropped.
     pub fn new(version: u8) -> Self {
-        Self(IN_FORCE.replace(version))
+        Self(CURRENT_VERSION.replace(version))
     }
 }
 
 impl Drop for VersionGuard {
     fn drop(&mut self) {
-        IN_FORCE.set(self.0);
+        CURRENT_VERSION.set(self.0);
     }
 }
 
 /// The version in which this thread writes and reads records: this node's own, unless they cross a link.
 #[inline]
 pub fn version() -> u8 {
-    IN_FORCE.get()
+    CURRENT_VERSION.get()
 }
 
 /// Serde adapter for a field that was added in version `N`.

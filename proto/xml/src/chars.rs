@@ -8,17 +8,17 @@ use crate::stream::{StreamCondition, StreamError};
 
 /// The stream error for malformed XML (RFC 6120 §4.9.3.13).
 pub(super) fn not_well_formed(text: &'static str) -> StreamError {
-    StreamError::because(StreamCondition::NotWellFormed, text)
+    StreamError::with_text(StreamCondition::NotWellFormed, text)
 }
 
 /// The stream error for XML that XMPP forbids (RFC 6120 §11.1).
 pub(super) fn restricted(text: &'static str) -> StreamError {
-    StreamError::because(StreamCondition::RestrictedXml, text)
+    StreamError::with_text(StreamCondition::RestrictedXml, text)
 }
 
 /// The stream error for XML that exceeds a limit.
-pub(super) fn too_much(text: impl Into<String>) -> StreamError {
-    StreamError::because(StreamCondition::PolicyViolation, text)
+pub(super) fn limit_exceeded(text: impl Into<String>) -> StreamError {
+    StreamError::with_text(StreamCondition::PolicyViolation, text)
 }
 
 /// Checks that bytes are UTF-8 and legal characters. Returns the number of checked bytes, which is lower than the
@@ -59,7 +59,7 @@ pub(super) fn check_complete(left: usize) -> Result<(), StreamError> {
 }
 
 fn not_utf8() -> StreamError {
-    StreamError::because(StreamCondition::UnsupportedEncoding, "this is not UTF-8")
+    StreamError::with_text(StreamCondition::UnsupportedEncoding, "this is not UTF-8")
 }
 
 /// White space of XML 1.0 §2.3.
@@ -147,7 +147,7 @@ pub(super) fn check_text(text: &str) -> Result<(), StreamError> {
 }
 
 /// Normalises line ends (XML 1.0 §2.11).
-pub(super) fn lines(raw: &str) -> Cow<'_, str> {
+pub(super) fn normalize_line_ends(raw: &str) -> Cow<'_, str> {
     if raw.contains('\r') { raw.replace("\r\n", "\n").replace('\r', "\n").into() } else { raw.into() }
 }
 
@@ -158,11 +158,11 @@ pub(super) fn text(mut raw: &str) -> Result<String, StreamError> {
     let mut text = String::with_capacity(raw.len());
     while let Some(at) = raw.find('&') {
         let (c, len) = reference(&raw[at..])?;
-        text.push_str(&lines(&raw[..at]));
+        text.push_str(&normalize_line_ends(&raw[..at]));
         text.push(c);
         raw = &raw[at + len..];
     }
-    text.push_str(&lines(raw));
+    text.push_str(&normalize_line_ends(raw));
     Ok(text)
 }
 

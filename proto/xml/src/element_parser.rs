@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
-use super::chars::{self, not_well_formed, too_much};
+use super::chars::{self, limit_exceeded, not_well_formed};
 use super::limits::{self, Bounds, Cost, Source};
 use super::reader::CONTENT;
 use super::token::{self, Attribute, Kind, Name, Search, Span, Tag};
@@ -17,8 +17,8 @@ use crate::stream::{StreamCondition, StreamError};
 const URI_BYTES_MAX: usize = 1024;
 /// Up to this number, declarations and attributes are searched one by one. Further ones are found by hash or by order,
 /// so that the work for each byte is limited.
-const FEW: usize = 8;
-/// Hash buckets for the declarations beyond [`FEW`].
+const LINEAR_MAX: usize = 8;
+/// Hash buckets for the declarations beyond [`LINEAR_MAX`].
 const BUCKETS: usize = 64;
 /// The end of the chain of a bucket.
 const NONE: u16 = u16::MAX;
@@ -48,8 +48,8 @@ pub(super) struct ElementParser {
     search: Search,
     open: Vec<OpenElement>,
     scopes: Vec<Scope>,
-    /// The newest declaration of each hash bucket. Empty unless there are more than [`FEW`] declarations.
-    newest: Vec<u16>,
+    /// The newest declaration of each hash bucket. Empty unless there are more than [`LINEAR_MAX`] declarations.
+    bucket_heads: Vec<u16>,
     attributes: Vec<Attribute>,
     /// The last token was the start of an empty element.
     is_closing: bool,
@@ -85,7 +85,7 @@ struct Scope {
     prefix: Span,
     uri: Uri,
     /// The declaration before this one in the same hash bucket.
-    before: u16,
+    previous: u16,
 }
 
 #[derive(Debug)]
@@ -97,7 +97,7 @@ enum Uri {
 impl Uri {
     fn of<'a>(&'a self, bytes: &'a [u8]) -> &'a str {
         match self {
-            Self::Raw(span) => span.of(bytes),
+            Self::Raw(span) => span.text(bytes),
             Self::Decoded(uri) => uri,
         }
     }
@@ -168,7 +168,7 @@ impl ElementParser {
         let span = Span { start: self.at, end };
         self.at = end;
         if self.open.is_empty() && kind != Kind::Start {
-            return Err(StreamError::because(StreamCondition::BadFormat, "text between stanzas"));
+            return Err(StreamError::with_text(StreamCondition::BadFormat, "text between stanzas"));
         }
         Ok(Some(match kind {
             Kind::Start => Token::Start(self.start(bytes, span, outer, bounds)?),
@@ -182,7 +182,7 @@ impl ElementParser {
                 Token::End
             }
             Kind::Text => {
-                chars::check_text(span.of(bytes))?;
+                chars::check_text(span.text(bytes))?;
                 self.cost.text();
                 Token::Text(span)
             }
@@ -216,8 +216,8 @@ impl ElementParser {
     }
 
     /// The name in the start tag, without its prefix.
-    pub(super) fn local<'a>(&self, bytes: &'a [u8]) -> &'a str {
-        self.root.name.local.of(bytes)
+    pub(super) fn local_name<'a>(&self, bytes: &'a [u8]) -> &'a str {
+        self.root.name.local.text(bytes)
     }
 
     /// Finds the end of an end tag, for the end of a stream, and reads its name.
@@ -233,7 +233,7 @@ impl ElementParser {
 
     fn close(&mut self) {
         let Some(open) = self.open.pop() else { return };
-        while self.scopes.len() > open.scopes.max(FEW) {
+        while self.scopes.len() > open.scopes.max(LINEAR_MAX) {
             self.undeclare_last();
         }
         self.scopes.truncate(open.scopes);
@@ -243,8 +243,8 @@ impl ElementParser {
     fn undeclare_last(&mut self) {
         let Some(scope) = self.scopes.pop() else { return };
         let index = u16::try_from(self.scopes.len()).unwrap_or(NONE);
-        if let Some(newest) = self.newest.iter_mut().find(|newest| **newest == index) {
-            *newest = scope.before;
+        if let Some(newest) = self.bucket_heads.iter_mut().find(|newest| **newest == index) {
+            *newest = scope.previous;
         }
     }
 
@@ -273,7 +273,7 @@ impl ElementParser {
         let mut facts = Facts::empty();
         let mut payload = None;
         if self.open.len() == 2 {
-            let local = tag.name.local.of(bytes);
+            let local = tag.name.local.text(bytes);
             facts = Facts::of(local, ns);
             let wants =
                 self.payload.is_none() && facts != Facts::ERROR && self.root.name.local.raw(bytes) == b"iq";
@@ -305,7 +305,7 @@ impl ElementParser {
                     self.undeclared.push(tag.name.local.end);
                 }
             }
-            3 => self.facts.note_grandchild(self.child, tag.name.local.of(bytes)),
+            3 => self.facts.add_grandchild(self.child, tag.name.local.text(bytes)),
             _ => {}
         }
         self.attributes = attributes;
@@ -340,9 +340,9 @@ impl ElementParser {
     fn declare(&mut self, bytes: &[u8], attribute: &Attribute, bounds: &Bounds) -> Result<(), StreamError> {
         let Some(prefix) = attribute.declared(bytes) else { return Ok(()) };
         if self.scopes.len() == bounds.scopes_max() {
-            return Err(too_much("too many namespace declarations"));
+            return Err(limit_exceeded("too many namespace declarations"));
         }
-        let uri = chars::value(attribute.value.of(bytes))?;
+        let uri = chars::value(attribute.value.text(bytes))?;
         let legal = match (prefix.raw(bytes), &*uri) {
             (b"xml", uri) => uri == ns::XML,
             (b"xmlns", _) | (_, ns::XML | XMLNS) => false,
@@ -355,13 +355,13 @@ impl ElementParser {
             Cow::Borrowed(uri) if uri.len() <= RAW_BYTES_MAX => Uri::Raw(attribute.value),
             uri => Uri::Decoded(uri.into()),
         };
-        let mut before = NONE;
-        if self.scopes.len() >= FEW {
-            self.newest.resize(BUCKETS, NONE);
+        let mut previous = NONE;
+        if self.scopes.len() >= LINEAR_MAX {
+            self.bucket_heads.resize(BUCKETS, NONE);
             let index = u16::try_from(self.scopes.len()).unwrap_or(NONE);
-            before = std::mem::replace(&mut self.newest[bucket(prefix.raw(bytes))], index);
+            previous = std::mem::replace(&mut self.bucket_heads[bucket(prefix.raw(bytes))], index);
         }
-        self.scopes.push(Scope { prefix, uri, before });
+        self.scopes.push(Scope { prefix, uri, previous });
         Ok(())
     }
 
@@ -392,7 +392,7 @@ impl ElementParser {
             Ok::<_, StreamError>((attribute.name.local.raw(bytes), ns))
         };
         let mut is_twice = false;
-        if attributes.len() <= FEW {
+        if attributes.len() <= LINEAR_MAX {
             for (index, attribute) in attributes.iter().enumerate() {
                 let local = attribute.name.local.raw(bytes);
                 for other in &attributes[..index] {
@@ -425,7 +425,7 @@ impl ElementParser {
                 let found = self.resolve(bytes, outer, name.prefix);
                 match found.ok_or_else(|| not_well_formed("a prefix that is not declared"))? {
                     (uri, _) if uri.len() > URI_BYTES_MAX => {
-                        Err(too_much("the namespace of an attribute is too long"))
+                        Err(limit_exceeded("the namespace of an attribute is too long"))
                     }
                     found => Ok(found),
                 }
@@ -436,16 +436,16 @@ impl ElementParser {
     /// The newest declaration of a prefix in scope.
     fn scope(&self, bytes: &[u8], prefix: Span) -> Option<&Scope> {
         let is_it = |scope: &&Scope| scope.prefix.equals(prefix, bytes);
-        if self.scopes.len() > FEW {
-            let mut next = self.newest[bucket(prefix.raw(bytes))];
+        if self.scopes.len() > LINEAR_MAX {
+            let mut next = self.bucket_heads[bucket(prefix.raw(bytes))];
             while let Some(scope) = self.scopes.get(usize::from(next)) {
                 if is_it(&scope) {
                     return Some(scope);
                 }
-                next = scope.before;
+                next = scope.previous;
             }
         }
-        self.scopes.iter().take(FEW).rev().find(is_it)
+        self.scopes.iter().take(LINEAR_MAX).rev().find(is_it)
     }
 
     /// The namespace of a prefix. If the stream header declares it, also the bit of that declaration.
@@ -475,7 +475,10 @@ impl ElementParser {
 
     /// The declared namespaces, for a stream header.
     pub(super) fn declared(&self, bytes: &[u8]) -> StreamNamespaces {
-        self.scopes.iter().map(|scope| (scope.prefix.of(bytes).into(), scope.uri.of(bytes).into())).collect()
+        self.scopes
+            .iter()
+            .map(|scope| (scope.prefix.text(bytes).into(), scope.uri.of(bytes).into()))
+            .collect()
     }
 }
 

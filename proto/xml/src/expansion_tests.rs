@@ -52,7 +52,7 @@ fn a_stanza_that_expands_much_is_skipped_on_every_stream() {
         for (profile, size) in [(Profile::Client, 7), (Profile::Component, 4_096), (Profile::Server, 1 << 20)]
         {
             let (mut reader, mut events) = (reader(), vec![]);
-            reader.skip_excess(profile);
+            reader.skip_oversized(profile);
             for mut chunk in format!("{text}<presence/>").as_bytes().chunks(size) {
                 events.extend(std::iter::from_fn(|| reader.read(&mut chunk).unwrap()));
             }
@@ -147,7 +147,7 @@ fn a_client_leaves_room_for_the_attributes_that_the_server_adds() {
     {
         let text = format!("<message{}/>", (0..count).map(|n| format!(" a{n}=''")).collect::<String>());
         let mut reader = reader();
-        reader.skip_excess(profile);
+        reader.skip_oversized(profile);
         assert_eq!(
             matches!(reader.read(&mut text.as_bytes()), Ok(Some(Event::Stanza(_)))),
             passes,

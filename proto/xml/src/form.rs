@@ -149,7 +149,7 @@ impl Form {
             None | Some("") => Ok(None),
             Some("1" | "true") => Ok(Some(true)),
             Some("0" | "false") => Ok(Some(false)),
-            Some(other) => Err(wrong(var, other)),
+            Some(other) => Err(invalid_value(var, other)),
         }
     }
 
@@ -168,7 +168,7 @@ fn malformed() -> StanzaError {
 }
 
 /// `bad-request`, naming the field.
-pub fn wrong(var: &str, value: &str) -> StanzaError {
+pub fn invalid_value(var: &str, value: &str) -> StanzaError {
     Condition::BadRequest.text(format!("{var}: {value:?} is not possible"))
 }
 

@@ -22,27 +22,27 @@ const CDATA: &[u8] = b"<![CDATA[";
 #[derive(Debug, Default)]
 pub struct Framer {
     /// The bytes of an incomplete frame.
-    rest: Vec<u8>,
+    incomplete: Vec<u8>,
     /// How many bytes of `rest` were scanned, in whole tags.
-    seen: usize,
+    scanned: usize,
     depth: u32,
 }
 
 impl Framer {
     /// Takes bytes, and calls `each` for each frame that is whole now.
     pub fn feed(&mut self, bytes: &[u8], mut each: impl FnMut(Frame<'_>)) {
-        if self.rest.is_empty() {
+        if self.incomplete.is_empty() {
             let (used, seen) = self.scan(bytes, 0, &mut each);
-            self.rest.extend_from_slice(bytes.get(used..).unwrap_or_default());
-            self.seen = seen - used;
+            self.incomplete.extend_from_slice(bytes.get(used..).unwrap_or_default());
+            self.scanned = seen - used;
         } else {
-            let mut rest = std::mem::take(&mut self.rest);
+            let mut rest = std::mem::take(&mut self.incomplete);
             rest.extend_from_slice(bytes);
-            let (used, seen) = self.scan(&rest, self.seen, &mut each);
+            let (used, seen) = self.scan(&rest, self.scanned, &mut each);
             rest.drain(..used);
-            self.seen = seen - used;
+            self.scanned = seen - used;
             if !rest.is_empty() {
-                self.rest = rest;
+                self.incomplete = rest;
             }
         }
     }

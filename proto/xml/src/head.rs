@@ -51,20 +51,20 @@ impl Head {
     /// # Errors
     /// `invalid-from` if the sender is not a JID.
     pub(super) fn read(
-        unit: &mut ElementParser,
+        parser: &mut ElementParser,
         bytes: &[u8],
         outer: &StreamNamespaces,
     ) -> Result<Option<Self>, StreamError> {
-        let name = unit.local(bytes);
-        if !unit.root.is_client || !matches!(name, "message" | "presence" | "iq") {
+        let name = parser.local_name(bytes);
+        if !parser.root.is_client || !matches!(name, "message" | "presence" | "iq") {
             return Ok(None);
         }
         let mut stanza = Parts::new(Kind::Iq(IqType::Get));
         let mut error = None;
         let mut kind = None;
         let mut extra = String::new();
-        for attribute in &unit.root.attributes {
-            let value = chars::value(attribute.value.of(bytes))?;
+        for attribute in &parser.root.attributes {
+            let value = chars::value(attribute.value.text(bytes))?;
             match attribute.name.whole().raw(bytes) {
                 b"to" => match Jid::new(&value) {
                     Ok(jid) => stanza.to = Some(jid),
@@ -86,37 +86,37 @@ impl Head {
                 b"xmlns" => {}
                 _ => {
                     extra.push(' ');
-                    extra.push_str(attribute.whole.of(bytes));
+                    extra.push_str(attribute.whole.text(bytes));
                 }
             }
         }
         let (known, fallback) = (Kind::parse(name, kind.as_deref()), fallback(name));
         stanza.kind = known.unwrap_or(fallback);
-        (stanza.facts, stanza.payload) = (unit.facts, unit.payload.take());
-        stanza.extra = borrow(extra, unit.borrowed, outer);
+        (stanza.facts, stanza.payload) = (parser.facts, parser.payload.take());
+        stanza.extra = add_stream_namespaces(extra, parser.borrowed, outer);
         let is_request = matches!(stanza.kind, Kind::Iq(IqType::Get | IqType::Set));
         // RFC 6120 §8.2.3.
-        let is_bad = known.is_none() || is_request && (stanza.id.is_none() || unit.children != 1);
+        let is_bad = known.is_none() || is_request && (stanza.id.is_none() || parser.children != 1);
         let error = error.or(is_bad.then(|| Condition::BadRequest.into()));
-        Ok(Some(Self { stanza, error, inner: inner(unit, bytes) }))
+        Ok(Some(Self { stanza, error, inner: inner(parser, bytes) }))
     }
 }
 
 /// An element that contains only text and no namespaces or references, as in SASL and stream management. `None` if the
 /// element must be parsed completely.
-pub(super) fn plain(unit: &ElementParser, bytes: &[u8]) -> Option<Element> {
-    let text = bytes.get(unit.root.content..unit.content_end).unwrap_or_default();
-    if unit.elements != 1 || text.iter().any(|byte| matches!(byte, b'&' | b'<' | b'\r')) {
+pub(super) fn text_only_element(parser: &ElementParser, bytes: &[u8]) -> Option<Element> {
+    let text = bytes.get(parser.root.content..parser.content_end).unwrap_or_default();
+    if parser.elements != 1 || text.iter().any(|byte| matches!(byte, b'&' | b'<' | b'\r')) {
         return None;
     }
-    let ns = unit.root.ns.as_deref().unwrap_or(ns::CLIENT);
-    let mut element = Element::bare(unit.local(bytes), ns);
-    for attribute in &unit.root.attributes {
+    let ns = parser.root.ns.as_deref().unwrap_or(ns::CLIENT);
+    let mut element = Element::bare(parser.local_name(bytes), ns);
+    for attribute in &parser.root.attributes {
         match attribute.name.prefix.raw(bytes) {
             b"" if attribute.name.local.raw(bytes) == b"xmlns" => {}
             b"" => {
-                let name = NcName::try_from(attribute.name.local.of(bytes)).ok()?;
-                let value = chars::value(attribute.value.of(bytes)).ok()?.into_owned();
+                let name = NcName::try_from(attribute.name.local.text(bytes)).ok()?;
+                let value = chars::value(attribute.value.text(bytes)).ok()?.into_owned();
                 element.attrs_mut().insert(Namespace::NONE, name, value);
             }
             b"xmlns" => {}
@@ -138,7 +138,7 @@ fn fallback(name: &str) -> Kind {
 }
 
 /// Adds the namespace declarations of the stream header that the stanza uses.
-fn borrow(mut extra: String, borrowed: u64, outer: &StreamNamespaces) -> Option<Box<str>> {
+fn add_stream_namespaces(mut extra: String, borrowed: u64, outer: &StreamNamespaces) -> Option<Box<str>> {
     if borrowed != 0 {
         let mut declarations = Vec::new();
         for (index, (prefix, uri)) in outer.iter().enumerate() {
@@ -151,14 +151,14 @@ fn borrow(mut extra: String, borrowed: u64, outer: &StreamNamespaces) -> Option<
     if extra.is_empty() { None } else { Some(extra.into()) }
 }
 
-fn inner(unit: &ElementParser, bytes: &[u8]) -> Inner {
-    let range = unit.root.content..unit.content_end;
-    let Some(default) = unit.root.default.as_ref().filter(|_| !unit.undeclared.is_empty()) else {
+fn inner(parser: &ElementParser, bytes: &[u8]) -> Inner {
+    let range = parser.root.content..parser.content_end;
+    let Some(default) = parser.root.default.as_ref().filter(|_| !parser.undeclared.is_empty()) else {
         return Inner::At(range);
     };
     let mut inner = Vec::with_capacity(range.len() + 64);
     let mut at = range.start;
-    for end_of_name in &unit.undeclared {
+    for end_of_name in &parser.undeclared {
         inner.extend_from_slice(&bytes[at..*end_of_name]);
         writer::short_attribute("xmlns", default, &mut inner);
         at = *end_of_name;

@@ -3,7 +3,7 @@
 //! A tree copies the namespace into each element, and the writer declares it again wherever it changes. The parser adds up
 //! these costs without building a tree, so a stanza is refused before it causes them.
 
-use super::chars::too_much;
+use super::chars::limit_exceeded;
 use crate::stream::{Profile, StreamError};
 
 /// The configured limits for one stanza.
@@ -59,14 +59,14 @@ mod memory {
 
 /// The size in bytes of the largest stanza that this server accepts from another one (XEP-0478).
 pub fn server_bytes_max(limits: &Limits) -> usize {
-    Bounds::new(limits).of(Source::Peer(Profile::Server)).bytes_max()
+    Bounds::new(limits).with_source(Source::Peer(Profile::Server)).bytes_max()
 }
 
 /// The origin of XML.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     /// A stream before login. An element over a limit ends the stream.
-    Stranger,
+    Unauthenticated,
     /// A stream after login. A stanza over a limit is skipped.
     Peer(Profile),
     /// This server or its store. The parser refuses no expansion.
@@ -96,12 +96,12 @@ impl Bounds {
             bytes_max: u32::try_from(limits.stanza_bytes_max).unwrap_or(u32::MAX),
             attributes_max: ATTRIBUTES_MAX,
             depth_max: DEPTH_MAX,
-            source: Source::Stranger,
+            source: Source::Unauthenticated,
         }
     }
 
     /// The same limits for another origin.
-    pub(super) fn of(self, source: Source) -> Self {
+    pub(super) fn with_source(self, source: Source) -> Self {
         Self { source, ..self }
     }
 
@@ -136,7 +136,7 @@ impl Bounds {
 
     /// The error for a child that exceeds the maximum size.
     pub(super) fn too_large(&self) -> StreamError {
-        too_much(format!("larger than {} KiB", self.bytes_max / 1024))
+        limit_exceeded(format!("larger than {} KiB", self.bytes_max / 1024))
     }
 
     /// Checks a complete child with `bytes` bytes, of which `content` lie between its tags.
@@ -159,18 +159,18 @@ impl Bounds {
         }
         // The maximum size is low before login, and so is the allowance.
         if cost.tree > TREE_FACTOR * content + TREE_BYTES_FREE.min(8 * self.bytes_max as usize) {
-            return Err(too_much("too many small elements or attributes"));
+            return Err(limit_exceeded("too many small elements or attributes"));
         }
         Ok(())
     }
 }
 
 pub(super) fn too_deep() -> StreamError {
-    too_much("elements are nested too deeply")
+    limit_exceeded("elements are nested too deeply")
 }
 
 pub(super) fn repeated_namespaces() -> StreamError {
-    too_much("namespaces are too long for the number of their uses")
+    limit_exceeded("namespaces are too long for the number of their uses")
 }
 
 /// The costs of an element, as far as it has been read.

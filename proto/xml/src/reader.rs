@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use minidom::Element;
 
-use super::chars::{self, is_space, not_well_formed, too_much};
+use super::chars::{self, is_space, limit_exceeded, not_well_formed};
 use super::element_parser::{ElementParser, StreamNamespaces};
 use super::head;
 use super::limits::{Bounds, Limits, Source};
@@ -41,7 +41,7 @@ pub enum Event {
     /// A message, presence or IQ.
     Stanza(Stanza),
     /// A malformed message, presence or IQ, without the wrong part, and the error for the answer.
-    Bad(Stanza, StanzaError),
+    Malformed(Stanza, StanzaError),
     /// A message, presence or IQ that exceeds a limit: its head, its size in bytes, and the reason. Its content was skipped.
     TooLarge(Stanza, usize, StreamError),
     /// Another element.
@@ -82,12 +82,12 @@ enum State {
     /// The stream is open.
     Open,
     /// The stream is closed or broken.
-    Over,
+    Closed,
 }
 
 thread_local! {
     /// The parser for one child of a stream. All readers of a thread share it, so an idle connection needs none.
-    static SPARE: Cell<Option<Box<ElementParser>>> = const { Cell::new(None) };
+    static SHARED_PARSER: Cell<Option<Box<ElementParser>>> = const { Cell::new(None) };
     /// The last start tag of a stream. Most clients send the same tag, and their readers share it.
     static LAST_TAG: RefCell<Arc<StreamTag>> = RefCell::default();
 }
@@ -97,10 +97,10 @@ thread_local! {
 struct StreamTag {
     /// The element's name with its prefix.
     name: Box<str>,
-    outer: StreamNamespaces,
+    namespaces: StreamNamespaces,
 }
 
-/// The entry of [`StreamTag::outer`] that names the content namespace of a stream which is not a client's. No prefix can be
+/// The entry of [`StreamTag::namespaces`] that names the content namespace of a stream which is not a client's. No prefix can be
 /// written like this. Stanzas in that namespace are read as if they were in `jabber:client` (RFC 6120 §4.8.3).
 pub(super) const CONTENT: &str = "*";
 
@@ -112,10 +112,10 @@ pub struct Reader {
     /// The received part of the present child, if the child is incomplete.
     buffer: Vec<u8>,
     /// The state of the parser for this part.
-    unit: Option<Box<ElementParser>>,
+    parser: Option<Box<ElementParser>>,
     tag: Arc<StreamTag>,
     /// The stanza that is being skipped.
-    excess: Option<Box<OversizedStanza>>,
+    oversized: Option<Box<OversizedStanza>>,
 }
 
 /// A stanza that exceeds the limit.
@@ -134,12 +134,12 @@ impl Reader {
     pub fn new(limits: &Limits) -> Self {
         let bounds = Bounds::new(limits);
         let (buffer, tag) = (Vec::new(), Arc::default());
-        Self { state: State::Start, bounds, buffer, unit: None, tag, excess: None }
+        Self { state: State::Start, bounds, buffer, parser: None, tag, oversized: None }
     }
 
     /// A reader for elements in separate messages (RFC 7395 §3.3.3), without a stream header.
     pub fn of_messages(limits: &Limits) -> Self {
-        let tag = StreamTag { name: "".into(), outer: vec![("".into(), ns::CLIENT.into())] };
+        let tag = StreamTag { name: "".into(), namespaces: vec![("".into(), ns::CLIENT.into())] };
         Self { state: State::Open, tag: shared(tag), ..Self::new(limits) }
     }
 
@@ -149,44 +149,48 @@ impl Reader {
     }
 
     /// The peer has logged in. Stanzas that exceed a limit do not end the stream: see [`Event::TooLarge`].
-    pub fn skip_excess(&mut self, peer: Profile) {
-        self.bounds = self.bounds.of(Source::Peer(peer));
+    pub fn skip_oversized(&mut self, peer: Profile) {
+        self.bounds = self.bounds.with_source(Source::Peer(peer));
     }
 
     /// Whether the stream is open and no part of the next child has arrived.
     #[inline]
-    pub fn is_between(&self) -> bool {
-        self.state == State::Open && self.buffer.is_empty() && self.excess.is_none()
+    pub fn is_between_stanzas(&self) -> bool {
+        self.state == State::Open && self.buffer.is_empty() && self.oversized.is_none()
     }
 
     /// Reads bytes from the front of `input` until an event is complete. Returns `None` when all bytes are read.
     ///
     /// # Errors The stream cannot continue. Later input is ignored.
     pub fn read(&mut self, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
-        let mut unit = self.unit.take().or_else(|| SPARE.take()).unwrap_or_default();
-        let result = self.advance(&mut unit, input);
+        let mut parser = self.parser.take().or_else(|| SHARED_PARSER.take()).unwrap_or_default();
+        let result = self.advance(&mut parser, input);
         if matches!(result, Err(_) | Ok(Some(Event::End))) {
-            self.state = State::Over;
-            (self.buffer, self.excess) = (Vec::new(), None);
-            unit.reset();
+            self.state = State::Closed;
+            (self.buffer, self.oversized) = (Vec::new(), None);
+            parser.reset();
             *input = &[];
         }
         if self.buffer.is_empty() {
-            SPARE.set(Some(unit));
+            SHARED_PARSER.set(Some(parser));
         } else {
-            self.unit = Some(unit);
+            self.parser = Some(parser);
         }
         result
     }
 
-    fn advance(&mut self, unit: &mut ElementParser, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
+    fn advance(
+        &mut self,
+        parser: &mut ElementParser,
+        input: &mut &[u8],
+    ) -> Result<Option<Event>, StreamError> {
         loop {
-            if self.state == State::Over {
+            if self.state == State::Closed {
                 *input = &[];
                 return Ok(None);
             }
-            if self.excess.is_some() {
-                return self.skip(unit, input);
+            if self.oversized.is_some() {
+                return self.skip(parser, input);
             }
             if self.buffer.is_empty() {
                 // White space between stanzas keeps the connection alive (RFC 6120 §4.6.1) and is not kept.
@@ -204,14 +208,14 @@ impl Reader {
                 self.grow(new);
             }
             let bytes = if before > 0 { &self.buffer } else { new };
-            let read = complete(self.state, unit, bytes, &bounds, &self.tag).and_then(|found| {
+            let read = parse_part(self.state, parser, bytes, &bounds, &self.tag).and_then(|found| {
                 let end = found.as_ref().map_or(bytes.len(), |(end, _)| *end);
                 if end > bounds.bytes_max() { Err(bounds.too_large()) } else { Ok(found) }
             });
             let found = match read {
                 Ok(found) => found,
-                Err(error) if self.may_skip(unit, bytes, &error) => {
-                    return self.begin_to_skip(unit, before, error, input);
+                Err(error) if self.may_skip(parser, bytes, &error) => {
+                    return self.begin_to_skip(parser, before, error, input);
                 }
                 Err(error) => return Err(error),
             };
@@ -222,7 +226,7 @@ impl Reader {
                 *input = &input[new.len()..];
                 return Ok(None);
             };
-            let event = self.finish(found, unit, end, new)?;
+            let event = self.finish(found, parser, end, new)?;
             *input = &input[end - before..];
             if event.is_some() {
                 return Ok(event);
@@ -231,11 +235,11 @@ impl Reader {
     }
 
     /// Whether the stream continues after this error in the present child.
-    fn may_skip(&self, unit: &ElementParser, bytes: &[u8], error: &StreamError) -> bool {
+    fn may_skip(&self, parser: &ElementParser, bytes: &[u8], error: &StreamError) -> bool {
         // A client loses its stream for a start tag with too many attributes.
-        let has_head = unit.elements > 0 || *error == self.bounds.too_large() || self.bounds.is_shared();
+        let has_head = parser.elements > 0 || *error == self.bounds.too_large() || self.bounds.is_shared();
         error.condition == StreamCondition::PolicyViolation
-            && self.bounds().source != Source::Stranger
+            && self.bounds().source != Source::Unauthenticated
             && has_head
             && !bytes.starts_with(b"</")
     }
@@ -243,24 +247,24 @@ impl Reader {
     /// Starts to skip the present child, which exceeds a limit. `before` bytes of it arrived before `input`.
     fn begin_to_skip(
         &mut self,
-        unit: &mut ElementParser,
+        parser: &mut ElementParser,
         before: usize,
         reason: StreamError,
         input: &mut &[u8],
     ) -> Result<Option<Event>, StreamError> {
         let buffer = std::mem::take(&mut self.buffer);
-        unit.reset();
+        parser.reset();
         let (tag, skip) = (StartTag::default(), Skipper::default());
-        self.excess = Some(Box::new(OversizedStanza { tag, stanza: None, reason, bytes: 0, skip }));
-        if self.skip(unit, &mut &buffer[..before])?.is_some() {
+        self.oversized = Some(Box::new(OversizedStanza { tag, stanza: None, reason, bytes: 0, skip }));
+        if self.skip(parser, &mut &buffer[..before])?.is_some() {
             return Err(not_well_formed("not a start tag"));
         }
-        self.skip(unit, input)
+        self.skip(parser, input)
     }
 
     /// Continues to skip a stanza.
-    fn skip(&mut self, unit: &mut ElementParser, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
-        let Some(mut excess) = self.excess.take() else { return Ok(None) };
+    fn skip(&mut self, parser: &mut ElementParser, input: &mut &[u8]) -> Result<Option<Event>, StreamError> {
+        let Some(mut excess) = self.oversized.take() else { return Ok(None) };
         let end = excess.skip.read(input)?;
         let (taken, rest) = input.split_at(end.unwrap_or(input.len()));
         *input = rest;
@@ -268,9 +272,9 @@ impl Reader {
         if excess.stanza.is_none()
             && let Some(tag) = excess.tag.read(taken)
         {
-            let is_read = unit.read(&tag, &self.tag.outer, &Bounds::LOCAL)?.is_some();
-            let head = if is_read { head::Head::read(unit, &tag, &self.tag.outer)? } else { None };
-            unit.reset();
+            let is_read = parser.read(&tag, &self.tag.namespaces, &Bounds::LOCAL)?.is_some();
+            let head = if is_read { head::Head::read(parser, &tag, &self.tag.namespaces)? } else { None };
+            parser.reset();
             let Some(head) = head else { return Err(excess.reason) };
             excess.stanza = Some(Parts { extra: None, ..head.stanza }.into());
         }
@@ -279,21 +283,21 @@ impl Reader {
             false => (EXCESS_BYTES_MAX, EXCESS_DEPTH_MAX),
         };
         if excess.bytes > self.bounds.bytes_max() + bytes_max || excess.skip.depth > depth_max {
-            return Err(too_much("far larger or deeper than a stanza may be"));
+            return Err(limit_exceeded("far larger or deeper than a stanza may be"));
         }
         if end.is_some() {
             let Some(stanza) = excess.stanza else { return Err(excess.reason) };
             return Ok(Some(Event::TooLarge(stanza, excess.bytes, excess.reason)));
         }
-        self.excess = Some(excess);
+        self.oversized = Some(excess);
         Ok(None)
     }
 
     fn bounds(&self) -> Bounds {
-        let header = self.bounds.of(Source::Stranger);
+        let header = self.bounds.with_source(Source::Unauthenticated);
         match self.state {
             State::Start | State::Declared => header.with_bytes_max(header.bytes_max().min(NONZA_BYTES_MAX)),
-            State::Open | State::Over => self.bounds,
+            State::Open | State::Closed => self.bounds,
         }
     }
 
@@ -311,7 +315,7 @@ impl Reader {
     fn finish(
         &mut self,
         found: StreamPart,
-        unit: &mut ElementParser,
+        parser: &mut ElementParser,
         end: usize,
         new: &[u8],
     ) -> Result<Option<Event>, StreamError> {
@@ -324,53 +328,53 @@ impl Reader {
             }
             StreamPart::Header => {
                 self.state = State::Open;
-                Some(Event::Header(self.header(unit, bytes)?))
+                Some(Event::Header(self.header(parser, bytes)?))
             }
             StreamPart::Footer => Some(Event::End),
-            StreamPart::Child => match head::Head::read(unit, bytes, &self.tag.outer)? {
+            StreamPart::Child => match head::Head::read(parser, bytes, &self.tag.namespaces)? {
                 Some(head) => {
                     let head::Head { mut stanza, error, inner } = head;
                     stanza.inner = inner.into_bytes(buffer, new);
                     Some(match error {
                         None => Event::Stanza(stanza.into()),
-                        Some(error) => Event::Bad(stanza.into(), error),
+                        Some(error) => Event::Malformed(stanza.into(), error),
                     })
                 }
-                None => Some(Event::Nonza(self.nonza(unit, bytes)?)),
+                None => Some(Event::Nonza(self.nonza(parser, bytes)?)),
             },
         };
-        unit.reset();
+        parser.reset();
         Ok(event)
     }
 
-    fn header(&mut self, unit: &ElementParser, bytes: &[u8]) -> Result<Header, StreamError> {
-        let root = &unit.root;
-        let mut outer = unit.declared(bytes);
-        let declared: usize = outer.iter().map(|(prefix, uri)| prefix.len() + uri.len()).sum();
-        if outer.len() > HEADER_NAMESPACES_MAX || declared > HEADER_NAMESPACE_BYTES_MAX {
-            return Err(too_much("the stream header declares too many or too long namespaces"));
+    fn header(&mut self, parser: &ElementParser, bytes: &[u8]) -> Result<Header, StreamError> {
+        let root = &parser.root;
+        let mut namespaces = parser.declared(bytes);
+        let declared: usize = namespaces.iter().map(|(prefix, uri)| prefix.len() + uri.len()).sum();
+        if namespaces.len() > HEADER_NAMESPACES_MAX || declared > HEADER_NAMESPACE_BYTES_MAX {
+            return Err(limit_exceeded("the stream header declares too many or too long namespaces"));
         }
-        let default = outer.iter_mut().find(|(prefix, _)| prefix.is_empty());
+        let default = namespaces.iter_mut().find(|(prefix, _)| prefix.is_empty());
         let content = default.map(|(_, uri)| match &**uri {
             ns::SERVER | ns::COMPONENT => std::mem::replace(uri, ns::CLIENT.into()),
             _ => uri.clone(),
         });
         let content = content.unwrap_or_default();
         if matches!(&*content, ns::SERVER | ns::COMPONENT) {
-            outer.push((CONTENT.into(), content.clone()));
+            namespaces.push((CONTENT.into(), content.clone()));
         }
-        self.tag = shared(StreamTag { name: root.name.whole().of(bytes).into(), outer });
-        let uri = |prefix: &str| self.tag.outer.iter().find(|(declared, _)| **declared == *prefix);
+        self.tag = shared(StreamTag { name: root.name.whole().text(bytes).into(), namespaces });
+        let uri = |prefix: &str| self.tag.namespaces.iter().find(|(declared, _)| **declared == *prefix);
         let uri = |prefix: &str| uri(prefix).map(|(_, uri)| uri.to_string()).unwrap_or_default();
         let mut header = Header {
-            name: unit.local(bytes).to_owned(),
-            ns: uri(root.name.prefix.of(bytes)),
+            name: parser.local_name(bytes).to_owned(),
+            ns: uri(root.name.prefix.text(bytes)),
             content: content.into(),
             is_empty: root.is_empty,
             ..Header::default()
         };
         for attribute in &root.attributes {
-            let field = match attribute.name.whole().of(bytes) {
+            let field = match attribute.name.whole().text(bytes) {
                 "to" => &mut header.to,
                 "from" => &mut header.from,
                 "id" => &mut header.id,
@@ -378,17 +382,18 @@ impl Reader {
                 "xml:lang" => &mut header.lang,
                 _ => continue,
             };
-            *field = Some(chars::value(attribute.value.of(bytes))?.into_owned());
+            *field = Some(chars::value(attribute.value.text(bytes))?.into_owned());
         }
         Ok(header)
     }
 
-    fn nonza(&self, unit: &ElementParser, bytes: &[u8]) -> Result<Element, StreamError> {
-        if bytes.len() > NONZA_BYTES_MAX || unit.elements > NONZA_ELEMENTS_MAX {
-            return Err(too_much("larger than an element may be that is not a stanza"));
+    fn nonza(&self, parser: &ElementParser, bytes: &[u8]) -> Result<Element, StreamError> {
+        if bytes.len() > NONZA_BYTES_MAX || parser.elements > NONZA_ELEMENTS_MAX {
+            return Err(limit_exceeded("larger than an element may be that is not a stanza"));
         }
-        let element = head::plain(unit, bytes).or_else(|| tree::build(bytes, &self.tag.outer, |_| false));
-        element.ok_or_else(|| StreamError::because(StreamCondition::BadFormat, "this cannot be read"))
+        let element = head::text_only_element(parser, bytes)
+            .or_else(|| tree::build(bytes, &self.tag.namespaces, |_| false));
+        element.ok_or_else(|| StreamError::with_text(StreamCondition::BadFormat, "this cannot be read"))
     }
 }
 
@@ -411,9 +416,9 @@ enum StreamPart {
 }
 
 /// Continues to parse a child, the header or the end of the stream. Returns the part and its end, once complete.
-fn complete(
+fn parse_part(
     state: State,
-    unit: &mut ElementParser,
+    parser: &mut ElementParser,
     bytes: &[u8],
     bounds: &Bounds,
     tag: &StreamTag,
@@ -422,8 +427,8 @@ fn complete(
         chars::check(&bytes[..1])?;
         return Err(match state {
             State::Start | State::Declared => not_well_formed("this is not XML"),
-            State::Open | State::Over => {
-                StreamError::because(StreamCondition::BadFormat, "text between stanzas")
+            State::Open | State::Closed => {
+                StreamError::with_text(StreamCondition::BadFormat, "text between stanzas")
             }
         });
     }
@@ -432,16 +437,16 @@ fn complete(
         (State::Start, b'?') => token::declaration(bytes)?.map(|end| (end, StreamPart::Declaration)),
         (State::Start | State::Declared, b'/') => return Err(not_well_formed("this is not a stream")),
         (State::Start | State::Declared, _) => {
-            unit.read_header(bytes, bounds)?.map(|end| (end, StreamPart::Header))
+            parser.read_header(bytes, bounds)?.map(|end| (end, StreamPart::Header))
         }
-        (State::Open | State::Over, b'/') => match unit.read_footer(bytes)? {
+        (State::Open | State::Closed, b'/') => match parser.read_footer(bytes)? {
             Some((end, closed)) if closed == tag.name.as_bytes() => Some((end, StreamPart::Footer)),
             Some(_) => return Err(not_well_formed("the end of another element than the stream")),
             None => None,
         },
-        (State::Open | State::Over, _) => {
-            let Some(end) = unit.read(bytes, &tag.outer, bounds)? else { return Ok(None) };
-            bounds.check(&unit.cost, end, unit.content_end - unit.root.content)?;
+        (State::Open | State::Closed, _) => {
+            let Some(end) = parser.read(bytes, &tag.namespaces, bounds)? else { return Ok(None) };
+            bounds.check(&parser.cost, end, parser.content_end - parser.root.content)?;
             Some((end, StreamPart::Child))
         }
     })

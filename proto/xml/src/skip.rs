@@ -14,7 +14,7 @@ const ATTRIBUTE_BYTES_MAX: usize = 9 * 1024;
 pub(super) struct Skipper {
     /// The number of open elements.
     pub(super) depth: u32,
-    place: ScanState,
+    state: ScanState,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,7 +31,7 @@ enum ScanState {
     /// In an end tag.
     End,
     /// In the first bytes of [`CDATA`], after this number of them.
-    Mark(usize),
+    CdataStart(usize),
     /// In a CDATA section, after this number of closing brackets.
     Cdata(usize),
 }
@@ -44,7 +44,7 @@ impl Skipper {
         let mut at = 0;
         while let Some(found) = self.find(&bytes[at..]) {
             at += found + 1;
-            let has_closed = self.take(bytes[at - 1])?;
+            let has_closed = self.step(bytes[at - 1])?;
             if has_closed && self.depth == 0 {
                 return Ok(Some(at));
             }
@@ -54,29 +54,31 @@ impl Skipper {
 
     /// Finds the next byte that changes the state.
     fn find(&mut self, rest: &[u8]) -> Option<usize> {
-        match self.place {
+        match self.state {
             ScanState::Text => memchr(b'<', rest),
             ScanState::End => memchr(b'>', rest),
             ScanState::Value(quote) => memchr2(quote, b'<', rest),
             ScanState::Start(_) => {
                 let found = memchr3(b'>', b'\'', b'"', rest);
                 if let Some(last) = rest[..found.unwrap_or(rest.len())].last() {
-                    self.place = ScanState::Start(*last == b'/');
+                    self.state = ScanState::Start(*last == b'/');
                 }
                 found
             }
             ScanState::Cdata(0) => memchr(b']', rest),
-            ScanState::Opened | ScanState::Mark(_) | ScanState::Cdata(_) => (!rest.is_empty()).then_some(0),
+            ScanState::Opened | ScanState::CdataStart(_) | ScanState::Cdata(_) => {
+                (!rest.is_empty()).then_some(0)
+            }
         }
     }
 
     /// Handles that byte. Returns whether an element ended.
-    fn take(&mut self, byte: u8) -> Result<bool, StreamError> {
-        let has_closed = matches!((self.place, byte), (ScanState::Start(true), b'>') | (ScanState::End, _));
-        self.place = match (self.place, byte) {
+    fn step(&mut self, byte: u8) -> Result<bool, StreamError> {
+        let has_closed = matches!((self.state, byte), (ScanState::Start(true), b'>') | (ScanState::End, _));
+        self.state = match (self.state, byte) {
             (ScanState::Text, _) => ScanState::Opened,
             (ScanState::Opened, b'/') => ScanState::End,
-            (ScanState::Opened, b'!') => ScanState::Mark(1),
+            (ScanState::Opened, b'!') => ScanState::CdataStart(1),
             (ScanState::Opened, b'?') => return Err(restricted("processing instruction")),
             (ScanState::Opened, _) => ScanState::Start(false),
             (ScanState::Start(is_empty), b'>') => {
@@ -90,11 +92,11 @@ impl Skipper {
                 self.depth = self.depth.saturating_sub(1);
                 ScanState::Text
             }
-            (ScanState::Mark(count), byte) if byte != CDATA[count] => {
+            (ScanState::CdataStart(count), byte) if byte != CDATA[count] => {
                 return Err(restricted("comment or document type"));
             }
-            (ScanState::Mark(count), _) if count + 1 == CDATA.len() => ScanState::Cdata(0),
-            (ScanState::Mark(count), _) => ScanState::Mark(count + 1),
+            (ScanState::CdataStart(count), _) if count + 1 == CDATA.len() => ScanState::Cdata(0),
+            (ScanState::CdataStart(count), _) => ScanState::CdataStart(count + 1),
             (ScanState::Cdata(2), b'>') => ScanState::Text,
             (ScanState::Cdata(count), b']') => ScanState::Cdata(2.min(count + 1)),
             (ScanState::Cdata(_), _) => ScanState::Cdata(0),
@@ -174,7 +176,7 @@ mod tests {
     /// The events of a reader that skips `text` inside an open stream, in chunks of that size.
     fn skipped(text: &str, size: usize) -> (Vec<Event>, Option<StreamError>) {
         let mut reader = Reader::new(&Limits { stanza_bytes_max: 10_000 });
-        reader.skip_excess(Profile::Client);
+        reader.skip_oversized(Profile::Client);
         let (mut events, whole) = (Vec::new(), format!("{OPEN}{text}"));
         for mut chunk in whole.as_bytes().chunks(size) {
             loop {

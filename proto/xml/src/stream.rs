@@ -82,7 +82,7 @@ impl From<StreamCondition> for StreamError {
 
 impl StreamError {
     /// An error with a human-readable text.
-    pub fn because(condition: StreamCondition, text: impl Into<String>) -> Self {
+    pub fn with_text(condition: StreamCondition, text: impl Into<String>) -> Self {
         Self { text: Some(text.into()), ..Self::from(condition) }
     }
 
@@ -94,12 +94,15 @@ impl StreamError {
     /// The client has acknowledged stanzas that it was not sent (XEP-0198 §6).
     pub fn handled_too_high(h: u32, sent: u32) -> Self {
         let text = format!("you acknowledged {h} stanzas, but only {sent} were sent so far");
-        Self { handled_too_high: Some((h, sent)), ..Self::because(StreamCondition::UndefinedCondition, text) }
+        Self {
+            handled_too_high: Some((h, sent)),
+            ..Self::with_text(StreamCondition::UndefinedCondition, text)
+        }
     }
 
     /// The session of a connection does not exist, or has another connection.
     pub fn session_ended() -> Self {
-        Self::because(StreamCondition::SystemShutdown, "this session has ended; please connect again")
+        Self::with_text(StreamCondition::SystemShutdown, "this session has ended; please connect again")
     }
 
     /// Appends the children of `<stream:error/>`.
@@ -179,7 +182,7 @@ mod tests {
         let mut bytes = Vec::new();
         StreamError::see_other_host("a&b").write_content(&mut bytes);
         assert!(String::from_utf8(bytes).unwrap().contains(">a&amp;b</see-other-host>"));
-        let error = StreamError::because(StreamCondition::PolicyViolation, "<slow>");
+        let error = StreamError::with_text(StreamCondition::PolicyViolation, "<slow>");
         let mut bytes = Vec::new();
         error.write_content(&mut bytes);
         assert!(String::from_utf8(bytes).unwrap().contains(">&lt;slow&gt;</text>"));

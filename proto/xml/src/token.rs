@@ -2,7 +2,7 @@
 
 use memchr::{memchr, memchr2};
 
-use super::chars::{self, is_space, not_well_formed, restricted, too_much};
+use super::chars::{self, is_space, limit_exceeded, not_well_formed, restricted};
 use crate::stream::{StreamCondition, StreamError};
 
 /// The maximum length of an XML declaration, in bytes.
@@ -17,7 +17,7 @@ pub(super) struct Span {
 
 impl Span {
     /// The bytes as text. This checks again that they are UTF-8, so comparisons use [`Span::raw`].
-    pub(super) fn of(self, bytes: &[u8]) -> &str {
+    pub(super) fn text(self, bytes: &[u8]) -> &str {
         text(self.raw(bytes))
     }
 
@@ -54,7 +54,7 @@ pub(super) enum Kind {
 #[derive(Debug, Default)]
 pub(super) struct Search {
     /// The token does not end before this position.
-    seen: usize,
+    scanned: usize,
     /// The bytes before this position are legal characters.
     checked: usize,
     /// The open quote in a tag.
@@ -66,19 +66,19 @@ impl Search {
     ///
     /// # Errors The bytes cannot become a token.
     pub(super) fn token(&mut self, bytes: &[u8], at: usize) -> Result<Option<(Kind, usize)>, StreamError> {
-        self.seen = self.seen.max(at);
+        self.scanned = self.scanned.max(at);
         let found = self.delimit(bytes, at);
         // All bytes are checked before the token is used, and before the reader waits for more.
         let end = match found {
             Ok(Some((_, end))) => end,
             Ok(None) => bytes.len(),
-            Err(_) => self.seen,
+            Err(_) => self.scanned,
         };
         let from = self.checked.max(at).min(end);
         self.checked = from + chars::check(&bytes[from..end])?;
         if let Ok(Some((_, end))) = found {
             chars::check_complete(end - self.checked)?;
-            (self.seen, self.quote) = (end, None);
+            (self.scanned, self.quote) = (end, None);
         }
         found
     }
@@ -91,10 +91,10 @@ impl Search {
             [b'<', b'?', ..] => return Err(restricted("processing instruction")),
             [b'<', b'!', ..] if token.starts_with(CDATA) => {
                 // The two brackets may have arrived before.
-                let from = (at + CDATA.len()).max(self.seen.saturating_sub(2));
+                let from = (at + CDATA.len()).max(self.scanned.saturating_sub(2));
                 let end =
                     bytes[from..].windows(3).position(|three| three == b"]]>").map(|found| from + found + 3);
-                self.seen = bytes.len();
+                self.scanned = bytes.len();
                 end.map(|end| (Kind::Cdata, end))
             }
             [b'<', b'!', ..] if CDATA.starts_with(token) => None,
@@ -105,24 +105,24 @@ impl Search {
                 self.tag_end(bytes, at)?.map(|end| (kind, end))
             }
             _ => {
-                let end = memchr(b'<', &bytes[self.seen..]).map(|found| self.seen + found);
-                self.seen = bytes.len();
+                let end = memchr(b'<', &bytes[self.scanned..]).map(|found| self.scanned + found);
+                self.scanned = bytes.len();
                 end.map(|end| (Kind::Text, end))
             }
         })
     }
 
     fn tag_end(&mut self, bytes: &[u8], at: usize) -> Result<Option<usize>, StreamError> {
-        let mut from = self.seen.max(at + 1);
+        let mut from = self.scanned.max(at + 1);
         loop {
             let rest = &bytes[from..];
             let next = match self.quote {
                 Some(quote) => memchr2(quote, b'<', rest),
                 None => rest.iter().position(|byte| matches!(byte, b'<' | b'>' | b'\'' | b'"')),
             };
-            self.seen = next.map_or(bytes.len(), |offset| from + offset);
-            let Some(byte) = bytes.get(self.seen) else { return Ok(None) };
-            from = self.seen + 1;
+            self.scanned = next.map_or(bytes.len(), |offset| from + offset);
+            let Some(byte) = bytes.get(self.scanned) else { return Ok(None) };
+            from = self.scanned + 1;
             match (byte, self.quote) {
                 (b'<', _) => return Err(not_well_formed("< inside a tag")),
                 (b'>', _) => return Ok(Some(from)),
@@ -201,7 +201,7 @@ pub(super) fn start_tag(
             return Err(not_well_formed("no space before an attribute"));
         }
         if attributes.len() == attributes_max {
-            return Err(too_much("too many attributes"));
+            return Err(limit_exceeded("too many attributes"));
         }
         let attribute = attribute(bytes, next, end)?;
         at = attribute.whole.end;
@@ -241,7 +241,7 @@ pub(super) fn attribute(bytes: &[u8], at: usize, end: usize) -> Result<Attribute
     let close = start + len.ok_or_else(|| not_well_formed("a quote that does not close"))?;
     let value = Span { start, end: close };
     if bytes[start..close].contains(&b'&') {
-        chars::value(value.of(bytes))?;
+        chars::value(value.text(bytes))?;
     }
     Ok(Attribute { name, value, whole: Span { start: at, end: close + 1 } })
 }
@@ -293,7 +293,7 @@ pub(super) fn declaration(bytes: &[u8]) -> Result<Option<usize>, StreamError> {
     let Some(end) = bytes.windows(2).position(|two| two == b"?>") else {
         chars::check(bytes)?;
         return match bytes.len() {
-            DECLARATION_BYTES_MAX => Err(too_much("a long XML declaration")),
+            DECLARATION_BYTES_MAX => Err(limit_exceeded("a long XML declaration")),
             _ => Ok(None),
         };
     };
@@ -306,8 +306,8 @@ pub(super) fn declaration(bytes: &[u8]) -> Result<Option<usize>, StreamError> {
             continue;
         }
         let attribute = attribute(bytes, next, end)?;
-        let value = attribute.value.of(bytes);
-        match attribute.name.whole().of(bytes) {
+        let value = attribute.value.text(bytes);
+        match attribute.name.whole().text(bytes) {
             other if other != name => return Err(not_well_formed("not an XML declaration")),
             "version" if value == "1.0" => {}
             "encoding" if value.eq_ignore_ascii_case("utf-8") => {}

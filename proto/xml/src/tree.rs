@@ -31,28 +31,28 @@ pub(super) fn build(
     outer: &StreamNamespaces,
     is_too_high: impl Fn(&Cost) -> bool,
 ) -> Option<Element> {
-    let (mut unit, mut open) = (ElementParser::default(), Vec::<Element>::new());
+    let (mut parser, mut open) = (ElementParser::default(), Vec::<Element>::new());
     // The number of open elements that the tree omits.
     let mut omitted = 0_usize;
     let mut is_complete = true;
     loop {
-        let before = unit.cost;
-        let token = unit.next(bytes, outer, &Bounds::LOCAL).ok()??;
+        let before = parser.cost;
+        let token = parser.next(bytes, outer, &Bounds::LOCAL).ok()??;
         let is_omitted = match token {
-            Token::Start(_) => omitted > 0 || !open.is_empty() && is_too_high(&unit.cost),
+            Token::Start(_) => omitted > 0 || !open.is_empty() && is_too_high(&parser.cost),
             Token::End | Token::Text(_) | Token::Cdata(_) => omitted > 0,
         };
         if is_omitted {
-            (unit.cost, is_complete) = (before, false);
+            (parser.cost, is_complete) = (before, false);
         }
         match token {
             Token::Start(_) if is_omitted => omitted += 1,
             Token::End if is_omitted => omitted -= 1,
             _ if is_omitted => {}
-            Token::Start(tag) => open.push(element(&unit, tag, bytes, outer)?),
-            Token::Text(span) => open.last_mut()?.append_text(chars::text(span.of(bytes)).ok()?),
+            Token::Start(tag) => open.push(element(&parser, tag, bytes, outer)?),
+            Token::Text(span) => open.last_mut()?.append_text(chars::text(span.text(bytes)).ok()?),
             Token::Cdata(span) if span.is_empty() => {}
-            Token::Cdata(span) => open.last_mut()?.append_text(chars::lines(span.of(bytes))),
+            Token::Cdata(span) => open.last_mut()?.append_text(chars::normalize_line_ends(span.text(bytes))),
             Token::End => {
                 let element = open.pop()?;
                 let Some(parent) = open.last_mut() else {
@@ -71,18 +71,18 @@ pub(super) fn build(
 }
 
 /// The element of the start tag that the parser has just read.
-fn element(unit: &ElementParser, tag: Tag, bytes: &[u8], outer: &StreamNamespaces) -> Option<Element> {
-    let (ns, _) = unit.resolve(bytes, outer, tag.name.prefix)?;
-    let mut element = Element::bare(tag.name.local.of(bytes), ns);
-    for attribute in unit.attributes().iter().filter(|attribute| attribute.declared(bytes).is_none()) {
+fn element(parser: &ElementParser, tag: Tag, bytes: &[u8], outer: &StreamNamespaces) -> Option<Element> {
+    let (ns, _) = parser.resolve(bytes, outer, tag.name.prefix)?;
+    let mut element = Element::bare(tag.name.local.text(bytes), ns);
+    for attribute in parser.attributes().iter().filter(|attribute| attribute.declared(bytes).is_none()) {
         let ns = match attribute.name.prefix.raw(bytes) {
             b"" => Namespace::NONE,
             b"xml" => Namespace::XML,
-            _ => unit.resolve(bytes, outer, attribute.name.prefix)?.0.to_owned().into(),
+            _ => parser.resolve(bytes, outer, attribute.name.prefix)?.0.to_owned().into(),
         };
         // The library refuses some rare characters that XML allows in names. That must not hide the other content.
-        let Ok(name) = NcName::try_from(attribute.name.local.of(bytes)) else { continue };
-        element.attrs_mut().insert(ns, name, chars::value(attribute.value.of(bytes)).ok()?.into_owned());
+        let Ok(name) = NcName::try_from(attribute.name.local.text(bytes)) else { continue };
+        element.attrs_mut().insert(ns, name, chars::value(attribute.value.text(bytes)).ok()?.into_owned());
     }
     Some(element)
 }

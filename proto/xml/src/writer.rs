@@ -140,7 +140,7 @@ fn has_special(text: &str) -> bool {
 }
 
 /// U+FFFD replaces characters that XML cannot contain (XML 1.0 §2.2).
-const NO_CHARACTER: &str = "\u{fffd}";
+const REPLACEMENT_CHARACTER: &str = "\u{fffd}";
 
 fn escaped(text: &str, escape: impl Fn(u8) -> Option<&'static str>, out: &mut Vec<u8>) {
     let bytes = text.as_bytes();
@@ -152,7 +152,9 @@ fn escaped(text: &str, escape: impl Fn(u8) -> Option<&'static str>, out: &mut Ve
         let (escape, len) = match escape(*byte) {
             Some(escape) => (escape, 1),
             // U+FFFE and U+FFFF.
-            None if *byte == 0xef && matches!(bytes[at + 1..], [0xbf, 0xbe | 0xbf, ..]) => (NO_CHARACTER, 3),
+            None if *byte == 0xef && matches!(bytes[at + 1..], [0xbf, 0xbe | 0xbf, ..]) => {
+                (REPLACEMENT_CHARACTER, 3)
+            }
             None => continue,
         };
         out.extend_from_slice(&bytes[written..at]);
@@ -175,7 +177,7 @@ fn in_text(byte: u8) -> Option<&'static str> {
         // Unescaped, it would be read as a line feed (XML 1.0 §2.11).
         b'\r' => "&#xD;",
         b'\t' | b'\n' => return None,
-        0..0x20 => NO_CHARACTER,
+        0..0x20 => REPLACEMENT_CHARACTER,
         _ => return None,
     })
 }

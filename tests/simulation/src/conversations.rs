@@ -84,7 +84,7 @@ async fn blacklist(admin: &mut Connection) -> Element {
 }
 
 fn has_blacklist(scene: &FaultTargets, place: usize) -> bool {
-    scene.nodes.ask(place, |system| system.options().live.has_lists()).unwrap()
+    scene.nodes.ask(place, |system| system.options().runtime_settings.has_lists()).unwrap()
 }
 
 /// A node that neither owns this address nor has the connections.

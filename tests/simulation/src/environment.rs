@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_cluster::simulation::{BoxedFuture, Environment, Pipe};
-use muster_cluster::{GossipFacts, NodeId};
+use muster_cluster::{GossipReport, NodeId};
 use tokio::time::Instant;
 
 use crate::commits::Commits;
@@ -57,7 +57,7 @@ impl Clock {
 /// The gossip that one node has about another.
 #[derive(Clone)]
 struct Element {
-    facts: GossipFacts,
+    facts: GossipReport,
     beat: u64,
     at: Instant,
 }
@@ -68,7 +68,7 @@ pub struct GossipBoard(Arc<Mutex<BTreeMap<HostId, BTreeMap<HostId, Element>>>>);
 
 impl GossipBoard {
     /// A node sends its own facts and everything it knows to all nodes that it reaches.
-    fn tell(&self, from: HostId, mine: GossipFacts, network: &Network) -> Vec<(HostId, GossipFacts)> {
+    fn tell(&self, from: HostId, mine: GossipReport, network: &Network) -> Vec<(HostId, GossipReport)> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         let own = all.entry(from).or_default();
@@ -86,7 +86,7 @@ impl GossipBoard {
         }
         let alive = |received: Element| {
             let alive = now.saturating_duration_since(received.at) < BEAT_TIME_MAX;
-            GossipFacts { alive, ..received.facts }
+            GossipReport { alive, ..received.facts }
         };
         known.into_iter().map(|(of, received)| (of, alive(received))).collect()
     }
@@ -137,7 +137,7 @@ impl Environment for NodeEnvironment {
         self.clock.now()
     }
 
-    fn wall(&self) -> Duration {
+    fn wall_clock(&self) -> Duration {
         Duration::from_secs(DAY) + SKIPPED.get() + self.clock.ahead + self.clock.now()
     }
 
@@ -165,7 +165,7 @@ impl Environment for NodeEnvironment {
         self.commits.note(kind, address, self.place, epoch);
     }
 
-    fn gossip(&self, mine: GossipFacts) -> Vec<(NodeId, GossipFacts)> {
+    fn gossip(&self, mine: GossipReport) -> Vec<(NodeId, GossipReport)> {
         let known = self.gossip_board.tell(self.place, mine, &self.network);
         known.into_iter().map(|(of, facts)| (name(of), facts)).collect()
     }

@@ -53,7 +53,7 @@ pub fn domain_of(user: usize) -> &'static str {
 pub fn configure(options: &mut Options) {
     let name = domain_of(COMPONENT).into();
     options.components.push(Component { name, secret: SECRET.into(), ..Component::default() });
-    let route = Route { address: format!("192.0.2.1:{SERVER_PORT}"), direct: false };
+    let route = Route { address: format!("192.0.2.1:{SERVER_PORT}"), direct_tls: false };
     let peer = Peer { name: domain_of(SERVER).into(), route: Some(route), ..Peer::default() };
     options.federation = Federation::new(Rules { peers: vec![peer], ..Rules::default() });
 }

@@ -194,7 +194,7 @@ impl ScheduledFault {
             }
             Fault::StoreAway => for_a_time(self.lasts, |is_on| store.set_unavailable(is_on)).await,
             Fault::DiskFull => {
-                let error = || StoreError::Away("the disk is full".into());
+                let error = || StoreError::Unavailable("the disk is full".into());
                 for_a_time(self.lasts, |is_on| store.fail_writes(is_on.then(error))).await;
             }
             Fault::StoreCut(place) => for_a_time(self.lasts, |is_on| store.cut(place, is_on)).await,

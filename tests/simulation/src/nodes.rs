@@ -155,9 +155,10 @@ impl Nodes {
         let guard = local.enter();
         let outside = enter(&environment);
         let (limits, roles) = (all.setting.limits.clone(), all.nodes[place].roles);
-        let config = Config { limits, roles, messages: version, ..Config::alone(environment::name(place)) };
+        let config =
+            Config { limits, roles, messages: version, ..Config::stand_alone(environment::name(place)) };
         // Clones of the options share the settings of administrators; real nodes do not.
-        let options = Options { live: LiveSettings::default(), ..all.setting.options.clone() };
+        let options = Options { runtime_settings: LiveSettings::default(), ..all.setting.options.clone() };
         let system = System::simulate(
             options,
             muster_features::all(),

@@ -176,7 +176,7 @@ impl Store {
 
     async fn serve(&self, of: HostId, job: Job) {
         let is_away = self.is_away(of);
-        let away = || StoreError::Away("it does not answer".into());
+        let away = || StoreError::Unavailable("it does not answer".into());
         let write_error = is_away.then(away).or_else(|| lock(&self.0.write_error).clone());
         if write_error.is_some() {
             *lock(&self.0.failed_at) = Some(Instant::now());

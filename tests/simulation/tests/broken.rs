@@ -11,7 +11,7 @@ use muster_simulation::{Fault, Invariant, ScheduledFault, Script, play_script};
 const SEEDS: u64 = 24;
 
 fn is_caught(broken: &'static str, by: &[Invariant], lasts: u64, fault: &Fault) {
-    sabotage::ask(broken);
+    sabotage::enable(broken);
     let caught = (0..SEEDS).find(|seed| {
         let (at, lasts) = (Duration::from_millis(1_000), Duration::from_millis(lasts));
         let acts = Some(vec![ScheduledFault { at, lasts, fault: fault.clone() }]);
@@ -39,7 +39,7 @@ fn a_message_that_is_handled_twice_is_found() {
 /// The violation must concern a message to the component (`1000`) or to the other server (`1001`).
 #[test]
 fn a_message_that_reaches_an_external_domain_twice_is_found() {
-    sabotage::ask(sabotage::DEDUP_OFF);
+    sabotage::enable(sabotage::DEDUP_OFF);
     let is_caught = |seed: u64| {
         let (at, lasts) = (Duration::from_secs(1), Duration::from_secs(3));
         let acts = Some(vec![ScheduledFault { at, lasts, fault: Fault::Kill(0, false) }]);

@@ -156,21 +156,22 @@ impl Machines {
         match effect {
             Effect::Write(bytes) => self.lines[number].unread.extend(bytes),
             Effect::StartTls => panic!("there is no TLS in memory"),
-            Effect::Verify(_)
+            Effect::VerifyDialback(_)
             | Effect::Verified(_)
-            | Effect::Enter(SessionRequest::Server(_) | SessionRequest::Component) => {
+            | Effect::RequestSession(SessionRequest::Server(_) | SessionRequest::Component) => {
                 panic!("there are no streams of servers or components in memory")
             }
             Effect::Lookup(account) => {
-                let answer = self.world.store.ask(&stored::look_up(&account)).and_then(records::credentials);
+                let answer =
+                    self.world.store.query(&stored::look_up(&account)).and_then(records::credentials);
                 self.feed(number, Input::Credentials(answer));
             }
             Effect::FindTokens { account, client } => {
-                let found = self.world.store.ask(&Query::Field(tokens::key(account.as_str()), client));
+                let found = self.world.store.query(&Query::Field(tokens::key(account.as_str()), client));
                 self.feed(number, Input::Tokens(found.map(read_tokens)));
             }
             Effect::SaveTokens { account, client, tokens } => {
-                let stored = self.world.store.ask(&Query::Map(tokens::key(account.as_str())));
+                let stored = self.world.store.query(&Query::Map(tokens::key(account.as_str())));
                 let stored = if let Ok(Reply::Map(stored)) = stored { stored } else { vec![] };
                 let writes = tokens::writes(account.as_str(), client, tokens, &stored, self.world.now);
                 let saved = self.world.store.write(&writes).map(drop);
@@ -179,14 +180,14 @@ impl Machines {
             Effect::Order(to, order) => self.world.session_input(to.as_str(), session::Input::Order(order)),
             Effect::SaveKeys { .. } | Effect::VerifyPassword(_) => panic!("accounts in memory have all keys"),
             Effect::Derive(derivation) => self.feed(number, Input::Derived(derivation.run())),
-            Effect::LoggedIn(_) | Effect::LogInFailed { .. } | Effect::TooLarge { .. } => {}
+            Effect::LoggedIn(_) | Effect::LoginFailed { .. } | Effect::TooLarge { .. } => {}
             Effect::CheckInvitation(_) => {
-                self.feed(number, Input::Invited(Err(Condition::ItemNotFound.into())))
+                self.feed(number, Input::InvitationChecked(Err(Condition::ItemNotFound.into())))
             }
             Effect::Register(newcomer) => self.register(number, &newcomer),
-            Effect::Enter(ask @ SessionRequest::Bind { .. }) => {
+            Effect::RequestSession(ask @ SessionRequest::Bind { .. }) => {
                 let Some(account) = self.lines[number].stream.account().cloned() else { return };
-                let client = self.world.comes_in(&account, ask);
+                let client = self.world.request_session(&account, ask);
                 if let Some(error) = self.world.refused(client) {
                     return self.feed(number, Input::Refused(error));
                 }
@@ -199,7 +200,7 @@ impl Machines {
                 self.answer_for_others();
                 self.settle();
             }
-            Effect::Enter(SessionRequest::Resume { id, h }) => {
+            Effect::RequestSession(SessionRequest::Resume { id, h }) => {
                 let Some(account) = self.lines[number].stream.account().cloned() else { return };
                 self.lines[number].client = Some(self.world.resumes(account.as_str(), &id, h));
                 self.settle();
@@ -241,7 +242,7 @@ impl Machines {
                 let Connection { stream, unread, .. } = &mut self.lines[number];
                 assert_eq!(
                     stream.write_counted(count, &stanza, unread),
-                    WriteOutcome::Now,
+                    WriteOutcome::Written,
                     "nothing is lost in memory"
                 );
             }
@@ -263,7 +264,7 @@ impl Machines {
             ToSocket::Bound { jid, inline, .. } => self.feed(number, Input::Bound(jid, inline)),
             // Seen where they are asked for, and below.
             ToSocket::Refused(_) | ToSocket::Handled(_) | ToSocket::Received(_) => {}
-            ToSocket::End(_) | ToSocket::Interrupt(_) | ToSocket::Repeat(_) | ToSocket::AskAgain(_) => {}
+            ToSocket::End(_) | ToSocket::Interrupt(_) | ToSocket::Repeat(_) | ToSocket::HeldBy(_) => {}
         }
     }
 

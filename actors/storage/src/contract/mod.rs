@@ -33,8 +33,8 @@ pub(crate) async fn backend_holds(store: Arc<dyn Backend>) {
 }
 
 /// Runs a future on a current-thread runtime, like an arbiter does.
-pub(crate) fn run<T>(scene: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(scene)
+pub(crate) fn run<T>(future: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
 pub(crate) const DOCUMENT: &str = "test-document";

@@ -9,7 +9,7 @@ use tokio_postgres::error::SqlState;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RetryAction {
     /// Retry on the same connection. The transaction conflicted with another one.
-    Repeat,
+    Retry,
     /// Connect again, perhaps to another server, and repeat.
     Reconnect,
     /// Do not retry. The request itself is invalid.
@@ -20,7 +20,7 @@ pub(super) enum RetryAction {
 pub(super) fn retry_action(error: &Error) -> RetryAction {
     let Some(code) = error.code() else { return RetryAction::Reconnect };
     if [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED].contains(code) {
-        return RetryAction::Repeat;
+        return RetryAction::Retry;
     }
     // An earlier error has aborted the transaction, and that error determines the retry.
     if *code == SqlState::IN_FAILED_SQL_TRANSACTION {
@@ -33,7 +33,7 @@ pub(super) fn retry_action(error: &Error) -> RetryAction {
 }
 
 /// Whether the server refuses the user, the password or the database.
-pub(super) fn is_refusal(error: &Error) -> bool {
+pub(super) fn is_login_refused(error: &Error) -> bool {
     error.code().is_some_and(|code| {
         code.code().starts_with("28")
             || [SqlState::INVALID_CATALOG_NAME, SqlState::INSUFFICIENT_PRIVILEGE].contains(code)

@@ -9,7 +9,7 @@ use super::super::slots;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Round {
     /// Queries. No earlier write in the round concerns their slots.
-    pub(super) questions: Vec<usize>,
+    pub(super) queries: Vec<usize>,
     /// Writes.
     pub(super) writes: Vec<usize>,
 }
@@ -19,7 +19,7 @@ pub(super) fn rounds(group: &[Request]) -> (Vec<Round>, Vec<usize>) {
     let (mut rounds, mut register) = (Vec::new(), Vec::new());
     let mut waiting = Vec::new();
     for (at, request) in group.iter().enumerate() {
-        match &request.what {
+        match &request.body {
             RequestBody::Query(..) => waiting.push((at, false, vec![request.slot])),
             RequestBody::Write(batch, ..) => waiting.push((at, true, slots::of_batch(batch))),
             RequestBody::Load(_) | RequestBody::Swap { .. } | RequestBody::Claim { .. } => register.push(at),
@@ -39,7 +39,7 @@ pub(super) fn rounds(group: &[Request]) -> (Vec<Round>, Vec<usize>) {
                 written.extend(slots.iter().copied());
                 round.writes.push(*at);
             } else {
-                round.questions.push(*at);
+                round.queries.push(*at);
             }
             false
         });

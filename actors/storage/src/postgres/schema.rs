@@ -42,11 +42,11 @@ async fn create(client: &Client) -> Result<(), Error> {
 /// # Errors
 /// PostgreSQL cannot be reached or refuses the user, or a newer version has written the tables.
 pub(super) async fn prepare(server: &Server) -> Result<(), StartError> {
-    let away = |error: &tokio_postgres::Error| match errors::is_refusal(error) {
-        true => StartError::PostgresRefuses(errors::text(error)),
-        false => StartError::PostgresAway(errors::text(error)),
+    let unavailable = |error: &tokio_postgres::Error| match errors::is_login_refused(error) {
+        true => StartError::PostgresLoginRefused(errors::text(error)),
+        false => StartError::PostgresUnreachable(errors::text(error)),
     };
-    let session = server.connect().await.map_err(|error| away(&error))?;
+    let session = server.connect().await.map_err(|error| unavailable(&error))?;
     let client = session.client();
     for attempt in 1.. {
         match create(client).await {
@@ -54,12 +54,12 @@ pub(super) async fn prepare(server: &Server) -> Result<(), StartError> {
             // A concurrent `CREATE TABLE IF NOT EXISTS` can fail with a duplicate name.
             Err(error)
                 if attempt < ATTEMPTS
-                    && !errors::is_refusal(&error)
+                    && !errors::is_login_refused(&error)
                     && errors::retry_action(&error) != RetryAction::Reconnect => {}
-            Err(error) => return Err(away(&error)),
+            Err(error) => return Err(unavailable(&error)),
         }
     }
     let row = client.query_one("SELECT epoch FROM register WHERE key = 'schema'", &[]).await;
-    let found: i64 = row.map_err(|error| away(&error))?.get(0);
-    if found > VERSION { Err(StartError::PostgresNewer { found, known: VERSION }) } else { Ok(()) }
+    let found: i64 = row.map_err(|error| unavailable(&error))?.get(0);
+    if found > VERSION { Err(StartError::PostgresNewerSchema { found, known: VERSION }) } else { Ok(()) }
 }

@@ -96,7 +96,7 @@ statements! {
         WHERE register.value = excluded.value OR register.until <= now() RETURNING epoch";
 }
 
-fn of<'a>(key: &'a Key, more: &[Value<'a>]) -> Vec<Value<'a>> {
+fn key_parameters<'a>(key: &'a Key, more: &[Value<'a>]) -> Vec<Value<'a>> {
     let key = [Value::Bytes(key.owner.as_bytes()), Value::Text(key.collection)];
     key.iter().chain(more).copied().collect()
 }
@@ -113,30 +113,33 @@ fn bounds(page: &Page) -> [Value<'static>; 3] {
 }
 
 /// The statement for a query.
-pub(super) fn ask<'a>(session: &'a Session, query: &'a Query) -> Step<'a> {
+pub(super) fn query<'a>(session: &'a Session, query: &'a Query) -> Step<'a> {
     match query {
-        Query::Document(key) => session.run(Sql::Document, of(key, &[])),
-        Query::Field(key, field) => session.run(Sql::Field, of(key, &[Value::Bytes(field.as_bytes())])),
-        Query::Fields(key, names) => session.run(Sql::Fields, of(key, &[Value::Names(names)])),
-        Query::Map(key) => session.run(Sql::Map, of(key, &[])),
+        Query::Document(key) => session.run(Sql::Document, key_parameters(key, &[])),
+        Query::Field(key, field) => {
+            session.run(Sql::Field, key_parameters(key, &[Value::Bytes(field.as_bytes())]))
+        }
+        Query::Fields(key, names) => session.run(Sql::Fields, key_parameters(key, &[Value::Names(names)])),
+        Query::Map(key) => session.run(Sql::Map, key_parameters(key, &[])),
         Query::Names(key, names) => {
             let (after, prefix) = (names.after.as_bytes(), names.prefix.as_bytes());
             let limit = i64::try_from(names.limit).unwrap_or(i64::MAX);
             let bounds =
                 [Value::Bytes(after), Value::Bytes(prefix), Value::Above(prefix), Value::Number(limit)];
-            session.run(Sql::Names, of(key, &bounds))
+            session.run(Sql::Names, key_parameters(key, &bounds))
         }
-        Query::Count(key) => session.run(Sql::Count, of(key, &[])),
-        Query::Page(key, page) => {
-            session.run(if page.newest { Sql::Newest } else { Sql::Oldest }, of(key, &bounds(page)))
-        }
+        Query::Count(key) => session.run(Sql::Count, key_parameters(key, &[])),
+        Query::Page(key, page) => session
+            .run(if page.newest { Sql::Newest } else { Sql::Oldest }, key_parameters(key, &bounds(page))),
         Query::Tagged(key, page, tag) => {
             let values =
                 [Value::Bytes(key.owner.as_bytes()), Value::Tag(Some(*tag))].into_iter().chain(bounds(page));
             session.run(if page.newest { Sql::NewestTagged } else { Sql::OldestTagged }, values.collect())
         }
-        Query::Size(key, page) => session
-            .run(if page.newest { Sql::SizeOfNewest } else { Sql::SizeOfOldest }, of(key, &bounds(page))),
+        Query::Size(key, page) => session.run(
+            if page.newest { Sql::SizeOfNewest } else { Sql::SizeOfOldest },
+            key_parameters(key, &bounds(page)),
+        ),
     }
 }
 
@@ -145,23 +148,27 @@ pub(super) fn apply<'a>(session: &'a Session, write: &'a Write, steps: &mut Vec<
     let id = |id: &u64| Value::Number(signed(*id));
     let field = |field: &'a String| Value::Bytes(field.as_bytes());
     let (sql, values) = match write {
-        Write::Put(key, value) => (Sql::Put, of(key, &[Value::Bytes(value)])),
+        Write::Put(key, value) => (Sql::Put, key_parameters(key, &[Value::Bytes(value)])),
         Write::Swap(swap) => match &swap.expected {
-            None => (Sql::PutIfAbsent, of(&swap.key, &[Value::Bytes(&swap.value)])),
-            Some(old) => (Sql::PutIfEqual, of(&swap.key, &[Value::Bytes(&swap.value), Value::Bytes(old)])),
+            None => (Sql::PutIfAbsent, key_parameters(&swap.key, &[Value::Bytes(&swap.value)])),
+            Some(old) => {
+                (Sql::PutIfEqual, key_parameters(&swap.key, &[Value::Bytes(&swap.value), Value::Bytes(old)]))
+            }
         },
-        Write::SetField(key, name, value) => (Sql::SetField, of(key, &[field(name), Value::Bytes(value)])),
-        Write::RemoveField(key, name) => (Sql::RemoveField, of(key, &[field(name)])),
+        Write::SetField(key, name, value) => {
+            (Sql::SetField, key_parameters(key, &[field(name), Value::Bytes(value)]))
+        }
+        Write::RemoveField(key, name) => (Sql::RemoveField, key_parameters(key, &[field(name)])),
         Write::Append(key, number, value) => (
             Sql::Append,
-            of(key, &[id(number), Value::Bytes(value), Value::Tag(compression::tag(key, value))]),
+            key_parameters(key, &[id(number), Value::Bytes(value), Value::Tag(compression::tag(key, value))]),
         ),
-        Write::Trim(key, number) => (Sql::Trim, of(key, &[id(number)])),
-        Write::RemoveEntry(key, number) => (Sql::RemoveEntry, of(key, &[id(number)])),
+        Write::Trim(key, number) => (Sql::Trim, key_parameters(key, &[id(number)])),
+        Write::RemoveEntry(key, number) => (Sql::RemoveEntry, key_parameters(key, &[id(number)])),
         Write::Remove(key) => {
-            steps.push(session.run(Sql::RemoveDocument, of(key, &[])));
-            steps.push(session.run(Sql::RemoveFields, of(key, &[])));
-            (Sql::RemoveEntries, of(key, &[]))
+            steps.push(session.run(Sql::RemoveDocument, key_parameters(key, &[])));
+            steps.push(session.run(Sql::RemoveFields, key_parameters(key, &[])));
+            (Sql::RemoveEntries, key_parameters(key, &[]))
         }
     };
     steps.push(session.run(sql, values));

@@ -17,20 +17,20 @@ use super::statements::{self, Sql, signed};
 use super::transaction;
 
 /// Interval at which old batch ids are deleted.
-const FORGET_TIME: Duration = Duration::from_secs(600);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The result of a request.
 pub(super) enum Outcome {
     Rows(Vec<Row>),
     Written(Result<(), StoreError>),
-    Held(bool),
+    Succeeded(bool),
 }
 
 /// The state of one connection.
 pub(super) struct StoreWorker {
     server: Arc<Server>,
     session: Option<Session>,
-    forget_at: Instant,
+    cleanup_at: Instant,
 }
 
 impl Worker for StoreWorker {
@@ -46,7 +46,7 @@ impl Worker for StoreWorker {
                 Ok(Err(error)) => {
                     reason = errors::text(&error);
                     // `attempt` has already handled errors that a single request caused.
-                    if errors::retry_action(&error) != RetryAction::Repeat {
+                    if errors::retry_action(&error) != RetryAction::Retry {
                         self.session = None;
                     }
                 }
@@ -65,7 +65,7 @@ impl Worker for StoreWorker {
 
     fn answer(&mut self, group: Vec<Request>, outcomes: Vec<Outcome>) {
         for (request, outcome) in group.into_iter().zip(outcomes) {
-            match (request.into_what(), outcome) {
+            match (request.into_body(), outcome) {
                 (RequestBody::Query(query, answer), Outcome::Rows(rows)) => answer.send(reply(&query, &rows)),
                 (RequestBody::Write(_, _, answer), Outcome::Written(written)) => answer.send(written),
                 (RequestBody::Load(answer), Outcome::Rows(rows)) => {
@@ -73,7 +73,7 @@ impl Worker for StoreWorker {
                 }
                 (
                     RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. },
-                    Outcome::Held(held),
+                    Outcome::Succeeded(held),
                 ) => answer.send(Ok(held)),
                 // The outcome always has the form that the request expects.
                 _ => {}
@@ -83,7 +83,7 @@ impl Worker for StoreWorker {
 
     /// Also deletes old batch ids.
     async fn probe(&mut self) -> Result<(), String> {
-        let sql = if Instant::now() >= self.forget_at { Sql::ForgetMarks } else { Sql::LoadView };
+        let sql = if Instant::now() >= self.cleanup_at { Sql::ForgetMarks } else { Sql::LoadView };
         let check = async {
             let session = connected(&self.server, &mut self.session).await?;
             session.run(sql, vec![]).await
@@ -93,7 +93,7 @@ impl Worker for StoreWorker {
             Err(_) => Err("PostgreSQL has not answered in time".to_owned()),
         };
         match outcome {
-            Ok(()) if sql == Sql::ForgetMarks => self.forget_at = Instant::now() + FORGET_TIME,
+            Ok(()) if sql == Sql::ForgetMarks => self.cleanup_at = Instant::now() + CLEANUP_INTERVAL,
             Ok(()) => {}
             Err(_) => self.session = None,
         }
@@ -104,7 +104,7 @@ impl Worker for StoreWorker {
 impl StoreWorker {
     /// A worker that connects when it is first used.
     pub(super) fn new(server: Arc<Server>) -> Self {
-        Self { server, session: None, forget_at: Instant::now() + FORGET_TIME }
+        Self { server, session: None, cleanup_at: Instant::now() + CLEANUP_INTERVAL }
     }
 
     async fn attempt(&mut self, group: &[Request]) -> Result<Vec<Outcome>, Error> {
@@ -112,15 +112,15 @@ impl StoreWorker {
         let mut outcomes: Vec<Option<Outcome>> = group.iter().map(|_| None).collect();
         let (rounds, register) = plan::rounds(group);
         for at in register {
-            outcomes[at] = Some(register_call(session, &group[at].what).await?);
+            outcomes[at] = Some(register_call(session, &group[at].body).await?);
         }
         for round in rounds {
-            let questions = round.questions.iter().filter_map(|at| match &group[*at].what {
-                RequestBody::Query(query, _) => Some(statements::ask(session, query)),
+            let queries = round.queries.iter().filter_map(|at| match &group[*at].body {
+                RequestBody::Query(query, _) => Some(statements::query(session, query)),
                 _ => None,
             });
-            let rows = pipeline(questions.collect()).await?;
-            round.questions.iter().zip(rows).for_each(|(at, rows)| outcomes[*at] = Some(Outcome::Rows(rows)));
+            let rows = pipeline(queries.collect()).await?;
+            round.queries.iter().zip(rows).for_each(|(at, rows)| outcomes[*at] = Some(Outcome::Rows(rows)));
             let written = write(session, group, &round.writes).await?;
             round
                 .writes
@@ -149,8 +149,8 @@ async fn write(
 ) -> Result<Vec<Result<(), StoreError>>, Error> {
     let batches: Vec<_> = places
         .iter()
-        .filter_map(|at| match &group[*at].what {
-            RequestBody::Write(batch, mark, _) => Some((batch.as_ref(), *mark)),
+        .filter_map(|at| match &group[*at].body {
+            RequestBody::Write(batch, batch_id, _) => Some((batch.as_ref(), *batch_id)),
             _ => None,
         })
         .collect();
@@ -174,7 +174,7 @@ async fn write(
                 session.command("ROLLBACK").await?;
                 match errors::retry_action(&error) {
                     RetryAction::None => Err(StoreError::Failed(errors::text(&error))),
-                    RetryAction::Repeat | RetryAction::Reconnect => return Err(error),
+                    RetryAction::Retry | RetryAction::Reconnect => return Err(error),
                 }
             }
         });
@@ -182,8 +182,8 @@ async fn write(
     Ok(outcomes)
 }
 
-async fn register_call(session: &Session, what: &RequestBody) -> Result<Outcome, Error> {
-    let rows = match what {
+async fn register_call(session: &Session, body: &RequestBody) -> Result<Outcome, Error> {
+    let rows = match body {
         RequestBody::Swap { expected: 0, epoch, view, .. } => {
             session.run(Sql::FirstView, vec![Value::Number(signed(*epoch)), Value::Bytes(view)]).await?
         }
@@ -193,13 +193,13 @@ async fn register_call(session: &Session, what: &RequestBody) -> Result<Outcome,
         }
         RequestBody::Claim { holder, epoch, time, .. } => {
             let holder = holder.to_be_bytes();
-            let time = i64::try_from(time.min(&remote::KEY_TIME_MAX).as_millis()).unwrap_or(i64::MAX);
+            let time = i64::try_from(time.min(&remote::LEASE_KEY_TIME_MAX).as_millis()).unwrap_or(i64::MAX);
             let values = vec![Value::Number(signed(*epoch)), Value::Bytes(&holder), Value::Number(time)];
             session.run(Sql::Claim, values).await?
         }
         _ => return Ok(Outcome::Rows(session.run(Sql::LoadView, vec![]).await?)),
     };
-    Ok(Outcome::Held(!rows.is_empty()))
+    Ok(Outcome::Succeeded(!rows.is_empty()))
 }
 
 fn reply(query: &Query, rows: &[Row]) -> Result<Reply, StoreError> {

@@ -16,15 +16,15 @@ use super::register;
 use super::script::{self, ScriptKind, ScriptReference};
 
 /// The key of a record.
-fn name(prefix: &str, key: &Key) -> String {
+fn redis_key(prefix: &str, key: &Key) -> String {
     format!("{prefix}:{{{}}}:{}:{}", slots::slot(key), key.collection, key.owner)
 }
 
 /// The commands of a request, in order.
-pub(super) fn of(request: &Request, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
-    match &request.what {
-        RequestBody::Query(query, _) => ask(query, prefix, by),
-        RequestBody::Write(batch, mark, _) => vec![write(batch, *mark, prefix, by)],
+pub(super) fn of_request(request: &Request, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
+    match &request.body {
+        RequestBody::Query(query, _) => of_query(query, prefix, by),
+        RequestBody::Write(batch, batch_id, _) => vec![write(batch, *batch_id, prefix, by)],
         RequestBody::Load(_) => {
             let mut load = cmd("HGET");
             load.arg(register::key(prefix)).arg("view");
@@ -45,10 +45,10 @@ pub(super) fn of(request: &Request, prefix: &str, by: ScriptReference) -> Vec<Cm
     }
 }
 
-fn ask(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
+fn of_query(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
     let on = |command: &str, key: &Key| {
         let mut command = cmd(command);
-        command.arg(name(prefix, key));
+        command.arg(redis_key(prefix, key));
         command
     };
     match query {
@@ -77,7 +77,7 @@ fn ask(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
         Query::Size(key, page) => {
             let (command, first, last, limit) = range(page);
             let mut size = script::call(ScriptKind::Size, by);
-            size.arg(1).arg(name(prefix, key)).arg(command).arg(first).arg(last).arg(limit);
+            size.arg(1).arg(redis_key(prefix, key)).arg(command).arg(first).arg(last).arg(limit);
             vec![size]
         }
         // The key may be a map or a log. The command for the other type answers WRONGTYPE, which counts as zero.
@@ -95,7 +95,7 @@ fn range(page: &Page) -> (&'static str, String, String, i64) {
 }
 
 /// The script call that writes a batch. With a batch id it is idempotent.
-pub(super) fn write(batch: &Batch, mark: Option<BatchId>, prefix: &str, by: ScriptReference) -> Cmd {
+pub(super) fn write(batch: &Batch, batch_id: Option<BatchId>, prefix: &str, by: ScriptReference) -> Cmd {
     let mut keys = Vec::with_capacity(batch.writes.len() + 1);
     let mut arguments: Vec<Vec<u8>> = Vec::with_capacity(batch.writes.len() * 4 + 1);
     match batch.fence {
@@ -105,15 +105,15 @@ pub(super) fn write(batch: &Batch, mark: Option<BatchId>, prefix: &str, by: Scri
         }
         None => arguments.push(Vec::new()),
     }
-    let marked = mark.map_or_else(Vec::new, |_| slots::of_batch(batch));
-    arguments.push(mark.map_or_else(String::new, |mark| mark.number.to_string()).into_bytes());
+    let marked = batch_id.map_or_else(Vec::new, |_| slots::of_batch(batch));
+    arguments.push(batch_id.map_or_else(String::new, |batch_id| batch_id.number.to_string()).into_bytes());
     arguments.push(marked.len().to_string().into_bytes());
-    for (slot, mark) in marked.iter().zip(mark.iter().cycle()) {
-        keys.push(format!("{prefix}:{{{slot}}}:mark:{:016x}", mark.writer));
+    for (slot, batch_id) in marked.iter().zip(batch_id.iter().cycle()) {
+        keys.push(format!("{prefix}:{{{slot}}}:mark:{:016x}", batch_id.writer));
     }
     for write in &batch.writes {
-        let key = name(prefix, write.key());
-        change(write, |command, parts| {
+        let key = redis_key(prefix, write.key());
+        of_write(write, |command, parts| {
             keys.push(key.clone());
             arguments.push(command.as_bytes().to_vec());
             arguments.push(parts.len().to_string().into_bytes());
@@ -126,7 +126,7 @@ pub(super) fn write(batch: &Batch, mark: Option<BatchId>, prefix: &str, by: Scri
 }
 
 /// The commands of a write.
-fn change(write: &Write, mut command: impl FnMut(&str, &[&[u8]])) {
+fn of_write(write: &Write, mut command: impl FnMut(&str, &[&[u8]])) {
     match write {
         Write::Put(_, value) => command("SET", &[value]),
         Write::Swap(swap) => match &swap.expected {
@@ -176,13 +176,13 @@ pub(super) fn optional(value: Value) -> Result<Option<Vec<u8>>, StoreError> {
 fn bytes(value: Value) -> Result<Vec<u8>, StoreError> {
     match value {
         Value::BulkString(bytes) => Ok(bytes),
-        other => Err(errors::refusal(&other)),
+        other => Err(errors::store_error(&other)),
     }
 }
 
 /// The values of these fields, in the same order.
 fn values_of(names: &BTreeSet<String>, value: Value) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-    let Value::Array(values) = value else { return Err(errors::refusal(&value)) };
+    let Value::Array(values) = value else { return Err(errors::store_error(&value)) };
     let field = |(name, value): (&String, Value)| {
         optional(value).map(|value| value.map(|value| (name.clone(), value))).transpose()
     };
@@ -191,7 +191,7 @@ fn values_of(names: &BTreeSet<String>, value: Value) -> Result<Vec<(String, Vec<
 
 fn fields(value: Value) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
     let found: HashMap<Vec<u8>, Vec<u8>> = match value {
-        value @ Value::ServerError(_) => return Err(errors::refusal(&value)),
+        value @ Value::ServerError(_) => return Err(errors::store_error(&value)),
         value => redis::from_redis_value(value).map_err(|_| errors::unexpected())?,
     };
     let mut fields = found
@@ -203,11 +203,11 @@ fn fields(value: Value) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
 }
 
 fn names(value: Value, wanted: &FieldRange) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-    let Value::Array(found) = value else { return Err(errors::refusal(&value)) };
+    let Value::Array(found) = value else { return Err(errors::store_error(&value)) };
     let mut names = Vec::new();
     for name in found {
         let name = String::from_utf8(bytes(name)?).map_err(|_| errors::unexpected())?;
-        if wanted.has(&name) {
+        if wanted.contains(&name) {
             names.push((name, vec![]));
         }
     }
@@ -217,7 +217,7 @@ fn names(value: Value, wanted: &FieldRange) -> Result<Vec<(String, Vec<u8>)>, St
 }
 
 fn entries(value: Value, newest: bool) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
-    let Value::Array(members) = value else { return Err(errors::refusal(&value)) };
+    let Value::Array(members) = value else { return Err(errors::store_error(&value)) };
     let mut entries = Vec::with_capacity(members.len());
     for member in members {
         let mut member = bytes(member)?;
@@ -233,7 +233,7 @@ fn entries(value: Value, newest: bool) -> Result<Vec<(u64, Vec<u8>)>, StoreError
 }
 
 fn size(value: Value) -> Result<Size, StoreError> {
-    let Value::Array(_) = value else { return Err(errors::refusal(&value)) };
+    let Value::Array(_) = value else { return Err(errors::store_error(&value)) };
     let (entries, bytes, first, last) = redis::from_redis_value(value).map_err(|_| errors::unexpected())?;
     Ok(Size { entries, bytes, first, last })
 }
@@ -242,15 +242,15 @@ fn length(value: Value) -> Result<u64, StoreError> {
     match value {
         Value::Int(length) => Ok(length.unsigned_abs()),
         Value::ServerError(error) if error.code() == "WRONGTYPE" => Ok(0),
-        other => Err(errors::refusal(&other)),
+        other => Err(errors::store_error(&other)),
     }
 }
 
 /// Whether a script returned success.
-pub(super) fn yes(values: Vec<Value>) -> Result<bool, StoreError> {
+pub(super) fn succeeded(values: Vec<Value>) -> Result<bool, StoreError> {
     match values.into_iter().next() {
         Some(Value::Int(answer)) => Ok(answer == 1),
-        Some(other) => Err(errors::refusal(&other)),
+        Some(other) => Err(errors::store_error(&other)),
         None => Err(errors::unexpected()),
     }
 }

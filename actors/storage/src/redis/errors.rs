@@ -38,17 +38,17 @@ pub(super) fn retry_action(value: &Value) -> RetryAction {
 }
 
 /// The error in an answer, or an error for an answer of the wrong type.
-pub(super) fn refusal(value: &Value) -> StoreError {
+pub(super) fn store_error(value: &Value) -> StoreError {
     let Value::ServerError(error) = value else { return unexpected() };
     let text = error.to_string();
     if text.contains("OOM ") || error.code() == "OOM" {
-        StoreError::Away("Redis is out of memory; raise its maxmemory".to_owned())
+        StoreError::Unavailable("Redis is out of memory; raise its maxmemory".to_owned())
     } else if text.contains("MISCONF") {
-        StoreError::Away(format!("Redis cannot write to its disk; free some space ({text})"))
+        StoreError::Unavailable(format!("Redis cannot write to its disk; free some space ({text})"))
     } else if text.contains("NOREPLICAS") {
-        StoreError::Away("Redis has too few replicas to write to".to_owned())
+        StoreError::Unavailable("Redis has too few replicas to write to".to_owned())
     } else if ["BUSY", "NOAUTH", "NOPERM"].contains(&error.code()) {
-        StoreError::Away(text)
+        StoreError::Unavailable(text)
     } else {
         StoreError::Failed(text)
     }

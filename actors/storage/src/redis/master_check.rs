@@ -10,13 +10,13 @@ use redis::sentinel::SentinelClient;
 use tokio::time;
 
 /// Interval between two queries. Recent writes are kept much longer.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Counts the changes of the master. Without sentinels it never changes.
 #[derive(Default)]
 pub(super) struct MasterGeneration {
     /// The number of replaced masters.
-    ended: AtomicU64,
+    generation: AtomicU64,
     /// The address of the current master.
     master: Mutex<String>,
     /// These connections are separate, so a hanging sentinel does not delay other connections.
@@ -30,8 +30,8 @@ impl MasterGeneration {
     }
 
     /// The generation of the master. A connection from an older generation leads to a replaced master.
-    pub(super) fn number(&self) -> u64 {
-        self.ended.load(Ordering::Acquire)
+    pub(super) fn current(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
     }
 
     /// The node uses this master from now on.
@@ -44,11 +44,11 @@ impl MasterGeneration {
         let Some(sentinels) = &self.sentinels else { return };
         let mut sentinels = sentinels.lock().await;
         loop {
-            time::sleep(LOOK).await;
+            time::sleep(POLL_INTERVAL).await;
             let Ok(master) = sentinels.async_get_client().await else { continue };
             if self.replace(&master) {
                 tracing::info!("Sentinel reports another master; this node switches to it");
-                self.ended.fetch_add(1, Ordering::AcqRel);
+                self.generation.fetch_add(1, Ordering::AcqRel);
             }
         }
     }

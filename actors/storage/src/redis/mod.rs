@@ -39,7 +39,7 @@ async fn connect(mut server: Server) -> Result<(Vec<StoreWorker>, bool), StartEr
     server.start().await?;
     let server = Arc::new(server);
     let watched = Arc::clone(&server);
-    tokio::spawn(async move { watched.master_check().watch().await });
+    tokio::spawn(async move { watched.master_generation().watch().await });
     let count = if server.is_cluster() { CLUSTER_WORKERS } else { 1 };
     let worker = |number| StoreWorker::new(Arc::clone(&server), cluster_slot::slot_of_worker(number, count));
     Ok(((0..count).map(worker).collect(), !server.is_cluster()))

@@ -20,17 +20,17 @@ const GROUP_BYTES: usize = 1024 * 1024;
 pub(super) struct RecentWrites {
     time_max: Duration,
     bytes_max: usize,
-    kept: VecDeque<RecentBatch>,
+    batches: VecDeque<RecentBatch>,
     bytes: usize,
     /// The number of batches replayed so far. `None` if no replay is in progress.
-    again: Option<usize>,
+    replayed: Option<usize>,
 }
 
 /// An acknowledged batch.
 pub(super) struct RecentBatch {
     pub(super) slot: u16,
     pub(super) batch: Arc<Batch>,
-    pub(super) mark: BatchId,
+    pub(super) batch_id: BatchId,
     bytes: usize,
     at: Instant,
 }
@@ -41,23 +41,23 @@ impl RecentWrites {
         Self {
             time_max: config.recent_writes_time(),
             bytes_max: config.recent_writes_bytes_max,
-            kept: VecDeque::new(),
+            batches: VecDeque::new(),
             bytes: 0,
-            again: None,
+            replayed: None,
         }
     }
 
     /// Adds an acknowledged batch.
-    pub(super) fn push(&mut self, slot: u16, batch: Arc<Batch>, mark: BatchId, at: Instant) {
+    pub(super) fn push(&mut self, slot: u16, batch: Arc<Batch>, batch_id: BatchId, at: Instant) {
         let bytes = budget::bytes_of(&batch.writes);
         self.bytes += bytes;
-        self.kept.push_back(RecentBatch { slot, batch, mark, bytes, at });
+        self.batches.push_back(RecentBatch { slot, batch, batch_id, bytes, at });
     }
 
     /// The server answers, so older writes are safe and can be removed.
     pub(super) fn trim(&mut self, now: Instant) {
         while let Some(kept) = self
-            .kept
+            .batches
             .pop_front_if(|kept| self.bytes > self.bytes_max || now.duration_since(kept.at) > self.time_max)
         {
             self.bytes -= kept.bytes;
@@ -66,18 +66,18 @@ impl RecentWrites {
 
     /// Another server may have taken over. All writes must be repeated.
     pub(super) fn mark_for_replay(&mut self) {
-        self.again = (!self.kept.is_empty()).then_some(0);
+        self.replayed = (!self.batches.is_empty()).then_some(0);
     }
 
     /// The next batches to replay, up to the given number. `None` if no replay is in progress.
-    pub(super) fn due(&mut self, now: Instant, most: usize) -> Option<Vec<&RecentBatch>> {
-        let from = self.again?;
-        if self.kept.back().is_none_or(|last| now.duration_since(last.at) > AGE_MAX) {
+    pub(super) fn next_to_replay(&mut self, now: Instant, most: usize) -> Option<Vec<&RecentBatch>> {
+        let from = self.replayed?;
+        if self.batches.back().is_none_or(|last| now.duration_since(last.at) > AGE_MAX) {
             tracing::warn!(
-                writes = self.kept.len(),
+                writes = self.batches.len(),
                 "the last writes before the outage are too old to be repeated"
             );
-            (self.kept, self.bytes, self.again) = (VecDeque::new(), 0, None);
+            (self.batches, self.bytes, self.replayed) = (VecDeque::new(), 0, None);
             return None;
         }
         let mut bytes = 0;
@@ -86,17 +86,17 @@ impl RecentWrites {
             bytes += kept.bytes;
             first || bytes <= GROUP_BYTES
         };
-        Some(self.kept.iter().skip(from).take(most).take_while(fits).collect())
+        Some(self.batches.iter().skip(from).take(most).take_while(fits).collect())
     }
 
     /// Records that `count` more batches were replayed. Returns the total number once the replay is complete.
-    pub(super) fn done(&mut self, count: usize) -> Option<usize> {
-        let done = self.again? + count;
-        if done < self.kept.len() {
-            self.again = Some(done);
+    pub(super) fn advance_replay(&mut self, count: usize) -> Option<usize> {
+        let done = self.replayed? + count;
+        if done < self.batches.len() {
+            self.replayed = Some(done);
             return None;
         }
-        self.again = None;
+        self.replayed = None;
         Some(done)
     }
 }
@@ -115,7 +115,7 @@ mod tests {
     }
 
     fn numbers(recent: &mut RecentWrites, now: Instant, most: usize) -> Option<Vec<u64>> {
-        recent.due(now, most).map(|due| due.iter().map(|kept| kept.mark.number).collect())
+        recent.next_to_replay(now, most).map(|due| due.iter().map(|kept| kept.batch_id.number).collect())
     }
 
     #[test]
@@ -130,9 +130,9 @@ mod tests {
         assert_eq!(numbers(&mut recent, at(12), 9), None, "while nothing is in doubt");
         recent.mark_for_replay();
         assert_eq!(numbers(&mut recent, at(12), 2), Some(vec![2, 3]), "1 is 11 seconds old");
-        assert_eq!(recent.done(2), None);
+        assert_eq!(recent.advance_replay(2), None);
         assert_eq!(numbers(&mut recent, at(12), 2), Some(vec![4]));
-        assert_eq!(recent.done(1), Some(3));
+        assert_eq!(recent.advance_replay(1), Some(3));
         assert_eq!(numbers(&mut recent, at(12), 2), None);
         (5..=9).for_each(|number| keep(&mut recent, number, at(13)));
         recent.mark_for_replay();
@@ -144,7 +144,7 @@ mod tests {
         let (mut recent, began) = (RecentWrites::new(&Config::default()), Instant::now());
         (1..=3).for_each(|number| keep(&mut recent, number, began));
         recent.mark_for_replay();
-        assert_eq!(recent.done(2), None);
+        assert_eq!(recent.advance_replay(2), None);
         recent.mark_for_replay();
         assert_eq!(numbers(&mut recent, began, 9), Some(vec![1, 2, 3]));
         assert_eq!(numbers(&mut recent, began + AGE_MAX * 2, 9), None);

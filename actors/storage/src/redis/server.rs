@@ -20,18 +20,18 @@ use super::super::error::StartError;
 use super::master_check::MasterGeneration;
 
 /// The client library supports a private certificate authority only for a single server.
-const ONE_SERVER: &str = "goes with tls = true and a single server; with sentinels or a Redis Cluster, name the file in the \
+const CA_NEEDS_SINGLE_SERVER: &str = "goes with tls = true and a single server; with sentinels or a Redis Cluster, name the file in the \
                           environment variable SSL_CERT_FILE instead";
 
 /// The configured servers.
 pub(super) struct Server {
     config: Config,
-    way: Connector,
-    master_check: MasterGeneration,
+    connector: Connector,
+    master_generation: MasterGeneration,
 }
 
 enum Connector {
-    Alone(Client),
+    Standalone(Client),
     Sentinels(Mutex<SentinelClient>),
     Cluster(ClusterClient),
 }
@@ -39,7 +39,7 @@ enum Connector {
 /// A connection.
 pub(super) enum Link {
     /// To one server.
-    One(MultiplexedConnection),
+    Single(MultiplexedConnection),
     /// To all servers of a cluster. The client library reconnects by itself.
     Cluster(ClusterConnection),
 }
@@ -60,9 +60,9 @@ impl Server {
             });
         }
         if config.ca.is_some() && (!config.tls || config.topology != Topology::Standalone) {
-            return Err(StartError::Setting { setting: "ca", reason: ONE_SERVER });
+            return Err(StartError::Setting { setting: "ca", reason: CA_NEEDS_SINGLE_SERVER });
         }
-        let password = secret("password_file", config.password_file.as_deref())?;
+        let password = read_password("password_file", config.password_file.as_deref())?;
         let servers = config
             .addresses
             .iter()
@@ -76,27 +76,28 @@ impl Server {
             }
             [first, ..] => first.clone(),
         };
-        let mut master_check = MasterGeneration::default();
-        let way = match config.topology {
-            Topology::Standalone => Connector::Alone(client(first, config)?),
+        let mut master_generation = MasterGeneration::default();
+        let connector = match config.topology {
+            Topology::Standalone => Connector::Standalone(client(first, config)?),
             Topology::Cluster => Connector::Cluster(cluster(servers, config.timeout()).map_err(invalid)?),
             Topology::Sentinel => {
-                let secret = secret("sentinel_password_file", config.sentinel_password_file.as_deref())?;
+                let secret =
+                    read_password("sentinel_password_file", config.sentinel_password_file.as_deref())?;
                 let client = || sentinels(&servers, config, secret.as_deref()).map_err(invalid);
-                master_check = MasterGeneration::watched_by(client()?);
+                master_generation = MasterGeneration::watched_by(client()?);
                 Connector::Sentinels(Mutex::new(client()?))
             }
         };
-        Ok(Self { config: config.clone(), way, master_check })
+        Ok(Self { config: config.clone(), connector, master_generation })
     }
 
     /// Connects for the first time, and detects whether a single address belongs to a cluster.
     pub(super) async fn start(&mut self) -> Result<(), StartError> {
-        let outcome = time::timeout(self.config.timeout(), self.look()).await;
+        let outcome = time::timeout(self.config.timeout(), self.detect_topology()).await;
         let outcome = outcome.unwrap_or_else(|_| Err(RedisError::from((ErrorKind::Io, "no answer in time"))));
-        outcome.map_err(|error| refused(&self.config, &error))?;
+        outcome.map_err(|error| start_error(&self.config, &error))?;
         if self.is_cluster() && self.config.ca.is_some() {
-            return Err(StartError::Setting { setting: "ca", reason: ONE_SERVER });
+            return Err(StartError::Setting { setting: "ca", reason: CA_NEEDS_SINGLE_SERVER });
         }
         if self.is_cluster() && self.config.replicas_min > 0 {
             return Err(StartError::Setting {
@@ -107,18 +108,20 @@ impl Server {
         Ok(())
     }
 
-    async fn look(&mut self) -> RedisResult<()> {
-        if let Connector::Alone(_) | Connector::Sentinels(_) = self.way
-            && let Link::One(mut connection) = self.connect().await?
+    async fn detect_topology(&mut self) -> RedisResult<()> {
+        if let Connector::Standalone(_) | Connector::Sentinels(_) = self.connector
+            && let Link::Single(mut connection) = self.connect().await?
         {
-            let facts: String = cmd("INFO").query_async(&mut connection).await?;
-            warn(&facts);
-            if let (Connector::Alone(client), true) = (&self.way, facts.contains("cluster_enabled:1")) {
+            let info: String = cmd("INFO").query_async(&mut connection).await?;
+            warn(&info);
+            if let (Connector::Standalone(client), true) =
+                (&self.connector, info.contains("cluster_enabled:1"))
+            {
                 let seeds = vec![client.get_connection_info().clone()];
-                self.way = Connector::Cluster(cluster(seeds, self.config.timeout())?);
+                self.connector = Connector::Cluster(cluster(seeds, self.config.timeout())?);
             }
         }
-        if let Connector::Cluster(client) = &self.way {
+        if let Connector::Cluster(client) = &self.connector {
             client.get_async_connection().await?;
         }
         Ok(())
@@ -126,12 +129,12 @@ impl Server {
 
     /// Whether keys of different slots may lie on different servers.
     pub(super) fn is_cluster(&self) -> bool {
-        matches!(self.way, Connector::Cluster(..))
+        matches!(self.connector, Connector::Cluster(..))
     }
 
     /// The current master.
-    pub(super) fn master_check(&self) -> &MasterGeneration {
-        &self.master_check
+    pub(super) fn master_generation(&self) -> &MasterGeneration {
+        &self.master_generation
     }
 
     /// Its settings.
@@ -145,14 +148,14 @@ impl Server {
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(self.config.timeout()))
             .set_response_timeout(None);
-        match &self.way {
-            Connector::Alone(client) => {
-                client.get_multiplexed_async_connection_with_config(&config).await.map(Link::One)
+        match &self.connector {
+            Connector::Standalone(client) => {
+                client.get_multiplexed_async_connection_with_config(&config).await.map(Link::Single)
             }
             Connector::Sentinels(client) => {
                 let master = client.lock().await.async_get_client().await?;
-                self.master_check.accept(&master);
-                master.get_multiplexed_async_connection_with_config(&config).await.map(Link::One)
+                self.master_generation.accept(&master);
+                master.get_multiplexed_async_connection_with_config(&config).await.map(Link::Single)
             }
             Connector::Cluster(client) => client.get_async_connection().await.map(Link::Cluster),
         }
@@ -172,14 +175,14 @@ fn invalid(error: RedisError) -> StartError {
     StartError::Settings(error.to_string())
 }
 
-fn refused(config: &Config, error: &RedisError) -> StartError {
+fn start_error(config: &Config, error: &RedisError) -> StartError {
     let reason = error.to_string();
-    let is_log_in = matches!(error.kind(), ErrorKind::AuthenticationFailed)
+    let is_login_error = matches!(error.kind(), ErrorKind::AuthenticationFailed)
         || error.code().is_some_and(|code| matches!(code, "NOAUTH" | "WRONGPASS" | "NOPERM"));
-    if is_log_in {
-        StartError::Refused(reason)
+    if is_login_error {
+        StartError::RedisLoginRefused(reason)
     } else {
-        StartError::Away { addresses: config.addresses.join(", "), reason }
+        StartError::RedisUnreachable { addresses: config.addresses.join(", "), reason }
     }
 }
 
@@ -206,7 +209,7 @@ fn server(address: &str, config: &Config, password: Option<&str>) -> Result<Conn
     place.into_connection_info().map(|info| info.set_redis_settings(settings)).map_err(invalid)
 }
 
-fn secret(setting: &'static str, path: Option<&Path>) -> Result<Option<String>, StartError> {
+fn read_password(setting: &'static str, path: Option<&Path>) -> Result<Option<String>, StartError> {
     let Some(path) = path else { return Ok(None) };
     let text = fs::read_to_string(path).map_err(|error| StartError::Password {
         setting,
@@ -248,16 +251,16 @@ fn sentinels(
 }
 
 /// Warns about settings of the server that can lose data.
-fn warn(facts: &str) {
-    if facts.contains("aof_enabled:0") {
+fn warn(info: &str) {
+    if info.contains("aof_enabled:0") {
         tracing::warn!(
             "Redis has appendonly off: acknowledged writes are lost when it restarts; set appendonly yes"
         );
     }
-    let evicts = facts.lines().any(|line| {
+    let evicts = info.lines().any(|line| {
         line.strip_prefix("maxmemory_policy:").is_some_and(|policy| policy.trim() != "noeviction")
     });
-    if evicts && !facts.contains("maxmemory:0\r") {
+    if evicts && !info.contains("maxmemory:0\r") {
         tracing::warn!("Redis may evict keys to save memory; set maxmemory-policy noeviction");
     }
 }

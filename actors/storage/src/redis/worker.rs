@@ -29,7 +29,7 @@ pub(super) struct StoreWorker {
     slot: u16,
     link: Option<Link>,
     /// The generation of the master when the connection was opened.
-    master_check: u64,
+    master_generation: u64,
     recent: RecentWrites,
 }
 
@@ -53,11 +53,11 @@ impl Worker for StoreWorker {
             };
             match time::timeout_at(deadline, attempt).await {
                 Err(_) => {
-                    self.forget();
+                    self.disconnect();
                     return Err(reason);
                 }
                 Ok(Err(error)) => {
-                    self.forget();
+                    self.disconnect();
                     reason = error.to_string();
                     if !errors::is_temporary(&error) {
                         return Err(reason);
@@ -75,11 +75,11 @@ impl Worker for StoreWorker {
                             by = ScriptReference::Text;
                             continue;
                         }
-                        RetryAction::Reconnect => self.forget(),
+                        RetryAction::Reconnect => self.disconnect(),
                         RetryAction::Wait => self.recent.mark_for_replay(),
                         RetryAction::SendScripts => {}
                     }
-                    reason = worst.map_or(reason, |value| errors::refusal(value).to_string());
+                    reason = worst.map_or(reason, |value| errors::store_error(value).to_string());
                 }
             }
             if Instant::now() + pause >= deadline {
@@ -94,12 +94,12 @@ impl Worker for StoreWorker {
         let now = std::time::Instant::now();
         for (request, values) in group.into_iter().zip(outcomes) {
             let slot = request.slot;
-            match request.into_what() {
+            match request.into_body() {
                 RequestBody::Query(query, answer) => answer.send(commands::reply(&query, values)),
-                RequestBody::Write(batch, mark, answer) => {
-                    let held = commands::yes(values);
-                    if let (Some(mark), Ok(true)) = (mark, &held) {
-                        self.recent.push(slot, batch, mark, now);
+                RequestBody::Write(batch, batch_id, answer) => {
+                    let held = commands::succeeded(values);
+                    if let (Some(batch_id), Ok(true)) = (batch_id, &held) {
+                        self.recent.push(slot, batch, batch_id, now);
                     }
                     answer.send(held.and_then(|held| if held { Ok(()) } else { Err(StoreError::Stale) }));
                 }
@@ -107,7 +107,7 @@ impl Worker for StoreWorker {
                     answer.send(commands::optional(values.into_iter().next().unwrap_or(Value::Nil)))
                 }
                 RequestBody::Swap { answer, .. } | RequestBody::Claim { answer, .. } => {
-                    answer.send(commands::yes(values))
+                    answer.send(commands::succeeded(values))
                 }
                 RequestBody::Close(_) => {}
             }
@@ -123,7 +123,7 @@ impl Worker for StoreWorker {
             let mut probe = cmd("EXISTS");
             probe.arg(format!("{}:{{{}}}:epoch", self.server.config().prefix, self.slot));
             match &mut self.link {
-                Some(Link::One(connection)) => probe.exec_async(connection).await,
+                Some(Link::Single(connection)) => probe.exec_async(connection).await,
                 Some(Link::Cluster(connection)) => probe.exec_async(connection).await,
                 None => Ok(()),
             }
@@ -134,7 +134,7 @@ impl Worker for StoreWorker {
         };
         match outcome {
             Ok(()) => self.recent.trim(std::time::Instant::now()),
-            Err(_) => self.forget(),
+            Err(_) => self.disconnect(),
         }
         outcome
     }
@@ -143,56 +143,58 @@ impl Worker for StoreWorker {
 impl StoreWorker {
     /// A worker that connects when it is first used.
     pub(super) fn new(server: Arc<Server>, slot: u16) -> Self {
-        Self { recent: RecentWrites::new(server.config()), server, slot, link: None, master_check: 0 }
+        Self { recent: RecentWrites::new(server.config()), server, slot, link: None, master_generation: 0 }
     }
 
     /// Sends all requests and returns the results of their commands.
     async fn attempt(&mut self, group: &[Request], by: ScriptReference) -> RedisResult<Vec<Vec<Value>>> {
         let config = self.server.config();
-        let commands =
-            group.iter().map(|request| (request.slot, commands::of(request, &config.prefix, by))).collect();
-        let copies = if group.iter().any(writes) { config.replicas_min } else { 0 };
-        self.exchange(commands, copies).await
+        let commands = group
+            .iter()
+            .map(|request| (request.slot, commands::of_request(request, &config.prefix, by)))
+            .collect();
+        let replicas = if group.iter().any(is_write) { config.replicas_min } else { 0 };
+        self.exchange(commands, replicas).await
     }
 
     /// Connects if needed, and repeats recent writes that a new master may lack.
     async fn connect(&mut self) -> RedisResult<()> {
         let timeout = self.server.config().timeout();
         let late = |_| RedisError::from((ErrorKind::Io, "no answer in time"));
-        let master_check = self.server.master_check().number();
-        if self.master_check != master_check {
-            self.forget();
+        let master_check = self.server.master_generation().current();
+        if self.master_generation != master_check {
+            self.disconnect();
         }
         if self.link.is_none() {
-            self.master_check = master_check;
+            self.master_generation = master_check;
             let link = time::timeout(timeout, self.server.connect()).await;
             self.link = Some(link.map_err(late).flatten()?);
         }
         let prefix = self.server.config().prefix.clone();
-        while let Some(due) = self.recent.due(std::time::Instant::now(), REPLAY_BATCHES_MAX) {
+        while let Some(due) = self.recent.next_to_replay(std::time::Instant::now(), REPLAY_BATCHES_MAX) {
             let again = |kept: &&RecentBatch| {
                 (
                     kept.slot,
-                    vec![commands::write(&kept.batch, Some(kept.mark), &prefix, ScriptReference::Text)],
+                    vec![commands::write(&kept.batch, Some(kept.batch_id), &prefix, ScriptReference::Text)],
                 )
             };
             let commands: Vec<_> = due.iter().map(again).collect();
             let count = commands.len();
-            let copies = self.server.config().replicas_min;
-            let written = time::timeout(timeout, self.exchange(commands, copies)).await;
+            let replicas = self.server.config().replicas_min;
+            let written = time::timeout(timeout, self.exchange(commands, replicas)).await;
             for values in written.map_err(late).flatten()? {
-                let outcome = commands::yes(values);
+                let outcome = commands::succeeded(values);
                 let outcome = match outcome {
                     Ok(true) => "written",
                     Ok(false) => "stale",
-                    Err(StoreError::Away(reason)) => {
+                    Err(StoreError::Unavailable(reason)) => {
                         return Err(RedisError::from((ErrorKind::Io, "the last writes are refused", reason)));
                     }
                     Err(StoreError::Stale | StoreError::Failed(_)) => "failed",
                 };
                 metrics::counter!(REWRITTEN, "outcome" => outcome).increment(1);
             }
-            if let Some(writes) = self.recent.done(count) {
+            if let Some(writes) = self.recent.advance_replay(count) {
                 tracing::info!(
                     writes,
                     "reconnected to Redis; the last acknowledged writes were repeated, in case a replica has taken over"
@@ -206,14 +208,14 @@ impl StoreWorker {
     async fn exchange(
         &mut self,
         commands: Vec<(u16, Vec<Cmd>)>,
-        copies: u32,
+        replicas: u32,
     ) -> RedisResult<Vec<Vec<Value>>> {
         let count = commands.len();
         match &mut self.link {
-            Some(Link::One(connection)) => {
+            Some(Link::Single(connection)) => {
                 let counts: Vec<_> = commands.iter().map(|(_, commands)| commands.len()).collect();
                 let mut values =
-                    send(connection, commands.into_iter().flat_map(|(_, commands)| commands), copies)
+                    send(connection, commands.into_iter().flat_map(|(_, commands)| commands), replicas)
                         .await?
                         .into_iter();
                 let mut take = |count: &usize| values.by_ref().take(*count).collect();
@@ -246,9 +248,9 @@ impl StoreWorker {
     }
 
     /// Drops a broken connection, and schedules a replay. Connections to a cluster reconnect by themselves.
-    fn forget(&mut self) {
+    fn disconnect(&mut self) {
         self.recent.mark_for_replay();
-        self.link.take_if(|link| matches!(link, Link::One(_)));
+        self.link.take_if(|link| matches!(link, Link::Single(_)));
     }
 }
 
@@ -256,21 +258,21 @@ impl StoreWorker {
 async fn send(
     connection: &mut impl ConnectionLike,
     commands: impl IntoIterator<Item = Cmd>,
-    copies: u32,
+    replicas: u32,
 ) -> RedisResult<Vec<Value>> {
     let mut pipeline = Pipeline::new();
     for command in commands {
         pipeline.add_command(command);
     }
-    if copies > 0 {
+    if replicas > 0 {
         // The deadline of the group bounds this wait, and drops the connection.
-        pipeline.cmd("WAIT").arg(copies).arg(0);
+        pipeline.cmd("WAIT").arg(replicas).arg(0);
     }
     let count = pipeline.len();
     connection.req_packed_commands(&pipeline, 0, count).await
 }
 
 /// Whether replicas must confirm the request.
-fn writes(request: &Request) -> bool {
-    matches!(request.what, RequestBody::Write(..) | RequestBody::Swap { .. })
+fn is_write(request: &Request) -> bool {
+    matches!(request.body, RequestBody::Write(..) | RequestBody::Swap { .. })
 }

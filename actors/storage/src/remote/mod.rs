@@ -23,7 +23,7 @@ use super::{Backend, Batch, BatchId, Pending, Storage, slots};
 pub(super) use register::SLOT as REGISTER_SLOT;
 
 /// The longest time for which a node can hold the lease key of the view register.
-pub(super) const KEY_TIME_MAX: Duration = Duration::from_secs(10);
+pub(super) const LEASE_KEY_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A store on a server.
 pub struct RemoteStore {
@@ -41,7 +41,7 @@ struct WorkerPool {
     /// Maps a slot and the number of workers to the index of a worker.
     of_slot: fn(u16, usize) -> usize,
     /// Whether one batch may contain several slots. If not, it is split.
-    whole: bool,
+    allows_multi_slot: bool,
 }
 
 /// The sending side of a worker.
@@ -54,11 +54,11 @@ struct WorkerHandle {
 /// A request to a worker.
 pub(super) struct Request {
     /// Its content.
-    pub(super) what: RequestBody,
+    pub(super) body: RequestBody,
     /// The slot that contains its keys.
     pub(super) slot: u16,
     /// When it was made.
-    since: Instant,
+    queued_at: Instant,
     /// The reserved capacity of the queue. Requests to the register have none.
     _permit: Option<Permit>,
 }
@@ -80,7 +80,7 @@ pub(super) enum RequestBody {
 }
 
 impl RemoteStore {
-    fn send(&self, mark: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
+    fn send(&self, batch_id: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
         let touched = slots::of_batch(&batch);
         let Some(slot) = touched.first().copied() else {
             return Pending::ready(Ok(()));
@@ -90,23 +90,23 @@ impl RemoteStore {
             Err(error) => return Pending::ready(Err(error)),
         };
         let (answer, pending) = Pending::channel();
-        if self.workers.whole || touched.len() == 1 {
-            self.workers.of(slot).send(RequestBody::Write(batch, mark, answer), slot, Some(permit));
+        if self.workers.allows_multi_slot || touched.len() == 1 {
+            self.workers.of(slot).send(RequestBody::Write(batch, batch_id, answer), slot, Some(permit));
         } else {
-            multi_slot::write(&self.runtime, &self.workers, (&batch, mark), &touched, answer, permit);
+            multi_slot::write(&self.runtime, &self.workers, (&batch, batch_id), &touched, answer, permit);
         }
         pending
     }
 
     fn admit(&self, slot: u16, bytes: usize) -> Result<Permit, StoreError> {
         if self.closed.load(Ordering::SeqCst) {
-            return Err(StoreError::Away("it was closed".to_owned()));
+            return Err(StoreError::Unavailable("it was closed".to_owned()));
         }
         if !self.workers.of(slot).is_reachable() {
             // The worker reconnects by itself. Until then requests fail at once.
-            return Err(StoreError::Away("the server has not been reached for a while".to_owned()));
+            return Err(StoreError::Unavailable("the server has not been reached for a while".to_owned()));
         }
-        self.budget.take(bytes)
+        self.budget.reserve(bytes)
     }
 }
 
@@ -150,8 +150,8 @@ impl Storage for RemoteStore {
 }
 
 impl Backend for RemoteStore {
-    fn write_once(&self, mark: BatchId, batch: Arc<Batch>) -> Pending<()> {
-        self.send(Some(mark), batch)
+    fn write_once(&self, batch_id: BatchId, batch: Arc<Batch>) -> Pending<()> {
+        self.send(Some(batch_id), batch)
     }
 }
 
@@ -167,14 +167,14 @@ impl WorkerHandle {
     }
 
     /// Sends a request. If the worker has ended, the request fails as unavailable.
-    fn send(&self, what: RequestBody, slot: u16, permit: Option<Permit>) {
-        let _ = self.requests.send(Request { what, slot, since: Instant::now(), _permit: permit });
+    fn send(&self, body: RequestBody, slot: u16, permit: Option<Permit>) {
+        let _ = self.requests.send(Request { body, slot, queued_at: Instant::now(), _permit: permit });
     }
 }
 
 impl Request {
     /// Returns the body, and releases the reserved capacity of the queue.
-    pub(super) fn into_what(self) -> RequestBody {
-        self.what
+    pub(super) fn into_body(self) -> RequestBody {
+        self.body
     }
 }

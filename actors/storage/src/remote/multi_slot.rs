@@ -16,7 +16,7 @@ type Part = (u16, Batch);
 pub(super) fn write(
     runtime: &Handle,
     workers: &WorkerPool,
-    (batch, mark): (&Batch, Option<BatchId>),
+    (batch, batch_id): (&Batch, Option<BatchId>),
     touched: &[u16],
     answer: AnswerSender<()>,
     permit: Permit,
@@ -25,22 +25,22 @@ pub(super) fn write(
     let mut now = split(batch, touched);
     let later = if fenced { now.split_off(1) } else { vec![] };
     // These parts are sent before the task is spawned, so they keep the order of the calls.
-    let sent: Vec<_> = now.into_iter().map(|part| send(workers, mark, part)).collect();
+    let sent: Vec<_> = now.into_iter().map(|part| send(workers, batch_id, part)).collect();
     let workers = workers.clone();
     runtime.spawn(async move {
         let _permit = permit;
         let mut outcome = join_all(sent).await.into_iter().collect::<Result<Vec<()>, _>>().map(drop);
         if outcome.is_ok() {
-            let sent: Vec<_> = later.into_iter().map(|part| send(&workers, mark, part)).collect();
+            let sent: Vec<_> = later.into_iter().map(|part| send(&workers, batch_id, part)).collect();
             outcome = join_all(sent).await.into_iter().collect::<Result<Vec<()>, _>>().map(drop);
         }
         answer.send(outcome);
     });
 }
 
-fn send(workers: &WorkerPool, mark: Option<BatchId>, (slot, part): Part) -> Pending<()> {
+fn send(workers: &WorkerPool, batch_id: Option<BatchId>, (slot, part): Part) -> Pending<()> {
     let (answer, pending) = Pending::channel();
-    workers.of(slot).send(RequestBody::Write(Arc::new(part), mark, answer), slot, None);
+    workers.of(slot).send(RequestBody::Write(Arc::new(part), batch_id, answer), slot, None);
     pending
 }
 

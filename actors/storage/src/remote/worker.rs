@@ -57,7 +57,7 @@ pub(crate) async fn open<W: Worker, F: Future<Output = Result<(Vec<W>, bool), St
             Err(error) => return drop(started.send(Err(StartError::Thread(error)))),
         };
         runtime.block_on(async move {
-            let (workers, whole) = match connect().await {
+            let (workers, allows_multi_slot) = match connect().await {
                 Ok(connected) => connected,
                 Err(error) => return drop(started.send(Err(error))),
             };
@@ -68,7 +68,7 @@ pub(crate) async fn open<W: Worker, F: Future<Output = Result<(Vec<W>, bool), St
                 all.push(WorkerHandle { requests, reachable: Arc::clone(&reachable) });
                 running.push(tokio::spawn(run(worker, queue, reachable, timeout)));
             }
-            let (workers, runtime) = (WorkerPool { all, of_slot, whole }, Handle::current());
+            let (workers, runtime) = (WorkerPool { all, of_slot, allows_multi_slot }, Handle::current());
             let _ =
                 started.send(Ok(RemoteStore { budget, closed: AtomicBool::new(false), workers, runtime }));
             for worker in running {
@@ -101,7 +101,7 @@ async fn run<W: Worker>(
             continue;
         };
         let Some(first) = first else { return };
-        let deadline = Instant::from_std(first.since) + timeout;
+        let deadline = Instant::from_std(first.queued_at) + timeout;
         let (group, close) = gather(first, &mut queue);
         if !group.is_empty() {
             let outcomes = worker.execute(&group, deadline).await;
@@ -127,7 +127,7 @@ fn gather(
     let mut group = Vec::new();
     for request in std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok())).take(GROUP_MAX)
     {
-        match request.what {
+        match request.body {
             RequestBody::Close(done) => return (group, Some(done)),
             _ => group.push(request),
         }
@@ -136,8 +136,8 @@ fn gather(
 }
 
 fn fail(request: Request, reason: &str) {
-    let error = StoreError::Away(reason.to_owned());
-    match request.into_what() {
+    let error = StoreError::Unavailable(reason.to_owned());
+    match request.into_body() {
         RequestBody::Query(_, answer) => answer.send(Err(error)),
         RequestBody::Write(_, _, answer) => answer.send(Err(error)),
         RequestBody::Load(answer) => answer.send(Err(error)),

@@ -24,7 +24,7 @@ use queue::{Queue, SentRequest};
 pub(super) use report::describe;
 
 /// Interval at which waiting requests are checked, and the interval while there are none.
-const LOOK: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+const TICK_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// How long closing waits for earlier requests.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -41,8 +41,8 @@ struct Shared {
     /// The state of the queue, as an index into [`STATES`]. It is read for each stanza, so it needs no lock.
     state: AtomicU8,
     /// Requests may be waiting, so the shorter interval applies.
-    waits: AtomicBool,
-    looker: Mutex<Option<Thread>>,
+    has_waiting: AtomicBool,
+    timer_thread: Mutex<Option<Thread>>,
 }
 
 impl RetryingStorage {
@@ -53,9 +53,9 @@ impl RetryingStorage {
     pub fn new(store: Arc<dyn Backend>, bytes_max: usize, time_max: Duration) -> Result<Self, StartError> {
         let Self(shared) = Self::without_thread(store, bytes_max, time_max);
         let weak = Arc::downgrade(&shared);
-        let thread = thread::Builder::new().name("store-wait".to_owned()).spawn(move || look_after(&weak));
+        let thread = thread::Builder::new().name("store-wait".to_owned()).spawn(move || run_timer(&weak));
         let thread = thread.map_err(StartError::Thread)?.thread().clone();
-        *shared.looker.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
+        *shared.timer_thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
         Ok(Self(shared))
     }
 
@@ -65,22 +65,22 @@ impl RetryingStorage {
             store,
             queue: Mutex::new(Queue::new(bytes_max, time_max)),
             state: AtomicU8::default(),
-            waits: AtomicBool::new(false),
-            looker: Mutex::new(None),
+            has_waiting: AtomicBool::new(false),
+            timer_thread: Mutex::new(None),
         }))
     }
 
     /// Repeats the writes that are due, and ends the requests whose timeout has passed.
     pub fn tick(&self) {
-        self.0.look();
+        self.0.tick();
     }
 }
 
 #[async_trait]
 impl Storage for RetryingStorage {
     fn query(&self, query: Query) -> Pending<Reply> {
-        let passes = self.0.queue().passes(&query);
-        if passes { self.0.store.query(query) } else { self.0.ask(query) }
+        let passes = self.0.queue().can_bypass(&query);
+        if passes { self.0.store.query(query) } else { self.0.queue_query(query) }
     }
 
     fn write(&self, batch: Batch) -> Pending<()> {
@@ -92,7 +92,7 @@ impl Storage for RetryingStorage {
             }
             self.0.start(&mut queue)
         };
-        self.0.follow(sent);
+        self.0.await_results(sent);
         pending
     }
 
@@ -133,7 +133,7 @@ impl Shared {
         sent
     }
 
-    fn ask(self: &Arc<Self>, query: Query) -> Pending<Reply> {
+    fn queue_query(self: &Arc<Self>, query: Query) -> Pending<Reply> {
         let (answer, pending) = Pending::channel();
         let sent = {
             let mut queue = self.queue();
@@ -142,19 +142,19 @@ impl Shared {
             }
             self.start(&mut queue)
         };
-        self.follow(sent);
+        self.await_results(sent);
         pending
     }
 
     /// Registers for the answers of sent requests. The lock must not be held, because answers may arrive at once.
-    fn follow(self: &Arc<Self>, sent: Vec<SentRequest>) {
+    fn await_results(self: &Arc<Self>, sent: Vec<SentRequest>) {
         for sent in sent {
             match sent {
                 SentRequest::Write(id, pending) => {
                     let shared = Arc::downgrade(self);
                     pending.then(move |outcome| {
                         if let Some(shared) = shared.upgrade() {
-                            shared.written(id, outcome);
+                            shared.on_write_result(id, outcome);
                         }
                     });
                 }
@@ -163,44 +163,44 @@ impl Shared {
         }
     }
 
-    fn written(self: &Arc<Self>, id: u64, outcome: Result<(), StoreError>) {
-        let away = matches!(outcome, Err(StoreError::Away(_)));
-        let (sent, told) = {
+    fn on_write_result(self: &Arc<Self>, id: u64, outcome: Result<(), StoreError>) {
+        let unavailable = matches!(outcome, Err(StoreError::Unavailable(_)));
+        let (sent, results) = {
             let mut queue = self.queue();
-            let told = queue.settle(id, outcome, Instant::now());
-            (self.start(&mut queue), told)
+            let results = queue.handle_result(id, outcome, Instant::now());
+            (self.start(&mut queue), results)
         };
-        told.into_iter().for_each(|(answer, outcome)| answer.send(outcome));
-        self.follow(sent);
-        if away && !self.waits.swap(true, Ordering::AcqRel) {
-            let looker = self.looker.lock().unwrap_or_else(PoisonError::into_inner);
-            looker.iter().for_each(Thread::unpark);
+        results.into_iter().for_each(|(answer, outcome)| answer.send(outcome));
+        self.await_results(sent);
+        if unavailable && !self.has_waiting.swap(true, Ordering::AcqRel) {
+            let timer_thread = self.timer_thread.lock().unwrap_or_else(PoisonError::into_inner);
+            timer_thread.iter().for_each(Thread::unpark);
         }
     }
 
     /// Retries the writes that are due, and fails the requests that have timed out. Returns whether any request waits.
-    fn look(self: &Arc<Self>) -> bool {
-        let (sent, told, waits) = {
+    fn tick(self: &Arc<Self>) -> bool {
+        let (sent, results, waits) = {
             let mut queue = self.queue();
-            let told = queue.expire(Instant::now());
+            let results = queue.expire(Instant::now());
             let sent = self.start(&mut queue);
             queue.report();
             let waits = queue.len() > 0;
-            self.waits.store(waits, Ordering::Release);
-            (sent, told, waits)
+            self.has_waiting.store(waits, Ordering::Release);
+            (sent, results, waits)
         };
-        told.tell();
-        self.follow(sent);
+        results.send_errors();
+        self.await_results(sent);
         waits
     }
 }
 
-fn look_after(shared: &Weak<Shared>) {
-    let mut pause = LOOK.1;
+fn run_timer(shared: &Weak<Shared>) {
+    let mut pause = TICK_INTERVALS.1;
     loop {
         thread::park_timeout(pause);
         let Some(shared) = shared.upgrade() else { return };
-        pause = if shared.look() { LOOK.0 } else { LOOK.1 };
+        pause = if shared.tick() { TICK_INTERVALS.0 } else { TICK_INTERVALS.1 };
     }
 }
 

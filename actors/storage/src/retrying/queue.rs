@@ -18,17 +18,17 @@ const QUERY_TIME_MAX: Duration = Duration::from_secs(5);
 /// The queue is stalled if the store has not written a batch in this time.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// The shortest and longest pause before a write is repeated.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 /// Limits for batches of one slot that are sent together: their number, and the time between their timeouts.
-const TOGETHER_MAX: (usize, Duration) = (64, Duration::from_millis(500));
+const COMBINE_MAX: (usize, Duration) = (64, Duration::from_millis(500));
 
 /// The waiting requests.
 pub(super) struct Queue {
     bytes_max: usize,
     time_max: Duration,
     writer: u64,
-    number: u64,
-    last: u64,
+    batch_number: u64,
+    last_id: u64,
     bytes: usize,
     entries: BTreeMap<u64, Entry>,
     slots: HashMap<u16, VecDeque<u64>>,
@@ -37,7 +37,7 @@ pub(super) struct Queue {
     /// Requests that have a timeout or were sent. Only these need a periodic check.
     timed: BTreeSet<u64>,
     is_stalled: bool,
-    resting: usize,
+    backing_off: usize,
     closed: Option<Vec<AnswerSender<()>>>,
     report: OutageReporter,
 }
@@ -45,8 +45,8 @@ pub(super) struct Queue {
 struct Entry {
     slots: Vec<u16>,
     bytes: usize,
-    since: Instant,
-    what: RequestBody,
+    queued_at: Instant,
+    body: RequestBody,
 }
 
 enum RequestBody {
@@ -59,11 +59,11 @@ enum RequestBody {
     /// A batch that is in flight or waits for a retry, with the original batches that it combines.
     Started {
         batch: Arc<Batch>,
-        mark: BatchId,
+        batch_id: BatchId,
         parts: Vec<SentBatch>,
         first_sent: Instant,
-        pause: Duration,
-        rests_until: Option<Instant>,
+        backoff: Duration,
+        retry_at: Option<Instant>,
     },
 }
 
@@ -102,7 +102,7 @@ pub(super) struct ExpiredRequests {
 
 impl ExpiredRequests {
     /// Sends the errors to the callers.
-    pub(super) fn tell(self) {
+    pub(super) fn send_errors(self) {
         self.writes.into_iter().for_each(|(answer, error)| answer.send(Err(error)));
         self.queries.into_iter().for_each(|(answer, error)| answer.send(Err(error)));
     }
@@ -115,15 +115,15 @@ impl Queue {
             bytes_max,
             time_max,
             writer: simulation::random(),
-            number: 0,
-            last: 0,
+            batch_number: 0,
+            last_id: 0,
             bytes: 0,
             entries: BTreeMap::new(),
             slots: HashMap::new(),
             ready: Vec::new(),
             timed: BTreeSet::new(),
             is_stalled: false,
-            resting: 0,
+            backing_off: 0,
             closed: None,
             report: OutageReporter::default(),
         }
@@ -146,12 +146,12 @@ impl Queue {
 
     /// Whether a query can be sent at once, because no write of its slot waits. In a stalled queue only writes to its key
     /// count, because a store with a full disk still answers queries.
-    pub(super) fn passes(&self, query: &Query) -> bool {
+    pub(super) fn can_bypass(&self, query: &Query) -> bool {
         if self.slots.is_empty() {
             return true;
         }
         self.slots.get(&slots::of_query(query)).is_none_or(|waiting| {
-            let batches = waiting.iter().filter_map(|id| self.entries.get(id)?.what.batch());
+            let batches = waiting.iter().filter_map(|id| self.entries.get(id)?.body.batch());
             self.is_stalled && batches.flat_map(|batch| &batch.writes).all(|write| write.key() != query.key())
         })
     }
@@ -186,26 +186,26 @@ impl Queue {
         &mut self,
         slots: Vec<u16>,
         bytes: usize,
-        since: Instant,
-        what: RequestBody,
+        queued_at: Instant,
+        body: RequestBody,
     ) -> Result<(), StoreError> {
         if self.closed.is_some() {
-            return Err(StoreError::Away("it was closed".to_owned()));
+            return Err(StoreError::Unavailable("it was closed".to_owned()));
         }
         let full = self.bytes + bytes > self.bytes_max || self.entries.len() >= budget::REQUESTS_MAX;
         // A single large batch is accepted if no other request waits.
-        if full && what.has_timeout() && !self.entries.is_empty() {
+        if full && body.has_timeout() && !self.entries.is_empty() {
             self.report.refused(self.bytes, self.entries.len());
-            return Err(StoreError::Away("its queue is full".to_owned()));
+            return Err(StoreError::Unavailable("its queue is full".to_owned()));
         }
-        self.last += 1;
+        self.last_id += 1;
         for slot in &slots {
-            self.slots.entry(*slot).or_default().push_back(self.last);
+            self.slots.entry(*slot).or_default().push_back(self.last_id);
         }
         self.bytes += bytes;
-        self.timed.extend(what.has_timeout().then_some(self.last));
-        self.entries.insert(self.last, Entry { slots, bytes, since, what });
-        self.ready.push(self.last);
+        self.timed.extend(body.has_timeout().then_some(self.last_id));
+        self.entries.insert(self.last_id, Entry { slots, bytes, queued_at, body });
+        self.ready.push(self.last_id);
         Ok(())
     }
 
@@ -219,47 +219,47 @@ impl Queue {
             if !entry.slots.iter().all(|slot| self.slots[slot].front() == Some(&id)) {
                 continue;
             }
-            match &entry.what {
-                RequestBody::Query(..) => sent.extend(self.ask(id, store)),
+            match &entry.body {
+                RequestBody::Query(..) => sent.extend(self.send_query(id, store)),
                 RequestBody::Write { .. } => {
-                    self.begin(id);
+                    self.combine(id);
                     sent.extend(self.send(id, store));
                 }
-                RequestBody::Started { rests_until: Some(_), .. } => sent.extend(self.send(id, store)),
-                RequestBody::Started { rests_until: None, .. } => {}
+                RequestBody::Started { retry_at: Some(_), .. } => sent.extend(self.send(id, store)),
+                RequestBody::Started { retry_at: None, .. } => {}
             }
         }
         sent
     }
 
-    fn ask(&mut self, id: u64, store: &dyn Backend) -> Option<SentRequest> {
-        match self.remove(id)?.what {
+    fn send_query(&mut self, id: u64, store: &dyn Backend) -> Option<SentRequest> {
+        match self.remove(id)?.body {
             RequestBody::Query(query, answer) => Some(SentRequest::Query(store.query(query), answer)),
             RequestBody::Write { .. } | RequestBody::Started { .. } => None,
         }
     }
 
     /// Combines a batch with the batches of its slot that were queued shortly after it.
-    fn begin(&mut self, id: u64) {
+    fn combine(&mut self, id: u64) {
         let Some(entry) = self.entries.get(&id) else { return };
         let mut ids = vec![id];
-        if let (RequestBody::Write { alone: false, batch, .. }, [slot]) = (&entry.what, &entry.slots[..]) {
-            let (fence, until) = (batch.fence, entry.since + TOGETHER_MAX.1);
+        if let (RequestBody::Write { alone: false, batch, .. }, [slot]) = (&entry.body, &entry.slots[..]) {
+            let (fence, until) = (batch.fence, entry.queued_at + COMBINE_MAX.1);
             let joins = |id: &&u64| {
                 self.entries.get(id).is_some_and(|next| {
                     next.slots.len() == 1
-                        && next.what.has_timeout() == entry.what.has_timeout()
-                        && (next.since <= until || !next.what.has_timeout())
-                        && matches!(&next.what, RequestBody::Write { batch, alone: false, .. } if batch.fence == fence)
+                        && next.body.has_timeout() == entry.body.has_timeout()
+                        && (next.queued_at <= until || !next.body.has_timeout())
+                        && matches!(&next.body, RequestBody::Write { batch, alone: false, .. } if batch.fence == fence)
                 })
             };
-            ids.extend(self.slots[slot].iter().skip(1).take(TOGETHER_MAX.0 - 1).take_while(joins));
+            ids.extend(self.slots[slot].iter().skip(1).take(COMBINE_MAX.0 - 1).take_while(joins));
         }
         let Some(first) = self.entries.get(&id) else { return };
-        let (slots, since) = (first.slots.clone(), first.since);
+        let (slots, queued_at) = (first.slots.clone(), first.queued_at);
         let mut parts = Vec::with_capacity(ids.len());
         for id in ids {
-            if let Some(Entry { bytes, what: RequestBody::Write { batch, answer, .. }, .. }) =
+            if let Some(Entry { bytes, body: RequestBody::Write { batch, answer, .. }, .. }) =
                 self.entries.remove(&id)
             {
                 self.timed.remove(&id);
@@ -278,61 +278,61 @@ impl Queue {
                 writes: parts.iter().flat_map(|part| part.batch.writes.clone()).collect(),
             }),
         };
-        self.number += 1;
-        let mark = BatchId { writer: self.writer, number: self.number };
+        self.batch_number += 1;
+        let batch_id = BatchId { writer: self.writer, number: self.batch_number };
         let bytes = parts.iter().map(|part| part.bytes).sum();
-        let what = RequestBody::Started {
+        let body = RequestBody::Started {
             batch,
-            mark,
+            batch_id,
             parts,
             first_sent: Instant::now(),
-            pause: PAUSE.0,
-            rests_until: None,
+            backoff: BACKOFF.0,
+            retry_at: None,
         };
         self.timed.insert(id);
-        self.entries.insert(id, Entry { slots, bytes, since, what });
+        self.entries.insert(id, Entry { slots, bytes, queued_at, body });
     }
 
     fn send(&mut self, id: u64, store: &dyn Backend) -> Option<SentRequest> {
-        let RequestBody::Started { batch, mark, rests_until, .. } = &mut self.entries.get_mut(&id)?.what
+        let RequestBody::Started { batch, batch_id, retry_at, .. } = &mut self.entries.get_mut(&id)?.body
         else {
             return None;
         };
-        if rests_until.take().is_some() {
-            self.resting -= 1;
+        if retry_at.take().is_some() {
+            self.backing_off -= 1;
         }
-        Some(SentRequest::Write(id, store.write_once(*mark, batch.clone())))
+        Some(SentRequest::Write(id, store.write_once(*batch_id, batch.clone())))
     }
 
     /// Handles the answer to a sent request. Returns the senders to inform.
-    pub(super) fn settle(
+    pub(super) fn handle_result(
         &mut self,
         id: u64,
         outcome: Result<(), StoreError>,
         now: Instant,
     ) -> Vec<(AnswerSender<()>, Result<(), StoreError>)> {
         let Some(entry) = self.entries.get_mut(&id) else { return Vec::new() };
-        let is_over = entry.what.has_timeout() && now >= entry.since + self.time_max;
-        let RequestBody::Started { parts, pause, rests_until, .. } = &mut entry.what else {
+        let is_over = entry.body.has_timeout() && now >= entry.queued_at + self.time_max;
+        let RequestBody::Started { parts, backoff, retry_at, .. } = &mut entry.body else {
             return Vec::new();
         };
         match &outcome {
-            Err(StoreError::Away(reason)) if !is_over => {
-                *rests_until = Some(now + *pause * (50 + (simulation::random() % 50) as u32) / 100);
-                *pause = PAUSE.1.min(*pause * 2);
-                self.resting += 1;
-                self.report.rests(reason, now);
+            Err(StoreError::Unavailable(reason)) if !is_over => {
+                *retry_at = Some(now + *backoff * (50 + (simulation::random() % 50) as u32) / 100);
+                *backoff = BACKOFF.1.min(*backoff * 2);
+                self.backing_off += 1;
+                self.report.record_retry(reason, now);
                 return Vec::new();
             }
             // One of the combined batches may have caused the error, so each is sent alone.
             Err(StoreError::Failed(_)) if parts.len() > 1 => {
-                self.take_apart(id);
+                self.split(id);
                 return Vec::new();
             }
             _ => {}
         }
-        self.report.ended(&outcome, *pause > PAUSE.0);
-        match self.remove(id).map(|entry| entry.what) {
+        self.report.record_result(&outcome, *backoff > BACKOFF.0);
+        match self.remove(id).map(|entry| entry.body) {
             Some(RequestBody::Started { parts, .. }) => {
                 parts.into_iter().map(|part| (part.answer, outcome.clone())).collect()
             }
@@ -341,8 +341,8 @@ impl Queue {
     }
 
     /// Splits a failed combined batch, and queues its parts again before later requests.
-    fn take_apart(&mut self, id: u64) {
-        let Some(Entry { slots, since, what: RequestBody::Started { parts, .. }, .. }) =
+    fn split(&mut self, id: u64) {
+        let Some(Entry { slots, queued_at, body: RequestBody::Started { parts, .. }, .. }) =
             self.entries.remove(&id)
         else {
             return;
@@ -351,13 +351,13 @@ impl Queue {
         queue.pop_front();
         for (at, part) in parts.into_iter().enumerate() {
             // The first part keeps the id. The others get new ones.
-            let id = if at == 0 { id } else { self.last + at as u64 };
+            let id = if at == 0 { id } else { self.last_id + at as u64 };
             queue.insert(at, id);
             self.timed.insert(id);
-            let what = RequestBody::Write { batch: part.batch, answer: part.answer, alone: true };
-            self.entries.insert(id, Entry { slots: slots.clone(), bytes: part.bytes, since, what });
+            let body = RequestBody::Write { batch: part.batch, answer: part.answer, alone: true };
+            self.entries.insert(id, Entry { slots: slots.clone(), bytes: part.bytes, queued_at, body });
         }
-        self.last += TOGETHER_MAX.0 as u64;
+        self.last_id += COMBINE_MAX.0 as u64;
         self.ready.push(id);
     }
 
@@ -387,13 +387,13 @@ impl Queue {
         let mut over = Vec::new();
         self.is_stalled = false;
         for (id, entry) in self.timed.iter().filter_map(|id| self.entries.get_key_value(id)) {
-            let is_over = entry.what.has_timeout() && now >= entry.since + self.time_max;
-            match &entry.what {
-                RequestBody::Query(..) if now >= entry.since + QUERY_TIME_MAX => over.push(*id),
+            let is_over = entry.body.has_timeout() && now >= entry.queued_at + self.time_max;
+            match &entry.body {
+                RequestBody::Query(..) if now >= entry.queued_at + QUERY_TIME_MAX => over.push(*id),
                 RequestBody::Write { .. } if is_over => over.push(*id),
-                RequestBody::Started { first_sent, rests_until, .. } => {
+                RequestBody::Started { first_sent, retry_at, .. } => {
                     self.is_stalled |= now >= *first_sent + STALLED_AFTER;
-                    match rests_until {
+                    match retry_at {
                         Some(_) if is_over => over.push(*id),
                         Some(until) if now >= *until => self.ready.push(*id),
                         Some(_) | None => {}
@@ -404,23 +404,23 @@ impl Queue {
         }
         let mut expired = ExpiredRequests::default();
         for id in over {
-            self.give_up(id, "it has not recovered in time", &mut expired);
+            self.fail(id, "it has not recovered in time", &mut expired);
         }
         expired
     }
 
-    fn give_up(&mut self, id: u64, why: &str, expired: &mut ExpiredRequests) {
+    fn fail(&mut self, id: u64, why: &str, expired: &mut ExpiredRequests) {
         let Some(entry) = self.remove(id) else { return };
-        let away = || StoreError::Away(why.to_owned());
-        match entry.what {
-            RequestBody::Query(_, answer) => expired.queries.push((answer, away())),
-            RequestBody::Write { answer, .. } => expired.writes.push((answer, away())),
-            RequestBody::Started { parts, rests_until, .. } => {
-                self.resting -= usize::from(rests_until.is_some());
-                expired.writes.extend(parts.into_iter().map(|part| (part.answer, away())));
+        let unavailable = || StoreError::Unavailable(why.to_owned());
+        match entry.body {
+            RequestBody::Query(_, answer) => expired.queries.push((answer, unavailable())),
+            RequestBody::Write { answer, .. } => expired.writes.push((answer, unavailable())),
+            RequestBody::Started { parts, retry_at, .. } => {
+                self.backing_off -= usize::from(retry_at.is_some());
+                expired.writes.extend(parts.into_iter().map(|part| (part.answer, unavailable())));
             }
         }
-        self.report.ended(&Err(away()), true);
+        self.report.record_result(&Err(unavailable()), true);
     }
 
     /// Refuses further requests. The result completes when the queue is empty.
@@ -438,7 +438,7 @@ impl Queue {
     pub(super) fn abandon(&mut self) {
         let mut expired = ExpiredRequests::default();
         for id in self.entries.keys().copied().collect::<Vec<_>>() {
-            self.give_up(id, "it was closed", &mut expired);
+            self.fail(id, "it was closed", &mut expired);
         }
         if !expired.writes.is_empty() {
             tracing::error!(
@@ -455,7 +455,7 @@ impl Queue {
         if self.state() >= QueueState::Full {
             self.report.full(self.bytes, self.entries.len());
         }
-        let oldest = self.entries.values().next().map(|entry| entry.since.elapsed());
-        self.report.look(self.entries.len(), self.bytes, oldest.unwrap_or_default(), self.resting);
+        let oldest = self.entries.values().next().map(|entry| entry.queued_at.elapsed());
+        self.report.tick(self.entries.len(), self.bytes, oldest.unwrap_or_default(), self.backing_off);
     }
 }

@@ -10,10 +10,10 @@ const BYTES: &str = "muster_storage_queue_bytes";
 const OLDEST: &str = "muster_storage_queue_oldest_seconds";
 const RETRIES: &str = "muster_storage_retries_total";
 const LATE: &str = "muster_storage_writes_late_total";
-const LOST: &str = "muster_storage_writes_refused_total";
+const REFUSED: &str = "muster_storage_writes_refused_total";
 
 /// Interval of log lines during an outage.
-const AGAIN: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Describes the metrics of the queue.
 pub(crate) fn describe() {
@@ -26,7 +26,7 @@ pub(crate) fn describe() {
     );
     describe_counter!(LATE, Unit::Count, "Writes that succeeded after a retry.");
     describe_counter!(
-        LOST,
+        REFUSED,
         Unit::Count,
         "Writes refused with a temporary error, by reason (full, time, stale, failed)."
     );
@@ -48,61 +48,62 @@ pub(super) struct OutageReporter {
 struct Outage {
     since: Instant,
     reason: String,
-    told: Instant,
+    logged_at: Instant,
     late: u64,
     refused: u64,
     /// The last answered write succeeded.
-    recovers: bool,
+    is_recovering: bool,
 }
 
 impl OutageReporter {
     /// Records that a write has failed and waits for a retry.
-    pub(super) fn rests(&mut self, reason: &str, now: Instant) {
+    pub(super) fn record_retry(&mut self, reason: &str, now: Instant) {
         counter!(RETRIES).increment(1);
         match &mut self.outage {
             Some(outage) => {
                 reason.clone_into(&mut outage.reason);
-                outage.recovers = false;
+                outage.is_recovering = false;
             }
             None => {
                 tracing::warn!(%reason, "the store does not accept writes; they wait, and everything that needs no store continues");
                 let reason = reason.to_owned();
-                let outage = Outage { since: now, reason, told: now, late: 0, refused: 0, recovers: false };
+                let outage =
+                    Outage { since: now, reason, logged_at: now, late: 0, refused: 0, is_recovering: false };
                 self.outage = Some(outage);
             }
         }
     }
 
     /// Records the final result of a write, perhaps after retries.
-    pub(super) fn ended(&mut self, outcome: &Result<(), StoreError>, repeated: bool) {
+    pub(super) fn record_result(&mut self, outcome: &Result<(), StoreError>, repeated: bool) {
         let why = match outcome {
             Ok(()) => {
                 let Some(outage) = &mut self.outage else { return };
-                outage.recovers = true;
+                outage.is_recovering = true;
                 if repeated {
                     counter!(LATE).increment(1);
                     outage.late += 1;
                 }
                 return;
             }
-            Err(StoreError::Away(_)) => "time",
+            Err(StoreError::Unavailable(_)) => "time",
             Err(StoreError::Stale) => "stale",
             Err(StoreError::Failed(_)) => "failed",
         };
-        counter!(LOST, "why" => why).increment(1);
+        counter!(REFUSED, "why" => why).increment(1);
         self.outage.iter_mut().for_each(|outage| outage.refused += 1);
     }
 
     /// A request was refused because the queue is full.
     pub(super) fn refused(&mut self, bytes: usize, waiting: usize) {
-        counter!(LOST, "why" => "full").increment(1);
+        counter!(REFUSED, "why" => "full").increment(1);
         self.outage.iter_mut().for_each(|outage| outage.refused += 1);
         self.full(bytes, waiting);
     }
 
     /// Logs from time to time that the queue is full.
     pub(super) fn full(&mut self, bytes: usize, waiting: usize) {
-        if self.full.is_none_or(|told| told.elapsed() >= AGAIN) {
+        if self.full.is_none_or(|told| told.elapsed() >= LOG_INTERVAL) {
             self.full = Some(Instant::now());
             tracing::error!(
                 bytes,
@@ -114,17 +115,17 @@ impl OutageReporter {
 
     /// Updates the gauges. Ends the outage when no write waits for a retry.
     #[allow(clippy::cast_precision_loss)] // gauges are floating point
-    pub(super) fn look(&mut self, waiting: usize, bytes: usize, oldest: Duration, resting: usize) {
+    pub(super) fn tick(&mut self, waiting: usize, bytes: usize, oldest: Duration, backing_off: usize) {
         gauge!(BYTES).set(bytes as f64);
         gauge!(OLDEST).set(oldest.as_secs_f64());
         let Some(outage) = &mut self.outage else { return };
         let seconds = outage.since.elapsed().as_secs();
-        if outage.recovers && resting == 0 {
+        if outage.is_recovering && backing_off == 0 {
             let (late, refused) = (outage.late, outage.refused);
             tracing::info!(seconds, late, refused, "the store accepts writes again");
             self.outage = None;
-        } else if waiting > 0 && outage.told.elapsed() >= AGAIN {
-            outage.told = Instant::now();
+        } else if waiting > 0 && outage.logged_at.elapsed() >= LOG_INTERVAL {
+            outage.logged_at = Instant::now();
             let (reason, refused) = (&outage.reason, outage.refused);
             let oldest = oldest.as_secs();
             tracing::warn!(seconds, waiting, bytes, oldest, refused, %reason, "the store still does not accept writes");

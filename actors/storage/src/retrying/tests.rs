@@ -47,7 +47,7 @@ impl FaultyStore {
 }
 
 fn away<T>() -> Pending<T> {
-    Pending::ready(Err(StoreError::Away("told to".to_owned())))
+    Pending::ready(Err(StoreError::Unavailable("told to".to_owned())))
 }
 
 #[async_trait]
@@ -78,20 +78,20 @@ impl Storage for FaultyStore {
 }
 
 impl Backend for FaultyStore {
-    fn write_once(&self, mark: BatchId, batch: Arc<Batch>) -> Pending<()> {
+    fn write_once(&self, batch_id: BatchId, batch: Arc<Batch>) -> Pending<()> {
         self.calls.fetch_add(1, Ordering::SeqCst);
-        self.number.fetch_max(mark.number, Ordering::SeqCst);
+        self.number.fetch_max(batch_id.number, Ordering::SeqCst);
         match self.mood() {
-            FaultMode::Good => self.memory.write_once(mark, batch),
+            FaultMode::Good => self.memory.write_once(batch_id, batch),
             FaultMode::Away => away(),
             FaultMode::Unsure => {
-                drop(self.memory.write_once(mark, batch));
+                drop(self.memory.write_once(batch_id, batch));
                 away()
             }
             FaultMode::Picky if batch.writes.iter().any(|write| &*write.key().owner == "bad@x") => {
                 Pending::ready(Err(StoreError::Failed("told to".to_owned())))
             }
-            FaultMode::Picky => self.memory.write_once(mark, batch),
+            FaultMode::Picky => self.memory.write_once(batch_id, batch),
             FaultMode::Silent => {
                 let (answer, pending) = Pending::channel();
                 self.held.lock().unwrap().push(answer);
@@ -131,7 +131,10 @@ fn writes_during_an_outage_are_stored_in_order_and_then_confirmed() {
             .collect();
         // A query behind them sees them all, and one of another slot is not held up.
         let asked = subject.0.query(Query::Document(document("a@x")));
-        assert!(matches!(subject.0.query(Query::Document(document("c@x"))).await, Err(StoreError::Away(_))));
+        assert!(matches!(
+            subject.0.query(Query::Document(document("c@x"))).await,
+            Err(StoreError::Unavailable(_))
+        ));
         assert_eq!(subject.0.waiting(), 101);
         store.be(FaultMode::Good);
         for outcome in join_all(written).await {
@@ -164,9 +167,9 @@ fn a_full_queue_and_a_timeout_refuse_writes() {
         store.be(FaultMode::Away);
         let written: Vec<_> = (0..2_000).map(|n| subject.0.write(append(&format!("{n}@x"), n))).collect();
         let refused = subject.0.write(append("late@x", 1)).now_or_never().expect("it is refused at once");
-        assert_eq!(refused, Err(StoreError::Away("its queue is full".to_owned())));
+        assert_eq!(refused, Err(StoreError::Unavailable("its queue is full".to_owned())));
         for outcome in join_all(written).await {
-            assert!(matches!(outcome, Err(StoreError::Away(_))), "{outcome:?}");
+            assert!(matches!(outcome, Err(StoreError::Unavailable(_))), "{outcome:?}");
         }
         assert_eq!(subject.0.waiting(), 0);
         store.be(FaultMode::Good);
@@ -252,7 +255,7 @@ fn closing_waits_for_earlier_requests_and_refuses_later_ones() {
             store.be(FaultMode::Good);
         });
         assert_eq!((closed, outcome), ((), Ok(())));
-        assert!(matches!(subject.0.write(append("a@x", 2)).await, Err(StoreError::Away(_))));
+        assert!(matches!(subject.0.write(append("a@x", 2)).await, Err(StoreError::Unavailable(_))));
     });
 }
 
@@ -265,7 +268,7 @@ fn accepted_writes_outlast_the_timeout_and_the_limit_of_the_queue() {
             subject.0.write(Batch { retry: Retry::UntilWritten { held_bytes: 70_000 }, ..append("a@x", id) })
         };
         let mut written = vec![accepted(1)];
-        assert!(matches!(subject.0.write(append("a@x", 9)).await, Err(StoreError::Away(_))));
+        assert!(matches!(subject.0.write(append("a@x", 9)).await, Err(StoreError::Unavailable(_))));
         for (id, state) in [(2, QueueState::Full), (3, QueueState::Overfull)] {
             written.push(accepted(id));
             assert_eq!(subject.0.queue_state(), state);

@@ -47,21 +47,21 @@ impl ThreadLoads {
     }
 
     /// Counts a request that the reader forwards to the writer. It also counts at the reader until the reader has finished it.
-    pub(super) fn passed(&self, slots: &[u16]) {
+    pub(super) fn forwarded(&self, slots: &[u16]) {
         for slot in slots {
             self.writer[usize::from(*slot)].fetch_add(1, SeqCst);
         }
     }
 
     /// The reader has finished a request.
-    pub(super) fn read(&self, slots: &[u16]) {
+    pub(super) fn reader_done(&self, slots: &[u16]) {
         for slot in slots {
             self.reader[usize::from(*slot)].fetch_sub(1, SeqCst);
         }
     }
 
     /// The writer has answered a request.
-    pub(super) fn written(&self, slots: &[u16]) {
+    pub(super) fn writer_done(&self, slots: &[u16]) {
         for slot in slots {
             self.writer[usize::from(*slot)].fetch_sub(1, SeqCst);
         }
@@ -78,8 +78,8 @@ mod tests {
         assert!(!workers.write(&[7]));
         assert!(!workers.query(7));
         assert!(workers.query(8), "another slot does not wait");
-        workers.written(&[7]);
-        workers.written(&[7]);
+        workers.writer_done(&[7]);
+        workers.writer_done(&[7]);
         assert!(workers.query(7));
     }
 
@@ -89,12 +89,12 @@ mod tests {
         assert!(workers.query(7));
         assert!(workers.write(&[3, 7]));
         assert!(workers.query(7));
-        workers.read(&[7]);
-        workers.passed(&[3, 7]);
-        workers.read(&[3, 7]);
+        workers.reader_done(&[7]);
+        workers.forwarded(&[3, 7]);
+        workers.reader_done(&[3, 7]);
         assert!(workers.follows_a_write(7), "so the reader passes the second question on");
-        workers.passed(&[7]);
-        workers.read(&[7]);
+        workers.forwarded(&[7]);
+        workers.reader_done(&[7]);
         assert!(!workers.query(7));
     }
 }

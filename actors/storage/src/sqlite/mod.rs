@@ -41,14 +41,14 @@ pub struct Sqlite {
 /// State that callers and both threads share.
 struct Shared {
     budget: Arc<Budget>,
-    workers: ThreadLoads,
-    reads: AtomicBool,
-    writes: AtomicBool,
+    loads: ThreadLoads,
+    can_read: AtomicBool,
+    can_write: AtomicBool,
     closed: AtomicBool,
 }
 
 /// Logs a change of the state.
-fn note<T>(works: &AtomicBool, what: &str, outcome: &Result<T, StoreError>) {
+fn record_health<T>(works: &AtomicBool, what: &str, outcome: &Result<T, StoreError>) {
     if works.swap(outcome.is_ok(), Ordering::Relaxed) != outcome.is_ok() {
         match outcome {
             Ok(_) => tracing::info!(what, "the store works again"),
@@ -64,7 +64,7 @@ enum Request {
     /// A batch and the slots it touches.
     Write {
         batch: Arc<Batch>,
-        mark: Option<BatchId>,
+        batch_id: Option<BatchId>,
         slots: Vec<u16>,
         answer: AnswerSender<()>,
         permit: Permit,
@@ -85,15 +85,19 @@ impl Sqlite {
     /// # Errors
     /// The file cannot be used; the error names the fix.
     pub fn open(config: &Config) -> Result<Self, StartError> {
-        Self::over(schema::open(config)?, schema::open_to_read(config)?, config)
+        Self::with_connections(schema::open(config)?, schema::open_to_read(config)?, config)
     }
 
-    fn over(writing: Connection, reading: Connection, config: &Config) -> Result<Self, StartError> {
+    fn with_connections(
+        writing: Connection,
+        reading: Connection,
+        config: &Config,
+    ) -> Result<Self, StartError> {
         let shared = Arc::new(Shared {
             budget: Budget::new(config.queue_bytes_max),
-            workers: ThreadLoads::default(),
-            reads: AtomicBool::new(true),
-            writes: AtomicBool::new(true),
+            loads: ThreadLoads::default(),
+            can_read: AtomicBool::new(true),
+            can_write: AtomicBool::new(true),
             closed: AtomicBool::new(false),
         });
         let (writer, requests) = mpsc::channel();
@@ -123,7 +127,7 @@ impl Storage for Sqlite {
         };
         let (answer, pending) = Pending::channel();
         let slot = slots::of_query(&query);
-        let worker = if self.shared.workers.query(slot) { &self.reader } else { &self.writer };
+        let worker = if self.shared.loads.query(slot) { &self.reader } else { &self.writer };
         // If the thread has ended, the request fails as unavailable.
         let _ = worker.send(Request::Query { query, slot, answer, permit });
         pending
@@ -138,7 +142,7 @@ impl Storage for Sqlite {
     }
 
     fn is_reachable(&self) -> bool {
-        self.shared.reads.load(Ordering::Relaxed) && self.shared.writes.load(Ordering::Relaxed)
+        self.shared.can_read.load(Ordering::Relaxed) && self.shared.can_write.load(Ordering::Relaxed)
     }
 
     fn waiting(&self) -> usize {
@@ -154,26 +158,26 @@ impl Storage for Sqlite {
                 let _ = ended.await;
             }
         }
-        self.shared.writes.store(false, Ordering::Relaxed);
+        self.shared.can_write.store(false, Ordering::Relaxed);
     }
 }
 
 impl Backend for Sqlite {
-    fn write_once(&self, mark: BatchId, batch: Arc<Batch>) -> Pending<()> {
-        self.send(Some(mark), batch)
+    fn write_once(&self, batch_id: BatchId, batch: Arc<Batch>) -> Pending<()> {
+        self.send(Some(batch_id), batch)
     }
 }
 
 impl Sqlite {
-    fn send(&self, mark: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
+    fn send(&self, batch_id: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
         let permit = match self.shared.admit(budget::bytes_of(&batch.writes)) {
             Ok(permit) => permit,
             Err(error) => return Pending::ready(Err(error)),
         };
         let (answer, pending) = Pending::channel();
         let slots = slots::of_batch(&batch);
-        let worker = if self.shared.workers.write(&slots) { &self.reader } else { &self.writer };
-        let _ = worker.send(Request::Write { batch, mark, slots, answer, permit });
+        let worker = if self.shared.loads.write(&slots) { &self.reader } else { &self.writer };
+        let _ = worker.send(Request::Write { batch, batch_id, slots, answer, permit });
         pending
     }
 }
@@ -181,18 +185,18 @@ impl Sqlite {
 impl Shared {
     fn admit(&self, bytes: usize) -> Result<Permit, StoreError> {
         if self.closed.load(Ordering::SeqCst) {
-            return Err(StoreError::Away("it was closed".to_owned()));
+            return Err(StoreError::Unavailable("it was closed".to_owned()));
         }
-        self.budget.take(bytes)
+        self.budget.reserve(bytes)
     }
 
     /// Records the result of the last query. Queries succeed while a disk is full.
-    fn note_read<T>(&self, outcome: &Result<T, StoreError>) {
-        note(&self.reads, "reads", outcome);
+    fn record_read<T>(&self, outcome: &Result<T, StoreError>) {
+        record_health(&self.can_read, "reads", outcome);
     }
 
     /// Records the result of the writer's last transaction.
-    fn note_write(&self, outcome: &Result<(), StoreError>) {
-        note(&self.writes, "writes", outcome);
+    fn record_write(&self, outcome: &Result<(), StoreError>) {
+        record_health(&self.can_write, "writes", outcome);
     }
 }

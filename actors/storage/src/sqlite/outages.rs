@@ -17,8 +17,8 @@ fn append(owner: &str, id: u64) -> Batch {
 
 #[test]
 fn a_full_disk_is_waited_out_and_reads_go_on() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("db");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("db");
     let config = Config { path: path.clone(), ..Config::default() };
     let writing = schema::open(&config).unwrap();
     // This simulates a disk of so many pages, some of which another file takes.
@@ -29,7 +29,7 @@ fn a_full_disk_is_waited_out_and_reads_go_on() {
             [],
         )
         .unwrap();
-    let store = Sqlite::over(writing, schema::open_to_read(&config).unwrap(), &config).unwrap();
+    let store = Sqlite::with_connections(writing, schema::open_to_read(&config).unwrap(), &config).unwrap();
     let store: Arc<dyn Storage> = Arc::new(RetryingStorage::new(Arc::new(store), 64 << 20, LONG).unwrap());
     contract::run(async {
         let written: Vec<_> = (0..700).map(|n| store.write(append(&format!("{}@x", n % 7), n))).collect();
@@ -66,8 +66,8 @@ fn a_full_disk_is_waited_out_and_reads_go_on() {
 
 #[test]
 fn a_file_that_is_held_longer_than_an_attempt_takes_is_waited_for() {
-    let folder = tempfile::tempdir().unwrap();
-    let config = Config { path: folder.path().join("db"), ..Config::default() };
+    let directory = tempfile::tempdir().unwrap();
+    let config = Config { path: directory.path().join("db"), ..Config::default() };
     let store = Arc::new(Sqlite::open(&config).unwrap());
     let store: Arc<dyn Storage> = Arc::new(RetryingStorage::new(store, 64 << 20, LONG).unwrap());
     let other = rusqlite::Connection::open(&config.path).unwrap();

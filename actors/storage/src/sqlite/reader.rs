@@ -28,17 +28,22 @@ pub(super) fn run(
         for request in std::iter::once(first).chain(rest) {
             match request {
                 Request::Query { query, slot, answer, permit } => {
-                    if shared.workers.follows_a_write(slot) {
-                        pass(Request::Query { query, slot, answer, permit }, &[slot], writer, shared);
+                    if shared.loads.follows_a_write(slot) {
+                        forward(Request::Query { query, slot, answer, permit }, &[slot], writer, shared);
                     } else {
                         group.push((query, slot, answer, permit));
                     }
                 }
-                Request::Write { batch, mark, slots, answer, permit } => {
+                Request::Write { batch, batch_id, slots, answer, permit } => {
                     // Earlier queries must not see this write.
                     serve(connection, &mut group, shared);
                     let touched = slots.clone();
-                    pass(Request::Write { batch, mark, slots, answer, permit }, &touched, writer, shared);
+                    forward(
+                        Request::Write { batch, batch_id, slots, answer, permit },
+                        &touched,
+                        writer,
+                        shared,
+                    );
                 }
                 Request::Close { done } => {
                     close = Some(done);
@@ -57,11 +62,11 @@ pub(super) fn run(
     }
 }
 
-fn pass(request: Request, slots: &[u16], writer: &Sender<Request>, shared: &Shared) {
-    shared.workers.passed(slots);
+fn forward(request: Request, slots: &[u16], writer: &Sender<Request>, shared: &Shared) {
+    shared.loads.forwarded(slots);
     // If the writer has ended, the request fails as unavailable.
     let _ = writer.send(request);
-    shared.workers.read(slots);
+    shared.loads.reader_done(slots);
 }
 
 fn serve(connection: &Connection, group: &mut Vec<ReadRequest>, shared: &Shared) {
@@ -71,11 +76,11 @@ fn serve(connection: &Connection, group: &mut Vec<ReadRequest>, shared: &Shared)
     // One snapshot for all queries takes the lock once. Otherwise each query is a transaction of its own.
     let snapshot = group.len() > 1 && connection.execute_batch("BEGIN").is_ok();
     for (query, slot, answer, permit) in group.drain(..) {
-        let reply = statements::answer(connection, &query).map_err(|error| errors::request_error(&error));
-        shared.note_read(&reply);
+        let reply = statements::query(connection, &query).map_err(|error| errors::request_error(&error));
+        shared.record_read(&reply);
         drop(permit);
         answer.send(reply);
-        shared.workers.read(&[slot]);
+        shared.loads.reader_done(&[slot]);
     }
     if snapshot {
         let _ = connection.execute_batch("COMMIT");

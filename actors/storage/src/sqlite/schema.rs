@@ -15,10 +15,10 @@ use super::errors;
 /// How long a transaction waits for another process.
 pub(super) const LOCK_TIME_MAX: Duration = Duration::from_secs(5);
 /// Marks the file as Muster's ("Must").
-const APPLICATION: i32 = 0x4d75_7374;
+const APPLICATION_ID: i32 = 0x4d75_7374;
 
 /// Migration N changes the schema from version N to N + 1. Migrations are only appended.
-const STEPS: &[&str] = &["
+const MIGRATIONS: &[&str] = &["
     CREATE TABLE documents (
         owner TEXT NOT NULL, collection TEXT NOT NULL, value BLOB NOT NULL,
         PRIMARY KEY (owner, collection)
@@ -82,9 +82,9 @@ pub(super) fn open_to_read(config: &Config) -> Result<Connection, StartError> {
 /// Creates the file so that only this user can read it: it holds password keys.
 fn create(config: &Config) -> Result<(), StartError> {
     let path = &config.path;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    if let Some(folder) = folder.filter(|folder| !folder.is_dir()) {
-        return Err(StartError::NoFolder(folder.to_path_buf()));
+    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
+    if let Some(directory) = directory.filter(|directory| !directory.is_dir()) {
+        return Err(StartError::NoDirectory(directory.to_path_buf()));
     }
     if path.exists() {
         return Ok(());
@@ -147,15 +147,15 @@ fn wait_for_lock(attempt: i32) -> bool {
 #[cfg(test)]
 pub(super) fn create_untagged(path: &std::path::Path) -> Connection {
     let connection = Connection::open(path).unwrap();
-    STEPS[..2].iter().for_each(|step| connection.execute_batch(step).unwrap());
+    MIGRATIONS[..2].iter().for_each(|step| connection.execute_batch(step).unwrap());
     connection.pragma_update(None, "user_version", 2).unwrap();
-    connection.pragma_update(None, "application_id", APPLICATION).unwrap();
+    connection.pragma_update(None, "application_id", APPLICATION_ID).unwrap();
     connection
 }
 
 fn migrate(connection: &mut Connection, config: &Config) -> Result<(), StartError> {
     let path = &config.path;
-    let known = u32::try_from(STEPS.len()).expect("few steps");
+    let known = u32::try_from(MIGRATIONS.len()).expect("few steps");
     let to_error = |error: rusqlite::Error| errors::at_start(path, &error);
     let transaction =
         connection.transaction_with_behavior(TransactionBehavior::Immediate).map_err(to_error)?;
@@ -165,13 +165,13 @@ fn migrate(connection: &mut Connection, config: &Config) -> Result<(), StartErro
     let tables: i64 = transaction
         .query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))
         .map_err(to_error)?;
-    if tables > 0 && application != i64::from(APPLICATION) {
-        return Err(StartError::Foreign(path.clone()));
+    if tables > 0 && application != i64::from(APPLICATION_ID) {
+        return Err(StartError::ForeignDatabase(path.clone()));
     }
     if found > known {
-        return Err(StartError::Newer { path: path.clone(), found, known });
+        return Err(StartError::NewerSchema { path: path.clone(), found, known });
     }
-    for step in &STEPS[found as usize..] {
+    for step in &MIGRATIONS[found as usize..] {
         transaction.execute_batch(step).map_err(to_error)?;
     }
     let has_tags = transaction
@@ -185,7 +185,7 @@ fn migrate(connection: &mut Connection, config: &Config) -> Result<(), StartErro
     }
     if found < known {
         transaction.pragma_update(None, "user_version", known).map_err(to_error)?;
-        transaction.pragma_update(None, "application_id", APPLICATION).map_err(to_error)?;
+        transaction.pragma_update(None, "application_id", APPLICATION_ID).map_err(to_error)?;
     }
     transaction.commit().map_err(to_error)
 }

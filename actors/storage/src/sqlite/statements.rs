@@ -7,11 +7,11 @@ use muster_cluster::clock;
 use muster_store::{FieldRange, Key, Page, Query, Reply, Size, Write};
 use rusqlite::{Connection, OptionalExtension, ToSql, params};
 
-use super::super::remote::KEY_TIME_MAX;
+use super::super::remote::LEASE_KEY_TIME_MAX;
 use super::super::{BatchId, FencingToken, compression};
 
 /// Answers a query.
-pub(super) fn answer(connection: &Connection, query: &Query) -> rusqlite::Result<Reply> {
+pub(super) fn query(connection: &Connection, query: &Query) -> rusqlite::Result<Reply> {
     match query {
         Query::Document(key) => connection
             .prepare_cached("SELECT value FROM documents WHERE owner = ?1 AND collection = ?2")?
@@ -154,7 +154,7 @@ fn signed(id: u64) -> i64 {
 }
 
 /// Whether the fencing token is valid. Stores its epoch if that is the highest seen.
-pub(super) fn pass(connection: &Connection, fence: FencingToken) -> rusqlite::Result<bool> {
+pub(super) fn check_fence(connection: &Connection, fence: FencingToken) -> rusqlite::Result<bool> {
     let epoch = signed(fence.epoch);
     let seen: Option<i64> = connection
         .prepare_cached("SELECT epoch FROM slots WHERE slot = ?1")?
@@ -169,14 +169,18 @@ pub(super) fn pass(connection: &Connection, fence: FencingToken) -> rusqlite::Re
 }
 
 /// Records the batch id in every slot of the batch. Returns whether the id is new.
-pub(super) fn mark(connection: &Connection, mark: BatchId, slots: &[u16]) -> rusqlite::Result<bool> {
+pub(super) fn record_batch_id(
+    connection: &Connection,
+    batch_id: BatchId,
+    slots: &[u16],
+) -> rusqlite::Result<bool> {
     let mut fresh = true;
     let mut note = connection.prepare_cached(
         "INSERT INTO marks (slot, writer, number, at) VALUES (?1, ?2, ?3, unixepoch())
          ON CONFLICT DO UPDATE SET number = excluded.number, at = excluded.at WHERE number < excluded.number",
     )?;
     for (at, slot) in slots.iter().enumerate() {
-        let noted = note.execute(params![slot, writer(mark), signed(mark.number)])? > 0;
+        let noted = note.execute(params![slot, writer(batch_id), signed(batch_id.number)])? > 0;
         if at == 0 {
             fresh = noted;
         }
@@ -185,15 +189,19 @@ pub(super) fn mark(connection: &Connection, mark: BatchId, slots: &[u16]) -> rus
 }
 
 /// Whether the first slot has recorded this batch id, or a later one of the same writer.
-pub(super) fn is_marked(connection: &Connection, mark: BatchId, slots: &[u16]) -> rusqlite::Result<bool> {
+pub(super) fn has_batch_id(
+    connection: &Connection,
+    batch_id: BatchId,
+    slots: &[u16],
+) -> rusqlite::Result<bool> {
     connection
         .prepare_cached("SELECT 1 FROM marks WHERE slot = ?1 AND writer = ?2 AND number >= ?3")?
-        .exists(params![slots.first(), writer(mark), signed(mark.number)])
+        .exists(params![slots.first(), writer(batch_id), signed(batch_id.number)])
 }
 
 /// The writer id with the same bits, because SQLite has no unsigned integers.
-fn writer(mark: BatchId) -> i64 {
-    mark.writer.cast_signed()
+fn writer(batch_id: BatchId) -> i64 {
+    batch_id.writer.cast_signed()
 }
 
 /// Executes a write.
@@ -308,14 +316,14 @@ pub(super) fn claim(
     let (now, holder) = (clock::now(), holder.to_be_bytes());
     let time_of = |until: i64| Duration::from_millis(until.unsigned_abs());
     let is_taken = |(until, by): &(i64, Vec<u8>)| {
-        by[..] != holder && now < time_of(*until) && time_of(*until) - now <= KEY_TIME_MAX
+        by[..] != holder && now < time_of(*until) && time_of(*until) - now <= LEASE_KEY_TIME_MAX
     };
     if found("view")?.map_or(0, |(epoch, _)| epoch) != signed(epoch)
         || found("lease")?.is_some_and(|it| is_taken(&it))
     {
         return Ok(false);
     }
-    let until = i64::try_from((now + time.min(KEY_TIME_MAX)).as_millis()).unwrap_or(i64::MAX);
+    let until = i64::try_from((now + time.min(LEASE_KEY_TIME_MAX)).as_millis()).unwrap_or(i64::MAX);
     let sql = "INSERT OR REPLACE INTO register (key, epoch, view) VALUES ('lease', ?1, ?2)";
     run(connection, sql, params![until, &holder[..]])?;
     Ok(true)

@@ -28,21 +28,21 @@ fn put(owner: &str, value: &str) -> Batch {
 
 #[test]
 fn sqlite_holds_the_contract() {
-    let folder = tempfile::tempdir().unwrap();
-    contract::run(contract::backend_holds(open(&folder.path().join("db"))));
+    let directory = tempfile::tempdir().unwrap();
+    contract::run(contract::backend_holds(open(&directory.path().join("db"))));
 }
 
 #[test]
 fn sqlite_holds_the_contract_when_every_write_is_synced() {
-    let folder = tempfile::tempdir().unwrap();
-    let config = Config { path: folder.path().join("db"), ..Config::default() };
+    let directory = tempfile::tempdir().unwrap();
+    let config = Config { path: directory.path().join("db"), ..Config::default() };
     contract::run(contract::backend_holds(Arc::new(Sqlite::open(&config).unwrap())));
 }
 
 #[test]
 fn written_data_survives_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("db");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("db");
     contract::run(async {
         let store = open(&path);
         store.write(put("juliet@capulet.lit", "x")).await.unwrap();
@@ -51,7 +51,7 @@ fn written_data_survives_a_restart() {
         let late = store.write(put("nurse@capulet.lit", "asked before it was closed"));
         store.close().await;
         assert_eq!(late.await, Ok(()));
-        assert!(matches!(store.write(fenced).await, Err(StoreError::Away(_))));
+        assert!(matches!(store.write(fenced).await, Err(StoreError::Unavailable(_))));
         assert!(!store.is_reachable());
 
         let store = StoreUnderTest(open(&path));
@@ -63,8 +63,8 @@ fn written_data_survives_a_restart() {
 
 #[test]
 fn messages_of_an_older_version_are_found_in_their_conversation() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("db");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("db");
     let older = schema::create_untagged(&path);
     let message = |contact: &str| format!("<message to='romeo@x' from='{contact}'/>").into_bytes();
     let write = |id: i64, contact: &str| {
@@ -96,8 +96,8 @@ fn messages_of_an_older_version_are_found_in_their_conversation() {
 
 #[test]
 fn several_stores_share_one_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("db");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("db");
     contract::run(async {
         let stores: Vec<_> = (0..3).map(|_| StoreUnderTest(open(&path))).collect();
         let mut writes = Vec::new();
@@ -121,8 +121,8 @@ fn several_stores_share_one_file() {
 
 #[test]
 fn a_file_locked_by_another_is_waited_for_within_bounds() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("db");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("db");
     let store = open(&path);
     let other = rusqlite::Connection::open(&path).unwrap();
     contract::run(async {
@@ -133,7 +133,7 @@ fn a_file_locked_by_another_is_waited_for_within_bounds() {
         let read = StoreUnderTest(store.clone()).document("b@x").await;
         assert_eq!(read, None);
         assert!((&mut write).now_or_never().is_none(), "the write still waits for the lock");
-        assert!(matches!(write.await, Err(StoreError::Away(_))));
+        assert!(matches!(write.await, Err(StoreError::Unavailable(_))));
         assert!(!store.is_reachable());
 
         let late = store.write(put("a@x", "3"));
@@ -146,8 +146,8 @@ fn a_file_locked_by_another_is_waited_for_within_bounds() {
 
 #[test]
 fn one_request_that_fails_does_not_take_the_others_with_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("db");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("db");
     let store = open(&path);
     let other = rusqlite::Connection::open(&path).unwrap();
     other
@@ -172,53 +172,55 @@ fn one_request_that_fails_does_not_take_the_others_with_it() {
 
 #[test]
 fn a_full_disk_is_reported_and_the_store_recovers() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("db");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("db");
     let writing = schema::open(&config(&path)).unwrap();
     writing.pragma_update(None, "max_page_count", 20).unwrap();
     let error = writing
         .execute("INSERT INTO documents (owner, collection, value) VALUES ('a', 'b', zeroblob(1000000))", [])
         .unwrap_err();
-    assert!(errors::concerns_all(&error));
-    assert!(matches!(errors::request_error(&error), StoreError::Away(text) if text.contains("free some")));
+    assert!(errors::affects_all_requests(&error));
+    assert!(
+        matches!(errors::request_error(&error), StoreError::Unavailable(text) if text.contains("free some"))
+    );
 }
 
 #[test]
 fn a_file_that_cannot_be_used_is_named_with_the_fix() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let refusal = |path: &Path| match Sqlite::open(&config(path)) {
         Ok(_) => panic!("{} was opened", path.display()),
         Err(error) => error,
     };
 
-    assert!(matches!(refusal(&folder.path().join("missing/db")), StartError::NoFolder(_)));
+    assert!(matches!(refusal(&directory.path().join("missing/db")), StartError::NoDirectory(_)));
 
-    let garbage = folder.path().join("garbage");
+    let garbage = directory.path().join("garbage");
     fs::write(&garbage, [b'x'; 4096]).unwrap();
     assert!(matches!(refusal(&garbage), StartError::Corrupt { .. }));
 
-    let foreign = folder.path().join("foreign");
+    let foreign = directory.path().join("foreign");
     rusqlite::Connection::open(&foreign).unwrap().execute_batch("CREATE TABLE theirs (x)").unwrap();
-    assert!(matches!(refusal(&foreign), StartError::Foreign(_)));
+    assert!(matches!(refusal(&foreign), StartError::ForeignDatabase(_)));
 
-    let newer = folder.path().join("newer");
+    let newer = directory.path().join("newer");
     drop(Sqlite::open(&config(&newer)).unwrap());
     rusqlite::Connection::open(&newer).unwrap().pragma_update(None, "user_version", 99).unwrap();
-    assert!(matches!(refusal(&newer), StartError::Newer { found: 99, .. }));
+    assert!(matches!(refusal(&newer), StartError::NewerSchema { found: 99, .. }));
 
-    let a_folder = folder.path().join("folder");
+    let a_folder = directory.path().join("folder");
     fs::create_dir(&a_folder).unwrap();
     assert!(matches!(refusal(&a_folder), StartError::Permission { .. }));
 }
 
 #[test]
 fn only_its_user_can_read_the_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("db");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("db");
     let store = open(&path);
     contract::run(store.write(put("a@x", "1"))).unwrap();
     for name in ["db", "db-wal"] {
-        let mode = fs::metadata(folder.path().join(name)).unwrap().permissions().mode();
+        let mode = fs::metadata(directory.path().join(name)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{name}");
     }
 }
@@ -249,8 +251,8 @@ fn the_process_that_is_killed() {
 
 #[test]
 fn acknowledged_writes_survive_a_crash() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("db");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("db");
     let mut acknowledged = 0;
     for round in 0..5 {
         let mut victim = Command::new(std::env::current_exe().unwrap())
@@ -291,8 +293,8 @@ fn acknowledged_writes_survive_a_crash() {
 
 #[test]
 fn a_query_is_answered_while_another_process_holds_the_write_lock() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("db");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("db");
     let store = open(&path);
     let other = rusqlite::Connection::open(&path).unwrap();
     contract::run(async {

@@ -35,7 +35,7 @@ pub(super) fn run(connection: &Connection, requests: &Receiver<Request>, shared:
             // transaction.
             drain(requests, &mut group);
         }
-        let close = last(&mut group);
+        let close = take_close(&mut group);
         serve(connection, &mut group, begun, shared);
         if let Some(done) = close {
             let _ = done.send(());
@@ -49,7 +49,7 @@ fn drain(requests: &Receiver<Request>, group: &mut Vec<Request>) {
 }
 
 /// Removes a `Close` request from the group. Later requests are dropped, so they fail as unavailable.
-fn last(group: &mut Vec<Request>) -> Option<oneshot::Sender<()>> {
+fn take_close(group: &mut Vec<Request>) -> Option<oneshot::Sender<()>> {
     let at = group.iter().position(|request| matches!(request, Request::Close { .. }))?;
     match group.drain(at..).next() {
         Some(Request::Close { done }) => Some(done),
@@ -71,11 +71,11 @@ fn serve(connection: &Connection, group: &mut Vec<Request>, begun: rusqlite::Res
                 .iter()
                 .all(|served| matches!(served, RequestResult::Reply(_) | RequestResult::Loaded(_)))
             {
-                shared.note_write(&Ok(()));
+                shared.record_write(&Ok(()));
             }
             group.drain(..).zip(served).for_each(|(request, served)| answer(request, Ok(served), shared));
         }
-        Err(error) if group.len() > 1 && !errors::concerns_all(&error) => {
+        Err(error) if group.len() > 1 && !errors::affects_all_requests(&error) => {
             // One request caused the error, so each is executed alone.
             for request in group.drain(..) {
                 let alone = begin(connection, true)
@@ -86,10 +86,10 @@ fn serve(connection: &Connection, group: &mut Vec<Request>, begun: rusqlite::Res
             }
         }
         Err(error) => {
-            let alarm = errors::concerns_all(&error);
+            let alarm = errors::affects_all_requests(&error);
             let error = errors::request_error(&error);
             if alarm {
-                shared.note_write(&Err(error.clone()));
+                shared.record_write(&Err(error.clone()));
             }
             group.drain(..).for_each(|request| answer(request, Err(error.clone()), shared));
         }
@@ -112,14 +112,15 @@ fn attempt(connection: &Connection, group: &[Request]) -> rusqlite::Result<Vec<R
 
 fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<RequestResult> {
     match request {
-        Request::Query { query, .. } => statements::answer(connection, query).map(RequestResult::Reply),
-        Request::Write { batch, mark, slots, .. } => {
-            let held = batch.fence.map_or(Ok(true), |fence| statements::pass(connection, fence))?;
-            let first = match mark {
-                Some(mark) if held => statements::mark(connection, *mark, slots)?,
+        Request::Query { query, .. } => statements::query(connection, query).map(RequestResult::Reply),
+        Request::Write { batch, batch_id, slots, .. } => {
+            let held = batch.fence.map_or(Ok(true), |fence| statements::check_fence(connection, fence))?;
+            let first = match batch_id {
+                Some(batch_id) if held => statements::record_batch_id(connection, *batch_id, slots)?,
                 // The retry of a batch still succeeds if the batch was written before the owner changed.
-                Some(mark) => {
-                    return statements::is_marked(connection, *mark, slots).map(RequestResult::Written);
+                Some(batch_id) => {
+                    return statements::has_batch_id(connection, *batch_id, slots)
+                        .map(RequestResult::Written);
                 }
                 None => true,
             };
@@ -144,18 +145,18 @@ fn answer(request: Request, served: Result<RequestResult, StoreError>, shared: &
         Request::Query { slot, answer, permit, .. } => {
             drop(permit);
             answer.send(served.map(RequestResult::reply));
-            shared.workers.written(&[slot]);
+            shared.loads.writer_done(&[slot]);
         }
         Request::Write { slots, answer, permit, .. } => {
             drop(permit);
             let written =
-                served.and_then(|served| if served.yes() { Ok(()) } else { Err(StoreError::Stale) });
+                served.and_then(|served| if served.succeeded() { Ok(()) } else { Err(StoreError::Stale) });
             answer.send(written);
-            shared.workers.written(&slots);
+            shared.loads.writer_done(&slots);
         }
         Request::Load { answer } => answer.send(served.map(RequestResult::stored)),
         Request::Swap { answer, .. } | Request::Claim { answer, .. } => {
-            answer.send(served.map(|served| served.yes()));
+            answer.send(served.map(|served| served.succeeded()));
         }
         Request::Close { .. } => {}
     }
@@ -180,7 +181,7 @@ impl RequestResult {
         }
     }
 
-    fn yes(&self) -> bool {
+    fn succeeded(&self) -> bool {
         match self {
             Self::Written(yes) | Self::Swapped(yes) => *yes,
             Self::Reply(_) | Self::Loaded(_) => unreachable!("the result of a write is a boolean"),

@@ -56,8 +56,8 @@ impl SeededArchives {
     }
 
     /// Writes the archives.
-    pub(super) fn fill(&self, kind: Kind, folder: &Path) -> rusqlite::Result<()> {
-        let Some(path) = database(kind, folder).filter(|_| self.each > 0) else { return Ok(()) };
+    pub(super) fn fill(&self, kind: Kind, directory: &Path) -> rusqlite::Result<()> {
+        let Some(path) = database(kind, directory).filter(|_| self.each > 0) else { return Ok(()) };
         eprintln!("{}: writing {} messages to archives", kind.name(), self.each * READERS as u64);
         let mut connection = Connection::open(path)?;
         connection.pragma_update(None, "synchronous", "OFF")?;
@@ -112,17 +112,17 @@ fn message(from: &str, to: &str, number: u64, body: &str) -> String {
 }
 
 /// The file with the archives.
-fn database(kind: Kind, folder: &Path) -> Option<PathBuf> {
+fn database(kind: Kind, directory: &Path) -> Option<PathBuf> {
     match kind {
-        Kind::MusterMam => Some(folder.join("muster.db")),
-        Kind::EjabberdMam | Kind::ProsodyMam => Some(folder.join("archive.db")),
+        Kind::MusterMam => Some(directory.join("muster.db")),
+        Kind::EjabberdMam | Kind::ProsodyMam => Some(directory.join("archive.db")),
         _ => None,
     }
 }
 
 /// The bytes in use in that file.
-pub(in super::super) fn stored(kind: Kind, folder: &Path) -> Option<u64> {
-    let connection = Connection::open(database(kind, folder)?).ok()?;
+pub(in super::super) fn stored(kind: Kind, directory: &Path) -> Option<u64> {
+    let connection = Connection::open(database(kind, directory)?).ok()?;
     let number = |name| connection.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
     let pages = number("page_count").ok()? - number("freelist_count").ok()?;
     Some((pages * number("page_size").ok()?).unsigned_abs())

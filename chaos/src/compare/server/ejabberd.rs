@@ -14,15 +14,15 @@ use crate::measure::Processes;
 /// Debian's tables for SQLite.
 const SCHEMA: &str = "/usr/share/ejabberd/sql/lite.sql";
 
-pub(super) fn start(kind: Kind, folder: &Path) -> anyhow::Result<Server> {
+pub(super) fn start(kind: Kind, directory: &Path) -> anyhow::Result<Server> {
     let [plain, direct, component] = free_ports()?;
     let (public, key) = certificate::make(DOMAIN)?;
     let (pem, config, database) =
-        (folder.join("both.pem"), folder.join("ejabberd.yml"), folder.join("database"));
+        (directory.join("both.pem"), directory.join("ejabberd.yml"), directory.join("database"));
     write(&pem, &format!("{public}{key}"))?;
     std::fs::create_dir_all(&database)?;
     let ports = [plain, direct, component].map(|address| address.port());
-    write(&config, &(configuration(&pem, ports) + &archive(kind, folder)?))?;
+    write(&config, &(configuration(&pem, ports) + &archive(kind, directory)?))?;
     let mut command = Command::new("erl");
     command
         .args(["+K", "true", "+P", "250000", "-noinput", "-mnesia", "dir"])
@@ -30,10 +30,10 @@ pub(super) fn start(kind: Kind, folder: &Path) -> anyhow::Result<Server> {
         .args(["-s", "ejabberd"])
         .env("ERL_LIBS", libraries())
         .env("ERL_MAX_PORTS", "32000")
-        .env("HOME", folder)
+        .env("HOME", directory)
         .env("EJABBERD_CONFIG_PATH", &config)
-        .env("EJABBERD_LOG_PATH", folder.join("ejabberd.log"));
-    let child = spawn(command, folder)?;
+        .env("EJABBERD_LOG_PATH", directory.join("ejabberd.log"));
+    let child = spawn(command, directory)?;
     Ok(Server {
         kind,
         version: format!("ejabberd {}", version("dpkg-query", &["-W", "-f", "${Version}", "ejabberd"])),
@@ -97,11 +97,11 @@ modules:
 }
 
 /// Creates the database for message archives, and returns their settings. The list of modules comes last in the file.
-fn archive(kind: Kind, folder: &Path) -> anyhow::Result<String> {
+fn archive(kind: Kind, directory: &Path) -> anyhow::Result<String> {
     if kind != Kind::EjabberdMam {
         return Ok(String::new());
     }
-    let database = folder.join("archive.db");
+    let database = directory.join("archive.db");
     if !database.exists() {
         let schema = std::fs::read_to_string(SCHEMA).with_context(|| format!("{SCHEMA} cannot be read"))?;
         Connection::open(&database)?.execute_batch(&schema)?;

@@ -98,7 +98,7 @@ impl Kind {
 
 /// The resources for starting servers.
 pub(super) struct ServerEnvironment {
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
     pub(super) muster: PathBuf,
     pub(super) accounts: Accounts,
     pub(super) accounts_count: usize,
@@ -127,23 +127,23 @@ enum Stop {
 impl Server {
     /// Starts a server on the cores of this thread, and waits until it accepts connections.
     pub(super) fn start(kind: Kind, testbed: &ServerEnvironment) -> anyhow::Result<Self> {
-        let folder = testbed.folder.join(kind.name());
-        let fresh = !folder.exists();
-        std::fs::create_dir_all(&folder)?;
+        let directory = testbed.directory.join(kind.name());
+        let fresh = !directory.exists();
+        std::fs::create_dir_all(&directory)?;
         let started = match kind {
-            Kind::Muster | Kind::MusterMam => muster::start(kind, 1, &folder, testbed, fresh),
-            Kind::Muster2 => muster::start(kind, 2, &folder, testbed, fresh),
-            Kind::Muster3 => muster::start(kind, 3, &folder, testbed, fresh),
-            Kind::Muster5 => muster::start(kind, 5, &folder, testbed, fresh),
-            Kind::MusterDomains => muster::start_domains(&folder, testbed, fresh),
-            Kind::Floor => baseline::start(&folder),
-            Kind::Ejabberd | Kind::EjabberdMam => ejabberd::start(kind, &folder),
-            Kind::Prosody | Kind::ProsodyMam => prosody::start(kind, &folder),
+            Kind::Muster | Kind::MusterMam => muster::start(kind, 1, &directory, testbed, fresh),
+            Kind::Muster2 => muster::start(kind, 2, &directory, testbed, fresh),
+            Kind::Muster3 => muster::start(kind, 3, &directory, testbed, fresh),
+            Kind::Muster5 => muster::start(kind, 5, &directory, testbed, fresh),
+            Kind::MusterDomains => muster::start_domains(&directory, testbed, fresh),
+            Kind::Floor => baseline::start(&directory),
+            Kind::Ejabberd | Kind::EjabberdMam => ejabberd::start(kind, &directory),
+            Kind::Prosody | Kind::ProsodyMam => prosody::start(kind, &directory),
         };
         let server = started.with_context(|| format!("{} could not be started", kind.name()))?;
         let registers = fresh && !matches!(kind, Kind::Floor) && !kind.is_muster();
         let prepared = server
-            .wait_until_ready(&folder)
+            .wait_until_ready(&directory)
             .and_then(|()| if registers { server.register(testbed) } else { Ok(()) });
         if let Err(error) = prepared {
             server.stop();
@@ -152,7 +152,7 @@ impl Server {
         if fresh && kind != Kind::Floor {
             // A server that has created all accounts uses more memory than one that only serves them.
             server.stop();
-            testbed.history.fill(kind, &folder)?;
+            testbed.history.fill(kind, &directory)?;
             return Self::start(kind, testbed);
         }
         Ok(server)
@@ -171,7 +171,7 @@ impl Server {
     pub(super) fn accounts(&self, testbed: &ServerEnvironment) -> Accounts {
         let numbers = if self.kind == Kind::MusterDomains { 0..usize::MAX } else { 0..0 };
         Accounts {
-            far: RemoteAccounts { domain: muster::OTHER_DOMAIN.into(), numbers, odd: true },
+            remote: RemoteAccounts { domain: muster::OTHER_DOMAIN.into(), numbers, odd: true },
             ..testbed.accounts.clone()
         }
     }
@@ -192,12 +192,12 @@ impl Server {
         }
     }
 
-    fn wait_until_ready(&self, folder: &Path) -> anyhow::Result<()> {
+    fn wait_until_ready(&self, directory: &Path) -> anyhow::Result<()> {
         let deadline = Instant::now() + READY_TIME_MAX;
         for target in self.plain.iter().chain(&self.direct) {
             while TcpStream::connect_timeout(target, Duration::from_secs(1)).is_err() {
                 if Instant::now() > deadline {
-                    bail!("{} does not answer on {target}: see {}", self.kind.name(), folder.display());
+                    bail!("{} does not answer on {target}: see {}", self.kind.name(), directory.display());
                 }
                 std::thread::sleep(Duration::from_millis(100));
             }
@@ -214,19 +214,19 @@ impl Server {
             mechanism: Mechanism::ScramSha1,
             managed: false,
             resumes: false,
-            ask_every: 1,
+            ack_request_interval: 1,
             purpose: Purpose::Register,
-            eager: false,
+            pipelines: false,
         };
         let server = self.processes.clone();
-        let scene = LoadParameters {
+        let parameters = LoadParameters {
             settings: settings.clone(),
             server,
             warm_up_seconds: 0.0,
             seconds: 0.0,
             concurrency: 8,
         };
-        let mut register = Register::new(&scene, testbed.accounts_count);
+        let mut register = Register::new(&parameters, testbed.accounts_count);
         Engine::new(&Targets::of(&self.plain), settings, testbed.accounts_count)?.run(&mut register)?;
         let report = register.report();
         if report.failed > 0 {
@@ -255,8 +255,8 @@ fn end(child: &mut Child) {
 }
 
 /// Starts a program whose output goes to a file.
-fn spawn(mut command: Command, folder: &Path) -> anyhow::Result<Child> {
-    let log = File::options().create(true).append(true).open(folder.join("log"))?;
+fn spawn(mut command: Command, directory: &Path) -> anyhow::Result<Child> {
+    let log = File::options().create(true).append(true).open(directory.join("log"))?;
     let name = command.get_program().to_string_lossy().into_owned();
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     command.spawn().with_context(|| format!("{name} cannot be run: is it installed?"))

@@ -19,22 +19,22 @@ const BYTES: (&str, &str) = ("MUSTER_FEDERATION__BYTES_PER_MINUTE_MAX", "1000000
 pub(super) fn start(
     kind: Kind,
     count: u16,
-    folder: &Path,
+    directory: &Path,
     testbed: &ServerEnvironment,
     fresh: bool,
 ) -> anyhow::Result<Server> {
     let archive = if kind == Kind::MusterMam { "always" } else { "never" };
     let settings = [WORK, ("MUSTER_ARCHIVE__DEFAULT", archive)];
     let nodes =
-        Nodes::start_with(&testbed.muster, folder, count, DOMAIN, &settings, &["--components", "relay"])?;
+        Nodes::start_with(&testbed.muster, directory, count, DOMAIN, &settings, &["--components", "relay"])?;
     if fresh {
         eprintln!("{}: making {} accounts", kind.name(), testbed.accounts_count);
-        Nodes::import(&testbed.muster, folder, &testbed.accounts, testbed.accounts_count)?;
+        Nodes::import(&testbed.muster, directory, &testbed.accounts, testbed.accounts_count)?;
     }
     Ok(Server {
         kind,
         version: version(&testbed.muster.to_string_lossy(), &["--version"]),
-        component: Some((nodes.component, secret(folder)?)),
+        component: Some((nodes.component, secret(directory)?)),
         plain: nodes.plain.clone(),
         direct: nodes.direct.clone(),
         websockets: nodes.websockets.clone(),
@@ -48,7 +48,7 @@ pub(super) const OTHER_DOMAIN: &str = "other.localhost";
 
 /// Two domains with one node each, which reach each other without DNS.
 pub(super) fn start_domains(
-    folder: &Path,
+    directory: &Path,
     testbed: &ServerEnvironment,
     fresh: bool,
 ) -> anyhow::Result<Server> {
@@ -58,13 +58,14 @@ pub(super) fn start_domains(
     for (domain, other, port, other_port) in
         [(DOMAIN, OTHER_DOMAIN, first.0, first.1), (OTHER_DOMAIN, DOMAIN, first.1, first.0)]
     {
-        let (folder, peer) = (folder.join(domain), format!("{other}=127.0.0.1:{}", other_port + SERVER));
-        std::fs::create_dir_all(&folder)?;
+        let (directory, peer) =
+            (directory.join(domain), format!("{other}=127.0.0.1:{}", other_port + SERVER));
+        std::fs::create_dir_all(&directory)?;
         let more = ["--port", &port.to_string(), "--peers", &peer];
-        clusters.push(Nodes::start_with(&testbed.muster, &folder, 1, domain, &settings, &more)?);
+        clusters.push(Nodes::start_with(&testbed.muster, &directory, 1, domain, &settings, &more)?);
         if fresh {
             let accounts = Accounts { domain: domain.into(), ..testbed.accounts.clone() };
-            Nodes::import(&testbed.muster, &folder, &accounts, testbed.accounts_count)?;
+            Nodes::import(&testbed.muster, &directory, &accounts, testbed.accounts_count)?;
         }
     }
     let all = |addresses: fn(&Nodes) -> &Vec<std::net::SocketAddr>| {
@@ -86,8 +87,8 @@ pub(super) fn start_domains(
 const SERVER: u16 = 7;
 
 /// The secret that `muster up` has made for the component.
-fn secret(folder: &Path) -> anyhow::Result<String> {
-    let all = std::fs::read_to_string(folder.join("components"))?;
+fn secret(directory: &Path) -> anyhow::Result<String> {
+    let all = std::fs::read_to_string(directory.join("components"))?;
     let found =
         all.lines().find_map(|line| line.strip_prefix(RELAY)).context("no secret for the component")?;
     Ok(found.trim().to_owned())

@@ -8,22 +8,22 @@ use super::super::{DOMAIN, certificate};
 use super::{Kind, RELAY, RELAY_SECRET, Server, Stop, conference, free_ports, spawn, version, write};
 use crate::measure::Processes;
 
-pub(super) fn start(kind: Kind, folder: &Path) -> anyhow::Result<Server> {
+pub(super) fn start(kind: Kind, directory: &Path) -> anyhow::Result<Server> {
     let [plain, direct, component] = free_ports()?;
     let (public, key) = certificate::make(DOMAIN)?;
-    write(&folder.join("server.crt"), &public)?;
-    write(&folder.join("server.key"), &key)?;
-    let data = folder.join("data");
+    write(&directory.join("server.crt"), &public)?;
+    write(&directory.join("server.key"), &key)?;
+    let data = directory.join("data");
     std::fs::create_dir_all(&data)?;
     let (module, archive) = match kind {
-        Kind::ProsodyMam => (" \"mam\",", archive(folder)),
+        Kind::ProsodyMam => (" \"mam\",", archive(directory)),
         _ => ("", String::new()),
     };
     let text = format!(
         r#"run_as_root = true
 data_path = "{data}"
-pidfile = "{folder}/prosody.pid"
-log = {{ warn = "{folder}/prosody.log" }}
+pidfile = "{directory}/prosody.pid"
+log = {{ warn = "{directory}/prosody.log" }}
 interfaces = {{ "127.0.0.1" }}
 c2s_ports = {{ {plain} }}
 component_ports = {{ {component} }}
@@ -34,7 +34,7 @@ authentication = "internal_hashed"
 default_storage = "internal"
 allow_registration = true
 network_settings = {{ nagle = false }}
-ssl = {{ certificate = "{folder}/server.crt", key = "{folder}/server.key" }}
+ssl = {{ certificate = "{directory}/server.crt", key = "{directory}/server.key" }}
 modules_enabled = {{
   "roster", "saslauth", "tls", "disco", "carbons", "private", "smacks", "vcard", "time", "version", "ping",
   "register", "posix",{module}
@@ -47,17 +47,17 @@ Component "{RELAY}"
   component_secret = "{RELAY_SECRET}"
 "#,
         data = data.display(),
-        folder = folder.display(),
+        directory = directory.display(),
         plain = plain.port(),
         component = component.port(),
         direct = direct.port(),
         conference = conference(),
     );
-    let config = folder.join("prosody.cfg.lua");
+    let config = directory.join("prosody.cfg.lua");
     write(&config, &text)?;
     let mut command = Command::new("prosody");
     command.args(["-F", "--config"]).arg(&config);
-    let child = spawn(command, folder)?;
+    let child = spawn(command, directory)?;
     Ok(Server {
         kind,
         version: format!("Prosody {}", version("dpkg-query", &["-W", "-f", "${Version}", "prosody"])),
@@ -71,13 +71,13 @@ Component "{RELAY}"
 }
 
 /// The settings for message archives.
-fn archive(folder: &Path) -> String {
+fn archive(directory: &Path) -> String {
     format!(
         r#"storage = {{ archive = "sql" }}
 sql = {{ driver = "SQLite3", database = "{}" }}
 default_archive_policy = true
 archive_expires_after = "never"
 max_archive_query_results = 100"#,
-        folder.join("archive.db").display()
+        directory.join("archive.db").display()
     )
 }

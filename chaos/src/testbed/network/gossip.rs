@@ -23,7 +23,7 @@ impl GossipProxy {
         let sockets: Result<Vec<_>, std::io::Error> = ends
             .iter()
             .map(|ends| {
-                let socket = std::net::UdpSocket::bind(ends.gossip_shown)?;
+                let socket = std::net::UdpSocket::bind(ends.gossip_proxy)?;
                 socket.set_nonblocking(true)?;
                 Ok(Arc::new(UdpSocket::from_std(socket)?))
             })
@@ -41,9 +41,9 @@ impl GossipProxy {
                 continue;
             };
             let Some(from) = self.real.iter().position(|real| *real == from) else { continue };
-            let flow = state.borrow().flow(from, to);
+            let link_state = state.borrow().flow(from, to);
             let (socket, real) = (self.sockets[from].clone(), self.real[to]);
-            match flow {
+            match link_state {
                 LinkState::Held => {}
                 // Lost datagrams are not repeated, because gossip tolerates losses.
                 LinkState::Open => drop(socket.send_to(&datagram[..length], real).await),

@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{NodeAddresses, Pids, State, dialer, passage};
+use super::{NodeAddresses, Pids, State, dialer, wait_until_open};
 
 /// The size of the buffer. A slow link carries this many bytes per delay.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -30,7 +30,7 @@ impl LinkProxy {
                 return;
             }
             // Its address may be in use for a moment by a connection that has just ended.
-            let Ok(listener) = TcpListener::bind(self.ends.link_shown).await else {
+            let Ok(listener) = TcpListener::bind(self.ends.link_proxy).await else {
                 tokio::time::sleep(REBIND).await;
                 continue;
             };
@@ -64,7 +64,7 @@ async fn join(
     ends: NodeAddresses,
     mut state: watch::Receiver<State>,
 ) {
-    if passage(&mut state, dialer, dialed).await.is_none() {
+    if wait_until_open(&mut state, dialer, dialed).await.is_none() {
         return;
     }
     let Ok(far) = TcpStream::connect(ends.link).await else { return };
@@ -91,10 +91,10 @@ async fn pass(
     loop {
         let Ok(length @ 1..) = input.read(&mut chunk).await else {
             // A held link also delays the end of a connection.
-            passage(&mut state, from, to).await;
+            wait_until_open(&mut state, from, to).await;
             return;
         };
-        let Some(late) = passage(&mut state, from, to).await else { return };
+        let Some(late) = wait_until_open(&mut state, from, to).await else { return };
         if !late.is_zero() {
             tokio::time::sleep(late).await;
         }

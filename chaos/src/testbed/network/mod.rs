@@ -31,11 +31,11 @@ pub struct NodeAddresses {
     /// Its link listener.
     pub link: SocketAddr,
     /// The public address of the node's links.
-    pub link_shown: SocketAddr,
+    pub link_proxy: SocketAddr,
     /// Its gossip socket.
     pub gossip: SocketAddr,
     /// The public address of the node's gossip.
-    pub gossip_shown: SocketAddr,
+    pub gossip_proxy: SocketAddr,
 }
 
 /// The current state of all links.
@@ -69,7 +69,7 @@ impl Network {
     ///
     /// # Errors
     /// An address cannot be used.
-    pub(super) fn lay(ends: &[NodeAddresses], pids: Pids) -> anyhow::Result<Self> {
+    pub(super) fn start(ends: &[NodeAddresses], pids: Pids) -> anyhow::Result<Self> {
         let count = ends.len();
         let state = State { flows: vec![vec![LinkState::Open; count]; count], listening: vec![false; count] };
         let (state, _) = watch::channel(state);
@@ -93,14 +93,15 @@ impl Network {
     }
 
     /// Changes one direction.
-    pub fn set(&self, from: usize, to: usize, flow: LinkState) {
-        self.state.send_modify(|state| state.flows[from][to] = flow);
+    pub fn set(&self, from: usize, to: usize, link_state: LinkState) {
+        self.state.send_modify(|state| state.flows[from][to] = link_state);
     }
 
     /// Opens all links.
     pub fn heal(&self) {
-        self.state
-            .send_modify(|state| state.flows.iter_mut().flatten().for_each(|flow| *flow = LinkState::Open));
+        self.state.send_modify(|state| {
+            state.flows.iter_mut().flatten().for_each(|link_state| *link_state = LinkState::Open)
+        });
     }
 
     /// Sets the process id of a node. The proxy of a node without a process refuses connections.
@@ -120,7 +121,7 @@ impl Drop for Network {
 }
 
 /// Waits until a direction is not held, and returns its delay.
-async fn passage(state: &mut watch::Receiver<State>, from: usize, to: usize) -> Option<Duration> {
+async fn wait_until_open(state: &mut watch::Receiver<State>, from: usize, to: usize) -> Option<Duration> {
     let state = state.wait_for(|state| state.flow(from, to) != LinkState::Held).await.ok()?;
     match state.flow(from, to) {
         LinkState::Slow(late) => Some(late),

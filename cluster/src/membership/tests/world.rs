@@ -140,7 +140,7 @@ impl World {
     fn wants(&self, a: u64, b: u64) -> bool {
         self.nodes.get(&a).is_some_and(|membership| {
             let member = membership.view.member_of(Incarnation(b));
-            !membership.ousted && member.is_some_and(|m| m.state != State::Down)
+            !membership.is_evicted && member.is_some_and(|m| m.state != State::Down)
         })
     }
 
@@ -173,7 +173,7 @@ impl World {
     /// Makes a link if there can be one.
     fn meet(&mut self, a: u64, b: u64) {
         let can = self.runs(a) && self.runs(b) && !self.is_cut(a, b) && self.wants(a, b) && self.wants(b, a);
-        let half = [(a, b), (b, a)].iter().filter(|ends| self.up.contains(ends)).count();
+        let half = [(a, b), (b, a)].iter().filter(|receivers| self.up.contains(receivers)).count();
         if half == 1 {
             // The other end is told, or tries and learns it.
             self.lose(a, b);
@@ -183,8 +183,8 @@ impl World {
                 self.up.insert((x, y));
                 self.queue.push_back((x, Input::Up(Incarnation(y))));
                 let view = self.nodes[&y].view.clone();
-                self.queue.push_back((x, Input::Knows(Incarnation(y), view.epoch)));
-                self.queue.push_back((x, Input::Heard(view)));
+                self.queue.push_back((x, Input::EpochKnown(Incarnation(y), view.epoch)));
+                self.queue.push_back((x, Input::ViewReported(view)));
             }
         }
     }
@@ -219,9 +219,9 @@ impl World {
         }
         let (heard, answered) = self.signs.get(&(x, y)).copied().unwrap_or_default();
         let missing = self.nodes.get(&y).map_or(0, |membership| membership.missing(self.now));
-        let register = self.nodes.get(&y).map(Membership::register);
+        let register = self.nodes.get(&y).map(Membership::is_register_up);
         let gossiped = Some(GossipEntry { alive: through || self.hears_of(x, y), missing, register });
-        self.queue.push_back((x, Input::Signs { peer: Incarnation(y), heard, answered, gossiped }));
+        self.queue.push_back((x, Input::PeerStatus { peer: Incarnation(y), heard, answered, gossiped }));
     }
 
     /// Whether gossip comes from the second to the first, over others.
@@ -262,20 +262,22 @@ impl World {
                     self.slow.as_mut().map_or(0, |dice| dice.random_range(0..20u32).saturating_sub(8));
                 self.calls.push((self.now + delay * STEP, by, effect));
             }
-            Effect::ProposeBy { to, view } => {
+            Effect::ForwardProposal { to, view } => {
                 if self.up.contains(&(by, to.0)) && !self.is_cut(by, to.0) {
-                    self.queue.push_back((to.0, Input::ProposedTo(view)));
+                    self.queue.push_back((to.0, Input::ProposalForwarded(view)));
                 }
             }
-            Effect::Adopt { view, tell } => {
+            Effect::Adopt { view, broadcast } => {
                 let epoch = view.epoch;
-                if tell {
-                    self.tell(by, || Input::Heard(view.clone()));
+                if broadcast {
+                    self.tell(by, || Input::ViewReported(view.clone()));
                 }
-                self.tell(by, || Input::Knows(Incarnation(by), epoch));
+                self.tell(by, || Input::EpochKnown(Incarnation(by), epoch));
             }
-            Effect::Ask { suspect } => self.tell(by, || Input::Asked { by: Incarnation(by), suspect }),
-            Effect::Answer { to, epoch, suspect, agree } => {
+            Effect::RequestVotes { suspect } => {
+                self.tell(by, || Input::VoteRequested { by: Incarnation(by), suspect })
+            }
+            Effect::Vote { to, epoch, suspect, agree } => {
                 if !self.is_cut(by, to.0) {
                     self.queue.push_back((to.0, Input::Voted { by: Incarnation(by), epoch, suspect, agree }));
                 }
@@ -285,15 +287,17 @@ impl World {
                     self.queue.push_back((by, Input::Lost(peer)));
                 }
             }
-            Effect::Ousted | Effect::Replaced | Effect::Refused(_) => drop(self.ousted.insert(by)),
+            Effect::Evicted | Effect::Replaced | Effect::Refused(_) => drop(self.ousted.insert(by)),
         }
     }
 
     /// A call reaches the store, or does not.
     fn call(&mut self, by: u64, effect: Effect) {
         let answer = match effect {
-            Effect::Claim { asked, .. } if self.away.contains(&by) => Input::Claimed { asked, given: false },
-            _ if self.away.contains(&by) => Input::Away,
+            Effect::Claim { requested_at, .. } if self.away.contains(&by) => {
+                Input::Claimed { requested_at, granted: false }
+            }
+            _ if self.away.contains(&by) => Input::RegisterUnavailable,
             Effect::Load => Input::Loaded(self.register.clone()),
             Effect::Propose { expected, view } => {
                 let agreed = self.register.as_ref().map_or(0, |v| v.epoch) == expected;
@@ -303,13 +307,13 @@ impl World {
                 }
                 Input::Proposed(agreed)
             }
-            Effect::Claim { epoch, asked } => {
+            Effect::Claim { epoch, requested_at } => {
                 let is_current = self.register.as_ref().map_or(0, |v| v.epoch) == epoch;
                 let is_taken = self.key.is_some_and(|(holder, until)| holder != by && self.now < until);
                 if is_current && !is_taken {
                     self.key = Some((by, self.now + crate::lease::PROMISE));
                 }
-                Input::Claimed { asked, given: is_current && !is_taken }
+                Input::Claimed { requested_at, granted: is_current && !is_taken }
             }
             _ => unreachable!("only these are calls"),
         };
@@ -319,7 +323,7 @@ impl World {
     /// A node that may act as an owner is not down, because another node would act in its place.
     fn check(&self) {
         for (node, membership) in &self.nodes {
-            let owns = |m: &Member| m.state != State::Joining && m.owns();
+            let owns = |m: &Member| m.state != State::Joining && m.can_own();
             let acts = membership.view.member_of(Incarnation(*node)).is_some_and(owns);
             if acts && membership.lease() > self.now && !self.ousted.contains(node) {
                 let state = self.state(*node);

@@ -27,12 +27,12 @@ type CommandReceiver = mpsc::UnboundedReceiver<Command>;
 type AddressSender = oneshot::Sender<Vec<(Kind, SocketAddr)>>;
 
 /// Runs a node from the binding of its ports to its shutdown.
-pub(crate) async fn live(
+pub(crate) async fn run(
     config: Config,
     extend: Box<dyn FnOnce(&mut muster_actors::Setup) + Send>,
-    folder: &DataDir,
+    data_dir: &DataDir,
     shared: Arc<Shared>,
-    mut orders: CommandReceiver,
+    mut command_receiver: CommandReceiver,
     bound: AddressSender,
 ) -> Result<(), StartError> {
     listen::raise_descriptor_limit();
@@ -44,7 +44,7 @@ pub(crate) async fn live(
     addresses.extend(sites.iter().filter_map(|(_, socket)| Some((Kind::Http, socket.local_addr().ok()?))));
     let mut listeners: Vec<_> = sites.iter().map(|(site, _)| site.listener.clone()).collect();
     let socket = config.admin.socket.as_deref().map(listen::bind_unix).transpose()?;
-    let health = http::serve(sites, socket, &shared).map_err(StartError::Thread)?;
+    let http_servers = http::serve(sites, socket, &shared).map_err(StartError::Thread)?;
     let probes = bind_all(&config, Kind::Health)?;
     addresses.extend(probes.iter().filter_map(|socket| Some((Kind::Health, socket.local_addr().ok()?))));
     let _probes = http::probes::serve(probes, &shared).map_err(StartError::Thread)?;
@@ -54,7 +54,7 @@ pub(crate) async fn live(
     addresses.extend(uploads.addresses());
     let mut setup = setup::setup(&config)?;
     extend(&mut setup);
-    setup.cluster.lock = folder.lock.clone();
+    setup.cluster.lock = data_dir.lock.clone();
     let uploads = uploads.serve(&config, setup.options.upload.as_ref())?;
     setup.federation = federation(&config)?;
     let outgoing = setup.federation.iter().flat_map(|it| [it.starttls.clone(), it.direct.clone()]);
@@ -64,61 +64,61 @@ pub(crate) async fn live(
 
     let system = tokio::select! {
         system = System::start(setup) => system?,
-        () = until_stop(&mut orders) => return Err(StartError::Stopped),
+        () = until_stop(&mut command_receiver) => return Err(StartError::Stopped),
     };
     if let Some(files) = &system.options().upload {
         system.delete_files_with(file_store::deleter(&config, files));
     }
     actix_rt::spawn(users::resume_operations(system.clone()));
-    shared.run(system.clone());
+    shared.set_system(system.clone());
     events::start(&system, &config);
-    actix_rt::spawn(rpc::answer_nodes(system.clone(), shared.admin.clone(), config.clone()));
+    actix_rt::spawn(rpc::serve_requests(system.clone(), shared.admin.clone(), config.clone()));
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
     // This thread accepts bursts of connections, so it gets a lower priority than the others. Threads that it has already started
     // keep their priority.
     priority::lower_priority();
     listeners.extend(clients.accept(&system));
     let end = tokio::select! {
-        () = follow(&config, &listeners, &uploads, &system, &mut orders) => Ok(()),
+        () = handle_commands(&config, &listeners, &uploads, &system, &mut command_receiver) => Ok(()),
         started = system.replaced() => {
             system.storage().close().await;
             system.kill();
-            Err(started.map_or_else(StartError::Conflict, |started| replaced::remember(&config, started)))
+            Err(started.map_or_else(StartError::Conflict, |started| replaced::record(&config, started)))
         }
     };
     uploads.stop().await;
-    for server in health {
+    for server in http_servers {
         server.stop(false).await;
     }
     end
 }
 
 /// Executes commands and reloads changed certificates, until the node is stopped.
-async fn follow(
+async fn handle_commands(
     config: &Config,
     listeners: &[Arc<ClientListener>],
     uploads: &upload::RunningListeners,
     system: &System,
-    orders: &mut CommandReceiver,
+    command_receiver: &mut CommandReceiver,
 ) {
-    let mut seen = tls::changed_at(config);
-    let mut look = tokio::time::interval(Duration::from_secs(config.tls.reload_seconds));
+    let mut modified = tls::changed_at(config);
+    let mut reload_timer = tokio::time::interval(Duration::from_secs(config.tls.reload_seconds));
     loop {
         tokio::select! {
-            _ = look.tick() => {
+            _ = reload_timer.tick() => {
                 let now = tls::changed_at(config);
-                if now != seen {
-                    seen = now;
+                if now != modified {
+                    modified = now;
                     reload_certificates(config, listeners, uploads, system);
                 }
             }
-            order = orders.recv() => match order {
+            command = command_receiver.recv() => match command {
                 Some(Command::Reload) => {
                     reload_certificates(config, listeners, uploads, system);
                     reload_settings(config);
                 }
                 Some(Command::Stop) => {
-                    return drain::leave(system, &config.node, until_stop(orders)).await;
+                    return drain::leave(system, &config.node, until_stop(command_receiver)).await;
                 }
                 Some(Command::Kill) | None => return system.kill(),
             },
@@ -151,9 +151,9 @@ fn reload_certificates(
             }
             Err(error) => tracing::error!(%error, "the new certificate is not used; the old one stays"),
         }
-        tls::concerns(config).iter().for_each(|concern| tracing::error!("{concern}"));
+        tls::warnings(config).iter().for_each(|warning| tracing::error!("{warning}"));
     }
-    let links = setup::links(config).map_err(StartError::from);
+    let links = setup::link_certificates(config).map_err(StartError::from);
     match links.and_then(|links| Ok(links.map(|links| system.reload_links(&links)).transpose()?)) {
         Ok(None) => {}
         Ok(Some(())) => tracing::info!("link certificates were reloaded; new links use them"),
@@ -181,15 +181,15 @@ fn reload_settings(config: &Config) {
     }
 }
 
-async fn until_stop(orders: &mut CommandReceiver) {
-    while orders.recv().await == Some(Command::Reload) {}
+async fn until_stop(command_receiver: &mut CommandReceiver) {
+    while command_receiver.recv().await == Some(Command::Reload) {}
 }
 
 async fn heartbeat(shared: Arc<Shared>) {
     let mut tick = tokio::time::interval(Duration::from_millis(500));
     loop {
         tick.tick().await;
-        shared.beat();
+        shared.record_heartbeat();
     }
 }
 
@@ -221,14 +221,14 @@ struct Acceptor {
     system: System,
     listener: Arc<ClientListener>,
     /// The maximum number of connections.
-    most: usize,
+    connections_max: usize,
 }
 
 impl listen::AdmissionPolicy for Acceptor {
     type Permit = Admission;
 
     fn is_full(&self, waiting: usize) -> bool {
-        self.system.connections() + waiting >= self.most
+        self.system.connections() + waiting >= self.connections_max
     }
 
     fn admit(&self, peer: SocketAddr) -> Option<(Admission, Duration)> {
@@ -239,7 +239,7 @@ impl listen::AdmissionPolicy for Acceptor {
         if self.listener.rate_limited { self.system.accept_delay() } else { Duration::ZERO }
     }
 
-    fn take(&self, socket: TcpStream, permit: Admission) {
+    fn accept(&self, socket: TcpStream, permit: Admission) {
         self.system.accept(socket, permit, &self.listener);
     }
 }
@@ -291,7 +291,7 @@ impl ClientListeners {
         let context = context(config, &[Kind::Client, Kind::Component], tls::context)?;
         let servers =
             config.listeners(Kind::Server).next().map(|_| tls::server_context(config)).transpose()?;
-        tls::concerns(config).iter().for_each(|concern| tracing::error!("{concern}"));
+        tls::warnings(config).iter().for_each(|warning| tracing::error!("{warning}"));
         let bound = streams(config).map(|(listener, profile)| {
             let tls = match listener.encryption() {
                 ListenerTls::StartTls => muster_actors::ListenerTls::StartTls,
@@ -299,9 +299,9 @@ impl ClientListeners {
                 ListenerTls::None => muster_actors::ListenerTls::None,
             };
             let context = if profile == Profile::Server { &servers } else { &context };
-            let facts =
+            let client_listener =
                 ClientListener::new(tls, listener.rate_limited, context.clone()).with_profile(profile);
-            Ok((listener.kind, bind(listener)?, Arc::new(facts)))
+            Ok((listener.kind, bind(listener)?, Arc::new(client_listener)))
         });
         bound.collect::<Result<_, _>>().map(Self)
     }
@@ -312,11 +312,11 @@ impl ClientListeners {
 
     /// Starts to accept.
     fn accept(self, system: &System) -> Vec<Arc<ClientListener>> {
-        let most = listen::connections_max();
+        let connections_max = listen::connections_max();
         let mut listeners = Vec::new();
         for (_, socket, listener) in self.0 {
             listeners.push(listener.clone());
-            let acceptor = Acceptor { system: system.clone(), listener, most };
+            let acceptor = Acceptor { system: system.clone(), listener, connections_max };
             actix_rt::spawn(listen::accept_all(socket, acceptor));
         }
         listeners

@@ -8,7 +8,7 @@ use muster_cluster::admission;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::user::with_store;
-use super::{ConfigFile, Failure, refused};
+use super::{ConfigFile, Failure, to_failure};
 use crate::config::Config;
 use crate::runtime::error::StartError;
 use crate::runtime::{data_dir, log, setup, tls};
@@ -19,9 +19,9 @@ pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
     let config = file.load()?;
     log::start(&config.log, &config.node.id);
     // Signal handlers are installed first, so that no signal kills the node during its start.
-    let signals = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(refused)?;
+    let signals = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
     let (mut term, mut int, mut hup) = signals.block_on(async {
-        let caught = |kind| signal(kind).map_err(refused);
+        let caught = |kind| signal(kind).map_err(to_failure);
         Ok::<_, Failure>((
             caught(SignalKind::terminate())?,
             caught(SignalKind::interrupt())?,
@@ -55,11 +55,11 @@ pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
 /// Prints everything that is wrong with the configuration.
 pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
     let config = file.load()?;
-    for concern in tls::concerns(&config) {
-        say!("warning: {concern}");
+    for warning in tls::warnings(&config) {
+        say!("warning: {warning}");
     }
     match check_store(&config) {
-        Err(Failure::Refused(why)) => {
+        Err(Failure::Other(why)) => {
             say!("warning: the configuration was not compared with the store: {why}")
         }
         checked => checked?,
@@ -68,7 +68,7 @@ pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Checks that the store does not belong to other nodes. [`Failure::Refused`] means that the store is unavailable.
+/// Checks that the store does not belong to other nodes. [`Failure::Other`] means that the store is unavailable.
 fn check_store(config: &Config) -> Result<(), Failure> {
     if is_store_missing(config) {
         return Ok(());
@@ -80,7 +80,7 @@ fn check_store(config: &Config) -> Result<(), Failure> {
     config.storage.archive = None;
     with_store(&config, async |storage| match admission::check(&cluster, &*storage.register()).await {
         Ok(()) => Ok(()),
-        Err(muster_cluster::StartError::Register(error)) => Err(refused(error)),
+        Err(muster_cluster::StartError::Register(error)) => Err(to_failure(error)),
         Err(error) => Err(StartError::from(muster_actors::StartError::from(error)).into()),
     })
 }

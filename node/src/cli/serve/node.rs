@@ -45,16 +45,22 @@ impl Node {
         extend: impl FnOnce(&mut Setup) + Send + 'static,
     ) -> Result<Running, StartError> {
         let extend = Box::new(extend);
-        let (commands, orders) = mpsc::unbounded_channel();
+        let (commands, command_receiver) = mpsc::unbounded_channel();
         let (bound, is_bound) = oneshot::channel();
-        let folder = DataDir::open(&config)?;
-        let shared = Arc::new(Shared::new(&config, folder.token.clone()));
+        let data_dir = DataDir::open(&config)?;
+        let shared = Arc::new(Shared::new(&config, data_dir.token.clone()));
         let thread = std::thread::Builder::new().name(format!("node {}", config.node.id));
         let inside = shared.clone();
         let thread = thread
             .spawn(move || {
-                actix_rt::System::new()
-                    .block_on(lifecycle::live(config, extend, &folder, inside, orders, bound))
+                actix_rt::System::new().block_on(lifecycle::run(
+                    config,
+                    extend,
+                    &data_dir,
+                    inside,
+                    command_receiver,
+                    bound,
+                ))
             })
             .map_err(StartError::Thread)?;
         match is_bound.blocking_recv() {
@@ -90,8 +96,8 @@ impl Running {
     }
 
     /// Waits until the node is ready. Returns `false` if it ends or the timeout passes first.
-    pub fn wait_until_ready(&self, most: Duration) -> bool {
-        let deadline = Instant::now() + most;
+    pub fn wait_until_ready(&self, timeout: Duration) -> bool {
+        let deadline = Instant::now() + timeout;
         while !self.is_ready() {
             if Instant::now() >= deadline || self.has_ended() {
                 return false;
@@ -124,7 +130,7 @@ impl Running {
     /// # Errors
     /// The node failed to start, or another process replaced it.
     pub fn stop(self) -> Result<(), StartError> {
-        self.tell(Command::Stop);
+        self.send(Command::Stop);
         self.wait()
     }
 
@@ -134,7 +140,7 @@ impl Running {
     }
 
     /// Sends a command to the node.
-    pub fn tell(&self, command: Command) {
+    pub fn send(&self, command: Command) {
         // A node that has ended ignores commands.
         let _ = self.commands.send(command);
     }
@@ -143,7 +149,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         if let Some(thread) = self.thread.take() {
-            self.tell(Command::Kill);
+            self.send(Command::Kill);
             let _ = finish(thread);
         }
     }

@@ -5,10 +5,10 @@ use muster_proto::uri;
 
 use super::directory::write_secret;
 use super::plan::Plan;
-use super::{Failure, demo, refused};
+use super::{Failure, demo, to_failure};
 use crate::admin::dev_cluster::{ACCOUNTS_FILE, DEMO_USERS};
 use crate::admin::users;
-use crate::cli::remote::{Answer, Remote};
+use crate::cli::remote::{Remote, Response};
 use crate::http::api::NewAccount;
 
 /// Creates the accounts that are missing, and returns all with their passwords. `with_demo` adds contacts and a room.
@@ -16,7 +16,7 @@ pub(super) fn create(plan: &Plan, with_demo: bool) -> Result<Vec<(String, String
     let file = plan.dir.join(ACCOUNTS_FILE);
     let text = std::fs::read_to_string(&file).unwrap_or_default();
     let mut accounts =
-        users::lines(&text).map_err(|error| refused(format!("{}: {error}", file.display())))?;
+        users::parse_accounts(&text).map_err(|error| to_failure(format!("{}: {error}", file.display())))?;
     let mut fresh = Vec::new();
     for name in DEMO_USERS.into_iter().chain(["admin"]) {
         let jid = format!("{name}@{}", plan.domain);
@@ -32,26 +32,27 @@ pub(super) fn create(plan: &Plan, with_demo: bool) -> Result<Vec<(String, String
     write_secret(&file, lines.as_bytes())?;
 
     let Some(first) = plan.nodes.first() else { return Ok(accounts) };
-    let token = std::fs::read_to_string(first.folder.join("data").join("admin-token")).map_err(refused)?;
-    let node = Remote::at(first.http, token.trim());
+    let token =
+        std::fs::read_to_string(first.directory.join("data").join("admin-token")).map_err(to_failure)?;
+    let node = Remote::over_tcp(first.http, token.trim());
     for (jid, password) in accounts.iter().filter(|(jid, _)| ours(jid)) {
         let user = NewAccount { jid: jid.clone(), password: password.clone() };
         match node.post("/accounts", &user)? {
-            Answer::Done(_) => {}
+            Response::Success(_) => {}
             // The account exists. If its password was generated just now, nobody knows the one in the store.
-            Answer::Not(409, _) if fresh.contains(jid) => {
+            Response::Error(409, _) if fresh.contains(jid) => {
                 let change = serde_json::json!({ "password": password });
-                drop(node.patch(&format!("/accounts/{}", uri::encode(jid)), &change)?.done()?);
+                drop(node.patch(&format!("/accounts/{}", uri::encode(jid)), &change)?.into_result()?);
             }
-            Answer::Not(409, _) => {}
-            Answer::Not(_, why) => return Err(refused(format!("{jid} could not be created: {why}"))),
+            Response::Error(409, _) => {}
+            Response::Error(_, why) => return Err(to_failure(format!("{jid} could not be created: {why}"))),
         }
     }
     accounts.retain(|(jid, _)| ours(jid));
     let room = format!("/rooms/{}", uri::encode(&demo::room(plan)));
     // The cluster is useful without the demonstration, which other settings or a changed password can prevent.
     if with_demo
-        && matches!(node.get(&room)?, Answer::Not(404, _))
+        && matches!(node.get(&room)?, Response::Error(404, _))
         && let Err(error) = demo::create(plan, first, &accounts)
     {
         say!("The contacts and the room of romeo and juliet could not be created: {error}");

@@ -10,10 +10,10 @@ use rcgen::{
 
 use super::directory::{write_public, write_secret};
 use super::plan::Plan;
-use super::{Failure, refused};
+use super::{Failure, to_failure};
 
 /// Creates the missing authorities, and issues all certificates.
-pub(super) fn make(plan: &Plan) -> Result<(), Failure> {
+pub(super) fn create(plan: &Plan) -> Result<(), Failure> {
     let clients = authority(&plan.dir, "ca", "Muster development CA")?;
     let domain = jid::dns_name(&plan.domain);
     let mut names = vec![domain.to_string(), format!("conference.{domain}"), format!("pubsub.{domain}")];
@@ -23,7 +23,7 @@ pub(super) fn make(plan: &Plan) -> Result<(), Failure> {
     sign(&clients, &plan.domain, names, true, &plan.dir, "server")?;
     let links = authority(&plan.dir, "cluster-ca", "Muster development cluster CA")?;
     for node in &plan.nodes {
-        sign(&links, &node.id, vec![node.id.clone()], false, &node.folder, "link")?;
+        sign(&links, &node.id, vec![node.id.clone()], false, &node.directory, "link")?;
     }
     Ok(())
 }
@@ -31,19 +31,20 @@ pub(super) fn make(plan: &Plan) -> Result<(), Failure> {
 /// Loads a certificate authority, or creates it.
 fn authority(dir: &Path, file: &str, name: &str) -> Result<Issuer<'static, KeyPair>, Failure> {
     let (certificate, key) = (dir.join(format!("{file}.pem")), dir.join(format!("{file}.key")));
-    let mut params = CertificateParams::new(Vec::new()).map_err(refused)?;
+    let mut params = CertificateParams::new(Vec::new()).map_err(to_failure)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.distinguished_name.push(DnType::CommonName, name);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     (params.not_before, params.not_after) = (date_time_ymd(2025, 1, 1), date_time_ymd(2045, 1, 1));
     if certificate.is_file() && key.is_file() {
-        let pem = std::fs::read_to_string(&key).map_err(refused)?;
-        let pair = KeyPair::from_pem(&pem).map_err(|error| refused(format!("{}: {error}", key.display())))?;
+        let pem = std::fs::read_to_string(&key).map_err(to_failure)?;
+        let pair =
+            KeyPair::from_pem(&pem).map_err(|error| to_failure(format!("{}: {error}", key.display())))?;
         // The same parameters with the same key are the same issuer.
         return Ok(Issuer::new(params, pair));
     }
-    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(refused)?;
-    let made = params.self_signed(&pair).map_err(refused)?;
+    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(to_failure)?;
+    let made = params.self_signed(&pair).map_err(to_failure)?;
     write_secret(&key, pair.serialize_pem().as_bytes())?;
     write_public(&certificate, made.pem().as_bytes())?;
     Ok(Issuer::new(params, pair))
@@ -54,11 +55,11 @@ fn sign(
     name: &str,
     names: Vec<String>,
     loopback: bool,
-    folder: &Path,
+    directory: &Path,
     file: &str,
 ) -> Result<(), Failure> {
-    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(refused)?;
-    let mut params = CertificateParams::new(names).map_err(refused)?;
+    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(to_failure)?;
+    let mut params = CertificateParams::new(names).map_err(to_failure)?;
     if loopback {
         let addresses = ["127.0.0.1", "::1"].into_iter().filter_map(|text| text.parse().ok());
         params.subject_alt_names.extend(addresses.map(SanType::IpAddress));
@@ -72,7 +73,7 @@ fn sign(
     let day = std::time::Duration::from_secs(24 * 3600);
     // Apple clients refuse certificates that are valid for more than 825 days.
     (params.not_before, params.not_after) = ((now - day).into(), (now + day * 820).into());
-    let signed = params.signed_by(&pair, issuer).map_err(refused)?;
-    write_secret(&folder.join(format!("{file}.key")), pair.serialize_pem().as_bytes())?;
-    write_public(&folder.join(format!("{file}.pem")), signed.pem().as_bytes())
+    let signed = params.signed_by(&pair, issuer).map_err(to_failure)?;
+    write_secret(&directory.join(format!("{file}.key")), pair.serialize_pem().as_bytes())?;
+    write_public(&directory.join(format!("{file}.pem")), signed.pem().as_bytes())
 }

@@ -2,7 +2,7 @@
 
 use super::directory::{random_hex, write_secret};
 use super::plan::Plan;
-use super::{Failure, refused};
+use super::{Failure, to_failure};
 
 /// The file of a component's secret, in the directory of the cluster.
 pub(super) fn file(name: &str) -> String {
@@ -10,14 +10,14 @@ pub(super) fn file(name: &str) -> String {
 }
 
 /// Creates the missing secrets, and a file with a name and a secret on each line.
-pub(super) fn make(plan: &Plan) -> Result<(), Failure> {
+pub(super) fn create(plan: &Plan) -> Result<(), Failure> {
     let mut list = String::new();
     for name in &plan.components {
         let path = plan.dir.join(file(name));
         if !path.is_file() {
             write_secret(&path, random_hex().as_bytes())?;
         }
-        let secret = std::fs::read_to_string(&path).map_err(refused)?;
+        let secret = std::fs::read_to_string(&path).map_err(to_failure)?;
         list.push_str(&format!("{name} {}\n", secret.trim()));
     }
     write_secret(&plan.dir.join("components"), list.as_bytes())

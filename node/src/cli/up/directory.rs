@@ -9,16 +9,16 @@ use std::path::Path;
 use data_encoding::HEXLOWER;
 
 use super::plan::{NodePlan, Plan};
-use super::{Failure, certificates, components, refused};
+use super::{Failure, certificates, components, to_failure};
 
 /// Makes directories, certificates and keys.
-pub(super) fn lay_out(plan: &Plan) -> Result<(), Failure> {
-    for folder in plan.nodes.iter().map(|node| node.folder.join("data")) {
-        std::fs::create_dir_all(&folder)
-            .map_err(|error| refused(format!("{}: {error}", folder.display())))?;
+pub(super) fn create_files(plan: &Plan) -> Result<(), Failure> {
+    for directory in plan.nodes.iter().map(|node| node.directory.join("data")) {
+        std::fs::create_dir_all(&directory)
+            .map_err(|error| to_failure(format!("{}: {error}", directory.display())))?;
     }
-    certificates::make(plan)?;
-    components::make(plan)?;
+    certificates::create(plan)?;
+    components::create(plan)?;
     let key = plan.dir.join("cluster.key");
     if !key.is_file() {
         write_secret(&key, random_hex().as_bytes())?;
@@ -33,7 +33,7 @@ pub(super) fn random_hex() -> String {
 
 /// A free port on loopback. Another program can take it before it is used.
 pub(super) fn free_address() -> Result<SocketAddr, Failure> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr()).map_err(refused)
+    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr()).map_err(to_failure)
 }
 
 /// Writes a file that only this user can read.
@@ -52,7 +52,7 @@ fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), Failure> {
     let opened = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     opened
         .and_then(|mut file| file.write_all(content))
-        .map_err(|error| refused(format!("{} cannot be written: {error}", path.display())))
+        .map_err(|error| to_failure(format!("{} cannot be written: {error}", path.display())))
 }
 
 /// Writes a node's configuration and returns its path.
@@ -106,7 +106,7 @@ pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<s
         seeds.join(", "),
         plan.settings,
     );
-    let path = node.folder.join("muster.toml");
+    let path = node.directory.join("muster.toml");
     write_public(&path, text.as_bytes())?;
     Ok(path)
 }

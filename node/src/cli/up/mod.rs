@@ -19,7 +19,7 @@ use muster_cluster::admission;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::serve::is_store_missing;
-use super::{Failure, refused, shell};
+use super::{Failure, shell, to_failure};
 use crate::admin::dev_cluster;
 use crate::config::Config;
 use crate::runtime::setup;
@@ -94,11 +94,11 @@ enum Store {
 pub(super) fn up(up: &Up) -> Result<(), Failure> {
     let plan = Plan::new(up)?;
     if let Some(running) = dev_cluster::any_running(&plan.dir) {
-        return Err(refused(format!(
+        return Err(to_failure(format!(
             "a cluster runs in {} already (process {running}). Stop it with `{} down --dir {0}`, or start another one in \
              another directory on other ports: DIR=var/other{} (--dir, --port)",
             plan.dir.display(),
-            shell::word(&dev_cluster::program()),
+            shell::quote(&dev_cluster::program()),
             plan.free_port().map(|port| format!(" PORT={port}")).unwrap_or_default()
         )));
     }
@@ -106,19 +106,19 @@ pub(super) fn up(up: &Up) -> Result<(), Failure> {
     if up.prepare {
         return prepare(up, &plan);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(refused)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
     runtime.block_on(async {
         // Signals are caught from here on, so all started processes are stopped whatever happens later.
-        let mut term = signal(SignalKind::terminate()).map_err(refused)?;
-        let mut int = signal(SignalKind::interrupt()).map_err(refused)?;
+        let mut term = signal(SignalKind::terminate()).map_err(to_failure)?;
+        let mut int = signal(SignalKind::interrupt()).map_err(to_failure)?;
         // The terminal was closed.
-        let mut hup = signal(SignalKind::hangup()).map_err(refused)?;
+        let mut hup = signal(SignalKind::hangup()).map_err(to_failure)?;
         let mut nodes = Nodes::default();
         let started = tokio::select! {
             started = start(up, &plan, &mut nodes) => started,
-            _ = term.recv() => Err(refused("stopped")),
-            _ = int.recv() => Err(refused("stopped")),
-            _ = hup.recv() => Err(refused("stopped")),
+            _ = term.recv() => Err(to_failure("stopped")),
+            _ = int.recv() => Err(to_failure("stopped")),
+            _ = hup.recv() => Err(to_failure("stopped")),
         };
         if let Err(failure) = started {
             stop(&plan, &mut nodes).await;
@@ -127,8 +127,8 @@ pub(super) fn up(up: &Up) -> Result<(), Failure> {
         if up.detach {
             say!(
                 "Stop it with: {} down --dir {}",
-                shell::word(&dev_cluster::program()),
-                shell::word(&plan.dir)
+                shell::quote(&dev_cluster::program()),
+                shell::quote(&plan.dir)
             );
             report::print_link(&plan);
             return Ok(());
@@ -156,11 +156,11 @@ async fn stop(plan: &Plan, nodes: &mut Nodes) {
 /// Writes the certificates and configuration files, and starts nothing.
 fn prepare(up: &Up, plan: &Plan) -> Result<(), Failure> {
     if up.store != Store::Sqlite {
-        return Err(refused(
+        return Err(to_failure(
             "--prepare knows no address of a store but that of its own file: leave --store out",
         ));
     }
-    directory::lay_out(plan)?;
+    directory::create_files(plan)?;
     for node in &plan.nodes {
         say!("{}", directory::configure(plan, node, SQLITE)?.display());
     }
@@ -168,7 +168,7 @@ fn prepare(up: &Up, plan: &Plan) -> Result<(), Failure> {
 }
 
 async fn start(up: &Up, plan: &Plan, nodes: &mut Nodes) -> Result<(), Failure> {
-    directory::lay_out(plan)?;
+    directory::create_files(plan)?;
     let storage = match up.store {
         Store::Sqlite => SQLITE.to_owned(),
         Store::Redis => redis::start(plan, nodes).await?,
@@ -189,13 +189,13 @@ async fn recover(plan: &Plan, storage: &str) -> Result<(), Failure> {
     if is_store_missing(&config) {
         return Ok(());
     }
-    let cluster = setup::cluster(&config).map_err(refused)?;
+    let cluster = setup::cluster(&config).map_err(to_failure)?;
     let opening = muster_actors::storage::open_when_reachable(&config.storage);
     // The nodes report a store that cannot be opened.
     let Ok(Ok(store)) = tokio::time::timeout(STORE_TIME_MAX, opening).await else { return Ok(()) };
     let ids: Vec<_> = plan.nodes.iter().map(|node| node.id.as_str()).collect();
-    if admission::needs_recovery(&cluster, &*store.register(), &ids).await.map_err(refused)? {
-        admission::recover(&cluster, &*store.register(), false).await.map_err(refused)?;
+    if admission::needs_recovery(&cluster, &*store.register(), &ids).await.map_err(to_failure)? {
+        admission::recover(&cluster, &*store.register(), false).await.map_err(to_failure)?;
     }
     store.close().await;
     Ok(())
@@ -203,11 +203,11 @@ async fn recover(plan: &Plan, storage: &str) -> Result<(), Failure> {
 
 /// Stops the processes that belong to the directory.
 pub(super) fn down(down: &Down) -> Result<(), Failure> {
-    let dir = std::path::absolute(&down.dir).map_err(refused)?;
+    let dir = std::path::absolute(&down.dir).map_err(to_failure)?;
     if !dir.is_dir() {
-        return Err(refused(format!("{} does not exist: no cluster was started there", dir.display())));
+        return Err(to_failure(format!("{} does not exist: no cluster was started there", dir.display())));
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(refused)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
     let stopped = runtime.block_on(dev_cluster::stop_all(&dir));
     say!("{stopped} processes stopped");
     Ok(())

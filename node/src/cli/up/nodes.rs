@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::directory::configure;
 use super::plan::Plan;
-use super::{Failure, refused};
+use super::{Failure, to_failure};
 use crate::admin::dev_cluster::{any_running, launch, spawn};
 use crate::cli::shell;
 
@@ -18,11 +18,11 @@ const LOG_LINES: usize = 12;
 
 /// The started processes, in order.
 #[derive(Default)]
-pub(super) struct Nodes(Vec<Started>);
+pub(super) struct Nodes(Vec<Process>);
 
-struct Started {
+struct Process {
     name: String,
-    folder: PathBuf,
+    directory: PathBuf,
     child: Child,
 }
 
@@ -31,19 +31,19 @@ impl Nodes {
     pub(super) fn start(&mut self, plan: &Plan, storage: &str) -> Result<(), Failure> {
         for node in &plan.nodes {
             configure(plan, node, storage)?;
-            let child = launch(&node.folder);
+            let child = launch(&node.directory);
             let child =
-                child.map_err(|error| refused(format!("{} could not be started: {error}", node.id)))?;
-            self.0.push(Started { name: node.id.clone(), folder: node.folder.clone(), child });
+                child.map_err(|error| to_failure(format!("{} could not be started: {error}", node.id)))?;
+            self.0.push(Process { name: node.id.clone(), directory: node.directory.clone(), child });
         }
         Ok(())
     }
 
     /// Starts a process with its log and pid in a directory.
-    pub(super) fn spawn(&mut self, name: &str, folder: &Path, command: Command) -> Result<(), Failure> {
-        let child = spawn(folder, command);
-        let child = child.map_err(|error| refused(format!("{name} could not be started: {error}")))?;
-        self.0.push(Started { name: name.to_owned(), folder: folder.to_path_buf(), child });
+    pub(super) fn spawn(&mut self, name: &str, directory: &Path, command: Command) -> Result<(), Failure> {
+        let child = spawn(directory, command);
+        let child = child.map_err(|error| to_failure(format!("{name} could not be started: {error}")))?;
+        self.0.push(Process { name: name.to_owned(), directory: directory.to_path_buf(), child });
         Ok(())
     }
 
@@ -56,8 +56,12 @@ impl Nodes {
             while !is_ready(node.http, &mut why) {
                 self.check()?;
                 if Instant::now() > deadline {
-                    let log = node.folder.join("log");
-                    return Err(refused(format!("{} is not ready ({why}); see {}", node.id, log.display())));
+                    let log = node.directory.join("log");
+                    return Err(to_failure(format!(
+                        "{} is not ready ({why}); see {}",
+                        node.id,
+                        log.display()
+                    )));
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -69,11 +73,11 @@ impl Nodes {
     pub(super) fn check(&mut self) -> Result<(), Failure> {
         for started in &mut self.0 {
             if let Ok(Some(status)) = started.child.try_wait() {
-                let log = started.folder.join("log");
+                let log = started.directory.join("log");
                 let text = std::fs::read_to_string(&log).unwrap_or_default();
                 let lines: Vec<_> = text.lines().collect();
                 let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n  ");
-                return Err(refused(format!(
+                return Err(to_failure(format!(
                     "{} ended ({status}). Its log {} ends with:\n  {last}",
                     started.name,
                     log.display()
@@ -91,15 +95,19 @@ impl Nodes {
             for (started, ended) in self.0.iter_mut().zip(&mut ended) {
                 if let (false, Ok(Some(status))) = (*ended, started.child.try_wait()) {
                     *ended = true;
-                    say!("{} ended ({status}); see {}", started.name, started.folder.join("log").display());
-                    let config = started.folder.join("muster.toml");
+                    say!(
+                        "{} ended ({status}); see {}",
+                        started.name,
+                        started.directory.join("log").display()
+                    );
+                    let config = started.directory.join("muster.toml");
                     if config.is_file() {
                         say!("Start it again with:\n  {}", shell::serve(&config));
                     }
                 }
             }
         }
-        refused("every node has ended")
+        to_failure("every node has ended")
     }
 
     /// Waits for processes that have ended, so that none is left as a zombie.

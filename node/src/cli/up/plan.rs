@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use jid::BareJid;
 
-use super::{Failure, Up, refused};
+use super::{Failure, Up, to_failure};
 
 /// The distance between the port ranges that are tried when the wanted one is in use.
 const RANGE_STEP: u16 = 1000;
@@ -32,7 +32,7 @@ pub(super) struct Plan {
 /// A node of the cluster.
 pub(super) struct NodePlan {
     pub(super) id: String,
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
     pub(super) plain: SocketAddr,
     pub(super) starttls: SocketAddr,
     pub(super) direct: SocketAddr,
@@ -47,19 +47,19 @@ impl Plan {
     /// Lays out ports and directories.
     pub(super) fn new(up: &Up) -> Result<Self, Failure> {
         if up.nodes == 0 || up.nodes > 64 {
-            return Err(refused("--nodes must be between 1 and 64"));
+            return Err(to_failure("--nodes must be between 1 and 64"));
         }
-        if !has_room(up.port, usize::from(up.nodes)) {
-            return Err(refused(format!(
+        if !ports_fit(up.port, usize::from(up.nodes)) {
+            return Err(to_failure(format!(
                 "--port {} leaves no room for {} nodes: use 5222",
                 up.port, up.nodes
             )));
         }
         let domain = match BareJid::new(&up.domain) {
             Ok(jid) if jid.node().is_none() => jid.domain().to_string(),
-            _ => return Err(refused(format!("--domain {:?} is not the name of a domain", up.domain))),
+            _ => return Err(to_failure(format!("--domain {:?} is not the name of a domain", up.domain))),
         };
-        let dir = std::path::absolute(&up.dir).map_err(refused)?;
+        let dir = std::path::absolute(&up.dir).map_err(to_failure)?;
         let nodes = (0..up.nodes).map(|number| NodePlan::new(&dir, up.port, number)).collect();
         let full = |name: &str| if name.contains('.') { name.to_owned() } else { format!("{name}.{domain}") };
         let names = up.components.iter().flat_map(|names| names.split_whitespace());
@@ -68,7 +68,7 @@ impl Plan {
         let peers = peers.collect::<Result<_, _>>()?;
         let settings = up.settings.as_deref().map(|file| {
             std::fs::read_to_string(file)
-                .map_err(|error| refused(format!("--settings {}: {error}", file.display())))
+                .map_err(|error| to_failure(format!("--settings {}: {error}", file.display())))
         });
         let settings = settings.transpose()?.unwrap_or_default();
         let (port, plaintext, upload) = (up.port, up.plaintext, upload_at(up.port));
@@ -85,7 +85,7 @@ impl Plan {
             Some(free) => format!("Use other ports, which are free: PORT={free} (--port {free}). Or stop"),
             None => "Stop".to_owned(),
         };
-        Err(refused(format!(
+        Err(to_failure(format!(
             "port {port} of {node} cannot be used: {error}. {other} the program that uses port {port}: \
              `ss -lntup sport = :{port}` shows it"
         )))
@@ -101,7 +101,7 @@ impl Plan {
         let count = self.nodes.len();
         above
             .chain(below)
-            .filter(|port| has_room(*port, count) && TcpListener::bind(upload_at(*port)).is_ok())
+            .filter(|port| ports_fit(*port, count) && TcpListener::bind(upload_at(*port)).is_ok())
             .find(|port| (0..).take(count).all(|number| is_free(*port, number)))
     }
 }
@@ -110,12 +110,12 @@ impl Plan {
 fn peer(text: &str) -> Result<(String, String), Failure> {
     match text.split_once('=') {
         Some((domain, address)) => Ok((domain.to_owned(), address.to_owned())),
-        None => Err(refused(format!("--peers {text:?} is not like other.example=127.0.0.1:6229"))),
+        None => Err(to_failure(format!("--peers {text:?} is not like other.example=127.0.0.1:6229"))),
     }
 }
 
 /// Whether all ports of this number of nodes are valid if the first node starts at `port`.
-fn has_room(port: u16, nodes: usize) -> bool {
+fn ports_fit(port: u16, nodes: usize) -> bool {
     port >= PORT_MIN && usize::from(port) + nodes * 10 + 58 <= usize::from(u16::MAX)
 }
 
@@ -133,7 +133,7 @@ impl NodePlan {
         };
         let id = format!("node-{number}");
         Self {
-            folder: dir.join(&id),
+            directory: dir.join(&id),
             id,
             plain: at(-1),
             starttls: at(0),
@@ -164,8 +164,18 @@ mod tests {
     fn every_listener_has_a_port_of_its_own() {
         let ports_of = |number| {
             let node = NodePlan::new(std::path::Path::new(""), 5222, number);
-            let NodePlan { id: _, folder: _, plain, starttls, direct, component, server, link, gossip, http } =
-                node;
+            let NodePlan {
+                id: _,
+                directory: _,
+                plain,
+                starttls,
+                direct,
+                component,
+                server,
+                link,
+                gossip,
+                http,
+            } = node;
             [plain, starttls, direct, component, server, link, gossip, http]
         };
         let mut ports: Vec<_> = (0..64).flat_map(ports_of).chain([upload_at(5222)]).collect();

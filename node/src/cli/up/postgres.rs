@@ -8,32 +8,36 @@ use std::time::{Duration, Instant};
 use super::directory::{free_address, random_hex, write_secret};
 use super::nodes::Nodes;
 use super::plan::Plan;
-use super::{Failure, refused};
+use super::{Failure, to_failure};
 
 /// How long the server may take to accept connections.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Starts the server, and returns the `[storage]` section of the nodes.
 pub(super) async fn start(plan: &Plan, nodes: &mut Nodes) -> Result<String, Failure> {
-    let folder = plan.dir.join("postgres");
-    let data = folder.join("data");
-    std::fs::create_dir_all(&folder).map_err(|error| refused(format!("{}: {error}", folder.display())))?;
-    let password = folder.join("password");
+    let directory = plan.dir.join("postgres");
+    let data = directory.join("data");
+    std::fs::create_dir_all(&directory)
+        .map_err(|error| to_failure(format!("{}: {error}", directory.display())))?;
+    let password = directory.join("password");
     if !data.join("PG_VERSION").is_file() {
         write_secret(&password, random_hex().as_bytes())?;
-        create(&folder, &data, &password)?;
+        create(&directory, &data, &password)?;
     }
     let address = free_address()?;
     let mut command = program("postgres")?;
     command.arg("-D").arg(&data).args(["-h", "127.0.0.1", "-p", &address.port().to_string(), "-k", ""]);
     command.current_dir(&data);
-    nodes.spawn("postgres", &folder, command)?;
+    nodes.spawn("postgres", &directory, command)?;
     let deadline = Instant::now() + START_TIME_MAX;
     while TcpStream::connect(address).is_err() {
         nodes.check()?;
         if Instant::now() > deadline {
-            let log = folder.join("log");
-            return Err(refused(format!("PostgreSQL does not answer on {address}; see {}", log.display())));
+            let log = directory.join("log");
+            return Err(to_failure(format!(
+                "PostgreSQL does not answer on {address}; see {}",
+                log.display()
+            )));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -48,13 +52,13 @@ fn create(folder: &Path, data: &Path, password: &Path) -> Result<(), Failure> {
     if is_root() {
         let owned = Command::new("chown").arg("-R").arg("postgres").arg(folder).status();
         if !owned.is_ok_and(|status| status.success()) {
-            return Err(refused("the system has no user postgres; install the package postgresql"));
+            return Err(to_failure("the system has no user postgres; install the package postgresql"));
         }
     }
     let mut command = program("initdb")?;
     command.arg("-D").arg(data).arg("--pwfile").arg(password);
     command.args(["-U", "muster", "-A", "scram-sha-256", "--locale=C", "-E", "UTF8"]).current_dir(folder);
-    let output = command.output().map_err(refused)?;
+    let output = command.output().map_err(to_failure)?;
     if output.status.success() {
         return Ok(());
     }
@@ -66,7 +70,7 @@ fn create(folder: &Path, data: &Path, password: &Path) -> Result<(), Failure> {
         false => "",
     };
     let text = String::from_utf8_lossy(&output.stderr);
-    Err(refused(format!("{} cannot be created: {}{hint}", data.display(), text.trim())))
+    Err(to_failure(format!("{} cannot be created: {}{hint}", data.display(), text.trim())))
 }
 
 fn is_root() -> bool {
@@ -79,7 +83,7 @@ fn program(name: &str) -> Result<Command, Failure> {
     let paths = versions.map(|version| version.path().join("bin").join(name)).filter(|path| path.is_file());
     let on_path = || Command::new(name).arg("--version").output().is_ok().then(|| PathBuf::from(name));
     let path = paths.max().or_else(on_path).ok_or_else(|| {
-        refused("PostgreSQL is not installed; `make up STORE=postgres` installs it on Debian")
+        to_failure("PostgreSQL is not installed; `make up STORE=postgres` installs it on Debian")
     })?;
     if !is_root() {
         return Ok(Command::new(path));

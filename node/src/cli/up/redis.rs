@@ -7,38 +7,39 @@ use std::time::{Duration, Instant};
 use super::directory::{free_address, random_hex, write_secret};
 use super::nodes::Nodes;
 use super::plan::Plan;
-use super::{Failure, refused};
+use super::{Failure, to_failure};
 
 /// The timeout for the start of the server, which loads its data first.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Starts the server, and returns the `[storage]` section of the nodes.
 pub(super) async fn start(plan: &Plan, nodes: &mut Nodes) -> Result<String, Failure> {
-    let folder = plan.dir.join("redis");
-    std::fs::create_dir_all(&folder).map_err(|error| refused(format!("{}: {error}", folder.display())))?;
+    let directory = plan.dir.join("redis");
+    std::fs::create_dir_all(&directory)
+        .map_err(|error| to_failure(format!("{}: {error}", directory.display())))?;
     let password = random_hex();
-    write_secret(&folder.join("password"), password.as_bytes())?;
+    write_secret(&directory.join("password"), password.as_bytes())?;
     let address = free_address()?;
     let settings = format!(
         "bind 127.0.0.1\nport {}\nrequirepass {password}\ndir \"{}\"\nappendonly yes\nappendfsync everysec\nsave \"\"\n\
          maxmemory-policy noeviction\ndaemonize no\n",
         address.port(),
-        folder.display()
+        directory.display()
     );
-    let file = folder.join("redis.conf");
+    let file = directory.join("redis.conf");
     write_secret(&file, settings.as_bytes())?;
     let mut command = Command::new("redis-server");
-    command.arg(&file).current_dir(&folder);
-    nodes.spawn("redis-server", &folder, command).map_err(|failure| {
-        refused(format!("{failure} (is redis-server installed? `make up STORE=redis` installs it)"))
+    command.arg(&file).current_dir(&directory);
+    nodes.spawn("redis-server", &directory, command).map_err(|failure| {
+        to_failure(format!("{failure} (is redis-server installed? `make up STORE=redis` installs it)"))
     })?;
     let deadline = Instant::now() + START_TIME_MAX;
     while TcpStream::connect(address).is_err() {
         nodes.check()?;
         if Instant::now() > deadline {
-            return Err(refused(format!(
+            return Err(to_failure(format!(
                 "redis-server does not answer on {address}; see {}",
-                folder.join("log").display()
+                directory.join("log").display()
             )));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;

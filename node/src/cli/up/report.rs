@@ -25,10 +25,10 @@ pub(super) fn print(plan: &Plan, accounts: &[(String, String)]) {
         say!("  {jid:<width$}  {password}{note}");
     }
     if let (Some(node), false) = (plan.nodes.first(), plan.components.is_empty()) {
-        let secrets = shell::word(&plan.dir.join("components"));
+        let secrets = shell::quote(&plan.dir.join("components"));
         say!("\nComponents connect to {} (node k: + 10k). Names and secrets: {secrets}", node.component);
     }
-    let ca = shell::word(&plan.dir.join("ca.pem"));
+    let ca = shell::quote(&plan.dir.join("ca.pem"));
     say!(
         "\nThe web chat needs no certificate. Other clients must trust {ca}.\nClients in a terminal take it from SSL_CERT_FILE. For all others:"
     );
@@ -48,17 +48,17 @@ pub(super) fn print_link(plan: &Plan) {
 
 /// Prints how to use the command line, and how to kill and restart a node.
 fn print_commands(first: &NodePlan, last: &NodePlan) {
-    let config = |node: &NodePlan| node.folder.join("muster.toml");
+    let config = |node: &NodePlan| node.directory.join("muster.toml");
     let program = dev_cluster::program();
-    let folder = program.parent().unwrap_or(&program);
+    let directory = program.parent().unwrap_or(&program);
     say!("To use the command line in another terminal:");
-    say!("  export PATH={}:$PATH MUSTER_CONFIG={}", shell::word(folder), shell::word(&config(first)));
+    say!("  export PATH={}:$PATH MUSTER_CONFIG={}", shell::quote(directory), shell::quote(&config(first)));
     say!("  muster cluster status");
     if first.id != last.id {
         say!("To kill a node, and to start it again:");
         // A node that was started again has another process id than the first one.
         let process = format!("serve --config {}", config(last).display());
-        say!("  pkill -9 -f {}", shell::word(Path::new(&process)));
+        say!("  pkill -9 -f {}", shell::quote(Path::new(&process)));
         say!("  {}", shell::serve(&config(last)));
     }
 }

@@ -38,7 +38,7 @@ pub(crate) struct Access {
     pub(super) options: Arc<Options>,
     /// The directory of a development cluster.
     pub(crate) cluster_directory: Option<PathBuf>,
-    used: Mutex<HashMap<String, TokenBucket>>,
+    buckets: Mutex<HashMap<String, TokenBucket>>,
     since: Instant,
 }
 
@@ -48,14 +48,14 @@ impl Access {
             tokens: config.admin.tokens_file.clone(),
             options: Arc::new(config.options.clone()),
             cluster_directory: config.admin.cluster_directory.clone(),
-            used: Mutex::default(),
+            buckets: Mutex::default(),
             since: Instant::now(),
         }
     }
 
-    fn is_too_much(&self, caller: &str) -> bool {
+    fn is_rate_limited(&self, caller: &str) -> bool {
         let now = self.since.elapsed();
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
         if used.len() >= CALLERS_MAX {
             used.retain(|_, bucket| !bucket.is_full(now));
         }
@@ -88,10 +88,10 @@ pub(super) async fn check(
         Some(_) => format!("{}{}", super::PATH, operation.path),
         None => request.path().to_owned(),
     };
-    let verdict = authorize(&caller, scope, extent, request.request()).await;
+    let authorization = authorize(&caller, scope, extent, request.request()).await;
     request.extensions_mut().insert(caller.clone());
     let answer = async move {
-        match verdict {
+        match authorization {
             Ok(()) => next.call(request).await.map(ServiceResponse::map_into_boxed_body),
             Err(refused) => Ok(request.into_response(refused.error_response())),
         }
@@ -122,7 +122,7 @@ async fn authorize(
         ScopeLevel::Cluster => caller.require(Target::Cluster),
         ScopeLevel::Path => {
             let path = Path::<PathAddress>::extract(request).await;
-            caller.authorize(&path.map_err(|error| ApiError::bad(error.to_string()))?.jid)
+            caller.authorize(&path.map_err(|error| ApiError::bad_request(error.to_string()))?.jid)
         }
         ScopeLevel::Handler => Ok(()),
     }
@@ -131,7 +131,7 @@ async fn authorize(
 async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, ApiError> {
     let Some(shared) = request.app_data::<Data<Shared>>() else { return Err(ApiError::starting()) };
     let caller = Caller::new(identify(shared, scope, request).await?, scope, shared.access.options.clone());
-    if shared.access.is_too_much(caller.name()) {
+    if shared.access.is_rate_limited(caller.name()) {
         let why = format!("rate limit exceeded: more than {} requests in a second", RATE.tokens);
         return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, why));
     }
@@ -140,8 +140,8 @@ async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, ApiError> 
 
 async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Result<Credential, ApiError> {
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
-    if let Some(given) = header(AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer ")) {
-        return program(shared, given.trim());
+    if let Some(presented) = header(AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer ")) {
+        return identify_token(shared, presented.trim());
     }
     let session = sessions::current(shared, scope, request).await?;
     if *request.method() == Method::GET {
@@ -150,8 +150,8 @@ async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Resul
     // Another web site can make a browser send the cookie. But it does not know this token, and cannot send JSON
     // without a preflight request.
     let csrf = session.csrf();
-    let is_ours = header("x-csrf-token").is_some_and(|given| {
-        csrf.len() == given.len() && openssl::memcmp::eq(csrf.as_bytes(), given.as_bytes())
+    let is_ours = header("x-csrf-token").is_some_and(|presented| {
+        csrf.len() == presented.len() && openssl::memcmp::eq(csrf.as_bytes(), presented.as_bytes())
     });
     let is_json = header(CONTENT_TYPE.as_str()).is_none_or(|kind| kind.starts_with("application/json"));
     if !is_ours || !is_json {
@@ -161,13 +161,13 @@ async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Resul
     Ok(Credential::Session(session))
 }
 
-fn program(shared: &Shared, given: &str) -> Result<Credential, ApiError> {
-    let is_node =
-        given.len() == shared.token.len() && openssl::memcmp::eq(given.as_bytes(), shared.token.as_bytes());
+fn identify_token(shared: &Shared, presented: &str) -> Result<Credential, ApiError> {
+    let is_node = presented.len() == shared.token.len()
+        && openssl::memcmp::eq(presented.as_bytes(), shared.token.as_bytes());
     if is_node {
         return Ok(Credential::Token { name: "node token".to_owned(), scopes: Scope::ALL.to_vec() });
     }
-    let found = shared.access.tokens.as_deref().and_then(|file| tokens::find(file, given));
+    let found = shared.access.tokens.as_deref().and_then(|file| tokens::find(file, presented));
     let (name, scopes) = found.ok_or_else(|| {
         let why =
             "the token is wrong: use one of [admin] tokens_file, or that in admin-token in the data directory";

@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 use utoipa::{IntoParams, ToSchema};
 
 use super::caller::Caller;
-use super::error::{ApiError, accepted};
-use super::{Answer, Created, Done, WithStatus};
+use super::error::{ApiError, check_stanza};
+use super::{ApiResult, Created, Done, WithStatus};
 use crate::admin::users::{self, Users};
 use crate::http::state::Shared;
 
@@ -179,17 +179,18 @@ pub(super) fn users(shared: &Shared) -> Result<(System, Users), ApiError> {
 pub(super) async fn list(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    part: Query<PageQuery>,
+    page_query: Query<PageQuery>,
     filter: Query<AccountFilter>,
-) -> Answer<AccountPage> {
+) -> ApiResult<AccountPage> {
     let (system, _) = users(&shared)?;
     let query: fn(String, FieldRange) -> Read = match (filter.enabled, filter.waiting) {
         (None, None) => |domain, names| List(domain, Selection::All, names).into(),
         (Some(false), None) => |domain, names| List(domain, Selection::Disabled, names).into(),
         (None, Some(true)) => |domain, names| Ask::Names(Key::new(collection::WAITING, domain), names).into(),
-        _ => return Err(ApiError::bad("either enabled=false or waiting=true can be given")),
+        _ => return Err(ApiError::bad_request("either enabled=false or waiting=true can be given")),
     };
-    let (found, has_more) = part.into_inner().read(&system, query, caller.permitted(&shared.domains)).await?;
+    let (found, has_more) =
+        page_query.into_inner().read(&system, query, caller.permitted(&shared.domains)).await?;
     let is_disabled = async |jid: &String| match BareJid::stored(jid) {
         Ok(address) => system.providers().is_disabled(&address).await,
         Err(_) => Ok(false),
@@ -200,9 +201,9 @@ pub(super) async fn list(
             .waiting
             .map(|_| system.storage().query(Ask::Count(Key::new(collection::OFFLINE, jid.as_str()))))
     };
-    let asked: Vec<_> = disabled.into_iter().zip(found.iter().map(messages)).collect();
+    let queries: Vec<_> = disabled.into_iter().zip(found.iter().map(messages)).collect();
     let mut accounts = Vec::new();
-    for (jid, (disabled, messages)) in found.iter().zip(asked) {
+    for (jid, (disabled, messages)) in found.iter().zip(queries) {
         let mut account = ListedAccount { jid: jid.clone(), enabled: !disabled, messages: None };
         if let Some(messages) = messages {
             // An entry can be older than the last message that was fetched or removed.
@@ -229,9 +230,9 @@ pub(super) async fn import(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
     text: Bytes,
-) -> Answer<ImportResult> {
-    let text = std::str::from_utf8(&text).map_err(|_| ApiError::bad("the file is not UTF-8"))?;
-    let accounts = users::lines(text)?;
+) -> ApiResult<ImportResult> {
+    let text = std::str::from_utf8(&text).map_err(|_| ApiError::bad_request("the file is not UTF-8"))?;
+    let accounts = users::parse_accounts(text)?;
     accounts.iter().try_for_each(|(jid, _)| caller.authorize(jid))?;
     let added = users(&shared)?.1.import(accounts).await?;
     Ok(Json(ImportResult { added }))
@@ -241,7 +242,7 @@ pub(super) async fn show(
     shared: Data<Shared>,
     jid: Path<String>,
     details: Query<AccountQuery>,
-) -> Answer<Account> {
+) -> ApiResult<Account> {
     let (system, users) = users(&shared)?;
     let jid = users.existing(&jid).await?;
     let key = |name| Key::new(name, jid.as_str());
@@ -266,7 +267,7 @@ pub(super) async fn show(
         }))
     };
     account["devices"] = devices.into_iter().filter_map(device).collect();
-    Ok(Json(serde_json::from_value(account).map_err(|error| ApiError::bad(error.to_string()))?))
+    Ok(Json(serde_json::from_value(account).map_err(|error| ApiError::bad_request(error.to_string()))?))
 }
 
 /// Asks an account or a room for its details.
@@ -275,10 +276,10 @@ pub(super) async fn inspect<T: DeserializeOwned>(
     jid: &BareJid,
     name: &'static str,
 ) -> Result<T, ApiError> {
-    let question = Stanza::iq(IqType::Get, "", Some(&el(name, ns::INSPECTION))).with_to(jid.clone());
-    let answer = accepted(system.ask(question).await?)?;
+    let request = Stanza::iq(IqType::Get, "", Some(&el(name, ns::INSPECTION))).with_to(jid.clone());
+    let answer = check_stanza(system.request(request).await?)?;
     let text = answer.child(name, ns::INSPECTION).map(|payload| payload.text()).unwrap_or_default();
-    serde_json::from_str(&text).map_err(|error| ApiError::bad(error.to_string()))
+    serde_json::from_str(&text).map_err(|error| ApiError::bad_request(error.to_string()))
 }
 
 /// Replaces the incarnations of nodes by their names.
@@ -291,7 +292,11 @@ fn name_nodes(system: &System, clients: &mut Value) {
     }
 }
 
-pub(super) async fn change(shared: Data<Shared>, jid: Path<String>, change: Json<AccountChange>) -> Answer {
+pub(super) async fn change(
+    shared: Data<Shared>,
+    jid: Path<String>,
+    change: Json<AccountChange>,
+) -> ApiResult {
     let (_, users) = users(&shared)?;
     if let Some(password) = &change.password {
         users.set_password(&jid, password).await?;
@@ -302,18 +307,18 @@ pub(super) async fn change(shared: Data<Shared>, jid: Path<String>, change: Json
     Ok(Json(Done {}))
 }
 
-pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> Answer {
+pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
     users(&shared)?.1.remove(&jid).await?;
     Ok(Json(Done {}))
 }
 
-pub(super) async fn end_sessions(shared: Data<Shared>, jid: Path<String>) -> Answer {
+pub(super) async fn end_sessions(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
     let (system, users) = users(&shared)?;
     system.order(&users.existing(&jid).await?, Order::EndStreams).await?;
     Ok(Json(Done {}))
 }
 
-pub(super) async fn end_session(shared: Data<Shared>, path: Path<(String, String)>) -> Answer {
+pub(super) async fn end_session(shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
     let (system, users) = users(&shared)?;
     let (jid, resource) = path.into_inner();
     system.order(&users.existing(&jid).await?, Order::EndResource(resource.into())).await?;

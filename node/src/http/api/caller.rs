@@ -104,11 +104,11 @@ impl Caller {
     /// Checks that the caller may act on an account, a room or a domain, and names the address in the audit log.
     pub(super) fn authorize(&self, address: &str) -> Result<(), ApiError> {
         let address = BareJid::new(address).map_err(|error| {
-            ApiError::bad(format!("{address:?} is not the address of an account or a room ({error})"))
+            ApiError::bad_request(format!("{address:?} is not the address of an account or a room ({error})"))
         })?;
-        let verdict = self.require(Target::Address(&address));
+        let authorization = self.require(Target::Address(&address));
         self.record(address);
-        verdict
+        authorization
     }
 
     /// Names an address in the audit log.

@@ -14,11 +14,11 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::caller::Caller;
 use super::error::ApiError;
-use super::{Answer, Done, WithStatus, processes, system};
+use super::{ApiResult, Done, WithStatus, processes, system};
 use crate::admin::health::{self, NodeHealth, Warning};
 use crate::admin::member_events::{self, Event};
 use crate::admin::queued_messages;
-use crate::admin::rpc::{Topic, ask_all};
+use crate::admin::rpc::{Topic, query_all};
 use crate::admin::settings::{self, ClusterSettings};
 use crate::admin::traffic::NodeTraffic;
 use crate::http::state::Shared;
@@ -147,7 +147,7 @@ fn by_node<T: ToSchema>() -> ObjectBuilder {
     map.description(Some("The answer of each node by its name; null if the node does not answer."))
 }
 
-pub(super) async fn status(shared: Data<Shared>) -> Answer<ClusterStatus> {
+pub(super) async fn status(shared: Data<Shared>) -> ApiResult<ClusterStatus> {
     Ok(Json(ClusterStatus(system(&shared)?.status())))
 }
 
@@ -157,14 +157,14 @@ pub(super) struct RingQuery {
     jid: String,
 }
 
-pub(super) async fn ring(shared: Data<Shared>, query: Query<RingQuery>) -> Answer<Ring> {
+pub(super) async fn ring(shared: Data<Shared>, query: Query<RingQuery>) -> ApiResult<Ring> {
     let jid = Jid::new(&query.jid)
-        .map_err(|error| ApiError::bad(format!("{:?} is not a JID: {error}", query.jid)))?;
+        .map_err(|error| ApiError::bad_request(format!("{:?} is not a JID: {error}", query.jid)))?;
     let RingStatus { jid, slot, owner, preference } = system(&shared)?.ring(&jid);
     Ok(Json(Ring { jid, slot, owner, preference }))
 }
 
-pub(super) async fn drain(shared: Data<Shared>) -> Answer<DrainResult> {
+pub(super) async fn drain(shared: Data<Shared>) -> ApiResult<DrainResult> {
     match crate::runtime::drain::drain(&system(&shared)?, &shared.node).await {
         Ok(()) => Ok(Json(DrainResult { drained: true })),
         Err(_) => {
@@ -199,7 +199,7 @@ fn node(node: &NodeStatus, status: &Status) -> Node {
     }
 }
 
-pub(super) async fn show(shared: Data<Shared>) -> Answer<Cluster> {
+pub(super) async fn show(shared: Data<Shared>) -> ApiResult<Cluster> {
     let system = system(&shared)?;
     let status = system.status();
     let RingSample { epoch, nodes, owners, backups } = system.ring_sample(RING_SLOTS);
@@ -213,29 +213,29 @@ pub(super) async fn show(shared: Data<Shared>) -> Answer<Cluster> {
     }))
 }
 
-pub(super) async fn events(shared: Data<Shared>) -> Answer<EventList> {
-    let seen = ask_all::<Vec<Event>>(&system(&shared)?, Topic::Events).await;
+pub(super) async fn events(shared: Data<Shared>) -> ApiResult<EventList> {
+    let seen = query_all::<Vec<Event>>(&system(&shared)?, Topic::Events).await;
     Ok(Json(EventList { events: member_events::merged(seen.into_values().flatten().flatten()) }))
 }
 
-pub(super) async fn traffic(shared: Data<Shared>) -> Answer<ClusterTraffic> {
-    Ok(Json(ClusterTraffic { nodes: ask_all(&system(&shared)?, Topic::Traffic).await }))
+pub(super) async fn traffic(shared: Data<Shared>) -> ApiResult<ClusterTraffic> {
+    Ok(Json(ClusterTraffic { nodes: query_all(&system(&shared)?, Topic::Traffic).await }))
 }
 
-pub(super) async fn health(shared: Data<Shared>) -> Answer<ClusterHealth> {
+pub(super) async fn health(shared: Data<Shared>) -> ApiResult<ClusterHealth> {
     let system = system(&shared)?;
-    let nodes = ask_all(&system, Topic::Health).await;
+    let nodes = query_all(&system, Topic::Health).await;
     let warnings = health::warnings(&system.status(), &nodes);
     Ok(Json(ClusterHealth { warnings, nodes }))
 }
 
-pub(super) async fn settings(shared: Data<Shared>) -> Answer<ClusterSettings> {
-    Ok(Json(settings::of_cluster(ask_all(&system(&shared)?, Topic::Settings).await)))
+pub(super) async fn settings(shared: Data<Shared>) -> ApiResult<ClusterSettings> {
+    Ok(Json(settings::of_cluster(query_all(&system(&shared)?, Topic::Settings).await)))
 }
 
-pub(super) async fn waiting(caller: ReqData<Caller>, shared: Data<Shared>) -> Answer<WaitingSessions> {
+pub(super) async fn waiting(caller: ReqData<Caller>, shared: Data<Shared>) -> ApiResult<WaitingSessions> {
     let system = system(&shared)?;
-    let answers = ask_all::<Vec<session::QueuedMessages>>(&system, Topic::Waiting).await;
+    let answers = query_all::<Vec<session::QueuedMessages>>(&system, Topic::QueuedMessages).await;
     let mut sessions: Vec<_> = answers.into_values().flatten().flatten().collect();
     sessions.retain(|session| caller.may_list(&session.jid));
     keep_longest(&mut sessions, queued_messages::SESSIONS_MAX);
@@ -248,8 +248,8 @@ pub(super) async fn waiting(caller: ReqData<Caller>, shared: Data<Shared>) -> An
     Ok(Json(WaitingSessions { sessions: sessions.into_iter().map(described).collect() }))
 }
 
-pub(super) async fn remove(shared: Data<Shared>, node: Path<String>) -> Answer {
-    let node = NodeId::new(&node).map_err(|error| ApiError::bad(error.to_string()))?;
+pub(super) async fn remove(shared: Data<Shared>, node: Path<String>) -> ApiResult {
+    let node = NodeId::new(&node).map_err(|error| ApiError::bad_request(error.to_string()))?;
     match system(&shared)?.remove_node(&node).await {
         Ok(()) => Ok(Json(Done {})),
         Err(error @ TransitionError::NoMember(_)) => Err(ApiError::not_found(error.to_string())),
@@ -271,15 +271,15 @@ pub(super) async fn act(
     let (node, action) = path.into_inner();
     let topic = match action.as_str() {
         "drain" => Topic::Drain,
-        "return" => Topic::Return,
+        "return" => Topic::CancelDrain,
         "kill" | "start" => {
-            let folder = shared.access.cluster_directory.as_deref().ok_or_else(|| {
+            let directory = shared.access.cluster_directory.as_deref().ok_or_else(|| {
                 let why = "only a cluster of `muster up` kills and starts its nodes";
                 ApiError::new(StatusCode::FORBIDDEN, why)
             })?;
             match action.as_str() {
-                "kill" => processes::kill(folder, &node)?,
-                _ => processes::start(folder, &node)?,
+                "kill" => processes::kill(directory, &node)?,
+                _ => processes::start(directory, &node)?,
             }
             return Ok(WithStatus(Done {}));
         }
@@ -292,6 +292,6 @@ pub(super) async fn act(
     let members = system.members();
     let member = members.iter().find(|seen| seen.member.node.as_str() == node);
     let member = member.ok_or_else(|| ApiError::not_found(format!("there is no {node} in this cluster")))?;
-    system.ask_node(member.member.incarnation.0, topic.name()).await?;
+    system.request_node(member.member.incarnation.0, topic.name()).await?;
     Ok(WithStatus(Done {}))
 }

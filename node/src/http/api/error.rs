@@ -4,7 +4,7 @@ use std::fmt;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError};
-use muster_actors::AskError;
+use muster_actors::RequestError;
 use muster_proto::ns;
 use muster_proto::stanza::Stanza;
 use muster_proto::store::StoreError;
@@ -32,7 +32,7 @@ impl ApiError {
         Self { status, error: error.into() }
     }
 
-    pub(super) fn bad(error: impl Into<String>) -> Self {
+    pub(super) fn bad_request(error: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, error)
     }
 
@@ -47,7 +47,7 @@ impl ApiError {
 
 /// The error for a malformed body, path or query.
 pub(super) fn malformed(error: &impl fmt::Display) -> ApiError {
-    ApiError::bad(error.to_string())
+    ApiError::bad_request(error.to_string())
 }
 
 impl fmt::Display for ApiError {
@@ -72,7 +72,9 @@ impl From<UserError> for ApiError {
             UserError::Jid(..) | UserError::Domain(_) | UserError::Line(_) | UserError::Password(..) => {
                 StatusCode::BAD_REQUEST
             }
-            UserError::Keys(_) | UserError::WhichDomain | UserError::TooMany(..) => StatusCode::BAD_REQUEST,
+            UserError::Keys(_) | UserError::AmbiguousDomain | UserError::TooManyInvitations(..) => {
+                StatusCode::BAD_REQUEST
+            }
             UserError::Exists(_) | UserError::ReadOnly(_) => StatusCode::CONFLICT,
             UserError::Unknown(_) => StatusCode::NOT_FOUND,
             UserError::Store(_) | UserError::Unavailable(..) => StatusCode::SERVICE_UNAVAILABLE,
@@ -87,8 +89,8 @@ impl From<StoreError> for ApiError {
     }
 }
 
-impl From<AskError> for ApiError {
-    fn from(error: AskError) -> Self {
+impl From<RequestError> for ApiError {
+    fn from(error: RequestError) -> Self {
         Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string())
     }
 }
@@ -97,7 +99,7 @@ impl From<AskError> for ApiError {
 ///
 /// # Errors
 /// The answer is an error (RFC 6120 §8.3).
-pub(super) fn accepted(answer: Stanza) -> Result<Stanza, ApiError> {
+pub(super) fn check_stanza(answer: Stanza) -> Result<Stanza, ApiError> {
     let Some(error) = answer.child("error", ns::CLIENT) else { return Ok(answer) };
     let condition = error.children().find(|child| child.name() != "text").map_or("", |child| child.name());
     let status = match condition {

@@ -14,7 +14,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::accounts::{PAGE, PAGE_MAX};
 use super::caller::Caller;
 use super::error::ApiError;
-use super::{Answer, Created, Done, WithStatus};
+use super::{ApiResult, Created, Done, WithStatus};
 use crate::admin::invitations::{self, Links, NewInvitation};
 use crate::http::state::Shared;
 
@@ -57,18 +57,18 @@ struct ListedInvitation {
 pub(super) async fn invite(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    wish: Json<NewInvitation>,
+    request: Json<NewInvitation>,
 ) -> Created<Links> {
     let system = shared.system().ok_or_else(ApiError::starting)?;
-    let (_, owner, name) = invitations::addresses(system.options(), &wish)?;
+    let (_, owner, name) = invitations::addresses(system.options(), &request)?;
     [owner].iter().chain(&name).try_for_each(|address| caller.authorize(address.as_str()))?;
     let issuer = caller.session().map(|session| &session.account);
-    let links = invitations::make(system.providers(), system.options(), &wish, issuer).await?;
+    let links = invitations::create(system.providers(), system.options(), &request, issuer).await?;
     Ok(WithStatus(links))
 }
 
 /// The sort key of the list: the latest expiry comes first.
-fn place((token, invitation): &(Token, Invitation)) -> (Reverse<u64>, String) {
+fn sort_key((token, invitation): &(Token, Invitation)) -> (Reverse<u64>, String) {
     (Reverse(invitation.expires.0), token.to_string())
 }
 
@@ -77,7 +77,7 @@ fn cursor(text: &str) -> Option<(Reverse<u64>, String)> {
     Some((Reverse(expires.parse().ok()?), token.to_owned()))
 }
 
-fn described((token, invitation): &(Token, Invitation), options: &Options) -> ListedInvitation {
+fn to_listed((token, invitation): &(Token, Invitation), options: &Options) -> ListedInvitation {
     let domain = options.domain(token.owner.domain().as_str());
     ListedInvitation {
         token: token.to_string(),
@@ -95,42 +95,43 @@ fn described((token, invitation): &(Token, Invitation), options: &Options) -> Li
 pub(super) async fn list(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    part: Query<InvitationQuery>,
-) -> Answer<InvitationPage> {
+    page_query: Query<InvitationQuery>,
+) -> ApiResult<InvitationPage> {
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let (options, storage) = (system.options(), system.storage());
-    let owners = match &part.owner {
+    let owners = match &page_query.owner {
         Some(owner) => vec![owner.clone()],
         None => caller.permitted(&shared.domains),
     };
     let mut found = Vec::new();
     for owner in owners {
         let owner = BareJid::new(&owner)
-            .map_err(|error| ApiError::bad(format!("the owner is not an address: {error}")))?;
+            .map_err(|error| ApiError::bad_request(format!("the owner is not an address: {error}")))?;
         caller.authorize(owner.as_str())?;
         found.extend(invitations::list(&*storage, &owner).await?);
     }
-    if let Some(after) = &part.after {
-        let after = cursor(after).ok_or_else(|| ApiError::bad("after is not the \"next\" of a page"))?;
-        found.retain(|entry| place(entry) > after);
+    if let Some(after) = &page_query.after {
+        let after =
+            cursor(after).ok_or_else(|| ApiError::bad_request("after is not the \"next\" of a page"))?;
+        found.retain(|entry| sort_key(entry) > after);
     }
-    found.sort_by_key(place);
-    let limit = part.limit.unwrap_or(PAGE).clamp(1, PAGE_MAX);
+    found.sort_by_key(sort_key);
+    let limit = page_query.limit.unwrap_or(PAGE).clamp(1, PAGE_MAX);
     let next = found.get(limit).and_then(|_| found.get(limit - 1)).map(|entry| {
-        let (Reverse(expires), token) = place(entry);
+        let (Reverse(expires), token) = sort_key(entry);
         format!("{expires}-{token}")
     });
-    let page: Vec<_> = found.iter().take(limit).map(|entry| described(entry, options)).collect();
+    let page: Vec<_> = found.iter().take(limit).map(|entry| to_listed(entry, options)).collect();
     Ok(Json(InvitationPage { invitations: page, next }))
 }
 
-pub(super) async fn revoke(caller: ReqData<Caller>, shared: Data<Shared>, token: Path<String>) -> Answer {
+pub(super) async fn revoke(caller: ReqData<Caller>, shared: Data<Shared>, token: Path<String>) -> ApiResult {
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let storage = system.storage();
     let found = invitations::find(&*storage, &shared.domains, &token).await?;
     let (token, invitation) = found.ok_or_else(|| ApiError::not_found("there is no such invitation"))?;
     caller.authorize(token.owner.as_str())?;
     invitation.name.iter().try_for_each(|name| caller.authorize(name))?;
-    storage.write(Batch::unfenced(invitation.removal(&token))).await?;
+    storage.write(Batch::unfenced(invitation.removal_writes(&token))).await?;
     Ok(Json(Done {}))
 }

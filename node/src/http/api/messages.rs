@@ -20,15 +20,15 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa::openapi::path::ParameterIn;
 
-use super::Answer;
+use super::ApiResult;
 use super::accounts::users;
 use super::caller::Caller;
-use super::error::{ApiError, accepted};
+use super::error::{ApiError, check_stanza};
 use super::openapi::{Argument, Description, text_parameter};
 use crate::http::state::Shared;
 
 /// The time for which this node keeps an idempotency key. The recipient's owner and its replica keep it equally long.
-const REMEMBERED: Duration = Duration::from_secs(600);
+const KEY_LIFETIME: Duration = Duration::from_secs(600);
 /// The number of remembered keys. Beyond it the oldest are removed.
 const KEYS_MAX: usize = 10_000;
 
@@ -78,15 +78,15 @@ impl Argument for IdempotencyKey {
 pub(crate) struct SentMessages(Mutex<HashMap<String, Instant>>);
 
 impl SentMessages {
-    fn knows(&self, key: &str) -> bool {
+    fn contains(&self, key: &str) -> bool {
         let sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        sent.get(key).is_some_and(|at| at.elapsed() < REMEMBERED)
+        sent.get(key).is_some_and(|at| at.elapsed() < KEY_LIFETIME)
     }
 
-    fn note(&self, key: String) {
+    fn insert(&self, key: String) {
         let mut sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if sent.len() >= KEYS_MAX {
-            sent.retain(|_, at| at.elapsed() < REMEMBERED);
+            sent.retain(|_, at| at.elapsed() < KEY_LIFETIME);
             let oldest = sent.iter().min_by_key(|(_, at)| **at).map(|(key, _)| key.clone());
             oldest.filter(|_| sent.len() >= KEYS_MAX).map(|key| sent.remove(&key));
         }
@@ -99,10 +99,10 @@ pub(super) async fn send(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
     message: Json<Message>,
-) -> Answer<SendResult> {
+) -> ApiResult<SendResult> {
     let (system, users) = users(&shared)?;
     let to = Jid::new(&message.to)
-        .map_err(|error| ApiError::bad(format!("{:?} is not an address: {error}", message.to)))?;
+        .map_err(|error| ApiError::bad_request(format!("{:?} is not an address: {error}", message.to)))?;
     caller.record(to.to_bare());
     if system.options().host(to.domain().as_str()).is_some() {
         caller.require(Target::Domain(to.domain().as_str()))?;
@@ -115,7 +115,7 @@ pub(super) async fn send(
         sha256(key.as_deref().map_or_else(|| rand::random::<[u8; 16]>().to_vec(), Into::into).as_slice());
     let id = HEXLOWER.encode(&id[..12]);
     let answer = |repeated| Json(SendResult { id: id.clone(), repeated });
-    if key.as_ref().is_some_and(|key| shared.sent.knows(key)) {
+    if key.as_ref().is_some_and(|key| shared.sent.contains(key)) {
         return Ok(answer(true));
     }
     let is_room = shared.conferences.iter().any(|name| name == to.domain().as_str());
@@ -136,12 +136,12 @@ pub(super) async fn send(
         }
         None => {
             let domain = caller.permitted(&shared.domains).into_iter().next().unwrap_or_default();
-            BareJid::new(&domain).map_err(|error| ApiError::bad(error.to_string()))?
+            BareJid::new(&domain).map_err(|error| ApiError::bad_request(error.to_string()))?
         }
     };
     let nick = message.from.as_deref().filter(|_| is_room).map(|name| el("nick", ns::NICK).text_of(name));
     let stanza = nick.iter().fold(stanza, Stanza::with).with_from(from);
-    system.send(stanza, key.as_deref()).await?.map(accepted).transpose()?;
-    key.into_iter().for_each(|key| shared.sent.note(key));
+    system.send(stanza, key.as_deref()).await?.map(check_stanza).transpose()?;
+    key.into_iter().for_each(|key| shared.sent.insert(key));
     Ok(answer(false))
 }

@@ -45,7 +45,7 @@ const IMPORT_BYTES_MAX: usize = 64 * 1024 * 1024;
 const JSON_BYTES_MAX: usize = 64 * 1024;
 
 /// The result of a handler.
-type Answer<T = Done> = Result<Json<T>, ApiError>;
+type ApiResult<T = Done> = Result<Json<T>, ApiError>;
 /// The result of a handler that creates something.
 type Created<T> = Result<WithStatus<T, 201>, ApiError>;
 
@@ -208,7 +208,7 @@ pub(crate) fn routes(app: &mut ServiceConfig) {
         scope = scope.service(resource(operations));
     }
     app.service(scope.default_service(web::to(|| async {
-        <Answer>::Err(ApiError::new(StatusCode::NOT_FOUND, "unknown path: see /api/v1/openapi.json"))
+        <ApiResult>::Err(ApiError::new(StatusCode::NOT_FOUND, "unknown path: see /api/v1/openapi.json"))
     })));
 }
 

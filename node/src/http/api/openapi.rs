@@ -10,7 +10,7 @@ use utoipa::openapi::{Components, Content, Ref, RefOr, Required, ResponseBuilder
 use utoipa::{IntoParams, OpenApi, PartialSchema, ToSchema};
 
 use super::error::{ApiError, Refusal};
-use super::{Answer, OPERATIONS, Operation, WithStatus, sessions};
+use super::{ApiResult, OPERATIONS, Operation, WithStatus, sessions};
 
 const JSON: &str = "application/json";
 
@@ -172,6 +172,6 @@ pub(super) fn document() -> utoipa::openapi::OpenApi {
     document
 }
 
-pub(super) async fn show() -> Answer<Value> {
+pub(super) async fn show() -> ApiResult<Value> {
     Ok(Json(serde_json::json!(document())))
 }

@@ -9,20 +9,20 @@ use super::error::ApiError;
 use crate::admin::dev_cluster::{launch, running};
 
 /// The delay before this process kills itself, so that its response is sent first.
-const LAST_WORDS: Duration = Duration::from_millis(300);
+const SELF_KILL_DELAY: Duration = Duration::from_millis(300);
 
 fn failed(error: impl std::fmt::Display) -> ApiError {
     ApiError::new(StatusCode::CONFLICT, error.to_string())
 }
 
 /// Kills the process of a node, like a crash.
-pub(super) fn kill(folder: &Path, node: &str) -> Result<(), ApiError> {
-    let found = running(folder).into_iter().find(|(_, of)| of.ends_with(node));
+pub(super) fn kill(directory: &Path, node: &str) -> Result<(), ApiError> {
+    let found = running(directory).into_iter().find(|(_, of)| of.ends_with(node));
     let (pid, _) = found.ok_or_else(|| failed(format!("{node} does not run")))?;
     let kill = move || rustix::process::kill_process(pid, rustix::process::Signal::KILL);
     if pid == rustix::process::getpid() {
         std::thread::spawn(move || {
-            std::thread::sleep(LAST_WORDS);
+            std::thread::sleep(SELF_KILL_DELAY);
             kill()
         });
         return Ok(());
@@ -31,16 +31,16 @@ pub(super) fn kill(folder: &Path, node: &str) -> Result<(), ApiError> {
 }
 
 /// Starts a stopped node.
-pub(super) fn start(folder: &Path, node: &str) -> Result<(), ApiError> {
-    if running(folder).iter().any(|(_, of)| of.ends_with(node)) {
+pub(super) fn start(directory: &Path, node: &str) -> Result<(), ApiError> {
+    if running(directory).iter().any(|(_, of)| of.ends_with(node)) {
         return Err(failed(format!("{node} runs already")));
     }
-    let folder = folder.canonicalize().map_err(failed)?.join(node);
+    let directory = directory.canonicalize().map_err(failed)?.join(node);
     // A path in place of a name would start a node with any configuration, for example an uploaded one.
-    if Path::new(node).file_name() != Some(node.as_ref()) || !folder.join("muster.toml").is_file() {
+    if Path::new(node).file_name() != Some(node.as_ref()) || !directory.join("muster.toml").is_file() {
         return Err(ApiError::not_found(format!("there is no {node} in this cluster")));
     }
-    let mut child = launch(&folder).map_err(failed)?;
+    let mut child = launch(&directory).map_err(failed)?;
     // The parent must wait for the process, otherwise it remains as a zombie.
     std::thread::spawn(move || child.wait());
     Ok(())

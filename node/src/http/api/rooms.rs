@@ -13,8 +13,8 @@ use utoipa::ToSchema;
 
 use super::accounts::{Address, PageQuery, inspect};
 use super::caller::Caller;
-use super::error::{ApiError, accepted};
-use super::{Answer, Created, Done, WithStatus, system};
+use super::error::{ApiError, check_stanza};
+use super::{ApiResult, Created, Done, WithStatus, system};
 use crate::http::state::Shared;
 
 /// A new room.
@@ -78,7 +78,7 @@ pub(super) fn room(shared: &Shared, jid: &str) -> Result<BareJid, ApiError> {
     room.filter(|room| shared.conferences.iter().any(|name| name == room.domain().as_str())).ok_or_else(
         || {
             let example = shared.conferences.first().map_or("", |name| name);
-            ApiError::bad(format!("{jid:?} is not the address of a room, such as hall@{example}"))
+            ApiError::bad_request(format!("{jid:?} is not the address of a room, such as hall@{example}"))
         },
     )
 }
@@ -86,20 +86,20 @@ pub(super) fn room(shared: &Shared, jid: &str) -> Result<BareJid, ApiError> {
 pub(super) async fn list(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    part: Query<PageQuery>,
-) -> Answer<RoomPage> {
+    page_query: Query<PageQuery>,
+) -> ApiResult<RoomPage> {
     let system = system(&shared)?;
     let query = |domain, names| Ask::Names(Key::new(collection::ROOMS, domain), names).into();
     let (found, has_more) =
-        part.into_inner().read(&system, query, caller.permitted(&shared.conferences)).await?;
+        page_query.into_inner().read(&system, query, caller.permitted(&shared.conferences)).await?;
     let storage = system.storage();
     let listing = |jid: &String| {
         let domain = jid.rsplit_once('@').map_or("", |(_, domain)| domain);
         storage.query(Ask::Field(Key::new(collection::ROOMS, domain), jid.clone()))
     };
-    let asked: Vec<Pending<Reply>> = found.iter().map(listing).collect();
+    let queries: Vec<Pending<Reply>> = found.iter().map(listing).collect();
     let mut rooms = Vec::new();
-    for (jid, listing) in found.iter().zip(asked) {
+    for (jid, listing) in found.iter().zip(queries) {
         let Reply::Document(Some(listing)) = listing.await? else { continue };
         let Listing { name, public, is_open: open, .. } = Listing::from_json(&listing);
         rooms.push(ListedRoom { jid: jid.clone(), name, public, open });
@@ -108,7 +108,7 @@ pub(super) async fn list(
     Ok(Json(RoomPage { rooms, next }))
 }
 
-pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> Answer<Room> {
+pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Room> {
     let room = room(&shared, &jid)?;
     Ok(Json(inspect(&system(&shared)?, &room, "room").await?))
 }
@@ -121,18 +121,19 @@ pub(super) async fn create(
     let room = room(&shared, &new.jid)?;
     caller.authorize(room.as_str())?;
     let owner = new.owner.as_deref().map(BareJid::new).transpose();
-    let owner = owner.map_err(|error| ApiError::bad(format!("the owner is not an address: {error}")))?;
+    let owner =
+        owner.map_err(|error| ApiError::bad_request(format!("the owner is not an address: {error}")))?;
     owner.iter().for_each(|owner| caller.record(owner.clone()));
-    let wish = el("room", ns::INSPECTION)
+    let payload = el("room", ns::INSPECTION)
         .with("name", new.name.as_str())
         .with_some("owner", owner.as_ref().map(|owner| owner.as_str()))
         .with_some("public", new.public.map(|public| public.to_string()))
         .with_some("members-only", new.members_only.map(|only| only.to_string()));
-    set(&shared, &room, &wish).await?;
+    set(&shared, &room, &payload).await?;
     Ok(WithStatus(Address { jid: room.to_string() }))
 }
 
-pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> Answer {
+pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
     let room = room(&shared, &jid)?;
     let reason = el("reason", ns::MUC_OWNER).text_of("An administrator has removed this room.");
     let destroy = el("destroy", ns::MUC_OWNER).child(reason);
@@ -142,5 +143,5 @@ pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> Answer {
 
 async fn set(shared: &Shared, room: &BareJid, payload: &minidom::Element) -> Result<(), ApiError> {
     let request = Stanza::iq(IqType::Set, "", Some(payload)).with_to(room.clone());
-    accepted(system(shared)?.ask(request).await?).map(drop)
+    check_stanza(system(shared)?.request(request).await?).map(drop)
 }

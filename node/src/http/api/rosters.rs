@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::accounts::users;
-use super::error::{ApiError, accepted};
-use super::{Answer, Done};
+use super::error::{ApiError, check_stanza};
+use super::{ApiResult, Done};
 use crate::http::state::Shared;
 
 /// A contact.
@@ -47,20 +47,20 @@ struct RosterItem {
     groups: Vec<String>,
 }
 
-async fn ask(
+async fn roster_request(
     system: &System,
     account: BareJid,
     kind: IqType,
     item: Option<minidom::Element>,
 ) -> Result<Stanza, ApiError> {
     let query = el("query", ns::ROSTER).children_of(item);
-    let question = Stanza::iq(kind, "", Some(&query)).with_to(account);
-    accepted(system.ask(question).await?)
+    let request = Stanza::iq(kind, "", Some(&query)).with_to(account);
+    check_stanza(system.request(request).await?)
 }
 
-pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> Answer<Roster> {
+pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Roster> {
     let (system, users) = users(&shared)?;
-    let answer = ask(&system, users.existing(&jid).await?, IqType::Get, None).await?;
+    let answer = roster_request(&system, users.existing(&jid).await?, IqType::Get, None).await?;
     let query = answer.child("query", ns::ROSTER);
     let contact = |item: &minidom::Element| RosterItem {
         jid: item.attr("jid").unwrap_or_default().to_owned(),
@@ -72,9 +72,9 @@ pub(super) async fn list(shared: Data<Shared>, jid: Path<String>) -> Answer<Rost
     Ok(Json(Roster { contacts }))
 }
 
-fn named(contact: &str) -> Result<String, ApiError> {
+fn parse_contact(contact: &str) -> Result<String, ApiError> {
     let jid = Jid::new(contact)
-        .map_err(|error| ApiError::bad(format!("{contact:?} is not an address: {error}")))?;
+        .map_err(|error| ApiError::bad_request(format!("{contact:?} is not an address: {error}")))?;
     Ok(jid.into_bare().to_string())
 }
 
@@ -82,7 +82,7 @@ pub(super) async fn set(
     shared: Data<Shared>,
     path: Path<(String, String)>,
     contact: Json<Contact>,
-) -> Answer {
+) -> ApiResult {
     let (system, users) = users(&shared)?;
     let (jid, other) = path.into_inner();
     let subscription = contact.subscription.map(|subscription| match subscription {
@@ -93,18 +93,18 @@ pub(super) async fn set(
     });
     let groups = contact.groups.iter().map(|group| el("group", ns::ROSTER).text_of(group.as_str()));
     let item = el("item", ns::ROSTER)
-        .with("jid", named(&other)?)
+        .with("jid", parse_contact(&other)?)
         .with_some("name", contact.name.as_deref())
         .with_some("subscription", subscription)
         .children_of(groups);
-    ask(&system, users.existing(&jid).await?, IqType::Set, Some(item)).await?;
+    roster_request(&system, users.existing(&jid).await?, IqType::Set, Some(item)).await?;
     Ok(Json(Done {}))
 }
 
-pub(super) async fn remove(shared: Data<Shared>, path: Path<(String, String)>) -> Answer {
+pub(super) async fn remove(shared: Data<Shared>, path: Path<(String, String)>) -> ApiResult {
     let (system, users) = users(&shared)?;
     let (jid, other) = path.into_inner();
-    let item = el("item", ns::ROSTER).with("jid", named(&other)?).with("subscription", "remove");
-    ask(&system, users.existing(&jid).await?, IqType::Set, Some(item)).await?;
+    let item = el("item", ns::ROSTER).with("jid", parse_contact(&other)?).with("subscription", "remove");
+    roster_request(&system, users.existing(&jid).await?, IqType::Set, Some(item)).await?;
     Ok(Json(Done {}))
 }

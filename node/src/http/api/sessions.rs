@@ -12,8 +12,8 @@ use utoipa::ToSchema;
 
 use super::caller::{Caller, Credential};
 use super::error::ApiError;
-use super::{Answer, Done, Scope};
-use crate::admin::rpc::{Topic, ask_all};
+use super::{ApiResult, Done, Scope};
+use crate::admin::rpc::{Topic, query_all};
 use crate::admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
 use crate::config::Service;
 use crate::http::Site;
@@ -30,12 +30,14 @@ pub(super) async fn current(
     scope: Scope,
     request: &HttpRequest,
 ) -> Result<SessionToken, ApiError> {
-    let nobody = || ApiError::new(StatusCode::UNAUTHORIZED, "please log in");
-    let token =
-        request.cookie(COOKIE).and_then(|cookie| SessionToken::parse(cookie.value())).ok_or_else(nobody)?;
+    let unauthorized = || ApiError::new(StatusCode::UNAUTHORIZED, "please log in");
+    let token = request
+        .cookie(COOKIE)
+        .and_then(|cookie| SessionToken::parse(cookie.value()))
+        .ok_or_else(unauthorized)?;
     let system = shared.system().ok_or_else(ApiError::starting)?;
     match shared.admin.sessions.check(system.providers(), &token, now()).await? {
-        Validity::Ended => Err(nobody()),
+        Validity::Ended => Err(unauthorized()),
         Validity::Cached if scope != Scope::Read => {
             let why = "the dashboard cannot make changes while the store is unavailable";
             Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, why))
@@ -72,7 +74,7 @@ pub(super) async fn log_in(
     request: HttpRequest,
     shared: Data<Shared>,
     site: Data<Site>,
-    given: Json<LoginRequest>,
+    login: Json<LoginRequest>,
 ) -> WithCookie<Session> {
     let peer = request.peer_addr().map(|peer| peer.ip());
     let peer = peer.filter(|peer| site.serves(Service::Dashboard) && (site.is_secure || peer.is_loopback()));
@@ -80,9 +82,9 @@ pub(super) async fn log_in(
         let why = "passwords are not accepted here: the listener needs TLS and \"dashboard\" in serves";
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     };
-    let LoginRequest { jid, password } = given.into_inner();
+    let LoginRequest { jid, password } = login.into_inner();
     let jid = if jid.contains('@') { jid } else { format!("{jid}@{}", shared.domains[0]) };
-    let account = BareJid::new(&jid).map_err(|_| wrong())?;
+    let account = BareJid::new(&jid).map_err(|_| wrong_credentials())?;
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let wait = system.login_attempt(peer, &account).ok_or_else(|| {
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
@@ -90,7 +92,7 @@ pub(super) async fn log_in(
     tokio::time::sleep(wait).await;
     let stored = system.providers().authenticate(&account, &password, system.iterations()).await?;
     tracing::info!(target: "muster::audit", who = %account, %peer, right = stored.is_some(), "login to the dashboard");
-    let credentials = stored.ok_or_else(wrong)?;
+    let credentials = stored.ok_or_else(wrong_credentials)?;
     system.login_succeeded(peer, &account);
     let token = SessionToken::new(account.clone());
     let caller = Caller::new(Credential::Session(token.clone()), Scope::Read, shared.access.options.clone());
@@ -102,10 +104,10 @@ pub(super) async fn log_in(
     }
     shared.admin.sessions.begin(&*system.storage(), &token, &credentials, now()).await?;
     let cookie = cookie(token.to_string(), SESSION_SECONDS.into(), site.is_secure);
-    Ok(Json(described(&caller, &shared, &site)).customize().add_cookie(&cookie))
+    Ok(Json(describe_session(&caller, &shared, &site)).customize().add_cookie(&cookie))
 }
 
-fn wrong() -> ApiError {
+fn wrong_credentials() -> ApiError {
     ApiError::new(StatusCode::UNAUTHORIZED, "the account or the password is wrong")
 }
 
@@ -119,7 +121,7 @@ fn cookie(value: String, seconds: i64, is_secure: bool) -> Cookie<'static> {
         .finish()
 }
 
-fn described(caller: &Caller, shared: &Shared, site: &Site) -> Session {
+fn describe_session(caller: &Caller, shared: &Shared, site: &Site) -> Session {
     let scopes = Scope::ALL.into_iter().filter(|scope| caller.has_scope(*scope));
     Session {
         name: caller.name().to_owned(),
@@ -128,13 +130,17 @@ fn described(caller: &Caller, shared: &Shared, site: &Site) -> Session {
         csrf: caller.session().map(SessionToken::csrf),
         domains: caller.permitted(&shared.domains),
         rooms: caller.permitted(&shared.conferences),
-        others: site.others.clone(),
+        others: site.peer_origins.clone(),
         development: shared.access.cluster_directory.is_some(),
     }
 }
 
-pub(super) async fn show(caller: ReqData<Caller>, shared: Data<Shared>, site: Data<Site>) -> Answer<Session> {
-    Ok(Json(described(&caller, &shared, &site)))
+pub(super) async fn show(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    site: Data<Site>,
+) -> ApiResult<Session> {
+    Ok(Json(describe_session(&caller, &shared, &site)))
 }
 
 pub(super) async fn log_out(
@@ -145,7 +151,7 @@ pub(super) async fn log_out(
     if let Some(session) = caller.session() {
         let system = shared.system().ok_or_else(ApiError::starting)?;
         shared.admin.sessions.end(&*system.storage(), session).await?;
-        ask_all::<()>(&system, Topic::Logout).await;
+        query_all::<()>(&system, Topic::Logout).await;
     }
     Ok(Json(Done {}).customize().add_cookie(&cookie(String::new(), 0, site.is_secure)))
 }

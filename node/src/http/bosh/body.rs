@@ -17,7 +17,7 @@ impl Body {
     pub(super) fn parse(bytes: &[u8], limits: &Limits) -> Option<Self> {
         let (mut reader, mut rest) = (Reader::new(&limits.xml()), bytes);
         // The stream reads each element again, and answers a stanza that exceeds a limit.
-        reader.skip_excess(Profile::Client);
+        reader.skip_oversized(Profile::Client);
         let Some(Event::Header(header)) = reader.read(&mut rest).ok()? else { return None };
         let mut tag = bytes[..bytes.len() - rest.len()].to_vec();
         // Attribute values cannot contain <, so the last < starts the tag. An XML declaration before it is dropped.

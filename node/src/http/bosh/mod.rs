@@ -24,25 +24,25 @@ use muster_cluster::simulation::Pipe;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
-use super::site::{Site, text};
+use super::site::{Site, header_text};
 use super::websocket;
 use crate::http::state::Shared;
 use body::Body;
-use session::{Call, Session};
+use session::{Request, Session};
 
 /// The path of the endpoint.
 pub(super) const PATH: &str = "/http-bind";
 /// The capacity of the pipe between a session and its stream in each direction, in bytes.
 const PIPE_BYTES: usize = 16 * 1024;
 /// The capacity of a session's request queue.
-const CALLS_MAX: usize = 8;
+const QUEUED_REQUESTS_MAX: usize = 8;
 
 /// The sessions of a listener, by id.
 #[derive(Default)]
-pub(super) struct Sessions(Mutex<HashMap<String, mpsc::Sender<Call>>>);
+pub(super) struct Sessions(Mutex<HashMap<String, mpsc::Sender<Request>>>);
 
 impl Sessions {
-    fn all(&self) -> MutexGuard<'_, HashMap<String, mpsc::Sender<Call>>> {
+    fn all(&self) -> MutexGuard<'_, HashMap<String, mpsc::Sender<Request>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -65,8 +65,8 @@ pub(super) async fn request(
         Ok(session) => session,
         Err(condition) => return response.body(refuse(condition)),
     };
-    let (answer, answered) = oneshot::channel();
-    if session.send(Call { body, answer }).await.is_err() {
+    let (reply, answered) = oneshot::channel();
+    if session.send(Request { body, reply }).await.is_err() {
         return response.body(refuse("item-not-found"));
     }
     response.body(answered.await.unwrap_or_else(|_| refuse("item-not-found")))
@@ -85,12 +85,12 @@ pub(super) async fn options(request: HttpRequest, site: Data<Site>) -> HttpRespo
 
 /// A response with CORS headers. `None`: the origin of the request is not allowed.
 fn response(request: &HttpRequest, site: &Site) -> Option<HttpResponseBuilder> {
-    if !site.admits_page(request.head()) {
+    if !site.allows_origin(request.head()) {
         return None;
     }
     let mut response = HttpResponse::Ok();
     response.insert_header((CONTENT_TYPE, "text/xml; charset=utf-8")).insert_header((VARY, "origin"));
-    if let Some(origin) = text(request.headers(), ORIGIN) {
+    if let Some(origin) = header_text(request.headers(), ORIGIN) {
         response.insert_header((ACCESS_CONTROL_ALLOW_ORIGIN, origin));
     }
     Some(response)
@@ -102,8 +102,8 @@ fn open(
     body: &Body,
     site: &Data<Site>,
     shared: &Shared,
-) -> Result<mpsc::Sender<Call>, &'static str> {
-    let place = websocket::place(shared).zip(request.peer_addr());
+) -> Result<mpsc::Sender<Request>, &'static str> {
+    let place = websocket::system_with_capacity(shared).zip(request.peer_addr());
     let (system, peer) = place.ok_or("system-shutdown")?;
     // The delay of the connection rate limit is not applied here. The login is delayed instead.
     let (admission, _) = system.admit(peer, &site.listener).ok_or("policy-violation")?;
@@ -113,17 +113,17 @@ fn open(
     let session = Session::new(id.clone(), body).ok_or("bad-request")?;
     let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
     let alive = Arc::new(());
-    let wire = StreamEnd { pipe: theirs, session: Arc::downgrade(&alive) };
-    system.accept(AcceptedStream::Bosh(Box::new(wire)), admission, &site.listener);
-    let (calls, called) = mpsc::channel(CALLS_MAX);
-    site.sessions.all().insert(id.clone(), calls.clone());
+    let stream_end = StreamEnd { pipe: theirs, session: Arc::downgrade(&alive) };
+    system.accept(AcceptedStream::Bosh(Box::new(stream_end)), admission, &site.listener);
+    let (request_sender, requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
+    site.sessions.all().insert(id.clone(), request_sender.clone());
     let site = site.clone();
     actix_rt::spawn(async move {
-        session.run(called, ours).await;
+        session.run(requests, ours).await;
         site.sessions.all().remove(&id);
         drop(alive);
     });
-    Ok(calls)
+    Ok(request_sender)
 }
 
 /// The stream's end of the pipe.

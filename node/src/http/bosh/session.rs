@@ -25,113 +25,113 @@ const INACTIVITY_SECONDS: u64 = 60;
 /// The maximum of bytes buffered for the client. Above it, the session stops reading from the stream.
 const OUTBOX_BYTES_MAX: usize = 256 * 1024;
 /// The maximum of bytes buffered for the stream, which throttles busy clients. Above it, the session stops taking requests.
-const GOING_BYTES_MAX: usize = 256 * 1024;
+const TO_STREAM_BYTES_MAX: usize = 256 * 1024;
 /// The number of responses cached for repeated requests, as far as they fit into [`OUTBOX_BYTES_MAX`]. The cache always holds one
 /// response for each concurrent request that the client may make (§14.3).
-const ANSWERED_MAX: usize = 16;
+const CACHED_RESPONSES_MAX: usize = 16;
 /// The highest id of a request (XEP-0124 §14.1).
 const RID_MAX: u64 = (1 << 53) - 1;
 /// The attribute of the answer to a request that the client has repeated meanwhile (§17.3).
 const RECOVERABLE: &str = " type='error'";
 
 /// A request, with the channel for its response.
-pub(super) struct Call {
+pub(super) struct Request {
     pub(super) body: Body,
-    pub(super) answer: oneshot::Sender<String>,
+    pub(super) reply: oneshot::Sender<String>,
 }
 
 /// A request that is not answered yet.
 struct HeldRequest {
     rid: u64,
     until: Instant,
-    answer: oneshot::Sender<String>,
+    reply: oneshot::Sender<String>,
 }
 
 pub(super) struct Session {
     /// The attributes of the first answer. Empty afterwards.
-    introduction: String,
+    creation_attributes: String,
     domain: String,
     wait: Duration,
     hold: usize,
     /// The id of the request that comes next.
-    next: u64,
+    next_rid: u64,
     /// Requests that arrived out of order.
-    early: BTreeMap<u64, Call>,
+    out_of_order: BTreeMap<u64, Request>,
     held: VecDeque<HeldRequest>,
     /// The last answers, for clients that did not get them (§14.3).
-    answered: VecDeque<(u64, String)>,
+    cached_responses: VecDeque<(u64, String)>,
     /// Elements for the client.
     outbox: String,
     /// Bytes for the stream.
-    going: BytesMut,
+    to_stream: BytesMut,
     /// Bytes from the stream.
-    came: BytesMut,
+    from_stream: BytesMut,
     /// The time of the last response.
     idle_since: Instant,
     /// The stream has closed.
     is_closed: bool,
     has_failed: bool,
     /// The client has received the termination, or has violated the protocol.
-    is_over: bool,
+    is_terminated: bool,
 }
 
 impl Session {
     /// Creates a session from the client's first request.
     pub(super) fn new(id: String, body: &Body) -> Option<Self> {
-        let next = body.number("rid").filter(|rid| *rid <= RID_MAX)?;
+        let next_rid = body.number("rid").filter(|rid| *rid <= RID_MAX)?;
         let domain = body.attribute("to")?.to_owned();
         let wait = body.number("wait").unwrap_or(WAIT_SECONDS_MAX).min(WAIT_SECONDS_MAX);
         let hold = body.number("hold").unwrap_or(1).min(HOLD_MAX);
-        let introduction = format!(
+        let creation_attributes = format!(
             " sid='{id}' wait='{wait}' hold='{hold}' requests='{}' inactivity='{INACTIVITY_SECONDS}' ver='1.6' \
              xmlns:xmpp='{}' xmpp:version='1.0' xmpp:restartlogic='true'",
             hold + 1,
             ns::XBOSH
         );
         Some(Self {
-            introduction,
+            creation_attributes,
             domain,
             wait: Duration::from_secs(wait),
             hold: usize::try_from(hold).ok()?,
-            next,
-            early: BTreeMap::new(),
+            next_rid,
+            out_of_order: BTreeMap::new(),
             held: VecDeque::new(),
-            answered: VecDeque::new(),
+            cached_responses: VecDeque::new(),
             outbox: String::new(),
-            going: BytesMut::new(),
-            came: BytesMut::new(),
+            to_stream: BytesMut::new(),
+            from_stream: BytesMut::new(),
             idle_since: Instant::now(),
             is_closed: false,
             has_failed: false,
-            is_over: false,
+            is_terminated: false,
         })
     }
 
     /// Forwards elements in both directions until the client or the stream ends the session.
-    pub(super) async fn run(mut self, mut calls: mpsc::Receiver<Call>, stream: DuplexStream) {
+    pub(super) async fn run(mut self, mut calls: mpsc::Receiver<Request>, stream: DuplexStream) {
         let (mut reader, mut writer) = tokio::io::split(stream);
         self.open();
-        while !self.is_over {
+        while !self.is_terminated {
             let deadline = self.deadline();
             let may_read = !self.is_closed && self.outbox.len() < OUTBOX_BYTES_MAX;
             tokio::select! {
-                call = calls.recv(), if self.going.len() < GOING_BYTES_MAX => match call {
-                    Some(call) => self.take(call),
+                call = calls.recv(), if self.to_stream.len() < TO_STREAM_BYTES_MAX => match call {
+                    Some(call) => self.handle_request(call),
                     None => return,
                 },
-                read = reader.read_buf(&mut self.came), if may_read => match read {
+                read = reader.read_buf(&mut self.from_stream), if may_read => match read {
                     Ok(0) | Err(_) => self.is_closed = true,
                     Ok(count) => self.read_elements(count),
                 },
-                written = writer.write_buf(&mut self.going), if !self.going.is_empty() && !self.is_closed => {
+                written = writer.write_buf(&mut self.to_stream), if !self.to_stream.is_empty() && !self.is_closed => {
                     self.is_closed |= written.is_err();
                 }
-                () = sleep_until(deadline) => self.is_over = self.held.is_empty(),
+                () = sleep_until(deadline) => self.is_terminated = self.held.is_empty(),
             }
-            self.answer_all();
+            self.respond_to_held();
         }
         for held in self.held.drain(..) {
-            send(held.answer, empty(""));
+            send(held.reply, empty(""));
         }
     }
 
@@ -146,49 +146,49 @@ impl Session {
     /// Opens a stream.
     fn open(&mut self) {
         let open = el("open", ns::FRAMING).with("to", self.domain.as_str()).with("version", "1.0");
-        self.tell(&open);
+        self.send_to_stream(&open);
     }
 
-    fn tell(&mut self, element: &Element) {
+    fn send_to_stream(&mut self, element: &Element) {
         let mut bytes = Vec::new();
         writer::element(element, "", &mut bytes);
-        self.going.extend_from_slice(&bytes);
+        self.to_stream.extend_from_slice(&bytes);
     }
 
     /// Processes a request, and the later requests that arrived before it (§14.2).
-    fn take(&mut self, call: Call) {
-        let Some(rid) = call.body.number("rid") else { return self.end(call.answer, "bad-request") };
-        if rid < self.next {
-            return self.repeat(rid, call.answer);
+    fn handle_request(&mut self, call: Request) {
+        let Some(rid) = call.body.number("rid") else { return self.end(call.reply, "bad-request") };
+        if rid < self.next_rid {
+            return self.repeat(rid, call.reply);
         }
         // The window has `hold` requests, plus one that terminates the session (§11).
-        if rid - self.next > self.hold as u64 + 1 {
-            return self.end(call.answer, "item-not-found");
+        if rid - self.next_rid > self.hold as u64 + 1 {
+            return self.end(call.reply, "item-not-found");
         }
-        if let Some(former) = self.early.insert(rid, call) {
-            send(former.answer, empty(RECOVERABLE));
+        if let Some(former) = self.out_of_order.insert(rid, call) {
+            send(former.reply, empty(RECOVERABLE));
         }
-        while let Some(Call { body, answer }) = self.early.remove(&self.next) {
+        while let Some(Request { body, reply }) = self.out_of_order.remove(&self.next_rid) {
             if body.restarts() {
                 self.open();
             }
             for payload in &body.payloads {
-                self.going.extend_from_slice(payload);
+                self.to_stream.extend_from_slice(payload);
             }
             if body.attribute("type") == Some("terminate") {
-                self.tell(&el("close", ns::FRAMING));
+                self.send_to_stream(&el("close", ns::FRAMING));
             }
-            self.held.push_back(HeldRequest { rid: self.next, until: Instant::now() + self.wait, answer });
-            self.next += 1;
+            self.held.push_back(HeldRequest { rid: self.next_rid, until: Instant::now() + self.wait, reply });
+            self.next_rid += 1;
         }
     }
 
     /// Handles a request that the client repeats after a broken connection (§14.3).
     fn repeat(&mut self, rid: u64, answer: oneshot::Sender<String>) {
-        if let Some((_, text)) = self.answered.iter().find(|(answered, _)| *answered == rid) {
+        if let Some((_, text)) = self.cached_responses.iter().find(|(answered, _)| *answered == rid) {
             send(answer, text.clone());
         } else if let Some(held) = self.held.iter_mut().find(|held| held.rid == rid) {
-            let former = std::mem::replace(&mut held.answer, answer);
+            let former = std::mem::replace(&mut held.reply, answer);
             send(former, empty(RECOVERABLE));
         } else {
             self.end(answer, "item-not-found");
@@ -198,15 +198,15 @@ impl Session {
     /// Terminates the session after a protocol violation.
     fn end(&mut self, answer: oneshot::Sender<String>, condition: &str) {
         send(answer, terminate(Some(condition)));
-        self.is_over = true;
+        self.is_terminated = true;
     }
 
     /// Takes the elements that the last `count` bytes from the stream have completed.
     fn read_elements(&mut self, count: usize) {
         let is_end = |byte: &u8| *byte == Framing::ELEMENT_END;
-        let new = self.came.len() - count;
-        let Some(last) = self.came[new..].iter().rposition(is_end) else { return };
-        for element in self.came.split_to(new + last + 1).split_inclusive(is_end) {
+        let new = self.from_stream.len() - count;
+        let Some(last) = self.from_stream[new..].iter().rposition(is_end) else { return };
+        for element in self.from_stream.split_to(new + last + 1).split_inclusive(is_end) {
             let text = String::from_utf8_lossy(&element[..element.len() - 1]);
             if text.starts_with("<close ") {
                 self.is_closed = true;
@@ -218,37 +218,39 @@ impl Session {
     }
 
     /// Answers the requests that need not wait any longer, in order.
-    fn answer_all(&mut self) {
+    fn respond_to_held(&mut self) {
         while let Some(first) = self.held.front() {
             let has_data = !self.outbox.is_empty() || self.is_closed;
-            let can_deliver = has_data && self.held.iter().any(|held| !held.answer.is_closed());
-            if self.is_over || !can_deliver && self.held.len() <= self.hold && first.until > Instant::now() {
+            let can_deliver = has_data && self.held.iter().any(|held| !held.reply.is_closed());
+            if self.is_terminated
+                || !can_deliver && self.held.len() <= self.hold && first.until > Instant::now()
+            {
                 return;
             }
-            let Some(HeldRequest { rid, answer, .. }) = self.held.pop_front() else { return };
-            let is_open = !answer.is_closed();
-            let text = if is_open { self.answer() } else { empty("") };
-            self.remember(rid, text.clone());
-            send(answer, text);
+            let Some(HeldRequest { rid, reply, .. }) = self.held.pop_front() else { return };
+            let is_open = !reply.is_closed();
+            let text = if is_open { self.build_response() } else { empty("") };
+            self.cache_response(rid, text.clone());
+            send(reply, text);
             self.idle_since = Instant::now();
-            self.is_over = self.is_closed && is_open;
+            self.is_terminated = self.is_closed && is_open;
         }
     }
 
     /// Keeps an answer for a repeated request.
-    fn remember(&mut self, rid: u64, text: String) {
-        self.answered.push_back((rid, text));
-        while self.answered.len() > self.hold + 1
-            && (self.answered.len() > ANSWERED_MAX
-                || self.answered.iter().map(|(_, text)| text.len()).sum::<usize>() > OUTBOX_BYTES_MAX)
+    fn cache_response(&mut self, rid: u64, text: String) {
+        self.cached_responses.push_back((rid, text));
+        while self.cached_responses.len() > self.hold + 1
+            && (self.cached_responses.len() > CACHED_RESPONSES_MAX
+                || self.cached_responses.iter().map(|(_, text)| text.len()).sum::<usize>() > OUTBOX_BYTES_MAX)
         {
-            self.answered.pop_front();
+            self.cached_responses.pop_front();
         }
     }
 
     /// Builds a response with all buffered elements.
-    fn answer(&mut self) -> String {
-        let introduction = std::mem::take(&mut self.introduction);
+    fn build_response(&mut self) -> String {
+        let introduction = std::mem::take(&mut self.creation_attributes);
         let end = match (self.is_closed, self.has_failed) {
             (false, _) => "",
             (true, false) => " type='terminate'",
@@ -284,15 +286,15 @@ mod tests {
     }
 
     fn request(session: &mut Session, rid: u64) -> oneshot::Receiver<String> {
-        let (answer, answered) = oneshot::channel();
-        session.take(Call { body: body(rid), answer });
-        session.answer_all();
+        let (reply, answered) = oneshot::channel();
+        session.handle_request(Request { body: body(rid), reply });
+        session.respond_to_held();
         answered
     }
 
     fn receive(session: &mut Session) {
         session.outbox.push_str(DATA);
-        session.answer_all();
+        session.respond_to_held();
     }
 
     #[test]

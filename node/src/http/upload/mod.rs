@@ -37,7 +37,7 @@ pub(crate) struct RunningListeners {
 struct Files {
     upload: Arc<Upload>,
     /// `None` if the files are in a bucket.
-    folder: Option<FileDirectory>,
+    directory: Option<FileDirectory>,
 }
 
 /// Registers the metrics of uploads.
@@ -89,14 +89,14 @@ impl BoundListeners {
     ) -> Result<RunningListeners, StartError> {
         let mut serving = RunningListeners { servers: Vec::new(), context: None };
         let Some(upload) = upload else { return Ok(serving) };
-        let folder = match upload.bucket {
+        let directory = match upload.bucket {
             Some(_) => None,
             None => Some(FileDirectory::open(&config.upload.directory, upload.days_max)?),
         };
-        if let Some(folder) = folder.clone() {
-            actix_rt::spawn(sweep(folder));
+        if let Some(directory) = directory.clone() {
+            actix_rt::spawn(sweep(directory));
         }
-        let files = web::Data::new(Files { upload: upload.clone(), folder });
+        let files = web::Data::new(Files { upload: upload.clone(), directory });
         for (socket, listener) in self.0 {
             let is_encrypted = listener.encryption() != ListenerTls::None;
             if is_encrypted && serving.context.is_none() {
@@ -132,12 +132,12 @@ impl RunningListeners {
     }
 }
 
-async fn sweep(folder: FileDirectory) {
+async fn sweep(directory: FileDirectory) {
     let mut tick = tokio::time::interval(SWEEP_EVERY);
     loop {
         tick.tick().await;
-        let folder = folder.clone();
+        let directory = directory.clone();
         // A panic there ends this sweep only.
-        let _ = actix_rt::task::spawn_blocking(move || folder.sweep(muster_actors::now())).await;
+        let _ = actix_rt::task::spawn_blocking(move || directory.sweep(muster_actors::now())).await;
     }
 }

@@ -60,20 +60,21 @@ async fn receive(
     request: &HttpRequest,
     body: Payload,
 ) -> Result<u64, Refusal> {
-    let folder =
-        files.folder.as_ref().ok_or(Refusal(StatusCode::NOT_FOUND, "Files are uploaded elsewhere.\n"))?;
-    let place = place(address)?;
-    let wanted = files.upload.agreed(&place, request.query_string(), muster_actors::now());
+    let directory =
+        files.directory.as_ref().ok_or(Refusal(StatusCode::NOT_FOUND, "Files are uploaded elsewhere.\n"))?;
+    let location = parse_location(address)?;
+    let slot = files.upload.verify_slot(&location, request.query_string(), muster_actors::now());
     let text = "This address is for another file, or has expired. Please send the file again.\n";
-    let wanted = wanted.filter(|_| !folder.is_revoked(&place)).ok_or(Refusal(StatusCode::FORBIDDEN, text))?;
+    let slot =
+        slot.filter(|_| !directory.is_revoked(&location)).ok_or(Refusal(StatusCode::FORBIDDEN, text))?;
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
-    if header(header::CONTENT_LENGTH).and_then(|length| length.parse().ok()) != Some(wanted.bytes) {
+    if header(header::CONTENT_LENGTH).and_then(|length| length.parse().ok()) != Some(slot.bytes) {
         return Err(Refusal(StatusCode::BAD_REQUEST, "The file does not have the announced length.\n"));
     }
-    if !wanted.is_of(header(header::CONTENT_TYPE)) {
+    if !slot.matches_type(header(header::CONTENT_TYPE)) {
         return Err(Refusal(StatusCode::BAD_REQUEST, "The file does not have the announced type.\n"));
     }
-    save(folder, &place, &wanted, body).await.map_err(|error| {
+    save(directory, &location, &slot, body).await.map_err(|error| {
         tracing::warn!(%error, "an upload failed");
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -85,18 +86,18 @@ async fn receive(
             _ => Refusal(StatusCode::INTERNAL_SERVER_ERROR, "The server cannot save this file.\n"),
         }
     })?;
-    Ok(wanted.bytes)
+    Ok(slot.bytes)
 }
 
 async fn save(
-    folder: &FileDirectory,
-    place: &FileLocation,
-    wanted: &UploadRequest,
+    directory: &FileDirectory,
+    location: &FileLocation,
+    slot: &UploadRequest,
     mut body: Payload,
 ) -> io::Result<()> {
-    let (incoming, file) = folder.begin(place)?;
+    let (incoming, file) = directory.begin(location)?;
     let mut file = tokio::fs::File::from_std(file);
-    let mut left = wanted.bytes;
+    let mut left = slot.bytes;
     while let Some(chunk) = tokio::time::timeout(PAUSE_MAX, body.next()).await? {
         let chunk = chunk.map_err(|error| io::Error::new(io::ErrorKind::UnexpectedEof, error.to_string()))?;
         left = left.checked_sub(chunk.len() as u64).ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -118,20 +119,20 @@ async fn download(files: Data<Files>, address: Address, request: HttpRequest) ->
 }
 
 async fn find(files: &Files, address: &Address, request: &HttpRequest) -> Result<HttpResponse, Refusal> {
-    let (place, now) = (place(address)?, muster_actors::now());
-    if files.upload.is_expired(place.day(), now) {
+    let (location, now) = (parse_location(address)?, muster_actors::now());
+    if files.upload.is_expired(location.day(), now) {
         return Err(NO_FILE);
     }
     if let Some(bucket) = &files.upload.bucket {
-        let url = bucket.download(request.method().as_str(), &place, now);
+        let url = bucket.download_url(request.method().as_str(), &location, now);
         let found = HttpResponse::Found().insert_header((header::LOCATION, url)).finish();
         return Ok(found);
     }
-    let folder = files.folder.as_ref().ok_or(NO_FILE)?;
-    let path = folder.path_of(&place);
+    let directory = files.directory.as_ref().ok_or(NO_FILE)?;
+    let path = directory.path_of(&location);
     let opened = web::block(move || NamedFile::open(path)).await;
     let file = opened.ok().and_then(Result::ok).ok_or(NO_FILE)?;
-    let (disposition, media_type) = match place.media_type().and_then(|kind| kind.parse().ok()) {
+    let (disposition, media_type) = match location.media_type().and_then(|kind| kind.parse().ok()) {
         Some(media_type) => (DispositionType::Inline, media_type),
         None => (DispositionType::Attachment, mime::APPLICATION_OCTET_STREAM),
     };
@@ -141,7 +142,7 @@ async fn find(files: &Files, address: &Address, request: &HttpRequest) -> Result
 
 const NO_FILE: Refusal = Refusal(StatusCode::NOT_FOUND, "This file does not exist, or not any more.\n");
 
-fn place(address: &Address) -> Result<FileLocation, Refusal> {
+fn parse_location(address: &Address) -> Result<FileLocation, Refusal> {
     let (day, id, name) = &**address;
     FileLocation::new(day, id, name).ok_or(NO_FILE)
 }

@@ -24,9 +24,9 @@ use redis_stream::RedisStream;
 use webhook::Webhook;
 
 /// The interval at which an empty queue is read again.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time limit for the answer of a receiver.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(15);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
 /// The longest time between two attempts.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(300);
 /// The time after which an unaccepted event is dropped, in milliseconds: one day.
@@ -66,7 +66,7 @@ struct Event {
     /// The account or room.
     address: String,
     /// Whether it is older than [`AGE_MAX`].
-    is_old: bool,
+    is_expired: bool,
     /// The event in JSON.
     json: Vec<u8>,
 }
@@ -88,7 +88,7 @@ impl Receiver {
     }
 
     /// The number of events in one batch. The receiver accepts all of them or none.
-    fn together(&self) -> usize {
+    fn batch_size(&self) -> usize {
         match self {
             Self::Webhook(_) => 1,
             Self::RedisStream(_) => PAGE,
@@ -121,17 +121,17 @@ pub(crate) fn start(system: &System, config: &Config) {
 }
 
 async fn send_all(system: System, me: String, receiver: Arc<Receiver>, number: u8) {
-    let mut waiting = RetrySchedule::default();
+    let mut retries = RetrySchedule::default();
     let name = Jid::new(&format!("{}.{number}", receiver.name())).ok();
     loop {
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let owner = name.as_ref().and_then(|name| system.ring(name).owner);
         if owner.as_deref() != Some(me.as_str()) || system.is_ready().is_err() {
-            waiting = RetrySchedule::default();
+            retries = RetrySchedule::default();
             continue;
         }
         let queue = events::queue(receiver.name(), number);
-        if let Err(error) = send_queue(&system, &receiver, &queue, &mut waiting).await {
+        if let Err(error) = send_queue(&system, &receiver, &queue, &mut retries).await {
             tracing::debug!(receiver = receiver.name(), %error, "events cannot be read now");
         }
     }
@@ -142,11 +142,11 @@ async fn send_all(system: System, me: String, receiver: Arc<Receiver>, number: u
 struct RetrySchedule(HashMap<String, (u32, Instant)>);
 
 impl RetrySchedule {
-    fn waits(&self, address: &str) -> bool {
+    fn is_in_backoff(&self, address: &str) -> bool {
         self.0.get(address).is_some_and(|(_, until)| *until > Instant::now())
     }
 
-    fn failed(&mut self, address: &str) -> Duration {
+    fn record_failure(&mut self, address: &str) -> Duration {
         let attempts = self.0.get(address).map_or(0, |(attempts, _)| *attempts);
         let wait = Duration::from_secs(1 << attempts.min(9)).min(RETRY_TIME_MAX);
         self.0.insert(address.to_owned(), (attempts + 1, Instant::now() + wait));
@@ -159,7 +159,7 @@ async fn send_queue(
     system: &System,
     receiver: &Receiver,
     queue: &Key,
-    waiting: &mut RetrySchedule,
+    retries: &mut RetrySchedule,
 ) -> Result<(), StoreError> {
     let mut after = String::new();
     loop {
@@ -170,10 +170,10 @@ async fn send_queue(
         let Some((last, _)) = fields.last() else { return Ok(()) };
         after.clone_from(last);
         let fields: Vec<_> = fields.into_iter().map(|(field, _)| field).collect();
-        for fields in fields.chunks(receiver.together()) {
-            let events = read(system, queue, fields, waiting).await?;
+        for fields in fields.chunks(receiver.batch_size()) {
+            let events = read(system, queue, fields, retries).await?;
             if !events.is_empty() {
-                send(system, receiver, queue, events, waiting).await?;
+                send(system, receiver, queue, events, retries).await?;
             }
         }
     }
@@ -184,17 +184,18 @@ async fn read(
     system: &System,
     queue: &Key,
     fields: &[String],
-    waiting: &RetrySchedule,
+    retries: &RetrySchedule,
 ) -> Result<Vec<Event>, StoreError> {
     let mut events = vec![];
     for field in fields {
-        let Some((address, at)) = parse_field(field).filter(|(address, _)| !waiting.waits(address)) else {
+        let Some((address, at)) = parse_field(field).filter(|(address, _)| !retries.is_in_backoff(address))
+        else {
             continue;
         };
         let query = Query::Field(queue.clone(), field.clone());
         if let Reply::Document(Some(json)) = system.storage().query(query).await? {
-            let is_old = now().0.saturating_sub(at.0) > AGE_MAX;
-            events.push(Event { field: field.clone(), address: address.to_owned(), is_old, json });
+            let is_expired = now().0.saturating_sub(at.0) > AGE_MAX;
+            events.push(Event { field: field.clone(), address: address.to_owned(), is_expired, json });
         }
     }
     Ok(events)
@@ -206,7 +207,7 @@ async fn send(
     receiver: &Receiver,
     queue: &Key,
     events: Vec<Event>,
-    waiting: &mut RetrySchedule,
+    retries: &mut RetrySchedule,
 ) -> Result<(), StoreError> {
     let events = Arc::new(events);
     let name = receiver.name();
@@ -217,7 +218,7 @@ async fn send(
         Ok(()) => {
             count("muster_events_sent_total", events.len());
             for event in &*events {
-                waiting.0.remove(&event.address);
+                retries.0.remove(&event.address);
             }
             &|_| true
         }
@@ -225,14 +226,15 @@ async fn send(
             count("muster_events_refused_total", events.len());
             let mut addresses: Vec<_> = events.iter().map(|event| &event.address).collect();
             addresses.dedup();
-            let seconds = addresses.into_iter().map(|address| waiting.failed(address).as_secs()).max();
+            let seconds =
+                addresses.into_iter().map(|address| retries.record_failure(address).as_secs()).max();
             tracing::warn!(receiver = name, error, seconds, "events were not accepted; trying again");
-            let dropped = events.iter().filter(|event| event.is_old).count();
+            let dropped = events.iter().filter(|event| event.is_expired).count();
             if dropped > 0 {
                 count("muster_events_dropped_total", dropped);
                 tracing::error!(receiver = name, dropped, "events are dropped after a day of attempts");
             }
-            &|event| event.is_old
+            &|event| event.is_expired
         }
     };
     let done = events.iter().filter(|event| is_done(event));

@@ -2,7 +2,7 @@
 
 use muster_actors::redis_stream;
 
-use super::{ANSWER_TIME_MAX, Event};
+use super::{Event, RESPONSE_TIME_MAX};
 use crate::config;
 
 pub(super) struct RedisStream {
@@ -26,6 +26,6 @@ impl RedisStream {
             vec![("id", id.as_bytes()), ("address", event.address.as_bytes()), ("event", &event.json[..])]
         });
         let entries: Vec<_> = entries.collect();
-        self.stream.add(&entries, ANSWER_TIME_MAX).await
+        self.stream.add(&entries, RESPONSE_TIME_MAX).await
     }
 }

@@ -8,7 +8,7 @@ use openssl::pkey::PKey;
 use openssl::sign::Signer;
 use ureq::tls::{RootCerts, TlsConfig, TlsProvider};
 
-use super::{ANSWER_TIME_MAX, Event};
+use super::{Event, RESPONSE_TIME_MAX};
 use crate::config;
 
 pub(super) struct Webhook {
@@ -27,7 +27,7 @@ impl Webhook {
         let tls =
             TlsConfig::builder().provider(TlsProvider::NativeTls).root_certs(RootCerts::PlatformVerifier);
         let agent = ureq::Agent::config_builder()
-            .timeout_global(Some(ANSWER_TIME_MAX))
+            .timeout_global(Some(RESPONSE_TIME_MAX))
             .tls_config(tls.build())
             .max_redirects(0)
             .build();
@@ -82,7 +82,7 @@ mod tests {
         secret.write_all(&[b'A'; 32]).unwrap();
         let config = config::Webhook { url, secret_file: Some(secret.path().into()), ..Default::default() };
         let webhook = Webhook::new(&config).unwrap();
-        let event = Event { field: "1".into(), address: "a".into(), is_old: false, json: b"{}\n".into() };
+        let event = Event { field: "1".into(), address: "a".into(), is_expired: false, json: b"{}\n".into() };
         assert_eq!([webhook.send(&event), webhook.send(&event)], [Ok(()), Err("http status: 301".into())]);
         server.join().unwrap();
     }

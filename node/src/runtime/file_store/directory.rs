@@ -18,9 +18,9 @@ use crate::runtime::error::StartError;
 /// The directory of uploads that are not complete.
 const INCOMING: &str = "incoming";
 /// An upload without progress for this time was left behind by a node that died.
-const ABANDONED: Duration = Duration::from_secs(3_600);
+const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
 /// The lifetime of the marker of a revoked upload slot.
-const REVOKED: Duration = Duration::from_secs(86_400);
+const REVOCATION_LIFETIME: Duration = Duration::from_secs(86_400);
 
 /// The directory of uploaded files.
 #[derive(Clone)]
@@ -61,34 +61,34 @@ impl FileDirectory {
     }
 
     /// The marker of a revoked slot: an empty directory among the incomplete uploads. It is removed after a day.
-    fn revocation_of(&self, place: &FileLocation) -> PathBuf {
-        self.path.join(INCOMING).join(format!("revoked-{}", place.id()))
+    fn revocation_of(&self, location: &FileLocation) -> PathBuf {
+        self.path.join(INCOMING).join(format!("revoked-{}", location.id()))
     }
 
     /// Whether the account of this slot was removed.
-    pub(crate) fn is_revoked(&self, place: &FileLocation) -> bool {
-        self.revocation_of(place).exists()
+    pub(crate) fn is_revoked(&self, location: &FileLocation) -> bool {
+        self.revocation_of(location).exists()
     }
 
     /// Deletes a file, and revokes its slot. Fails if this machine does not have the directory.
-    pub(crate) fn delete(&self, place: &FileLocation) -> io::Result<()> {
+    pub(crate) fn delete(&self, location: &FileLocation) -> io::Result<()> {
         let except = |kind| move |error: io::Error| if error.kind() == kind { Ok(()) } else { Err(error) };
-        fs::create_dir(self.revocation_of(place)).or_else(except(io::ErrorKind::AlreadyExists))?;
-        fs::remove_file(self.path_of(place)).or_else(except(io::ErrorKind::NotFound))
+        fs::create_dir(self.revocation_of(location)).or_else(except(io::ErrorKind::AlreadyExists))?;
+        fs::remove_file(self.path_of(location)).or_else(except(io::ErrorKind::NotFound))
     }
 
     /// The path of a file.
-    pub(crate) fn path_of(&self, place: &FileLocation) -> PathBuf {
-        self.path.join(place.day().to_string()).join(place.file())
+    pub(crate) fn path_of(&self, location: &FileLocation) -> PathBuf {
+        self.path.join(location.day().to_string()).join(location.file())
     }
 
     /// Begins an upload.
-    pub(crate) fn begin(&self, place: &FileLocation) -> io::Result<(PartialUpload, File)> {
-        let name = format!("{}-{:016x}", place.day(), rand::random::<u64>());
+    pub(crate) fn begin(&self, location: &FileLocation) -> io::Result<(PartialUpload, File)> {
+        let name = format!("{}-{:016x}", location.day(), rand::random::<u64>());
         let incoming = PartialUpload {
             path: self.path.join(INCOMING).join(name),
-            target: self.path_of(place),
-            revoked: self.revocation_of(place),
+            target: self.path_of(location),
+            revoked: self.revocation_of(location),
         };
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&incoming.path)?;
         Ok((incoming, file))
@@ -112,12 +112,14 @@ impl FileDirectory {
             }
         }
         for entry in fs::read_dir(self.path.join(INCOMING)).into_iter().flatten().flatten() {
-            let changed =
-                entry.metadata().and_then(|facts| facts.modified()).unwrap_or_else(|_| SystemTime::now());
-            if changed.elapsed().is_ok_and(|age| age > REVOKED) {
+            let changed = entry
+                .metadata()
+                .and_then(|metadata| metadata.modified())
+                .unwrap_or_else(|_| SystemTime::now());
+            if changed.elapsed().is_ok_and(|age| age > REVOCATION_LIFETIME) {
                 let _ = fs::remove_dir(entry.path());
             }
-            if changed.elapsed().is_ok_and(|age| age > ABANDONED) {
+            if changed.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
                 let _ = fs::remove_file(entry.path());
             }
         }
@@ -127,8 +129,8 @@ impl FileDirectory {
 impl PartialUpload {
     /// Makes a complete upload visible. It survives a loss of power from then on.
     pub(crate) fn publish(self, file: &File) -> io::Result<()> {
-        let folder = self.target.parent().unwrap_or(Path::new("."));
-        fs::create_dir_all(folder)?;
+        let directory = self.target.parent().unwrap_or(Path::new("."));
+        fs::create_dir_all(directory)?;
         file.sync_all()?;
         // A client that did not get the answer uploads the file again. The existing file stays, because others may have
         // seen it.
@@ -141,7 +143,7 @@ impl PartialUpload {
             fs::remove_file(&self.target)?;
             return Err(io::Error::other("the account was removed during the upload"));
         }
-        File::open(folder)?.sync_all()
+        File::open(directory)?.sync_all()
     }
 }
 
@@ -156,34 +158,34 @@ mod tests {
     #[test]
     fn a_deleted_file_cannot_be_uploaded_again() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = FileDirectory::open(dir.path(), 30).unwrap();
-        let place = FileLocation::new("100", &"A".repeat(24), "a.jpg").unwrap();
-        let [(first, file), (second, other)] = [(); 2].map(|()| folder.begin(&place).unwrap());
+        let directory = FileDirectory::open(dir.path(), 30).unwrap();
+        let location = FileLocation::new("100", &"A".repeat(24), "a.jpg").unwrap();
+        let [(first, file), (second, other)] = [(); 2].map(|()| directory.begin(&location).unwrap());
         first.publish(&file).unwrap();
-        folder.delete(&place).and_then(|()| folder.delete(&place)).unwrap();
-        assert!(second.publish(&other).is_err() && !folder.path_of(&place).exists());
+        directory.delete(&location).and_then(|()| directory.delete(&location)).unwrap();
+        assert!(second.publish(&other).is_err() && !directory.path_of(&location).exists());
     }
 
     #[test]
     fn a_file_is_there_when_it_is_complete_and_until_its_days_are_over() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = FileDirectory::open(dir.path(), 30).unwrap();
-        let place = FileLocation::new("100", &"A".repeat(24), "a.jpg").unwrap();
-        let (incoming, mut file) = folder.begin(&place).unwrap();
+        let directory = FileDirectory::open(dir.path(), 30).unwrap();
+        let location = FileLocation::new("100", &"A".repeat(24), "a.jpg").unwrap();
+        let (incoming, mut file) = directory.begin(&location).unwrap();
         file.write_all(b"half").unwrap();
-        assert!(!folder.path_of(&place).exists());
+        assert!(!directory.path_of(&location).exists());
         drop(incoming);
         let left = fs::read_dir(dir.path().join(INCOMING)).unwrap().count();
         assert_eq!(left, 0, "an upload that ends too early leaves nothing");
-        let (incoming, mut file) = folder.begin(&place).unwrap();
+        let (incoming, mut file) = directory.begin(&location).unwrap();
         file.write_all(b"whole").unwrap();
         incoming.publish(&file).unwrap();
-        let (again, mut file) = folder.begin(&place).unwrap();
+        let (again, mut file) = directory.begin(&location).unwrap();
         file.write_all(b"other").unwrap();
         again.publish(&file).unwrap();
-        folder.sweep(Timestamp(130 * DAY));
-        assert_eq!(fs::read(folder.path_of(&place)).unwrap(), b"whole");
-        folder.sweep(Timestamp(131 * DAY));
+        directory.sweep(Timestamp(130 * DAY));
+        assert_eq!(fs::read(directory.path_of(&location)).unwrap(), b"whole");
+        directory.sweep(Timestamp(131 * DAY));
         assert!(!dir.path().join("100").exists());
     }
 }

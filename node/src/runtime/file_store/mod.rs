@@ -21,16 +21,16 @@ pub(crate) fn deleter(config: &Config, upload: &Upload) -> FileDeleter {
     if let Some(bucket) = &upload.bucket {
         return of_bucket(bucket.clone());
     }
-    let folder = FileDirectory::at(&config.upload.directory, upload.days_max);
-    Arc::new(move |place| folder.delete(place))
+    let directory = FileDirectory::at(&config.upload.directory, upload.days_max);
+    Arc::new(move |location| directory.delete(location))
 }
 
 fn of_bucket(bucket: Bucket) -> FileDeleter {
     let tls = TlsConfig::builder().provider(TlsProvider::NativeTls).root_certs(RootCerts::PlatformVerifier);
     let config = ureq::Agent::config_builder().timeout_global(Some(REQUEST_TIME_MAX)).tls_config(tls.build());
     let agent: ureq::Agent = config.max_redirects(0).http_status_as_error(false).build().into();
-    Arc::new(move |place| {
-        let answer = agent.delete(bucket.deletion(place, now())).call().map_err(io::Error::other)?;
+    Arc::new(move |location| {
+        let answer = agent.delete(bucket.deletion_url(location, now())).call().map_err(io::Error::other)?;
         match answer.status().as_u16() {
             200..300 | 404 => Ok(()),
             status => Err(io::Error::other(format!("the bucket answered DELETE with status {status}"))),
@@ -62,8 +62,8 @@ mod tests {
         });
         let delete =
             of_bucket(Bucket { url, region: "r".into(), access_key: "a".into(), secret_key: "s".into() });
-        let place = muster_proto::upload::FileLocation::new("100", &"A".repeat(24), "a.jpg").unwrap();
-        assert!(delete(&place).is_ok() && delete(&place).is_err());
+        let location = muster_proto::upload::FileLocation::new("100", &"A".repeat(24), "a.jpg").unwrap();
+        assert!(delete(&location).is_ok() && delete(&location).is_err());
         let [head, _] = server.join().unwrap();
         assert!(head.starts_with("DELETE /100/AAAA") && head.contains("X-Amz-Signature="), "{head}");
     }

@@ -6,10 +6,10 @@ mod copies;
 
 use jid::Jid;
 use minidom::Element;
-use muster_proto::archive::{self, Preference, Search};
+use muster_proto::archive::{self, ArchiveQuery, Preference};
 use muster_proto::classify::classify;
 use muster_proto::hooks::{
-    AddressKind, Answer, Cx, Event, Feature, Filter, HookPoint, Hooks, RoomCx, Spec, State, Verdict,
+    AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, IqAnswer, RoomCx, Spec, State, Verdict,
 };
 use muster_proto::machine::Env;
 use muster_proto::ns;
@@ -59,17 +59,19 @@ impl Feature for Archive {
         hooks.announce(AddressKind::Host, &[ns::MAM]);
         hooks.announce(AddressKind::Account, &[ns::MAM, ns::MAM_EXTENDED, ns::MAM_GROUPCHAT, ns::SID]);
         hooks.iq_get(AddressKind::Account, ns::MAM, "query", |cx, iq| {
-            own(cx, iq).map(|()| Answer::Result(Some(archive::form(AddressKind::Account, cx.env)))).into()
+            require_owner(cx, iq)
+                .map(|()| IqAnswer::Result(Some(archive::form(AddressKind::Account, cx.env))))
+                .into()
         });
         hooks.iq_get(AddressKind::Account, ns::MAM, "metadata", |cx, iq| metadata(cx, iq).into());
         hooks.iq_set(AddressKind::Account, ns::MAM, "query", |cx, iq| search(cx, iq).into());
-        hooks.filter(Filter::ToAccount, arrived);
-        hooks.on(HookPoint::Sent, sent);
+        hooks.filter(Filter::ToAccount, on_incoming);
+        hooks.on(HookPoint::Sent, on_sent);
         hooks.announce(AddressKind::Room, &[ns::MAM, ns::MAM_EXTENDED, ns::SID]);
         hooks.room_iq(IqType::Get, ns::MAM, "query", |cx, iq| {
             cx.room
                 .may_read(iq, cx.env)
-                .map(|()| Answer::Result(Some(archive::form(AddressKind::Room, cx.env))))
+                .map(|()| IqAnswer::Result(Some(archive::form(AddressKind::Room, cx.env))))
                 .into()
         });
         hooks.room_iq(IqType::Get, ns::MAM, "metadata", |cx, iq| room_metadata(cx, iq).into());
@@ -85,9 +87,9 @@ impl Feature for ArchivePreferences {
     fn register(&self, hooks: &mut Hooks) {
         hooks.state::<Preferences>();
         hooks.iq_get(AddressKind::Account, ns::MAM, "prefs", |cx, iq| {
-            own(cx, iq).map(|()| Answer::Result(Some(preferences(cx.session, cx.env)))).into()
+            require_owner(cx, iq).map(|()| IqAnswer::Result(Some(preferences(cx.session, cx.env)))).into()
         });
-        hooks.iq_set(AddressKind::Account, ns::MAM, "prefs", |cx, iq| prefer(cx, iq).into());
+        hooks.iq_set(AddressKind::Account, ns::MAM, "prefs", |cx, iq| set_preferences(cx, iq).into());
     }
 }
 
@@ -96,40 +98,40 @@ fn key(session: &Session) -> Key {
 }
 
 /// Strangers do not learn whether the account exists.
-fn own(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
+fn require_owner(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
     if is_own(cx, iq) {
         return Ok(());
     }
     Err(StanzaError::from(Condition::Forbidden).text("Only the user can read this archive."))
 }
 
-fn metadata(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
-    own(cx, iq)?;
+fn metadata(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
+    require_owner(cx, iq)?;
     archive::metadata(cx.session, key(cx.session), iq.clone(), cx.env, cx.out);
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
-fn room_metadata(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn room_metadata(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     cx.room.may_read(iq, cx.env)?;
     archive::metadata(cx.room, cx.room.history_key(), iq.clone(), cx.env, cx.out);
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
-fn room_search(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn room_search(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     cx.room.may_read(iq, cx.env)?;
     cx.room.may_search(iq, cx.env, cx.out)?;
-    Search::parse(iq, cx.room.history_key(), cx.env)?.run(cx.room, cx.env, cx.out);
-    Ok(Answer::Later)
+    ArchiveQuery::parse(iq, cx.room.history_key(), cx.env)?.run(cx.room, cx.env, cx.out);
+    Ok(IqAnswer::Deferred)
 }
 
-fn search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
-    own(cx, iq)?;
-    Search::parse(iq, key(cx.session), cx.env)?.run(cx.session, cx.env, cx.out);
-    Ok(Answer::Later)
+fn search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
+    require_owner(cx, iq)?;
+    ArchiveQuery::parse(iq, key(cx.session), cx.env)?.run(cx.session, cx.env, cx.out);
+    Ok(IqAnswer::Deferred)
 }
 
 /// A message has arrived, perhaps from the user. It gets its id before it is delivered to any client.
-fn arrived(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
+fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     if !matches!(message.kind, Kind::Message(_)) {
         return Verdict::Pass;
     }
@@ -138,48 +140,48 @@ fn arrived(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     // A message that the account refuses is not archived (§5.1).
     let is_accepted = || {
         let decision = decide_delivery(message.kind, cx.session.exists, resource, &cx.session.resources);
-        matches!(decision, DeliveryDecision::Deliver(_) | DeliveryDecision::Keep)
+        matches!(decision, DeliveryDecision::Deliver(_) | DeliveryDecision::StoreOffline)
     };
     let class = classify(message);
     // A private message to the user's own nickname in a room was archived when it was sent.
     let is_reflected = || class.is_own(cx.session) && !is_own(cx, message);
-    if !class.is_for_account_archive() || !wants(cx, peer) || !is_accepted() || is_reflected() {
+    if !class.is_for_account_archive() || !should_archive(cx, peer) || !is_accepted() || is_reflected() {
         archive::stamp(message, &cx.session.address, None);
         return Verdict::Pass;
     }
-    let new = archive::next_id(cx.session.archived, cx.env.now);
+    let new = archive::next_id(cx.session.last_archive_id, cx.env.now);
     let id = copies::id_for(cx.session, message, new);
     archive::stamp(message, &cx.session.address, Some(id));
     if id == new {
         store(cx, id, message);
     } else {
         // The change replicates the idempotency key of the copy, as the change for a new entry does.
-        cx.commit(Change::Archived(cx.session.archived));
+        cx.commit(Change::Archived(cx.session.last_archive_id));
     }
     Verdict::Pass
 }
 
 /// A client has sent a message. A message to the user's own address is archived when it arrives there.
-fn sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Sent(message) = event else { return };
     let is_to_self = message.to.as_ref().is_none_or(|to| cx.session.is_own(to));
-    if !is_to_self && classify(message).is_for_account_archive() && wants(cx, message.to.as_ref()) {
-        let id = archive::next_id(cx.session.archived, cx.env.now);
+    if !is_to_self && classify(message).is_for_account_archive() && should_archive(cx, message.to.as_ref()) {
+        let id = archive::next_id(cx.session.last_archive_id, cx.env.now);
         store(cx, id, message);
     }
 }
 
 fn store(cx: &mut Cx<'_, '_>, id: u64, message: &Stanza) {
-    let last = cx.session.archived;
+    let last = cx.session.last_archive_id;
     let write = Write::Append(key(cx.session), id, message.to_xml());
     cx.commit(Change::Archived(id));
     cx.session.note_archived(id);
     cx.out.persist(vec![write]);
-    archive::keep_limits(cx.session, key(cx.session), last, id, cx.env, cx.out);
+    archive::enforce_limits(cx.session, key(cx.session), last, id, cx.env, cx.out);
 }
 
 /// XEP-0441 §2: the lists take precedence over the default.
-fn wants(cx: &Cx<'_, '_>, peer: Option<&Jid>) -> bool {
+fn should_archive(cx: &Cx<'_, '_>, peer: Option<&Jid>) -> bool {
     let Some(peer) = peer.filter(|_| cx.session.exists && !cx.session.anonymous) else { return false };
     let preferences = cx.session.features.get::<Preferences>();
     let lists = |list: fn(&Preferences) -> &Vec<Jid>| {
@@ -217,8 +219,8 @@ fn preferences(session: &Session, env: &Env<'_>) -> Element {
         .child(list("never", &preferences.never))
 }
 
-fn prefer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
-    own(cx, iq)?;
+fn set_preferences(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
+    require_owner(cx, iq)?;
     let element = iq.child("prefs", ns::MAM).ok_or(Condition::BadRequest)?;
     let default = match element.attr("default") {
         Some("always") => Preference::Always,
@@ -242,7 +244,7 @@ fn prefer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
         Ok(()) => out.route(iq.result(Some(&preferences(session, env)))),
         Err(error) => out.refuse(&iq, error),
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 #[cfg(test)]

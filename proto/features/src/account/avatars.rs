@@ -15,7 +15,7 @@ use super::conversion::{self, ItemName, Reader, Snapshot, node};
 use super::vcard;
 
 /// The id of a presence in which the server, and not the client, says that there is no avatar.
-const REMOVED: &str = "avatar-removed";
+const REMOVED_PRESENCE_ID: &str = "avatar-removed";
 const DEFAULT_TYPE: &str = "image/png";
 
 /// XEP-0398.
@@ -30,7 +30,7 @@ impl Feature for AvatarConversion {
         hooks.announce(AddressKind::Account, &["urn:xmpp:pep-vcard-conversion:0"]);
         hooks.filter(Filter::FromClient, add_hash);
         let none = NodeHooks::default();
-        hooks.node(ns::AVATAR_METADATA, NodeHooks { changed: Some(|cx, _| changed(cx)), ..none });
+        hooks.node(ns::AVATAR_METADATA, NodeHooks { changed: Some(|cx, _| on_change(cx)), ..none });
         hooks.node(ns::AVATAR_DATA, NodeHooks { changed: Some(data_changed), ..none });
     }
 }
@@ -40,7 +40,7 @@ struct Avatar {
     /// The SHA-1 of the picture, which is also the id of its item.
     id: String,
     /// The media type, such as `image/png`.
-    kind: String,
+    media_type: String,
 }
 
 fn metadata(cx: &Cx<'_, '_>) -> Option<Element> {
@@ -53,8 +53,8 @@ fn metadata(cx: &Cx<'_, '_>) -> Option<Element> {
 fn current(cx: &Cx<'_, '_>) -> Option<Avatar> {
     let metadata = metadata(cx)?;
     let info = metadata.children().find(|info| info.name() == "info" && info.attr("url").is_none())?;
-    let kind = info.attr("type").unwrap_or(DEFAULT_TYPE).to_owned();
-    Some(Avatar { id: info.attr("id")?.to_owned(), kind })
+    let media_type = info.attr("type").unwrap_or(DEFAULT_TYPE).to_owned();
+    Some(Avatar { id: info.attr("id")?.to_owned(), media_type })
 }
 
 /// The avatar, if the reader has access to both nodes (XEP-0398 §6).
@@ -105,16 +105,17 @@ fn add_hash(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 
 /// The avatar or its access has changed. The presence of the clients announces this to contacts that know only vCards
 /// (XEP-0153 §3.2).
-fn changed(cx: &mut Cx<'_, '_>) {
+fn on_change(cx: &mut Cx<'_, '_>) {
     let hash = visible_to(cx, &Reader::Contacts).map(|avatar| avatar.id).unwrap_or_default();
     let update = |presence: &Stanza| {
         let sent = hash_in(presence);
-        let has_opted_out = sent.as_deref() == Some("") && presence.id.as_deref() != Some(REMOVED);
+        let has_opted_out =
+            sent.as_deref() == Some("") && presence.id.as_deref() != Some(REMOVED_PRESENCE_ID);
         if has_opted_out || sent.unwrap_or_default() == hash {
             return None;
         }
         let mut update = presence.clone();
-        update.id = hash.is_empty().then(|| REMOVED.into());
+        update.id = hash.is_empty().then(|| REMOVED_PRESENCE_ID.into());
         set_hash(&mut update, Some(&hash));
         Some(update)
     };
@@ -131,7 +132,7 @@ fn changed(cx: &mut Cx<'_, '_>) {
 fn data_changed(cx: &mut Cx<'_, '_>, change: NodeChange) {
     match change == NodeChange::Removed && current(cx).is_some_and(|avatar| !has_data(cx, &avatar)) {
         true => pubsub::edit(cx, no_metadata(cx), |_, _, _, _| {}),
-        false => changed(cx),
+        false => on_change(cx),
     }
 }
 
@@ -154,7 +155,7 @@ pub(super) fn photo(cx: &Cx<'_, '_>, snapshot: &Snapshot, reader: &Reader) -> Op
     let avatar = visible_to(cx, reader)?;
     let data = snapshot.payload(ns::AVATAR_DATA, &avatar.id)?;
     let field = |name, text| el(name, ns::VCARD).text_of(text);
-    Some(el("PHOTO", ns::VCARD).child(field("TYPE", avatar.kind)).child(field("BINVAL", data.text())))
+    Some(el("PHOTO", ns::VCARD).child(field("TYPE", avatar.media_type)).child(field("BINVAL", data.text())))
 }
 
 /// A picture in a vCard.
@@ -171,8 +172,10 @@ impl Picture {
         let text = |name| photo.get_child(name, ns::VCARD).map(Element::text);
         let base64: String = text("BINVAL")?.split_ascii_whitespace().collect();
         let picture = STANDARD.decode(&base64).ok().filter(|picture| !picture.is_empty())?;
-        let kind = text("TYPE").filter(|kind| !kind.is_empty()).unwrap_or_else(|| DEFAULT_TYPE.to_owned());
-        let avatar = Avatar { id: HEXLOWER.encode(&Sha1::digest(&picture)), kind };
+        let media_type = text("TYPE")
+            .filter(|media_type| !media_type.is_empty())
+            .unwrap_or_else(|| DEFAULT_TYPE.to_owned());
+        let avatar = Avatar { id: HEXLOWER.encode(&Sha1::digest(&picture)), media_type };
         Some(Self { avatar, base64, bytes: picture.len() })
     }
 
@@ -187,8 +190,8 @@ impl Picture {
         if self.is_current(cx) {
             return vec![];
         }
-        let Self { avatar: Avatar { id, kind }, base64, bytes } = self;
-        let info = el("info", ns::AVATAR_METADATA).with("id", &id).with("type", kind);
+        let Self { avatar: Avatar { id, media_type }, base64, bytes } = self;
+        let info = el("info", ns::AVATAR_METADATA).with("id", &id).with("type", media_type);
         let metadata = el("metadata", ns::AVATAR_METADATA).child(info.with("bytes", bytes.to_string()));
         let data = el("data", ns::AVATAR_DATA).text_of(base64);
         let other = node(cx.session, ns::AVATAR_DATA).or_else(|| node(cx.session, ns::AVATAR_METADATA));

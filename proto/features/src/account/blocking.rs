@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use jid::Jid;
 use minidom::Element;
 use muster_proto::classify::classify;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Filter, Hooks, Spec, State, Verdict};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, Hooks, IqAnswer, Spec, State, Verdict};
 use muster_proto::machine::{Effect, Env, Machine, Out};
 use muster_proto::ns;
 use muster_proto::session::strangers::Relation;
@@ -140,7 +140,8 @@ fn is_withheld(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
     if session.features.get::<Blocked>().is_none() || stanza.is_answer() {
         return false;
     }
-    let original = stanza.facts.contains(Facts::CARBON).then(|| classify(stanza).original(session)).flatten();
+    let original =
+        stanza.facts.contains(Facts::CARBON).then(|| classify(stanza).carbon_original(session)).flatten();
     is_from_blocked(session, original.as_ref().unwrap_or(stanza), env)
 }
 
@@ -148,7 +149,7 @@ fn is_withheld(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
 fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if !is_from_blocked(cx.session, stanza, cx.env) {
         if matches!(stanza.kind, Kind::Presence(_)) && cx.session.features.get::<Blocked>().is_some() {
-            indirect::note_occupant(cx, stanza);
+            indirect::record_occupant(cx, stanza);
         }
         return Verdict::Pass;
     }
@@ -166,16 +167,16 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     }
 }
 
-fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let Some(sid) = cx.sid.filter(|_| is_own(cx, iq)) else {
-        return Answer::Error(Condition::Forbidden.into());
+        return IqAnswer::Error(Condition::Forbidden.into());
     };
     cx.change_client::<WantsPushes>(sid, &());
     let blocked = cx.session.features.get::<Blocked>().cloned().unwrap_or_default();
-    Answer::Result(Some(payload("blocklist", &blocked.0)))
+    IqAnswer::Result(Some(payload("blocklist", &blocked.0)))
 }
 
-fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let new = addresses(cx, iq, "block")?;
     if new.is_empty() {
         return Err(StanzaError::from(Condition::BadRequest).text("The request names no address to block."));
@@ -197,37 +198,37 @@ fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
         if let Err(error) = saved {
             return out.refuse(&iq, error);
         }
-        before.iter().for_each(|contact| session.hide_from(contact, out));
+        before.iter().for_each(|contact| session.send_unavailable_to(contact, out));
         end_directed_presence(session, out);
         discard_requests(session, env, out);
-        tell_clients(session, &push, env, out);
+        push_to_clients(session, &push, env, out);
         out.route(iq.result(None));
         if let Some(block) = iq.child("block", ns::BLOCKING) {
-            reports::tell_admins(session, &block, env, out);
+            reports::notify_admins(session, &block, env, out);
         }
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
-fn unblock(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn unblock(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let old = addresses(cx, iq, "unblock")?;
     let push = payload("unblock", &old);
-    let mut freed = cx.session.features.get::<Blocked>().cloned().unwrap_or_default();
+    let mut unblocked = cx.session.features.get::<Blocked>().cloned().unwrap_or_default();
     if !old.is_empty() {
-        freed.0 = old.iter().filter(|jid| freed.0.contains(*jid)).cloned().collect();
+        unblocked.0 = old.iter().filter(|jid| unblocked.0.contains(*jid)).cloned().collect();
     }
-    let hidden = contacts(cx.session, &freed);
+    let hidden = contacts(cx.session, &unblocked);
     let change = if old.is_empty() { Change::UnblockAll } else { Change::Unblock(old) };
     let iq = iq.clone();
     cx.save::<Blocked>(&change, move |session, saved, env, out| {
         if let Err(error) = saved {
             return out.refuse(&iq, error);
         }
-        tell_clients(session, &push, env, out);
+        push_to_clients(session, &push, env, out);
         out.route(iq.result(None));
         restore_presence(session, hidden, env, out);
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// The addresses of a request by the user.
@@ -280,7 +281,7 @@ fn restore_presence(session: &mut Session, mut contacts: Vec<Jid>, env: &Env<'_>
     contacts.retain(|contact| !is_blocked(session, contact));
     for contact in &contacts {
         if session.roster.is_from(&contact.to_bare()) {
-            session.show_to(contact, env, out);
+            session.send_presence_to(contact, env, out);
         }
     }
     contacts.retain(|contact| session.roster.item(&contact.to_bare()).is_some_and(|item| item.to));
@@ -300,7 +301,7 @@ fn payload<'a>(name: &'static str, addresses: impl IntoIterator<Item = &'a Jid>)
 }
 
 /// §3.3: sends a change to all clients that have requested the list.
-fn tell_clients(session: &mut Session, push: &Element, env: &Env<'_>, out: &mut Out<Session>) {
+fn push_to_clients(session: &mut Session, push: &Element, env: &Env<'_>, out: &mut Out<Session>) {
     let following = session.resources.iter().filter(|client| client.features.get::<WantsPushes>().is_some());
     let following: Vec<_> = following.map(|client| (client.sid, client.jid.clone())).collect();
     for (sid, jid) in following {

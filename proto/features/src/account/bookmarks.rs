@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jid::{BareJid, Jid};
 use minidom::Element;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Handler, Hooks, NodeChange, NodeHooks, Spec};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Handler, Hooks, IqAnswer, NodeChange, NodeHooks, Spec};
 use muster_proto::ns;
 use muster_proto::pubsub::{self, Config, Edit, requests};
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
@@ -18,7 +18,7 @@ use crate::is_own;
 use crate::server::interests;
 
 /// The id of the item that has all bookmarks of older clients (XEP-0223 §3).
-const OLDER_ITEM: &str = "current";
+const LEGACY_ITEM_ID: &str = "current";
 /// The attributes and the children of a bookmark that both formats have.
 const ATTRIBUTES: [&str; 2] = ["name", "autojoin"];
 const CHILDREN: [&str; 2] = ["nick", "password"];
@@ -49,7 +49,7 @@ impl Feature for Bookmarks {
         hooks.intercept_iq(Handler { at_session: intercept, at_host: |_, _| None });
         let deleted: fn(&BareJid) -> Write = |account| document(account, &empty());
         let none = NodeHooks::default();
-        hooks.node(ns::BOOKMARKS, NodeHooks { deleted: Some(deleted), changed: Some(changed), ..none });
+        hooks.node(ns::BOOKMARKS, NodeHooks { deleted: Some(deleted), changed: Some(on_change), ..none });
         hooks.node(ns::STORAGE_BOOKMARKS, NodeHooks { last_item: Some(send_last_item), ..none });
     }
 }
@@ -145,7 +145,7 @@ fn load(
 }
 
 /// Answers a request of an older client. `wrap` builds the payload of the result around its element.
-pub(super) fn read(cx: &mut Cx<'_, '_>, iq: &Stanza, wrap: fn(Element) -> Element) -> Answer {
+pub(super) fn read(cx: &mut Cx<'_, '_>, iq: &Stanza, wrap: fn(Element) -> Element) -> IqAnswer {
     let iq = iq.clone();
     load(cx, move |cx, snapshot| match snapshot {
         Ok(snapshot) => {
@@ -154,11 +154,11 @@ pub(super) fn read(cx: &mut Cx<'_, '_>, iq: &Stanza, wrap: fn(Element) -> Elemen
         }
         Err(error) => cx.out.refuse(&iq, error),
     });
-    Answer::Later
+    IqAnswer::Deferred
 }
 
 /// Replaces all bookmarks by the element of an older client, and answers its request with `result`.
-pub(super) fn write(cx: &mut Cx<'_, '_>, iq: &Stanza, storage: Element, result: Option<Element>) -> Answer {
+pub(super) fn write(cx: &mut Cx<'_, '_>, iq: &Stanza, storage: Element, result: Option<Element>) -> IqAnswer {
     let iq = iq.clone();
     load(cx, move |cx, snapshot| match snapshot {
         Ok(snapshot) => replace(cx, &snapshot, &storage, move |cx, saved| match saved {
@@ -167,7 +167,7 @@ pub(super) fn write(cx: &mut Cx<'_, '_>, iq: &Stanza, storage: Element, result: 
         }),
         Err(error) => cx.out.refuse(&iq, error),
     });
-    Answer::Later
+    IqAnswer::Deferred
 }
 
 /// Publishes and retracts the differences, and stores the element (XEP-0402 §5.3.2).
@@ -200,19 +200,19 @@ fn replace(
     conversion::save(cx, vec![edit], writes, |cx, saved| {
         // The element can change without any item.
         if saved.is_ok() {
-            changed(cx, NodeChange::Published);
+            on_change(cx, NodeChange::Published);
         }
         then(cx, saved);
     });
 }
 
 /// Answers the user's requests for the node of older clients, which does not exist as a node.
-fn intercept(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<Answer> {
+fn intercept(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<IqAnswer> {
     const WORD: &[u8] = b"bookmarks";
     let namespace = iq.payload.as_ref().map(|payload| &*payload.ns);
     let namespace = namespace.filter(|namespace| [ns::PUBSUB, ns::PUBSUB_OWNER].contains(namespace))?;
     let is_for_bookmarks = || iq.inner.windows(WORD.len()).any(|bytes| bytes == WORD);
-    if cx.place != AddressKind::Account || !is_own(cx, iq) || !is_for_bookmarks() {
+    if cx.address_kind != AddressKind::Account || !is_own(cx, iq) || !is_for_bookmarks() {
         return None;
     }
     let pubsub = iq.child("pubsub", namespace)?;
@@ -222,47 +222,47 @@ fn intercept(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Option<Answer> {
         (ns::BOOKMARKS, false, "items") if node(cx.session, ns::BOOKMARKS).is_none() => {
             convert_stored(cx, iq)
         }
-        (ns::STORAGE_BOOKMARKS, false, "items") => read(cx, iq, older_items),
+        (ns::STORAGE_BOOKMARKS, false, "items") => read(cx, iq, legacy_items),
         (ns::STORAGE_BOOKMARKS, true, "publish") => {
             let storage = request.children().flat_map(Element::children).find(|child| is_storage(child));
             let published =
-                of_node("publish", ns::PUBSUB).child(el("item", ns::PUBSUB).with("id", OLDER_ITEM));
+                of_node("publish", ns::PUBSUB).child(el("item", ns::PUBSUB).with("id", LEGACY_ITEM_ID));
             match storage {
                 Some(storage) => {
                     write(cx, iq, storage.clone(), Some(el("pubsub", ns::PUBSUB).child(published)))
                 }
-                None => Answer::Error(Condition::BadRequest.text("The item has no bookmarks.")),
+                None => IqAnswer::Error(Condition::BadRequest.text("The item has no bookmarks.")),
             }
         }
         (ns::STORAGE_BOOKMARKS, true, "retract" | "purge" | "delete") => write(cx, iq, empty(), None),
         // The configuration is fixed.
-        (ns::STORAGE_BOOKMARKS, true, "create" | "configure") => Answer::Result(None),
+        (ns::STORAGE_BOOKMARKS, true, "create" | "configure") => IqAnswer::Result(None),
         (ns::STORAGE_BOOKMARKS, false, "configure") => {
             let form = Config::default().for_node(ns::STORAGE_BOOKMARKS).form().to_element();
             let configure = of_node("configure", ns::PUBSUB_OWNER).child(form);
-            Answer::Result(Some(el("pubsub", ns::PUBSUB_OWNER).child(configure)))
+            IqAnswer::Result(Some(el("pubsub", ns::PUBSUB_OWNER).child(configure)))
         }
         _ => return None,
     })
 }
 
 /// The node of older clients has one item, unless there are no bookmarks (XEP-0048 §3.1).
-fn older_items(storage: Element) -> Element {
+fn legacy_items(storage: Element) -> Element {
     let is_used = storage.children().next().is_some();
-    let item = is_used.then(|| el("item", ns::PUBSUB).with("id", OLDER_ITEM).child(storage));
+    let item = is_used.then(|| el("item", ns::PUBSUB).with("id", LEGACY_ITEM_ID).child(storage));
     el("pubsub", ns::PUBSUB)
         .child(el("items", ns::PUBSUB).with("node", ns::STORAGE_BOOKMARKS).children_of(item))
 }
 
 /// A client asks for the node and there is none. Bookmarks from before the conversion existed may be in private XML.
-fn convert_stored(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+fn convert_stored(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let iq = iq.clone();
     let answer = move |cx: &mut Cx<'_, '_>, converted: Result<(), StanzaError>| match converted
         .and_then(|()| requests::read(cx, &iq))
     {
-        Ok(Answer::Result(result)) => cx.out.route(iq.result(result.as_ref())),
-        Ok(Answer::Error(error)) | Err(error) => cx.out.refuse(&iq, error),
-        Ok(Answer::Later) => {}
+        Ok(IqAnswer::Result(result)) => cx.out.route(iq.result(result.as_ref())),
+        Ok(IqAnswer::Error(error)) | Err(error) => cx.out.refuse(&iq, error),
+        Ok(IqAnswer::Deferred) => {}
     };
     load(cx, |cx, snapshot| match snapshot {
         Ok(snapshot @ Snapshot { document: Some(_), .. }) => {
@@ -271,7 +271,7 @@ fn convert_stored(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
         }
         other => answer(cx, other.map(drop)),
     });
-    Answer::Later
+    IqAnswer::Deferred
 }
 
 /// Older clients do not request their bookmarks at login if the server converts them. They wait for the last item (XEP-0411 §3).
@@ -279,7 +279,7 @@ fn send_last_item(cx: &mut Cx<'_, '_>, sid: u64) {
     load(cx, move |cx, snapshot| {
         let storage = snapshot.ok().map(|snapshot| view(cx, &snapshot));
         if let Some(storage) = storage.filter(|storage| storage.children().next().is_some()) {
-            pubsub::tell_own_clients(cx, Some(sid), ns::STORAGE_BOOKMARKS, OLDER_ITEM, storage);
+            pubsub::notify_own_clients(cx, Some(sid), ns::STORAGE_BOOKMARKS, LEGACY_ITEM_ID, storage);
         }
     });
 }
@@ -292,7 +292,7 @@ struct PendingUpdate {
 }
 
 /// Notifies the user's older clients (XEP-0402 §5.3.1), and removes deleted bookmarks from the stored element.
-fn changed(cx: &mut Cx<'_, '_>, change: NodeChange) {
+fn on_change(cx: &mut Cx<'_, '_>, change: NodeChange) {
     let is_wanted = |cx: &Cx<'_, '_>| interests::is_wanted(cx.session, ns::STORAGE_BOOKMARKS);
     if change == NodeChange::Configured || change == NodeChange::Published && !is_wanted(cx) {
         return;
@@ -310,7 +310,7 @@ fn changed(cx: &mut Cx<'_, '_>, change: NodeChange) {
             conversion::update(cx, None, vec![document(&cx.session.address, &storage)]);
         }
         if is_wanted(cx) {
-            pubsub::tell_own_clients(cx, None, ns::STORAGE_BOOKMARKS, OLDER_ITEM, storage);
+            pubsub::notify_own_clients(cx, None, ns::STORAGE_BOOKMARKS, LEGACY_ITEM_ID, storage);
         }
     });
 }

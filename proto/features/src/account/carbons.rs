@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use muster_proto::archive;
 use muster_proto::classify::{Content, classify};
-use muster_proto::hooks::{AddressKind, Answer, Cx, Event, Feature, HookPoint, Hooks, Spec, State};
+use muster_proto::hooks::{AddressKind, Cx, Event, Feature, HookPoint, Hooks, IqAnswer, Spec, State};
 use muster_proto::ns;
 use muster_proto::options::Options;
 use muster_proto::session::Resource;
@@ -33,7 +33,7 @@ impl State for WantsCopies {
 
 /// Which side of a conversation a copy shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Side {
+enum Direction {
     Sent,
     Received,
 }
@@ -48,46 +48,46 @@ impl Feature for Carbons {
             hooks.announce(place, &[ns::CARBONS, ns::CARBONS_RULES]);
         }
         hooks.state::<WantsCopies>();
-        hooks.iq_set(AddressKind::Account, ns::CARBONS, "enable", |cx, iq| switch(cx, iq, true));
-        hooks.iq_set(AddressKind::Account, ns::CARBONS, "disable", |cx, iq| switch(cx, iq, false));
-        hooks.with_bind(ns::CARBONS, "enable", |cx, _| {
+        hooks.iq_set(AddressKind::Account, ns::CARBONS, "enable", |cx, iq| set_enabled(cx, iq, true));
+        hooks.iq_set(AddressKind::Account, ns::CARBONS, "disable", |cx, iq| set_enabled(cx, iq, false));
+        hooks.on_inline_bind(ns::CARBONS, "enable", |cx, _| {
             cx.sid.into_iter().for_each(|sid| cx.change_client::<WantsCopies>(sid, &true));
             None
         });
-        hooks.on(HookPoint::Sent, sent);
-        hooks.on(HookPoint::Delivered, delivered);
+        hooks.on(HookPoint::Sent, on_sent);
+        hooks.on(HookPoint::Delivered, on_delivered);
     }
 }
 
 /// A request without effect is not an error (§10.1).
-fn switch(cx: &mut Cx<'_, '_>, iq: &Stanza, on: bool) -> Answer {
+fn set_enabled(cx: &mut Cx<'_, '_>, iq: &Stanza, on: bool) -> IqAnswer {
     let Some(sid) = cx.sid.filter(|_| is_own(cx, iq)) else {
-        return Answer::Error(Condition::NotAllowed.into());
+        return IqAnswer::Error(Condition::NotAllowed.into());
     };
     cx.change_client::<WantsCopies>(sid, &on);
-    Answer::Result(None)
+    IqAnswer::Result(None)
 }
 
 /// A client has sent a message to another user.
-fn sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Sent(stanza) = event else { return };
     let is_to_self = stanza.to.as_ref().is_none_or(|to| cx.session.is_own(to));
-    if !is_to_self && is_eligible(stanza, Side::Sent, cx.env.options) {
-        copy(cx, stanza, &[], Side::Sent, cx.sid);
+    if !is_to_self && is_eligible(stanza, Direction::Sent, cx.env.options) {
+        copy(cx, stanza, &[], Direction::Sent, cx.sid);
     }
 }
 
 /// A message has arrived.
-fn delivered(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
-    let Event::Delivered(stanza, served) = *event else { return };
-    let side = if is_own(cx, stanza) { Side::Sent } else { Side::Received };
-    if !was_refused(stanza, served) && is_eligible(stanza, side, cx.env.options) {
-        copy(cx, stanza, served, side, cx.sid);
+fn on_delivered(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+    let Event::Delivered(stanza, recipients) = *event else { return };
+    let side = if is_own(cx, stanza) { Direction::Sent } else { Direction::Received };
+    if !was_refused(stanza, recipients) && is_eligible(stanza, side, cx.env.options) {
+        copy(cx, stanza, recipients, side, cx.sid);
     }
 }
 
 /// The rules of §6.1, all of them (§6.2).
-fn is_eligible(message: &Stanza, side: Side, options: &Options) -> bool {
+fn is_eligible(message: &Stanza, side: Direction, options: &Options) -> bool {
     let Kind::Message(kind) = message.kind else { return false };
     let facts = message.facts;
     // A copy of a copy would let a stranger forge one, and an error for a copy goes no further (§10.3, §12).
@@ -95,7 +95,7 @@ fn is_eligible(message: &Stanza, side: Side, options: &Options) -> bool {
         return false;
     }
     // The room itself sends private messages to every resource that is in it.
-    if side == Side::Received && is_from_occupant(message, options) {
+    if side == Direction::Received && is_from_occupant(message, options) {
         return false;
     }
     let is_im = facts.intersects(Facts::CHAT_STATE | Facts::RECEIPT | Facts::RECEIPT_REQUEST | Facts::MARKER);
@@ -112,11 +112,11 @@ fn is_eligible(message: &Stanza, side: Side, options: &Options) -> bool {
 
 /// Whether the sender was told that no client got the message (RFC 6121 §8.5.2.2.1, §8.5.3.2.1). Then no client must
 /// get a copy.
-fn was_refused(message: &Stanza, served: &[u64]) -> bool {
+fn was_refused(message: &Stanza, recipients: &[u64]) -> bool {
     let to_resource = message.to.as_ref().is_some_and(|to| to.resource().is_some());
     let cannot_wait = message.kind == Kind::Message(MessageType::Normal) && to_resource
         || message.facts.contains(Facts::NO_STORE);
-    cannot_wait && served.is_empty()
+    cannot_wait && recipients.is_empty()
 }
 
 /// Whether the message is a private message from an occupant of a room (XEP-0045 §7.5).
@@ -128,10 +128,10 @@ fn is_from_occupant(message: &Stanza, options: &Options) -> bool {
 }
 
 /// Sends copies to all clients with carbons, except the receivers of the message and its sender.
-fn copy(cx: &mut Cx<'_, '_>, message: &Stanza, served: &[u64], side: Side, sender: Option<u64>) {
+fn copy(cx: &mut Cx<'_, '_>, message: &Stanza, recipients: &[u64], side: Direction, sender: Option<u64>) {
     let is_target = |client: &&Resource| {
         client.features.get::<WantsCopies>().is_some_and(|wants| wants.0)
-            && !served.contains(&client.sid)
+            && !recipients.contains(&client.sid)
             && sender != Some(client.sid)
     };
     let targets: Vec<_> = cx.session.resources.iter().filter(is_target).map(|client| client.sid).collect();
@@ -144,7 +144,7 @@ fn copy(cx: &mut Cx<'_, '_>, message: &Stanza, served: &[u64], side: Side, sende
     carbon.facts = Facts::CARBON;
     carbon.inner = match (side, cx.session.just_archived()) {
         // Only the user may see the id in the user's archive (XEP-0313 §3).
-        (Side::Sent, id @ Some(_)) => {
+        (Direction::Sent, id @ Some(_)) => {
             let mut message = message.clone();
             archive::stamp(&mut message, &cx.session.address, id);
             wrap(&message, side)
@@ -160,10 +160,10 @@ fn copy(cx: &mut Cx<'_, '_>, message: &Stanza, served: &[u64], side: Side, sende
 }
 
 /// The message inside `<forwarded/>` (XEP-0297) inside `<sent/>` or `<received/>`.
-fn wrap(message: &Stanza, side: Side) -> Bytes {
+fn wrap(message: &Stanza, side: Direction) -> Bytes {
     let name = match side {
-        Side::Sent => "sent",
-        Side::Received => "received",
+        Direction::Sent => "sent",
+        Direction::Received => "received",
     };
     let message = message.to_xml();
     let mut bytes = Vec::with_capacity(message.len() + 128);

@@ -2,9 +2,9 @@
 
 use minidom::Element;
 use muster_proto::accounts::Operation;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Spec};
 use muster_proto::machine::{Env, Timestamp, store_error};
-use muster_proto::sasl::tokens::{self, ClientTokens, resource_of};
+use muster_proto::sasl::tokens::{self, ClientTokens, device_id};
 use muster_proto::session::{Resource, Session};
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
 use muster_proto::store::{Query, Reply};
@@ -14,7 +14,7 @@ use muster_proto::{datetime, ns};
 use crate::is_own;
 
 /// The prefix of the id of a client without a token. The resource follows it.
-const SESSION: &str = "session/";
+const SESSION_ID_PREFIX: &str = "session/";
 /// The maximum length of the id of a client with a token, in bytes.
 const ID_BYTES_MAX: usize = 64;
 
@@ -42,24 +42,24 @@ fn read(reply: Reply) -> Vec<(String, ClientTokens)> {
 
 /// Whether a session belongs to the client of these tokens.
 fn is_of(client: &Resource, name: &str, session: &Session, env: &Env<'_>) -> bool {
-    let id = resource_of(session.address.as_str(), name, &env.options.sasl_secret);
+    let id = device_id(session.address.as_str(), name, &env.options.sasl_secret);
     tokens::is_device(client.jid.resource().as_str(), &id)
 }
 
-fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     if !is_own(cx, iq) {
-        return Answer::Error(Condition::ServiceUnavailable.into());
+        return IqAnswer::Error(Condition::ServiceUnavailable.into());
     }
     let iq = iq.clone();
     let all = Query::Map(tokens::key(cx.session.address.as_str()));
-    cx.out.ask(all, move |session, reply, env, out| match reply {
+    cx.out.query(all, move |session, reply, env, out| match reply {
         Ok(reply) => {
             let clients = clients(session, &read(reply), env);
             out.route(iq.result(Some(&el("clients", ns::CLIENT_ACCESS).children_of(clients))));
         }
         Err(error) => out.refuse(&iq, store_error(&error)),
     });
-    Answer::Later
+    IqAnswer::Deferred
 }
 
 /// Lists the clients with tokens, and then the sessions of all other clients.
@@ -75,7 +75,7 @@ fn clients(session: &Session, tokens: &[(String, ClientTokens)], env: &Env<'_>) 
         clients.push(describe(name, connected.is_some(), (tokens.since, seen), &["password", "fast"], names));
     }
     for client in others {
-        let id = format!("{SESSION}{}", client.jid.resource());
+        let id = format!("{SESSION_ID_PREFIX}{}", client.jid.resource());
         let since = Timestamp(client.sid / 1_000);
         let name = client.jid.resource().as_str().to_owned();
         clients.push(describe(&id, true, (since, env.now), &["password"], [("device", name.as_str())]));
@@ -87,7 +87,7 @@ fn describe<'a>(
     id: &str,
     is_connected: bool,
     (since, seen): (Timestamp, Timestamp),
-    ways: &[&'static str],
+    methods: &[&'static str],
     names: impl IntoIterator<Item = (&'static str, &'a str)>,
 ) -> Element {
     let bare = |name: &'static str| el(name, ns::CLIENT_ACCESS);
@@ -98,43 +98,43 @@ fn describe<'a>(
         .with("type", "session")
         .child(bare("first-seen").text_of(datetime::stamp(since)))
         .child(bare("last-seen").text_of(datetime::stamp(seen)))
-        .child(bare("auth").children_of(ways.iter().copied().map(bare)))
+        .child(bare("auth").children_of(methods.iter().copied().map(bare)))
         .child(bare("permission").with("status", "unrestricted"))
         .child(bare("user-agent").children_of(names))
 }
 
 /// Revokes the tokens, sessions, push registrations and invitations of a client.
 /// The client may know the password, and the answer warns the user of this (§3.2).
-fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let revoke = iq.child("revoke", ns::CLIENT_ACCESS);
     let Some(id) = revoke.as_ref().and_then(|revoke| revoke.attr("id")).filter(|_| is_own(cx, iq)) else {
-        return Answer::Error(Condition::BadRequest.into());
+        return IqAnswer::Error(Condition::BadRequest.into());
     };
     if cx.session.anonymous {
-        return Answer::Error(Condition::NotAllowed.text("A guest has no other clients."));
+        return IqAnswer::Error(Condition::NotAllowed.text("A guest has no other clients."));
     }
     let address = cx.session.address.clone();
-    let device = match id.strip_prefix(SESSION) {
+    let device = match id.strip_prefix(SESSION_ID_PREFIX) {
         Some(name) if cx.session.resource_named(name).is_some() => name.to_owned(),
-        None if id.len() <= ID_BYTES_MAX => resource_of(address.as_str(), id, &cx.env.options.sasl_secret),
-        _ => return Answer::Error(Condition::ItemNotFound.text("This client is not connected any more.")),
+        None if id.len() <= ID_BYTES_MAX => device_id(address.as_str(), id, &cx.env.options.sasl_secret),
+        _ => return IqAnswer::Error(Condition::ItemNotFound.text("This client is not connected any more.")),
     };
     // A client that revokes itself gets the answer before its stream ends.
     let requester = iq.from.as_ref().and_then(|from| from.resource());
     let is_requester = requester.is_some_and(|name| tokens::is_device(name.as_str(), &device));
     if is_requester {
-        cx.out.refuse(iq, password_is_known());
+        cx.out.refuse(iq, password_reset_required());
     }
     let (iq, operation) = (iq.clone(), Operation::RevokeDevice { client: id.to_owned(), device });
     cx.out.operate(address, operation, move |_, outcome, _, out| match outcome {
         Ok(()) if is_requester => {}
-        Ok(()) => out.refuse(&iq, password_is_known()),
+        Ok(()) => out.refuse(&iq, password_reset_required()),
         Err(error) => out.refuse(&iq, error),
     });
-    Answer::Later
+    IqAnswer::Deferred
 }
 
-fn password_is_known() -> StanzaError {
+fn password_reset_required() -> StanzaError {
     let text =
         "This client was logged out. It may still know your password: change the password to keep it out.";
     Condition::ServiceUnavailable.text(text).detail("password-reset-required", ns::CLIENT_ACCESS)

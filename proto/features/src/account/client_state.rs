@@ -71,21 +71,21 @@ impl Feature for ClientState {
         hooks.state::<Delayed>();
         hooks.inactive_clients(is_inactive);
         hooks.stream_feature(|_, _| Some(Element::bare("csi", ns::CSI)));
-        hooks.with_bind(ns::CSI, "inactive", |cx, _| {
-            switch(cx, false);
+        hooks.on_inline_bind(ns::CSI, "inactive", |cx, _| {
+            set_active(cx, false);
             None
         });
         hooks.on(HookPoint::ClientState, |cx, event| {
             let Event::ClientState(is_active) = *event else { return };
-            switch(cx, is_active);
+            set_active(cx, is_active);
         });
         // A new connection is active until it says otherwise (§5).
-        hooks.on(HookPoint::Resumed, |cx, _| switch(cx, true));
+        hooks.on(HookPoint::Resumed, |cx, _| set_active(cx, true));
         hooks.filter(Filter::ToClient, filter);
     }
 }
 
-fn switch(cx: &mut Cx<'_, '_>, is_active: bool) {
+fn set_active(cx: &mut Cx<'_, '_>, is_active: bool) {
     let Some(sid) = cx.sid else { return };
     if cx.session.resource(sid).is_some_and(is_inactive) == is_active {
         cx.change_client::<Inactive>(sid, &!is_active);

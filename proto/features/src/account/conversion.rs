@@ -124,16 +124,17 @@ where
     F: FnOnce(&mut Cx<'_, '_>, Result<Snapshot, StanzaError>) + Send + 'static,
 {
     let (before, account) = (revision(cx.session, source), cx.session.address.clone());
-    let field = |item: ItemName| (pubsub::content(&account, item.0, &item.1).1, item);
+    let field = |item: ItemName| (pubsub::content_location(&account, item.0, &item.1).1, item);
     let mut items: BTreeMap<_, _> = select(cx).into_iter().map(field).collect();
     let contents = Arc::new(OnceLock::new());
     if !items.is_empty() {
-        let query = Query::Fields(pubsub::content(&account, "", "").0, items.keys().cloned().collect());
+        let query =
+            Query::Fields(pubsub::content_location(&account, "", "").0, items.keys().cloned().collect());
         let contents = contents.clone();
-        cx.out.ask(query, move |_, reply, _, _| drop(contents.set(reply)));
+        cx.out.query(query, move |_, reply, _, _| drop(contents.set(reply)));
     }
     // The store answers in order, so the contents are there before the document.
-    cx.out.ask((source.document)(&account), move |session, document, env, out| {
+    cx.out.query((source.document)(&account), move |session, document, env, out| {
         let cx = &mut Cx::of_account(session, env, out);
         let contents = Arc::into_inner(contents).and_then(OnceLock::into_inner);
         let (document, contents) = match (document, contents.transpose()) {

@@ -3,7 +3,7 @@
 
 use muster_proto::handler;
 use muster_proto::hooks::{
-    AddressKind, Answer, Cx, Event, Feature, HookPoint, Hooks, Responder, Spec, State,
+    AddressKind, Cx, Event, Feature, HookPoint, Hooks, IqAnswer, Responder, Spec, State,
 };
 use muster_proto::machine::Timestamp;
 use muster_proto::ns;
@@ -12,7 +12,7 @@ use muster_proto::stanza::{Condition, IqType, Stanza};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
-use crate::trusts;
+use crate::is_trusted_sender;
 
 /// XEP-0012.
 pub struct LastActivity;
@@ -40,8 +40,8 @@ impl State for LastLogout {
     type Change = Self;
     const NAME: &'static str = "last";
 
-    fn apply(&mut self, left: Self) {
-        *self = left;
+    fn apply(&mut self, logout: Self) {
+        *self = logout;
     }
 }
 
@@ -55,32 +55,32 @@ impl Feature for LastActivity {
         hooks.announce(AddressKind::Account, &[ns::LAST]);
         hooks.state::<LastLogout>();
         hooks.host_iq(AddressKind::Host, IqType::Get, ns::LAST, "query", handler!(uptime));
-        hooks.iq_get(AddressKind::Account, ns::LAST, "query", last);
-        hooks.on(HookPoint::Unavailable, left);
+        hooks.iq_get(AddressKind::Account, ns::LAST, "query", last_activity);
+        hooks.on(HookPoint::Unavailable, on_unavailable);
     }
 }
 
-fn seconds(cx: &Cx<'_, '_, impl Responder>, since: u64, status: &str) -> Answer {
+fn seconds(cx: &Cx<'_, '_, impl Responder>, since: u64, status: &str) -> IqAnswer {
     let seconds = (cx.env.now.0 / 1_000).saturating_sub(since);
-    Answer::Result(Some(el("query", ns::LAST).with("seconds", seconds.to_string()).text_of(status)))
+    IqAnswer::Result(Some(el("query", ns::LAST).with("seconds", seconds.to_string()).text_of(status)))
 }
 
 /// §5: the time since this node started.
-fn uptime(cx: &mut Cx<'_, '_, impl Responder>, _: &Stanza) -> Answer {
+fn uptime(cx: &mut Cx<'_, '_, impl Responder>, _: &Stanza) -> IqAnswer {
     seconds(cx, cx.env.options.started.0 / 1_000, "")
 }
 
 /// §3: an available user has been active 0 seconds ago.
-fn last(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
-    if !trusts(cx, iq) {
-        return Answer::Error(Condition::Forbidden.into());
+fn last_activity(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
+    if !is_trusted_sender(cx, iq) {
+        return IqAnswer::Error(Condition::Forbidden.into());
     }
     if cx.session.available().next().is_some() {
         return seconds(cx, u64::MAX, "");
     }
     match cx.session.features.get::<LastLogout>() {
         Some(LastLogout { at, status, .. }) => seconds(cx, *at, status),
-        None => Answer::Error(Condition::ItemNotFound.into()),
+        None => IqAnswer::Error(Condition::ItemNotFound.into()),
     }
 }
 
@@ -92,17 +92,17 @@ fn bound_at(sid: u64) -> Timestamp {
 /// The time of the last login, if it is known.
 pub(crate) fn last_login(session: &Session) -> Option<Timestamp> {
     let now = session.resources.iter().map(|client| bound_at(client.sid)).max();
-    let before = || session.features.get::<LastLogout>().filter(|left| left.log_in > 0);
-    now.or_else(|| before().map(|left| Timestamp(left.log_in * 1_000)))
+    let before = || session.features.get::<LastLogout>().filter(|logout| logout.log_in > 0);
+    now.or_else(|| before().map(|logout| Timestamp(logout.log_in * 1_000)))
 }
 
-fn left(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+fn on_unavailable(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Unavailable(presence) = event else { return };
     if cx.session.available().next().is_none() {
         let status = if presence.inner.is_empty() { None } else { presence.child_text("status") };
         let log_in = cx.sid.map_or(0, |sid| bound_at(sid).0 / 1_000);
-        let left = LastLogout { at: cx.env.now.0 / 1_000, status: status.unwrap_or_default(), log_in };
-        cx.persist::<LastLogout>(&left);
+        let logout = LastLogout { at: cx.env.now.0 / 1_000, status: status.unwrap_or_default(), log_in };
+        cx.persist::<LastLogout>(&logout);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Private XML Storage (XEP-0049): a map of an account, one field for each kind of element, for its owner only.
 
 use minidom::Element;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Spec};
 use muster_proto::machine::{Out, store_error};
 use muster_proto::ns;
 use muster_proto::session::Session;
@@ -48,7 +48,7 @@ fn may_use(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
     }
 }
 
-fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     may_use(cx, iq)?;
     let query = iq.child("query", ns::PRIVATE).ok_or(Condition::BadRequest)?;
     let mut children = query.children();
@@ -60,7 +60,7 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     }
     let (wanted, iq) = (wanted.clone(), iq.clone());
     let query = Query::Field(key(cx.session.address.as_str()), field(&wanted));
-    cx.out.ask(query, move |_, reply, _, out| match reply {
+    cx.out.query(query, move |_, reply, _, out| match reply {
         Ok(reply) => {
             let stored = match reply {
                 Reply::Document(Some(bytes)) => muster_proto::xml::parse(&bytes),
@@ -71,35 +71,35 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
         }
         Err(error) => out.refuse(&iq, store_error(&error)),
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
-fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     may_use(cx, iq)?;
     let query = iq.child("query", ns::PRIVATE).ok_or(Condition::BadRequest)?;
     let mut children: Vec<&Element> = query.children().collect();
     if children.is_empty() || children.iter().any(|child| child.ns() == ns::PRIVATE) {
         return Err(Condition::NotAcceptable.into());
     }
-    let marks = children.iter().copied().rfind(|child| bookmarks::is_storage(child)).cloned();
+    let storage = children.iter().copied().rfind(|child| bookmarks::is_storage(child)).cloned();
     children.retain(|child| !bookmarks::is_storage(child));
-    if let (Some(marks), []) = (&marks, &children[..]) {
-        return Ok(bookmarks::write(cx, iq, marks.clone(), None));
+    if let (Some(storage), []) = (&storage, &children[..]) {
+        return Ok(bookmarks::write(cx, iq, storage.clone(), None));
     }
     let key = key(cx.session.address.as_str());
     let writes = children.iter().map(|child| Write::SetField(key.clone(), field(child), to_xml(child)));
     let (writes, first, iq) = (writes.collect::<Vec<_>>(), field(children[0]), iq.clone());
     let before = *written(cx.session);
-    cx.out.ask(Query::Count(key.clone()), move |session, reply, _, out| match reply {
+    cx.out.query(Query::Count(key.clone()), move |session, reply, _, out| match reply {
         // The store answers in order, so this count does not include writes that were requested later.
         Ok(Reply::Count(count)) if count + *written(session) - before + writes.len() as u64 <= FIELDS_MAX => {
             *written(session) += writes.len() as u64;
-            keep(writes, marks, iq, out);
+            store(writes, storage, iq, out);
         }
         // An account at its limit may still replace existing elements.
         Ok(_) if writes.len() == 1 => {
-            out.ask(Query::Field(key, first), move |_, reply, _, out| match reply {
-                Ok(Reply::Document(Some(_))) => keep(writes, marks, iq, out),
+            out.query(Query::Field(key, first), move |_, reply, _, out| match reply {
+                Ok(Reply::Document(Some(_))) => store(writes, storage, iq, out),
                 Ok(_) => out.refuse(&iq, too_many()),
                 Err(error) => out.refuse(&iq, store_error(&error)),
             })
@@ -107,15 +107,15 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
         Ok(_) => out.refuse(&iq, too_many()),
         Err(error) => out.refuse(&iq, store_error(&error)),
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// Stores elements, and then the bookmarks of the same request.
-fn keep(writes: Vec<Write>, marks: Option<Element>, iq: Stanza, out: &mut Out<Session>) {
-    out.store(writes, move |session, reply, env, out| match (reply, marks) {
+fn store(writes: Vec<Write>, storage: Option<Element>, iq: Stanza, out: &mut Out<Session>) {
+    out.store(writes, move |session, reply, env, out| match (reply, storage) {
         (Ok(_), None) => out.route(iq.result(None)),
-        (Ok(_), Some(marks)) => {
-            bookmarks::write(&mut Cx::of_account(session, env, out), &iq, marks, None);
+        (Ok(_), Some(storage)) => {
+            bookmarks::write(&mut Cx::of_account(session, env, out), &iq, storage, None);
         }
         (Err(error), _) => out.refuse(&iq, store_error(&error)),
     });

@@ -4,7 +4,7 @@
 use jid::{BareJid, Jid};
 use minidom::Element;
 use muster_proto::handler;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Filter, Hooks, Responder, Spec, Verdict};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, Hooks, IqAnswer, Responder, Spec, Verdict};
 use muster_proto::machine::Env;
 use muster_proto::ns;
 use muster_proto::options::{Access, Component, Rights};
@@ -39,14 +39,14 @@ impl Feature for Delegation {
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::DELEGATION]);
         hooks.intercept_iq(handler!(|cx, iq| {
-            hand_over(cx, delegate(cx.env, cx.place, iq)?, iq);
-            Some(Answer::Later)
+            forward_to_component(cx, delegate(cx.env, cx.address_kind, iq)?, iq);
+            Some(IqAnswer::Deferred)
         }));
     }
 }
 
 /// The stanza inside an element. Libraries write it in the namespace of clients or in that of their stream.
-fn inner(outer: &Element, name: &str) -> Option<Result<Stanza, StanzaError>> {
+fn inner_stanza(outer: &Element, name: &str) -> Option<Result<Stanza, StanzaError>> {
     if let Some(inner) = outer.get_child(name, ns::CLIENT) {
         return Some(Stanza::from_element(inner));
     }
@@ -59,7 +59,7 @@ fn inner(outer: &Element, name: &str) -> Option<Result<Stanza, StanzaError>> {
 /// The message inside `<privilege/>`, and the account or domain on whose behalf it is sent.
 fn forwarded(message: &Stanza) -> Option<Result<(BareJid, Stanza), StanzaError>> {
     let privilege = message.child("privilege", ns::PRIVILEGE)?;
-    let inner = inner(privilege.get_child("forwarded", ns::FORWARD)?, "message")?;
+    let inner = inner_stanza(privilege.get_child("forwarded", ns::FORWARD)?, "message")?;
     let read = || {
         let inner = inner?;
         match inner.from.clone() {
@@ -79,9 +79,9 @@ fn message_of_component(env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
         return Verdict::Pass;
     }
     let Some(forwarded) = forwarded(stanza) else { return Verdict::Pass };
-    let may = env.options.component_rights(stanza.from.as_ref()).is_some_and(|rights| rights.messages);
+    let is_allowed = env.options.component_rights(stanza.from.as_ref()).is_some_and(|rights| rights.messages);
     match forwarded {
-        Ok((from, _)) if !may || env.options.domain(from.domain().as_str()).is_none() => {
+        Ok((from, _)) if !is_allowed || env.options.domain(from.domain().as_str()).is_none() => {
             Verdict::Refuse(Condition::Forbidden.into())
         }
         Ok((from, message)) if from.node().is_none() => {
@@ -115,9 +115,9 @@ fn message_for_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 }
 
 /// Sends the request of a component on behalf of the account (XEP-0356 §4.3).
-fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let outer = iq.child("privileged_iq", ns::PRIVILEGE).ok_or(Condition::BadRequest)?;
-    let inner = inner(&outer, "iq").ok_or(Condition::Forbidden)??;
+    let inner = inner_stanza(&outer, "iq").ok_or(Condition::Forbidden)??;
     let payload = inner.children().into_iter().next().ok_or(Condition::BadRequest)?;
     let rights = cx.env.options.component_rights(iq.from.as_ref()).ok_or(Condition::Forbidden)?;
     let access = rights.requests.get(&payload.ns()).copied().unwrap_or_default();
@@ -138,7 +138,7 @@ fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
         let forwarded = el("forwarded", ns::FORWARD).child(answer.to_element());
         out.route(iq.result(Some(&el("privilege", ns::PRIVILEGE).child(forwarded))));
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// The component that answers this request in place of the server (XEP-0355 §4.2). Its own requests are answered here.
@@ -148,12 +148,12 @@ fn delegate<'a>(env: &Env<'a>, place: AddressKind, iq: &Stanza) -> Option<&'a Co
     let answers =
         |component: &&Component| component.rights.delegated.iter().any(|name| **name == *payload.ns);
     let component = env.options.components.iter().find(answers)?;
-    let asks = iq.from.as_ref().is_some_and(|from| from.domain().as_str() == component.name);
-    (!asks).then_some(component)
+    let is_requester = iq.from.as_ref().is_some_and(|from| from.domain().as_str() == component.name);
+    (!is_requester).then_some(component)
 }
 
 /// Forwards a request to a component, and relays the response.
-fn hand_over(cx: &mut Cx<'_, '_, impl Responder>, to: &Component, iq: &Stanza) {
+fn forward_to_component(cx: &mut Cx<'_, '_, impl Responder>, to: &Component, iq: &Stanza) {
     let Ok(component) = Jid::new(&to.name) else { return cx.out.refuse(iq, Condition::ServiceUnavailable) };
     let forwarded = el("forwarded", ns::FORWARD).child(iq.to_element());
     let wrapped = el("delegation", ns::DELEGATION).child(forwarded);
@@ -161,7 +161,7 @@ fn hand_over(cx: &mut Cx<'_, '_, impl Responder>, to: &Component, iq: &Stanza) {
     cx.session.request(IqType::Set, component, &wrapped, cx.env, cx.out, move |_, answer, _, out| {
         let answer = answer.and_then(|answer| answer.child("delegation", ns::DELEGATION));
         let inner = answer.as_ref().and_then(|answer| answer.get_child("forwarded", ns::FORWARD));
-        let inner = inner.and_then(|forwarded| self::inner(forwarded, "iq")?.ok());
+        let inner = inner.and_then(|forwarded| self::inner_stanza(forwarded, "iq")?.ok());
         let is_answer = |inner: &Stanza| {
             inner.id == iq.id && inner.to == iq.from && inner.kind == Kind::Iq(IqType::Result)
         };
@@ -198,7 +198,7 @@ fn advertisements(env: &Env<'_>, name: &str) -> Vec<Stanza> {
     let delegated = |name: &String| el("delegated", ns::DELEGATION).with("namespace", name);
     let delegation = el("delegation", ns::DELEGATION).children_of(rights.delegated.iter().map(delegated));
     let privilege = el("privilege", ns::PRIVILEGE).children_of(perms);
-    let tells = |domain: &muster_proto::options::Domain| {
+    let messages_for = |domain: &muster_proto::options::Domain| {
         let message = |content: &Element| {
             let message = Stanza::message(MessageType::Normal).with(content);
             Some(message.with_from(Jid::new(&domain.name).ok()?).with_to(Jid::new(name).ok()?))
@@ -209,7 +209,7 @@ fn advertisements(env: &Env<'_>, name: &str) -> Vec<Stanza> {
             .filter_map(message)
             .collect()
     };
-    env.options.domains.iter().flat_map(|domain| -> Vec<Stanza> { tells(domain) }).collect()
+    env.options.domains.iter().flat_map(|domain| -> Vec<Stanza> { messages_for(domain) }).collect()
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use minidom::Element;
 use muster_proto::accounts::registration::{check, value};
 use muster_proto::accounts::{AccountError, Operation};
 use muster_proto::form::Form;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Spec};
 use muster_proto::ns;
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use muster_proto::xml::{Build, el};
@@ -32,28 +32,28 @@ impl Feature for Register {
     }
 }
 
-fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     if !is_own(cx, iq) {
-        return Answer::Error(Condition::ServiceUnavailable.into());
+        return IqAnswer::Error(Condition::ServiceUnavailable.into());
     }
     let at_home = iq.to.as_ref().is_none_or(|to| to.domain() == cx.session.address.domain());
     if !at_home || cx.session.anonymous {
         let text = "You can change or remove only the account that you are logged in with.";
-        return Answer::Error(Condition::NotAllowed.text(text));
+        return IqAnswer::Error(Condition::NotAllowed.text(text));
     }
     if iq.kind == Kind::Iq(IqType::Get) {
-        return Answer::Result(Some(registration(&cx.session.address)));
+        return IqAnswer::Result(Some(registration(&cx.session.address)));
     }
     let query = iq.child("query", ns::REGISTER);
     let done = match query {
         Some(query) if query.has_child("remove", ns::REGISTER) => remove(cx, iq, &query),
-        Some(query) => change(cx, iq, &query),
+        Some(query) => change_password(cx, iq, &query),
         None => Err(Condition::BadRequest.into()),
     };
     if let Err(error) = done {
         cx.out.refuse(&without_content(iq), error);
     }
-    Answer::Later
+    IqAnswer::Deferred
 }
 
 /// Errors must not repeat a password (§3.3).
@@ -71,19 +71,19 @@ fn registration(address: &BareJid) -> Element {
         .child(el("password", ns::REGISTER))
 }
 
-fn change(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<(), StanzaError> {
+fn change_password(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<(), StanzaError> {
     let form = Form::inside(query)?;
     let value = |name| value(query, form.as_ref(), name);
     let missing = || Condition::BadRequest.text("A user name and a new password are needed.");
     let username = value("username").ok_or_else(missing)?;
     let password = value("password").filter(|password| !password.is_empty()).ok_or_else(missing)?;
-    if !names(&username, &cx.session.address) {
+    if !is_username_of(&username, &cx.session.address) {
         return Err(StanzaError::from(Condition::NotAllowed).text("That is not your account."));
     }
     let domain = cx.env.options.domain(cx.session.address.domain().as_str());
     check(&password, domain.map_or(0, |domain| domain.password_chars_min))?;
     let (iq, by) = (without_content(iq), cx.sid);
-    cx.out.derive(password, move |session, credentials, _, out| {
+    cx.out.derive_keys(password, move |session, credentials, _, out| {
         if by.is_some_and(|sid| session.resource(sid).is_none()) {
             return out
                 .refuse(&iq, Condition::NotAuthorized.text("Your session has ended. Please log in again."));
@@ -99,7 +99,7 @@ fn change(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<(), Stanz
 }
 
 /// Whether a user name means this account; some clients send the whole address.
-fn names(username: &str, address: &BareJid) -> bool {
+fn is_username_of(username: &str, address: &BareJid) -> bool {
     let domain = address.domain().as_str();
     let jid = if username.contains('@') { BareJid::new(username) } else { BareJid::of(username, domain) };
     jid.is_ok_and(|jid| jid == *address)

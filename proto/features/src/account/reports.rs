@@ -26,9 +26,9 @@ const REPORTS_MAX: u32 = 20;
 /// The maximum length of a report's text, in characters.
 const TEXT_CHARS_MAX: usize = 2_000;
 /// Reports that one remote domain may send.
-const FROM_DOMAIN: Rate = Rate { tokens: 20, period: Duration::from_secs(3_600) };
+const REMOTE_DOMAIN_RATE: Rate = Rate { tokens: 20, period: Duration::from_secs(3_600) };
 /// Reports that one local domain exchanges with all other servers, in each direction.
-const OF_DOMAIN: Rate = Rate { tokens: 200, ..FROM_DOMAIN };
+const LOCAL_DOMAIN_RATE: Rate = Rate { tokens: 200, ..REMOTE_DOMAIN_RATE };
 
 /// XEP-0377.
 pub struct Reports;
@@ -60,7 +60,7 @@ impl Feature for Reports {
         hooks.announce(AddressKind::Account, &[ns::REPORTING]);
         hooks.state::<ReportCount>();
         hooks.filter_external(|env, budgets, message| {
-            if report_in(message).is_none() || budgets.take("reports", &FROM_DOMAIN, env.now) {
+            if report_in(message).is_none() || budgets.take("reports", &REMOTE_DOMAIN_RATE, env.now) {
                 return Verdict::Pass;
             }
             let text = "Your server has sent too many reports. Please try again in an hour.";
@@ -68,9 +68,9 @@ impl Feature for Reports {
         });
         hooks.host_filter(|cx, message| {
             let is_read =
-                cx.place == AddressKind::Host && message.kind != Kind::Message(MessageType::Headline);
+                cx.address_kind == AddressKind::Host && message.kind != Kind::Message(MessageType::Headline);
             let Some(report) = report_in(message).filter(|_| is_read) else { return Verdict::Pass };
-            arrived(cx.session, message, report, cx.env, cx.out);
+            on_report(cx.session, message, report, cx.env, cx.out);
             Verdict::Drop
         });
     }
@@ -84,7 +84,7 @@ fn report_in(message: &Stanza) -> Option<Element> {
 }
 
 /// Sends the reports of a `<block/>` to the administrators of the user's domain.
-pub(crate) fn tell_admins(session: &mut Session, block: &Element, env: &Env<'_>, out: &mut Out<Session>) {
+pub(crate) fn notify_admins(session: &mut Session, block: &Element, env: &Env<'_>, out: &mut Out<Session>) {
     for item in block.children() {
         let Some(report) = item.get_child("report", ns::REPORTING) else { continue };
         let today = day(env.now);
@@ -101,8 +101,8 @@ pub(crate) fn tell_admins(session: &mut Session, block: &Element, env: &Env<'_>,
         session.commit(Change::Feature(FeatureChange::new::<ReportCount>(&sent)), out);
         let id = format!("report-{:x}-{}", env.random, sent.count);
         let reported = item.attr("jid").unwrap_or_default();
-        let begin = format!("{} has blocked {reported} and reports this address", session.address);
-        let message = message(session, &id, &begin, reported, report);
+        let intro = format!("{} has blocked {reported} and reports this address", session.address);
+        let message = message(session, &id, &intro, reported, report);
         to_admins(session, &message, env, out);
         let is_elsewhere = Jid::new(reported).is_ok_and(|jid| {
             jid.domain() != session.address.domain() && !session.is_isolated_from(&jid, env)
@@ -117,7 +117,7 @@ pub(crate) fn tell_admins(session: &mut Session, block: &Element, env: &Env<'_>,
 
 /// A report has arrived at a local domain: from a local account about a remote address, or from another server about a
 /// local account.
-fn arrived(domain: &mut Host, message: &Stanza, report: Element, env: &Env<'_>, out: &mut Out<Host>) {
+fn on_report(domain: &mut Host, message: &Stanza, report: Element, env: &Env<'_>, out: &mut Out<Host>) {
     let reported = message.child("jid", ns::JID).and_then(|jid| Jid::new(jid.text().trim()).ok());
     let (Some(from), Some(reported)) = (&message.from, reported) else {
         let text = "A report names an address in a <jid/> element of the namespace urn:xmpp:jid:0.";
@@ -126,15 +126,15 @@ fn arrived(domain: &mut Host, message: &Stanza, report: Element, env: &Env<'_>, 
     let is_ours = |jid: &Jid| jid.domain() == domain.address.domain();
     let budget = if is_ours(from) { "own-reports" } else { "reports" };
     match (is_ours(from), is_ours(&reported)) {
-        _ if !domain.budgets.take(budget, &OF_DOMAIN, env.now) => {
+        _ if !domain.budgets.take(budget, &LOCAL_DOMAIN_RATE, env.now) => {
             let text = "This server has got too many reports. Please try again in an hour.";
             out.refuse(message, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
         }
-        (true, false) => send_on(domain, reported, report, env, out),
+        (true, false) => forward_to_origin(domain, reported, report, env, out),
         (false, true) => {
             let id = format!("report-{:x}", env.random);
-            let begin = format!("The server {} reports {reported}", from.domain());
-            let told = self::message(domain, &id, &begin, reported.as_str(), &report);
+            let intro = format!("The server {} reports {reported}", from.domain());
+            let told = self::message(domain, &id, &intro, reported.as_str(), &report);
             to_admins(domain, &told, env, out);
         }
         _ => out.refuse(message, Condition::ItemNotFound.text("The reported address is not at this server.")),
@@ -142,10 +142,10 @@ fn arrived(domain: &mut Host, message: &Stanza, report: Element, env: &Env<'_>, 
 }
 
 /// Sends a report to the domain of the reported address. A remote domain must announce a contact address for abuse.
-fn send_on(domain: &mut Host, reported: Jid, report: Element, env: &Env<'_>, out: &mut Out<Host>) {
+fn forward_to_origin(domain: &mut Host, reported: Jid, report: Element, env: &Env<'_>, out: &mut Out<Host>) {
     let id = format!("report-{:x}", env.random);
-    let begin = format!("A user of {} has blocked {reported} and reports this address", domain.address);
-    let message = message(domain, &id, &begin, reported.as_str(), &report);
+    let intro = format!("A user of {} has blocked {reported} and reports this address", domain.address);
+    let message = message(domain, &id, &intro, reported.as_str(), &report);
     let to: Jid = reported.to_domain().into();
     if env.options.domain(to.domain().as_str()).is_some() {
         return out.route(message.with_to(to));
@@ -153,7 +153,7 @@ fn send_on(domain: &mut Host, reported: Jid, report: Element, env: &Env<'_>, out
     let ask = el("query", ns::DISCO_INFO);
     domain.request(IqType::Get, to, &ask, env, out, move |_, answer, env, out| {
         let info = answer.and_then(|answer| answer.child("query", ns::DISCO_INFO));
-        if let Some(contact) = info.and_then(|info| contact(&info, env.options)) {
+        if let Some(contact) = info.and_then(|info| abuse_contact(&info, env.options)) {
             out.route(message.with_to(contact));
         }
     });
@@ -161,7 +161,7 @@ fn send_on(domain: &mut Host, reported: Jid, report: Element, env: &Env<'_>, out
 
 /// The contact address for abuse that a server announces. Local addresses are ignored, so a remote server cannot cause messages
 /// to them.
-fn contact(info: &Element, options: &Options) -> Option<Jid> {
+fn abuse_contact(info: &Element, options: &Options) -> Option<Jid> {
     let forms = info.children().filter_map(|form| Form::parse(form).ok());
     let form = forms.into_iter().find(|form| form.form_type() == Some(ns::SERVER_INFO))?;
     let addresses = form.values("abuse-addresses").iter().filter_map(|uri| uri.strip_prefix("xmpp:"));
@@ -180,22 +180,22 @@ fn address(jid: &str) -> Element {
 }
 
 /// A message of the domain with a report, for people and for programs.
-fn message(sender: &impl Responder, id: &str, begin: &str, reported: &str, report: &Element) -> Stanza {
-    let body = Element::builder("body", ns::CLIENT).append(text(begin, report)).build();
+fn message(sender: &impl Responder, id: &str, intro: &str, reported: &str, report: &Element) -> Stanza {
+    let body = Element::builder("body", ns::CLIENT).append(text(intro, report)).build();
     let message = Stanza::message(MessageType::Normal).with_from(sender.address().to_domain()).with_id(id);
     message.with(&body).with(report).with(&address(reported))
 }
 
-fn text(begin: &str, report: &Element) -> String {
-    let what = match report.attr("reason") {
+fn text(intro: &str, report: &Element) -> String {
+    let reason = match report.attr("reason") {
         Some("urn:xmpp:reporting:spam") => "for spam",
         Some("urn:xmpp:reporting:abuse") => "for abuse",
         _ => "without a known reason",
     };
-    let mut text = format!("{begin} {what}.");
-    for said in report.children().filter(|child| child.is("text", ns::REPORTING)) {
-        let said: String = said.text().trim().chars().take(TEXT_CHARS_MAX).collect();
-        text.push_str(&format!("\n\n{said}"));
+    let mut text = format!("{intro} {reason}.");
+    for comment in report.children().filter(|child| child.is("text", ns::REPORTING)) {
+        let comment: String = comment.text().trim().chars().take(TEXT_CHARS_MAX).collect();
+        text.push_str(&format!("\n\n{comment}"));
     }
     text
 }
@@ -204,7 +204,7 @@ fn text(begin: &str, report: &Element) -> String {
 mod tests {
     use muster_proto::federation::{Federation, Rules};
 
-    use super::FROM_DOMAIN;
+    use super::REMOTE_DOMAIN_RATE;
     use super::REPORTS_MAX;
     use crate::testing::World;
 
@@ -300,7 +300,7 @@ mod tests {
         world.says(far, &report("somebody@montague.lit"));
         assert!(world.hears_xml(far)[0].contains("item-not-found"));
         (0..100).for_each(|_| world.says(far, &report("juliet@capulet.lit")));
-        assert_eq!(world.hears(admin).len() as u64, FROM_DOMAIN.tokens - 2);
+        assert_eq!(world.hears(admin).len() as u64, REMOTE_DOMAIN_RATE.tokens - 2);
         assert!(world.hears_xml(far)[0].contains("resource-constraint"));
     }
 }

@@ -123,21 +123,21 @@ impl Feature for Sleep {
             [] => 0,
             all => all.iter().map(|sleeper| sleeper.registration).collect::<BTreeSet<_>>().len(),
         });
-        hooks.filter(Filter::ToAccount, arrived);
+        hooks.filter(Filter::ToAccount, on_incoming);
         hooks.on(HookPoint::Sent, |cx, event| {
             let Event::Sent(stanza) = event else { return };
-            occupancies::sent(cx, stanza);
-            sent(cx, stanza);
+            occupancies::on_sent(cx, stanza);
+            on_sent(cx, stanza);
         });
-        hooks.on(HookPoint::Closing, |cx, _| fall_asleep(cx));
+        hooks.on(HookPoint::Closing, |cx, _| on_session_closing(cx));
         hooks.on(HookPoint::Evicted, |cx, event| {
             let Event::Evicted(name) = *event else { return };
             let is_evicted = |it: &Sleeper| name.is_none_or(|name| it.jid.resource().as_str() == name);
             select(cx.session, is_evicted).into_iter().for_each(|sid| leave_all(cx, sid));
         });
-        let changes = [HookPoint::Available, HookPoint::Detached, HookPoint::Resumed, HookPoint::Gone];
+        let changes = [HookPoint::Available, HookPoint::Detached, HookPoint::Resumed, HookPoint::Closed];
         for point in changes.into_iter().chain([HookPoint::Timer]) {
-            hooks.on(point, |cx, _| review(cx));
+            hooks.on(point, |cx, _| reconcile(cx));
         }
     }
 }
@@ -155,7 +155,7 @@ fn select(session: &Session, is_selected: impl Fn(&Sleeper) -> bool) -> Vec<u64>
 }
 
 /// A session ends. If its device has a registration, its rooms get no unavailable presence.
-fn fall_asleep(cx: &mut Cx<'_, '_>) {
+fn on_session_closing(cx: &mut Cx<'_, '_>) {
     let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return };
     let Some(occupancies) = client.features.get::<Occupancies>().filter(|_| !cx.session.anonymous) else {
         return;
@@ -182,7 +182,7 @@ fn fall_asleep(cx: &mut Cx<'_, '_>) {
 }
 
 /// Updates the sleepers after a change of the registrations or the clients, and runs their timers.
-pub(crate) fn review(cx: &mut Cx<'_, '_>) {
+pub(crate) fn reconcile(cx: &mut Cx<'_, '_>) {
     for sid in select(cx.session, |_| true) {
         leave_unwanted(cx, sid);
         let (session, now) = (&*cx.session, cx.env.now);
@@ -240,11 +240,11 @@ fn leave(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
         return;
     };
     cx.out.route(gone_presence(sleeper.jid.clone()).with_to(address));
-    forget(cx, sid, room);
+    remove_room(cx, sid, room);
 }
 
 /// Removes a room of a sleeper without telling the room. The sleeper ends with its last room.
-fn forget(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
+fn remove_room(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
     match find(cx.session, sid).is_some_and(|sleeper| sleeper.occupancies.rooms().all(|it| it == room)) {
         true => cx.persist::<Sleepers>(&Change::Remove(sid)),
         false => cx.change::<Sleepers>(&Change::Occupancy(sid, room.clone(), None)),
@@ -252,13 +252,13 @@ fn forget(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
 }
 
 /// A fault has removed a sleeper from a room. Only the app can join again, because it knows the password of the room.
-fn lost(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
+fn on_room_lost(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
     let Some(&Sleeper { schedule, .. }) = find(cx.session, sid) else { return };
     if !schedule.is_woken {
         cx.change::<Sleepers>(&Change::Schedule(sid, Schedule { is_woken: true, ..schedule }));
         wake(cx, sid);
     }
-    forget(cx, sid, room);
+    remove_room(cx, sid, room);
 }
 
 fn wake(cx: &mut Cx<'_, '_>, sid: u64) {
@@ -276,7 +276,7 @@ fn notify(cx: &mut Cx<'_, '_>, sid: u64, stanza: &Stanza) {
 }
 
 /// A client has sent a stanza. It may concern a room in which an earlier session of its device still is.
-fn sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
+fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let session = &*cx.session;
     let is_relevant = || {
         is_ping(stanza)
@@ -298,25 +298,25 @@ fn sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
         };
         match (stanza.kind, sleeper.jid == jid) {
             // The room takes this join as a request to send everything again (XEP-0045 §17.3).
-            (Kind::Presence(PresenceType::Available), true) if occupancy.is_at(to) => {
-                forget(cx, sid, &room);
+            (Kind::Presence(PresenceType::Available), true) if occupancy.has_nick_of(to) => {
+                remove_room(cx, sid, &room);
                 occupancies::set(cx, client_sid, room, Some(occupancy));
             }
-            (Kind::Presence(PresenceType::Unavailable), true) => forget(cx, sid, &room),
+            (Kind::Presence(PresenceType::Unavailable), true) => remove_room(cx, sid, &room),
             // The room would take a join for a change of the nickname, and would confirm a self-ping.
             (Kind::Presence(PresenceType::Available), true)
             | (Kind::Presence(PresenceType::Unavailable), false) => {
                 leave(cx, sid, &room);
             }
-            (Kind::Iq(_), true) if occupancy.is_at(to) => leave(cx, sid, &room),
+            (Kind::Iq(_), true) if occupancy.has_nick_of(to) => leave(cx, sid, &room),
             _ => {}
         }
     }
 }
 
 /// A stanza has arrived for the account.
-fn arrived(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    if occupancies::arrived(cx, stanza) {
+fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+    if occupancies::on_incoming(cx, stanza) {
         return Verdict::Drop;
     }
     let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return Verdict::Pass };
@@ -340,7 +340,7 @@ fn arrived(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let sid = sleeper.sid;
     match stanza.kind {
         Kind::Message(MessageType::Groupchat) => {
-            if occupancy.is_concerned(cx.session, stanza) {
+            if occupancy.should_notify(cx.session, stanza) {
                 notify(cx, sid, stanza);
             }
         }
@@ -349,14 +349,14 @@ fn arrived(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
                 Some(OwnPresence::Renamed(occupancy)) => {
                     cx.change::<Sleepers>(&Change::Occupancy(sid, room, Some(occupancy)))
                 }
-                Some(OwnPresence::Removed) => forget(cx, sid, &room),
-                Some(OwnPresence::Lost) => lost(cx, sid, &room),
+                Some(OwnPresence::Removed) => remove_room(cx, sid, &room),
+                Some(OwnPresence::Lost) => on_room_lost(cx, sid, &room),
                 Some(OwnPresence::Joined(_)) | None => {}
             }
         }
         Kind::Iq(_) if stanza.is_answer() && stanza.id.as_deref() == Some(PING_ID) => {
-            if says_not_joined(stanza) {
-                lost(cx, sid, &room);
+            if is_not_joined_error(stanza) {
+                on_room_lost(cx, sid, &room);
             }
         }
         Kind::Message(_) if !is_bound && stanza.facts.contains(Facts::RESULT) => {}
@@ -386,7 +386,7 @@ fn is_ping(stanza: &Stanza) -> bool {
 }
 
 /// Whether the answer to a self-ping says that the sender is not an occupant (XEP-0410 §3.1). Temporary errors say nothing.
-fn says_not_joined(answer: &Stanza) -> bool {
+fn is_not_joined_error(answer: &Stanza) -> bool {
     let harmless = [
         "service-unavailable",
         "feature-not-implemented",

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use jid::BareJid;
 use minidom::Element;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, NodeChange, NodeHooks, Spec};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, NodeChange, NodeHooks, Spec};
 use muster_proto::ns;
 use muster_proto::pubsub::Edit;
 use muster_proto::stanza::{Condition, Facts, Payload, Stanza, StanzaError};
@@ -97,16 +97,16 @@ fn text_for(
 }
 
 /// The write that lists the public part of a profile for searches.
-fn listing(cx: &Cx<'_, '_>, profile: Option<Element>, nick: Option<String>) -> Option<Write> {
+fn directory_write(cx: &Cx<'_, '_>, profile: Option<Element>, nick: Option<String>) -> Option<Write> {
     let public = text_for(cx, &Reader::Anybody, profile, nick).unwrap_or_else(empty);
-    user_search::listing(cx.session, &public, cx.env)
+    user_search::directory_write(cx.session, &public, cx.env)
 }
 
-fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     // Other users get the same error for a missing vCard, a hidden vCard and a missing account (§3.3).
     let none = if is_own(cx, iq) { Condition::ItemNotFound } else { Condition::ServiceUnavailable };
     let reader = Reader::of(cx, iq.from.as_ref().ok_or(Condition::BadRequest)?);
-    let picture_for = Some(reader.clone()).filter(|_| !user_search::is_check(iq));
+    let picture_for = Some(reader.clone()).filter(|_| !user_search::is_search_request(iq));
     let select = move |cx: &Cx<'_, '_>| {
         let picture = picture_for.as_ref().and_then(|reader| avatars::item_for(cx, reader));
         text_items(cx).into_iter().chain(picture).collect()
@@ -125,7 +125,7 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
             Err(error) => cx.out.refuse(&iq, error),
         }
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// The stored document is spliced into the answer: it need not be parsed again.
@@ -138,7 +138,7 @@ pub(crate) fn result(iq: &Stanza, stored: Bytes) -> Stanza {
 }
 
 /// Replaces the vCard (§3.2). A vCard without any text deletes the whole profile, also what only newer formats can express.
-fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     if !is_own(cx, iq) {
         return Err(Condition::Forbidden.into());
     }
@@ -146,10 +146,10 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let (picture, mut text) = (vcard.children().find_map(Picture::of), without_picture(&vcard));
     // A client must be able to save the avatar that the server has put into its vCard.
     let is_known = picture.as_ref().is_some_and(|picture| picture.is_current(cx));
-    let (bytes, most) =
+    let (bytes, max) =
         (to_xml(if is_known { &text } else { &vcard }).len(), cx.env.options.limits.vcard_bytes_max);
-    if bytes > most {
-        let text = format!("A vCard may have {most} bytes, this one has {bytes}.");
+    if bytes > max {
+        let text = format!("A vCard may have {max} bytes, this one has {bytes}.");
         return Err(StanzaError::from(Condition::PolicyViolation).text(text));
     }
     let (iq, is_empty) = (iq.clone(), !has_text(&vcard));
@@ -163,13 +163,13 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
             vcard4::edit(cx, &snapshot, &text, is_empty).into_iter().chain(nick_edit).collect();
         edits.extend(picture.map_or_else(|| avatars::removal(cx, is_empty), |picture| picture.edits(cx)));
         let document = Write::Put(key(&cx.session.address), to_xml(&text));
-        let writes = [document].into_iter().chain(listing(cx, Some(text), nick)).collect();
+        let writes = [document].into_iter().chain(directory_write(cx, Some(text), nick)).collect();
         conversion::save(cx, edits, writes, move |cx, saved| match saved {
             Ok(()) => cx.out.route(iq.result(None)),
             Err(error) => cx.out.refuse(&iq, error),
         });
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// Moves the nickname of a saved vCard to its node, if the user has one. That node can have fewer readers than the profile. So
@@ -231,7 +231,7 @@ pub(super) fn refresh(cx: &mut Cx<'_, '_>, obsolete: Obsolete) {
             Some(profile) => Write::Put(key, to_xml(profile)),
             None => Write::Remove(key),
         });
-        let writes = document.into_iter().chain(listing(cx, profile, nick)).collect();
+        let writes = document.into_iter().chain(directory_write(cx, profile, nick)).collect();
         conversion::update(cx, edit, writes);
     });
 }
@@ -285,7 +285,7 @@ mod tests {
         world.options.limits.vcard_bytes_max = 20;
         assert!(asks(&mut world, romeo, SET).contains("<policy-violation"));
         world.options.limits.vcard_bytes_max = 20_000;
-        world.store.away = true;
+        world.store.is_unavailable = true;
         assert!(asks(&mut world, romeo, SET).contains("type='wait'"));
     }
 }

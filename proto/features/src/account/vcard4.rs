@@ -26,7 +26,9 @@ impl Feature for Vcard4 {
 
     fn register(&self, hooks: &mut Hooks) {
         let node = NodeHooks {
-            index: Some(|session, new, env| user_search::listing(session, &merge(&vcard::empty(), new), env)),
+            index: Some(|session, new, env| {
+                user_search::directory_write(session, &merge(&vcard::empty(), new), env)
+            }),
             // Without the node, the document would be public.
             deleted: Some(|account| Write::Remove(vcard::key(account))),
             changed: Some(|cx, _| vcard::refresh(cx, Obsolete::Fields)),

@@ -24,34 +24,35 @@ impl State for ReceivedNotices {
     type Change = Self;
     const NAME: &'static str = muster_proto::accounts::records::NEW_ACCOUNT.0;
 
-    fn apply(&mut self, told: Self) {
-        *self = told;
+    fn apply(&mut self, received: Self) {
+        *self = received;
     }
 }
 
 /// Registers the parts of XEP-0133 that are not commands.
 pub(crate) fn register(hooks: &mut Hooks) {
     hooks.state::<ReceivedNotices>();
-    hooks.on(HookPoint::Available, greet);
+    hooks.on(HookPoint::Available, deliver_notices);
     hooks.filter(Filter::FromClient, |cx, stanza| {
-        let (domain, is_exempt) = judge(cx);
+        let (domain, is_exempt) = domain_and_exemption(cx);
         let other = stanza.to.as_ref();
         // The server itself answers all users with an account.
-        let other = other.filter(|to| !is_exempt && cx.place != AddressKind::Host && !cx.session.is_own(to));
+        let other =
+            other.filter(|to| !is_exempt && cx.address_kind != AddressKind::Host && !cx.session.is_own(to));
         // Local accounts on the blacklist cannot communicate.
         let own = other.map(|_| Jid::from(cx.session.address.clone()));
-        match verdict(cx.env, domain, own.as_ref()) {
-            Verdict::Pass => verdict(cx.env, domain, other),
+        match check_lists(cx.env, domain, own.as_ref()) {
+            Verdict::Pass => check_lists(cx.env, domain, other),
             refused => refused,
         }
     });
     hooks.filter(Filter::ToAccount, |cx, stanza| {
-        let (domain, is_exempt) = judge(cx);
-        verdict(cx.env, domain, stanza.from.as_ref().filter(|_| !is_exempt))
+        let (domain, is_exempt) = domain_and_exemption(cx);
+        check_lists(cx.env, domain, stanza.from.as_ref().filter(|_| !is_exempt))
     });
-    hooks.room_filter(RoomFilter::Into, |cx, stanza| {
+    hooks.room_filter(RoomFilter::Incoming, |cx, stanza| {
         let domain = cx.env.options.conference(cx.room.address.domain().as_str());
-        verdict(cx.env, domain, stanza.from.as_ref())
+        check_lists(cx.env, domain, stanza.from.as_ref())
     });
 }
 
@@ -63,17 +64,17 @@ pub(crate) fn message(domain: &str, subject: &str, text: &str) -> Stanza {
 }
 
 /// A client has become available: its user gets new notices.
-fn greet(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
+fn deliver_notices(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
     let Some(sid) = cx.sid else { return };
     let domain = cx.session.address.domain().as_str().to_owned();
-    let told = cx.session.features.get::<ReceivedNotices>().cloned().unwrap_or_default();
-    let settings = cx.env.options.live.of(&domain);
-    let motd = settings.motd.as_ref().filter(|notice| notice.since > told.motd);
-    if motd.is_none() && !told.is_new || cx.session.anonymous {
+    let received = cx.session.features.get::<ReceivedNotices>().cloned().unwrap_or_default();
+    let settings = cx.env.options.runtime_settings.for_domain(&domain);
+    let motd = settings.motd.as_ref().filter(|notice| notice.since > received.motd);
+    if motd.is_none() && !received.is_new || cx.session.anonymous {
         return;
     }
-    let welcome = settings.welcome.as_ref().filter(|_| told.is_new).map(|text| ("Welcome", text));
-    let motd_since = motd.map_or(told.motd, |notice| notice.since);
+    let welcome = settings.welcome.as_ref().filter(|_| received.is_new).map(|text| ("Welcome", text));
+    let motd_since = motd.map_or(received.motd, |notice| notice.since);
     let notices = welcome.into_iter().chain(motd.map(|notice| ("Message of the day", &notice.text)));
     let to = cx.session.resource(sid).map(|client| client.jid.clone());
     for (subject, text) in notices {
@@ -87,8 +88,8 @@ fn greet(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
 
 /// The domain whose lists apply to an account. Administrators are exempt, because otherwise they could lock themselves
 /// out.
-fn judge<'a>(cx: &Cx<'a, '_>) -> (Option<&'a Domain>, bool) {
-    if !cx.env.options.live.has_lists() {
+fn domain_and_exemption<'a>(cx: &Cx<'a, '_>) -> (Option<&'a Domain>, bool) {
+    if !cx.env.options.runtime_settings.has_lists() {
         return (None, true);
     }
     let domain = cx.env.options.domain(cx.session.address.domain().as_str());
@@ -96,11 +97,11 @@ fn judge<'a>(cx: &Cx<'a, '_>) -> (Option<&'a Domain>, bool) {
     (domain, is_exempt)
 }
 
-fn verdict(env: &Env<'_>, domain: Option<&Domain>, other: Option<&Jid>) -> Verdict {
-    let (Some(domain), Some(other), true) = (domain, other, env.options.live.has_lists()) else {
+fn check_lists(env: &Env<'_>, domain: Option<&Domain>, other: Option<&Jid>) -> Verdict {
+    let (Some(domain), Some(other), true) = (domain, other, env.options.runtime_settings.has_lists()) else {
         return Verdict::Pass;
     };
-    let settings = env.options.live.of(&domain.name);
+    let settings = env.options.runtime_settings.for_domain(&domain.name);
     let is_here = env.options.domain(other.domain().as_str()).is_some()
         || env.options.host(other.domain().as_str()).is_some();
     let is_blocked = match is_here {

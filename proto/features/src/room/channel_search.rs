@@ -6,9 +6,9 @@ mod occupants;
 use std::collections::BTreeMap;
 
 use minidom::Element;
-use muster_proto::form::{Field, Form, FormKind, wrong};
+use muster_proto::form::{Field, Form, FormKind, invalid_value};
 use muster_proto::handler;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
 use muster_proto::machine::{Out, Timestamp, store_error};
 use muster_proto::ns;
 use muster_proto::room::Listing;
@@ -42,7 +42,7 @@ struct PublicRoom {
     /// Only searches read the number of occupants, and only open rooms show it.
     occupants: usize,
     /// The sort key. A page names its first and last room by this key.
-    position: String,
+    sort_key: String,
 }
 
 /// The requested part of a list (XEP-0059 §2).
@@ -75,7 +75,7 @@ impl PublicRoom {
 impl Page {
     fn parse(set: Option<&Element>) -> Result<Self, StanzaError> {
         let text = |name| set.and_then(|set| set.get_child(name, ns::RSM)).map(Element::text);
-        let max = text("max").map(|max| max.trim().parse::<usize>().map_err(|_| wrong("max", &max)));
+        let max = text("max").map(|max| max.trim().parse::<usize>().map_err(|_| invalid_value("max", &max)));
         Ok(Self {
             max: max.transpose()?.unwrap_or(PAGE_MAX).min(PAGE_MAX),
             after: text("after").filter(|id| !id.is_empty()),
@@ -84,11 +84,11 @@ impl Page {
     }
 
     /// The index of the first room of the page, and its rooms. The list must be sorted.
-    fn cut<'a>(&self, all: &'a [PublicRoom]) -> (usize, &'a [PublicRoom]) {
+    fn slice<'a>(&self, all: &'a [PublicRoom]) -> (usize, &'a [PublicRoom]) {
         let start =
-            self.after.as_ref().map_or(0, |after| all.partition_point(|room| room.position <= *after));
+            self.after.as_ref().map_or(0, |after| all.partition_point(|room| room.sort_key <= *after));
         let before = self.before.as_ref().filter(|before| !before.is_empty());
-        let end = before.map_or(all.len(), |before| all.partition_point(|room| room.position < *before));
+        let end = before.map_or(all.len(), |before| all.partition_point(|room| room.sort_key < *before));
         let part = &all[start..end.max(start)];
         let mut bytes = 0;
         let fits = |room: &&PublicRoom| {
@@ -105,10 +105,10 @@ impl Page {
 }
 
 /// The `<set/>` element that describes a page (XEP-0059).
-fn set((start, page): (usize, &[PublicRoom]), all: usize) -> Element {
+fn result_set((start, page): (usize, &[PublicRoom]), all: usize) -> Element {
     let ends = [("first", page.first()), ("last", page.last())];
     let end = |(name, room): (&'static str, Option<&PublicRoom>)| {
-        let end = el(name, ns::RSM).text_of(&room?.position);
+        let end = el(name, ns::RSM).text_of(&room?.sort_key);
         Some(if name == "first" { end.with("index", start.to_string()) } else { end })
     };
     el("set", ns::RSM)
@@ -122,7 +122,7 @@ fn answer<M: Responder>(
     iq: &Stanza,
     counts: bool,
     write: impl FnOnce(Vec<PublicRoom>) -> Element + Send + 'static,
-) -> Answer {
+) -> IqAnswer {
     let service = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
     let (directory, numbers) = (Key::new(collection::ROOMS, service), occupants::key(service));
     let with_numbers = move |iq: Stanza, numbers: Fields, out: &mut Out<M>| {
@@ -130,7 +130,7 @@ fn answer<M: Responder>(
             let room = |(address, json): (String, Vec<u8>)| PublicRoom {
                 listing: Listing::from_json(&json),
                 occupants: numbers.get(&address).map_or(0, |json| occupants::read(json, now)),
-                position: address.clone(),
+                sort_key: address.clone(),
                 address,
             };
             let public = rooms.into_iter().map(room).filter(|room| room.listing.public);
@@ -141,7 +141,7 @@ fn answer<M: Responder>(
         true => read(numbers, iq.clone(), cx.out, |iq, numbers, _, out| with_numbers(iq, numbers, out)),
         false => with_numbers(iq.clone(), Fields::new(), cx.out),
     }
-    Answer::Later
+    IqAnswer::Deferred
 }
 
 /// The fields of a stored map, by the address of the room.
@@ -154,7 +154,7 @@ fn read<M: Responder>(
     out: &mut Out<M>,
     then: impl FnOnce(Stanza, Fields, Timestamp, &mut Out<M>) + Send + 'static,
 ) {
-    out.ask(Query::Map(key), move |responder, reply, env, out| match reply {
+    out.query(Query::Map(key), move |responder, reply, env, out| match reply {
         Ok(Reply::Map(rooms)) => {
             if let Some((session, _)) = responder.account_mut(out) {
                 session.charge_work((rooms.len() / ROOMS_PER_POINT) as u64, env);
@@ -167,17 +167,17 @@ fn read<M: Responder>(
 }
 
 /// Lists the rooms for disco#items. A client that requests no page gets the first one.
-pub fn list(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, StanzaError> {
+pub fn list(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let query = iq.child("query", ns::DISCO_ITEMS);
     let asked = query.as_ref().and_then(|query| query.get_child("set", ns::RSM));
     let (page, is_paged) = (Page::parse(asked)?, asked.is_some());
     Ok(answer(cx, iq, false, move |rooms| {
-        let (start, found) = page.cut(&rooms);
+        let (start, found) = page.slice(&rooms);
         let item = |room: &PublicRoom| {
             let name = Some(shortened(&room.listing.name)).filter(|name| !name.is_empty());
             el("item", ns::DISCO_ITEMS).with("jid", &room.address).with_some("name", name)
         };
-        let set = (is_paged || found.len() < rooms.len()).then(|| set((start, found), rooms.len()));
+        let set = (is_paged || found.len() < rooms.len()).then(|| result_set((start, found), rooms.len()));
         el("query", ns::DISCO_ITEMS).children_of(found.iter().map(item)).children_of(set)
     }))
 }
@@ -198,11 +198,11 @@ fn form() -> Form {
         .field(Field::choice("key", &ORDERS).label("Sort results by").value(ORDERS[0].0))
 }
 
-fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let element = iq.child("search", ns::CHANNEL_SEARCH).ok_or(Condition::BadRequest)?;
     let Some(asked) = Form::inside(&element)? else {
         let form = el("search", ns::CHANNEL_SEARCH).child(form().to_element());
-        return Ok(Answer::Result(Some(form)));
+        return Ok(IqAnswer::Result(Some(form)));
     };
     let page = Page::parse(element.get_child("set", ns::RSM))?;
     let fault = |error: StanzaError, name| error.detail(name, ns::CHANNEL_SEARCH_ERROR);
@@ -227,8 +227,9 @@ fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, St
     let flag = |name| asked.boolean(name).map(|flag| flag.unwrap_or(true));
     let (name, description) = (flag("sinname")?, flag("sindescription")?);
     let address = flag("sinaddress")? && flag("sinaddr")?;
-    let least = asked.value("min_users").map(str::trim).filter(|least| !least.is_empty()).unwrap_or("0");
-    let least: usize = least.parse().map_err(|_| wrong("min_users", least))?;
+    let min_users =
+        asked.value("min_users").map(str::trim).filter(|min_users| !min_users.is_empty()).unwrap_or("0");
+    let min_users: usize = min_users.parse().map_err(|_| invalid_value("min_users", min_users))?;
     let by_occupants = asked.value("key") == Some(ORDERS[1].0);
     let types = asked.values("types");
     let has_rooms = types.is_empty() || types.iter().any(|kind| kind == "xep-0045");
@@ -245,18 +246,20 @@ fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, St
             let texts = texts
                 .map(|(is_searched, text)| if is_searched { text.to_lowercase() } else { String::new() });
             has_rooms
-                && room.occupants >= least
+                && room.occupants >= min_users
                 && words.iter().all(|word| texts.iter().any(|text| text.contains(word)))
         });
         if by_occupants {
             // The largest room comes first.
             for room in &mut rooms {
-                room.position = format!("{:016x} {}", !(room.occupants as u64), room.address);
+                room.sort_key = format!("{:016x} {}", !(room.occupants as u64), room.address);
             }
-            rooms.sort_unstable_by(|one, other| one.position.cmp(&other.position));
+            rooms.sort_unstable_by(|one, other| one.sort_key.cmp(&other.sort_key));
         }
-        let page = page.cut(&rooms);
-        el("result", ns::CHANNEL_SEARCH).children_of(page.1.iter().map(item)).child(set(page, rooms.len()))
+        let page = page.slice(&rooms);
+        el("result", ns::CHANNEL_SEARCH)
+            .children_of(page.1.iter().map(item))
+            .child(result_set(page, rooms.len()))
     }))
 }
 
@@ -354,8 +357,8 @@ mod tests {
     }
 
     /// The rooms with the most occupants, as `name:number`, read in pages of two.
-    fn largest(world: &mut World, least: usize) -> Vec<String> {
-        let fields = [("all", "1"), ("key", ORDERS[1].0), ("min_users", &least.to_string())]
+    fn largest(world: &mut World, min_users: usize) -> Vec<String> {
+        let fields = [("all", "1"), ("key", ORDERS[1].0), ("min_users", &min_users.to_string())]
             .map(|(var, value)| format!("<field var='{var}'><value>{value}</value></field>"));
         let form = format!("<x xmlns='jabber:x:data' type='submit'>{}</x>", fields.concat());
         let between = |text: &str, start, end| Some(text.split_once(start)?.1.split_once(end)?.0.to_owned());

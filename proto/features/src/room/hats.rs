@@ -9,7 +9,7 @@ use minidom::Element;
 use muster_proto::accounts::references;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::hooks::{
-    AddressKind, Answer, Feature, Hooks, RoomCx, RoomEvent, RoomHookPoint, Spec, State,
+    AddressKind, Feature, Hooks, IqAnswer, RoomCx, RoomEvent, RoomHookPoint, Spec, State,
 };
 use muster_proto::ns;
 use muster_proto::room::Room;
@@ -24,7 +24,7 @@ use sha1::{Digest, Sha1};
 /// The maximum number of hats of one room.
 const HATS_MAX: usize = 50;
 /// The maximum number of users with hats in one room.
-const WEARERS_MAX: usize = 1_000;
+const USERS_MAX: usize = 1_000;
 /// Longest title, URI or hue, in bytes.
 const TEXT_BYTES_MAX: usize = 256;
 /// The kind of reference in the index by which the removal of an account finds its hats.
@@ -101,12 +101,12 @@ impl RoomHats {
     }
 
     /// The users whose presence shows a change.
-    fn concerned(&self, change: &HatChange) -> Vec<BareJid> {
+    fn affected_users(&self, change: &HatChange) -> Vec<BareJid> {
         match change {
             HatChange::Assigned(user, _) | HatChange::Unassigned(user, _) => vec![user.clone()],
             HatChange::Made(Hat { uri, .. }) | HatChange::Destroyed(uri) => {
-                let wearers = self.worn.iter().filter(|(_, worn)| worn.contains(uri));
-                wearers.map(|(user, _)| user.clone()).collect()
+                let users = self.worn.iter().filter(|(_, worn)| worn.contains(uri));
+                users.map(|(user, _)| user.clone()).collect()
             }
         }
     }
@@ -133,37 +133,37 @@ impl Feature for Hats {
         hooks.room_iq(IqType::Set, ns::COMMANDS, "command", |cx, iq| command(cx, iq).into());
         hooks.room_commands(&COMMANDS);
         hooks.room_reserve(ns::HATS, "hats");
-        hooks.room_presence(show);
-        hooks.room_info(details);
-        hooks.on_room(RoomHookPoint::AccountRemoved, forget);
+        hooks.room_presence(add_to_presence);
+        hooks.room_info(info_field);
+        hooks.on_room(RoomHookPoint::AccountRemoved, on_account_removed);
         hooks.on_room(RoomHookPoint::Destroying, unindex);
     }
 }
 
 /// Adds the hats of an occupant to its presence.
-fn show(room: &Room, who: &Occupant, presence: &mut Stanza) {
+fn add_to_presence(room: &Room, occupant: &Occupant, presence: &mut Stanza) {
     let Some(room_hats) = room.features.get::<RoomHats>() else { return };
     let hat = |hat: &Hat| {
         el("hat", ns::HATS).with("title", &hat.title).with("uri", &hat.uri).with_some("hue", hat.hue.as_ref())
     };
-    let mut hats = room_hats.of(&who.user).map(hat).peekable();
+    let mut hats = room_hats.of(&occupant.user).map(hat).peekable();
     if hats.peek().is_some() && presence.kind != Kind::Presence(PresenceType::Unavailable) {
         presence.push(&el("hats", ns::HATS).children_of(hats));
     }
 }
 
 /// Takes all hats from a user whose account was deleted.
-fn forget(RoomCx { room, out, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
+fn on_account_removed(RoomCx { room, out, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let RoomEvent::AccountRemoved(user) = *event else { return };
     let worn = room.features.get::<RoomHats>().and_then(|room_hats| room_hats.worn.get(user)).cloned();
     for uri in worn.into_iter().flatten() {
-        room.remember_state::<RoomHats>(&HatChange::Unassigned(user.clone(), uri), out);
+        room.persist_state::<RoomHats>(&HatChange::Unassigned(user.clone(), uri), out);
     }
 }
 
 /// The writes that update the index by which the removal of an account finds its hats.
 fn index(cx: &RoomCx<'_, '_>, mut room_hats: RoomHats, change: &HatChange) -> Vec<Write> {
-    let users = room_hats.concerned(change);
+    let users = room_hats.affected_users(change);
     room_hats.apply(change.clone());
     let write =
         |user| references::write(user, &cx.room.address, REFERENCE, room_hats.worn.contains_key(user));
@@ -180,7 +180,7 @@ fn unindex(cx: &mut RoomCx<'_, '_>, _: &RoomEvent<'_>) {
 }
 
 /// The field of disco#info about hats: a hash that changes with the list (§2).
-fn details(room: &Room, with_content: bool) -> Option<Field> {
+fn info_field(room: &Room, with_content: bool) -> Option<Field> {
     let room_hats = room.features.get::<RoomHats>().filter(|_| with_content)?;
     let list = serde_json::to_vec(&room_hats.hats).unwrap_or_default();
     let hash = HEXLOWER.encode(&Sha1::digest(list));
@@ -188,7 +188,7 @@ fn details(room: &Room, with_content: bool) -> Option<Field> {
 }
 
 /// Executes a command. All commands have one form, so the room keeps no state between requests.
-fn command(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn command(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let command = iq.child("command", ns::COMMANDS).ok_or(Condition::BadRequest)?;
     let node = command.attr("node").unwrap_or_default();
     let (node, _) = COMMANDS.into_iter().find(|(known, _)| *known == node).ok_or_else(no_command)?;
@@ -206,30 +206,32 @@ fn command(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> 
             .children_of(form)
     };
     if command.attr("action") == Some("cancel") {
-        return Ok(Answer::Result(Some(answer("canceled", None))));
+        return Ok(IqAnswer::Result(Some(answer("canceled", None))));
     }
     let room_hats = cx.room.features.get::<RoomHats>().cloned().unwrap_or_default();
     let form = Form::inside(&command)?.filter(|form| form.kind == FormKind::Submit);
     let change = match (node.rsplit(':').next().unwrap_or_default(), form) {
-        ("list", _) => return Ok(Answer::Result(Some(answer("completed", Some(list(&room_hats)))))),
+        ("list", _) => return Ok(IqAnswer::Result(Some(answer("completed", Some(list(&room_hats)))))),
         ("list-assigned", _) => {
-            return Ok(Answer::Result(Some(answer("completed", Some(assigned(&room_hats))))));
+            return Ok(IqAnswer::Result(Some(answer("completed", Some(assigned(&room_hats))))));
         }
-        (step, None) => return Ok(Answer::Result(Some(answer("executing", Some(ask(step, &room_hats)))))),
-        (step, Some(form)) => read(step, &form, &room_hats)?,
+        (step, None) => {
+            return Ok(IqAnswer::Result(Some(answer("executing", Some(command_form(step, &room_hats))))));
+        }
+        (step, Some(form)) => parse_form(step, &form, &room_hats)?,
     };
     let is_for_all = matches!(change, HatChange::Made(_) | HatChange::Destroyed(_));
-    let wearers = room_hats.concerned(&change);
-    cx.room.charge_rebroadcast(&wearers, &user, cx.env, cx.out)?;
+    let users = room_hats.affected_users(&change);
+    cx.room.charge_rebroadcast(&users, &user, cx.env, cx.out)?;
     let writes = index(cx, room_hats, &change);
     cx.room.save_state::<RoomHats>(&change, writes, iq.clone(), cx.env, cx.out, move |room, iq, env, out| {
         out.route(iq.result(Some(&answer("completed", None))));
-        room.rebroadcast_presence(&wearers, env, out);
+        room.rebroadcast_presence(&users, env, out);
         if is_for_all {
-            room.tell_status(&[104], out);
+            room.broadcast_status(&[104], out);
         }
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 fn no_command() -> StanzaError {
@@ -237,7 +239,7 @@ fn no_command() -> StanzaError {
 }
 
 /// The form that a command needs.
-fn ask(step: &str, room_hats: &RoomHats) -> Element {
+fn command_form(step: &str, room_hats: &RoomHats) -> Element {
     let form = Form::new(FormKind::Form, ns::HATS_COMMANDS);
     let options: Vec<_> = room_hats.hats.iter().map(|hat| (hat.uri.as_str(), hat.title.as_str())).collect();
     let hat = Field::choice("hats#uri", &options).label("Hat").required();
@@ -254,7 +256,7 @@ fn ask(step: &str, room_hats: &RoomHats) -> Element {
     form.to_element()
 }
 
-fn read(step: &str, form: &Form, room_hats: &RoomHats) -> Result<HatChange, StanzaError> {
+fn parse_form(step: &str, form: &Form, room_hats: &RoomHats) -> Result<HatChange, StanzaError> {
     let text =
         |var: &str| match form.value(var).map(str::trim).filter(|text| !text.is_empty()) {
             Some(text) if text.len() > TEXT_BYTES_MAX => Err(Condition::NotAcceptable
@@ -287,10 +289,8 @@ fn read(step: &str, form: &Form, room_hats: &RoomHats) -> Result<HatChange, Stan
     if step == "unassign" {
         return Ok(HatChange::Unassigned(user, uri));
     }
-    if room_hats.worn.len() >= WEARERS_MAX && !room_hats.worn.contains_key(&user) {
-        return Err(
-            Condition::ResourceConstraint.text(format!("{WEARERS_MAX} users can have hats in a room."))
-        );
+    if room_hats.worn.len() >= USERS_MAX && !room_hats.worn.contains_key(&user) {
+        return Err(Condition::ResourceConstraint.text(format!("{USERS_MAX} users can have hats in a room.")));
     }
     Ok(HatChange::Assigned(user, uri))
 }

@@ -14,7 +14,7 @@ use muster_proto::{datetime, ns};
 /// The field in the configuration form of a room.
 const ENABLED: &str = "muc#roomconfig_forwardmentions";
 /// The limit of notified members for each message.
-const TOLD_MAX: usize = 20;
+const NOTIFIED_MAX: usize = 20;
 /// The limit of bytes that these notifications have together. Each is stored for a member who is away.
 const BYTES_MAX: usize = 128 * 1024;
 /// The limit of mentions that are looked up for each message.
@@ -43,8 +43,8 @@ impl Feature for Mentions {
 
 /// Notifies absent members who are mentioned (XEP-0372). A mention names the address of a member, or the nickname that is
 /// registered with the room.
-fn forward(room: &Room, said: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
-    let children = said.children();
+fn forward(room: &Room, original: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
+    let children = original.children();
     let is_mention =
         |child: &&Element| child.is("reference", ns::REFERENCE) && child.attr("type") == Some("mention");
     let uris = children.iter().filter(is_mention).filter_map(|child| child.attr("uri"));
@@ -53,7 +53,7 @@ fn forward(room: &Room, said: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
     absent.sort_unstable();
     absent.dedup();
     absent.retain(|user| room.shows_content(user, env));
-    let Some(message) = (!absent.is_empty()).then(|| parse(&said.to_xml())).flatten() else { return };
+    let Some(message) = (!absent.is_empty()).then(|| parse(&original.to_xml())).flatten() else { return };
     let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(env.now));
     let forwarded = el("forwarded", ns::FORWARD).child(delay).child(message);
     // The hint is necessary to store the message for an offline user.
@@ -61,7 +61,7 @@ fn forward(room: &Room, said: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
         .with_from(room.address.clone())
         .with(&el("mentions", ns::MENTIONS).child(forwarded))
         .with(&el("store", ns::HINTS));
-    let told = (BYTES_MAX / notice.bytes()).clamp(1, TOLD_MAX);
+    let told = (BYTES_MAX / notice.bytes()).clamp(1, NOTIFIED_MAX);
     for user in absent.into_iter().take(told) {
         out.route(notice.clone().with_to(user));
     }

@@ -2,10 +2,10 @@
 
 use memchr::memmem;
 use minidom::Element;
-use muster_proto::hooks::{AddressKind, Answer, Feature, Hooks, RoomCx, RoomFilter, Spec, Verdict};
+use muster_proto::hooks::{AddressKind, Feature, Hooks, IqAnswer, RoomCx, RoomFilter, Spec, Verdict};
 use muster_proto::ns;
 use muster_proto::room::admin::REASON_BYTES_MAX;
-use muster_proto::room::archived::forgotten;
+use muster_proto::room::archived::no_such_message;
 use muster_proto::stanza::{Condition, IqType, Kind, MessageType, Stanza, StanzaError};
 use muster_proto::xml::{Build, el};
 
@@ -32,7 +32,7 @@ impl Feature for Moderation {
         hooks.announce(AddressKind::Room, &[ns::MODERATE, ns::MODERATE_0]);
         hooks.room_iq(IqType::Set, ns::MODERATE, "moderate", |cx, iq| moderate(cx, iq).into());
         hooks.room_iq(IqType::Set, ns::FASTEN, "apply-to", |cx, iq| moderate(cx, iq).into());
-        hooks.room_filter(RoomFilter::Into, |_, stanza| refuse_forged(stanza));
+        hooks.room_filter(RoomFilter::Incoming, |_, stanza| refuse_forged(stanza));
     }
 }
 
@@ -56,7 +56,7 @@ fn is_forged(element: &Element) -> bool {
         || element.children().any(is_forged)
 }
 
-fn moderate(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn moderate(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let user = iq.from.as_ref().ok_or(Condition::BadRequest)?.to_bare();
     if !cx.room.is_moderator(iq, &user, cx.env) {
         return Err(Condition::Forbidden.text("Only moderators may retract messages of others."));
@@ -79,7 +79,7 @@ fn moderate(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError>
             Err(error) => cx.out.refuse(&iq, error),
         }
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// The message and the reason, in this version of the specification or the one before.
@@ -98,7 +98,7 @@ fn request(iq: &Stanza) -> Result<(String, Option<String>), StanzaError> {
     let request = request.ok_or_else(|| {
         Condition::FeatureNotImplemented.text("Moderators of this room can only retract messages.")
     })?;
-    let id = id.filter(|id| !id.is_empty()).ok_or_else(forgotten)?;
+    let id = id.filter(|id| !id.is_empty()).ok_or_else(no_such_message)?;
     Ok((id, request.get_child("reason", reason).map(Element::text)))
 }
 
@@ -121,7 +121,7 @@ fn retract(
     let notice = |number: usize| format!("{random:016x}-{number}");
     let removed = in_rooms::remove(cx, versions, &add(retraction::retracted(Some(&notice(0)), cx.env.now)));
     // Clients know a corrected message by the id of the original, or by that of its last version.
-    let (Some(first), Some(last)) = (removed.first(), removed.last()) else { return Err(forgotten()) };
+    let (Some(first), Some(last)) = (removed.first(), removed.last()) else { return Err(no_such_message()) };
     let mut others = vec![*first, *last];
     others.dedup();
     others.retain(|id| *id != named);

@@ -58,7 +58,7 @@ impl Feature for OccupantIds {
 
 /// Rooms of all versions remove an `<occupant-id/>` from presence, so that element carries the generation.
 fn add_generation(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    if stanza.kind == Kind::Presence(PresenceType::Available) && cx.place == AddressKind::Room {
+    if stanza.kind == Kind::Presence(PresenceType::Available) && cx.address_kind == AddressKind::Room {
         stanza.remove(Facts::OCCUPANT, |child| child.is("occupant-id", ns::OCCUPANT_ID));
         if let Some(Generation(generation)) = cx.session.features.get() {
             stanza.splice(to_xml(&generation.to_string()).as_bytes(), Facts::OCCUPANT);

@@ -27,7 +27,7 @@ const SEARCHED_MAX: usize = 2_000;
 /// does the work.
 const SEARCHED_FOR_CONTACTS_MAX: usize = 500;
 /// Messages that are read from the store at once.
-const CHUNK: usize = 250;
+const PAGE_SIZE: usize = 250;
 /// How often a failed query of an archive is repeated.
 const RETRIES_MAX: u8 = 8;
 /// The rate limit for archive reads that the retractions of contacts cause. They do not count toward the user's own limit.
@@ -49,8 +49,8 @@ impl Feature for Retraction {
         for place in [AddressKind::Host, AddressKind::Account, AddressKind::Room] {
             hooks.announce(place, &[ns::RETRACT, ns::RETRACT_TOMBSTONE]);
         }
-        hooks.filter(Filter::ToAccount, arrived);
-        hooks.on(HookPoint::Sent, sent);
+        hooks.filter(Filter::ToAccount, on_incoming);
+        hooks.on(HookPoint::Sent, on_sent);
         in_rooms::register(hooks);
     }
 }
@@ -76,32 +76,34 @@ fn tombstone(message: &Stanza, retracted: &Element) -> Option<Stanza> {
 }
 
 /// Retractions of strangers do not change the archive, because a search costs more than a message.
-fn arrived(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
+fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     if message.facts.contains(Facts::RETRACT) {
         let from = message.from.as_ref().map(Jid::to_bare);
         let is_known =
             is_own(cx, message) || from.is_some_and(|from| cx.session.roster.item(&from).is_some());
         if is_known {
-            bury(cx, message);
+            retract_in_archive(cx, message);
         }
     }
     Verdict::Pass
 }
 
 /// A message to the user's own account is handled when it arrives there.
-fn sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Sent(message) = event else { return };
     let is_to_self = message.to.as_ref().is_none_or(|to| cx.session.is_own(to));
     if message.facts.contains(Facts::RETRACT) && !is_to_self {
-        bury(cx, message);
+        retract_in_archive(cx, message);
     }
 }
 
 /// Looks for the message that is retracted in the account's archive.
-fn bury(cx: &mut Cx<'_, '_>, message: &Stanza) {
-    let is_talk = matches!(message.kind, Kind::Message(MessageType::Normal | MessageType::Chat));
+fn retract_in_archive(cx: &mut Cx<'_, '_>, message: &Stanza) {
+    let is_direct = matches!(message.kind, Kind::Message(MessageType::Normal | MessageType::Chat));
     let id = message.child("retract", ns::RETRACT).and_then(|retract| Some(retract.attr("id")?.to_owned()));
-    let (Some(id), Some(from), true) = (id, message.from.as_ref().map(Jid::to_bare), is_talk) else { return };
+    let (Some(id), Some(from), true) = (id, message.from.as_ref().map(Jid::to_bare), is_direct) else {
+        return;
+    };
     let search = Search {
         key: Key::new(collection::ARCHIVE, cx.session.address.as_str()),
         id,
@@ -112,7 +114,7 @@ fn bury(cx: &mut Cx<'_, '_>, message: &Stanza) {
         before: None,
         retries: 0,
         is_of_contact: !is_own(cx, message),
-        left: if is_own(cx, message) { SEARCHED_MAX } else { SEARCHED_FOR_CONTACTS_MAX },
+        remaining: if is_own(cx, message) { SEARCHED_MAX } else { SEARCHED_FOR_CONTACTS_MAX },
     };
     if cx.session.exists && !cx.session.anonymous {
         search.run(cx.session, cx.env, cx.out);
@@ -131,7 +133,7 @@ struct Search {
     retracted: Element,
     before: Option<u64>,
     is_of_contact: bool,
-    left: usize,
+    remaining: usize,
     retries: u8,
 }
 
@@ -145,14 +147,14 @@ impl Search {
                 &CONTACT_READS,
                 Duration::from_millis(env.now.0),
             ),
-            false => session.takes_work(muster_proto::archive::reading_points(0), env),
+            false => session.try_charge_work(muster_proto::archive::reading_points(0), env),
         };
         if !may_read {
             return self.finish(None, out);
         }
-        let page = Page { before: self.before, limit: CHUNK, newest: true, ..Page::default() };
+        let page = Page { before: self.before, limit: PAGE_SIZE, newest: true, ..Page::default() };
         let conversation = conversation::between(&self.key.owner, self.from.as_str(), self.to.as_str());
-        out.ask(Query::Tagged(self.key.clone(), page, conversation), move |session, reply, env, out| {
+        out.query(Query::Tagged(self.key.clone(), page, conversation), move |session, reply, env, out| {
             let Ok(Reply::Page(entries)) = reply else {
                 // The search is repeated when the earlier writes are stored, because then the store is available again.
                 self.retries += 1;
@@ -178,9 +180,9 @@ impl Search {
                     None => {}
                 }
             }
-            self.left = self.left.saturating_sub(CHUNK);
+            self.remaining = self.remaining.saturating_sub(PAGE_SIZE);
             self.before = entries.first().map(|(id, _)| *id);
-            if entries.len() == CHUNK && self.left > 0 {
+            if entries.len() == PAGE_SIZE && self.remaining > 0 {
                 self.run(session, env, out);
             } else {
                 self.finish(None, out);

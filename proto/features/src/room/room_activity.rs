@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jid::{BareJid, Jid};
 use muster_proto::hooks::{
-    AddressKind, Answer, Cx, Feature, Filter, HookPoint, Hooks, RoomCx, RoomEvent, RoomHookPoint, Spec,
+    AddressKind, Cx, Feature, Filter, HookPoint, Hooks, IqAnswer, RoomCx, RoomEvent, RoomHookPoint, Spec,
     State, Verdict,
 };
 use muster_proto::machine::{Env, Out, store_error};
@@ -114,7 +114,7 @@ impl Feature for RoomActivity {
         hooks.state::<Watchers>();
         hooks.announce(AddressKind::Rooms, &[ns::RAI]);
         hooks.filter(Filter::FromClient, |cx, stanza| {
-            if cx.place == AddressKind::Rooms && matches!(stanza.kind, Kind::Presence(_)) {
+            if cx.address_kind == AddressKind::Rooms && matches!(stanza.kind, Kind::Presence(_)) {
                 presence(cx, stanza);
             }
             Verdict::Pass
@@ -134,8 +134,8 @@ impl Feature for RoomActivity {
 fn on_event(RoomCx { room, env, out }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let Some(watchers) = room.features.get::<Watchers>() else { return };
     match *event {
-        RoomEvent::MessageSent { is_kept: true, .. } => tell(room, env, out),
-        RoomEvent::Left(user) => left(room, user, out),
+        RoomEvent::MessageSent { is_kept: true, .. } => notify_watchers(room, env, out),
+        RoomEvent::Left(user) => on_left(room, user, out),
         // The store has nothing of a room that is not persistent any more.
         RoomEvent::Configured(_) if !room.is_persistent() => {
             room.change_state::<Watchers>(&Change::Reset, out)
@@ -164,7 +164,7 @@ fn presence(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
 fn register(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let rooms = Key::new(collection::MEMBERSHIPS, cx.session.address.as_str());
     let stanza = stanza.clone();
-    cx.out.ask(Query::Map(rooms), move |session, reply, env, out| {
+    cx.out.query(Query::Map(rooms), move |session, reply, env, out| {
         let rooms = match reply {
             Ok(Reply::Map(rooms)) => rooms,
             Ok(_) => return,
@@ -201,15 +201,15 @@ fn only_for_subscribers(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
 }
 
 /// The account of a member registers a client.
-fn watch(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Answer {
+fn watch(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let client = iq.child("watch", ns::RAI).and_then(|watch| watch.attr("client").map(Box::<str>::from));
     let (Some(from), Some(resource)) = (iq.from.as_ref().filter(|from| from.is_bare()), client) else {
         let text = "Subscribe to the activity of rooms at their service, not at the room.";
-        return Answer::Error(Condition::NotAllowed.text(text));
+        return IqAnswer::Error(Condition::NotAllowed.text(text));
     };
     let user = from.to_bare();
     if !cx.room.is_persistent() || !may_read(cx.room, &user, cx.env) {
-        return Answer::Error(Condition::Forbidden.into());
+        return IqAnswer::Error(Condition::Forbidden.into());
     }
     let newest = cx.room.newest_message_id();
     let known = cx.room.features.get::<Watchers>().and_then(|watchers| watchers.0.get(&user));
@@ -226,11 +226,11 @@ fn watch(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Answer {
     if told {
         deliver(indicator(cx.room), jid.into_iter().collect(), cx.out);
     }
-    Answer::Result(None)
+    IqAnswer::Result(None)
 }
 
 /// A message was added to the history of a room. Notifies the clients that are not in the room, once (§4).
-fn tell(room: &mut Room, env: &Env<'_>, out: &mut Out<Room>) {
+fn notify_watchers(room: &mut Room, env: &Env<'_>, out: &mut Out<Room>) {
     let Some(watchers) = room.features.get::<Watchers>() else { return };
     let (mut told, mut gone) = (vec![], vec![]);
     for (user, watcher) in &watchers.0 {
@@ -250,7 +250,7 @@ fn tell(room: &mut Room, env: &Env<'_>, out: &mut Out<Room>) {
 }
 
 /// A client of this user has left the room. The user has seen all messages so far, so the next one causes a notification.
-fn left(room: &mut Room, user: &BareJid, out: &mut Out<Room>) {
+fn on_left(room: &mut Room, user: &BareJid, out: &mut Out<Room>) {
     let known = room.features.get::<Watchers>().and_then(|watchers| watchers.0.get(user));
     if let Some(mut watcher) = known.cloned() {
         watcher.seen = room.newest_message_id();
@@ -262,7 +262,7 @@ fn left(room: &mut Room, user: &BareJid, out: &mut Out<Room>) {
 fn set(room: &mut Room, user: BareJid, watcher: Option<Watcher>, out: &mut Out<Room>) {
     let json = watcher.as_ref().and_then(|watcher| serde_json::to_string(watcher).ok());
     let field = user.to_string();
-    room.remember_field::<Watchers>(&Change::Set(user, watcher), &field, json, out);
+    room.persist_field::<Watchers>(&Change::Set(user, watcher), &field, json, out);
 }
 
 fn may_read(room: &Room, user: &BareJid, env: &Env<'_>) -> bool {

@@ -6,7 +6,7 @@ use data_encoding::HEXLOWER;
 use minidom::Element;
 use muster_proto::form::{Field, FieldKind};
 use muster_proto::hooks::{
-    AddressKind, Answer, Feature, Hooks, RelayRule, RoomCx, RoomEvent, RoomHookPoint, Spec, State,
+    AddressKind, Feature, Hooks, IqAnswer, RelayRule, RoomCx, RoomEvent, RoomHookPoint, Spec, State,
 };
 use muster_proto::machine::store_error;
 use muster_proto::ns;
@@ -41,9 +41,9 @@ impl State for Hashes {
 
 /// The vCard of a temporary room, as XML. The vCard of a persistent room is in the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Unstored(String);
+struct TemporaryVcard(String);
 
-impl State for Unstored {
+impl State for TemporaryVcard {
     type Change = Self;
     const NAME: &'static str = "avatar-vcard";
 
@@ -59,10 +59,10 @@ impl Feature for RoomAvatar {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.state::<Hashes>();
-        hooks.state::<Unstored>();
+        hooks.state::<TemporaryVcard>();
         hooks.announce(AddressKind::Rooms, &[ns::VCARD]);
         hooks.announce(AddressKind::Room, &[ns::VCARD]);
-        hooks.room_info(details);
+        hooks.room_info(info_field);
         hooks.room_iq(IqType::Get, ns::VCARD, "vCard", read);
         hooks.room_iq(IqType::Set, ns::VCARD, "vCard", |cx, iq| write(cx, iq).into());
         hooks.on_room(RoomHookPoint::Configured, relocate);
@@ -88,27 +88,27 @@ fn picture_only(vcard: &Element) -> Element {
 
 /// Whether the store has the vCard, if there is one. It also has that of a room that is just becoming temporary.
 fn is_stored(room: &Room) -> bool {
-    room.features.get::<Unstored>().is_none()
+    room.features.get::<TemporaryVcard>().is_none()
         && (room.is_persistent() || room.features.get::<Hashes>().is_some())
 }
 
 /// Moves the vCard into the store when the room becomes persistent, and out of it when the room becomes temporary.
 fn relocate(RoomCx { room, out, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let was_persistent = matches!(event, RoomEvent::Configured(old) if old.persistent);
-    match (room.is_persistent(), room.features.get::<Unstored>()) {
-        (true, Some(Unstored(vcard))) => {
+    match (room.is_persistent(), room.features.get::<TemporaryVcard>()) {
+        (true, Some(TemporaryVcard(vcard))) => {
             out.persist(vec![Write::Put(key(room), vcard.clone().into_bytes())]);
-            room.remember_state::<Unstored>(&Unstored::default(), out);
+            room.persist_state::<TemporaryVcard>(&TemporaryVcard::default(), out);
         }
         (false, _) if was_persistent => {
             let hashes = room.features.get::<Hashes>().cloned();
-            out.ask(Query::Document(key(room)), move |room, reply, _, out| {
+            out.query(Query::Document(key(room)), move |room, reply, _, out| {
                 let (Ok(Reply::Document(Some(vcard))), false) = (reply, room.is_persistent()) else { return };
                 if room.features.get::<Hashes>() == hashes.as_ref()
-                    && room.features.get::<Unstored>().is_none()
+                    && room.features.get::<TemporaryVcard>().is_none()
                 {
-                    room.change_state::<Unstored>(
-                        &Unstored(String::from_utf8_lossy(&vcard).into_owned()),
+                    room.change_state::<TemporaryVcard>(
+                        &TemporaryVcard(String::from_utf8_lossy(&vcard).into_owned()),
                         out,
                     );
                 }
@@ -120,7 +120,7 @@ fn relocate(RoomCx { room, out, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>
 }
 
 /// The field of disco#info about the picture.
-fn details(room: &Room, _: bool) -> Option<Field> {
+fn info_field(room: &Room, _: bool) -> Option<Field> {
     let hashes = room.features.get::<Hashes>()?;
     let field = Field::new(FieldKind::TextMulti, "muc#roominfo_avatarhash").label("Avatar hash");
     Some(field.values(hashes.0.iter()))
@@ -130,25 +130,25 @@ fn key(room: &Room) -> Key {
     Key::new(collection::VCARD, room.address.as_str())
 }
 
-fn read(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Answer {
+fn read(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
     if !iq.from.as_ref().is_some_and(|from| cx.room.shows_description(&from.to_bare(), cx.env)) {
-        return Answer::Error(Condition::Forbidden.text("You may not see the picture of this room."));
+        return IqAnswer::Error(Condition::Forbidden.text("You may not see the picture of this room."));
     }
     let none = || Condition::ItemNotFound.text("This room has no picture.");
     if !is_stored(cx.room) {
-        let Some(Unstored(xml)) = cx.room.features.get() else { return Answer::Error(none()) };
-        return Answer::Result(parse(xml.as_bytes()));
+        let Some(TemporaryVcard(xml)) = cx.room.features.get() else { return IqAnswer::Error(none()) };
+        return IqAnswer::Result(parse(xml.as_bytes()));
     }
     let iq = iq.clone();
-    cx.out.ask(Query::Document(key(cx.room)), move |_, reply, _, out| match reply {
+    cx.out.query(Query::Document(key(cx.room)), move |_, reply, _, out| match reply {
         Ok(Reply::Document(Some(stored))) => out.route(vcard::result(&iq, stored.into())),
         Ok(_) => out.refuse(&iq, none()),
         Err(error) => out.refuse(&iq, store_error(&error)),
     });
-    Answer::Later
+    IqAnswer::Deferred
 }
 
-fn write(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn write(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let user = iq.from.as_ref().ok_or(Condition::BadRequest)?.to_bare();
     if cx.room.affiliation(&user, cx.env) < Affiliation::Owner {
         return Err(Condition::Forbidden.text("Only owners can give this room a picture."));
@@ -157,9 +157,9 @@ fn write(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let hashes = hashes(&vcard)?;
     let mut bytes = Vec::with_capacity(iq.inner.len() + 64);
     writer::element(&vcard, "", &mut bytes);
-    let most = cx.env.options.limits.vcard_bytes_max;
-    if bytes.len() > most {
-        let text = format!("The picture is too large: {most} bytes are possible, as text (base64).");
+    let max = cx.env.options.limits.vcard_bytes_max;
+    if bytes.len() > max {
+        let text = format!("The picture is too large: {max} bytes are possible, as text (base64).");
         return Err(Condition::PolicyViolation.text(text));
     }
     let is_empty = vcard.children().next().is_none();
@@ -168,15 +168,15 @@ fn write(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
         (false, true) => (vec![Write::Put(key(cx.room), bytes)], vec![]),
         (false, false) => (vec![], bytes),
     };
-    let unstored = Unstored(String::from_utf8_lossy(&unstored).into_owned());
+    let unstored = TemporaryVcard(String::from_utf8_lossy(&unstored).into_owned());
     cx.room.save_state::<Hashes>(&hashes, writes, iq.clone(), cx.env, cx.out, move |room, iq, _, out| {
         if !room.is_persistent() {
-            room.change_state::<Unstored>(&unstored, out);
+            room.change_state::<TemporaryVcard>(&unstored, out);
         }
         out.route(iq.result(None));
-        room.tell_status(&[104], out);
+        room.broadcast_status(&[104], out);
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// The hashes as XEP-0153 §2.1 has them: SHA-1 of the picture, in hexadecimal digits.

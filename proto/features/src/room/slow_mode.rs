@@ -35,9 +35,9 @@ impl State for RecentSenders {
     type Change = MessageSent;
     const NAME: &'static str = "slow-mode";
 
-    fn apply(&mut self, wrote: MessageSent) {
-        self.0.retain(|_, at| *at > wrote.forgotten);
-        self.0.insert(wrote.user, wrote.at);
+    fn apply(&mut self, sent: MessageSent) {
+        self.0.retain(|_, at| *at > sent.forgotten);
+        self.0.insert(sent.user, sent.at);
     }
 }
 
@@ -50,7 +50,7 @@ impl Feature for SlowMode {
         hooks.state::<RecentSenders>();
         let field = Field::text(DURATION).label("Seconds between two messages of a user (0: no limit)");
         hooks.room_setting(field.value("0"), |value| value.trim().parse::<u32>().is_ok());
-        hooks.room_filter(RoomFilter::OutOf, writes);
+        hooks.room_filter(RoomFilter::Outgoing, check_message);
         hooks.room_info(|room, _| {
             let seconds = Some(duration(room)).filter(|seconds| *seconds > 0)?;
             let field = Field::text("muc#roominfo_slow_mode_duration").label("Seconds between two messages");
@@ -65,7 +65,7 @@ fn duration(room: &Room) -> u32 {
 }
 
 /// All connections and nicknames of a user count together (§9).
-fn writes(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
+fn check_message(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
     let seconds = duration(cx.room);
     if seconds == 0 || !message.facts.contains(Facts::BODY) {
         return Verdict::Pass;

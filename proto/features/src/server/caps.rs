@@ -36,9 +36,10 @@ fn stream_feature(domain: &Domain, env: &Env<'_>) -> Element {
 /// The identities and features of a domain.
 pub fn host(domain: &Domain, env: &Env<'_>) -> Info {
     let search = domain.search.then_some(ns::SEARCH);
-    let info =
-        Info::new("server", "im", "Muster").with(env.features.announced(AddressKind::Host)).with(search);
-    env.features.descriptions(domain).into_iter().fold(info, Info::form)
+    let info = Info::new("server", "im", "Muster")
+        .with_features(env.features.announced(AddressKind::Host))
+        .with_features(search);
+    env.features.disco_forms(domain).into_iter().fold(info, Info::with_form)
 }
 
 /// The disco node of the current capabilities of the server (§6.2).

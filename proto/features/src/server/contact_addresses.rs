@@ -17,7 +17,7 @@ impl Feature for ContactAddresses {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        hooks.describe(form);
+        hooks.disco_form(form);
     }
 }
 

@@ -3,15 +3,15 @@
 use minidom::Element;
 use muster_proto::disco::{Identity, Info, Item, items};
 use muster_proto::handler;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
 use muster_proto::ns;
 use muster_proto::pubsub;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 
 use super::{caps, upload};
 use crate::admin::adhoc;
+use crate::is_trusted_sender;
 use crate::room::channel_search;
-use crate::trusts;
 
 /// XEP-0030.
 pub struct Disco;
@@ -32,36 +32,36 @@ impl Feature for Disco {
         }
         hooks.iq_get(AddressKind::Account, ns::DISCO_INFO, "query", |cx, iq| {
             let query = iq.child("query", ns::DISCO_INFO);
-            account_info(cx, iq, node_of(query.as_ref())).map(|query| Answer::Result(Some(query))).into()
+            account_info(cx, iq, node_of(query.as_ref())).map(|query| IqAnswer::Result(Some(query))).into()
         });
         hooks.iq_get(AddressKind::Account, ns::DISCO_ITEMS, "query", |cx, iq| {
             let query = iq.child("query", ns::DISCO_ITEMS);
-            Answer::Result(Some(account_items(cx, iq, node_of(query.as_ref()))))
+            IqAnswer::Result(Some(account_items(cx, iq, node_of(query.as_ref()))))
         });
     }
 }
 
-fn info(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Answer {
+fn info(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> IqAnswer {
     let query = iq.child("query", ns::DISCO_INFO);
     let node = node_of(query.as_ref());
-    let info = match cx.place {
+    let info = match cx.address_kind {
         AddressKind::PubSub => Ok(service_info(cx)),
         AddressKind::Rooms => rooms_info(cx, node),
         AddressKind::Upload => upload::info(cx, node),
         _ => host_info(cx, iq, node),
     };
-    info.map(|query| Answer::Result(Some(query))).into()
+    info.map(|query| IqAnswer::Result(Some(query))).into()
 }
 
-fn items_of(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Answer {
+fn items_of(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> IqAnswer {
     let query = iq.child("query", ns::DISCO_ITEMS);
     let node = node_of(query.as_ref());
-    match cx.place {
+    match cx.address_kind {
         AddressKind::PubSub => pubsub::service::answer(cx, iq).into(),
-        AddressKind::Upload => Answer::Result(Some(items(node, []))),
-        AddressKind::Rooms if node.is_some() => Answer::Error(Condition::ItemNotFound.into()),
+        AddressKind::Upload => IqAnswer::Result(Some(items(node, []))),
+        AddressKind::Rooms if node.is_some() => IqAnswer::Error(Condition::ItemNotFound.into()),
         AddressKind::Rooms => channel_search::list(cx, iq).into(),
-        _ => host_items(cx, iq, node).map(|query| Answer::Result(Some(query))).into(),
+        _ => host_items(cx, iq, node).map(|query| IqAnswer::Result(Some(query))).into(),
     }
 }
 
@@ -80,14 +80,14 @@ fn host_info(
         None => Ok(caps::host(domain, cx.env).to_element(None)),
         Some(asked) if asked == caps::node(domain, cx.env) => Ok(caps::host(domain, cx.env).to_element(node)),
         Some(ns::COMMANDS) => {
-            let info =
-                Info::new("automation", "command-list", "Commands").with([ns::DISCO_INFO, ns::DISCO_ITEMS]);
+            let info = Info::new("automation", "command-list", "Commands")
+                .with_features([ns::DISCO_INFO, ns::DISCO_ITEMS]);
             Ok(info.to_element(node))
         }
         Some(asked) => {
             let command = adhoc::find(cx, iq, asked)?;
             let info = Info::new("automation", "command-node", command.name());
-            Ok(info.with([ns::DISCO_INFO, ns::COMMANDS, ns::DATA]).to_element(node))
+            Ok(info.with_features([ns::DISCO_INFO, ns::COMMANDS, ns::DATA]).to_element(node))
         }
     }
 }
@@ -123,7 +123,7 @@ fn host_items(
 
 /// Strangers must not learn whether an account exists (§8).
 fn account_info(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Element, StanzaError> {
-    if !trusts(cx, iq) {
+    if !is_trusted_sender(cx, iq) {
         return Err(Condition::ServiceUnavailable.into());
     }
     if let Some(node) = node {
@@ -139,13 +139,16 @@ fn account_info(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Elem
     let mut info = Info::new("account", kind, "");
     info.identities.push(Identity { category: "pubsub", kind: "pep", name: String::new() });
     let full_text = cx.env.options.archive_search.then_some(ns::FULL_TEXT);
-    Ok(info.with(cx.env.features.announced(AddressKind::Account)).with(full_text).to_element(None))
+    Ok(info
+        .with_features(cx.env.features.announced(AddressKind::Account))
+        .with_features(full_text)
+        .to_element(None))
 }
 
 /// Strangers get an empty list for any node (§8).
 fn account_items(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Element {
     match node {
-        _ if !trusts(cx, iq) => items(node, []),
+        _ if !is_trusted_sender(cx, iq) => items(node, []),
         Some(ns::COMMANDS) => {
             let (address, commands) = (cx.session.address.as_str(), adhoc::commands_for(cx, iq));
             items(node, commands.map(|command| (address, Some(command.node()), Some(command.name()))))
@@ -168,14 +171,14 @@ fn nodes<'a>(cx: &'a Cx<'_, '_>, iq: &Stanza, mut others: Vec<Item<'a>>) -> Elem
 
 fn service_info(cx: &Cx<'_, '_, impl Responder>) -> Element {
     let features = cx.env.features.announced(AddressKind::PubSub);
-    Info::new("pubsub", "service", "Publish-subscribe").with(features).to_element(None)
+    Info::new("pubsub", "service", "Publish-subscribe").with_features(features).to_element(None)
 }
 
 fn rooms_info(cx: &Cx<'_, '_, impl Responder>, node: Option<&str>) -> Result<Element, StanzaError> {
     match node {
         None => {
             let features = cx.env.features.announced(AddressKind::Rooms);
-            Ok(Info::new("conference", "text", "Rooms").with(features).to_element(None))
+            Ok(Info::new("conference", "text", "Rooms").with_features(features).to_element(None))
         }
         Some(_) => Err(Condition::ItemNotFound.into()),
     }

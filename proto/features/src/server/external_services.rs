@@ -9,7 +9,7 @@ use minidom::Element;
 use muster_proto::calls::{CallServer, CallServers};
 use muster_proto::datetime;
 use muster_proto::handler;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, HookPoint, Hooks, Responder, Spec, State};
+use muster_proto::hooks::{AddressKind, Cx, Feature, HookPoint, Hooks, IqAnswer, Responder, Spec, State};
 use muster_proto::machine::{Env, Timestamp};
 use muster_proto::ns;
 use muster_proto::sasl::Hash;
@@ -58,25 +58,27 @@ impl Feature for ExternalServices {
 }
 
 /// §3.1, §3.2.
-fn services(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn services(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let cx = &mut cx.as_account().ok_or_else(not_local)?;
     let request = iq.child("services", ns::EXTERNAL_SERVICES).ok_or(Condition::BadRequest)?;
     let kind = request.attr("type");
-    let found = offered(cx, |server| kind.is_none_or(|kind| server.kind == kind));
-    Ok(Answer::Result(Some(el("services", ns::EXTERNAL_SERVICES).with_some("type", kind).children_of(found))))
+    let found = offer_services(cx, |server| kind.is_none_or(|kind| server.kind == kind));
+    Ok(IqAnswer::Result(Some(
+        el("services", ns::EXTERNAL_SERVICES).with_some("type", kind).children_of(found),
+    )))
 }
 
 /// §3.3.
-fn credentials(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn credentials(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let cx = &mut cx.as_account().ok_or_else(not_local)?;
     let request = iq.child("credentials", ns::EXTERNAL_SERVICES).ok_or(Condition::BadRequest)?;
     let wanted = request.get_child("service", ns::EXTERNAL_SERVICES).ok_or(Condition::BadRequest)?;
-    let found = offered(cx, |server| {
+    let found = offer_services(cx, |server| {
         let port = wanted.attr("port").is_none_or(|port| port == server.port.to_string());
         port && wanted.attr("host") == Some(&server.host) && wanted.attr("type") == Some(&server.kind)
     });
     match found.iter().any(|service| service.attr("password").is_some()) {
-        true => Ok(Answer::Result(Some(el("credentials", ns::EXTERNAL_SERVICES).children_of(found)))),
+        true => Ok(IqAnswer::Result(Some(el("credentials", ns::EXTERNAL_SERVICES).children_of(found)))),
         false => Err(Condition::ItemNotFound.text("There are no credentials for this service.")),
     }
 }
@@ -86,7 +88,7 @@ fn not_local() -> StanzaError {
 }
 
 /// The selected servers. If they have credentials, a renewal is scheduled for the client.
-fn offered(cx: &mut Cx<'_, '_>, is_wanted: impl Fn(&CallServer) -> bool) -> Vec<Element> {
+fn offer_services(cx: &mut Cx<'_, '_>, is_wanted: impl Fn(&CallServer) -> bool) -> Vec<Element> {
     let Some(calls) = cx.env.options.calls.clone() else { return vec![] };
     let wanted = calls.servers.iter().filter(|server| is_wanted(server));
     let services: Vec<_> = wanted.map(|server| service(server, &calls, cx.session, cx.env)).collect();

@@ -21,10 +21,10 @@ const HELD_BYTES_MAX: usize = 1024 * 1024;
 
 /// The clients with open queries, by session.
 #[derive(Clone, Debug, Default)]
-struct Queries(BTreeMap<u64, Asked>);
+struct Queries(BTreeMap<u64, PendingQuery>);
 
 #[derive(Clone, Debug, Default)]
-struct Asked {
+struct PendingQuery {
     /// The number of open queries.
     open: usize,
     /// The events that wait for the answer.
@@ -92,12 +92,12 @@ pub(crate) fn register(hooks: &mut Hooks) {
     hooks.state::<CapsCache>();
     hooks.state::<CapsId>();
     hooks.state::<OwnInterests>();
-    hooks.on(HookPoint::Sent, sent);
+    hooks.on(HookPoint::Sent, on_sent);
     hooks.on(HookPoint::Delivered, to_negative_priorities);
     hooks.on(HookPoint::Available, own_last_items);
-    hooks.on(HookPoint::Resumed, |cx, _| cx.sid.into_iter().for_each(|sid| ask_again(cx, sid)));
+    hooks.on(HookPoint::Resumed, |cx, _| cx.sid.into_iter().for_each(|sid| retry_query(cx, sid)));
     hooks.filter(Filter::Probe, request_last_items);
-    hooks.filter(Filter::ToAccount, approved);
+    hooks.filter(Filter::ToAccount, on_subscription_approved);
     hooks.filter(Filter::ToClient, filter);
 }
 
@@ -116,61 +116,64 @@ fn own_answer(client: &Resource) -> Option<&OwnInterests> {
 }
 
 /// The nodes that a client wants. `None`: it has announced capabilities, but their meaning is unknown.
-fn wanted<'a>(session: &'a Session, client: &'a Resource) -> Option<&'a [String]> {
+fn wanted_nodes<'a>(session: &'a Session, client: &'a Resource) -> Option<&'a [String]> {
     let Some(id) = id_of(client) else { return Some(&[]) };
     let own = own_answer(client).filter(|own| !own.has_failed).map(|own| own.nodes.as_slice());
     own.or_else(|| cached(session, id).filter(|_| is_verifiable(id)))
 }
 
 /// The nodes whose last items a client has got, or gets when it becomes available.
-fn served<'a>(session: &'a Session, client: &'a Resource) -> &'a [String] {
+fn effective_nodes<'a>(session: &'a Session, client: &'a Resource) -> &'a [String] {
     let before = || client.features.get::<OwnInterests>().map(|own| own.nodes.as_slice());
-    wanted(session, client).or_else(before).or_else(|| cached(session, id_of(client)?)).unwrap_or_default()
+    wanted_nodes(session, client)
+        .or_else(before)
+        .or_else(|| cached(session, id_of(client)?))
+        .unwrap_or_default()
 }
 
 /// Whether a client of the user can want the events of a node.
 pub fn is_wanted(session: &Session, node: &str) -> bool {
     session
         .available()
-        .any(|client| wanted(session, client).is_none_or(|all| all.iter().any(|it| it == node)))
+        .any(|client| wanted_nodes(session, client).is_none_or(|all| all.iter().any(|it| it == node)))
 }
 
 /// A client has sent a stanza. Its presence to all contacts can announce its capabilities for the first time, or changed ones.
-fn sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let (Event::Sent(stanza), Some(sid)) = (event, cx.sid) else { return };
     // An answer can come after its timeout, or reach a new owner of the account. Then the query is repeated.
     if stanza.kind == Kind::Iq(IqType::Result) {
-        return ask_again(cx, sid);
+        return retry_query(cx, sid);
     }
     if stanza.kind != Kind::Presence(PresenceType::Available) || stanza.to.is_some() {
         return;
     }
     let repeated = || Some(Caps { id: id_of(cx.session.resource(sid)?)?.to_owned(), node: None });
     if let Some(caps) = Caps::of(stanza).or_else(repeated) {
-        announce(cx, sid, caps);
+        resolve_caps(cx, sid, caps);
     }
 }
 
 /// Repeats the query to a connected client, unless it has answered or a query is open.
-fn ask_again(cx: &mut Cx<'_, '_>, sid: u64) {
+fn retry_query(cx: &mut Cx<'_, '_>, sid: u64) {
     let is_asked = cx.session.transient().existing().is_some_and(|Queries(all)| all.contains_key(&sid));
     let Some(client) = cx.session.resource(sid).filter(|client| !is_asked && client.is_attached()) else {
         return;
     };
-    if let (Some(id), None, None) = (id_of(client), own_answer(client), wanted(cx.session, client)) {
+    if let (Some(id), None, None) = (id_of(client), own_answer(client), wanted_nodes(cx.session, client)) {
         let caps = client.presence.as_ref().and_then(Caps::of);
         let caps = caps.unwrap_or_else(|| Caps { id: id.to_owned(), node: None });
-        announce(cx, sid, caps);
+        resolve_caps(cx, sid, caps);
     }
 }
 
 /// Finds the nodes for the capabilities of a client: in the cache, or by a query.
-fn announce(cx: &mut Cx<'_, '_>, sid: u64, caps: Caps) {
+fn resolve_caps(cx: &mut Cx<'_, '_>, sid: u64, caps: Caps) {
     let Some(client) = cx.session.resource(sid) else { return };
-    if id_of(client) == Some(&caps.id) && wanted(cx.session, client).is_some() {
+    if id_of(client) == Some(&caps.id) && wanted_nodes(cx.session, client).is_some() {
         return;
     }
-    let (before, to) = (served(cx.session, client).to_vec(), client.jid.clone().into());
+    let (before, to) = (effective_nodes(cx.session, client).to_vec(), client.jid.clone().into());
     if cx
         .session
         .features
@@ -181,14 +184,14 @@ fn announce(cx: &mut Cx<'_, '_>, sid: u64, caps: Caps) {
     }
     cx.change_client::<CapsId>(sid, &caps.id);
     if cached(cx.session, &caps.id).is_some() {
-        return resolved(cx, sid, &OwnInterests::default(), &before);
+        return on_resolved(cx, sid, &OwnInterests::default(), &before);
     }
     cx.change_client::<OwnInterests>(sid, &OwnInterests { nodes: before, ..OwnInterests::default() });
     cx.session.transient().value::<Queries>().0.entry(sid).or_default().open += 1;
     let query = caps.query();
     cx.session.request(IqType::Get, to, &query, cx.env, cx.out, move |session, answer, env, out| {
         if let Some(answer) = answer {
-            answered(&mut Cx::of_account(session, env, out), sid, caps, answer);
+            on_response(&mut Cx::of_account(session, env, out), sid, caps, answer);
         }
         // Events that still wait are replaced by the last items, when the client answers a later query.
         let Queries(all) = session.transient().value();
@@ -197,28 +200,29 @@ fn announce(cx: &mut Cx<'_, '_>, sid: u64, caps: Caps) {
     });
 }
 
-fn answered(cx: &mut Cx<'_, '_>, sid: u64, caps: Caps, answer: &Stanza) {
+fn on_response(cx: &mut Cx<'_, '_>, sid: u64, caps: Caps, answer: &Stanza) {
     let is_waiting =
-        |client: &&Resource| id_of(client) == Some(&caps.id) && wanted(cx.session, client).is_none();
+        |client: &&Resource| id_of(client) == Some(&caps.id) && wanted_nodes(cx.session, client).is_none();
     let waiting = cx.session.resources.iter().filter(is_waiting);
-    let mut waiting: BTreeMap<_, _> = waiting.map(|it| (it.sid, served(cx.session, it).to_vec())).collect();
+    let mut waiting: BTreeMap<_, _> =
+        waiting.map(|it| (it.sid, effective_nodes(cx.session, it).to_vec())).collect();
     match caps.interests(answer) {
         Some(interests) if interests.is_verified && !waiting.is_empty() => {
             cx.persist::<CapsCache>(&(caps.id, interests.nodes));
-            waiting.iter().for_each(|(sid, before)| resolved(cx, *sid, &OwnInterests::default(), before));
+            waiting.iter().for_each(|(sid, before)| on_resolved(cx, *sid, &OwnInterests::default(), before));
         }
         interests => {
             let Some(before) = waiting.remove(&sid) else { return };
             let has_failed = interests.is_none();
             let nodes = interests.map_or_else(|| before.clone(), |interests| interests.nodes);
-            resolved(cx, sid, &OwnInterests { caps: caps.id, has_failed, nodes }, &before);
+            on_resolved(cx, sid, &OwnInterests { caps: caps.id, has_failed, nodes }, &before);
         }
     }
 }
 
 /// The nodes of a client are known now. It gets the events that have waited, and the last items of the nodes that are not in
 /// `before` (XEP-0163 §4.3.4). Other servers see the capabilities in its presence.
-fn resolved(cx: &mut Cx<'_, '_>, sid: u64, own: &OwnInterests, before: &[String]) {
+fn on_resolved(cx: &mut Cx<'_, '_>, sid: u64, own: &OwnInterests, before: &[String]) {
     cx.change_client::<OwnInterests>(sid, own);
     // The last item of a node is not requested again if it has just been published.
     let mut published = BTreeMap::<Jid, Vec<String>>::new();
@@ -229,7 +233,8 @@ fn resolved(cx: &mut Cx<'_, '_>, sid: u64, own: &OwnInterests, before: &[String]
         cx.deliver(sid, event);
     }
     let Some(client) = cx.session.resource(sid).filter(|client| client.is_available()) else { return };
-    let new: Vec<_> = served(cx.session, client).iter().filter(|it| !before.contains(it)).cloned().collect();
+    let new: Vec<_> =
+        effective_nodes(cx.session, client).iter().filter(|it| !before.contains(it)).cloned().collect();
     if new.is_empty() {
         return;
     }
@@ -258,21 +263,21 @@ fn resolved(cx: &mut Cx<'_, '_>, sid: u64, own: &OwnInterests, before: &[String]
 /// A client has come online, and gets the last items of its own account.
 fn own_last_items(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
     let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return };
-    let (jid, nodes) = (client.jid.clone(), served(cx.session, client).to_vec());
+    let (jid, nodes) = (client.jid.clone(), effective_nodes(cx.session, client).to_vec());
     last::to_client(cx, &jid, &nodes, SendLast::OnPresence);
 }
 
 /// A client has come online. Its probe tells local contacts which last items it wants.
 fn request_last_items(cx: &mut Cx<'_, '_>, probe: &mut Stanza) -> Verdict {
     if let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) {
-        probe.push(&last::request(last::AT_LOGIN, served(cx.session, client)));
+        probe.push(&last::request(last::AT_LOGIN, effective_nodes(cx.session, client)));
     }
     Verdict::Pass
 }
 
 /// A contact at another server approves a subscription, and does not get the user's presence. A probe tells its server which
 /// clients are online.
-fn approved(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
+fn on_subscription_approved(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if stanza.kind == Kind::Presence(PresenceType::Subscribed)
         && let Some(contact) =
             stanza.from.as_ref().filter(|it| remote::is_remote(it, cx.env)).map(Jid::to_bare)
@@ -339,12 +344,12 @@ fn filter(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         return Verdict::Pass;
     };
     let Some((node, _)) = filtered_node(cx, stanza) else { return Verdict::Pass };
-    ask_again(cx, sid);
+    retry_query(cx, sid);
     let Some(client) = cx.session.resource(sid) else { return Verdict::Drop };
-    if served(cx.session, client).contains(&node) {
+    if effective_nodes(cx.session, client).contains(&node) {
         return Verdict::Pass;
     }
-    if wanted(cx.session, client).is_none() && own_answer(client).is_none() {
+    if wanted_nodes(cx.session, client).is_none() && own_answer(client).is_none() {
         hold(cx, sid, stanza);
     }
     Verdict::Drop

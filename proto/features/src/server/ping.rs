@@ -1,11 +1,11 @@
 //! XMPP Ping (XEP-0199): answers pings to the server, its services and accounts. Pings between clients pass by.
 
 use muster_proto::handler;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Spec};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Spec};
 use muster_proto::ns;
 use muster_proto::stanza::{Condition, IqType, Stanza};
 
-use crate::trusts;
+use crate::is_trusted_sender;
 
 /// XEP-0199.
 pub struct Ping;
@@ -18,7 +18,7 @@ impl Feature for Ping {
     fn register(&self, hooks: &mut Hooks) {
         for place in AddressKind::HOSTS {
             hooks.announce(place, &[ns::PING]);
-            hooks.host_iq(place, IqType::Get, ns::PING, "ping", handler!(|_, _| Answer::Result(None)));
+            hooks.host_iq(place, IqType::Get, ns::PING, "ping", handler!(|_, _| IqAnswer::Result(None)));
         }
         hooks.announce(AddressKind::Account, &[ns::PING]);
         hooks.iq_get(AddressKind::Account, ns::PING, "ping", answer);
@@ -26,10 +26,10 @@ impl Feature for Ping {
 }
 
 /// An answer would tell a stranger that the account exists (§5).
-fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
-    match trusts(cx, iq) {
-        true => Answer::Result(None),
-        false => Answer::Error(Condition::ServiceUnavailable.into()),
+fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
+    match is_trusted_sender(cx, iq) {
+        true => IqAnswer::Result(None),
+        false => IqAnswer::Error(Condition::ServiceUnavailable.into()),
     }
 }
 

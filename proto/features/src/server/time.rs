@@ -2,7 +2,7 @@
 
 use muster_proto::datetime;
 use muster_proto::handler;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
 use muster_proto::ns;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::xml::{Build, el};
@@ -21,10 +21,10 @@ impl Feature for Time {
     }
 }
 
-fn now(cx: &mut Cx<'_, '_, impl Responder>, _: &Stanza) -> Answer {
+fn now(cx: &mut Cx<'_, '_, impl Responder>, _: &Stanza) -> IqAnswer {
     let offset = el("tzo", ns::TIME).text_of("+00:00");
     let utc = el("utc", ns::TIME).text_of(datetime::stamp(cx.env.now));
-    Answer::Result(Some(el("time", ns::TIME).child(offset).child(utc)))
+    IqAnswer::Result(Some(el("time", ns::TIME).child(offset).child(utc)))
 }
 
 #[cfg(test)]

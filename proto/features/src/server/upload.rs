@@ -9,7 +9,7 @@ use muster_proto::accounts::files;
 use muster_proto::datetime;
 use muster_proto::disco::Info;
 use muster_proto::form::{Field, Form, FormKind};
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Handler, Hooks, Responder, Spec, State};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Handler, Hooks, IqAnswer, Responder, Spec, State};
 use muster_proto::host::Host;
 use muster_proto::machine::{Env, Machine, Out, Timestamp, store_error};
 use muster_proto::ns;
@@ -47,11 +47,11 @@ impl State for UploadUsage {
     type Change = SlotGranted;
     const NAME: &'static str = "uploaded";
 
-    fn apply(&mut self, given: SlotGranted) {
-        self.0.retain(|(day, _)| *day >= given.since);
-        match self.0.iter_mut().find(|(day, _)| *day == given.day) {
-            Some((_, sum)) => *sum += given.bytes,
-            None => self.0.push((given.day, given.bytes)),
+    fn apply(&mut self, granted: SlotGranted) {
+        self.0.retain(|(day, _)| *day >= granted.since);
+        match self.0.iter_mut().find(|(day, _)| *day == granted.day) {
+            Some((_, sum)) => *sum += granted.bytes,
+            None => self.0.push((granted.day, granted.bytes)),
         }
     }
 }
@@ -80,7 +80,7 @@ pub(crate) fn info(cx: &Cx<'_, '_, impl Responder>, node: Option<&str>) -> Resul
     let size = Field::text("max-file-size").value(upload.file_bytes_max.to_string());
     let form = Form::new(FormKind::Result, ns::HTTP_UPLOAD).field(size);
     let features = cx.env.features.announced(AddressKind::Upload);
-    Ok(Info::new("store", "file", "Files").with(features).form(form).to_element(None))
+    Ok(Info::new("store", "file", "Files").with_features(features).with_form(form).to_element(None))
 }
 
 fn forbidden() -> StanzaError {
@@ -88,32 +88,32 @@ fn forbidden() -> StanzaError {
 }
 
 /// Answers a user of this server.
-fn for_account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn for_account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let upload = cx.env.options.upload.as_deref().ok_or(Condition::ServiceUnavailable)?;
     if cx.session.anonymous {
         return Err(forbidden());
     }
     let usage = cx.session.features.get::<UploadUsage>();
-    let Some((slot, given)) = grant(iq, upload, usage, upload.account_bytes_max, cx.env, cx.out)? else {
-        return Ok(Answer::Later);
+    let Some((slot, granted)) = grant(iq, upload, usage, upload.account_bytes_max, cx.env, cx.out)? else {
+        return Ok(IqAnswer::Deferred);
     };
     let iq = iq.clone();
     let id = cx.session.next_event(cx.env.now);
-    let writes = files::record(&cx.session.address, id, &slot.place, given.since);
-    cx.save_with::<UploadUsage>(&given, writes, move |_, saved, _, out| match saved {
+    let writes = files::record(&cx.session.address, id, &slot.location, granted.since);
+    cx.save_with::<UploadUsage>(&granted, writes, move |_, saved, _, out| match saved {
         Ok(()) => out.route(iq.result(Some(&element(&slot)))),
         Err(error) => out.refuse(&iq, error),
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// Answers a component. It can invent addresses, so all of them share one quota.
-fn for_component(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn for_component(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let upload = cx.env.options.upload.clone().ok_or(Condition::ServiceUnavailable)?;
     let component = iq.from.as_ref().and_then(|from| cx.env.options.component(from.domain().as_str()));
     let field = format!("{} {}", UploadUsage::NAME, component.ok_or_else(forbidden)?.name);
     let (key, iq) = (Key::new(collection::FEATURES, cx.session.address.as_str()), iq.clone());
-    cx.out.ask(Query::Field(key.clone(), field.clone()), move |host, reply, env, out| {
+    cx.out.query(Query::Field(key.clone(), field.clone()), move |host, reply, env, out| {
         let stored = match reply {
             Ok(Reply::Document(Some(json))) => serde_json::from_slice(&json).unwrap_or_default(),
             Ok(_) => UploadUsage::default(),
@@ -132,7 +132,7 @@ fn for_component(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<Answer, Stanz
             Err(error) => out.refuse(&iq, store_error(&error)),
         });
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// Makes a slot, which the caller must count (§4). `None`: the request exceeds a limit, and its sender has got the error.
@@ -156,12 +156,12 @@ fn grant(
     }
     let today = day(env.now);
     let since = today.saturating_sub(upload.days_max);
-    let given = SlotGranted { day: today, bytes: bytes.max(upload.account_bytes_max / SLOTS_MAX), since };
+    let granted = SlotGranted { day: today, bytes: bytes.max(upload.account_bytes_max / SLOTS_MAX), since };
     let refusal = match bytes > upload.file_bytes_max {
         true => Some(too_large(upload.file_bytes_max)),
         false => usage
-            .and_then(|usage| wait_for_space(usage, &given, quota, upload.days_max))
-            .map(|again| no_space(quota, upload.days_max, again)),
+            .and_then(|usage| retry_time(usage, &granted, quota, upload.days_max))
+            .map(|retry_at| quota_exceeded(quota, upload.days_max, retry_at)),
     };
     if let Some((error, detail)) = refusal {
         iq.error_with(&error.to_element().child(detail)).into_iter().for_each(|answer| out.route(answer));
@@ -169,7 +169,7 @@ fn grant(
     }
     let media_type = request.attr("content-type").filter(|kind| !kind.is_empty()).map(ToOwned::to_owned);
     let unique = format!("{from}\n{}\n{}", env.now.0, env.random);
-    Ok(Some((upload.slot(name, &UploadRequest { bytes, media_type }, &unique, env.now), given)))
+    Ok(Some((upload.slot(name, &UploadRequest { bytes, media_type }, &unique, env.now), granted)))
 }
 
 fn element(slot: &Slot) -> Element {
@@ -178,19 +178,19 @@ fn element(slot: &Slot) -> Element {
 }
 
 /// The time at which the slot fits into the quota. `None`: it fits now.
-fn wait_for_space(usage: &UploadUsage, slot: &SlotGranted, quota: u64, days_max: u64) -> Option<Timestamp> {
+fn retry_time(usage: &UploadUsage, slot: &SlotGranted, quota: u64, days_max: u64) -> Option<Timestamp> {
     let mut days: Vec<_> = usage.0.iter().filter(|(day, _)| *day >= slot.since).collect();
     days.sort_unstable();
     let mut sum = days.iter().map(|(_, sum)| sum).sum::<u64>().saturating_add(slot.bytes);
-    let mut again = None;
+    let mut retry_at = None;
     for (day, bytes) in days {
         if sum <= quota {
             break;
         }
         sum -= bytes;
-        again = Some(Timestamp((day + days_max + 1) * 86_400_000));
+        retry_at = Some(Timestamp((day + days_max + 1) * 86_400_000));
     }
-    again
+    retry_at
 }
 
 /// §6: the client learns the limit.
@@ -201,9 +201,9 @@ fn too_large(bytes_max: u64) -> (StanzaError, Element) {
 }
 
 /// §6: the client learns when to try again.
-fn no_space(quota: u64, days_max: u64, again: Timestamp) -> (StanzaError, Element) {
+fn quota_exceeded(quota: u64, days_max: u64, retry_at: Timestamp) -> (StanzaError, Element) {
     let text = format!("You have sent too many files. You can send {} in {days_max} days.", size(quota));
-    let retry = el("retry", ns::HTTP_UPLOAD).with("stamp", datetime::stamp(again));
+    let retry = el("retry", ns::HTTP_UPLOAD).with("stamp", datetime::stamp(retry_at));
     (Condition::ResourceConstraint.text(text), retry)
 }
 

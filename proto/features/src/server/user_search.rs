@@ -6,7 +6,7 @@ use jid::BareJid;
 use minidom::Element;
 use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::form::Form;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
 use muster_proto::machine::{Env, Out, store_error};
 use muster_proto::ns;
 use muster_proto::session::Session;
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::is_own;
 
 /// The maximum number of users in one result.
-const FOUND_MAX: usize = 100;
+const RESULTS_MAX: usize = 100;
 /// Entries of the directory that are read for one point of `limits.work_per_minute_max`.
 const ENTRIES_PER_POINT: usize = 20;
 /// Points for the check of one candidate.
@@ -82,8 +82,8 @@ impl Feature for UserSearch {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        hooks.iq_get(AddressKind::Host, ns::SEARCH, "query", |cx, iq| ask(cx, iq).into());
-        hooks.iq_set(AddressKind::Host, ns::SEARCH, "query", |cx, iq| ask(cx, iq).into());
+        hooks.iq_get(AddressKind::Host, ns::SEARCH, "query", |cx, iq| handle_search(cx, iq).into());
+        hooks.iq_set(AddressKind::Host, ns::SEARCH, "query", |cx, iq| handle_search(cx, iq).into());
     }
 }
 
@@ -93,7 +93,7 @@ fn directory(domain: &str) -> Key {
 }
 
 /// The write that puts the public part of a user's vCard into the directory.
-pub(crate) fn listing(session: &Session, vcard: &Element, env: &Env<'_>) -> Option<Write> {
+pub(crate) fn directory_write(session: &Session, vcard: &Element, env: &Env<'_>) -> Option<Write> {
     let domain = env.options.domain(session.address.domain().as_str()).filter(|domain| domain.search)?;
     let (entry, account) = (Entry::of(vcard), session.address.to_string());
     Some(match entry == Entry::default() {
@@ -105,7 +105,7 @@ pub(crate) fn listing(session: &Session, vcard: &Element, env: &Env<'_>) -> Opti
     })
 }
 
-fn ask(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
+fn handle_search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let name = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
     let domain = cx.env.options.domain(name).filter(|domain| domain.search);
     // Users of other domains cannot search this one.
@@ -113,7 +113,7 @@ fn ask(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     let domain = domain.ok_or(Condition::ServiceUnavailable)?;
     let query = iq.child("query", ns::SEARCH).ok_or(Condition::BadRequest)?;
     if iq.kind == Kind::Iq(IqType::Get) {
-        return Ok(Answer::Result(Some(fields())));
+        return Ok(IqAnswer::Result(Some(fields())));
     }
     let form = Form::inside(&query)?;
     let text = |name: &str| {
@@ -128,7 +128,7 @@ fn ask(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
     // Users without a vCard are found by their user names.
     let prefix = text("nick").filter(|_| wanted.len() == 1);
     let (iq, has_form) = (iq.clone(), form.is_some());
-    cx.out.ask(Query::Map(directory(&domain.name)), move |session, reply, env, out| match reply {
+    cx.out.query(Query::Map(directory(&domain.name)), move |session, reply, env, out| match reply {
         Ok(Reply::Map(all)) => {
             let read = (all.len() / ENTRIES_PER_POINT) as u64;
             let candidates = candidates(all, &wanted);
@@ -139,11 +139,11 @@ fn ask(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
         Ok(_) => out.refuse(&iq, Condition::InternalServerError),
         Err(error) => out.refuse(&iq, store_error(&error)),
     });
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// Whether a request for a vCard comes from a search, which needs no picture.
-pub(crate) fn is_check(iq: &Stanza) -> bool {
+pub(crate) fn is_search_request(iq: &Stanza) -> bool {
     iq.child("vCard", ns::VCARD).is_some_and(|vcard| vcard.has_child("query", ns::SEARCH))
 }
 
@@ -193,9 +193,9 @@ impl Search {
     fn finish(self, session: &Session, out: &mut Out<Session>) {
         let Self { iq, has_form, prefix, found, .. } = self;
         let Some(prefix) = prefix else { return out.route(iq.result(Some(&result(&found, has_form)))) };
-        let names = FieldRange { prefix, limit: FOUND_MAX, ..FieldRange::default() };
+        let names = FieldRange { prefix, limit: RESULTS_MAX, ..FieldRange::default() };
         let query = AccountQuery::List(session.address.domain().as_str().into(), Selection::All, names);
-        out.ask(query, move |_, reply, _, out| match reply {
+        out.query(query, move |_, reply, _, out| match reply {
             Ok(named) => out.route(iq.result(Some(&result(&with_names(found, named), has_form)))),
             Err(error) => out.refuse(&iq, store_error(&error)),
         });
@@ -206,7 +206,7 @@ impl Search {
 fn with_names(mut found: Vec<(String, Entry)>, named: Reply) -> Vec<(String, Entry)> {
     let Reply::Map(named) = named else { return found };
     for (account, _) in named {
-        if found.len() < FOUND_MAX && !found.iter().any(|(known, _)| *known == account) {
+        if found.len() < RESULTS_MAX && !found.iter().any(|(known, _)| *known == account) {
             found.push((account, Entry::default()));
         }
     }
@@ -218,7 +218,7 @@ fn candidates(all: Vec<(String, Vec<u8>)>, wanted: &[(&str, String)]) -> Vec<Bar
     let matches =
         |json: &[u8]| serde_json::from_slice::<Entry>(json).is_ok_and(|entry| entry.matches(wanted));
     let matching = all.into_iter().filter(|(_, json)| matches(json));
-    matching.filter_map(|(account, _)| BareJid::new(&account).ok()).take(FOUND_MAX).collect()
+    matching.filter_map(|(account, _)| BareJid::new(&account).ok()).take(RESULTS_MAX).collect()
 }
 
 fn instructions() -> Element {

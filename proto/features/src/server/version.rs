@@ -1,7 +1,7 @@
 //! Software Version (XEP-0092). The response omits the operating system, which would only help an attacker (§5).
 
 use muster_proto::handler;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
 use muster_proto::ns;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::xml::{Build, el};
@@ -22,10 +22,10 @@ impl Feature for Version {
     }
 }
 
-fn answer(_: &mut Cx<'_, '_, impl Responder>, _: &Stanza) -> Answer {
+fn answer(_: &mut Cx<'_, '_, impl Responder>, _: &Stanza) -> IqAnswer {
     let name = el("name", ns::VERSION).text_of("Muster");
     let version = el("version", ns::VERSION).text_of(env!("CARGO_PKG_VERSION"));
-    Answer::Result(Some(el("query", ns::VERSION).child(name).child(version)))
+    IqAnswer::Result(Some(el("query", ns::VERSION).child(name).child(version)))
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ fn keys(password: &str) -> Box<Credentials> {
 }
 
 fn stored(world: &World) -> Option<Credentials> {
-    records::credentials(world.store.ask(&stored::look_up(&jid(JULIET))).unwrap()).unwrap()
+    records::credentials(world.store.query(&stored::look_up(&jid(JULIET))).unwrap()).unwrap()
 }
 
 /// Runs two operations step by step. The second one begins after `delay` steps of the first one.
@@ -104,7 +104,7 @@ fn an_invitation_creates_one_account() {
         let mut world = crate::testing::new_world();
         let token = Token::new(jid("capulet.lit"), [7; 12]);
         let invitation = Invitation { account: true, expires: Timestamp(u64::MAX), ..Invitation::default() };
-        world.store.write(&invitation.creation(&token)).unwrap();
+        world.store.write(&invitation.creation_writes(&token)).unwrap();
         let host = world.host();
         let create = async |name| register(&host, &jid(name), &keys("one"), &token).await;
         let results = race(delay, create(JULIET), create("nurse@capulet.lit"));
@@ -209,7 +209,7 @@ fn world_with_rights() -> World {
         sets(&mut world, romeo, &hats, &command(&format!("urn:xmpp:hats:commands:{step}"), &hat));
     }
     let (settings, admins) = (Key::new(collection::SETTINGS, "capulet.lit"), format!("[\"{JULIET}\"]"));
-    world.options.live.set("capulet.lit", "admins", Some(&admins));
+    world.options.runtime_settings.set("capulet.lit", "admins", Some(&admins));
     world.store.write(&[Write::SetField(settings, "admins".into(), admins.into())]).unwrap();
     world
 }
@@ -217,7 +217,7 @@ fn world_with_rights() -> World {
 fn assert_purged(world: &World) {
     assert_eq!(traces(world, "juliet"), [""; 0]);
     assert!(!format!("{:?}", world.room(ROOM).unwrap().inspect()).contains("juliet"));
-    assert!(world.options.live.of("capulet.lit").admins.is_empty());
+    assert!(world.options.runtime_settings.for_domain("capulet.lit").admins.is_empty());
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn the_name_is_blocked_until_all_holders_have_confirmed() {
         let created = finish(Operation::Create(keys("new")).run(&host, &jid(JULIET)));
         assert_eq!(created, Err(AccountError::NotPurged));
         // Nodes read the settings from the store at intervals.
-        world.options.live.set("capulet.lit", "admins", None);
+        world.options.runtime_settings.set("capulet.lit", "admins", None);
         finish(resume(&world.host(), "capulet.lit")).unwrap();
         assert_purged(&world);
     }

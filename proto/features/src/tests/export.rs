@@ -18,7 +18,7 @@ fn an_account_is_written_as_xep_0227_says() {
         world.says(romeo, &format!("<iq type='set' id='i'>{iq}</iq>"));
     }
     world.says(romeo, "<message to='juliet@capulet.lit' type='chat'><body>Ay &lt;me&gt;</body></message>");
-    let ask = |query| world.store.ask(&query).unwrap();
+    let ask = |query| world.store.query(&query).unwrap();
     let key = |name| Key::new(name, "romeo@montague.lit");
     let fields = |name| match name {
         collection::VCARD => match ask(Query::Document(key(name))) {

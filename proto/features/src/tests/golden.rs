@@ -29,7 +29,7 @@ fn world() -> World {
     let credentials = Credentials::derive("r0m30", std::array::from_fn(|at| at as u8), 16).unwrap();
     let juliet = JULIET.parse().unwrap();
     let account = stored::writes(&juliet, Change::Create(&credentials), Reply::Done).unwrap();
-    world.store.write(&[records::creation(&juliet), account].concat()).unwrap();
+    world.store.write(&[records::creation_writes(&juliet), account].concat()).unwrap();
     let romeo = world.enter("romeo@montague.lit/orchard");
     let juliet = world.enter("juliet@capulet.lit/balcony");
     world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit'/>");

@@ -15,7 +15,7 @@ fn archive() -> Key {
 }
 
 fn page(world: &World, archive: Key, limit: usize) -> Vec<(u64, Vec<u8>)> {
-    match world.store.ask(&Query::Page(archive, Page { limit, newest: true, ..Page::default() })).unwrap() {
+    match world.store.query(&Query::Page(archive, Page { limit, newest: true, ..Page::default() })).unwrap() {
         Reply::Page(entries) => entries,
         other => panic!("{other:?}"),
     }
@@ -30,7 +30,7 @@ fn bytes(entries: &[(u64, Vec<u8>)]) -> u64 {
 }
 
 fn measured(world: &World, archive: &Key) -> StoredSize {
-    match world.store.ask(&Query::Document(StoredSize::key(archive))).unwrap() {
+    match world.store.query(&Query::Document(StoredSize::key(archive))).unwrap() {
         Reply::Document(document) => StoredSize::read(document.as_deref()),
         other => panic!("{other:?}"),
     }

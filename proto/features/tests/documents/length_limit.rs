@@ -18,7 +18,7 @@ impl Feature for LengthLimit {
     fn register(&self, hooks: &mut Hooks) {
         let field = Field::text(CHARS_MAX).label("Maximum number of characters in a message");
         hooks.room_setting(field, |value| value.parse::<usize>().is_ok());
-        hooks.room_filter(RoomFilter::OutOf, check_length);
+        hooks.room_filter(RoomFilter::Outgoing, check_length);
     }
 }
 

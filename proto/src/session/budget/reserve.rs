@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{CLIENTS_FREE, DEBT_MAX, REFUSING_UNTIL, Session, WAIT_MAX, points, work};
+use super::{CLIENTS_FREE, DEBT_MAX, RECOVERY_DIVISOR, Session, WAIT_MAX, points, work_rate};
 use crate::hooks::AddressKind;
 use crate::machine::{Env, Out, Timestamp};
 use crate::options::Limits;
@@ -14,44 +14,53 @@ use crate::token_bucket::{Rate, TokenBucket};
 const RESERVE_PERIOD: Duration = Duration::from_secs(30 * 60);
 
 /// The reserve lets [`CLIENTS_FREE`] clients each discover and join the maximum number of rooms, and query their archives.
-fn reserve(limits: &Limits) -> Rate {
+fn reserve_rate(limits: &Limits) -> Rate {
     let rooms = (CLIENTS_FREE * limits.directed_presence_max) as u64;
-    Rate { tokens: rooms * (points::COLLECT + points::ENTER + points::ARCHIVE), period: RESERVE_PERIOD }
+    Rate { tokens: rooms * (points::QUERY + points::JOIN + points::ARCHIVE), period: RESERVE_PERIOD }
 }
 
 impl Session {
     /// Whether the reserve can pay for the stanza.
-    fn is_for_room(&self, stanza: &Stanza, place: AddressKind) -> bool {
+    fn is_for_room(&self, stanza: &Stanza, address_kind: AddressKind) -> bool {
         is_join(stanza)
             || is_archive_query(stanza) && stanza.to.as_ref().is_some_and(|to| !self.is_own(to))
-            || stanza.kind == Kind::Iq(IqType::Get) && place == AddressKind::Room
+            || stanza.kind == Kind::Iq(IqType::Get) && address_kind == AddressKind::Room
     }
 
     /// Pays for a stanza from the reserve, if the budget for work is too low. Returns whether it did.
-    pub(super) fn takes_reserve(
+    pub(super) fn try_charge_reserve(
         &mut self,
         stanza: &Stanza,
-        place: AddressKind,
+        address_kind: AddressKind,
         cost: u64,
         env: &Env<'_>,
     ) -> bool {
         let (now, limits) = (Duration::from_millis(env.now.0), &env.options.limits);
-        self.is_for_room(stanza, place)
-            && !self.transient.budget.work.wait(with_margin(cost, limits), &work(limits), now).is_zero()
-            && self.transient.budget.rare.get_or_insert_default().reserve.take(cost, &reserve(limits), now)
+        self.is_for_room(stanza, address_kind)
+            && !self
+                .transient
+                .budget
+                .work
+                .wait_time(with_margin(cost, limits), &work_rate(limits), now)
+                .is_zero()
+            && self.transient.budget.extra.get_or_insert_default().reserve.take(
+                cost,
+                &reserve_rate(limits),
+                now,
+            )
     }
 
     /// The time until the budget or the reserve can pay for a request or a presence.
     pub(in crate::session) fn work_delay(&self, sid: u64, stanza: &Stanza, env: &Env<'_>) -> Duration {
         let (now, limits) = (Duration::from_millis(env.now.0), &env.options.limits);
-        let (place, budget) = (self.place(stanza.to.as_ref(), env), &self.transient.budget);
-        let cost = self.work_of(sid, stanza, place);
-        let delay = budget.work.wait(with_margin(cost, limits), &work(limits), now);
-        let spent = budget.rare.as_ref().map(|rare| rare.reserve).unwrap_or_default();
-        match self.is_for_room(stanza, place) {
+        let (address_kind, budget) = (self.address_kind(stanza.to.as_ref(), env), &self.transient.budget);
+        let cost = self.work_cost(sid, stanza, address_kind);
+        let delay = budget.work.wait_time(with_margin(cost, limits), &work_rate(limits), now);
+        let spent = budget.extra.as_ref().map(|extra| extra.reserve).unwrap_or_default();
+        match self.is_for_room(stanza, address_kind) {
             // The clock was set back. The charge resets the budget.
             _ if delay > WAIT_MAX => Duration::ZERO,
-            true => delay.min(spent.wait(cost, &reserve(limits), now)),
+            true => delay.min(spent.wait_time(cost, &reserve_rate(limits), now)),
             false => delay,
         }
     }
@@ -74,31 +83,34 @@ impl Session {
         out: &mut Out<Self>,
     ) -> Result<(), StanzaError> {
         if !fits {
-            return self.exceeds(sid, "work_per_minute_max", Duration::MAX, env, out);
+            return self.throttle_or_refuse(sid, "work_per_minute_max", Duration::MAX, env, out);
         }
         self.charge_work(1 + stanza.content_bytes() as u64 / 1_024, env);
-        match self.transient.budget.work.wait(0, &work(&env.options.limits), Duration::from_millis(env.now.0))
-        {
+        match self.transient.budget.work.wait_time(
+            0,
+            &work_rate(&env.options.limits),
+            Duration::from_millis(env.now.0),
+        ) {
             Duration::ZERO => Ok(()),
-            debt => self.exceeds(sid, "work_per_minute_max", debt.min(DEBT_MAX), env, out),
+            debt => self.throttle_or_refuse(sid, "work_per_minute_max", debt.min(DEBT_MAX), env, out),
         }
     }
 
     /// The time at which the reserve has recovered. The session stays in memory until then, so a new login gives no new reserve.
     pub(in crate::session) fn reserve_timer(&self) -> Option<Timestamp> {
-        let full_at = self.transient.budget.rare.as_ref()?.reserve.full_at();
+        let full_at = self.transient.budget.extra.as_ref()?.reserve.full_at();
         (!full_at.is_zero()).then(|| Timestamp(u64::try_from(full_at.as_millis()).unwrap_or_default()))
     }
 
     /// Forgets a reserve that has recovered.
     pub(in crate::session) fn expire_reserve(&mut self, env: &Env<'_>) {
         if self.reserve_timer().is_some_and(|due| due <= env.now) {
-            self.transient.budget.rare.get_or_insert_default().reserve = TokenBucket::default();
+            self.transient.budget.extra.get_or_insert_default().reserve = TokenBucket::default();
         }
     }
 }
 
 /// The points that must be available for a cost, so that the stanza is accepted also after refusals.
 fn with_margin(cost: u64, limits: &Limits) -> u64 {
-    cost.max(work(limits).tokens / REFUSING_UNTIL)
+    cost.max(work_rate(limits).tokens / RECOVERY_DIVISOR)
 }

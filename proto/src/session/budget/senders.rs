@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 
-use super::{MINUTE, Session, points, sent, work};
+use super::{MINUTE, Session, message_rate, points, work_rate};
 use crate::machine::{Env, Out};
 use crate::ns;
 use crate::pubsub::quota::event_rate;
@@ -15,7 +15,7 @@ use crate::token_bucket::{Rate, TokenBucket};
 /// Other users with their own budget at an account.
 const USERS_MAX: usize = 10_000;
 /// Bytes of last items that an account sends to one contact. A batch below [`ITEMS_FREE`] is not counted.
-const ITEMS: Rate = Rate { tokens: 4 * 1024 * 1024, period: MINUTE };
+const LAST_ITEMS_RATE: Rate = Rate { tokens: 4 * 1024 * 1024, period: MINUTE };
 const ITEMS_FREE: usize = 8 * 1024;
 
 /// Logins at which the account does not pay for the subscription requests that wait for its answer.
@@ -38,23 +38,23 @@ pub(super) struct SenderBudget {
 
 impl Session {
     fn budget_of(&mut self, relation: Relation) -> &mut SenderBudget {
-        &mut self.transient.budget.rare.get_or_insert_default().senders[relation as usize]
+        &mut self.transient.budget.extra.get_or_insert_default().senders[relation as usize]
     }
 
     /// Whether strangers who have subscribed to nodes of the account may get so many bytes of events now.
     pub(crate) fn may_notify_strangers(&mut self, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool {
         let (points, now) = (bytes as u64 / points::SENT_BYTES, Duration::from_millis(env.now.0));
         let may = points == 0
-            || self.budget_of(Relation::Stranger).events.take(points, &work(&env.options.limits), now);
+            || self.budget_of(Relation::Stranger).events.take(points, &work_rate(&env.options.limits), now);
         if !may {
-            out.excess =
+            out.budget_excess =
                 Some(self.transient.budget.excess(self.address.clone(), "work_per_minute_max", true, env));
         }
         may
     }
 
     /// Whether a client gets the waiting subscription requests without charge once more.
-    pub(super) fn takes_free_login(&mut self, env: &Env<'_>) -> bool {
+    pub(super) fn try_free_login(&mut self, env: &Env<'_>) -> bool {
         self.budget_of(Relation::Stranger).logins.take(1, &FREE_LOGINS, Duration::from_millis(env.now.0))
     }
 
@@ -73,15 +73,15 @@ impl Session {
         out: &mut Out<Self>,
     ) -> Option<Result<(), StanzaError>> {
         if !matches!(answer.kind, Kind::Iq(IqType::Result | IqType::Error))
-            || self.transient.budget.rare.is_none()
+            || self.transient.budget.extra.is_none()
         {
             return None;
         }
-        let (now, rate) = (Duration::from_millis(env.now.0), sent(&env.options.limits));
+        let (now, rate) = (Duration::from_millis(env.now.0), message_rate(&env.options.limits));
         let budget = self.budget_of(self.relation(answer.to.as_ref()));
         budget.unanswered = budget.unanswered.checked_sub(1)?;
-        if budget.answers.wait(0, &rate, now) > MINUTE {
-            out.excess = Some(self.transient.budget.excess(
+        if budget.answers.wait_time(0, &rate, now) > MINUTE {
+            out.budget_excess = Some(self.transient.budget.excess(
                 answer.to.as_ref()?.to_bare(),
                 "sent_bytes_per_minute_max",
                 true,
@@ -104,12 +104,12 @@ impl Session {
         let now = Duration::from_millis(env.now.0);
         let rate = event_rate(&env.options.limits);
         if self
-            .user_bucket(env.options.origin(by), now)
+            .user_bucket(env.options.quota_key(by), now)
             .is_some_and(|bucket| bucket.take(bytes as u64, &rate, now))
         {
             return true;
         }
-        out.excess =
+        out.budget_excess =
             Some(self.transient.budget.excess(by.clone(), "room_sent_bytes_per_minute_max", true, env));
         false
     }
@@ -131,7 +131,7 @@ impl Session {
                 0
             }
             Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline) => {
-                self.copies(stanza)
+                self.copy_cost(stanza)
             }
             // No client gets this stanza.
             Kind::Iq(_) if !self.resources.iter().any(|client| stanza.to.as_ref() == Some(&client.jid)) => {
@@ -164,16 +164,16 @@ impl Session {
         let (limits, budget) = (&env.options.limits, self.budget_of(relation));
         let limit = match () {
             () if is_full && relation == Relation::Stranger => "resume_queue_max",
-            () if is_request && !budget.answers.wait(1, &sent(limits), now).is_zero() => {
+            () if is_request && !budget.answers.wait_time(1, &message_rate(limits), now).is_zero() => {
                 "sent_bytes_per_minute_max"
             }
-            () if copies > 0 && !budget.copies.take(copies, &work(limits), now) => "work_per_minute_max",
+            () if copies > 0 && !budget.copies.take(copies, &work_rate(limits), now) => "work_per_minute_max",
             () => {
                 budget.unanswered = budget.unanswered.saturating_add(is_request.into());
                 return true;
             }
         };
-        out.excess = Some(self.transient.budget.excess(self.address.clone(), limit, true, env));
+        out.budget_excess = Some(self.transient.budget.excess(self.address.clone(), limit, true, env));
         false
     }
 
@@ -185,11 +185,13 @@ impl Session {
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) -> bool {
-        let (now, cost) = (Duration::from_millis(env.now.0), ITEMS.tokens.min(bytes as u64));
+        let (now, cost) = (Duration::from_millis(env.now.0), LAST_ITEMS_RATE.tokens.min(bytes as u64));
         let may = bytes < ITEMS_FREE
-            || self.user_bucket(contact.as_str(), now).is_some_and(|bucket| bucket.take(cost, &ITEMS, now));
+            || self
+                .user_bucket(contact.as_str(), now)
+                .is_some_and(|bucket| bucket.take(cost, &LAST_ITEMS_RATE, now));
         if !may {
-            out.excess =
+            out.budget_excess =
                 Some(self.transient.budget.excess(contact.clone(), "work_per_minute_max", true, env));
         }
         may
@@ -197,7 +199,7 @@ impl Session {
 
     /// The bucket of another user. `None`: too many users have used theirs lately.
     fn user_bucket(&mut self, user: &str, now: Duration) -> Option<&mut TokenBucket> {
-        let users = &mut self.transient.budget.rare.get_or_insert_default().users;
+        let users = &mut self.transient.budget.extra.get_or_insert_default().users;
         if users.len() >= USERS_MAX {
             users.retain(|_, bucket| !bucket.is_full(now));
         }

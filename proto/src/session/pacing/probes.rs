@@ -49,7 +49,7 @@ impl Session {
         }
         let xml = String::from_utf8_lossy(&probe.to_xml()).into_owned();
         self.change_deferred(sid, &DeferredChange::Probe(DeferredProbe { xml, scope, after: None }), out);
-        self.transient.windows.of(sid).wake_at(env.now);
+        self.transient.windows.entry(sid).wake_at(env.now);
         self.release_probes(sid, env, out);
     }
 
@@ -91,7 +91,7 @@ impl Session {
             self.change_deferred(sid, &DeferredChange::Probed(last), out);
             let expected =
                 if next.scope == ProbeScope::All { Expected::Presence } else { Expected::Optional };
-            let window = self.transient.windows.of(sid);
+            let window = self.transient.windows.entry(sid);
             contacts.iter().for_each(|contact| window.expect(contact.clone(), expected.clone(), env));
             send(probe, contacts, env, out);
         }

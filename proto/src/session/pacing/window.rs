@@ -26,7 +26,7 @@ pub(super) enum Expected {
     /// Any stanza of a contact who may have nothing to send.
     Optional,
     /// The first stanza of a room after its list of occupants (XEP-0045 §7.1).
-    Greeting,
+    JoinComplete,
     /// The answer with this id.
     Answer(Box<str>),
 }
@@ -65,8 +65,8 @@ impl Window {
         let is_hosted = env.options.host(from.domain().as_str()).is_some();
         let load = match expected {
             Expected::Presence | Expected::Optional => 1,
-            Expected::Greeting if is_hosted => JOIN_LOAD,
-            Expected::Greeting | Expected::Answer(_) => QUERY_LOAD,
+            Expected::JoinComplete if is_hosted => JOIN_LOAD,
+            Expected::JoinComplete | Expected::Answer(_) => QUERY_LOAD,
         };
         let is_certain = is_hosted && !matches!(expected, Expected::Optional);
         let until =
@@ -105,7 +105,7 @@ impl Windows {
     }
 
     /// The window of a client. It is created if needed.
-    pub(super) fn of(&mut self, sid: u64) -> &mut Window {
+    pub(super) fn entry(&mut self, sid: u64) -> &mut Window {
         let index = self.0.iter().position(|window| window.sid == sid).unwrap_or_else(|| {
             self.0.push(Window { sid, ..Window::default() });
             self.0.len() - 1
@@ -130,7 +130,7 @@ impl Windows {
             belongs_to(from, &request.from)
                 && match &request.expected {
                     Expected::Presence | Expected::Optional => true,
-                    Expected::Greeting => {
+                    Expected::JoinComplete => {
                         matches!(stanza.kind, Kind::Message(_) | Kind::Presence(PresenceType::Error))
                     }
                     Expected::Answer(id) => stanza.is_answer() && stanza.id.as_ref() == Some(id),

@@ -15,7 +15,7 @@ use crate::store::{Key, Reply, Write, collection};
 
 impl Session {
     /// Changes the item and the subscription request of a contact because of an accepted stanza.
-    pub(in crate::session) fn persist(
+    pub(in crate::session) fn persist_contact(
         &mut self,
         contact: BareJid,
         item: Option<Item>,
@@ -46,7 +46,7 @@ impl Session {
         };
         out.store(writes, move |session, reply, env, out| {
             let Err(error) = reply else { return then(session, Ok(()), env, out) };
-            session.take_back(contact, old, new, env, out);
+            session.revert_contact(contact, old, new, env, out);
             then(session, Err(store_error(&error)), env, out);
         });
     }
@@ -73,8 +73,8 @@ impl Session {
                 writes.push(references::write(contact, &self.address, references::CONTACT, new.0.is_some()));
             }
             self.commit(Change::Item(contact.clone(), new.0.clone()), out);
-            self.tell_features(None, &Event::Subscription(contact, old.0.as_ref()), env, out);
-            self.push(contact, env, out);
+            self.notify_features(None, &Event::Subscription(contact, old.0.as_ref()), env, out);
+            self.push_roster_item(contact, env, out);
         }
         if old.1 != new.1 {
             let value = new.1.as_ref().map(Stanza::to_xml);
@@ -85,7 +85,7 @@ impl Session {
     }
 
     /// Reverts a change that could not be stored, unless the contact has changed again since.
-    fn take_back(
+    fn revert_contact(
         &mut self,
         contact: BareJid,
         old: StoredContact,
@@ -95,7 +95,7 @@ impl Session {
     ) {
         if self.roster.item(&contact) == new.0.as_ref() && old.0 != new.0 {
             self.commit(Change::Item(contact.clone(), old.0), out);
-            self.push(&contact, env, out);
+            self.push_roster_item(&contact, env, out);
         }
         if self.requests.get(&contact) == new.1.as_ref() && old.1 != new.1 {
             self.commit(Change::Request(contact, old.1), out);

@@ -22,7 +22,7 @@ const GROUPS_MAX: usize = 100;
 struct RosterUpdate {
     contact: BareJid,
     /// The name and the groups. `None` removes the item.
-    kept: Option<(Option<String>, BTreeSet<String>)>,
+    content: Option<(Option<String>, BTreeSet<String>)>,
 }
 
 impl Session {
@@ -31,7 +31,7 @@ impl Session {
         // §2.3.3: only the account's clients, privileged components and the server (for administrators) may read or change the
         // roster.
         let sid = self.sid_of_sender(iq);
-        let is_server = self.exists && iq.from.as_ref().is_some_and(|from| env.options.is_server(from));
+        let is_server = self.exists && iq.from.as_ref().is_some_and(|from| env.options.is_host_address(from));
         let rights = env.options.component_rights(iq.from.as_ref());
         let is_privileged = self.exists && rights.is_some_and(|rights| rights.rosters.allows(iq.kind));
         if sid.is_none() && !is_server && !is_privileged {
@@ -42,19 +42,19 @@ impl Session {
         if iq.kind == Kind::Iq(IqType::Get) {
             return self.roster_get(sid, iq, &query, out);
         }
-        match wish(&query) {
+        match parse_update(&query) {
             Err(error) => out.refuse(iq, error),
             Ok(RosterUpdate { contact, .. }) if contact == self.address => {
                 out.refuse(iq, Condition::NotAllowed.text("This is your own address."));
             }
-            Ok(RosterUpdate { contact, kept: None }) => self.roster_remove(contact, iq.clone(), env, out),
-            Ok(RosterUpdate { contact, kept: Some((name, groups)) }) => {
+            Ok(RosterUpdate { contact, content: None }) => self.roster_remove(contact, iq.clone(), env, out),
+            Ok(RosterUpdate { contact, content: Some((name, groups)) }) => {
                 let known = self.roster.item(&contact).cloned();
                 let bytes_before = known.as_ref().map(Item::bytes);
                 let mut item = Item { name, groups, ..known.unwrap_or_default() };
                 let is_full = match bytes_before {
                     None => self.is_roster_full(env),
-                    Some(bytes) => item.bytes() > bytes && self.is_roster_heavy(env),
+                    Some(bytes) => item.bytes() > bytes && self.is_roster_too_large(env),
                 };
                 if is_full {
                     return out.refuse(iq, roster_full(env));
@@ -70,8 +70,8 @@ impl Session {
                 let changed = (is_privileged && item.from != was_from).then_some(item.from);
                 self.roster_set(contact.clone(), item, iq.clone(), env, out);
                 match changed {
-                    Some(true) => self.show_to(&contact, env, out),
-                    Some(false) => self.hide_from(&contact, out),
+                    Some(true) => self.send_presence_to(&contact, env, out),
+                    Some(false) => self.send_unavailable_to(&contact, out),
                     None => {}
                 }
             }
@@ -80,11 +80,11 @@ impl Session {
 
     /// Whether there is no room for another contact.
     pub(in crate::session) fn is_roster_full(&self, env: &Env<'_>) -> bool {
-        self.roster.len() >= env.options.limits.roster_items_max || self.is_roster_heavy(env)
+        self.roster.len() >= env.options.limits.roster_items_max || self.is_roster_too_large(env)
     }
 
     /// Whether names and groups may not grow any more.
-    fn is_roster_heavy(&self, env: &Env<'_>) -> bool {
+    fn is_roster_too_large(&self, env: &Env<'_>) -> bool {
         self.roster.bytes() >= env.options.limits.roster_bytes_max
     }
 
@@ -105,7 +105,7 @@ impl Session {
 
     fn roster_set(&mut self, contact: BareJid, item: Item, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         if self.roster.item(&contact) == Some(&item) {
-            self.push(&contact, env, out); // §2.3.2: a set is pushed, whatever it changes
+            self.push_roster_item(&contact, env, out); // §2.3.2: a set is pushed, whatever it changes
         }
         // A subscription answers the request for it.
         let request = self.requests.get(&contact).filter(|_| !item.from).cloned();
@@ -118,23 +118,30 @@ impl Session {
             let text = "This contact is not on your list.";
             return out.refuse(&iq, Condition::ItemNotFound.text(text));
         }
-        let state = self.state(&contact);
-        let say = |kind| Stanza::presence(kind).with_from(self.address.clone()).with_to(contact.clone());
-        let (unsubscribe, unsubscribed) = (say(PresenceType::Unsubscribe), say(PresenceType::Unsubscribed));
+        let state = self.subscription_state(&contact);
+        let presence_of_type =
+            |kind| Stanza::presence(kind).with_from(self.address.clone()).with_to(contact.clone());
+        let (unsubscribe, unsubscribed) =
+            (presence_of_type(PresenceType::Unsubscribe), presence_of_type(PresenceType::Unsubscribed));
         if state.to || state.ask {
             out.route(unsubscribe);
         }
         if state.from {
-            self.hide_from(&contact, out);
+            self.send_unavailable_to(&contact, out);
         }
-        if state.from || state.asked {
+        if state.from || state.pending_in {
             out.route(unsubscribed);
         }
         self.save(contact, None, None, env, out, move |_, done, _, out| answer(&iq, done, out));
     }
 
     /// Sends a roster push to the interested resources (§2.1.6).
-    pub(in crate::session) fn push(&mut self, contact: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(in crate::session) fn push_roster_item(
+        &mut self,
+        contact: &BareJid,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         let item = element(contact, self.roster.item(contact));
         let query = el("query", ns::ROSTER).with("ver", self.roster.version()).child(item);
         let push = Stanza::iq(IqType::Set, &format!("push-{:016x}", env.random), Some(&query));
@@ -170,7 +177,7 @@ fn answer(iq: &Stanza, done: Result<(), StanzaError>, out: &mut Out<Session>) {
 }
 
 /// Reads a set (§2.1.5, §2.3.3). Attributes that only the server may set are ignored.
-fn wish(query: &Element) -> Result<RosterUpdate, StanzaError> {
+fn parse_update(query: &Element) -> Result<RosterUpdate, StanzaError> {
     let mut children = query.children();
     let (Some(item), None) = (children.next(), children.next()) else {
         return Err(Condition::BadRequest.text("One contact can be changed at a time."));
@@ -181,7 +188,7 @@ fn wish(query: &Element) -> Result<RosterUpdate, StanzaError> {
     let jid = item.attr("jid").ok_or(Condition::BadRequest)?;
     let contact = Jid::new(jid)?.into_bare();
     if item.attr("subscription") == Some("remove") {
-        return Ok(RosterUpdate { contact, kept: None });
+        return Ok(RosterUpdate { contact, content: None });
     }
     let name = item.attr("name").filter(|name| !name.is_empty()).map(ToOwned::to_owned);
     if name.as_ref().is_some_and(|name| name.len() > NAME_BYTES_MAX) {
@@ -204,7 +211,7 @@ fn wish(query: &Element) -> Result<RosterUpdate, StanzaError> {
             return Err(Condition::BadRequest.text("This names a group twice."));
         }
     }
-    Ok(RosterUpdate { contact, kept: Some((name, groups)) })
+    Ok(RosterUpdate { contact, content: Some((name, groups)) })
 }
 
 fn too_long() -> StanzaError {

@@ -6,7 +6,7 @@ use subtle::ConstantTimeEq;
 
 use super::super::framing::Output;
 use super::super::{Channel, Effect, Peer, State, Stream, StreamCondition, StreamError, oversize};
-use super::{DialbackClaim, Step, domain_in, is_served, is_welcome, key};
+use super::{DialbackClaim, Step, dialback_key, is_federated, is_served, parse_domain};
 use crate::machine::Env;
 use crate::ns;
 use crate::stanza::Condition;
@@ -15,38 +15,38 @@ use crate::xml::{Build, el, writer};
 
 impl Stream {
     /// Answers the header of an inbound stream with a header and the stream features.
-    pub(super) fn called(
+    pub(super) fn handle_inbound_header(
         &mut self,
         state: State,
         header: &Header,
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
-        let to = domain_in(header.to.as_deref()).ok_or(StreamCondition::ImproperAddressing)?;
+        let to = parse_domain(header.to.as_deref()).ok_or(StreamCondition::ImproperAddressing)?;
         if !is_served(env.options, to.as_str()) {
             return Err(StreamCondition::HostUnknown.into());
         }
         self.domain = Some(to.as_str().into());
-        let peer = domain_in(header.from.as_deref());
-        if peer.as_ref().is_some_and(|peer| !is_welcome(env.options, peer)) {
+        let peer = parse_domain(header.from.as_deref());
+        if peer.as_ref().is_some_and(|peer| !is_federated(env.options, peer)) {
             let why = "this server does not federate with yours";
-            return Err(StreamError::because(StreamCondition::PolicyViolation, why));
+            return Err(StreamError::with_text(StreamCondition::PolicyViolation, why));
         }
-        self.greet(peer.as_ref(), env, out);
+        self.write_header(peer.as_ref(), env, out);
         let mut features = vec![];
         let next = match (state, self.account().cloned(), &self.channel) {
             // The other server has authenticated with its certificate.
             (State::Reopening, Some(account), _) => {
                 features.extend([el("sm", ns::SM), oversize::announcement(env)]);
                 super::super::header::write_features(&features, out);
-                return Ok(self.enter(account, to.as_str(), env, out));
+                return Ok(self.request_server_session(account, to.as_str(), env, out));
             }
             (_, _, Channel::Clear) => {
                 features.push(el("starttls", ns::TLS).child(el("required", ns::TLS)));
-                Step::Unproven
+                Step::Unauthenticated
             }
             _ => {
-                if peer.as_ref().is_some_and(|peer| self.proves(peer)) {
+                if peer.as_ref().is_some_and(|peer| self.has_certificate_for(peer)) {
                     let external = el("mechanism", ns::SASL).text_of("EXTERNAL");
                     features.push(el("mechanisms", ns::SASL).child(external));
                 }
@@ -55,7 +55,7 @@ impl Stream {
                 features.push(el("dialback", ns::DIALBACK_FEATURE).child(el("errors", ns::DIALBACK_FEATURE)));
                 // No further features follow a dialback.
                 features.push(oversize::announcement(env));
-                Step::Unproven
+                Step::Unauthenticated
             }
         };
         self.server().peer = peer;
@@ -64,7 +64,7 @@ impl Stream {
     }
 
     /// Handles a negotiation element on an inbound stream.
-    pub(super) fn asked_by_server(
+    pub(super) fn handle_inbound_nonza(
         &mut self,
         state: State,
         element: &Element,
@@ -73,25 +73,29 @@ impl Stream {
     ) -> Result<State, StreamError> {
         let is_clear = self.channel == Channel::Clear;
         match (state, element.name(), &*element.ns()) {
-            (State::Server(Step::Unproven), "starttls", ns::TLS) if is_clear => {
+            (State::Server(Step::Unauthenticated), "starttls", ns::TLS) if is_clear => {
                 out.element(&el("proceed", ns::TLS));
                 out.push(Effect::StartTls);
-                Ok(State::Securing)
+                Ok(State::TlsHandshake)
             }
             _ if is_clear => {
-                Err(StreamError::because(StreamCondition::PolicyViolation, "this server requires TLS"))
+                Err(StreamError::with_text(StreamCondition::PolicyViolation, "this server requires TLS"))
             }
             // XEP-0288 §2.2: the other server announces this before it authenticates.
-            (state @ State::Server(Step::Unproven), "bidi", ns::BIDI) => {
-                self.server().is_two_way = true;
+            (state @ State::Server(Step::Unauthenticated), "bidi", ns::BIDI) => {
+                self.server().is_bidirectional = true;
                 self.server().bytes_max = oversize::announced(element);
                 Ok(state)
             }
-            (State::Server(Step::Unproven), "auth", ns::SASL) => self.external(element, env, out),
-            (State::Server(Step::Unproven), "result", ns::DIALBACK) => self.claimed(element, env, out),
+            (State::Server(Step::Unauthenticated), "auth", ns::SASL) => {
+                self.handle_sasl_external(element, env, out)
+            }
+            (State::Server(Step::Unauthenticated), "result", ns::DIALBACK) => {
+                self.handle_claim(element, env, out)
+            }
             (State::Open(jid), "result", ns::DIALBACK) => {
                 // The other server is authenticated already, and addresses another local domain.
-                let claim = self.claim(element, env).ok_or(StreamCondition::ImproperAddressing)?;
+                let claim = self.parse_claim(element, env).ok_or(StreamCondition::ImproperAddressing)?;
                 match claim.from.as_str() == jid.domain().as_str() && is_served(env.options, &claim.to) {
                     true => write_result(&claim, "valid", out),
                     false => write_error(&claim, Condition::NotAllowed, out),
@@ -99,12 +103,12 @@ impl Stream {
                 Ok(State::Open(jid))
             }
             (state, "verify", ns::DIALBACK) => {
-                self.judge(element, env, out)?;
+                self.verify_own_key(element, env, out)?;
                 Ok(state)
             }
             (State::Open(jid), "enable", ns::SM) => {
                 out.element(&el("enabled", ns::SM));
-                self.acknowledge();
+                self.enable_acks();
                 Ok(State::Open(jid))
             }
             _ => Err(StreamCondition::UnsupportedStanzaType.into()),
@@ -112,7 +116,7 @@ impl Stream {
     }
 
     /// Authenticates the peer by its certificate (RFC 6120 §6, XEP-0178 §3).
-    fn external(
+    fn handle_sasl_external(
         &mut self,
         element: &Element,
         env: &Env<'_>,
@@ -122,13 +126,13 @@ impl Stream {
         let named = STANDARD.decode(text.trim()).ok().and_then(|name| String::from_utf8(name).ok());
         let named = named.filter(|name| !name.is_empty());
         let peer = match named {
-            Some(name) => domain_in(Some(&name)),
+            Some(name) => parse_domain(Some(&name)),
             None => self.server().peer.clone(),
         };
-        let peer = peer.filter(|peer| self.proves(peer) && is_welcome(env.options, peer));
+        let peer = peer.filter(|peer| self.has_certificate_for(peer) && is_federated(env.options, peer));
         let (Some(peer), Some("EXTERNAL")) = (peer, element.attr("mechanism")) else {
             out.element(&el("failure", ns::SASL).child(el("not-authorized", ns::SASL)));
-            return self.failed_to_prove(env);
+            return self.count_auth_failure(env);
         };
         out.element(&el("success", ns::SASL));
         self.peer = Peer::LoggedIn(super::AuthenticatedClient { account: peer, anonymous: false });
@@ -137,50 +141,50 @@ impl Stream {
     }
 
     /// Counts a failed authentication. Attempts are limited, because each claim can make this node connect to another server.
-    fn failed_to_prove(&mut self, env: &Env<'_>) -> Result<State, StreamError> {
+    fn count_auth_failure(&mut self, env: &Env<'_>) -> Result<State, StreamError> {
         self.failures += 1;
         match self.failures >= env.options.limits.login_attempts_max {
-            true => Err(StreamError::because(StreamCondition::PolicyViolation, "too many failed attempts")),
-            false => Ok(State::Server(Step::Unproven)),
+            true => Err(StreamError::with_text(StreamCondition::PolicyViolation, "too many failed attempts")),
+            false => Ok(State::Server(Step::Unauthenticated)),
         }
     }
 
-    fn claim(&self, element: &Element, env: &Env<'_>) -> Option<DialbackClaim> {
-        let to = domain_in(element.attr("to"))?;
-        let from = domain_in(element.attr("from"))?;
+    fn parse_claim(&self, element: &Element, env: &Env<'_>) -> Option<DialbackClaim> {
+        let to = parse_domain(element.attr("to"))?;
+        let from = parse_domain(element.attr("from"))?;
         Some(DialbackClaim {
             to: to.as_str().into(),
             id: self.id().into(),
             key: element.text().trim().into(),
-            key_suffices: !env.options.federation.rules().of(from.as_str()).certificate_required,
+            key_suffices: !env.options.federation.rules().rule_for(from.as_str()).certificate_required,
             from,
         })
     }
 
     /// Handles a dialback key. The authoritative server of the claimed domain must confirm it (XEP-0220 §2.2).
-    fn claimed(
+    fn handle_claim(
         &mut self,
         element: &Element,
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
-        let claim = self.claim(element, env).ok_or(StreamCondition::ImproperAddressing)?;
+        let claim = self.parse_claim(element, env).ok_or(StreamCondition::ImproperAddressing)?;
         let refusal = match () {
             () if !is_served(env.options, &claim.to) => Condition::ItemNotFound,
-            () if !is_welcome(env.options, &claim.from) => Condition::NotAllowed,
+            () if !is_federated(env.options, &claim.from) => Condition::NotAllowed,
             // A valid certificate makes the verification unnecessary (XEP-0344 §2.1).
-            () if self.proves(&claim.from) => return Ok(self.believe(claim, env, out)),
+            () if self.has_certificate_for(&claim.from) => return Ok(self.accept_claim(claim, env, out)),
             () => {
-                out.push(Effect::Verify(claim.clone()));
+                out.push(Effect::VerifyDialback(claim.clone()));
                 return Ok(State::Server(Step::Verifying(Box::new(claim))));
             }
         };
         write_error(&claim, refusal, out);
-        self.failed_to_prove(env)
+        self.count_auth_failure(env)
     }
 
-    /// Handles the result of [`Effect::Verify`]. `Err`: the claim could not be verified.
-    pub(in super::super) fn verified(
+    /// Handles the result of [`Effect::VerifyDialback`]. `Err`: the claim could not be verified.
+    pub(in super::super) fn handle_claim_verdict(
         &mut self,
         claim: DialbackClaim,
         verdict: Result<bool, Condition>,
@@ -188,31 +192,36 @@ impl Stream {
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
         match verdict {
-            Ok(true) => Ok(self.believe(claim, env, out)),
+            Ok(true) => Ok(self.accept_claim(claim, env, out)),
             Ok(false) => {
                 write_result(&claim, "invalid", out);
-                Err(StreamError::because(StreamCondition::NotAuthorized, "the key is not valid"))
+                Err(StreamError::with_text(StreamCondition::NotAuthorized, "the key is not valid"))
             }
             Err(why) => {
                 write_error(&claim, why, out);
-                self.failed_to_prove(env)
+                self.count_auth_failure(env)
             }
         }
     }
 
-    fn believe(&mut self, claim: DialbackClaim, env: &Env<'_>, out: &mut Output<'_>) -> State {
+    fn accept_claim(&mut self, claim: DialbackClaim, env: &Env<'_>, out: &mut Output<'_>) -> State {
         let (from, to) = (claim.from.clone(), claim.to.clone());
         self.server().claim = Some(claim);
-        self.enter(from, &to, env, out)
+        self.request_server_session(from, &to, env, out)
     }
 
     /// Answers a request to verify a key of this server (XEP-0220 §2.3). Every node can verify it.
-    fn judge(&self, element: &Element, env: &Env<'_>, out: &mut Output<'_>) -> Result<(), StreamError> {
-        let (from, to) = (domain_in(element.attr("from")), domain_in(element.attr("to")));
+    fn verify_own_key(
+        &self,
+        element: &Element,
+        env: &Env<'_>,
+        out: &mut Output<'_>,
+    ) -> Result<(), StreamError> {
+        let (from, to) = (parse_domain(element.attr("from")), parse_domain(element.attr("to")));
         let (Some(from), Some(to), Some(id)) = (from, to, element.attr("id")) else {
             return Err(StreamCondition::ImproperAddressing.into());
         };
-        let expected = key(env.options, from.as_str(), to.as_str(), id);
+        let expected = dialback_key(env.options, from.as_str(), to.as_str(), id);
         let is_valid = bool::from(expected.as_bytes().ct_eq(element.text().trim().as_bytes()));
         let verdict = if is_valid && is_served(env.options, to.as_str()) { "valid" } else { "invalid" };
         write(

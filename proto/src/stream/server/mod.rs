@@ -63,15 +63,15 @@ pub(super) struct Server {
     /// The id of the other side's header.
     peer_id: Box<str>,
     /// The peer has accepted the certificate of this server.
-    is_proven: bool,
+    is_authenticated: bool,
     /// The other side can acknowledge stanzas (XEP-0198).
     acknowledges: bool,
     /// Both sides write stanzas (XEP-0288).
-    is_two_way: bool,
+    is_bidirectional: bool,
     /// The claim that is answered when the session has taken over the connection.
     claim: Option<DialbackClaim>,
     /// The number of the last written stanza at the previous idle timeout.
-    seen: u32,
+    written_at_last_idle: u32,
     /// The size of the largest stanza that the other side accepts, if it has announced one (XEP-0478).
     pub(super) bytes_max: Option<usize>,
 }
@@ -80,7 +80,7 @@ pub(super) struct Server {
 #[derive(Debug)]
 pub(super) enum Step {
     /// The peer must authenticate its domain.
-    Unproven,
+    Unauthenticated,
     /// The authoritative server of the claimed domain is verifying the key.
     Verifying(Box<DialbackClaim>),
     /// The peer must send its stream features.
@@ -127,7 +127,7 @@ impl Stream {
             self.server().peer_id = header.id.as_deref().unwrap_or_default().into();
             return Ok(State::Server(Step::Features));
         }
-        self.called(state, header, env, out)
+        self.handle_inbound_header(state, header, env, out)
     }
 
     /// Handles an element from another server that is not a stanza.
@@ -144,20 +144,20 @@ impl Stream {
             let text: String =
                 text.chars().filter(|char| !char.is_control()).take(REASON_CHARS_MAX).collect();
             let why = format!("the other server says: {condition} {text}");
-            let error = StreamError::because(StreamCondition::RemoteConnectionFailed, why);
+            let error = StreamError::with_text(StreamCondition::RemoteConnectionFailed, why);
             return Ok(out.end(CloseReason::Failed(error)));
         }
         match (&state, element.name(), &*element.ns()) {
-            (State::Open(_), "a" | "r", ns::SM) => self.manage(state, element, out),
-            _ if self.is_outgoing() => self.answered_call(state, element, env, out),
-            _ => self.asked_by_server(state, element, env, out),
+            (State::Open(_), "a" | "r", ns::SM) => self.handle_sm_element(state, element, out),
+            _ if self.is_outgoing() => self.handle_outgoing_nonza(state, element, env, out),
+            _ => self.handle_inbound_nonza(state, element, env, out),
         }
     }
 
     /// Handles the idle timeout. An outgoing stream is closed if it wrote no stanza since the previous timeout.
     pub(super) fn server_idle(&mut self, state: State, out: &mut Output<'_>) -> State {
-        let wrote = self.wrote().unwrap_or_default();
-        let before = std::mem::replace(&mut self.server().seen, wrote);
+        let wrote = self.last_written().unwrap_or_default();
+        let before = std::mem::replace(&mut self.server().written_at_last_idle, wrote);
         match state {
             State::Open(_) if self.is_outgoing() && before == wrote => out.end(CloseReason::Closed),
             state => state,
@@ -165,14 +165,20 @@ impl Stream {
     }
 
     /// The peer has authenticated as `domain`. Asks the machine of that domain to accept the connection.
-    fn enter(&mut self, domain: BareJid, ours: &str, env: &Env<'_>, out: &mut Output<'_>) -> State {
+    fn request_server_session(
+        &mut self,
+        domain: BareJid,
+        local_domain: &str,
+        env: &Env<'_>,
+        out: &mut Output<'_>,
+    ) -> State {
         self.raise_size_limit(env);
         self.peer = Peer::LoggedIn(AuthenticatedClient { account: domain, anonymous: false });
-        if let Channel::Tls(facts) = &mut self.channel {
-            *facts = None;
+        if let Channel::Tls(tls_info) = &mut self.channel {
+            *tls_info = None;
         }
-        out.push(Effect::Enter(SessionRequest::Server(self.direction(ours))));
-        State::Joining
+        out.push(Effect::RequestSession(SessionRequest::Server(self.direction(local_domain))));
+        State::AwaitingDomain
     }
 
     /// The machine of the domain has accepted the connection. Writes the dialback result, and enables stream management if it
@@ -188,17 +194,17 @@ impl Stream {
     }
 
     /// The side that sends stanzas on this connection.
-    fn direction(&self, ours: &str) -> Direction {
-        match (self.is_two_way(), self.is_outgoing()) {
-            (true, _) => Direction::Bidirectional(ours.into()),
-            (false, true) => Direction::Outbound(ours.into()),
+    fn direction(&self, local_domain: &str) -> Direction {
+        match (self.is_bidirectional(), self.is_outgoing()) {
+            (true, _) => Direction::Bidirectional(local_domain.into()),
+            (false, true) => Direction::Outbound(local_domain.into()),
             (false, false) => Direction::Inbound,
         }
     }
 
     /// Whether both sides write stanzas.
-    pub(super) fn is_two_way(&self) -> bool {
-        self.server.as_ref().is_some_and(|server| server.is_two_way)
+    pub(super) fn is_bidirectional(&self) -> bool {
+        self.server.as_ref().is_some_and(|server| server.is_bidirectional)
     }
 
     /// Whether the other side acknowledges written stanzas.
@@ -207,10 +213,10 @@ impl Stream {
     }
 
     /// Whether the certificate of the other side is valid for this domain (RFC 6125 §6.4).
-    fn proves(&self, domain: &BareJid) -> bool {
-        let Channel::Tls(Some(facts)) = &self.channel else { return false };
+    fn has_certificate_for(&self, domain: &BareJid) -> bool {
+        let Channel::Tls(Some(tls_info)) = &self.channel else { return false };
         let domain = dns_name(domain.as_str()).to_lowercase();
-        facts.server_names.iter().any(|name| covers(&name.to_lowercase(), &domain))
+        tls_info.server_names.iter().any(|name| matches_wildcard(&name.to_lowercase(), &domain))
     }
 
     /// Checks the addresses of a stanza. Only the initiating side may send, unless the stream is bidirectional. The receiver
@@ -224,7 +230,7 @@ impl Stream {
         let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else {
             return Err(StreamCondition::ImproperAddressing.into());
         };
-        if self.is_outgoing() && !self.is_two_way() {
+        if self.is_outgoing() && !self.is_bidirectional() {
             return Err(StreamCondition::NotAuthorized.into());
         }
         if from.domain() != jid.domain() {
@@ -243,12 +249,12 @@ fn is_served(options: &Options, domain: &str) -> bool {
 }
 
 /// Whether federation with this domain is allowed.
-fn is_welcome(options: &Options, domain: &BareJid) -> bool {
+fn is_federated(options: &Options, domain: &BareJid) -> bool {
     domain.node().is_none() && options.remote(domain.as_str()) == Some(RemoteKind::Server)
 }
 
 /// A wildcard stands for one whole label, the leftmost (RFC 6125 §6.4.3).
-fn covers(pattern: &str, name: &str) -> bool {
+fn matches_wildcard(pattern: &str, name: &str) -> bool {
     match pattern.strip_prefix("*.") {
         Some(parent) => name.split_once('.').is_some_and(|(_, rest)| rest == parent),
         None => pattern == name,
@@ -256,12 +262,12 @@ fn covers(pattern: &str, name: &str) -> bool {
 }
 
 /// The dialback key for the stream `id` from `from` to `to` (XEP-0185). All nodes compute the same key.
-pub(super) fn key(options: &Options, to: &str, from: &str, id: &str) -> String {
+pub(super) fn dialback_key(options: &Options, to: &str, from: &str, id: &str) -> String {
     let secret = HEXLOWER.encode(&Hash::Sha256.hmac(&options.sasl_secret, b"dialback"));
     HEXLOWER.encode(&Hash::Sha256.hmac(secret.as_bytes(), format!("{to} {from} {id}").as_bytes()))
 }
 
 /// Parses an attribute as a domain.
-fn domain_in(value: Option<&str>) -> Option<BareJid> {
+fn parse_domain(value: Option<&str>) -> Option<BareJid> {
     value.and_then(|value| BareJid::new(value).ok()).filter(|domain| domain.node().is_none())
 }

@@ -5,46 +5,54 @@ use minidom::Element;
 
 use super::super::framing::Output;
 use super::super::{Channel, CloseReason, Effect, State, Stream, StreamCondition, StreamError, oversize};
-use super::{Outgoing, Step, inbound, key};
+use super::{Outgoing, Step, dialback_key, inbound};
 use crate::machine::Env;
 use crate::ns;
 use crate::xml::{Build, el};
 
 impl Stream {
     /// Sends the header of an outgoing stream, after the connection or TLS is established.
-    pub(in super::super) fn call(&mut self, env: &Env<'_>, out: &mut Output<'_>) {
-        let to = self.server.as_ref().and_then(|server| server.outgoing.as_ref()).map(|call| call.to.clone());
+    pub(in super::super) fn open_outgoing(&mut self, env: &Env<'_>, out: &mut Output<'_>) {
+        let to = self
+            .server
+            .as_ref()
+            .and_then(|server| server.outgoing.as_ref())
+            .map(|outgoing| outgoing.to.clone());
         if let Some(to) = to {
-            self.greet(Some(&to), env, out);
+            self.write_header(Some(&to), env, out);
         }
     }
 
     /// Handles a negotiation element on an outgoing stream.
-    pub(super) fn answered_call(
+    pub(super) fn handle_outgoing_nonza(
         &mut self,
         state: State,
         element: &Element,
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
-        let Some(call) = self.server().outgoing.clone() else {
+        let Some(outgoing) = self.server().outgoing.clone() else {
             return Err(StreamCondition::BadFormat.into());
         };
         match (state, element.name(), &*element.ns()) {
-            (State::Server(Step::Features), "features", ns::STREAM) => self.offered(&call, element, env, out),
+            (State::Server(Step::Features), "features", ns::STREAM) => {
+                self.handle_peer_features(&outgoing, element, env, out)
+            }
             (State::Server(Step::StartingTls), "proceed", ns::TLS) => {
                 out.push(Effect::StartTls);
-                Ok(State::Securing)
+                Ok(State::TlsHandshake)
             }
             (State::Server(Step::External), "success", ns::SASL) => {
-                self.server().is_proven = true;
+                self.server().is_authenticated = true;
                 self.restart();
-                self.call(env, out);
+                self.open_outgoing(env, out);
                 Ok(State::Opening)
             }
-            (State::Server(Step::External), "failure", ns::SASL) => Ok(self.dial_back(&call, env, out)),
+            (State::Server(Step::External), "failure", ns::SASL) => {
+                Ok(self.send_dialback_key(&outgoing, env, out))
+            }
             (State::Server(Step::Dialback), "result", ns::DIALBACK) => match element.attr("type") {
-                Some("valid") => Ok(self.enter(call.to, &call.from, env, out)),
+                Some("valid") => Ok(self.request_server_session(outgoing.to, &outgoing.from, env, out)),
                 _ => Err(refused("the other server has refused the authentication of our domain")),
             },
             (State::Server(Step::Dialback), "verify", ns::DIALBACK) => {
@@ -56,7 +64,7 @@ impl Stream {
                 Ok(State::Open(jid))
             }
             (State::Open(jid), "failed", ns::SM) => {
-                self.stop_counting();
+                self.disable_acks();
                 Ok(State::Open(jid))
             }
             // The peer asks on this stream to verify a key of this server. XEP-0220 §2.6.1 permits no answer.
@@ -66,9 +74,9 @@ impl Stream {
     }
 
     /// Handles the stream features of the peer.
-    fn offered(
+    fn handle_peer_features(
         &mut self,
-        call: &Outgoing,
+        outgoing: &Outgoing,
         features: &Element,
         env: &Env<'_>,
         out: &mut Output<'_>,
@@ -81,43 +89,44 @@ impl Stream {
             return Ok(State::Server(Step::StartingTls));
         }
         self.server().bytes_max = oversize::announced(features);
-        if self.server().is_proven {
+        if self.server().is_authenticated {
             self.server().acknowledges = features.has_child("sm", ns::SM);
-            return Ok(self.enter(call.to.clone(), &call.from, env, out));
+            return Ok(self.request_server_session(outgoing.to.clone(), &outgoing.from, env, out));
         }
-        if env.options.federation.rules().of(call.to.as_str()).certificate_required && !self.proves(&call.to)
+        if env.options.federation.rules().rule_for(outgoing.to.as_str()).certificate_required
+            && !self.has_certificate_for(&outgoing.to)
         {
             return Err(refused("the other server has no valid certificate"));
         }
-        if let Some(claim) = &call.claim {
+        if let Some(claim) = &outgoing.claim {
             let attributes = [("from", &*claim.to), ("to", claim.from.as_str()), ("id", &*claim.id)];
             inbound::write("verify", &attributes, &escaped(&claim.key), out);
             return Ok(State::Server(Step::Dialback));
         }
         if features.has_child("bidi", ns::BIDI_FEATURE) {
             out.element(&el("bidi", ns::BIDI).child(oversize::announcement(env)));
-            self.server().is_two_way = true;
+            self.server().is_bidirectional = true;
         }
         let mechanisms = features.get_child("mechanisms", ns::SASL);
         let has_external = mechanisms.is_some_and(|all| all.children().any(|it| it.text() == "EXTERNAL"));
         if has_external {
             let auth = el("auth", ns::SASL).with("mechanism", "EXTERNAL");
-            out.element(&auth.text_of(STANDARD.encode(call.from.as_bytes())));
+            out.element(&auth.text_of(STANDARD.encode(outgoing.from.as_bytes())));
             return Ok(State::Server(Step::External));
         }
-        Ok(self.dial_back(call, env, out))
+        Ok(self.send_dialback_key(outgoing, env, out))
     }
 
     /// Sends the dialback key of the local domain (XEP-0220 §2.1).
-    fn dial_back(&mut self, call: &Outgoing, env: &Env<'_>, out: &mut Output<'_>) -> State {
-        let key = key(env.options, call.to.as_str(), &call.from, &self.server().peer_id);
-        inbound::write("result", &[("from", &call.from), ("to", call.to.as_str())], &key, out);
+    fn send_dialback_key(&mut self, outgoing: &Outgoing, env: &Env<'_>, out: &mut Output<'_>) -> State {
+        let key = dialback_key(env.options, outgoing.to.as_str(), &outgoing.from, &self.server().peer_id);
+        inbound::write("result", &[("from", &outgoing.from), ("to", outgoing.to.as_str())], &key, out);
         State::Server(Step::Dialback)
     }
 }
 
 fn refused(why: &str) -> StreamError {
-    StreamError::because(StreamCondition::RemoteConnectionFailed, why)
+    StreamError::with_text(StreamCondition::RemoteConnectionFailed, why)
 }
 
 fn escaped(text: &str) -> String {

@@ -28,9 +28,9 @@ fn open() -> Scene {
     );
     let hash = super::super::component::handshake(&scene.stream.id(), b"hush");
     scene.says(&format!("<handshake>{hash}</handshake>"));
-    assert!(matches!(scene.next(), Effect::Enter(_)));
+    assert!(matches!(scene.next(), Effect::RequestSession(_)));
     let jid = "gateway.capulet.lit/1".parse().unwrap();
-    scene.answers(Input::Resumed(Resumption { sid: 1, jid, heard: 0, sent: 4, bytes: 0 }));
+    scene.answers(Input::Resumed(Resumption { sid: 1, jid, handled: 0, sent: 4, bytes: 0 }));
     assert_eq!(scene.hears(), format!("<handshake/>{}", ping(4)));
     scene
 }
@@ -45,7 +45,7 @@ fn ping(number: u32) -> String {
 fn writes(scene: &mut Scene, after: u32, count: u32) -> String {
     let (mut bytes, message) = (vec![], Stanza::message(crate::stanza::MessageType::Chat));
     for number in after + 1..=after + count {
-        assert_eq!(scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Now);
+        assert_eq!(scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Written);
     }
     String::from_utf8(bytes).unwrap().replace("<message type='chat'/>", "")
 }
@@ -56,7 +56,7 @@ fn a_component_that_answers_pings_confirms_what_it_has_read() {
     scene.says("<iq type='error' id='read-4' from='gateway.capulet.lit' to='capulet.lit'/>");
     assert!(scene.effects.is_empty());
     assert_eq!(writes(&mut scene, 4, 8), ping(12), "it is asked after every eighth stanza");
-    assert_eq!(scene.stream.has_left(), None, "that it has left says nothing any more");
+    assert_eq!(scene.stream.confirm_flushed(), None, "that it has left says nothing any more");
     scene.says("<iq type='result' id='read-12' from='gateway.capulet.lit' to='capulet.lit'/>");
     assert!(matches!(scene.next(), Effect::SmEvent(SmEvent::Acked(12))));
     assert_eq!(writes(&mut scene, 12, 1), "");
@@ -87,9 +87,9 @@ fn a_component_is_let_in_by_its_secret_and_speaks_for_its_domain() {
 #[test]
 fn without_answers_to_pings_written_stanzas_count_as_read() {
     let mut scene = open();
-    assert_eq!(scene.stream.has_left(), None);
+    assert_eq!(scene.stream.confirm_flushed(), None);
     assert_eq!(writes(&mut scene, 4, 20), "", "it is not asked again");
-    assert_eq!((scene.stream.has_left(), scene.stream.has_left()), (Some(24), None));
+    assert_eq!((scene.stream.confirm_flushed(), scene.stream.confirm_flushed()), (Some(24), None));
 }
 
 #[test]
@@ -128,9 +128,9 @@ fn early_stanzas_of_a_component_are_handled_after_its_handshake() {
     scene.says(&message(4));
     assert!(scene.effects.is_empty());
     scene.says(&format!("{}{}", proof(&scene), message(5)));
-    assert!(matches!(scene.next(), Effect::Enter(_)));
+    assert!(matches!(scene.next(), Effect::RequestSession(_)));
     let jid = "gateway.capulet.lit/1".parse().unwrap();
-    scene.answers(Input::Resumed(Resumption { sid: 1, jid, heard: 0, sent: 0, bytes: 0 }));
+    scene.answers(Input::Resumed(Resumption { sid: 1, jid, handled: 0, sent: 0, bytes: 0 }));
     assert_eq!(scene.hears(), format!("<handshake/>{}", ping(0)));
     let ids = scene.effects.iter().map(|effect| match effect {
         Effect::Stanza(stanza) => stanza.child_text("body").unwrap(),
@@ -174,6 +174,6 @@ fn a_stanza_over_a_limit_costs_only_itself_in_both_directions() {
     );
     let mut roster = crate::testing::stanza("<iq type='result' id='1'/>");
     roster.inner = "<item jid='a@b'/>".repeat(20_000).into();
-    assert_eq!(scene.stream.write_counted(6, &roster, &mut bytes), WriteOutcome::Now);
-    assert_eq!(scene.stream.has_left(), Some(6));
+    assert_eq!(scene.stream.write_counted(6, &roster, &mut bytes), WriteOutcome::Written);
+    assert_eq!(scene.stream.confirm_flushed(), Some(6));
 }

@@ -32,7 +32,7 @@ fn logs_in(requests: &str) -> Scene {
 
 fn binds(scene: &mut Scene) -> (String, String) {
     match scene.next() {
-        Effect::Enter(SessionRequest::Bind { resource, inline, .. }) => {
+        Effect::RequestSession(SessionRequest::Bind { resource, inline, .. }) => {
             (resource.unwrap(), inline.unwrap().into())
         }
         other => panic!("{other:?}"),
@@ -47,17 +47,17 @@ fn a_sasl2_login_without_inline_requests_does_not_restart_the_stream() {
         format!("{SUCCESS}juliet@capulet.lit</authorization-identifier></success>{BIND}")
     );
     scene.says("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>");
-    assert!(matches!(scene.next(), Effect::Enter(SessionRequest::Bind { inline: None, .. })));
+    assert!(matches!(scene.next(), Effect::RequestSession(SessionRequest::Bind { inline: None, .. })));
 }
 
 #[test]
 fn a_resource_comes_with_the_log_in_and_is_the_same_each_time() {
-    let wish = "<bind xmlns='urn:xmpp:bind:0'><tag>Dino</tag><enable xmlns='urn:xmpp:sm:3'/></bind>";
-    let mut scene = logs_in(wish);
+    let request = "<bind xmlns='urn:xmpp:bind:0'><tag>Dino</tag><enable xmlns='urn:xmpp:sm:3'/></bind>";
+    let mut scene = logs_in(request);
     let (name, inline) = binds(&mut scene);
     assert!(name.starts_with("Dino/") && name.len() == 17, "{name}");
-    assert_eq!(inline, wish);
-    assert_eq!(binds(&mut logs_in(wish)).0, name);
+    assert_eq!(inline, request);
+    assert_eq!(binds(&mut logs_in(request)).0, name);
     let answer = "<bound xmlns='urn:xmpp:bind:0'><enabled xmlns='urn:xmpp:sm:3'/></bound>";
     let jid: FullJid = "juliet@capulet.lit/Dino/x".parse().unwrap();
     let offers = || Features::new(vec![Box::new(OffersManagement)]);
@@ -80,16 +80,18 @@ fn a_resource_comes_with_the_log_in_and_is_the_same_each_time() {
 
 #[test]
 fn a_sasl2_login_resumes_a_session_or_binds_a_new_one() {
-    let wish = "<resume xmlns='urn:xmpp:sm:3' previd='AAAA' h='3'/><bind xmlns='urn:xmpp:bind:0'/>";
-    let mut scene = logs_in(wish);
-    assert!(matches!(scene.next(), Effect::Enter(SessionRequest::Resume { id, h: 3 }) if id == "AAAA"));
+    let request = "<resume xmlns='urn:xmpp:sm:3' previd='AAAA' h='3'/><bind xmlns='urn:xmpp:bind:0'/>";
+    let mut scene = logs_in(request);
+    assert!(
+        matches!(scene.next(), Effect::RequestSession(SessionRequest::Resume { id, h: 3 }) if id == "AAAA")
+    );
     let jid: FullJid = "juliet@capulet.lit/balcony".parse().unwrap();
-    scene.answers(Input::Resumed(Resumption { sid: 1, jid: jid.clone(), heard: 5, sent: 3, bytes: 0 }));
+    scene.answers(Input::Resumed(Resumption { sid: 1, jid: jid.clone(), handled: 5, sent: 3, bytes: 0 }));
     let resumed = "<resumed xmlns='urn:xmpp:sm:3' h='5' previd='AAAA'/>";
     assert_eq!(scene.hears(), format!("{SUCCESS}{jid}</authorization-identifier>{resumed}</success>"));
     assert_eq!(scene.stream.jid(), Some(&jid));
 
-    let mut scene = logs_in(wish);
+    let mut scene = logs_in(request);
     scene.next();
     scene.answers(Input::NotResumed(Some(4)));
     let (name, _) = binds(&mut scene);
@@ -144,7 +146,7 @@ fn offered_mechanisms_depend_on_the_named_account() {
     let mut scene = Scene::on(Channel::Plain);
     scene.says(&header);
     scene.effects.clear();
-    scene.answers(Input::Credentials(Err(StoreError::Away("gone".into()))));
+    scene.answers(Input::Credentials(Err(StoreError::Unavailable("gone".into()))));
     assert!(scene.hears().ends_with(MECHANISMS));
     scene.says(&authenticate(""));
     assert!(matches!(scene.next(), Effect::Lookup(_)));
@@ -215,7 +217,7 @@ fn a_client_gets_a_token_logs_in_with_it_and_ends_it() {
         "<iq type='set' id='b'><bind xmlns='{}'><resource>r</resource></bind></iq>",
         ns::BIND
     ));
-    let Effect::Enter(SessionRequest::Bind { resource, .. }) = scene.next() else { panic!() };
+    let Effect::RequestSession(SessionRequest::Bind { resource, .. }) = scene.next() else { panic!() };
     assert!(resource.unwrap().starts_with("r/"));
 
     let mut scene = uses_token(token, &stored, "invalidate='true'");
@@ -247,6 +249,6 @@ impl crate::hooks::Feature for OffersManagement {
 
     fn register(&self, hooks: &mut crate::hooks::Hooks) {
         hooks.stream_feature(|_, _| Some(crate::Element::bare("sm", crate::ns::SM)));
-        hooks.with_bind(crate::ns::SM, "enable", crate::session::manage);
+        hooks.on_inline_bind(crate::ns::SM, "enable", crate::session::manage);
     }
 }

@@ -52,7 +52,7 @@ fn scram_runs_over_the_wire() {
     let nonce = challenge.strip_prefix("r=").unwrap().split(',').next().unwrap();
     assert!(nonce.starts_with("abc") && nonce.len() == 35 && challenge.contains(",i=16,h="));
     let hash = Hash::Sha1;
-    let key = hash.hmac(&hash.stretch(b"r0m30", &[5; 16], 16), b"Client Key");
+    let key = hash.hmac(&hash.pbkdf2(b"r0m30", &[5; 16], 16), b"Client Key");
     let last = format!("c=biws,r={nonce}");
     let signature = hash.hmac(&hash.digest(&key), format!("n=juliet,r=abc,{challenge},{last}").as_bytes());
     let proof: Vec<u8> = key.iter().zip(signature).map(|(a, b)| a ^ b).collect();
@@ -124,7 +124,7 @@ fn an_unavailable_store_is_not_a_wrong_password() {
     let mut scene = greeted(Channel::Plain);
     scene.says(&auth("PLAIN", b"\0juliet\0r0m30"));
     scene.next();
-    scene.answers(Input::Credentials(Err(StoreError::Away("gone".into()))));
+    scene.answers(Input::Credentials(Err(StoreError::Unavailable("gone".into()))));
     assert_eq!(scene.fails_to_log_in().2, "the store is unavailable: gone");
     assert_eq!(scene.hears(), failure("temporary-auth-failure"));
     assert!(scene.effects.is_empty());
@@ -158,13 +158,13 @@ fn external_and_anonymous_logins_work_where_they_are_allowed() {
     scene.says("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>");
     assert!(matches!(
         scene.next(),
-        Effect::Enter(SessionRequest::Bind { anonymous: true, resource: None, .. })
+        Effect::RequestSession(SessionRequest::Bind { anonymous: true, resource: None, .. })
     ));
 }
 
 #[test]
 fn a_restarted_stream_keeps_its_account_and_domain() {
-    let log_in = || {
+    let login = || {
         let mut scene = greeted(Channel::Plain);
         scene.says(&auth("PLAIN", b"\0juliet\0r0m30"));
         scene.answers(Input::Credentials(Ok(juliet())));
@@ -173,16 +173,16 @@ fn a_restarted_stream_keeps_its_account_and_domain() {
         scene.effects.clear();
         scene
     };
-    let mut scene = log_in();
+    let mut scene = login();
     scene.says(&HEADER.replace("capulet.lit", "masks.lit"));
     scene.ends_with(StreamCondition::ImproperAddressing);
-    let mut scene = log_in();
+    let mut scene = login();
     scene.says(&HEADER.replace("to=", "from='romeo@capulet.lit' to="));
     scene.ends_with(StreamCondition::InvalidFrom);
-    let mut scene = log_in();
+    let mut scene = login();
     scene.says(&HEADER.replace("to=", "from='juliet@capulet.lit' to="));
     assert!(scene.hears().contains(" to='juliet@capulet.lit'"));
-    let mut scene = log_in();
+    let mut scene = login();
     scene.says("<presence/>");
     scene.ends_with(StreamCondition::InvalidNamespace);
 }
@@ -214,9 +214,9 @@ fn a_stranger_registers_where_that_is_allowed_and_then_logs_in() {
     scene.says(&format!("<iq type='get' id='1' to='capulet.lit'><query xmlns='{REGISTER}'/></iq>"));
     let form = scene.hears();
     assert!(form.contains("type='result'") && form.contains("<username/><password/>"), "{form}");
-    let wish =
+    let request =
         format!("<query xmlns='{REGISTER}'><username>nurse</username><password>angelica</password></query>");
-    scene.says(&format!("<iq type='set' id='2'>{wish}</iq>"));
+    scene.says(&format!("<iq type='set' id='2'>{request}</iq>"));
     match scene.next() {
         Effect::Register(crate::stream::Registrant { account, password, .. }) => {
             assert!(is_account(&account, "nurse@capulet.lit") && password == "angelica");
@@ -248,12 +248,12 @@ fn a_refused_registration_does_not_repeat_the_password() {
     scene.options.roles.admins = vec![BareJid::new("root@capulet.lit").unwrap()];
     scene.options.roles.viewers = vec![BareJid::new("viewer@capulet.lit").unwrap()];
     for admin in ["admin", "ADMIN", "root", "viewer"] {
-        let wish = format!("<username>{admin}</username><password>x</password>");
-        scene.says(&format!("<iq type='set' id='3'><query xmlns='{REGISTER}'>{wish}</query></iq>"));
+        let request = format!("<username>{admin}</username><password>x</password>");
+        scene.says(&format!("<iq type='set' id='3'><query xmlns='{REGISTER}'>{request}</query></iq>"));
         assert!(scene.hears().contains("<conflict "));
     }
-    let wish = "<username>nurse</username><password>x</password>";
-    scene.says(&format!("<iq type='set' id='3'><query xmlns='{REGISTER}'>{wish}</query></iq>"));
+    let request = "<username>nurse</username><password>x</password>";
+    scene.says(&format!("<iq type='set' id='3'><query xmlns='{REGISTER}'>{request}</query></iq>"));
     scene.next();
     scene.answers(Input::Registered(Err(crate::stanza::Condition::Conflict.into())));
     assert!(scene.hears().contains("<conflict "));
@@ -272,9 +272,9 @@ fn an_invitation_opens_registration() {
     scene.options.domains[0].invitations = crate::options::Inviters::Admins;
     scene.says(HEADER);
     assert!(scene.hears().contains("<register xmlns='urn:xmpp:ibr-token:0'/>"));
-    let wish =
+    let request =
         format!("<query xmlns='{REGISTER}'><username>nurse</username><password>angelica</password></query>");
-    scene.says(&format!("<iq type='set' id='1'>{wish}</iq>"));
+    scene.says(&format!("<iq type='set' id='1'>{request}</iq>"));
     let heard = scene.hears();
     assert!(heard.contains("<not-allowed ") && !heard.contains("angelica"), "{heard}");
     let preauth = |token: &str| {
@@ -284,8 +284,8 @@ fn an_invitation_opens_registration() {
     assert!(scene.hears().contains("<item-not-found "));
     scene.says(&preauth(&"0".repeat(24)));
     let Effect::CheckInvitation(token) = scene.next() else { panic!("the invitation is looked up") };
-    scene.answers(Input::Invited(Ok(token.clone())));
+    scene.answers(Input::InvitationChecked(Ok(token.clone())));
     assert_eq!(scene.hears(), "<iq id='2' type='result'/>");
-    scene.says(&format!("<iq type='set' id='3'>{wish}</iq>"));
+    scene.says(&format!("<iq type='set' id='3'>{request}</iq>"));
     assert!(matches!(scene.next(), Effect::Register(newcomer) if newcomer.invitation == Some(token)));
 }

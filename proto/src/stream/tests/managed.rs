@@ -38,7 +38,7 @@ fn handled(scene: &mut Scene, h: u32) -> String {
 
 fn resumption() -> Resumption {
     let jid = "juliet@capulet.lit/balcony".parse().unwrap();
-    Resumption { sid: 1, jid, heard: 7, sent: 3, bytes: 0 }
+    Resumption { sid: 1, jid, handled: 7, sent: 3, bytes: 0 }
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn unexpected_management_elements_fail_without_ending_the_stream() {
         scene.says(early);
         assert_eq!(scene.hears(), failed("", "unexpected-request"), "{early}");
         scene.says("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>");
-        assert!(matches!(scene.next(), Effect::Enter(SessionRequest::Bind { .. })));
+        assert!(matches!(scene.next(), Effect::RequestSession(SessionRequest::Bind { .. })));
     }
     for out_of_turn in ["<r xmlns='urn:xmpp:sm:3'/>", "<resume xmlns='urn:xmpp:sm:3' previd='x' h='0'/>"] {
         let mut scene = Scene::bound();
@@ -207,7 +207,7 @@ fn a_client_resumes_instead_of_binding() {
     let mut scene = Scene::logged_in();
     scene.says("<resume xmlns='urn:xmpp:sm:3' previd='some-id' h='3'/><presence/>");
     match scene.next() {
-        Effect::Enter(SessionRequest::Resume { id, h }) => {
+        Effect::RequestSession(SessionRequest::Resume { id, h }) => {
             assert!(scene.stream.account().is_some_and(|it| is_account(it, "juliet@capulet.lit")));
             assert_eq!((id.as_str(), h), ("some-id", 3));
         }
@@ -219,7 +219,7 @@ fn a_client_resumes_instead_of_binding() {
     assert!(matches!(word(&mut scene), SmEvent::Stanza(8, _)));
     assert!(scene.stream.is_bound() && scene.stream.is_managed());
     let mut bytes = vec![];
-    assert_eq!(scene.stream.write_counted(4, &stanza("<presence/>"), &mut bytes), WriteOutcome::Now);
+    assert_eq!(scene.stream.write_counted(4, &stanza("<presence/>"), &mut bytes), WriteOutcome::Written);
     assert_eq!(bytes, b"<presence/>");
 }
 
@@ -235,7 +235,7 @@ fn after_a_failed_resumption_a_client_can_bind() {
     scene.answers(Input::NotResumed(None));
     assert_eq!(scene.hears(), failed("", "item-not-found"));
     scene.says("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>");
-    assert!(matches!(scene.next(), Effect::Enter(SessionRequest::Bind { .. })));
+    assert!(matches!(scene.next(), Effect::RequestSession(SessionRequest::Bind { .. })));
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn a_client_is_asked_every_eight_stanzas_and_after_a_while() {
     let asks = "<r xmlns='urn:xmpp:sm:3'/>";
     for number in 1..=33 {
         let mut bytes = vec![];
-        assert_eq!(scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Now);
+        assert_eq!(scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Written);
         let text = String::from_utf8(bytes).unwrap();
         assert_eq!(text.ends_with(asks), number % 8 == 0, "{number}: {text}");
     }
@@ -255,9 +255,9 @@ fn a_client_is_asked_every_eight_stanzas_and_after_a_while() {
     scene.answers(Input::Timeout(Timeout::Ack));
     assert!(scene.effects.is_empty() && !scene.stream.needs_ack_request());
     let mut wrote = |number| scene.stream.write_counted(number, &message, &mut vec![]);
-    assert_eq!(wrote(35), WriteOutcome::NotYet, "number 34 was lost");
-    assert_eq!(wrote(33), WriteOutcome::Before);
-    assert_eq!(Scene::bound().stream.write_counted(1, &message, &mut vec![]), WriteOutcome::NotYet);
+    assert_eq!(wrote(35), WriteOutcome::OutOfOrder, "number 34 was lost");
+    assert_eq!(wrote(33), WriteOutcome::Duplicate);
+    assert_eq!(Scene::bound().stream.write_counted(1, &message, &mut vec![]), WriteOutcome::OutOfOrder);
 }
 
 #[test]
@@ -349,7 +349,7 @@ fn a_client_may_pipeline_its_requests() {
     scene.answers(Input::Credentials(Ok(juliet())));
     let Some(Effect::Derive(derivation)) = scene.effects.pop() else { panic!("a password is to be checked") };
     scene.answers(Input::Derived(derivation.run()));
-    assert!(matches!(scene.effects.pop(), Some(Effect::Enter(SessionRequest::Bind { .. }))));
+    assert!(matches!(scene.effects.pop(), Some(Effect::RequestSession(SessionRequest::Bind { .. }))));
     scene.effects.clear();
     scene.answers(Input::Bound("juliet@capulet.lit/balcony".parse().unwrap(), None));
     assert!(matches!(scene.effects.pop(), Some(Effect::SmEvent(_))));

@@ -22,7 +22,7 @@ fn a_resource_is_bound_as_the_account_says() {
         "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>balcony</resource><required/></bind>";
     scene.says(&format!("<iq type='set' id='b'>{bind}</iq><presence/>"));
     match scene.next() {
-        Effect::Enter(SessionRequest::Bind { resource, anonymous, .. }) => {
+        Effect::RequestSession(SessionRequest::Bind { resource, anonymous, .. }) => {
             assert!(
                 scene.stream.account().is_some_and(|it| is_account(it, "juliet@capulet.lit")) && !anonymous
             );
@@ -44,7 +44,7 @@ fn a_resource_that_is_refused_may_be_asked_for_again() {
     let mut scene = Scene::logged_in();
     let bind = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>";
     scene.says(&format!("<iq type='set' id='b'>{bind}</iq>"));
-    assert!(matches!(scene.next(), Effect::Enter(SessionRequest::Bind { resource: None, .. })));
+    assert!(matches!(scene.next(), Effect::RequestSession(SessionRequest::Bind { resource: None, .. })));
     scene.answers(Input::Refused(Condition::ResourceConstraint.into()));
     assert_eq!(scene.hears(), error("id='b' type='error'", bind, "wait", "resource-constraint"));
     let long = "x".repeat(2000);
@@ -56,7 +56,7 @@ fn a_resource_that_is_refused_may_be_asked_for_again() {
         because(&refusal, Condition::BadRequest, "the name after the / is longer than 1023 bytes")
     );
     scene.says(&format!("<iq type='set' id='d'>{bind}</iq>"));
-    assert!(matches!(scene.next(), Effect::Enter(SessionRequest::Bind { .. })));
+    assert!(matches!(scene.next(), Effect::RequestSession(SessionRequest::Bind { .. })));
 }
 
 #[test]

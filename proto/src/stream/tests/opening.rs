@@ -103,7 +103,7 @@ fn a_header_may_be_written_in_other_ways() {
     let greeting =
         GREETING.replace("lit' version", "lit' to='juliet@capulet.lit' version").replace("'en'", "'en-GB'");
     assert!(matches!(scene.next(), Effect::Lookup(_)));
-    scene.answers(Input::Credentials(Err(crate::store::StoreError::Away("gone".into()))));
+    scene.answers(Input::Credentials(Err(crate::store::StoreError::Unavailable("gone".into()))));
     assert_eq!(scene.hears(), format!("{greeting}{MECHANISMS}"));
 }
 

@@ -47,13 +47,13 @@ impl Side {
                     // The other side has it still in clear.
                     self.happened.push(Effect::StartTls);
                 }
-                Effect::Enter(ask) => {
+                Effect::RequestSession(ask) => {
                     let jid = format!("{}/x", self.scene.stream.account().unwrap()).parse().unwrap();
-                    self.happened.push(Effect::Enter(ask));
+                    self.happened.push(Effect::RequestSession(ask));
                     self.scene.answers(Input::Resumed(Resumption {
                         sid: 1,
                         jid,
-                        heard: 0,
+                        handled: 0,
                         sent: 7,
                         bytes: 0,
                     }));
@@ -102,7 +102,7 @@ fn meet(caller: &mut Side, called: &mut Side) {
 }
 
 fn enters(side: &Side) -> bool {
-    side.happened.iter().any(|effect| matches!(effect, Effect::Enter(_)))
+    side.happened.iter().any(|effect| matches!(effect, Effect::RequestSession(_)))
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn certificates_prove_who_they_are_and_stanzas_are_acknowledged() {
     ));
     let mut bytes = vec![];
     for number in 8..=16 {
-        assert_eq!(caller.scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Now);
+        assert_eq!(caller.scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Written);
     }
     called.scene.answers(Input::Bytes(&bytes));
     talk(&mut caller, &mut called);
@@ -139,7 +139,7 @@ fn certificates_prove_who_they_are_and_stanzas_are_acknowledged() {
 fn without_a_certificate_the_server_of_the_domain_is_asked() {
     let (mut caller, mut called) = (Side::caller(None), Side::called());
     meet(&mut caller, &mut called);
-    let Some(Effect::Verify(claim)) = called.happened.pop() else { panic!("{:?}", called.happened) };
+    let Some(Effect::VerifyDialback(claim)) = called.happened.pop() else { panic!("{:?}", called.happened) };
     assert_eq!((claim.from.as_str(), &*claim.to), (OURS, THEIRS));
 
     // THEIRS asks another node of OURS.
@@ -211,7 +211,7 @@ fn a_bidirectional_stream_carries_stanzas_both_ways() {
     meet(&mut caller, &mut called);
     for (side, name) in [(&caller, "capulet.lit"), (&called, "montague.lit")] {
         let direction = side.happened.iter().find_map(|effect| match effect {
-            Effect::Enter(SessionRequest::Server(direction)) => Some(direction.clone()),
+            Effect::RequestSession(SessionRequest::Server(direction)) => Some(direction.clone()),
             _ => None,
         });
         assert_eq!(direction, Some(crate::remote_domain::Direction::Bidirectional(name.into())));
@@ -304,7 +304,7 @@ fn a_stanza_over_the_limit_of_the_peer_is_not_sent_and_the_counters_agree() {
     for (number, content) in (8..).zip([&*nested(64), "", &large, &large, ""]) {
         match scene.stream.write_counted(number, &outgoing("message", content), &mut bytes) {
             WriteOutcome::Refused(Some(error)) => assert!(is_refusal(&error, "a@capulet.lit")),
-            wrote => assert!(wrote == WriteOutcome::Now && content.is_empty()),
+            wrote => assert!(wrote == WriteOutcome::Written && content.is_empty()),
         }
     }
     let result = outgoing("iq type='result'", &large);
@@ -331,7 +331,7 @@ fn the_deepest_and_largest_message_reaches_an_equal_server_in_two_wrappers() {
     let (mut caller, mut called) = connected(true, bytes_max);
     for number in 8..=10 {
         let mut bytes = vec![];
-        assert_eq!(caller.scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Now);
+        assert_eq!(caller.scene.stream.write_counted(number, &message, &mut bytes), WriteOutcome::Written);
         called.scene.answers(Input::Bytes(&bytes));
         assert!(matches!(called.scene.next(), Effect::SmEvent(SmEvent::Stanza(..))));
         message = outgoing("message", "").with(&crate::archive::result(

@@ -36,7 +36,7 @@ fn scram(scene: &mut Scene, found: Credentials, requests: &str) {
     let challenge = String::from_utf8(STANDARD.decode(challenge).unwrap()).unwrap();
     let nonce = challenge.strip_prefix("r=").unwrap().split(',').next().unwrap();
     let hash = Hash::Sha1;
-    let key = hash.hmac(&hash.stretch(b"r0m30", &[5; 16], 16), b"Client Key");
+    let key = hash.hmac(&hash.pbkdf2(b"r0m30", &[5; 16], 16), b"Client Key");
     let last = format!("c=biws,r={nonce}");
     let signature = hash.hmac(&hash.digest(&key), format!("n=juliet,r=abc,{challenge},{last}").as_bytes());
     let proof: Vec<u8> = key.iter().zip(signature).map(|(a, b)| a ^ b).collect();
@@ -54,7 +54,7 @@ fn upgrades(scene: &mut Scene) -> NewKeys {
     let heard = scene.hears();
     let salt = STANDARD.decode(text(&heard, "salt")).unwrap();
     let iterations = heard.split_once("iterations='").unwrap().1.split_once('\'').unwrap().0.parse().unwrap();
-    let hash = STANDARD.encode(Hash::Sha512.stretch(b"r0m30", &salt, iterations));
+    let hash = STANDARD.encode(Hash::Sha512.pbkdf2(b"r0m30", &salt, iterations));
     scene.says(&format!("<task-data {SASL2}><hash xmlns='{}'>{hash}</hash></task-data>", ns::SCRAM_UPGRADE));
     match scene.next() {
         Effect::SaveKeys { account, keys } if is_account(&account, "juliet@capulet.lit") => keys,
@@ -106,7 +106,7 @@ fn a_password_that_changes_meanwhile_ends_the_log_in() {
     scram(&mut scene, old(), &wish());
     scene.hears();
     upgrades(&mut scene);
-    scene.answers(Input::KeysSaved(Err(StoreError::Away("gone".into()))));
+    scene.answers(Input::KeysSaved(Err(StoreError::Unavailable("gone".into()))));
     assert!(matches!(scene.next(), Effect::LoggedIn(_)));
 }
 

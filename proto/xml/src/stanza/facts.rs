@@ -93,7 +93,7 @@ impl<'de> Deserialize<'de> for Stanza {
             && !stanza.facts.intersects(Facts::BODY | Facts::CARBON | Facts::RESULT | Facts::PUBSUB_EVENT)
         {
             let mut facts = Facts::empty();
-            stanza.children().iter().for_each(|child| facts.note(child, &child.ns()));
+            stanza.children().iter().for_each(|child| facts.add_child(child, &child.ns()));
             stanza.facts = facts;
         }
         Ok(stanza)
@@ -177,14 +177,14 @@ impl Facts {
     }
 
     /// Adds the facts about a child in this namespace.
-    pub(super) fn note(&mut self, child: &Element, child_ns: &str) {
+    pub(super) fn add_child(&mut self, child: &Element, child_ns: &str) {
         let facts = Self::of(child.name(), child_ns);
         self.insert(facts);
-        child.children().for_each(|grandchild| self.note_grandchild(facts, grandchild.name()));
+        child.children().for_each(|grandchild| self.add_grandchild(facts, grandchild.name()));
     }
 
     /// Adds the facts about an element with this name inside a child. `child` are the facts about that child.
-    pub(crate) fn note_grandchild(&mut self, child: Self, name: &str) {
+    pub(crate) fn add_grandchild(&mut self, child: Self, name: &str) {
         match name {
             "payload" if child.contains(Self::KEY_TRANSPORT) => self.remove(Self::KEY_TRANSPORT),
             "invite" | "decline" if child == Self::MUC_USER => self.insert(Self::INVITE),

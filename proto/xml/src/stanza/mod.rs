@@ -296,7 +296,7 @@ impl Stanza {
         inner.extend_from_slice(&self.inner);
         writer::element(child, ns::CLIENT, &mut inner);
         self.inner = inner.into();
-        self.note(child);
+        self.record_facts(child);
     }
 
     /// Replaces all children.
@@ -305,7 +305,7 @@ impl Stanza {
         (self.facts, self.payload, self.extra) = (Facts::empty(), None, None);
         for child in children {
             writer::element(child, ns::CLIENT, &mut inner);
-            self.note(child);
+            self.record_facts(child);
         }
         self.inner = inner.into();
     }
@@ -327,9 +327,9 @@ impl Stanza {
         }
     }
 
-    fn note(&mut self, child: &Element) {
+    fn record_facts(&mut self, child: &Element) {
         let child_ns = child.ns();
-        self.facts.note(child, &child_ns);
+        self.facts.add_child(child, &child_ns);
         if matches!(self.kind, Kind::Iq(_)) && self.payload.is_none() && child.name() != "error" {
             self.payload = Some(Payload { ns: child_ns.into(), name: child.name().into() });
         }

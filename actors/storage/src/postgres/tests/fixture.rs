@@ -28,7 +28,7 @@ fn is_root() -> bool {
 }
 
 /// Runs a program. PostgreSQL refuses to run as root, so root runs it as the user `postgres`.
-fn run(program: &str, arguments: &[&str], folder: &Path) {
+fn run(program: &str, arguments: &[&str], directory: &Path) {
     let path = programs().join(program);
     let mut command = if is_root() {
         let mut command = Command::new("setpriv");
@@ -39,7 +39,7 @@ fn run(program: &str, arguments: &[&str], folder: &Path) {
     };
     let Output { status, stderr, stdout } = command
         .args(arguments)
-        .current_dir(folder)
+        .current_dir(directory)
         .output()
         .expect("install PostgreSQL: apt-get install postgresql");
     let said = [stdout, stderr].concat();
@@ -63,16 +63,16 @@ impl Server {
     }
 
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         if is_root() {
-            let owned = Command::new("chown").arg("postgres").arg(folder.path()).status();
+            let owned = Command::new("chown").arg("postgres").arg(directory.path()).status();
             assert!(
                 owned.is_ok_and(|status| status.success()),
                 "the package postgresql makes the user postgres"
             );
         }
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        Self { port, folder }
+        Self { port, folder: directory }
     }
 
     fn data(&self) -> String {

@@ -46,7 +46,7 @@ fn several_nodes_create_the_tables_at_once() {
         assert!(opened.iter().all(Result::is_ok));
         let wrong = Config { url: server.url().replace("muster@", "nobody@"), ..Config::default() };
         let refusal = super::open(&wrong).await.err().unwrap();
-        assert!(matches!(refusal, StartError::PostgresRefuses(_)), "{refusal}");
+        assert!(matches!(refusal, StartError::PostgresLoginRefused(_)), "{refusal}");
         let wrong = Config { url: "mysql://x".to_owned(), ..Config::default() };
         assert!(matches!(super::open(&wrong).await, Err(StartError::Url(_))));
     });
@@ -85,7 +85,7 @@ fn a_killed_server_is_found_again_and_has_everything() {
             store.write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])])).await.unwrap();
         }
         server.kill();
-        assert!(matches!(store.write(put("a@x", "1")).await, Err(StoreError::Away(_))));
+        assert!(matches!(store.write(put("a@x", "1")).await, Err(StoreError::Unavailable(_))));
         server.resume();
         until_reachable(&store).await;
         assert_eq!(store.write(put("a@x", "2")).await, Ok(()));

@@ -70,7 +70,7 @@ fn one_address_finds_a_cluster_and_a_failed_server_blocks_no_other() {
             let served = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
             assert!((35..80).contains(&served), "round {round}: {served} served");
             for outcome in outcomes {
-                assert!(matches!(outcome, Ok(()) | Err(StoreError::Away(_))), "{outcome:?}");
+                assert!(matches!(outcome, Ok(()) | Err(StoreError::Unavailable(_))), "{outcome:?}");
             }
         }
         assert!(!store.is_reachable());

@@ -30,12 +30,12 @@ impl Server {
     }
 
     fn new(settings: &[&str], sentinel: bool) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let port = free_port();
-        let log = folder.path().join("log");
+        let log = directory.path().join("log");
         let mut text = format!(
             "port {port}\nbind 127.0.0.1\ndir {}\nlogfile {}\n",
-            folder.path().display(),
+            directory.path().display(),
             log.display()
         );
         if !sentinel {
@@ -43,8 +43,8 @@ impl Server {
         }
         text.push_str(&settings.join("\n"));
         text.push('\n');
-        fs::write(folder.path().join("conf"), text).unwrap();
-        let mut server = Self { port, folder, child: None, sentinel };
+        fs::write(directory.path().join("conf"), text).unwrap();
+        let mut server = Self { port, folder: directory, child: None, sentinel };
         server.resume();
         server
     }

@@ -84,10 +84,10 @@ fn an_outage_is_answered_in_time_and_ends_by_itself() {
 
         let waiting: Vec<_> = (0..1_000).map(|n| store.write(put(&format!("{n}@x"), "2"))).collect();
         for outcome in futures_util::future::join_all(waiting).await {
-            assert!(matches!(outcome, Err(StoreError::Away(_))), "{outcome:?}");
+            assert!(matches!(outcome, Err(StoreError::Unavailable(_))), "{outcome:?}");
         }
         assert!(!store.is_reachable());
-        assert!(matches!(store.write(put("a@x", "3")).await, Err(StoreError::Away(_))));
+        assert!(matches!(store.write(put("a@x", "3")).await, Err(StoreError::Unavailable(_))));
         assert!(store.register().load().await.is_err());
         assert_eq!(store.waiting(), 0);
 
@@ -109,7 +109,7 @@ fn a_hanging_server_is_unavailable() {
         store.write(put("a@x", "1")).await.unwrap();
         // Every client is held up, as by a stopped process.
         server.command(&["CLIENT", "PAUSE", "60000", "ALL"]).unwrap();
-        assert!(matches!(store.write(put("a@x", "2")).await, Err(StoreError::Away(_))));
+        assert!(matches!(store.write(put("a@x", "2")).await, Err(StoreError::Unavailable(_))));
     });
 }
 
@@ -146,7 +146,7 @@ fn a_full_redis_is_reported_and_answers_queries() {
             }
         }
         assert!(
-            matches!(&refused, Some(StoreError::Away(reason)) if reason.contains("maxmemory")),
+            matches!(&refused, Some(StoreError::Unavailable(reason)) if reason.contains("maxmemory")),
             "{refused:?}"
         );
         assert_eq!(store.document("a@x").await.as_deref(), Some(&b"1"[..]));
@@ -161,7 +161,7 @@ fn closing_serves_earlier_requests() {
         let write = store.write(put("a@x", "1"));
         store.close().await;
         assert_eq!(write.await, Ok(()));
-        assert!(matches!(store.write(put("a@x", "2")).await, Err(StoreError::Away(_))));
+        assert!(matches!(store.write(put("a@x", "2")).await, Err(StoreError::Unavailable(_))));
         assert!(!store.is_reachable());
     });
 }
@@ -176,10 +176,10 @@ fn a_password_comes_from_a_file() {
         let with = Config { password_file: Some(file.clone()), ..config(&server) };
         assert_eq!(open(&with).await.write(put("a@x", "1")).await, Ok(()));
         let without = refusal(&config(&server)).await;
-        assert!(matches!(without, StartError::Refused(_)), "{without}");
+        assert!(matches!(without, StartError::RedisLoginRefused(_)), "{without}");
         fs::write(&file, "hast thou").unwrap();
         let wrong = refusal(&with).await;
-        assert!(matches!(wrong, StartError::Refused(_)), "{wrong}");
+        assert!(matches!(wrong, StartError::RedisLoginRefused(_)), "{wrong}");
         let missing = Config { password_file: Some(server.folder().join("no")), ..config(&server) };
         assert!(matches!(refusal(&missing).await, StartError::Password { .. }));
     });

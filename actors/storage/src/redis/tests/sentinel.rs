@@ -136,7 +136,7 @@ fn the_master_is_found_by_its_sentinel_and_found_again_after_a_fail_over() {
             ..Config::default()
         };
         let unknown = Config { sentinel_master: "mantua".to_owned(), ..config.clone() };
-        assert!(matches!(refusal(&unknown).await, StartError::Away { .. }));
+        assert!(matches!(refusal(&unknown).await, StartError::RedisUnreachable { .. }));
 
         let careful = open(&config).await;
         careful.write(put("a@x", "1")).await.unwrap();

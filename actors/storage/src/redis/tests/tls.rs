@@ -42,8 +42,8 @@ fn certificate(name: &str, key: &PKey<Private>, by: Option<(&X509, &PKey<Private
 
 #[test]
 fn only_the_configured_authority_is_trusted() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = |name: &str| folder.path().join(name);
+    let directory = tempfile::tempdir().unwrap();
+    let file = |name: &str| directory.path().join(name);
     let (ca_key, server_key, other_key) = (key(), key(), key());
     let ca = certificate("ours", &ca_key, None);
     let server = certificate("redis", &server_key, Some((&ca, &ca_key)));
@@ -74,7 +74,7 @@ fn only_the_configured_authority_is_trusted() {
         assert_eq!(store.document("a@x").await.as_deref(), Some(&b"1"[..]));
         for wrong in [Some("other"), None] {
             let refused = refusal(&with(wrong)).await;
-            assert!(matches!(refused, StartError::Away { .. }), "{refused}");
+            assert!(matches!(refused, StartError::RedisUnreachable { .. }), "{refused}");
         }
         assert!(matches!(refusal(&with(Some("missing"))).await, StartError::Authority { .. }));
         let clear = refusal(&Config { tls: false, ..with(Some("ca")) }).await;

@@ -20,7 +20,7 @@ fn bodies(world: &mut World, client: Client) -> Vec<String> {
 
 fn entries(world: &World, log: muster_proto::store::Collection) -> Vec<(u64, String)> {
     let query = Query::Page(Key::new(log, JULIET), Page { limit: 100_000, ..Page::default() });
-    let Ok(Reply::Page(entries)) = world.store.ask(&query) else { panic!("no page") };
+    let Ok(Reply::Page(entries)) = world.store.query(&query) else { panic!("no page") };
     entries
         .into_iter()
         .map(|(id, xml)| (id, Stanza::parse(&xml).unwrap().child_text("body").unwrap()))
@@ -34,7 +34,7 @@ fn archived(world: &World) -> Vec<String> {
 fn bind_2(world: &mut World) -> Client {
     let inline = Some("<bind xmlns='urn:xmpp:bind:0'/>".into());
     let bind = SessionRequest::Bind { resource: Some("phone".into()), anonymous: false, inline };
-    world.comes_in(&JULIET.parse().unwrap(), bind)
+    world.request_session(&JULIET.parse().unwrap(), bind)
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn bind_2_omits_only_the_stored_messages_that_the_archive_has() {
         world.enables(phone, true, None);
         world.says(phone, "<presence/>");
         assert_eq!(bodies(&mut world, phone), expected);
-        world.acks(phone, world.counted(phone).unwrap().heard);
+        world.acks(phone, world.counted(phone).unwrap().received);
         assert!(!world.store.has(collection::OFFLINE, JULIET), "the store is empty after {expected:?}");
     }
 }

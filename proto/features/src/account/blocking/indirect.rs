@@ -38,7 +38,7 @@ fn real_address<'a>(session: &'a Session, occupant: &Jid) -> Option<&'a Jid> {
 }
 
 /// Remembers whether the presence of an occupant shows a blocked address (XEP-0045 §7.2.3).
-pub(super) fn note_occupant(cx: &mut Cx<'_, '_>, presence: &Stanza) {
+pub(super) fn record_occupant(cx: &mut Cx<'_, '_>, presence: &Stanza) {
     let Some(occupant) = presence.from.as_ref().filter(|_| presence.facts.contains(Facts::MUC_USER)) else {
         return;
     };

@@ -95,10 +95,10 @@ fn the_list_outlives_the_session_and_is_stored_before_the_answer() {
     let juliet = world.enter("juliet@capulet.lit/balcony");
     world.says(juliet, LIST);
     assert!(world.hears_xml(juliet)[0].contains("<item jid='paris@capulet.lit'/>"));
-    world.store.away = true;
+    world.store.is_unavailable = true;
     let answer = asks(&mut world, juliet, "block", &["tybalt@capulet.lit"]);
     assert!(answer[0].contains("type='error'"), "{answer:?}");
-    world.store.away = false;
+    world.store.is_unavailable = false;
     world.says(juliet, LIST);
     assert!(!world.hears_xml(juliet)[0].contains("tybalt"), "it was taken back");
 }

@@ -149,7 +149,10 @@ fn the_rules_say_what_is_copied() {
         ),
     ] {
         let stanza = stanza(message);
-        let is = (is_eligible(&stanza, Side::Sent, &options), is_eligible(&stanza, Side::Received, &options));
+        let is = (
+            is_eligible(&stanza, Direction::Sent, &options),
+            is_eligible(&stanza, Direction::Received, &options),
+        );
         assert_eq!(is, expected, "{message}");
     }
 }
@@ -179,6 +182,6 @@ fn a_call_rings_everywhere_until_one_device_takes_it_and_is_archived() {
     assert!(heard.len() == 1 && heard[0].contains("<sent") && heard[0].contains("<proceed"), "{heard:?}");
     for account in ["juliet@capulet.lit", "romeo@montague.lit"] {
         let archive = Query::Count(Key::new(collection::ARCHIVE, account));
-        assert_eq!(world.store.ask(&archive), Ok(Reply::Count(2)), "{account}");
+        assert_eq!(world.store.query(&archive), Ok(Reply::Count(2)), "{account}");
     }
 }

@@ -17,17 +17,17 @@ macro_rules! abilities {
 }
 
 /// Features that accounts and the service have (XEP-0060 §10).
-const BOTH: [&str; 31] = abilities! {
+const COMMON_FEATURES: [&str; 31] = abilities! {
     "access-authorize" "access-open" "access-whitelist" "auto-create" "config-node" "config-node-max" "create-and-configure"
     "create-nodes" "delete-items" "delete-nodes" "instant-nodes" "item-ids" "last-published" "manage-subscriptions"
     "member-affiliation" "meta-data" "modify-affiliations" "multi-items" "outcast-affiliation" "persistent-items" "publish"
     "publish-options" "publish-only-affiliation" "publisher-affiliation" "purge-nodes" "retract-items" "retrieve-items" "rsm"
     "subscribe" "subscription-notifications" "subscription-options"
 };
-const BOTH_LISTS: [&str; 3] =
+const COMMON_RETRIEVE_FEATURES: [&str; 3] =
     abilities! { "retrieve-affiliations" "retrieve-default" "retrieve-subscriptions" };
 /// Features that only accounts have, because they need a roster and the capabilities of clients.
-const ACCOUNT: [&str; 5] = abilities! { "access-presence" "access-roster" "auto-subscribe" "filtered-notifications" "presence-notifications" };
+const ACCOUNT_FEATURES: [&str; 5] = abilities! { "access-presence" "access-roster" "auto-subscribe" "filtered-notifications" "presence-notifications" };
 
 impl Feature for Pep {
     fn spec(&self) -> Spec {
@@ -35,16 +35,16 @@ impl Feature for Pep {
     }
 
     fn register(&self, hooks: &mut Hooks) {
-        hooks.announce(AddressKind::Account, &ACCOUNT);
+        hooks.announce(AddressKind::Account, &ACCOUNT_FEATURES);
         // Some clients check the features of the domain before they use OMEMO or store private data.
-        for features in [&[ns::PUBSUB][..], &BOTH, &BOTH_LISTS, &ACCOUNT] {
+        for features in [&[ns::PUBSUB][..], &COMMON_FEATURES, &COMMON_RETRIEVE_FEATURES, &ACCOUNT_FEATURES] {
             hooks.announce(AddressKind::Host, features);
         }
         hooks.state::<remote::RemoteClients>();
         hooks.on(HookPoint::Delivered, remote::observe);
         hooks.on(HookPoint::Subscription, remote::observe);
         hooks.on(HookPoint::Delivered, last::answer_probe);
-        hooks.on(HookPoint::Subscription, last::welcome_contact);
+        hooks.on(HookPoint::Subscription, last::on_access_granted);
         hooks.filter(Filter::ToAccount, last::answer_interests);
     }
 }
@@ -57,8 +57,8 @@ impl Feature for PublishSubscribe {
     fn register(&self, hooks: &mut Hooks) {
         for place in [AddressKind::Account, AddressKind::PubSub] {
             hooks.announce(place, &[ns::PUBSUB]);
-            hooks.announce(place, &BOTH);
-            hooks.announce(place, &BOTH_LISTS);
+            hooks.announce(place, &COMMON_FEATURES);
+            hooks.announce(place, &COMMON_RETRIEVE_FEATURES);
         }
         let place = AddressKind::Account;
         hooks.iq_get(place, ns::PUBSUB, "pubsub", |cx, iq| requests::read(cx, iq).into());
@@ -73,7 +73,7 @@ impl Feature for PublishSubscribe {
             }
         }
         hooks.state::<watch::Watchers>();
-        for moment in [HookPoint::Bound, HookPoint::Available, HookPoint::Unavailable, HookPoint::Gone] {
+        for moment in [HookPoint::Bound, HookPoint::Available, HookPoint::Unavailable, HookPoint::Closed] {
             hooks.on(moment, watch::report);
         }
         hooks.on(HookPoint::Delivered, watch::remote_presence);
@@ -86,8 +86,9 @@ impl Feature for PublishSubscribe {
 
 /// Anonymous users get a new address at each login, so they cannot own anything at the service.
 fn refuse_anonymous(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    let is_refused =
-        cx.place == AddressKind::PubSub && cx.session.anonymous && stanza.kind == Kind::Iq(IqType::Set);
+    let is_refused = cx.address_kind == AddressKind::PubSub
+        && cx.session.anonymous
+        && stanza.kind == Kind::Iq(IqType::Set);
     match is_refused {
         true => Verdict::Refuse(Condition::Forbidden.text("You need an account to do this.")),
         false => Verdict::Pass,

@@ -105,19 +105,19 @@ impl Feature for Push {
             registrations::disable(cx, iq).into()
         });
         hooks.filter(Filter::ToAccount, |cx, stanza| match stanza.kind {
-            Kind::Iq(IqType::Result | IqType::Error) => outbox::answered(cx, stanza),
+            Kind::Iq(IqType::Result | IqType::Error) => outbox::on_response(cx, stanza),
             Kind::Message(_) => registrations::disabled_remotely(cx, stanza),
             Kind::Iq(_) | Kind::Presence(_) => Verdict::Pass,
         });
         for point in [
             HookPoint::Delivered,
-            HookPoint::Requested,
+            HookPoint::SubscriptionRequest,
             HookPoint::Sent,
             HookPoint::Bound,
             HookPoint::Resumed,
             HookPoint::ClientState,
             HookPoint::Detached,
-            HookPoint::Gone,
+            HookPoint::Closed,
             HookPoint::Revoked,
             HookPoint::Timer,
         ] {
@@ -128,16 +128,16 @@ impl Feature for Push {
 
 fn handle(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     match (*event, cx.sid) {
-        // A contact repeats its request at each login, so only `Event::Requested` counts.
+        // A contact repeats its request at each login, so only `Event::SubscriptionRequest` counts.
         (Event::Delivered(stanza, _), _) if matches!(stanza.kind, Kind::Presence(_)) => {}
-        (Event::Delivered(stanza, served), _) => arrived(cx, stanza, served),
-        (Event::Requested(request), _) => {
-            let served: Vec<_> = cx.session.available().map(|client| client.sid).collect();
-            arrived(cx, request, &served);
+        (Event::Delivered(stanza, recipients), _) => on_stanza(cx, stanza, recipients),
+        (Event::SubscriptionRequest(request), _) => {
+            let recipients: Vec<_> = cx.session.available().map(|client| client.sid).collect();
+            on_stanza(cx, request, &recipients);
         }
-        (Event::Sent(_), Some(sid)) => unconfirmed::heard_from(cx, sid),
-        (Event::Bound | Event::Resumed | Event::ClientState(true), Some(sid)) => woke_up(cx, sid),
-        (Event::Detached | Event::Gone, Some(sid)) => notify_client(cx, sid, None),
+        (Event::Sent(_), Some(sid)) => unconfirmed::on_client_stanza(cx, sid),
+        (Event::Bound | Event::Resumed | Event::ClientState(true), Some(sid)) => on_client_active(cx, sid),
+        (Event::Detached | Event::Closed, Some(sid)) => notify_client(cx, sid, None),
         (Event::Revoked(revocation), _) => revoke(cx, revocation),
         (Event::Timer, _) => on_timer(cx),
         _ => {}
@@ -168,7 +168,7 @@ pub(super) fn registrations_of(session: &Session, jid: &FullJid, number: u64) ->
 /// Notifies a sleeping device of a stanza from one of its rooms, if the stanza needs a notification.
 pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, stanza: &Stanza) {
     let Some(alert) = Alert::of(stanza, cx.session) else { return };
-    needed(cx, Some(jid.resource().as_str()), Reason::Asleep, &alert);
+    emit_push_needed(cx, Some(jid.resource().as_str()), Reason::Asleep, &alert);
     let budget = Budget { sender: Relation::Room, is_call: alert.is_call() };
     for number in registrations_of(cx.session, jid, number) {
         outbox::send(cx, number, alert.count, Some(budget));
@@ -183,7 +183,7 @@ pub(super) fn wake_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64) {
 }
 
 /// Writes the event `push_needed`, if a program gets it. `client` is a resource.
-pub fn needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reason, alert: &Alert) {
+pub fn emit_push_needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reason, alert: &Alert) {
     let Alert { kind, from, id, count } = alert;
     events::emit(
         cx,
@@ -193,22 +193,22 @@ pub fn needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reason, alert: 
 }
 
 /// Handles a new stanza for the account. The last argument lists the clients that got the stanza.
-fn arrived(cx: &mut Cx<'_, '_>, stanza: &Stanza, served: &[u64]) {
+fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[u64]) {
     let has_receivers = events::is_wanted(cx, EventKind::PushNeeded);
     if !has_receivers && !has_registrations(cx.session) {
         return;
     }
-    let is_for_all = is_for_all_devices(cx.session, stanza, served);
-    if served.is_empty() && !is_for_all {
+    let is_for_all = is_for_all_devices(cx.session, stanza, recipients);
+    if recipients.is_empty() && !is_for_all {
         return;
     }
     let Some(alert) = Alert::of(stanza, cx.session) else { return };
     let session = &*cx.session;
     let budget = Budget { sender: session.relation(stanza.from.as_ref()), is_call: alert.is_call() };
     // A client that does not take a stored message counts as absent.
-    let is_present = |client: &Resource| !served.is_empty() || client.wants_messages();
+    let is_present = |client: &Resource| !recipients.is_empty() || client.wants_messages();
     let concerns = |client: &&Resource| {
-        (served.contains(&client.sid) || is_for_all && is_present(client))
+        (recipients.contains(&client.sid) || is_for_all && is_present(client))
             && (has_receivers || registration_of(session, client).is_some())
             && !sleep::is_muted(session, client, stanza)
     };
@@ -220,23 +220,23 @@ fn arrived(cx: &mut Cx<'_, '_>, stanza: &Stanza, served: &[u64]) {
         .filter(|it| is_for_all && !it.client(session).is_some_and(is_present));
     let absent: Vec<_> = absent.map(|registration| registration.number).collect();
     if !session.resources.iter().any(is_present) {
-        needed(cx, None, Reason::Offline, &alert);
+        emit_push_needed(cx, None, Reason::Offline, &alert);
     }
     absent.into_iter().for_each(|number| outbox::send(cx, number, alert.count, Some(budget)));
     for (sid, is_asleep) in clients {
         match is_asleep {
             true => notify_client(cx, sid, Some((&alert, budget))),
-            false => unconfirmed::add(cx, sid, alert.clone(), served.is_empty()),
+            false => unconfirmed::add(cx, sid, alert.clone(), recipients.is_empty()),
         }
     }
 }
 
 /// Whether devices that did not get a stanza can get it later: as a carbon copy, from the archive or from the offline store.
-fn is_for_all_devices(session: &Session, stanza: &Stanza, served: &[u64]) -> bool {
+fn is_for_all_devices(session: &Session, stanza: &Stanza, recipients: &[u64]) -> bool {
     let facts = stanza.facts;
     match stanza.kind {
         Kind::Presence(_) => true,
-        Kind::Message(MessageType::Normal | MessageType::Chat) if served.is_empty() => {
+        Kind::Message(MessageType::Normal | MessageType::Chat) if recipients.is_empty() => {
             !session.just_refused()
         }
         Kind::Message(MessageType::Normal | MessageType::Chat) => {
@@ -263,22 +263,22 @@ fn notify_client(cx: &mut Cx<'_, '_>, sid: u64, new: Option<(&Alert, Budget)>) {
     let (jid, mut count) = (client.jid.clone(), 0_u32);
     let earlier = earlier.iter().map(|alert| (alert, Reason::Unacknowledged));
     for (alert, reason) in earlier.chain(new.map(|(alert, _)| (alert, Reason::Asleep))) {
-        needed(cx, Some(jid.resource().as_str()), reason, alert);
+        emit_push_needed(cx, Some(jid.resource().as_str()), reason, alert);
         count = count.saturating_add(alert.count);
     }
-    for number in numbers_of(cx.session, sid) {
+    for number in registration_numbers(cx.session, sid) {
         outbox::send(cx, number, count, new.map(|(_, budget)| budget));
     }
 }
 
-fn numbers_of(session: &Session, sid: u64) -> Vec<u64> {
+fn registration_numbers(session: &Session, sid: u64) -> Vec<u64> {
     registrations::of_client(session, sid).map(|registration| registration.number).collect()
 }
 
 /// The app is running, so its earlier notifications need not be repeated.
-fn woke_up(cx: &mut Cx<'_, '_>, sid: u64) {
-    numbers_of(cx.session, sid).into_iter().for_each(|number| outbox::cancel(cx, number));
-    registrations::note_login(cx, sid);
+fn on_client_active(cx: &mut Cx<'_, '_>, sid: u64) {
+    registration_numbers(cx.session, sid).into_iter().for_each(|number| outbox::cancel(cx, number));
+    registrations::record_login(cx, sid);
 }
 
 fn revoke(cx: &mut Cx<'_, '_>, revocation: &Revocation) {

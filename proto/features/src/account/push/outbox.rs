@@ -22,18 +22,18 @@ use super::DAY_MILLIS;
 use super::registrations::{self, Registration};
 
 /// The prefix of the ids of notifications.
-const ID: &str = "push-";
+const ID_PREFIX: &str = "push-";
 /// The rate of notifications for each [`Budget`] of an account. More would not wake a phone faster.
 const RATE: Rate = Rate { tokens: 120, period: Duration::from_secs(60) };
 /// The delay of a notification that exceeds [`RATE`], in milliseconds.
 const DELAY_MILLIS: u64 = 10_000;
 /// The first and the longest pause after an error, in milliseconds. Each pause doubles the previous one.
-const AFTER_ERROR_MILLIS: (u64, u64) = (2_000, 300_000);
+const ERROR_BACKOFF_MILLIS: (u64, u64) = (2_000, 300_000);
 /// The first and the longest wait for an answer, in milliseconds. It is long, because the device may have been woken.
-const ANSWER_MILLIS: (u64, u64) = (120_000, 3_600_000);
+const RESPONSE_TIMEOUT_MILLIS: (u64, u64) = (120_000, 3_600_000);
 /// The conditions by which an app server rejects a registration, unless the error has the type `wait`.
 /// Other conditions, such as `service-unavailable` and `internal-server-error`, also occur during an outage.
-const PERMANENT: [Condition; 10] = [
+const PERMANENT_ERRORS: [Condition; 10] = [
     Condition::FeatureNotImplemented,
     Condition::Forbidden,
     Condition::Gone,
@@ -173,9 +173,9 @@ fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notificatio
     let options = options.map(|options| el("publish-options", ns::PUBSUB).child(options));
     let pubsub = el("pubsub", ns::PUBSUB).child(publish).children_of(options);
     let request = cx.env.random;
-    let iq = Stanza::iq(IqType::Set, &format!("{ID}{:x}-{request:x}", target.number), Some(&pubsub));
+    let iq = Stanza::iq(IqType::Set, &format!("{ID_PREFIX}{:x}-{request:x}", target.number), Some(&pubsub));
     cx.out.route(iq.with_from(cx.session.address.clone()).with_to(target.service.clone()));
-    let due = backoff(cx.env.now, ANSWER_MILLIS, notification.retries);
+    let due = backoff(cx.env.now, RESPONSE_TIMEOUT_MILLIS, notification.retries);
     put(cx, Notification { request: Some(request), due, ..notification });
     report(cx, target, PushOutcome::Sent);
 }
@@ -185,9 +185,9 @@ fn backoff(now: Timestamp, (first, longest): (u64, u64), retries: u32) -> Timest
 }
 
 /// §7.1: handles the answer to a notification. Only a permanent error ends the registration.
-pub(super) fn answered(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
+pub(super) fn on_response(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
     let hex = |text| u64::from_str_radix(text, 16).ok();
-    let id = answer.id.as_deref().and_then(|id| id.strip_prefix(ID)?.split_once('-'));
+    let id = answer.id.as_deref().and_then(|id| id.strip_prefix(ID_PREFIX)?.split_once('-'));
     let Some((number, request)) = id.and_then(|(number, request)| hex(number).zip(hex(request))) else {
         return Verdict::Pass;
     };
@@ -205,7 +205,7 @@ pub(super) fn answered(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
         (_, None) => {}
         (PushOutcome::Accepted | PushOutcome::Failed(PushFailure::NoRoute), Some(_)) => cancel(cx, number),
         (_, Some(notification)) => {
-            let due = backoff(cx.env.now, AFTER_ERROR_MILLIS, notification.retries);
+            let due = backoff(cx.env.now, ERROR_BACKOFF_MILLIS, notification.retries);
             put(cx, Notification { request: None, due, ..notification });
         }
     }
@@ -223,7 +223,7 @@ fn failure(answer: &Stanza, target: &Registration, options: &Options) -> PushFai
     let is = |condition: Condition| error.has_child(condition.name(), ns::STANZAS);
     if is(Condition::RemoteServerNotFound) || is(Condition::RemoteServerTimeout) {
         PushFailure::Unreachable
-    } else if error.attr("type") != Some("wait") && PERMANENT.into_iter().any(is) {
+    } else if error.attr("type") != Some("wait") && PERMANENT_ERRORS.into_iter().any(is) {
         PushFailure::Refused
     } else {
         PushFailure::Error

@@ -3,7 +3,7 @@
 use jid::{FullJid, Jid};
 use minidom::Element;
 use muster_proto::accounts::Revocation;
-use muster_proto::hooks::{Answer, Cx, State, Verdict};
+use muster_proto::hooks::{Cx, IqAnswer, State, Verdict};
 use muster_proto::machine::Timestamp;
 use muster_proto::ns;
 use muster_proto::sasl::tokens::device_of;
@@ -106,8 +106,8 @@ pub(super) fn of_client(session: &Session, sid: u64) -> impl Iterator<Item = &Re
 }
 
 /// §5.
-pub(super) fn enable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
-    let (enable, service) = request(cx, iq, "enable")?;
+pub(super) fn enable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
+    let (enable, service) = parse_request(cx, iq, "enable")?;
     let node = enable.attr("node").map(ToOwned::to_owned);
     let options = enable.get_child("x", ns::DATA).map(String::from);
     if cx.session.is_own(&service)
@@ -123,16 +123,16 @@ pub(super) fn enable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaE
     let new = Registration { number, service, node, options, resource, seen };
     match known {
         // Most clients repeat the request at each login.
-        Some(known) if *known == new => return Ok(Answer::Result(None)),
+        Some(known) if *known == new => return Ok(IqAnswer::Result(None)),
         Some(_) => {}
-        None => make_room(cx)?,
+        None => evict_unused(cx)?,
     }
     save(cx, iq, &Change::Enable(new));
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// Removes the registration that was unused for the longest time, if the list is full. A device in use keeps its registration.
-fn make_room(cx: &mut Cx<'_, '_>) -> Result<(), StanzaError> {
+fn evict_unused(cx: &mut Cx<'_, '_>) -> Result<(), StanzaError> {
     if all(cx.session).len() < REGISTRATIONS_MAX {
         return Ok(());
     }
@@ -148,10 +148,10 @@ fn make_room(cx: &mut Cx<'_, '_>) -> Result<(), StanzaError> {
 }
 
 /// §6.
-pub(super) fn disable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Answer, StanzaError> {
-    let (disable, service) = request(cx, iq, "disable")?;
+pub(super) fn disable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
+    let (disable, service) = parse_request(cx, iq, "disable")?;
     save(cx, iq, &Change::Disable(service, disable.attr("node").map(ToOwned::to_owned)));
-    Ok(Answer::Later)
+    Ok(IqAnswer::Deferred)
 }
 
 /// §8: the app server announces that the account cannot publish to a node any more.
@@ -171,7 +171,7 @@ pub(super) fn disabled_remotely(cx: &mut Cx<'_, '_>, message: &Stanza) -> Verdic
 }
 
 /// Records a login of a client's device, at most once a day.
-pub(super) fn note_login(cx: &mut Cx<'_, '_>, sid: u64) {
+pub(super) fn record_login(cx: &mut Cx<'_, '_>, sid: u64) {
     let now = cx.env.now;
     let outdated: Vec<_> =
         of_client(cx.session, sid).filter(|known| known.is_outdated(now)).cloned().collect();
@@ -194,12 +194,12 @@ pub(super) fn revoke(cx: &mut Cx<'_, '_>, revocation: &Revocation) {
 pub(super) fn remove(cx: &mut Cx<'_, '_>, numbers: Vec<u64>) {
     if !numbers.is_empty() {
         cx.persist::<Registrations>(&Change::Revoke(numbers));
-        changed(cx);
+        on_change(cx);
     }
 }
 
 /// A request by the user, and the service that it names.
-fn request(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<(Element, Jid), StanzaError> {
+fn parse_request(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<(Element, Jid), StanzaError> {
     if !is_own(cx, iq) {
         return Err(Condition::Forbidden.into());
     }
@@ -215,12 +215,12 @@ fn save(cx: &mut Cx<'_, '_>, iq: &Stanza, change: &Change) {
             Ok(()) => out.route(iq.result(None)),
             Err(error) => out.refuse(&iq, error),
         }
-        changed(&mut Cx::of_account(session, env, out));
+        on_change(&mut Cx::of_account(session, env, out));
     });
 }
 
 /// Runs after a registration was enabled or has ended.
-fn changed(cx: &mut Cx<'_, '_>) {
+fn on_change(cx: &mut Cx<'_, '_>) {
     super::outbox::remove_orphans(cx);
-    super::sleep::review(cx);
+    super::sleep::reconcile(cx);
 }

@@ -94,7 +94,7 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, sid: u64, alert: Alert, is_queued: bool) 
 }
 
 /// A client has sent a stanza, which confirms the entries that no acknowledgement can confirm.
-pub(super) fn heard_from(cx: &mut Cx<'_, '_>, sid: u64) {
+pub(super) fn on_client_stanza(cx: &mut Cx<'_, '_>, sid: u64) {
     let Some((acked, open)) = cx.session.resource(sid).map(entries) else { return };
     if let Some(last) = open.iter().rposition(|entry| entry.number.is_none()) {
         cx.change_client::<Unconfirmed>(sid, &(acked.len() + last + 1, None));

@@ -17,7 +17,7 @@ fn asks(world: &mut World, client: Client, kind: &str, content: &str) -> String 
 }
 
 fn credentials(world: &World) -> Option<Vec<u8>> {
-    match world.store.ask(&Query::Document(Key::new(collection::CREDENTIALS, JULIET))) {
+    match world.store.query(&Query::Document(Key::new(collection::CREDENTIALS, JULIET))) {
         Ok(Reply::Document(found)) => found,
         other => panic!("{other:?}"),
     }

@@ -14,7 +14,7 @@ use muster_proto::xml::el;
 use serde::{Deserialize, Serialize};
 
 use super::mentions::is_mentioned;
-use super::{Change, Sleepers, push, review, sleepers};
+use super::{Change, Sleepers, push, reconcile, sleepers};
 
 /// The id of a query for the type of a room.
 const TYPE_ID: &str = "sleep-type";
@@ -52,16 +52,17 @@ impl Occupancy {
     }
 
     /// Whether an address of the room has this nickname.
-    pub(super) fn is_at(&self, address: &Jid) -> bool {
+    pub(super) fn has_nick_of(&self, address: &Jid) -> bool {
         address.resource().is_some_and(|nick| nick.as_str() == self.nick)
     }
 
     /// The rule for room messages: each message of another user in a private group, and mentions in a public room.
-    pub(super) fn is_concerned(&self, session: &Session, message: &Stanza) -> bool {
+    pub(super) fn should_notify(&self, session: &Session, message: &Stanza) -> bool {
         let Some(from) = &message.from else { return false };
         let room = from.to_bare();
-        let is_own = all(session)
-            .any(|(_, occupancies)| occupancies.get(&room).is_some_and(|occupancy| occupancy.is_at(from)));
+        let is_own = all(session).any(|(_, occupancies)| {
+            occupancies.get(&room).is_some_and(|occupancy| occupancy.has_nick_of(from))
+        });
         !is_own && (self.is_private || is_mentioned(message, &session.address, &room, &self.nick))
     }
 }
@@ -109,7 +110,7 @@ pub(super) fn all(session: &Session) -> impl Iterator<Item = (u64, &Occupancies)
 pub(crate) fn is_muted(session: &Session, client: &Resource, stanza: &Stanza) -> bool {
     let occupancy = || client.features.get::<Occupancies>()?.of(stanza.from.as_ref()?);
     stanza.kind == Kind::Message(MessageType::Groupchat)
-        && occupancy().is_some_and(|occupancy| !occupancy.is_concerned(session, stanza))
+        && occupancy().is_some_and(|occupancy| !occupancy.should_notify(session, stanza))
 }
 
 /// The meaning of a presence that a room sends to an occupant about that occupant.
@@ -127,7 +128,7 @@ impl OwnPresence {
     /// Reads an available or unavailable presence. Only a presence that can be the occupant's own is parsed.
     pub(super) fn read(presence: &Stanza, occupancy: Option<&Occupancy>) -> Option<Self> {
         let from = presence.from.as_ref()?;
-        let occupancy = occupancy.filter(|occupancy| occupancy.is_at(from));
+        let occupancy = occupancy.filter(|occupancy| occupancy.has_nick_of(from));
         let is_available = presence.kind == Kind::Presence(PresenceType::Available);
         let may_be_own = match is_available {
             true => occupancy.is_none() && presence.inner.windows(3).any(|bytes| bytes == b"110"),
@@ -171,7 +172,7 @@ pub(super) fn set(cx: &mut Cx<'_, '_>, sid: u64, room: BareJid, occupancy: Optio
 }
 
 /// A client has sent a stanza. At the first registration the account looks for the rooms that its clients joined before.
-pub(super) fn sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
+pub(super) fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let is_enable = stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::PUSH && *it.name == *"enable");
     if is_enable && !push::is_in_use(cx) {
         let directed = cx.session.resources.iter().flat_map(|client| &client.directed);
@@ -181,12 +182,12 @@ pub(super) fn sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
 }
 
 /// Updates the occupancies from a stanza to the account. Returns whether the stanza answers a query of this module.
-pub(super) fn arrived(cx: &mut Cx<'_, '_>, stanza: &Stanza) -> bool {
+pub(super) fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &Stanza) -> bool {
     let Some(from) = &stanza.from else { return false };
     let is_of_room = stanza.facts.contains(Facts::MUC_USER);
     match stanza.kind {
         Kind::Presence(PresenceType::Available | PresenceType::Unavailable) if is_of_room => {
-            presence_arrived(cx, stanza, from);
+            on_presence(cx, stanza, from);
         }
         // The configuration of the room has changed (XEP-0045 §10.2.1).
         Kind::Message(MessageType::Groupchat) if is_of_room && from.is_bare() => {
@@ -198,7 +199,7 @@ pub(super) fn arrived(cx: &mut Cx<'_, '_>, stanza: &Stanza) -> bool {
             if matches!(stanza.id.as_deref(), Some(TYPE_ID | PROBE_ID))
                 && stanza.to.as_ref().is_some_and(Jid::is_bare) =>
         {
-            answered(cx, stanza, &from.to_bare());
+            on_room_info(cx, stanza, &from.to_bare());
             return true;
         }
         Kind::Message(_) | Kind::Presence(_) | Kind::Iq(_) => {}
@@ -206,7 +207,7 @@ pub(super) fn arrived(cx: &mut Cx<'_, '_>, stanza: &Stanza) -> bool {
     false
 }
 
-fn presence_arrived(cx: &mut Cx<'_, '_>, presence: &Stanza, from: &Jid) {
+fn on_presence(cx: &mut Cx<'_, '_>, presence: &Stanza, from: &Jid) {
     let Some(client) =
         cx.session.resources.iter().find(|it| presence.to.as_ref().is_some_and(|to| it.jid == *to))
     else {
@@ -224,7 +225,7 @@ fn presence_arrived(cx: &mut Cx<'_, '_>, presence: &Stanza, from: &Jid) {
         Some(OwnPresence::Joined(occupancy)) if client.directed.iter().any(is_requested) => {
             query(cx, room.clone(), TYPE_ID);
             set(cx, sid, room, Some(occupancy));
-            review(cx);
+            reconcile(cx);
         }
         Some(OwnPresence::Renamed(occupancy)) => set(cx, sid, room, Some(occupancy)),
         Some(OwnPresence::Removed | OwnPresence::Lost) => set(cx, sid, room, None),
@@ -238,7 +239,7 @@ fn query(cx: &mut Cx<'_, '_>, room: BareJid, id: &str) {
     cx.out.route(iq.with_from(cx.session.address.clone()).with_to(room));
 }
 
-fn answered(cx: &mut Cx<'_, '_>, answer: &Stanza, room: &BareJid) {
+fn on_room_info(cx: &mut Cx<'_, '_>, answer: &Stanza, room: &BareJid) {
     let Some(info) = answer.child("query", ns::DISCO_INFO) else { return };
     let has = |feature| info.children().any(|it| it.name() == "feature" && it.attr("var") == Some(feature));
     if !has(ns::MUC) {

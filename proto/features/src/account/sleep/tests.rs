@@ -61,7 +61,7 @@ impl Scene {
     }
 
     fn acknowledge(&mut self, client: Client) {
-        self.world.counted(client).into_iter().for_each(|counts| self.world.acks(client, counts.heard));
+        self.world.counted(client).into_iter().for_each(|counts| self.world.acks(client, counts.received));
     }
 
     fn request(&mut self, namespace: &str, content: &str) {
@@ -103,7 +103,7 @@ impl Scene {
     fn occupants(&self) -> Vec<String> {
         let occupants =
             ["Jul", "Capulet"].into_iter().filter_map(|nick| self.world.room(HALL)?.occupant(nick));
-        occupants.flat_map(|occupant| &occupant.seats).map(|seat| seat.jid.to_string()).collect()
+        occupants.flat_map(|occupant| &occupant.sessions).map(|seat| seat.jid.to_string()).collect()
     }
 
     fn sleeping(&self) -> usize {
@@ -284,7 +284,7 @@ fn a_phone_with_bind_2_replaces_its_detached_session_without_a_gap() {
         let inline = Some(format!("<bind xmlns='{}'/>", ns::BIND2).into());
         let ask =
             SessionRequest::Bind { resource: Some(format!("{tag}/0123456789ab")), anonymous: false, inline };
-        scene.world.comes_in(&JULIET.parse().unwrap(), ask)
+        scene.world.request_session(&JULIET.parse().unwrap(), ask)
     };
     scene.world.account(JULIET);
     let phone = login(&mut scene, "one");

@@ -11,7 +11,7 @@ use muster_proto::session::Order;
 use muster_proto::stanza::StanzaError;
 
 use super::call::Call;
-use super::{Command, accounts_field, bad, form, sequence};
+use super::{Command, accounts_field, bad_request, form, sequence};
 
 /// Creates an account.
 pub(super) struct AddUser;
@@ -35,15 +35,15 @@ fn password_field(var: &str, label: &str) -> Field {
 
 /// The one account that a form names.
 pub(super) fn account_in(call: &Call, form: &Form) -> Result<BareJid, StanzaError> {
-    let jids = form.jids("accountjid").map_err(|_| bad("bad-payload"))?;
-    let [jid] = &jids[..] else { return Err(bad("bad-payload").text("accountjid is missing")) };
+    let jids = form.jids("accountjid").map_err(|_| bad_request("bad-payload"))?;
+    let [jid] = &jids[..] else { return Err(bad_request("bad-payload").text("accountjid is missing")) };
     call.account(jid)
 }
 
 /// The addresses that a form names: at least one.
 fn jids_in(form: &Form) -> Result<Vec<Jid>, StanzaError> {
-    let jids = form.jids("accountjids").map_err(|_| bad("bad-payload"))?;
-    if jids.is_empty() { Err(bad("bad-payload").text("accountjids is missing")) } else { Ok(jids) }
+    let jids = form.jids("accountjids").map_err(|_| bad_request("bad-payload"))?;
+    if jids.is_empty() { Err(bad_request("bad-payload").text("accountjids is missing")) } else { Ok(jids) }
 }
 
 /// The accounts that a form names: at least one.
@@ -58,9 +58,9 @@ pub(super) fn accounts_in(call: &Call, form: &Form) -> Result<Vec<BareJid>, Stan
 /// The password in a form. If the form has `password-verify`, both values must be equal.
 fn password_in(form: &Form) -> Result<Box<str>, StanzaError> {
     let password = form.value("password").filter(|password| !password.is_empty());
-    let password = password.ok_or_else(|| bad("bad-payload").text("password is missing"))?;
+    let password = password.ok_or_else(|| bad_request("bad-payload").text("password is missing"))?;
     if form.get("password-verify").is_some() && form.value("password-verify") != Some(password) {
-        return Err(bad("bad-payload").text("The passwords differ."));
+        return Err(bad_request("bad-payload").text("The passwords differ."));
     }
     registration::check(password, 1)?;
     Ok(password.into())
@@ -86,7 +86,7 @@ impl<M: Responder> Command<M> for AddUser {
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let (address, password) = (account_in(&call, form)?, password_in(form)?);
-        cx.out.derive(password, move |_, credentials, _, out| {
+        cx.out.derive_keys(password, move |_, credentials, _, out| {
             let operation = Operation::Create(Box::new(credentials));
             sequence::run(operation, vec![address], "The account was added.", call, out);
         });
@@ -113,7 +113,7 @@ impl<M: Responder> Command<M> for DeleteUser {
         if accounts.contains(cx.session.address()) {
             let text =
                 "You cannot delete the account that you are using; your client can cancel its registration.";
-            return Err(bad("bad-payload").text(text));
+            return Err(bad_request("bad-payload").text(text));
         }
         sequence::run(Operation::Remove, accounts, "The accounts were deleted.", call, cx.out);
         Ok(())
@@ -140,9 +140,9 @@ impl<M: Responder> Command<M> for ChangePassword {
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let (address, password) = (account_in(&call, form)?, password_in(form)?);
         let sid = cx.sid;
-        cx.out.derive(password, move |session, credentials, _, out| {
+        cx.out.derive_keys(password, move |session, credentials, _, out| {
             if sid.zip(session.account()).is_some_and(|(sid, session)| session.resource(sid).is_none()) {
-                return call.failed("Your session has ended. Please log in again.", out);
+                return call.fail("Your session has ended. Please log in again.", out);
             }
             let operation =
                 Operation::SetPassword(Box::new(credentials), sid.filter(|_| *session.address() == address));
@@ -171,7 +171,7 @@ impl<M: Responder> Command<M> for EndSession {
         let jids = jids_in(form)?;
         let accounts = jids.iter().map(|jid| call.account(jid)).collect::<Result<Vec<_>, _>>()?;
         // The response is sent first, because the requester's session may be one of those that end.
-        call.done("The sessions are being ended.", cx.out);
+        call.complete("The sessions are being ended.", cx.out);
         for (account, jid) in accounts.into_iter().zip(jids) {
             let order = jid.resource().map(|name| Order::EndResource(name.as_str().into()));
             cx.out.effects.push(Effect::Order(account, order.unwrap_or(Order::EndStreams)));

@@ -13,7 +13,7 @@ use muster_proto::store::StoreError;
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
-use super::bad;
+use super::bad_request;
 
 /// The time in which a client must submit a form, in milliseconds.
 const LIFETIME_MS: u64 = 10 * 60 * 1000;
@@ -85,7 +85,8 @@ impl Call {
         let client = cx.sid.and_then(|sid| account.resource(sid));
         let open = client.and_then(|client| client.features.get::<OpenCommands>());
         let command = open.and_then(|open| open.0.iter().find(|it| it.session == id && it.node == node));
-        let command = command.ok_or_else(|| bad("bad-sessionid").text("This form is not open any more."))?;
+        let command =
+            command.ok_or_else(|| bad_request("bad-sessionid").text("This form is not open any more."))?;
         if cx.env.now > command.until {
             let error = Condition::NotAllowed.text("This form was open for too long.");
             return Err(error.detail("session-expired", ns::COMMANDS));
@@ -104,12 +105,13 @@ impl Call {
     /// `bad-payload`, if the address is not an account of the domain.
     pub(super) fn account(&self, jid: &Jid) -> Result<BareJid, StanzaError> {
         let is_account = jid.node().is_some() && jid.domain().as_str() == self.domain;
-        let refusal = || bad("bad-payload").text(format!("{jid} is not an account of {}", self.domain));
+        let refusal =
+            || bad_request("bad-payload").text(format!("{jid} is not an account of {}", self.domain));
         is_account.then(|| jid.to_bare()).ok_or_else(refusal)
     }
 
     /// Sends the client a form to fill in.
-    pub(super) fn ask(&self, form: &Form, cx: &mut Cx<'_, '_, impl Responder>) {
+    pub(super) fn send_form(&self, form: &Form, cx: &mut Cx<'_, '_, impl Responder>) {
         let until = Timestamp(cx.env.now.0 + LIFETIME_MS);
         let command = OpenCommand { session: self.session.clone(), node: self.node.to_owned(), until };
         if let (Some(sid), Some(mut cx)) = (cx.sid, cx.as_account()) {
@@ -126,7 +128,7 @@ impl Call {
     }
 
     /// Completes the command with a note for the user.
-    pub(super) fn done(&self, text: &str, out: &mut Out<impl Machine>) {
+    pub(super) fn complete(&self, text: &str, out: &mut Out<impl Machine>) {
         self.answer("completed", [note("info", text)], out);
     }
 
@@ -141,12 +143,12 @@ impl Call {
     }
 
     /// Completes the command with an error note (§3.6).
-    pub(super) fn failed(&self, text: &str, out: &mut Out<impl Machine>) {
+    pub(super) fn fail(&self, text: &str, out: &mut Out<impl Machine>) {
         self.answer("completed", [note("error", text)], out);
     }
 
     /// Refuses the request because the store has failed.
-    pub(super) fn away(&self, error: &StoreError, out: &mut Out<impl Machine>) {
+    pub(super) fn store_failed(&self, error: &StoreError, out: &mut Out<impl Machine>) {
         out.refuse(&self.iq, store_error(error));
     }
 
@@ -172,8 +174,8 @@ fn note(kind: &str, text: &str) -> Element {
 /// An unpredictable session id for an execution.
 fn session_id(env: &Env<'_>, iq: &Stanza) -> String {
     let from = iq.from.as_ref().map(Jid::as_str).unwrap_or_default();
-    let what = format!("ad-hoc session {} {} {from}", env.random, env.now.0);
-    let digest = Hash::Sha256.hmac(&env.options.sasl_secret, what.as_bytes());
+    let input = format!("ad-hoc session {} {} {from}", env.random, env.now.0);
+    let digest = Hash::Sha256.hmac(&env.options.sasl_secret, input.as_bytes());
     HEXLOWER.encode(&digest[..16])
 }
 

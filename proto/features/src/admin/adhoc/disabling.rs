@@ -9,7 +9,7 @@ use muster_proto::options::Domain;
 use muster_proto::stanza::StanzaError;
 
 use super::call::Call;
-use super::{Command, accounts, accounts_field, bad, form, sequence};
+use super::{Command, accounts, accounts_field, bad_request, form, sequence};
 
 /// Disables accounts.
 pub(super) struct DisableUser;
@@ -34,7 +34,7 @@ impl<M: Responder> Command<M> for DisableUser {
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let accounts = accounts::accounts_in(&call, form)?;
         if accounts.contains(cx.session.address()) {
-            return Err(bad("bad-payload").text("You cannot disable the account that you are using."));
+            return Err(bad_request("bad-payload").text("You cannot disable the account that you are using."));
         }
         sequence::run(Operation::SetEnabled(false), accounts, "The accounts were disabled.", call, cx.out);
         Ok(())

@@ -1,6 +1,6 @@
 //! Details of accounts and rooms for administrators who use the HTTP API or the dashboard.
 
-use muster_proto::hooks::{AddressKind, Answer, Cx, Hooks, RoomCx};
+use muster_proto::hooks::{AddressKind, Cx, Hooks, IqAnswer, RoomCx};
 use muster_proto::ns;
 use muster_proto::room;
 use muster_proto::session::Resource;
@@ -15,12 +15,12 @@ pub(super) fn register(hooks: &mut Hooks) {
 }
 
 /// The answer to requests without permission: the same as to unknown requests.
-fn unknown() -> Answer {
-    Answer::Error(Condition::ServiceUnavailable.into())
+fn unknown() -> IqAnswer {
+    IqAnswer::Error(Condition::ServiceUnavailable.into())
 }
 
-fn account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
-    if !iq.from.as_ref().is_some_and(|from| cx.env.options.is_server(from)) {
+fn account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
+    if !iq.from.as_ref().is_some_and(|from| cx.env.options.is_host_address(from)) {
         return unknown();
     }
     let session = &cx.session;
@@ -34,7 +34,7 @@ fn account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
         "last_active": seen,
         "clients": session.resources.iter().map(client).collect::<Vec<_>>(),
     });
-    Answer::Result(Some(room::payload("account", &account)))
+    IqAnswer::Result(Some(room::payload("account", &account)))
 }
 
 /// A connected client. `node` is the incarnation of the node that holds its connection.
@@ -54,9 +54,9 @@ fn client(resource: &Resource) -> Value {
     })
 }
 
-fn room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Answer {
-    match iq.from.as_ref().is_some_and(|from| cx.env.options.is_server(from)) {
-        true => Answer::Result(Some(room::payload("room", &cx.room.inspect()))),
+fn room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
+    match iq.from.as_ref().is_some_and(|from| cx.env.options.is_host_address(from)) {
+        true => IqAnswer::Result(Some(room::payload("room", &cx.room.inspect()))),
         false => unknown(),
     }
 }

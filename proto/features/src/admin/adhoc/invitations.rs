@@ -15,7 +15,7 @@ use muster_proto::stanza::StanzaError;
 use muster_proto::store::{Query, Reply, Write};
 
 use super::call::Call;
-use super::{Command, bad};
+use super::{Command, bad_request};
 
 /// The form type of invitations.
 const INVITATION: &str = "urn:xmpp:invite#invitation";
@@ -27,7 +27,7 @@ pub(super) struct Invite;
 pub(super) struct CreateAccount;
 
 /// Whether an account may invite people to register.
-fn may_give_accounts(domain: &Domain, account: &BareJid, env: &Env<'_>) -> bool {
+fn may_invite_to_register(domain: &Domain, account: &BareJid, env: &Env<'_>) -> bool {
     match domain.invitations {
         Inviters::Nobody => false,
         Inviters::Admins => env.options.administers(account, &domain.name),
@@ -44,7 +44,7 @@ impl<M: Responder> Command<M> for Invite {
         "Invite a User"
     }
 
-    fn is_for(&self, account: &BareJid, domain: &Domain, _: &Env<'_>) -> bool {
+    fn is_allowed_for(&self, account: &BareJid, domain: &Domain, _: &Env<'_>) -> bool {
         account.domain().as_str() == domain.name
     }
 
@@ -54,8 +54,9 @@ impl<M: Responder> Command<M> for Invite {
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, _: &Form) -> Result<(), StanzaError> {
         let domain = cx.env.options.domain(call.domain());
-        let account = domain.is_some_and(|domain| may_give_accounts(domain, cx.session.address(), cx.env));
-        make(
+        let account =
+            domain.is_some_and(|domain| may_invite_to_register(domain, cx.session.address(), cx.env));
+        create(
             cx.session.address(),
             cx.env,
             cx.out,
@@ -75,8 +76,8 @@ impl<M: Responder> Command<M> for CreateAccount {
         "Invite a User to Create an Account"
     }
 
-    fn is_for(&self, account: &BareJid, domain: &Domain, env: &Env<'_>) -> bool {
-        account.domain().as_str() == domain.name && may_give_accounts(domain, account, env)
+    fn is_allowed_for(&self, account: &BareJid, domain: &Domain, env: &Env<'_>) -> bool {
+        account.domain().as_str() == domain.name && may_invite_to_register(domain, account, env)
     }
 
     fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
@@ -89,28 +90,30 @@ impl<M: Responder> Command<M> for CreateAccount {
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let contact = form.boolean("roster-subscription").map_err(|_| bad("bad-payload"))?.unwrap_or(false);
+        let contact =
+            form.boolean("roster-subscription").map_err(|_| bad_request("bad-payload"))?.unwrap_or(false);
         let invitation = Invitation { account: true, contact, ..Invitation::default() };
         let Some(username) = form.value("username").map(str::trim).filter(|name| !name.is_empty()) else {
-            make(cx.session.address(), cx.env, cx.out, call, invitation);
+            create(cx.session.address(), cx.env, cx.out, call, invitation);
             return Ok(());
         };
-        let refusal = |error| bad("bad-payload").text(format!("This cannot be a user name: {error}."));
+        let refusal =
+            |error| bad_request("bad-payload").text(format!("This cannot be a user name: {error}."));
         let name = BareJid::of(username, call.domain()).map_err(refusal)?;
         let invitation = Invitation { name: Some(name.to_string()), ..invitation };
         let reserved = Query::Field(invitations::reservations(call.domain()), name.to_string());
-        cx.out.ask(AccountQuery::Exists(name.clone()), move |_, found, _, out| {
-            out.ask(reserved, move |session, reserved, env, out| {
+        cx.out.query(AccountQuery::Exists(name.clone()), move |_, found, _, out| {
+            out.query(reserved, move |session, reserved, env, out| {
                 let is_reserved = |json: &[u8]| {
                     serde_json::from_slice::<Reservation>(json).is_ok_and(|it| it.expires > env.now)
                 };
                 match (found, reserved) {
-                    (Err(error), _) | (_, Err(error)) => call.away(&error, out),
-                    (Ok(Reply::Document(Some(_))), _) => call.failed(&format!("{name} exists already."), out),
+                    (Err(error), _) | (_, Err(error)) => call.store_failed(&error, out),
+                    (Ok(Reply::Document(Some(_))), _) => call.fail(&format!("{name} exists already."), out),
                     (_, Ok(Reply::Document(Some(json)))) if is_reserved(&json) => {
-                        call.failed(&format!("{name} is reserved by another invitation."), out);
+                        call.fail(&format!("{name} is reserved by another invitation."), out);
                     }
-                    _ => make(session.address(), env, out, call, invitation),
+                    _ => create(session.address(), env, out, call, invitation),
                 }
             });
         });
@@ -120,38 +123,38 @@ impl<M: Responder> Command<M> for CreateAccount {
 
 /// 96 unpredictable bits.
 fn random(env: &Env<'_>, account: &BareJid) -> [u8; 12] {
-    let what = format!("invitation {} {} {account}", env.random, env.now.0);
-    let digest = Hash::Sha256.hmac(&env.options.sasl_secret, what.as_bytes());
+    let input = format!("invitation {} {} {account}", env.random, env.now.0);
+    let digest = Hash::Sha256.hmac(&env.options.sasl_secret, input.as_bytes());
     std::array::from_fn(|at| digest[at])
 }
 
 /// Stores an invitation of this account and answers with its links.
-fn make(owner: &BareJid, env: &Env<'_>, out: &mut Out<impl Responder>, call: Call, invitation: Invitation) {
+fn create(owner: &BareJid, env: &Env<'_>, out: &mut Out<impl Responder>, call: Call, invitation: Invitation) {
     let token = Token::new(owner.clone(), random(env, owner));
     let resource = call.resource().map(str::to_owned);
     let invitation = Invitation { expires: Timestamp(env.now.0 + LIFETIME), resource, ..invitation };
-    out.ask(Query::Map(token.key()), move |session, reply, env, out| {
+    out.query(Query::Map(token.key()), move |session, reply, env, out| {
         let fields = match reply {
             Ok(Reply::Map(fields)) => fields,
             Ok(_) => vec![],
-            Err(error) => return call.away(&error, out),
+            Err(error) => return call.store_failed(&error, out),
         };
         // The access of the client may have been revoked during the query.
         if call.resource().and_then(|name| session.account()?.resource_named(name)).is_none() {
-            return call.failed("Your session has ended. Please log in again.", out);
+            return call.fail("Your session has ended. Please log in again.", out);
         }
         let has_ended =
             |json: &[u8]| Invitation::read(json).is_none_or(|invitation| invitation.expires <= env.now);
         let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, json)| has_ended(json));
         let domain = env.options.domain(call.domain());
         let is_admin = domain.is_some_and(|domain| env.options.administers(session.address(), &domain.name));
-        let most = if is_admin { OPEN_OF_ADMIN_MAX } else { OPEN_MAX };
-        if open.len() >= most {
+        let max = if is_admin { OPEN_OF_ADMIN_MAX } else { OPEN_MAX };
+        if open.len() >= max {
             let text =
-                format!("You have created {most} invitations in the last days. Please try again later.");
-            return call.failed(&text, out);
+                format!("You have created {max} invitations in the last days. Please try again later.");
+            return call.fail(&text, out);
         }
-        let mut writes = invitation.creation(&token);
+        let mut writes = invitation.creation_writes(&token);
         writes.extend(old.into_iter().map(|(id, _)| Write::RemoveField(token.key(), id)));
         store(call, token, invitation, writes, out);
     });
@@ -166,7 +169,7 @@ fn store(
 ) {
     out.store(writes, move |_, reply, env, out| {
         if let Err(error) = reply {
-            return call.away(&error, out);
+            return call.store_failed(&error, out);
         }
         let page = env.options.domain(call.domain()).and_then(|domain| token.web_page(domain));
         let field = |var, label, value: String| Field::text(var).label(label).value(value);

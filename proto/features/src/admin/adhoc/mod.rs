@@ -20,7 +20,7 @@ use jid::BareJid;
 use muster_proto::authorization::{Principal, Scope, Target};
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::handler;
-use muster_proto::hooks::{AddressKind, Answer, Cx, Feature, Hooks, Responder, Spec};
+use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
 use muster_proto::machine::Env;
 use muster_proto::ns;
 use muster_proto::options::Domain;
@@ -38,7 +38,7 @@ pub trait Command<M: Responder> {
     fn name(&self) -> &'static str;
 
     /// Whether this account may run the command at that domain. By default, only administrators may.
-    fn is_for(&self, account: &BareJid, domain: &Domain, env: &Env<'_>) -> bool {
+    fn is_allowed_for(&self, account: &BareJid, domain: &Domain, env: &Env<'_>) -> bool {
         env.options.administers(account, &domain.name)
     }
 
@@ -94,7 +94,7 @@ fn commands<M: Responder>() -> Vec<&'static dyn Command<M>> {
 }
 
 /// Commands that would end all nodes at once (XEP-0133 §4.30, §4.31).
-const STOPPING: [&str; 2] =
+const SHUTDOWN_COMMANDS: [&str; 2] =
     ["http://jabber.org/protocol/admin#restart", "http://jabber.org/protocol/admin#shutdown"];
 
 /// The number of addresses in one line of the audit log. A larger change has several lines.
@@ -118,12 +118,12 @@ impl Feature for AdHoc {
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::COMMANDS]);
         hooks.state::<OpenCommands>();
-        let answer = handler!(|cx, iq| execute(cx, iq).map(|()| Answer::Later).into());
+        let answer = handler!(|cx, iq| execute(cx, iq).map(|()| IqAnswer::Deferred).into());
         hooks.host_iq(AddressKind::Host, IqType::Set, ns::COMMANDS, "command", answer);
         // Some clients look for the commands at the administrator's own address.
         hooks.iq_set(AddressKind::Account, ns::COMMANDS, "command", |cx, iq| match is_own(cx, iq) {
-            true => execute(cx, iq).map(|()| Answer::Later).into(),
-            false => Answer::Error(Condition::ServiceUnavailable.into()),
+            true => execute(cx, iq).map(|()| IqAnswer::Deferred).into(),
+            false => IqAnswer::Error(Condition::ServiceUnavailable.into()),
         });
     }
 }
@@ -141,7 +141,7 @@ impl Feature for Administration {
 }
 
 /// The domain that the stanza is sent to, and the account that sends it.
-fn asked<'a>(cx: &Cx<'a, '_, impl Responder>, iq: &Stanza) -> Option<(&'a Domain, BareJid)> {
+fn domain_and_requester<'a>(cx: &Cx<'a, '_, impl Responder>, iq: &Stanza) -> Option<(&'a Domain, BareJid)> {
     let domain = cx.env.options.domain(iq.to.as_ref()?.domain().as_str())?;
     let account = iq.from.as_ref()?.to_bare();
     cx.session.account().is_none_or(|session| !session.anonymous).then_some((domain, account))
@@ -152,9 +152,9 @@ pub fn commands_for<M: Responder>(
     cx: &Cx<'_, '_, M>,
     iq: &Stanza,
 ) -> impl Iterator<Item = &'static dyn Command<M>> {
-    let (asked, env) = (asked(cx, iq), cx.env);
+    let (asked, env) = (domain_and_requester(cx, iq), cx.env);
     let may = move |command: &&dyn Command<M>| {
-        asked.as_ref().is_some_and(|(domain, account)| command.is_for(account, domain, env))
+        asked.as_ref().is_some_and(|(domain, account)| command.is_allowed_for(account, domain, env))
     };
     commands().into_iter().filter(may)
 }
@@ -168,14 +168,14 @@ pub fn find<M: Responder>(
     iq: &Stanza,
     node: &str,
 ) -> Result<&'static dyn Command<M>, StanzaError> {
-    if STOPPING.contains(&node) {
+    if SHUTDOWN_COMMANDS.contains(&node) {
         let text = "Nodes are restarted and stopped one after the other, so that users notice nothing: see `muster node drain`.";
         return Err(Condition::FeatureNotImplemented.text(text));
     }
     let command =
         commands::<M>().into_iter().find(|command| command.node() == node).ok_or(Condition::ItemNotFound)?;
-    let (domain, account) = asked(cx, iq).ok_or(Condition::Forbidden)?;
-    match command.is_for(&account, domain, cx.env) {
+    let (domain, account) = domain_and_requester(cx, iq).ok_or(Condition::Forbidden)?;
+    match command.is_allowed_for(&account, domain, cx.env) {
         true => Ok(command),
         false => Err(Condition::Forbidden.into()),
     }
@@ -192,14 +192,14 @@ fn accounts_field(label: &str) -> Field {
 }
 
 /// `bad-request` with a condition of XEP-0050 §4.4.
-fn bad(detail: &str) -> StanzaError {
+fn bad_request(detail: &str) -> StanzaError {
     StanzaError::from(Condition::BadRequest).detail(detail, ns::COMMANDS)
 }
 
 /// Refuses a form that names an account with more rights than the requester has. The command itself refuses malformed
 /// addresses and those of other domains.
 fn authorize(
-    who: &BareJid,
+    requester: &BareJid,
     scope: Scope,
     call: &Call,
     form: &Form,
@@ -207,7 +207,7 @@ fn authorize(
 ) -> Result<(), StanzaError> {
     let named = ACCOUNT_FIELDS.into_iter().flat_map(|var| form.jids(var).unwrap_or_default());
     for account in named.filter_map(|jid| call.account(&jid).ok()) {
-        if !env.options.allows(Principal::Account(who), scope, Target::Address(&account)) {
+        if !env.options.allows(Principal::Account(requester), scope, Target::Address(&account)) {
             let text =
                 format!("{account} has more rights than you. Please ask an administrator of the cluster.");
             return Err(Condition::Forbidden.text(text));
@@ -218,13 +218,13 @@ fn authorize(
 
 /// Writes the audit log of a command. `forms` are the offered and the submitted form, so the log also names the entries
 /// that a list loses.
-fn audit(who: &BareJid, command: &str, domain: &str, forms: &[&Form], refused: bool) {
+fn audit(requester: &BareJid, command: &str, domain: &str, forms: &[&Form], refused: bool) {
     let vars = ACCOUNT_FIELDS.into_iter().chain(AUDITED_FIELDS);
     let fields = vars.flat_map(|var| forms.iter().filter_map(move |form| form.get(var)));
     let named: BTreeSet<_> = fields.flat_map(|field| &field.values).map(String::as_str).collect();
     let named = if named.is_empty() { vec![""] } else { Vec::from_iter(named) };
     for accounts in named.chunks(SUBJECTS_PER_LINE).map(|line| line.join(" ")) {
-        tracing::info!(target: "muster::audit", %who, command, domain, accounts, refused, "administration");
+        tracing::info!(target: "muster::audit", %requester, command, domain, accounts, refused, "administration");
     }
 }
 
@@ -232,7 +232,7 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
     let command_element = iq.child("command", ns::COMMANDS).ok_or(Condition::BadRequest)?;
     let node = command_element.attr("node").ok_or(Condition::BadRequest)?;
     let command = find(cx, iq, node)?;
-    let (domain, who) = asked(cx, iq).ok_or(Condition::Forbidden)?;
+    let (domain, requester) = domain_and_requester(cx, iq).ok_or(Condition::Forbidden)?;
     let session = command_element.attr("sessionid").filter(|id| !id.is_empty());
     let call = match session {
         None => Call::begin(cx.env, iq, command.node(), &domain.name),
@@ -240,7 +240,7 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
     };
     let is_new = session.is_none();
     match command_element.attr("action").unwrap_or("execute") {
-        "cancel" if is_new => return Err(bad("bad-sessionid")),
+        "cancel" if is_new => return Err(bad_request("bad-sessionid")),
         "cancel" => {
             call.cancel(cx.out);
             session.into_iter().for_each(|id| call::end(cx, id));
@@ -248,16 +248,16 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
         }
         // There is one form, which "execute" completes.
         "execute" | "complete" | "next" => {}
-        "prev" => return Err(bad("bad-action")),
-        _ => return Err(bad("malformed-action")),
+        "prev" => return Err(bad_request("bad-action")),
+        _ => return Err(bad_request("malformed-action")),
     }
-    let submitted = Form::inside(&command_element).map_err(|_| bad("bad-payload"))?;
+    let submitted = Form::inside(&command_element).map_err(|_| bad_request("bad-payload"))?;
     let run = |cx: &mut Cx<'_, '_, M>, call: Call, offered: &Form, form: &Form| {
-        let is_admin = cx.env.options.administers(&who, &domain.name);
-        let done =
-            authorize(&who, command.scope(), &call, form, cx.env).and_then(|()| command.run(cx, call, form));
+        let is_admin = cx.env.options.administers(&requester, &domain.name);
+        let done = authorize(&requester, command.scope(), &call, form, cx.env)
+            .and_then(|()| command.run(cx, call, form));
         if is_admin {
-            audit(&who, command.name(), &domain.name, &[offered, form], done.is_err());
+            audit(&requester, command.name(), &domain.name, &[offered, form], done.is_err());
         }
         done
     };
@@ -267,13 +267,13 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
             run(cx, call, &empty, &empty)
         }
         (Some(form), None) if is_new => {
-            call.ask(&form, cx);
+            call.send_form(&form, cx);
             Ok(())
         }
-        (Some(_), None) => Err(bad("bad-payload")),
+        (Some(_), None) => Err(bad_request("bad-payload")),
         // The form has the wrong type. A form without a type is accepted (XEP-0068 §3.1).
         (Some(asked), Some(form)) if form.form_type().is_some_and(|it| Some(it) != asked.form_type()) => {
-            Err(bad("bad-payload"))
+            Err(bad_request("bad-payload"))
         }
         (Some(offered), Some(form)) => {
             run(cx, call, &offered, &form)?;

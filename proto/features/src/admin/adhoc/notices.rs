@@ -9,7 +9,7 @@ use muster_proto::stanza::StanzaError;
 
 use super::call::Call;
 use super::settings::change;
-use super::{Command, bad, form};
+use super::{Command, bad_request, form};
 use crate::admin::notices;
 
 /// Sends a notice to all connected users.
@@ -45,9 +45,9 @@ notices! {
 fn text(form: &Form, var: &str) -> Result<String, StanzaError> {
     let text = form.values(var).join("\n");
     match text.trim() {
-        "" => Err(bad("bad-payload").text(format!("{var} is missing"))),
+        "" => Err(bad_request("bad-payload").text(format!("{var} is missing"))),
         _ if text.len() > NOTICE_BYTES_MAX => {
-            Err(bad("bad-payload").text(format!("The text may have {NOTICE_BYTES_MAX} bytes.")))
+            Err(bad_request("bad-payload").text(format!("The text may have {NOTICE_BYTES_MAX} bytes.")))
         }
         _ => Ok(text),
     }
@@ -71,9 +71,9 @@ impl<M: Responder> Command<M> for Announce {
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let domain = call.domain();
         let message = notices::message(domain, "Announcement", &text(form, "announcement")?);
-        cx.out.tell_nodes(NodeBroadcast::Announce(domain.into(), message), move |_, silent, _, out| {
-            match silent {
-                0 => call.done("The announcement was sent.", out),
+        cx.out.broadcast(NodeBroadcast::Announce(domain.into(), message), move |_, unconfirmed, _, out| {
+            match unconfirmed {
+                0 => call.complete("The announcement was sent.", out),
                 _ => call
                     .warn("Not all nodes have confirmed the announcement. Some users may not get it.", out),
             }
@@ -92,13 +92,13 @@ impl<M: Responder> Command<M> for EditNotice {
     }
 
     fn form(&self, domain: &Domain, env: &Env<'_>) -> Option<Form> {
-        let settings = env.options.live.of(&domain.name);
-        let now = match self.var {
+        let settings = env.options.runtime_settings.for_domain(&domain.name);
+        let current = match self.var {
             "motd" => settings.motd.as_ref().map(|notice| notice.text.as_str()),
             _ => settings.welcome.as_deref(),
         };
         let field = Field::new(FieldKind::TextMulti, self.var).label(self.label?).required();
-        let field = field.values(now.unwrap_or_default().lines());
+        let field = field.values(current.unwrap_or_default().lines());
         Some(form(self.name, "Fill out this form to set the text.").field(field))
     }
 

@@ -54,23 +54,23 @@ online! {
 }
 
 impl Online {
-    fn field(&self, census: OnlineUsers, most: usize) -> Field {
-        let is_meant = |is_active: bool| match self.which {
+    fn field(&self, users: OnlineUsers, max: usize) -> Field {
+        let is_selected = |is_active: bool| match self.which {
             UserFilter::Online => true,
             UserFilter::Active => is_active,
             UserFilter::Idle => !is_active,
         };
         if self.lists {
             let mut accounts: Vec<_> =
-                census.accounts.into_iter().filter(|(_, is_active)| is_meant(*is_active)).collect();
+                users.accounts.into_iter().filter(|(_, is_active)| is_selected(*is_active)).collect();
             accounts.sort();
-            let accounts = accounts.into_iter().map(|(account, _)| account).take(most);
+            let accounts = accounts.into_iter().map(|(account, _)| account).take(max);
             return Field::new(FieldKind::JidMulti, self.var).label(self.label).values(accounts);
         }
         let number = match self.which {
-            UserFilter::Online => census.active + census.idle,
-            UserFilter::Active => census.active,
-            UserFilter::Idle => census.idle,
+            UserFilter::Online => users.active + users.idle,
+            UserFilter::Active => users.active,
+            UserFilter::Idle => users.idle,
         };
         Field::text(self.var).label(self.label).value(number.to_string())
     }
@@ -90,14 +90,14 @@ impl<M: Responder> Command<M> for Online {
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let most = max_items(form)?;
+        let max = max_items(form)?;
         let this = *self;
         let domain = call.domain().into();
-        let then = Box::new(move |_: &mut M, census: OnlineUsers, _: &Env<'_>, out: &mut Out<M>| {
-            let result = Form::new(FormKind::Result, ns::ADMIN).field(this.field(census, most));
+        let then = Box::new(move |_: &mut M, users: OnlineUsers, _: &Env<'_>, out: &mut Out<M>| {
+            let result = Form::new(FormKind::Result, ns::ADMIN).field(this.field(users, max));
             call.report(result.to_element(), out);
         });
-        cx.out.effects.push(Effect::Census(domain, then));
+        cx.out.effects.push(Effect::CountOnlineUsers(domain, then));
         Ok(())
     }
 }

@@ -15,7 +15,7 @@ use muster_proto::store::{FieldRange, Key, Query, Reply, StoreError, collection}
 use muster_proto::xml::{Build, el};
 
 use super::call::Call;
-use super::{Command, accounts, accounts_field, bad, form};
+use super::{Command, accounts, accounts_field, bad_request, form};
 
 /// Counts or lists the stored accounts of the domain.
 pub(super) struct StoredAccounts {
@@ -67,7 +67,8 @@ pub(super) fn max_items(form: &Form) -> Result<usize, StanzaError> {
     let Some(number) = form.value("max_items").filter(|it| !matches!(*it, "" | "none")) else {
         return Ok(LIST_MAX);
     };
-    Ok(LIST_MAX.min(number.parse().map_err(|_| bad("bad-payload").text("max_items is not a number"))?))
+    Ok(LIST_MAX
+        .min(number.parse().map_err(|_| bad_request("bad-payload").text("max_items is not a number"))?))
 }
 
 fn result() -> Form {
@@ -81,11 +82,11 @@ fn report(
     query: impl Into<Read>,
     show: impl FnOnce(Reply) -> Option<Element> + Send + 'static,
 ) {
-    cx.out.ask(query, move |_, reply, _, out| {
+    cx.out.query(query, move |_, reply, _, out| {
         let unexpected = || StoreError::Failed("unexpected type of reply".into());
         match reply.and_then(|reply| show(reply).ok_or_else(unexpected)) {
             Ok(result) => call.report(result, out),
-            Err(error) => call.away(&error, out),
+            Err(error) => call.store_failed(&error, out),
         }
     });
 }
@@ -147,7 +148,9 @@ impl<M: Responder> Command<M> for ShowRoster {
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let accounts = accounts::accounts_in(&call, form)?;
-        let [account] = &accounts[..] else { return Err(bad("bad-payload").text("One roster at a time.")) };
+        let [account] = &accounts[..] else {
+            return Err(bad_request("bad-payload").text("One roster at a time."));
+        };
         let (roster, account) = (Key::new(collection::ROSTER, account.as_str()), account.clone());
         report(cx, call, Query::Map(roster), move |reply| {
             let Reply::Map(fields) = reply else { return None };

@@ -9,7 +9,7 @@ use super::call::Call;
 /// The remaining accounts, and the failures so far.
 struct Sequence {
     operation: Operation,
-    waiting: Vec<BareJid>,
+    remaining: Vec<BareJid>,
     failures: Vec<String>,
     success: &'static str,
     call: Call,
@@ -23,21 +23,21 @@ pub(super) fn run(
     call: Call,
     out: &mut Out<impl Machine>,
 ) {
-    Sequence { operation, waiting: accounts, failures: vec![], success, call }.advance(out);
+    Sequence { operation, remaining: accounts, failures: vec![], success, call }.advance(out);
 }
 
 impl Sequence {
     fn advance(mut self, out: &mut Out<impl Machine>) {
-        let Some(account) = self.waiting.pop() else {
+        let Some(account) = self.remaining.pop() else {
             return match self.failures.is_empty() {
-                true => self.call.done(self.success, out),
-                false => self.call.failed(&self.failures.join(" "), out),
+                true => self.call.complete(self.success, out),
+                false => self.call.fail(&self.failures.join(" "), out),
             };
         };
         out.operate(account.clone(), self.operation.clone(), move |_, outcome, _, out| {
             match outcome {
                 Ok(()) => {}
-                Err(AccountError::Store(error)) => return self.call.away(&error, out),
+                Err(AccountError::Store(error)) => return self.call.store_failed(&error, out),
                 Err(AccountError::Exists) => self.failures.push(format!("{account} exists already.")),
                 Err(AccountError::Unknown) => self.failures.push(format!("{account} does not exist.")),
                 Err(error) => self.failures.push(format!("{account}: {error}")),

@@ -13,7 +13,7 @@ use muster_proto::stanza::StanzaError;
 use muster_proto::store::{Key, Write, collection};
 
 use super::call::Call;
-use super::{Command, bad, form};
+use super::{Command, bad_request, form};
 
 /// Edits a list of addresses.
 pub(super) struct EditList {
@@ -78,12 +78,12 @@ pub(super) fn change(
     };
     out.store(vec![write], move |_, reply, _, out| {
         if let Err(error) = reply {
-            return call.away(&error, out);
+            return call.store_failed(&error, out);
         }
         let changed = NodeBroadcast::Changed(call.domain().into(), field.into(), json.map(Into::into));
-        out.tell_nodes(changed, move |_, silent, _, out| match (silent, result) {
+        out.broadcast(changed, move |_, unconfirmed, _, out| match (unconfirmed, result) {
             (0, Some(result)) => call.report(result, out),
-            (0, None) => call.done("Done.", out),
+            (0, None) => call.complete("Done.", out),
             _ => call.warn(
                 "The change is stored, but not all nodes have confirmed it. They apply it within a minute.",
                 out,
@@ -102,20 +102,21 @@ impl<M: Responder> Command<M> for EditList {
     }
 
     fn form(&self, domain: &Domain, env: &Env<'_>) -> Option<Form> {
-        let settings = env.options.live.of(&domain.name);
-        let mut now = (self.get)(&settings).clone();
+        let settings = env.options.runtime_settings.for_domain(&domain.name);
+        let mut current = (self.get)(&settings).clone();
         if self.field == "admins" {
-            now.extend(domain.admins.iter().map(ToString::to_string));
+            current.extend(domain.admins.iter().map(ToString::to_string));
         }
-        let field = Field::new(FieldKind::JidMulti, self.var).label("Addresses").values(now);
+        let field = Field::new(FieldKind::JidMulti, self.var).label("Addresses").values(current);
         Some(form(self.name, self.instructions).field(field))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let jids =
-            form.jids(self.var).map_err(|_| bad("bad-payload").text("One entry is not a valid address."))?;
+        let jids = form
+            .jids(self.var)
+            .map_err(|_| bad_request("bad-payload").text("One entry is not a valid address."))?;
         if jids.len() > LIST_MAX {
-            return Err(bad("bad-payload").text(format!("The list may have {LIST_MAX} entries.")));
+            return Err(bad_request("bad-payload").text(format!("The list may have {LIST_MAX} entries.")));
         }
         let list: BTreeSet<String> = match self.field {
             "admins" => jids
@@ -125,7 +126,7 @@ impl<M: Responder> Command<M> for EditList {
             _ => jids.iter().map(ToString::to_string).collect(),
         };
         if self.field == "blocked" && list.contains(call.domain()) {
-            return Err(bad("bad-payload").text("This is the server's own domain."));
+            return Err(bad_request("bad-payload").text("This is the server's own domain."));
         }
         // An administrator from the configuration is not stored, and so loses the right when the operator removes the name.
         let domain = cx.env.options.domain(call.domain()).filter(|_| self.field == "admins");

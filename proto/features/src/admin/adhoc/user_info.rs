@@ -7,7 +7,7 @@ use minidom::Element;
 use muster_proto::authorization::Scope;
 use muster_proto::datetime;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
-use muster_proto::hooks::{Answer, Cx, Responder};
+use muster_proto::hooks::{Cx, IqAnswer, Responder};
 use muster_proto::machine::{Env, Out};
 use muster_proto::ns;
 use muster_proto::options::Domain;
@@ -16,7 +16,7 @@ use muster_proto::store::{Key, Query, Reply, collection};
 use muster_proto::xml::{Build, el};
 
 use super::call::Call;
-use super::{ACCOUNT_FIELDS, Command, accounts, accounts_field, bad, form};
+use super::{ACCOUNT_FIELDS, Command, accounts, accounts_field, bad_request, form};
 use crate::account::last_activity;
 
 /// The maximum number of accounts in one request for last logins.
@@ -30,46 +30,47 @@ pub(super) struct Statistics;
 
 /// Reports the last login and the clients of an account (see [`ns::ACCOUNT`]). The request comes from the session of a local
 /// administrator, or from the host on behalf of an administrator at another server.
-pub(super) fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Answer {
+pub(super) fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let (options, domain) = (cx.env.options, cx.session.address.domain().as_str());
-    let may_ask = |from: &jid::Jid| options.is_server(from) || options.administers(&from.to_bare(), domain);
+    let may_ask =
+        |from: &jid::Jid| options.is_host_address(from) || options.administers(&from.to_bare(), domain);
     if !iq.from.as_ref().is_some_and(may_ask) {
-        return Answer::Error(Condition::ServiceUnavailable.into());
+        return IqAnswer::Error(Condition::ServiceUnavailable.into());
     }
     if !cx.session.exists {
-        return Answer::Error(Condition::ItemNotFound.into());
+        return IqAnswer::Error(Condition::ItemNotFound.into());
     }
     let clients = cx.session.resources.iter();
     let clients = clients.map(|client| el("client", ns::ACCOUNT).text_of(client.jid.resource().as_str()));
     let at = last_activity::last_login(cx.session).map(datetime::stamp);
-    Answer::Result(Some(el("account", ns::ACCOUNT).with_some("log-in", at).children_of(clients)))
+    IqAnswer::Result(Some(el("account", ns::ACCOUNT).with_some("log-in", at).children_of(clients)))
 }
 
 /// The answer of an account.
 struct AccountReport {
-    log_in: Option<String>,
+    last_login: Option<String>,
     clients: Vec<String>,
 }
 
 /// Asks an account, and continues with the answer. `None`: the account does not exist, or does not answer.
-fn ask<M: Responder>(
+fn query_account<M: Responder>(
     account: &BareJid,
     session: &mut M,
     env: &Env<'_>,
     out: &mut Out<M>,
     then: impl FnOnce(Option<AccountReport>, &mut M, &Env<'_>, &mut Out<M>) + Send + 'static,
 ) {
-    let question = Element::bare("account", ns::ACCOUNT);
-    session.request(IqType::Get, account.clone().into(), &question, env, out, |session, answer, env, out| {
+    let request = Element::bare("account", ns::ACCOUNT);
+    session.request(IqType::Get, account.clone().into(), &request, env, out, |session, answer, env, out| {
         let account = answer.and_then(|answer| answer.child("account", ns::ACCOUNT));
         // An error repeats the request, which looks like an empty report.
         let account =
             account.filter(|_| answer.is_some_and(|answer| answer.kind == Kind::Iq(IqType::Result)));
-        let told = account.map(|account| AccountReport {
-            log_in: account.attr("log-in").map(ToOwned::to_owned),
+        let info = account.map(|account| AccountReport {
+            last_login: account.attr("log-in").map(ToOwned::to_owned),
             clients: account.children().map(Element::text).collect(),
         });
-        then(told, session, env, out);
+        then(info, session, env, out);
     });
 }
 
@@ -95,38 +96,38 @@ impl<M: Responder> Command<M> for LastLogin {
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let accounts = accounts::accounts_in(&call, form)?;
         if accounts.len() > ACCOUNTS_MAX {
-            return Err(bad("bad-payload").text(format!("{ACCOUNTS_MAX} accounts at a time.")));
+            return Err(bad_request("bad-payload").text(format!("{ACCOUNTS_MAX} accounts at a time.")));
         }
-        let found = CollectedReports { waiting: accounts, accounts: vec![], times: vec![], call };
-        found.go_on(cx.session, cx.env, cx.out);
+        let found = CollectedReports { remaining: accounts, accounts: vec![], times: vec![], call };
+        found.query_next(cx.session, cx.env, cx.out);
         Ok(())
     }
 }
 
 /// The accounts that are still to be asked, and the reports of the others.
 struct CollectedReports {
-    waiting: Vec<BareJid>,
+    remaining: Vec<BareJid>,
     accounts: Vec<String>,
     times: Vec<String>,
     call: Call,
 }
 
 impl CollectedReports {
-    fn go_on<M: Responder>(mut self, session: &mut M, env: &Env<'_>, out: &mut Out<M>) {
-        let Some(account) = self.waiting.pop() else {
+    fn query_next<M: Responder>(mut self, session: &mut M, env: &Env<'_>, out: &mut Out<M>) {
+        let Some(account) = self.remaining.pop() else {
             let field = |var, values: Vec<String>| Field::new(FieldKind::TextMulti, var).values(values);
             let result = Form::new(FormKind::Result, ns::ADMIN);
             let result =
                 result.field(field("accountjids", self.accounts)).field(field("lastlogin", self.times));
             return self.call.report(result.to_element(), out);
         };
-        ask(&account.clone(), session, env, out, move |told, session, env, out| {
-            let Some(told) = told else {
-                return self.call.failed(&format!("{account} does not exist."), out);
+        query_account(&account.clone(), session, env, out, move |info, session, env, out| {
+            let Some(info) = info else {
+                return self.call.fail(&format!("{account} does not exist."), out);
             };
             self.accounts.push(account.to_string());
-            self.times.push(told.log_in.unwrap_or_else(|| "never".to_owned()));
-            self.go_on(session, env, out);
+            self.times.push(info.last_login.unwrap_or_else(|| "never".to_owned()));
+            self.query_next(session, env, out);
         });
     }
 }
@@ -154,21 +155,23 @@ impl<M: Responder> Command<M> for Statistics {
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let named = ACCOUNT_FIELDS.into_iter().flat_map(|var| form.values(var)).filter(|jid| !jid.is_empty());
-        let named = named.map(|jid| call.account(&jid::Jid::new(jid).map_err(|_| bad("bad-payload"))?));
+        let named =
+            named.map(|jid| call.account(&jid::Jid::new(jid).map_err(|_| bad_request("bad-payload"))?));
         let mut named = named.collect::<Result<BTreeSet<_>, _>>()?;
         let account = named.pop_first().filter(|_| named.is_empty());
-        let account = account.ok_or_else(|| bad("bad-payload").text("Please name exactly one account."))?;
+        let account =
+            account.ok_or_else(|| bad_request("bad-payload").text("Please name exactly one account."))?;
         let count = |name| Query::Count(Key::new(name, account.as_str()));
         let (contacts, waiting) = (count(collection::ROSTER), count(collection::OFFLINE));
-        ask(&account.clone(), cx.session, cx.env, cx.out, move |told, _, _, out| {
-            let Some(told) = told else { return call.failed(&format!("{account} does not exist."), out) };
-            out.ask(contacts, move |_, contacts, _, out| {
-                out.ask(waiting, move |_, waiting, _, out| match (contacts, waiting) {
+        query_account(&account.clone(), cx.session, cx.env, cx.out, move |info, _, _, out| {
+            let Some(info) = info else { return call.fail(&format!("{account} does not exist."), out) };
+            out.query(contacts, move |_, contacts, _, out| {
+                out.query(waiting, move |_, waiting, _, out| match (contacts, waiting) {
                     (Ok(Reply::Count(contacts)), Ok(Reply::Count(waiting))) => {
-                        call.report(report(contacts, waiting, told), out);
+                        call.report(report(contacts, waiting, info), out);
                     }
-                    (Err(error), _) | (_, Err(error)) => call.away(&error, out),
-                    _ => call.failed("The store is unavailable.", out),
+                    (Err(error), _) | (_, Err(error)) => call.store_failed(&error, out),
+                    _ => call.fail("The store is unavailable.", out),
                 });
             });
         });
@@ -176,14 +179,14 @@ impl<M: Responder> Command<M> for Statistics {
     }
 }
 
-fn report(contacts: u64, waiting: u64, told: AccountReport) -> Element {
+fn report(contacts: u64, waiting: u64, info: AccountReport) -> Element {
     let number = |var, label, number: u64| Field::text(var).label(label).value(number.to_string());
     let clients = Field::new(FieldKind::TextMulti, "onlineresources").label("Clients that are online");
-    let log_in = Field::text("lastlogin").label("Last login").values(told.log_in);
+    let last_login = Field::text("lastlogin").label("Last login").values(info.last_login);
     Form::new(FormKind::Result, ns::ADMIN)
         .field(number("rostersize", "The number of contacts", contacts))
         .field(number("offlinemessages", "The number of offline messages", waiting))
-        .field(clients.values(told.clients))
-        .field(log_in)
+        .field(clients.values(info.clients))
+        .field(last_login)
         .to_element()
 }

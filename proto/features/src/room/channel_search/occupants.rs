@@ -73,7 +73,7 @@ fn write(RoomCx { room, env, out }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) 
     if occupants == 0 {
         out.persist(vec![Write::RemoveField(key, field)]);
         // A room that became persistent has stored the schedule with its other state.
-        return room.remember_state::<Schedule>(&Schedule::default(), out);
+        return room.persist_state::<Schedule>(&Schedule::default(), out);
     }
     let after = |millis| Timestamp(env.now.0 + millis);
     let mut new = old;

@@ -34,7 +34,7 @@ impl State for Removed {
 
 pub(super) fn register(hooks: &mut Hooks) {
     hooks.state::<Removed>();
-    hooks.room_filter(RoomFilter::OutOf, check);
+    hooks.room_filter(RoomFilter::Outgoing, check);
     hooks.on_room(RoomHookPoint::MessageSent, |cx, event| {
         if let RoomEvent::MessageSent { message, .. } = *event
             && let Some(target) = target(cx.room, message)
@@ -106,12 +106,12 @@ pub fn remove(cx: &mut RoomCx<'_, '_>, versions: Vec<Version>, retracted: &Eleme
     let names = versions.iter().rev().flat_map(|version| version.names.iter().chain(&version.corrects));
     let mut names: Vec<_> = names.cloned().collect();
     names.drain(..names.len().saturating_sub(REMOVED_MAX));
-    let tombstone = |version: Version| Some((version.id, version.remains?.with(retracted)));
+    let tombstone = |version: Version| Some((version.id, version.tombstone_base?.with(retracted)));
     let tombstones: Vec<_> = versions.into_iter().filter_map(tombstone).collect();
     let ids: Vec<_> = tombstones.iter().map(|(id, _)| *id).collect();
     if !ids.is_empty() {
         cx.room.replace(tombstones, cx.out);
-        cx.room.remember_state::<Removed>(&names, cx.out);
+        cx.room.persist_state::<Removed>(&names, cx.out);
     }
     ids
 }

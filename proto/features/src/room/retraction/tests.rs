@@ -34,7 +34,7 @@ fn both_archives_of_a_conversation_have_a_tombstone_and_the_retraction() {
     world.says(juliet, "<message to='romeo@montague.lit' type='chat' id='m'><body>hers</body></message>");
     world.says(romeo, &talk("wrong"));
     // Enough that the store is asked more than once.
-    for _ in 0..CHUNK {
+    for _ in 0..PAGE_SIZE {
         world.says(romeo, &talk("more").replace("id='m'", ""));
     }
     world.says(romeo, &format!("<message to='juliet@capulet.lit' type='chat' {}", retract("m", "r")));

@@ -12,7 +12,7 @@ use muster_proto::archive::reading_points;
 use muster_proto::hooks::RoomCx;
 use muster_proto::ns;
 use muster_proto::room::Room;
-use muster_proto::room::archived::{Entries, forgotten};
+use muster_proto::room::archived::{Entries, no_such_message};
 use muster_proto::stanza::{Stanza, StanzaError};
 use muster_proto::store::Page;
 use muster_proto::xml::{Build, el};
@@ -20,7 +20,7 @@ use muster_proto::xml::{Build, el};
 /// The namespace of corrections.
 const CORRECT: &str = "urn:xmpp:message-correct:0";
 /// Messages that are read at once.
-const CHUNK: usize = 125;
+const PAGE_SIZE: usize = 125;
 /// Reads in each direction: 20,000 messages.
 const READS_MAX: u32 = 160;
 
@@ -33,7 +33,7 @@ pub struct Version {
     /// The message that it corrects, as a [`reference`].
     pub corrects: Option<String>,
     /// The parts that its tombstone keeps. `None`: the message is a tombstone already, or a notice of the room.
-    pub remains: Option<Stanza>,
+    pub tombstone_base: Option<Stanza>,
 }
 
 /// The message that a user wants to remove.
@@ -77,12 +77,17 @@ impl Version {
     fn of(room: &Room, id: u64, message: &Element) -> Self {
         let refer = |id: &str| reference(room, author(message), id);
         let names = own_ids(message).map(refer).chain([refer(&id.to_string())]).collect();
-        Self { id, names, corrects: corrected(message).map(refer), remains: remains(room, message) }
+        Self {
+            id,
+            names,
+            corrects: corrected(message).map(refer),
+            tombstone_base: tombstone_base(room, message),
+        }
     }
 }
 
 /// The head of a message and the elements that the room has added. A retraction loses its text, but still names its target (§6).
-fn remains(room: &Room, message: &Element) -> Option<Stanza> {
+fn tombstone_base(room: &Room, message: &Element) -> Option<Stanza> {
     let is_room = |address: Option<&str>| address == Some(room.address.as_str());
     let retract = message.get_child("retract", ns::RETRACT);
     if message.has_child("retracted", ns::RETRACT) || retract.is_some() && is_room(message.attr("from")) {
@@ -113,7 +118,7 @@ pub fn find(
             let archived = entry.and_then(|(id, xml)| Some((id, muster_proto::xml::parse(&xml)?)));
             let is_allowed =
                 |(_, message): &(u64, Element)| target.author.as_ref().is_none_or(|it| it == author(message));
-            archived.or_else(|| by_own_id(cx.room, &target)).filter(is_allowed).ok_or_else(forgotten)
+            archived.or_else(|| by_own_id(cx.room, &target)).filter(is_allowed).ok_or_else(no_such_message)
         });
         let (id, message) = match named {
             Ok(named) => named,
@@ -122,9 +127,9 @@ pub fn find(
         let search = Search {
             requester: target.requester,
             author: author(&message).to_owned(),
-            named: id,
+            target_id: id,
             messages: [Version::of(cx.room, id, &message)].into(),
-            read: (id, id),
+            read_range: (id, id),
             reads_left: (READS_MAX, READS_MAX),
             then: Box::new(then),
         };
@@ -156,11 +161,11 @@ struct Search {
     requester: Jid,
     author: String,
     /// The id of the named message.
-    named: u64,
+    target_id: u64,
     /// The author's messages that were read, oldest first.
     messages: VecDeque<Version>,
     /// The lowest and the highest id that were read.
-    read: (u64, u64),
+    read_range: (u64, u64),
     /// The remaining reads of older and of newer messages.
     reads_left: (u32, u32),
     then: Continuation,
@@ -176,25 +181,25 @@ impl Search {
             by_name.extend(message.names.iter().map(|name| (name, original)));
             originals.push(original);
         }
-        let of_named = originals[self.messages.partition_point(|message| message.id < self.named)];
+        let of_named = originals[self.messages.partition_point(|message| message.id < self.target_id)];
         (originals, of_named)
     }
 
     /// The newest messages are read last, so no correction arrives between the search and the removal.
     fn run(mut self, cx: &mut RoomCx<'_, '_>) {
         let newest = cx.room.newest_message_id();
-        let mut page = Page { limit: CHUNK, ..Page::default() };
+        let mut page = Page { limit: PAGE_SIZE, ..Page::default() };
         if self.reads_left.0 > 0 && self.messages[self.originals().1].corrects.is_some() {
             self.reads_left.0 -= 1;
-            (page.before, page.newest) = (Some(self.read.0), true);
-        } else if self.reads_left.1 > 0 && self.read.1 < newest {
+            (page.before, page.newest) = (Some(self.read_range.0), true);
+        } else if self.reads_left.1 > 0 && self.read_range.1 < newest {
             self.reads_left = (0, self.reads_left.1 - 1);
-            page.after = Some(self.read.1);
+            page.after = Some(self.read_range.1);
         } else {
             let (originals, wanted) = self.originals();
             let versions =
                 self.messages.into_iter().zip(originals).filter(|(_, original)| *original == wanted);
-            return (self.then)(cx, Ok((self.named, versions.map(|(version, _)| version).collect())));
+            return (self.then)(cx, Ok((self.target_id, versions.map(|(version, _)| version).collect())));
         }
         let is_older = page.newest;
         cx.room.read_archive(page, cx.env, cx.out, move |room, entries, env, out| {
@@ -212,11 +217,11 @@ impl Search {
             match (is_older, entries.first()) {
                 (true, None) => self.reads_left.0 = 0,
                 (true, Some((first, _))) => {
-                    self.read.0 = *first;
+                    self.read_range.0 = *first;
                     own.into_iter().rev().for_each(|version| self.messages.push_front(version));
                 }
                 (false, _) => {
-                    self.read.1 = entries.last().map_or(newest, |(last, _)| *last);
+                    self.read_range.1 = entries.last().map_or(newest, |(last, _)| *last);
                     self.messages.extend(own);
                 }
             }

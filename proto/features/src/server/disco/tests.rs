@@ -52,7 +52,7 @@ fn the_capabilities_node_is_answered_and_an_unknown_one_is_not() {
     let juliet = world.enter("juliet@capulet.lit/balcony");
     let plain = asks(&mut world, juliet, "info", "capulet.lit", "");
     let features = attributes(&plain, "feature", "var");
-    let ver = Info::new("server", "im", "Muster").with(features.clone()).ver();
+    let ver = Info::new("server", "im", "Muster").with_features(features.clone()).ver();
     let node = format!("urn:muster:server#{ver}");
     let answer = asks(&mut world, juliet, "info", "capulet.lit", &node);
     assert_eq!(attributes(&answer, "feature", "var"), features);

@@ -113,11 +113,11 @@ fn a_subject_set_during_a_change_is_not_lost() {
 fn public_rooms_are_listed_as_long_as_they_are_there() {
     let mut scene = Scene::default();
     let key = Key::new(collection::ROOMS, "conference.montague.lit");
-    let listed = |scene: &Scene| match scene.world.store.ask(&Query::Field(key.clone(), ROOM.into())).unwrap()
-    {
-        Reply::Document(json) => json.map(|json| Listing::from_json(&json)),
-        other => panic!("{other:?}"),
-    };
+    let listed =
+        |scene: &Scene| match scene.world.store.query(&Query::Field(key.clone(), ROOM.into())).unwrap() {
+            Reply::Document(json) => json.map(|json| Listing::from_json(&json)),
+            other => panic!("{other:?}"),
+        };
     let listing = |name: &str, public| {
         Some(Listing { name: name.into(), public, is_open: true, is_anonymous: true, ..Listing::default() })
     };
@@ -145,14 +145,14 @@ fn a_room_that_died_with_its_node_is_listed_until_somebody_asks() {
     scene.world.store.write(&[Write::SetField(key.clone(), ROOM.into(), listing)]).unwrap();
     let info = "<query xmlns='http://jabber.org/protocol/disco#info'/>";
     assert_eq!(scene.asks(HAG, "get", info), "iq error item-not-found");
-    assert_eq!(scene.world.store.ask(&Query::Count(key)), Ok(Reply::Count(0)));
+    assert_eq!(scene.world.store.query(&Query::Count(key)), Ok(Reply::Count(0)));
 }
 
 #[test]
 fn writes_are_not_confirmed_during_an_outage() {
     let mut scene = Scene::open(&[PERSISTENT]);
     scene.enter(HAG, "third");
-    scene.world.store.away = true;
+    scene.world.store.is_unavailable = true;
     let owner = "<item affiliation='owner' jid='hag66@shakespeare.lit'/>";
     assert_eq!(scene.sets(CRONE, owner), "iq error resource-constraint");
     assert_eq!(
@@ -163,7 +163,7 @@ fn writes_are_not_confirmed_during_an_outage() {
     assert_eq!(scene.sets(CRONE, "<item nick='third' role='visitor'/>"), "result q", "roles need no store");
     scene.says(CRONE, "<message to='{room}' type='groupchat'><subject>Fire</subject></message>");
     assert_eq!(scene.hears(HAG).last().unwrap(), "first sets \"Fire\"");
-    scene.world.store.away = false;
+    scene.world.store.is_unavailable = false;
     assert_eq!(scene.sets(CRONE, owner), "result q");
     scene.says(HAG, "<presence to='{room}/third' type='unavailable'/>");
     leave(&mut scene);
@@ -179,7 +179,7 @@ fn without_an_archive_the_log_in_the_store_is_bounded() {
         scene.says(CRONE, "<message to='{room}' type='groupchat'><body>x</body></message>");
     }
     let key = Key::new(collection::HISTORY, ROOM);
-    let Ok(Reply::Count(count)) = scene.world.store.ask(&Query::Count(key)) else { panic!() };
+    let Ok(Reply::Count(count)) = scene.world.store.query(&Query::Count(key)) else { panic!() };
     assert!((5..=5 + 16).contains(&count), "{count}");
 }
 

@@ -43,7 +43,7 @@ fn a_client_that_comes_back_has_missed_nothing_and_nobody_has_noticed() {
     assert_eq!(hears(&mut world, romeo), [""; 0]);
     let again = world.resumes("juliet@capulet.lit", &id, 1);
     let how = resumption(&world, again);
-    assert_eq!((how.jid.as_str(), how.heard, how.sent), (JULIET, 1, 1));
+    assert_eq!((how.jid.as_str(), how.handled, how.sent), (JULIET, 1, 1));
     let heard = world.hears(again);
     assert_eq!(heard.len(), 2);
     assert!(heard.iter().all(|stanza| stanza.child("delay", muster_proto::ns::DELAY).is_some()));
@@ -53,7 +53,7 @@ fn a_client_that_comes_back_has_missed_nothing_and_nobody_has_noticed() {
         (bodies(&mut world, again), bodies(&mut world, romeo)),
         (vec!["five".into()], vec!["six".into()])
     );
-    assert_eq!(world.asks(again), Some(2));
+    assert_eq!(world.requests_ack(again), Some(2));
     world.wait(10_000);
     assert!(world.session("juliet@capulet.lit").is_some(), "who is connected has no end");
 }
@@ -64,13 +64,13 @@ fn only_what_came_after_enable_is_counted() {
     let (romeo, juliet) = lovers(&mut world);
     write(&mut world, juliet, "romeo@montague.lit", "before");
     world.enables(juliet, true, None);
-    assert_eq!(world.asks(juliet), Some(0));
+    assert_eq!(world.requests_ack(juliet), Some(0));
     for body in ["one", "two", "three"] {
         write(&mut world, juliet, "romeo@montague.lit", body);
     }
     write(&mut world, romeo, JULIET, "four");
     assert_eq!(bodies(&mut world, juliet), ["four"]);
-    assert_eq!(world.asks(juliet), Some(3));
+    assert_eq!(world.requests_ack(juliet), Some(3));
     let queue =
         |world: &World| world.session("juliet@capulet.lit").unwrap().resources[0].managed.clone().unwrap();
     assert_eq!(queue(&world).queue.len(), 1);
@@ -111,12 +111,12 @@ fn an_id_is_of_no_use_to_others_nor_with_another_nonce() {
     world.leaves(juliet);
     let strangers = world.resumes("romeo@montague.lit", &id, 0);
     assert_eq!(world.resumed(strangers), Some(Err(None)));
-    let (sid, nonce) = muster_proto::session::managed::read_id(&id).unwrap();
+    let (sid, nonce) = muster_proto::session::managed::parse_resumption_id(&id).unwrap();
     for guess in [
         "",
         "x",
-        &muster_proto::session::managed::id(sid, nonce ^ 1),
-        &muster_proto::session::managed::id(sid + 1, nonce),
+        &muster_proto::session::managed::resumption_id(sid, nonce ^ 1),
+        &muster_proto::session::managed::resumption_id(sid + 1, nonce),
     ] {
         let client = world.resumes("juliet@capulet.lit", guess, 0);
         assert_eq!(world.resumed(client), Some(Err(None)), "{guess}");
@@ -139,7 +139,7 @@ fn the_last_to_resume_wins_and_late_words_of_the_others_are_not_heard() {
     world.leaves(juliet);
     world.closes(second);
     assert_eq!(hears(&mut world, romeo), [""; 0]);
-    assert_eq!(world.asks(third), Some(0), "what is said again is not said twice");
+    assert_eq!(world.requests_ack(third), Some(0), "what is said again is not said twice");
     write(&mut world, romeo, JULIET, "one");
     assert_eq!(bodies(&mut world, third), ["one"]);
 }
@@ -155,7 +155,7 @@ fn a_client_that_forgot_what_it_had_goes_on_from_there() {
     world.leaves(juliet);
     let again = world.resumes("juliet@capulet.lit", &id, 1);
     assert_eq!(bodies(&mut world, again), ["three"]);
-    assert_eq!(world.counted(again).unwrap().heard, 2);
+    assert_eq!(world.counted(again).unwrap().received, 2);
     world.acks(again, 2);
     assert_eq!(world.ended(again), None);
 }
@@ -350,7 +350,7 @@ fn a_gap_is_not_acknowledged_and_its_socket_must_say_it_again() {
     assert_eq!(world.takes(juliet), missing, "the question may have been lost");
     world.leaves(juliet);
     let again = world.resumes("juliet@capulet.lit", &id, 0);
-    assert_eq!(resumption(&world, again).heard, 4);
+    assert_eq!(resumption(&world, again).handled, 4);
 }
 
 #[test]
@@ -363,7 +363,7 @@ fn sequence_numbers_wrap_around_in_a_session() {
     assert_eq!(resumption(&world, again).sent, u32::MAX);
     write(&mut world, romeo, JULIET, "one");
     write(&mut world, romeo, JULIET, "two");
-    assert_eq!(world.counted(again).unwrap().heard, 1);
+    assert_eq!(world.counted(again).unwrap().received, 1);
     world.acks(again, 0);
     world.leaves(again);
     let third = world.resumes("juliet@capulet.lit", &id, 0);
@@ -441,7 +441,7 @@ fn answers_of_the_stream_itself_are_counted() {
     assert_eq!(world.hears(juliet).len(), 1);
     world.leaves(juliet);
     let again = world.resumes("juliet@capulet.lit", &id, 0);
-    assert_eq!((resumption(&world, again).heard, world.hears(again).len()), (2, 1));
+    assert_eq!((resumption(&world, again).handled, world.hears(again).len()), (2, 1));
 }
 
 #[test]

@@ -58,8 +58,8 @@ fn messages_to_the_account_follow_8_5_2() {
     let nobody: [Vec<Resource>; 3] = [vec![], vec![silent()], vec![negative(), silent()]];
     for resources in nobody {
         let table = [
-            (Normal, DeliveryDecision::Keep),
-            (Chat, DeliveryDecision::Keep),
+            (Normal, DeliveryDecision::StoreOffline),
+            (Chat, DeliveryDecision::StoreOffline),
             (Groupchat, REFUSE),
             (Headline, DeliveryDecision::Drop),
             (Error, DeliveryDecision::Drop),
@@ -111,7 +111,7 @@ fn messages_to_a_resource_follow_8_5_3() {
     for (kind, expected) in table {
         assert_eq!(decide_delivery(message(kind), true, Some("gone"), &all), expected, "{kind:?}");
     }
-    assert_eq!(decide_delivery(message(Chat), true, Some("gone"), &[]), DeliveryDecision::Keep);
+    assert_eq!(decide_delivery(message(Chat), true, Some("gone"), &[]), DeliveryDecision::StoreOffline);
 }
 
 #[test]

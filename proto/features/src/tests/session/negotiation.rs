@@ -9,7 +9,7 @@ fn binds(world: &mut World, resource: &str, requests: &str) -> (Client, String) 
     world.account("juliet@capulet.lit");
     let inline = Some(format!("<bind xmlns='urn:xmpp:bind:0'>{requests}</bind>").into());
     let ask = SessionRequest::Bind { resource: Some(resource.into()), anonymous: false, inline };
-    let client = world.comes_in(&"juliet@capulet.lit".parse().unwrap(), ask);
+    let client = world.request_session(&"juliet@capulet.lit".parse().unwrap(), ask);
     let bound = world.takes(client).into_iter().find_map(|told| match told {
         ToSocket::Bound { inline, .. } => inline,
         _ => None,

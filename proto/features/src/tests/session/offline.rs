@@ -148,7 +148,7 @@ fn a_client_that_reads_the_archive_gets_what_was_stored_later() {
     world.wait(1);
     let inline = Some("<bind xmlns='urn:xmpp:bind:0'/>".into());
     let bind = SessionRequest::Bind { resource: Some("balcony".into()), anonymous: false, inline };
-    let juliet = world.comes_in(&"juliet@capulet.lit".parse().unwrap(), bind);
+    let juliet = world.request_session(&"juliet@capulet.lit".parse().unwrap(), bind);
     write(&mut world, romeo, "two");
     world.says(juliet, "<presence/>");
     assert_eq!(bodies(&mut world, juliet), ["two"]);
@@ -187,7 +187,7 @@ fn available_clients_get_messages_when_the_store_is_full() {
 fn senders_are_told_if_a_message_cannot_be_stored() {
     let mut world = crate::testing::new_world();
     let (romeo, juliet) = (world.enter(ROMEO), world.bind(JULIET));
-    (world.store.away, world.queue) = (true, muster_proto::write_queue::QueueState::Full);
+    (world.store.is_unavailable, world.queue) = (true, muster_proto::write_queue::QueueState::Full);
     write(&mut world, romeo, "one");
     assert_eq!(refusal(&mut world, romeo), Condition::ResourceConstraint);
     world.queue = muster_proto::write_queue::QueueState::Stalled;
@@ -228,12 +228,12 @@ fn while_the_store_is_away_nothing_that_waits_is_lost() {
     let mut world = crate::testing::new_world();
     let (romeo, juliet) = (world.enter(ROMEO), world.bind(JULIET));
     write(&mut world, romeo, "one");
-    world.store.away = true;
+    world.store.is_unavailable = true;
     world.says(juliet, "<presence/>");
     assert_eq!(bodies(&mut world, juliet), [""; 0]);
     write(&mut world, romeo, "two");
     assert_eq!(bodies(&mut world, juliet), ["two"], "who is there is reached without the store");
-    world.store.away = false;
+    world.store.is_unavailable = false;
     write(&mut world, romeo, "three");
     assert_eq!(bodies(&mut world, juliet), ["three", "one"], "what waits comes as soon as it can");
 }
@@ -273,14 +273,14 @@ fn a_managed_client_gets_what_waits_as_it_acknowledges_and_another_one_gets_the_
     world.says(phone, "<presence/>");
     let mut heard = bodies(&mut world, phone);
     assert!(heard.len() < 20, "{} messages", heard.len());
-    let count = world.counted(phone).unwrap().heard;
+    let count = world.counted(phone).unwrap().received;
     world.acks(phone, count);
     heard.extend(bodies(&mut world, phone));
-    let count = world.counted(phone).unwrap().heard;
+    let count = world.counted(phone).unwrap().received;
     // All but the last three are safe.
     world.acks(phone, count - 3);
     heard.extend(bodies(&mut world, phone));
-    let safe = heard.len() - usize::try_from(world.counted(phone).unwrap().heard - count).unwrap() - 3;
+    let safe = heard.len() - usize::try_from(world.counted(phone).unwrap().received - count).unwrap() - 3;
     assert!(safe > 8 && world.store.has(OFFLINE, "juliet@capulet.lit"));
     world.closes(phone);
     let desktop = world.bind("juliet@capulet.lit/chamber");

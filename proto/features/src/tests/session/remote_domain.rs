@@ -29,7 +29,7 @@ fn ids(heard: Vec<Stanza>) -> Vec<String> {
 
 /// The connections that were asked for: from which domain, and whether after a loss.
 fn connects(world: &mut World) -> Vec<(String, bool)> {
-    world.connects.drain(..).map(|connect| (connect.from.into(), connect.again)).collect()
+    world.connects.drain(..).map(|connect| (connect.from.into(), connect.is_reconnect)).collect()
 }
 
 fn connects_to(world: &mut World, direction: Direction) -> Client {
@@ -172,7 +172,7 @@ fn floods(world: &mut World, link: Client, receiver: Client, messages: usize) ->
 fn a_domain_that_sends_too_much_is_slowed_down_then_refused_and_at_last_disconnected() {
     let mut world = world();
     let rule = Rule { stanzas_per_minute_max: 600, ..Rule::default() };
-    world.options.federation.replace(Rules { dns: true, others: rule, ..Rules::default() });
+    world.options.federation.replace(Rules { dns: true, default_rule: rule, ..Rules::default() });
     let (juliet, link) = (world.enter(JULIET), connects_to(&mut world, Inbound));
     assert_eq!(floods(&mut world, link, juliet, 600), (600, 0));
     let (delivered, pause) = floods(&mut world, link, juliet, 300);
@@ -238,7 +238,7 @@ fn a_room_removes_the_occupants_of_an_unreachable_server_but_not_of_an_overloade
             world.options.limits.resume_queue_max = 2;
             (0..200).for_each(|_| world.says(juliet, &say));
             assert!(
-                world.remote_domain(OTHER).is_none_or(|domain| domain.records() < 200),
+                world.remote_domain(OTHER).is_none_or(|domain| domain.unconfirmed_count() < 200),
                 "the queue was full"
             );
         }

@@ -139,7 +139,7 @@ fn changes_that_cannot_be_stored_are_reverted_with_an_error() {
     let mut world = crate::testing::new_world();
     let romeo = world.bind(ROMEO);
     let before = version(&get(&mut world, romeo, ""));
-    world.store.away = true;
+    world.store.is_unavailable = true;
     let heard = set(&mut world, romeo, "<item jid='a@b.lit'/>");
     assert_eq!(
         (items(&heard[0]), items(&heard[1])),

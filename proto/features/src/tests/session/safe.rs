@@ -34,8 +34,8 @@ fn with_env(step: impl FnOnce(&Env<'_>, &mut Out<Session>)) -> Out<Session> {
 fn juliet() -> Session {
     let mut session = Session::new(BareJid::new("juliet@capulet.lit").unwrap(), vec![]);
     let socket = SocketId { node: 1, number: 1 };
-    let ask = SessionRequest::Bind { resource: Some("balcony".into()), anonymous: true, inline: None };
-    step(&mut session, Input::Enter { socket, ask, instead_of: None });
+    let request = SessionRequest::Bind { resource: Some("balcony".into()), anonymous: true, inline: None };
+    step(&mut session, Input::Login { socket, request, instead_of: None });
     session
 }
 
@@ -43,17 +43,17 @@ fn juliet() -> Session {
 fn a_stanza_is_counted_when_all_that_it_led_to_is_safe() {
     let mut session = juliet();
     let (sid, socket) = (session.resources[0].sid, session.resources[0].socket);
-    let word = |word| Input::SmEvent { sid, socket, word };
-    step(&mut session, word(SmEvent::Enable { resume: false, max: None }));
-    let said = || word(SmEvent::Stanza(1, crate::testing::stanza(MESSAGE)));
+    let event = |event| Input::SmEvent { sid, socket, event };
+    step(&mut session, event(SmEvent::Enable { resume: false, max: None }));
+    let said = || event(SmEvent::Stanza(1, crate::testing::stanza(MESSAGE)));
     let out = step(&mut session, said());
     assert!(out.changes.is_empty() && matches!(&out.effects[..], [Effect::Route(_)]));
     assert!(step(&mut session, said()).effects.is_empty(), "it has come before");
-    let heard = |session: &Session| session.resources[0].managed.as_ref().unwrap().heard;
+    let heard = |session: &Session| session.resources[0].managed.as_ref().unwrap().inbound_handled;
     assert_eq!(heard(&session), 0);
-    session.count(sid, 2, &mut Out::default());
+    session.mark_handled(sid, 2, &mut Out::default());
     assert_eq!(heard(&session), 0, "nobody said that");
-    session.count(sid, 1, &mut Out::default());
+    session.mark_handled(sid, 1, &mut Out::default());
     assert_eq!(heard(&session), 1);
 }
 
@@ -69,8 +69,8 @@ fn a_socket_that_outlives_its_owner_gets_what_it_did_not_write() {
     let told = world.takes(juliet);
     let mut session = world.session("juliet@capulet.lit").unwrap().clone();
     let (sid, socket) = (session.resources[0].sid, session.resources[0].socket);
-    let mut reattach = |socket, wrote| -> Vec<ToSocket> {
-        let effects = step(&mut session, Input::Reattach { sid, socket, wrote }).effects.into_iter();
+    let mut reattach = |socket, last_written| -> Vec<ToSocket> {
+        let effects = step(&mut session, Input::Reattach { sid, socket, last_written }).effects.into_iter();
         effects.map(|effect| if let Effect::Socket(_, told) = effect { told } else { panic!() }).collect()
     };
     assert_eq!(reattach(socket, Some(2)), told[told.len() - 1..], "as it was written the first time");
@@ -83,22 +83,25 @@ fn delayed_requests_do_not_affect_newer_sessions() {
     let mut session = Session::new(BareJid::new("juliet@capulet.lit").unwrap(), vec![]);
     let (late, socket) = (SocketId { node: 1, number: 1 }, SocketId { node: 2, number: 7 });
     let bind = || SessionRequest::Bind { resource: Some("balcony".into()), anonymous: true, inline: None };
-    step(&mut session, Input::Enter { socket, ask: bind(), instead_of: None });
+    step(&mut session, Input::Login { socket, request: bind(), instead_of: None });
     let sid = session.resources[0].sid;
-    step(&mut session, Input::SmEvent { sid, socket, word: SmEvent::Enable { resume: true, max: None } });
-    let id = muster_proto::session::managed::id(sid, session.resources[0].managed.as_ref().unwrap().nonce);
+    step(&mut session, Input::SmEvent { sid, socket, event: SmEvent::Enable { resume: true, max: None } });
+    let id = muster_proto::session::managed::resumption_id(
+        sid,
+        session.resources[0].managed.as_ref().unwrap().nonce,
+    );
     for ask in [bind(), SessionRequest::Resume { id, h: 0 }] {
         // A request of an earlier connection may have been delayed for as long.
         for instead_of in [None, Some(SocketId { node: 2, number: 6 })] {
-            let out = step(&mut session, Input::Enter { socket: late, ask: ask.clone(), instead_of });
-            let asked = (late, ToSocket::AskAgain(socket));
+            let out = step(&mut session, Input::Login { socket: late, request: ask.clone(), instead_of });
+            let asked = (late, ToSocket::HeldBy(socket));
             assert!(
                 matches!(&out.effects[..], [Effect::Socket(to, told)] if (*to, told) == (asked.0, &asked.1))
             );
             assert!(out.changes.is_empty(), "its connection may be gone");
         }
     }
-    step(&mut session, Input::Enter { socket: late, ask: bind(), instead_of: Some(socket) });
+    step(&mut session, Input::Login { socket: late, request: bind(), instead_of: Some(socket) });
     assert_eq!(session.resources[0].socket, late, "the new one wins if it is there (RFC 6120 §7.7.2.2)");
 }
 
@@ -123,13 +126,13 @@ fn a_new_owner_delivers_stored_messages_before_newer_ones() {
     let sid = session.resources[0].sid;
     step(&mut session, Input::Client { sid, stanza: crate::testing::stanza("<presence/>") });
     session.anonymous = false;
-    session.apply(Change::Kept(7));
+    session.apply(Change::OfflineStored(7));
     let said = || {
         let xml = "<message type='chat' from='romeo@montague.lit/x' to='juliet@capulet.lit'><body>newer</body></message>";
         Input::Stanza(crate::testing::stanza(xml))
     };
     let is_read = |effect: &Effect<Session>| {
-        matches!(effect, Effect::Ask(muster_proto::machine::Read::Store(Query::Page(..)), _))
+        matches!(effect, Effect::Query(muster_proto::machine::Read::Store(Query::Page(..)), _))
     };
     let mut heir = session.clone();
     let newer = step(&mut heir, said()).effects;
@@ -139,17 +142,17 @@ fn a_new_owner_delivers_stored_messages_before_newer_ones() {
     let went_on = with_env(|env, out| heir.on_takeover(1, env, out));
     assert!(went_on.effects.len() == 1 && went_on.effects.iter().all(is_read));
     // While one of them may still be written, the store may not have it yet.
-    let Some(Effect::Ask(_, then)) = went_on.effects.into_iter().next() else { panic!() };
+    let Some(Effect::Query(_, then)) = went_on.effects.into_iter().next() else { panic!() };
     with_env(|env, out| then(&mut heir, Ok(Reply::Page(vec![])), env, out));
     assert_eq!(heir.offline.count, 1);
     // An unreadable message does not delay the others.
     let mut heir = session.clone();
-    let Some(Effect::Ask(_, then)) =
+    let Some(Effect::Query(_, then)) =
         with_env(|env, out| heir.on_takeover(0, env, out)).effects.into_iter().next()
     else {
         panic!()
     };
-    with_env(|env, out| then(&mut heir, Err(StoreError::Away(String::new())), env, out));
+    with_env(|env, out| then(&mut heir, Err(StoreError::Unavailable(String::new())), env, out));
     let newer = step(&mut heir, said()).effects;
     assert!(matches!(&newer[..], [Effect::Socket(..), read] if is_read(read)));
 }

@@ -177,7 +177,7 @@ fn a_request_that_was_sent_during_an_outage_stays_in_force() {
     let mut world = crate::testing::new_world();
     let (romeo, _juliet) = (world.enter(ROMEO), world.enter(JULIET));
     roster(&mut world, romeo);
-    world.store.away = true;
+    world.store.is_unavailable = true;
     world.says(romeo, "<presence type='subscribe' to='juliet@capulet.lit'/>");
     assert_eq!(story(&mut world, romeo), ["push none ask=subscribe"]);
     assert_eq!(world.session("juliet@capulet.lit").unwrap().requests.len(), 1);
@@ -250,8 +250,8 @@ fn subscriptions_to_services_are_refused() {
 fn states(world: &mut World) -> (State, State) {
     let (romeo, juliet) =
         (BareJid::new("romeo@montague.lit").unwrap(), BareJid::new("juliet@capulet.lit").unwrap());
-    let ours = world.session(romeo.as_str()).unwrap().state(&juliet);
-    (ours, world.session(juliet.as_str()).unwrap().state(&romeo))
+    let ours = world.session(romeo.as_str()).unwrap().subscription_state(&juliet);
+    (ours, world.session(juliet.as_str()).unwrap().subscription_state(&romeo))
 }
 
 proptest! {
@@ -271,7 +271,7 @@ proptest! {
             }
             let (ours, theirs) = states(&mut world);
             prop_assert_eq!((ours.to, ours.from), (theirs.from, theirs.to));
-            prop_assert_eq!((ours.ask, ours.asked), (theirs.asked, theirs.ask));
+            prop_assert_eq!((ours.ask, ours.pending_in), (theirs.pending_in, theirs.ask));
         }
     }
 }

@@ -7,7 +7,7 @@ use muster_proto::store::collection::WAITING;
 use super::*;
 
 fn waiting(world: &World) -> Option<QueuedMessages> {
-    world.session("juliet@capulet.lit")?.waiting(world.now)
+    world.session("juliet@capulet.lit")?.queued_messages(world.now)
 }
 
 #[test]

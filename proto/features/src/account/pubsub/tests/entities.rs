@@ -62,7 +62,7 @@ fn world_with_busy_node(fields: &[(&str, &str)]) -> (World, Client) {
 fn events_without_items_need_no_store() {
     let (mut world, juliet) = world_with_busy_node(&[("persist_items", "0")]);
     world.now.0 += 1_500;
-    world.store.away = true;
+    world.store.is_unavailable = true;
     world.store_waits();
     assert!(succeeds(&mut world, juliet, &publish("a", "1")));
     assert_eq!(world.store_answers(), 0);
@@ -80,7 +80,7 @@ fn a_right_that_was_stored_without_its_index_is_removed() {
     world.store.persist(&of_node);
     let right = format!("\nm{ROMEO}");
     assert!(is_stored(&world, &right));
-    world.store.away = true;
+    world.store.is_unavailable = true;
     assert!(owns(&mut world, second, "set", SERVICE, &grant).contains("type='wait'"));
     assert!(!is_stored(&world, &right));
 }
@@ -89,12 +89,12 @@ fn a_right_that_was_stored_without_its_index_is_removed() {
 fn fails_later(world: &mut World, client: Client, ns: &str, request: &str) {
     world.hears(client);
     world.store_waits();
-    world.store.away = true;
+    world.store.is_unavailable = true;
     world.says(
         client,
         &format!("<iq id='f' type='set' to='{SERVICE}'><pubsub xmlns='{ns}'>{request}</pubsub></iq>"),
     );
-    world.store.away = false;
+    world.store.is_unavailable = false;
 }
 
 #[test]

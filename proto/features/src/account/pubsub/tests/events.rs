@@ -14,7 +14,7 @@ pub(super) const ROMEO: &str = "romeo@montague.lit";
 const PARIS: &str = "paris@verona.lit";
 
 fn info(nodes: &[&str]) -> Info {
-    Info::new("client", "pc", "").with(nodes.iter().map(|node| format!("{node}+notify")))
+    Info::new("client", "pc", "").with_features(nodes.iter().map(|node| format!("{node}+notify")))
 }
 
 fn caps(nodes: &[&str]) -> String {

@@ -6,16 +6,16 @@ use super::*;
 fn a_publication_that_is_not_stored_leaves_nothing() {
     let mut world = crate::testing::new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");
-    world.store.away = true;
+    world.store.is_unavailable = true;
     assert!(asks(&mut world, juliet, "set", "", &publish("current", "1")).contains("type='wait'"));
-    world.store.away = false;
+    world.store.is_unavailable = false;
     assert!(asks(&mut world, juliet, "get", "", &items()).contains("item-not-found"), "no node is left");
     asks(&mut world, juliet, "set", "", &publish("old", "1"));
-    world.store.away = true;
+    world.store.is_unavailable = true;
     assert!(asks(&mut world, juliet, "set", "", &publish("new", "2")).contains("type='error'"));
     let delete = format!("<delete node='{NODE}'/>");
     assert!(owns(&mut world, juliet, "set", "", &delete).contains("type='error'"));
-    world.store.away = false;
+    world.store.is_unavailable = false;
     let found = asks(&mut world, juliet, "get", "", &items());
     assert!(found.contains("id='old'") && !found.contains("id='new'"), "{found}");
 }

@@ -76,7 +76,7 @@ impl Verona {
             self.world.says_stanza(self.phone, request.result(None));
         }
         if let Some(counted) = self.world.counted(self.phone) {
-            self.world.acks(self.phone, counted.heard);
+            self.world.acks(self.phone, counted.received);
         }
     }
 

@@ -162,7 +162,7 @@ fn a_flood_is_delayed_and_does_not_delay_the_call_of_a_contact() {
 /// The client and the reason of each event in the queues.
 fn events(world: &World) -> Vec<Value> {
     let fields =
-        (0..QUEUES).flat_map(|number| match world.store.ask(&Query::Map(events::queue("app", number))) {
+        (0..QUEUES).flat_map(|number| match world.store.query(&Query::Map(events::queue("app", number))) {
             Ok(Reply::Map(fields)) => fields,
             other => panic!("{other:?}"),
         });

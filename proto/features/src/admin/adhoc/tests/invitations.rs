@@ -27,12 +27,12 @@ fn an_invitation_adds_one_contact() {
             &format!("<presence type='subscribe' to='juliet@capulet.lit'>{preauth}</presence>"),
         );
         let session = office.world.session("juliet@capulet.lit").expect("she is online");
-        session.state(&jid::BareJid::new(&format!("{name}@montague.lit")).unwrap())
+        session.subscription_state(&jid::BareJid::new(&format!("{name}@montague.lit")).unwrap())
     };
     let romeo = asks(&mut office, "romeo");
-    assert!(romeo.from && (romeo.to || romeo.ask) && !romeo.asked, "{romeo:?}");
+    assert!(romeo.from && (romeo.to || romeo.ask) && !romeo.pending_in, "{romeo:?}");
     let paris = asks(&mut office, "paris");
-    assert!(!paris.from && paris.asked, "a second person has to wait for her answer: {paris:?}");
+    assert!(!paris.from && paris.pending_in, "a second person has to wait for her answer: {paris:?}");
     let again = asks(&mut office, "romeo");
     assert!(again.from);
 }

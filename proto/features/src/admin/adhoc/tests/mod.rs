@@ -91,7 +91,7 @@ fn conditions(answer: &Stanza) -> Vec<String> {
 }
 
 fn credentials(world: &World, jid: &str) -> Option<Vec<u8>> {
-    match world.store.ask(&Query::Document(Key::new(collection::CREDENTIALS, jid))) {
+    match world.store.query(&Query::Document(Key::new(collection::CREDENTIALS, jid))) {
         Ok(Reply::Document(found)) => found,
         other => panic!("{other:?}"),
     }

@@ -105,7 +105,7 @@ fn an_administrator_makes_others_administrators() {
     assert_eq!(command(&count(&mut office)).attr("status"), Some("completed"));
     let configured = office.world.options.domain("capulet.lit").unwrap().admins.first().unwrap().to_string();
     office.sets("edit-admin", "adminjids", &[&configured]);
-    assert!(office.world.options.live.of("capulet.lit").admins.is_empty());
+    assert!(office.world.options.runtime_settings.for_domain("capulet.lit").admins.is_empty());
     assert_eq!(conditions(&count(&mut office)), ["forbidden"]);
 }
 
