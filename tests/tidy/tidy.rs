@@ -282,7 +282,7 @@ fn arguments(text: &str) -> &str {
 
 /// The lines with writes that can fail and whose errors reach nobody.
 fn ignored_writes(text: &str) -> Vec<usize> {
-    const REPORTS: [&str; 4] = ["refuse(", "store_error(", "answer(", ".away("];
+    const REPORTS: [&str; 4] = ["refuse(", "store_error(", "answer(", ".store_failed("];
     let of_machines = ["out.store(", ".save(", ".save::<", ".save_with::<"]
         .into_iter()
         .flat_map(|call| text.match_indices(call))

@@ -165,23 +165,13 @@ impl<M: EntityKind> EntityActor<M> {
             Effect::Store(writes, then) => {
                 let written = self.write(writes, Retry::UntilTimeout);
                 let written = async move { written.await.map(|()| Reply::Done) };
-                return self.continue_in_order(
-                    written,
-                    then,
-                    effect_delivery.completion,
-                    delivery.for_reply(),
-                    ctx,
-                );
+                let completion = effect_delivery.completion;
+                return self.continue_in_order(written, then, completion, delivery.for_reply(), ctx);
             }
             Effect::Persist(writes, then) => {
                 let next = AfterWrite::Input(delivery.for_reply(), then);
-                return self.persist(
-                    writes,
-                    std::mem::take(held_bytes),
-                    effect_delivery.completion,
-                    next,
-                    ctx,
-                );
+                let bytes = std::mem::take(held_bytes);
+                return self.persist(writes, bytes, effect_delivery.completion, next, ctx);
             }
             Effect::DeriveKeys(password, then) => {
                 self.open_requests += 1;

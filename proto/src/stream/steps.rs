@@ -98,6 +98,19 @@ impl Stream {
             (State::AwaitingSession(requests), input) => {
                 Ok(self.handle_session_answer(requests, input, env, out))
             }
+            (state, input) => self.step_request(state, input, env, out),
+        }
+    }
+
+    /// Continues [`Self::step`] for registration, binding and stream management.
+    fn step_request(
+        &mut self,
+        state: State,
+        input: Input<'_>,
+        env: &Env<'_>,
+        out: &mut Output<'_>,
+    ) -> Result<State, StreamError> {
+        match (state, input) {
             (State::Registering(iq), Input::Registered(result)) => {
                 Ok(self.handle_registered(&iq, result, out))
             }
@@ -118,10 +131,13 @@ impl Stream {
                 | Input::NotResumed(_)
                 | Input::Timeout(Timeout::Ack)),
             ) => Ok(self.handle_sm_input(state, input, env, out)),
-            // An answer that comes too late, as after an abort. Bytes and the end of the connection have been handled.
+            // An answer that comes too late, as after an abort. The caller has handled the first five inputs.
             (
                 state,
-                Input::Bytes(_)
+                Input::End(_)
+                | Input::Timeout(Timeout::Login | Timeout::Idle)
+                | Input::Connected
+                | Input::Bytes(_)
                 | Input::PeerClosed
                 | Input::Encrypted(_)
                 | Input::Verified(_)

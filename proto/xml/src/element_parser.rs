@@ -492,10 +492,9 @@ fn is_content(ns: &str, outer: &StreamNamespaces) -> bool {
     outer.last().is_some_and(|(prefix, uri)| **prefix == *CONTENT && **uri == *ns)
 }
 
-/// An empty vector that keeps its memory, unless a large element has made it large.
+/// Empties a vector, and keeps memory for at most eight entries.
 fn emptied<T>(mut vector: Vec<T>) -> Vec<T> {
-    const KEPT: usize = 8;
     vector.clear();
-    vector.shrink_to(KEPT);
+    vector.shrink_to(8);
     vector
 }
