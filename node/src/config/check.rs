@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use jid::BareJid;
-use muster_actors::storage::{Kind as StoreKind, Topology};
+use muster_actors::storage::{Config as Storage, Kind as StoreKind, Topology};
 use muster_proto::options;
 use muster_proto::sasl::ITERATIONS_MIN;
 use openssl::pkey::PKey;
@@ -244,59 +244,70 @@ fn certificates(path: &str, file: &Path, errors: &mut ConfigErrors) -> Vec<X509>
 
 fn storage(sections: &Sections, errors: &mut ConfigErrors) {
     let storage = &sections.storage;
-    if storage.archive.as_ref().is_some_and(|archive| archive.archive.is_some()) {
-        errors.at("storage.archive.archive", "has no meaning", "remove it");
+    store("storage", storage, errors);
+    if let Some(archive) = &storage.archive {
+        store("storage.archive", archive, errors);
+        if archive.archive.is_some() {
+            errors.at("storage.archive.archive", "has no meaning", "remove it");
+        }
     }
+    sections.admin.check(errors);
+    receivers::check(&sections.webhook, &sections.redis_stream, errors);
+    secret_file("auth.secret_file", &sections.auth.secret_file, 16, errors);
+}
+
+/// Checks the settings of one store.
+fn store(section: &str, storage: &Storage, errors: &mut ConfigErrors) {
+    let key = |name: &str| format!("{section}.{name}");
     match storage.kind {
         StoreKind::Sqlite if storage.path.as_os_str().is_empty() => {
-            errors.at("storage.path", "must name a file", "for example \"/var/lib/muster/muster.db\"");
+            errors.at(&key("path"), "must name a file", "for example \"/var/lib/muster/muster.db\"");
         }
         StoreKind::Sqlite | StoreKind::Memory => {}
         StoreKind::Postgres => {
             if !storage.url.starts_with("postgres") {
                 let fix = "for example \"postgres://muster@db1:5432,db2:5432/muster\"";
-                errors.at("storage.url", "must be the URL of a PostgreSQL database", fix);
+                errors.at(&key("url"), "must be the URL of a PostgreSQL database", fix);
             }
-            storage.ca.iter().for_each(|ca| drop(certificates("storage.ca", ca, errors)));
+            storage.ca.iter().for_each(|ca| drop(certificates(&key("ca"), ca, errors)));
         }
         StoreKind::Redis => {
             if storage.addresses.is_empty() {
                 let fix = "for example [\"127.0.0.1:6379\"]";
-                errors.at("storage.addresses", "must name a server", fix);
+                errors.at(&key("addresses"), "must name a server", fix);
             }
             for address in &storage.addresses {
-                host_port("storage.addresses", address, "for example \"127.0.0.1:6379\"", errors);
+                host_port(&key("addresses"), address, "for example \"127.0.0.1:6379\"", errors);
             }
             if storage.prefix.is_empty() || storage.prefix.contains(['{', '}']) {
                 let fix = "\"m\" is the default";
-                errors.at("storage.prefix", "must not be empty, nor hold { or }", fix);
+                errors.at(&key("prefix"), "must not be empty, nor hold { or }", fix);
             }
             match &storage.ca {
                 Some(_) if !storage.tls => {
                     errors.at(
-                        "storage.ca",
+                        &key("ca"),
                         "is for encrypted connections",
-                        "set storage.tls = true, or remove it",
+                        format!("set {section}.tls = true, or remove it"),
                     );
                 }
                 Some(_) if storage.topology != Topology::Standalone => {
                     let fix = "name the file in the environment variable SSL_CERT_FILE instead";
-                    errors.at("storage.ca", "goes with topology \"standalone\" only", fix);
+                    errors.at(&key("ca"), "goes with topology \"standalone\" only", fix);
                 }
-                Some(ca) => drop(certificates("storage.ca", ca, errors)),
+                Some(ca) => drop(certificates(&key("ca"), ca, errors)),
                 None => {}
             }
             if storage.topology == Topology::Cluster && storage.database != 0 {
-                errors.at("storage.database", "a Redis Cluster has only database 0", "remove it");
+                errors.at(&key("database"), "a Redis Cluster has only database 0", "remove it");
             }
         }
     }
-    sections.admin.check(errors);
-    receivers::check(&sections.webhook, &sections.redis_stream, errors);
-    let password = &storage.sentinel_password_file;
-    secret_file("storage.sentinel_password_file", password, 1, errors);
-    secret_file("storage.password_file", &storage.password_file, 1, errors);
-    secret_file("auth.secret_file", &sections.auth.secret_file, 16, errors);
+    if storage.timeout_ms == 0 {
+        errors.at(&key("timeout_ms"), "must not be 0", "5000 is the default");
+    }
+    secret_file(&key("sentinel_password_file"), &storage.sentinel_password_file, 1, errors);
+    secret_file(&key("password_file"), &storage.password_file, 1, errors);
 }
 
 pub(super) fn secret_file(
@@ -377,9 +388,6 @@ fn numbers(sections: &Sections, errors: &mut ConfigErrors) {
     if sections.storage.queue_bytes_max < sections.limits.stanza_bytes_max {
         let fix = "67108864 (64 MiB) is the default";
         errors.at("storage.queue_bytes_max", "must hold at least limits.stanza_bytes_max", fix);
-    }
-    if sections.storage.timeout_ms == 0 {
-        errors.at("storage.timeout_ms", "must not be 0", "5000 is the default");
     }
     if sections.node.drain_delay_seconds > 300 {
         errors.at("node.drain_delay_seconds", "must be at most 300", "15 is enough for most load balancers");

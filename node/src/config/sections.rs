@@ -379,15 +379,12 @@ impl Sections {
             &mut self.auth.secret_file,
             &mut self.upload.secret_key_file,
             &mut self.calls.secret_file,
-            &mut self.storage.ca,
-            &mut self.storage.password_file,
-            &mut self.storage.sentinel_password_file,
             &mut self.cluster.key_file,
             &mut self.cluster.ca,
             &mut self.cluster.certificate,
             &mut self.cluster.key,
         ];
-        let given = [&mut self.node.data, &mut self.storage.path, &mut self.upload.directory];
+        let given = [&mut self.node.data, &mut self.upload.directory];
         let secrets = self.component.iter_mut().filter_map(|component| component.secret_file.as_mut());
         let keys = self.webhook.iter_mut().filter_map(|webhook| webhook.secret_file.as_mut());
         let passwords = self.redis_stream.iter_mut().filter_map(|stream| stream.password_file.as_mut());
@@ -396,5 +393,16 @@ impl Sections {
         for path in optional.into_iter().flatten().chain(given).chain(secrets).chain(admin).chain(keys) {
             *path = directory.join(&*path);
         }
+        resolve_store_paths(&mut self.storage, directory);
+    }
+}
+
+fn resolve_store_paths(store: &mut Storage, directory: &Path) {
+    let optional = [&mut store.ca, &mut store.password_file, &mut store.sentinel_password_file];
+    for path in optional.into_iter().flatten().chain([&mut store.path]) {
+        *path = directory.join(&*path);
+    }
+    if let Some(archive) = &mut store.archive {
+        resolve_store_paths(archive, directory);
     }
 }

@@ -227,3 +227,15 @@ fn the_configuration_for_kubernetes_lacks_only_its_secrets() {
     let errors = parse(&text, &environment).unwrap_err().issues;
     assert!(errors.iter().all(|issue| issue.message.contains("cannot be read")), "{errors:#?}");
 }
+
+#[test]
+fn the_store_for_archives_is_resolved_and_checked_like_the_first() {
+    let archive = |keys: &str| parse(&format!("{LEAST}[storage.archive]\n{keys}"), &[]);
+    let config = archive("kind = \"sqlite\"\npath = \"archive.db\"\n").unwrap();
+    assert_eq!(config.storage.archive.as_ref().unwrap().path, Path::new("/etc/muster/archive.db"));
+    let errors =
+        archive("kind = \"postgres\"\nurl = \"x\"\npassword_file = \"none\"\n").unwrap_err().to_string();
+    for part in ["storage.archive.url", "storage.archive.password_file"] {
+        assert!(errors.contains(part), "{errors}");
+    }
+}
