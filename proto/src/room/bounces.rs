@@ -18,6 +18,10 @@ const ANSWER_MS_MAX: u64 = 60_000;
 #[derive(Clone, Debug, Default)]
 struct PrivateMessages(VecDeque<(String, Timestamp)>);
 
+/// The time at which this owner took over the room. It does not know the private messages before that time.
+#[derive(Clone, Debug, Default)]
+struct Takeover(Timestamp);
+
 fn is_local(user: &BareJid, env: &Env<'_>) -> bool {
     env.options.domain(user.domain().as_str()).is_some()
 }
@@ -52,7 +56,12 @@ impl Room {
         }
     }
 
-    /// Remembers a private message, so that its refusal does not remove the receiver.
+    /// Records that errors can answer private messages of the previous owner.
+    pub(super) fn note_takeover(&mut self, env: &Env<'_>) {
+        *self.transient.value::<Takeover>() = Takeover(env.now);
+    }
+
+    /// Remembers a private message, an invitation or a declined invitation, so that its refusal does not remove the receiver.
     pub(super) fn note_private(&mut self, to: &BareJid, message: &Stanza, env: &Env<'_>) {
         if !is_local(to, env) {
             let digest = self.private_digest(to, message);
@@ -66,6 +75,11 @@ impl Room {
 
     /// Whether the error can be the answer to a recent private message. While the list is full, this holds for every error.
     fn may_answer_private(&mut self, from: &BareJid, error: &Stanza, env: &Env<'_>) -> bool {
+        let is_new_owner =
+            self.transient.existing::<Takeover>().is_some_and(|at| at.0.0 + ANSWER_MS_MAX > env.now.0);
+        if is_new_owner && !is_local(from, env) {
+            return true;
+        }
         let digest = self.private_digest(from, error);
         let Some(PrivateMessages(sent)) = self.transient.existing() else { return false };
         let recent = || sent.iter().filter(|(_, at)| at.0 + ANSWER_MS_MAX > env.now.0);

@@ -178,6 +178,7 @@ impl Room {
         if shown != *from {
             SealedSender::add(&mut message, from, &to, env);
         }
+        self.note_private(&to.to_bare(), &message, env);
         out.route(message);
     }
 
@@ -209,6 +210,7 @@ impl Room {
             .with_to(inviter.clone())
             .with(&el("x", ns::MUC_USER).child(decline));
         message.id = stanza.id.clone();
+        self.note_private(&inviter, &message, env);
         out.route(message);
         self.close_invitation(Invitation { invitee, inviter }, out);
     }

@@ -261,6 +261,10 @@ impl Machine for Room {
         }
     }
 
+    fn on_takeover(&mut self, _: usize, env: &Env<'_>, _: &mut Out<Self>) {
+        self.note_takeover(env);
+    }
+
     fn next_timer(&self) -> Option<Timestamp> {
         self.opens_at.into_iter().chain(self.budget.guessed_until).chain(self.features.next_timer()).min()
     }

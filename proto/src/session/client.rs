@@ -34,11 +34,19 @@ impl Session {
     /// Handles a client's stanza that flow control has admitted.
     pub(super) fn handle_admitted(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let first = out.effects.len();
-        self.handle_client(sid, stanza, env, out);
+        self.handle_client(sid, stanza, false, env, out);
         self.charge_notifications(out.effects.get(first..).unwrap_or_default(), env);
     }
 
-    fn handle_client(&mut self, sid: u64, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    /// `is_closing`: the stanza was deferred and its session ends, so the rate limit must not refuse it.
+    pub(super) fn handle_client(
+        &mut self,
+        sid: u64,
+        mut stanza: Stanza,
+        is_closing: bool,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         let Some(resource) = self.resource(sid) else { return };
         // Subscriptions are between accounts (RFC 6121 §3.1.2), all else is between clients (RFC 6120 §8.1.2.1).
         stanza.from = Some(match verb(&stanza) {
@@ -57,7 +65,10 @@ impl Session {
             return self.bounce(sid, &stanza, error, env, out);
         }
         let address_kind = self.address_kind(stanza.to.as_ref(), env);
-        let charged = self.charge(sid, &stanza, address_kind, env, out);
+        let charged = match is_closing {
+            true => self.charge_at_close(sid, &stanza, address_kind, env),
+            false => self.charge(sid, &stanza, address_kind, env, out),
+        };
         if let Err(error) = charged.and_then(|()| self.restrict_guest(&mut stanza, env)) {
             return self.bounce(sid, &stanza, error, env, out);
         }
@@ -149,7 +160,7 @@ impl Session {
     }
 }
 
-fn verb(stanza: &Stanza) -> Option<Verb> {
+pub(super) fn verb(stanza: &Stanza) -> Option<Verb> {
     match stanza.kind {
         Kind::Presence(kind) => Verb::of(kind),
         Kind::Message(_) | Kind::Iq(_) => None,

@@ -148,6 +148,7 @@ impl Session {
             let error = Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait);
             return self.refuse_message(&stanza, error, out);
         }
+        self.transient.is_later_copy = false;
         let sid = self.sid_of_sender(&stanza);
         let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid, env, out };
         match env.features.filter(Filter::ToAccount, &mut cx, &mut stanza) {

@@ -12,6 +12,7 @@ mod window;
 
 use jid::{BareJid, Jid};
 
+use super::client::verb;
 use super::{Change, Resource, Session};
 use crate::hooks::FeatureChange;
 use crate::machine::{Env, Machine, Out, Timestamp, ToSocket};
@@ -121,6 +122,24 @@ impl Session {
             self.expect_answer(sid, &stanza, env);
             self.handle_admitted(sid, stanza, env, out);
         }
+    }
+
+    /// Handles the deferred stanzas that have a lasting effect, because the session ends and they count as handled.
+    pub(super) fn finish_deferred(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+        for stanza in self.take_deferred(sid, out) {
+            if verb(&stanza).is_some() || stanza.kind == Kind::Iq(IqType::Set) && !is_archive_query(&stanza) {
+                self.handle_client(sid, stanza, true, env, out);
+            }
+        }
+    }
+
+    /// Removes the deferred stanzas of a client, and returns them.
+    pub(super) fn take_deferred(&mut self, sid: u64, out: &mut Out<Self>) -> Vec<Stanza> {
+        let Some(deferred) = self.deferred(sid) else { return vec![] };
+        let count = deferred.stanzas.len();
+        let stanzas = (0..count).filter_map(|index| deferred.stanza(index)).collect();
+        (0..count).for_each(|_| self.change_deferred(sid, &DeferredChange::Remove(0), out));
+        stanzas
     }
 
     /// Occupies a part of the client's window until a join or a query is answered.

@@ -108,6 +108,7 @@ impl Session {
 
     /// A client is gone: the server sends unavailable presence for it (§4.5.2) and releases its resource.
     pub(super) fn close(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+        self.finish_deferred(sid, env, out);
         self.notify_features(Some(sid), &Event::Closing, env, out);
         let Some(resource) = self.resource(sid) else { return };
         if resource.is_available() || !resource.directed.is_empty() {

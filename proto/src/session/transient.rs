@@ -35,6 +35,8 @@ pub(crate) struct TransientState {
     pub(super) archived: Option<u64>,
     /// Whether the current message was refused.
     pub(super) is_refused: bool,
+    /// Whether the current message is a copy of one that another client already got.
+    pub(super) is_later_copy: bool,
     /// The state of features that is not replicated.
     features: Transient,
     /// Unanswered requests of the server.
@@ -82,6 +84,16 @@ impl Session {
     /// Whether the message of [`Event::Delivered`](crate::hooks::Event::Delivered) was returned to its sender.
     pub fn just_refused(&self) -> bool {
         self.transient.is_refused
+    }
+
+    /// Whether the sender has already sent the current message to another client of the account.
+    pub fn is_later_copy(&self) -> bool {
+        self.transient.is_later_copy
+    }
+
+    /// Records that the sender has already sent the current message to another client of the account.
+    pub fn note_later_copy(&mut self) {
+        self.transient.is_later_copy = true;
     }
 
     /// Stores the id of the current message in the archive.

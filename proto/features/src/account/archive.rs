@@ -145,7 +145,8 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     let class = classify(message);
     // A private message to the user's own nickname in a room was archived when it was sent.
     let is_reflected = || class.is_own(cx.session) && !is_own(cx, message);
-    if !class.is_for_account_archive() || !should_archive(cx, peer) || !is_accepted() || is_reflected() {
+    let is_skipped = || is_reflected() || super::push::ends_registration(cx.session, message);
+    if !class.is_for_account_archive() || !should_archive(cx, peer) || !is_accepted() || is_skipped() {
         archive::stamp(message, &cx.session.address, None);
         return Verdict::Pass;
     }
@@ -157,6 +158,7 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     } else {
         // The change replicates the idempotency key of the copy, as the change for a new entry does.
         cx.commit(Change::Archived(cx.session.last_archive_id));
+        cx.session.note_later_copy();
     }
     Verdict::Pass
 }

@@ -108,6 +108,7 @@ fn retract_in_archive(cx: &mut Cx<'_, '_>, message: &Stanza) {
         key: Key::new(collection::ARCHIVE, cx.session.address.as_str()),
         id,
         from,
+        retraction: message.clone(),
         to: message.to.as_ref().map_or_else(|| cx.session.address.clone(), Jid::to_bare),
         retracted: retracted(message.id.as_deref(), cx.env.now),
         corrections: vec![],
@@ -130,6 +131,7 @@ struct Search {
     corrections: Vec<(u64, String, Stanza)>,
     from: BareJid,
     to: BareJid,
+    retraction: Stanza,
     retracted: Element,
     before: Option<u64>,
     is_of_contact: bool,
@@ -168,6 +170,9 @@ impl Search {
                 let is_relevant =
                     (is_named || memchr::memmem::find(xml, b"replace").is_some()) && self.is_of_author(xml);
                 let Some(old) = is_relevant.then(|| Stanza::parse(xml).ok()).flatten() else { continue };
+                if self.is_of_contact && self.is_of_other_occupant(&old) {
+                    continue;
+                }
                 let tombstone = tombstone(&old, &self.retracted);
                 match versions::corrected(&old.to_element()) {
                     Some(corrected) => {
@@ -212,6 +217,19 @@ impl Search {
             attribute(xml, name).is_some_and(|address| address.split('/').next() == Some(user.as_str()))
         };
         is("from", &self.from) && is("to", &self.to)
+    }
+
+    /// All occupants of a room share its bare address. The occupant id identifies the author of a private message, or else the
+    /// nickname does (§6).
+    fn is_of_other_occupant(&self, old: &Stanza) -> bool {
+        let id = |message: &Stanza| {
+            message.child("occupant-id", ns::OCCUPANT_ID).and_then(|it| it.attr("id").map(str::to_owned))
+        };
+        (old.facts | self.retraction.facts).contains(Facts::MUC_USER)
+            && match id(old) {
+                None => old.from != self.retraction.from,
+                author => author != id(&self.retraction),
+            }
     }
 }
 

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use super::{CLIENTS_FREE, DEBT_MAX, RECOVERY_DIVISOR, Session, WAIT_MAX, points, work_rate};
+use super::{
+    CLIENTS_FREE, DEBT_MAX, PRESENCE_BYTES_MAX, RECOVERY_DIVISOR, Session, WAIT_MAX, check_size, points,
+    work_rate,
+};
 use crate::hooks::AddressKind;
 use crate::machine::{Env, Out, Timestamp};
 use crate::options::Limits;
@@ -94,6 +97,22 @@ impl Session {
             Duration::ZERO => Ok(()),
             debt => self.throttle_or_refuse(sid, "work_per_minute_max", debt.min(DEBT_MAX), env, out),
         }
+    }
+
+    /// Charges a deferred stanza of a session that ends. The rate limit does not refuse it.
+    ///
+    /// # Errors
+    /// `policy-violation`: the stanza is not acceptable at any time.
+    pub(in crate::session) fn charge_at_close(
+        &mut self,
+        sid: u64,
+        stanza: &Stanza,
+        address_kind: AddressKind,
+        env: &Env<'_>,
+    ) -> Result<(), StanzaError> {
+        check_size(stanza, PRESENCE_BYTES_MAX)?;
+        self.charge_work(self.work_cost(sid, stanza, address_kind), env);
+        Ok(())
     }
 
     /// The time at which the reserve has recovered. The session stays in memory until then, so a new login gives no new reserve.

@@ -149,6 +149,11 @@ pub fn has_registrations(session: &Session) -> bool {
     !registrations::all(session).is_empty()
 }
 
+/// Whether an app server ends a registration by this message (§8). Such a message is not for the user.
+pub(super) fn ends_registration(session: &Session, message: &Stanza) -> bool {
+    registrations::ended_by(session, message).is_some()
+}
+
 /// Whether a device or a program gets notifications for the account.
 pub(super) fn is_in_use(cx: &Cx<'_, '_>) -> bool {
     has_registrations(cx.session) || events::is_wanted(cx, EventKind::PushNeeded)
@@ -199,6 +204,9 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[u64]) {
         return;
     }
     let is_for_all = is_for_all_devices(cx.session, stanza, recipients);
+    // The first copy of a message has already notified all devices that are absent or asleep.
+    let is_repeated = is_for_all && matches!(stanza.kind, Kind::Message(_)) && cx.session.is_later_copy();
+    let is_for_all = is_for_all && !is_repeated;
     if recipients.is_empty() && !is_for_all {
         return;
     }
@@ -225,6 +233,7 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[u64]) {
     absent.into_iter().for_each(|number| outbox::send(cx, number, alert.count, Some(budget)));
     for (sid, is_asleep) in clients {
         match is_asleep {
+            true if is_repeated => {}
             true => notify_client(cx, sid, Some((&alert, budget))),
             false => unconfirmed::add(cx, sid, alert.clone(), recipients.is_empty()),
         }

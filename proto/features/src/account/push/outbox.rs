@@ -121,10 +121,14 @@ pub(super) fn remove_orphans(cx: &mut Cx<'_, '_>) {
 }
 
 /// Notifies a registration of this number of new stanzas. The notification replaces one that waits.
+///
+/// A silent notification takes over the count of an unanswered alert, because that alert can still fail.
 pub(super) fn send(cx: &mut Cx<'_, '_>, registration: u64, messages: u32, budget: Option<Budget>) {
     let Some(target) = registrations::find(cx.session, registration).cloned() else { return };
-    let (now, waiting) = (cx.env.now, find(cx.session, registration).filter(|old| old.request.is_none()));
-    let messages = messages.saturating_add(waiting.map_or(0, |old| old.messages));
+    let (now, old) = (cx.env.now, find(cx.session, registration));
+    let waiting = old.filter(|old| old.request.is_none());
+    let included = if messages == 0 { old } else { waiting };
+    let messages = messages.saturating_add(included.map_or(0, |old| old.messages));
     let delayed = Timestamp(now.0 + DELAY_MILLIS);
     let due = waiting.map_or(delayed, |old| old.due.min(delayed));
     let notification = Notification { registration, messages, since: now, retries: 0, request: None, due };

@@ -156,18 +156,23 @@ pub(super) fn disable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, Stan
 
 /// §8: the app server announces that the account cannot publish to a node any more.
 pub(super) fn disabled_remotely(cx: &mut Cx<'_, '_>, message: &Stanza) -> Verdict {
+    let Some(number) = ended_by(cx.session, message) else { return Verdict::Pass };
+    remove(cx, vec![number]);
+    Verdict::Drop
+}
+
+/// The number of the registration that this message of an app server ends.
+pub(super) fn ended_by(session: &Session, message: &Stanza) -> Option<u64> {
     let is_sender = |known: &&Registration| message.from.as_ref() == Some(&known.service);
-    if !message.facts.contains(Facts::OTHER) || !all(cx.session).iter().any(|known| is_sender(&known)) {
-        return Verdict::Pass;
+    if !message.facts.contains(Facts::OTHER) || !all(session).iter().any(|known| is_sender(&known)) {
+        return None;
     }
-    let Some(pubsub) = message.child("pubsub", ns::PUBSUB) else { return Verdict::Pass };
+    let pubsub = message.child("pubsub", ns::PUBSUB)?;
     let is_removed = pubsub.get_child("affiliation", ns::PUBSUB).is_some_and(|it| {
-        it.attr("affiliation") == Some("none") && it.attr("jid") == Some(cx.session.address.as_str())
+        it.attr("affiliation") == Some("none") && it.attr("jid") == Some(session.address.as_str())
     });
     let of_node = |known: &&Registration| is_removed && known.node.as_deref() == pubsub.attr("node");
-    let Some(known) = all(cx.session).iter().filter(is_sender).find(of_node) else { return Verdict::Pass };
-    remove(cx, vec![known.number]);
-    Verdict::Drop
+    all(session).iter().filter(is_sender).find(of_node).map(|known| known.number)
 }
 
 /// Records a login of a client's device, at most once a day.

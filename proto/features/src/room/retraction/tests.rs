@@ -222,3 +222,33 @@ fn a_flood_of_retractions_reads_the_archive_a_limited_number_of_times() {
     assert!((10..20).contains(&own), "50 points and 100 on credit: {own}");
     assert_eq!(left(juliet, "juliet@capulet.lit"), 100, "the user does not pay for a contact");
 }
+
+#[test]
+fn only_its_author_retracts_a_private_message_of_an_occupant() {
+    // The occupant id of the message, the nickname and the occupant id of the retraction, and whether the message stays.
+    for (author, nick, id, stays) in
+        [("", "R", "", false), ("", "T", "", true), ("r", "renamed", "r", false), ("r", "R", "t", true)]
+    {
+        let mut world = crate::testing::new_world();
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        let item = "<item jid='hall@chat.denmark.lit'/>";
+        world.says(
+            juliet,
+            &format!("<iq type='set' id='r'><query xmlns='{}'>{item}</query></iq>", ns::ROSTER),
+        );
+        let retraction = format!("<retract xmlns='{}' id='m'/>", ns::RETRACT);
+        for (nick, id, own, content) in
+            [("R", author, "m", "<body>secret</body>"), (nick, id, "r", &retraction)]
+        {
+            let mark = format!("<occupant-id xmlns='{}' id='{id}'/>", ns::OCCUPANT_ID);
+            let mark = if id.is_empty() { "" } else { &mark };
+            world.arrives(&format!(
+                "<message from='hall@chat.denmark.lit/{nick}' to='juliet@capulet.lit/balcony' type='chat' id='{own}'>\
+                 {content}{mark}<x xmlns='{}'/></message>",
+                ns::MUC_USER
+            ));
+        }
+        let left = archive(&mut world, juliet, "juliet@capulet.lit").concat();
+        assert_eq!(left.contains("secret"), stays, "{nick} {id}: {left}");
+    }
+}

@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use muster_proto::hooks::Features;
+use muster_proto::machine::{Env, Machine, Out, Timestamp};
+use muster_proto::room::Input;
+
 use super::*;
 
 #[test]
@@ -127,4 +131,34 @@ fn accounts_lost_with_their_node_leave() {
     scene.world.lose(Arc::new(|user| user.domain().as_str() == "shakespeare.lit"));
     scene.deliver();
     assert!(scene.world.room(ROOM).is_none(), "nobody is left");
+}
+
+#[test]
+fn a_refused_invitation_removes_nobody() {
+    let mut scene = Scene::open(&[]);
+    scene.enter(HAG, "third");
+    let x = format!("<x xmlns='{}'><invite to='{HAG}'/></x>", ns::MUC_USER);
+    scene.says(CRONE, &format!("<message to='{ROOM}' id='i'>{x}</message>"));
+    let error = format!("<error type='cancel'><service-unavailable xmlns='{}'/></error>", ns::STANZAS);
+    for (id, leaves) in [("i", false), ("g", true)] {
+        scene.says(HAG, &format!("<message to='{ROOM}' type='error' id='{id}'>{error}</message>"));
+        assert_eq!(scene.hears(CRONE).len(), usize::from(leaves), "{id}");
+    }
+}
+
+#[test]
+fn a_new_owner_expects_refusals_of_private_messages_for_a_minute() {
+    let mut scene = Scene::open(&[]);
+    scene.enter(HAG, "third");
+    let mut room = scene.world.room(ROOM).unwrap().clone();
+    let (options, features) = (&scene.world.options, &Features::new(vec![]));
+    let env = |now| Env { now: Timestamp(now), random: 1, options, features, queue: Default::default() };
+    room.on_takeover(0, &env(scene.world.now.0), &mut Out::default());
+    let error = format!("<error type='cancel'><service-unavailable xmlns='{}'/></error>", ns::STANZAS);
+    let error = format!("<message from='{HAG}' to='{ROOM}/first' type='error' id='p'>{error}</message>");
+    for (millis, leaves) in [(59_000, false), (60_000, true)] {
+        let (input, mut out) = (Input::Stanza(muster_proto::testing::stanza(&error)), Out::default());
+        room.handle(input, &env(scene.world.now.0 + millis), &mut out);
+        assert_eq!(!out.effects.is_empty(), leaves, "{millis}");
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_proto::machine::ToSocket;
 use muster_proto::ns;
-use muster_proto::session::SmEvent;
+use muster_proto::session::{Input, Order, SmEvent};
 use muster_proto::stanza::{Facts, Kind, PresenceType};
 use muster_proto::store::{Key, Write, collection};
 
@@ -216,5 +216,29 @@ fn results_and_notifications_for_one_of_many_clients_are_not_limited_as_copies()
             format!("<message from='r@chat.denmark.lit' to='{ROMEO}' type='{kind}'>{payload}</message>");
         (0..30).for_each(|_| world.arrives(&message));
         assert_eq!(world.hears(romeo).iter().filter(|it| !it.facts.contains(Facts::CARBON)).count(), 30);
+    }
+}
+
+#[test]
+fn deferred_changes_outlast_their_session_unless_it_has_lost_its_access() {
+    for is_revoked in [false, true] {
+        let mut world = crate::testing::new_world();
+        world.options.limits.work_per_minute_max = 600;
+        let romeo = world.enter(ROMEO);
+        for number in 0..40 {
+            let query = format!("<query xmlns='{}'><item jid='c{number}@denmark.lit'/></query>", ns::ROSTER);
+            world.says(romeo, &format!("<iq type='set' id='{number}'>{query}</iq>"));
+        }
+        world.says(romeo, "<presence to='hamlet@denmark.lit' type='subscribe'/>");
+        world.says(romeo, &join(0));
+        assert!(receivers(&mut world).is_empty(), "the stanzas wait");
+        match is_revoked {
+            true => world.session_input("romeo@montague.lit", Input::Order(Order::EndStreams)),
+            false => world.closes(romeo),
+        }
+        assert_eq!(receivers(&mut world), if is_revoked { vec![] } else { vec!["hamlet@denmark.lit"] });
+        world.bind(ROMEO);
+        let contacts = world.session("romeo@montague.lit").unwrap().roster.len();
+        assert_eq!(contacts == 41, !is_revoked, "{contacts}");
     }
 }

@@ -113,3 +113,26 @@ fn a_registration_outlives_the_rules_of_federation() {
         assert!(verona.world.outside.is_empty(), "it is not repeated");
     }
 }
+
+#[test]
+fn the_message_that_ends_a_registration_is_not_archived() {
+    for (node, expected) in [("other", 1), ("phone", 0)] {
+        let mut verona = Verona::new(false);
+        let affiliation = format!("<affiliation jid='{JULIET}' affiliation='none'/>");
+        let pubsub = format!("<pubsub xmlns='{}' node='{node}'>{affiliation}</pubsub>", ns::PUBSUB);
+        verona.world.says(verona.app, &format!("<message to='{JULIET}'><body>Off</body>{pubsub}</message>"));
+        verona.world.says(verona.phone, &format!("<iq id='q' type='set'><query xmlns='{}'/></iq>", ns::MAM));
+        assert_eq!(verona.world.hears_xml(verona.phone).concat().matches("<result ").count(), expected);
+    }
+}
+
+#[test]
+fn a_silent_notification_does_not_replace_an_alert_that_fails() {
+    let mut verona = asleep();
+    verona.sends(CHAT);
+    verona.sends(&CALL.replace("propose", "retract"));
+    assert_eq!(fails(&mut verona, Some(&error(Condition::ResourceConstraint, ErrorType::Wait))), 2);
+    verona.world.wait(2);
+    let [notification] = &verona.pushed()[..] else { panic!("one notification") };
+    assert!(notification.contains("last-message-body"), "{notification}");
+}

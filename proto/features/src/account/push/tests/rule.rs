@@ -205,3 +205,19 @@ fn an_account_without_a_registration_or_a_program_has_no_deadline_and_gets_no_pi
     assert_eq!(verona.world.hears(verona.phone).len(), 1);
     assert_eq!(verona.world.session(JULIET).unwrap().resources[0].features, Default::default());
 }
+
+#[test]
+fn the_copies_of_a_message_for_each_client_cause_one_notification() {
+    for end in [World::leaves, World::closes] {
+        let mut verona = Verona::new(true);
+        verona.world.enter("juliet@capulet.lit/desk");
+        verona.world.enter("juliet@capulet.lit/tablet");
+        end(&mut verona.world, verona.phone);
+        for _ in 0..2 {
+            for client in ["desk", "tablet", "phone"] {
+                verona.sends(&CHAT.replace(JULIET, &format!("{JULIET}/{client}")));
+            }
+            assert_eq!(verona.pushes_within(10), 1);
+        }
+    }
+}
