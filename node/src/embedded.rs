@@ -24,6 +24,7 @@ const PAGES: &[Page] = pages![
     "api" "HTTP API" "docs/api.md",
     "events" "Webhooks and events" "docs/events.md",
     "push" "Push notifications" "docs/push.md",
+    "messages" "Messages and blocking" "docs/messages.md",
     "security" "Security" "docs/security.md",
     "metrics" "Metrics" "docs/metrics.md",
     "addresses" "Addresses" "docs/addresses.md",

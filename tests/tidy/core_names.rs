@@ -3,6 +3,8 @@
 use super::{assert_none, root, sources};
 
 /// Features whose names are also common words, or parts of the core. Only their namespaces are checked.
+/// The core has the types that other layers share with some of them: outcomes of push and the count of sleeping devices for
+/// metrics, signed upload URLs for HTTP, STUN and TURN settings, and the mark of a new account for notices.
 const COMMON_WORDS: &str = "archive blocking caps client_state delay disco interests notices ping private pubsub push register reports sleep time upload version";
 
 /// The beginning of a path, what its files may name, and the reason. An empty path stands for the whole core.
@@ -16,7 +18,7 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
     (
         "",
         "MAM PUBSUB*",
-        "archives and nodes are state machines of the core; the features register their requests",
+        "nodes are a kind of entity, and accounts and rooms share the archive code and limit its queries",
     ),
     ("proto/src/room/compat.rs", "slow_mode mentions occupant_id", "stored rooms and records of version 7"),
     ("proto/src/room/disco.rs", "COMMANDS", "lists the commands that features have registered"),

@@ -150,7 +150,7 @@ fn check_filters(receivers: &[Receiver], webhooks: usize, errors: &mut ConfigErr
             errors.at(&path("name"), "is missing, taken or has other characters", fix);
         }
         if receiver.kinds.is_empty() {
-            let fix = "name some: message, room_message, connected, disconnected, available, unavailable, subscription";
+            let fix = "name some: message, room_message, connected, disconnected, available, unavailable, subscription, push_needed";
             errors.at(&path("events"), "has no event", fix);
         }
         if receiver.addresses.is_empty() {

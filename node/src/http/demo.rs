@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use actix_web::http::header::{CACHE_CONTROL, FORWARDED, ORIGIN, VIA, X_FORWARDED_FOR};
+use actix_web::http::header::{CACHE_CONTROL, ORIGIN};
 use actix_web::web::{self, Data};
 use actix_web::{HttpRequest, HttpResponse};
 use serde_json::json;
@@ -25,7 +25,11 @@ fn is_from_this_machine(request: &HttpRequest) -> bool {
         |name: String| name == "localhost" || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     request.peer_addr().is_some_and(|peer| peer.ip().is_loopback())
         && site::host_name(site::host(request.head())).is_some_and(is_loopback)
-        && ![FORWARDED, X_FORWARDED_FOR, VIA].iter().any(|name| request.headers().contains_key(name))
+        && !request.headers().keys().any(|name| is_proxy_header(name.as_str()))
+}
+
+fn is_proxy_header(name: &str) -> bool {
+    name == "via" || name.contains("forwarded") || name.ends_with("-ip")
 }
 
 /// Whether a page of this listener has sent the request. A page on another port of this machine is another web site.
@@ -75,6 +79,7 @@ mod tests {
             ("127.0.0.1:1", "capulet.lit:5280", &[("origin", "http://capulet.lit:5280")], false),
             ("127.0.0.1:1", "192.0.2.1:5280", &[("origin", "http://192.0.2.1:5280")], false),
             ("127.0.0.1:1", "localhost:5280", &[OWN, ("x-forwarded-for", "192.0.2.1")], false),
+            ("127.0.0.1:1", "localhost:5280", &[OWN, ("x-real-ip", "192.0.2.1")], false),
         ] {
             let request = TestRequest::post().peer_addr(peer.parse().unwrap()).insert_header(("host", host));
             let request = headers.iter().fold(request, |request, header| request.insert_header(*header));

@@ -57,6 +57,7 @@ const PAYLOADS: &[(&str, Content)] = &[
     ("<reject xmlns='urn:xmpp:jingle-message:0' id='1'/>", C::CallUpdate),
     ("<proceed xmlns='urn:xmpp:jingle-message:0' id='1'/>", C::CallUpdate),
     ("<finish xmlns='urn:xmpp:jingle-message:1' id='1'/>", C::CallUpdate),
+    ("<propose xmlns='tigase:meet:0' id='1'/>", C::Call),
     ("<retract xmlns='urn:xmpp:call-invites:0' id='1'/>", C::CallUpdate),
     ("<x xmlns='jabber:x:conference' jid='hall@rooms.example'/>", C::Invitation),
     ("<x xmlns='http://jabber.org/protocol/muc#user'><invite from='a@b'/></x>", C::Invitation),

@@ -113,6 +113,12 @@ fn is_blocked(session: &Session, jid: &Jid) -> bool {
     session.features.get::<Blocked>().is_some_and(|blocked| blocked.blocks(jid)) && !session.is_own(jid)
 }
 
+/// Whether the address is blocked, or is an occupant whose presence has shown a blocked address.
+pub(super) fn is_blocked_sender(session: &Session, from: &Jid) -> bool {
+    is_blocked(session, from)
+        || indirect::real_address(session, from).is_some_and(|real| is_blocked(session, real))
+}
+
 /// §3.5: the user learns that the address is blocked.
 fn outgoing(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     match stanza.to.as_ref().filter(|_| cx.session.features.get::<Blocked>().is_some()) {

@@ -18,7 +18,6 @@ use muster_proto::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanz
 use muster_proto::xml::el;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::occupancies::is_muted;
 use self::occupancies::{Occupancies, Occupancy, OwnPresence};
 use super::push;
 

@@ -163,7 +163,9 @@ impl Facts {
             | "http://jabber.org/protocol/address" => return Self::METADATA,
             "urn:xmpp:omemo" | "eu.siacs.conversations.axolotl" => Self::ENCRYPTED | Self::KEY_TRANSPORT,
             "urn:xmpp:openpgp" | "jabber:x:encrypted" | "urn:xmpp:eme" => Self::ENCRYPTED,
-            "urn:xmpp:jingle-message" | "urn:xmpp:call-invites" | "urn:xmpp:call-message" => Self::CALL,
+            "urn:xmpp:jingle-message" | "urn:xmpp:call-invites" | "urn:xmpp:call-message" | "tigase:meet" => {
+                Self::CALL
+            }
             "jabber:x:oob"
             | "urn:xmpp:sfs"
             | "urn:xmpp:mmn"

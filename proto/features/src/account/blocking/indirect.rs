@@ -32,7 +32,7 @@ impl State for BlockedOccupants {
     }
 }
 
-fn real_address<'a>(session: &'a Session, occupant: &Jid) -> Option<&'a Jid> {
+pub(super) fn real_address<'a>(session: &'a Session, occupant: &Jid) -> Option<&'a Jid> {
     let occupants = session.features.get::<BlockedOccupants>()?;
     occupants.0.iter().find(|(known, _)| known == occupant).map(|(_, real)| real)
 }

@@ -20,7 +20,7 @@ use muster_proto::stanza::{Facts, IqType, Kind, MessageType, Stanza};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{client_state, sleep};
+use super::{blocking, client_state};
 use outbox::Budget;
 
 const DAY_MILLIS: u64 = 86_400_000;
@@ -82,7 +82,11 @@ impl Alert {
             _ => AlertKind::Message,
         };
         let id = stanza.id.as_deref().filter(|id| id.len() <= ID_BYTES_MAX).map(ToOwned::to_owned);
-        Some(Self { kind, from: stanza.from.clone(), id, count })
+        Some(Self { kind, from: stanza.from.clone(), id, count }).filter(|alert| !alert.is_blocked(session))
+    }
+
+    fn is_blocked(&self, session: &Session) -> bool {
+        self.from.as_ref().is_some_and(|from| blocking::is_blocked_sender(session, from))
     }
 
     fn is_call(&self) -> bool {
@@ -218,7 +222,6 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[u64]) {
     let concerns = |client: &&Resource| {
         (recipients.contains(&client.sid) || is_for_all && is_present(client))
             && (has_receivers || registration_of(session, client).is_some())
-            && !sleep::is_muted(session, client, stanza)
     };
     let is_asleep = |client: &Resource| client_state::is_inactive(client) || !client.is_attached();
     let clients: Vec<_> =
@@ -265,7 +268,8 @@ fn is_for_all_devices(session: &Session, stanza: &Stanza, recipients: &[u64]) ->
 ///
 /// Without a new stanza no budget applies, because deadlines and lost connections are rare enough.
 fn notify_client(cx: &mut Cx<'_, '_>, sid: u64, new: Option<(&Alert, Budget)>) {
-    let earlier = unconfirmed::take(cx, sid);
+    let mut earlier = unconfirmed::take(cx, sid);
+    earlier.retain(|alert| !alert.is_blocked(cx.session));
     let Some(client) = cx.session.resource(sid).filter(|_| new.is_some() || !earlier.is_empty()) else {
         return;
     };

@@ -56,7 +56,7 @@ impl Occupancy {
         address.resource().is_some_and(|nick| nick.as_str() == self.nick)
     }
 
-    /// The rule for room messages: each message of another user in a private group, and mentions in a public room.
+    /// The rule for a sleeping device: each message of another user in a private group, and mentions in a public room.
     pub(super) fn should_notify(&self, session: &Session, message: &Stanza) -> bool {
         let Some(from) = &message.from else { return false };
         let room = from.to_bare();
@@ -104,13 +104,6 @@ impl Occupancies {
 pub(super) fn all(session: &Session) -> impl Iterator<Item = (u64, &Occupancies)> {
     let clients = session.resources.iter().filter_map(|it| Some((it.sid, it.features.get::<Occupancies>()?)));
     clients.chain(sleepers(session).iter().map(|sleeper| (sleeper.sid, &sleeper.occupancies)))
-}
-
-/// Whether a stanza is a room message that must cause no notification for this client.
-pub(crate) fn is_muted(session: &Session, client: &Resource, stanza: &Stanza) -> bool {
-    let occupancy = || client.features.get::<Occupancies>()?.of(stanza.from.as_ref()?);
-    stanza.kind == Kind::Message(MessageType::Groupchat)
-        && occupancy().is_some_and(|occupancy| !occupancy.should_notify(session, stanza))
 }
 
 /// The meaning of a presence that a room sends to an occupant about that occupant.

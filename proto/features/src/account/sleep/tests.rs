@@ -143,7 +143,7 @@ impl Scene {
 }
 
 #[test]
-fn private_groups_notify_of_each_message_and_public_rooms_of_mentions_in_each_state_of_the_phone() {
+fn rooms_notify_of_each_message_except_public_rooms_while_the_phone_sleeps() {
     type Rest = fn(&mut World, Client);
     let states: [(&str, Rest); 4] = [
         ("inactive", |world, phone| world.handle_sm_event(phone, SmEvent::Active(false))),
@@ -171,8 +171,27 @@ fn private_groups_notify_of_each_message_and_public_rooms_of_mentions_in_each_st
             rest(&mut scene.world, phone);
             let pushes =
                 [scene.say("July"), scene.say("jul!"), scene.write(same, "Jul"), scene.write(other, "Jul")];
+            let each = if matches!(state, "inactive" | "detached") { 1 } else { each };
             assert_eq!(pushes, [each, 1, 0, 0], "{settings:?} {state} {registers_first}");
         }
+    }
+}
+
+#[test]
+fn a_block_cancels_the_notification_for_an_unconfirmed_message() {
+    for (is_blocked, pushes) in [(false, 1), (true, 0)] {
+        let mut scene = Scene::new(PUBLIC);
+        scene.phone(PHONE);
+        let desk = scene.world.enter(&format!("{JULIET}/desk"));
+        scene
+            .world
+            .says(scene.romeo, &format!("<message to='{PHONE}' type='chat'><body>Hist!</body></message>"));
+        if is_blocked {
+            let block = "<block xmlns='urn:xmpp:blocking'><item jid='romeo@montague.lit'/></block>";
+            scene.world.says(desk, &format!("<iq type='set' id='b'>{block}</iq>"));
+        }
+        scene.world.wait(10);
+        assert_eq!(scene.pushes().len(), pushes);
     }
 }
 
