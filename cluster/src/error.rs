@@ -102,7 +102,7 @@ impl<M> std::fmt::Display for SendError<M> {
             SendError::Full(_) => "the peer's outbox is full",
             SendError::Unreachable(_) => "the peer is not a member",
             SendError::TooLarge(_) => "the message is too large",
-            SendError::Unknown(_) => "the peer is older than the message",
+            SendError::Unknown(_) => "the version of the peer does not support this message",
         })
     }
 }

@@ -5,7 +5,6 @@
 pub mod accounts;
 pub mod archive;
 pub mod authorization;
-pub mod calls;
 pub mod classify;
 pub mod component;
 pub mod datetime;
@@ -30,6 +29,7 @@ pub mod sasl;
 pub mod session;
 pub mod sm_queue;
 pub mod stream;
+pub mod stun_turn;
 #[doc(hidden)]
 pub mod testing;
 pub mod token_bucket;

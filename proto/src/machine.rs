@@ -174,7 +174,7 @@ pub type OnCounted<M> = Box<dyn FnOnce(&mut M, OnlineUsers, &Env<'_>, &mut Out<M
 /// Continues after a message to all nodes, with the number of nodes that have not confirmed it in time.
 pub type OnBroadcast<M> = Box<dyn FnOnce(&mut M, usize, &Env<'_>, &mut Out<M>) + Send>;
 /// Continues with the result of an operation on an account.
-pub type OnOperated<M> = Box<dyn FnOnce(&mut M, Outcome, &Env<'_>, &mut Out<M>) + Send>;
+pub type OnAccountOperation<M> = Box<dyn FnOnce(&mut M, Outcome, &Env<'_>, &mut Out<M>) + Send>;
 
 /// An effect: work for the caller.
 pub enum Effect<M: Machine> {
@@ -200,7 +200,7 @@ pub enum Effect<M: Machine> {
     /// Send an order to the session of another account.
     Order(BareJid, Order),
     /// Run an operation on an account.
-    Operate(BareJid, Box<Operation>, OnOperated<M>),
+    Operate(BareJid, Box<Operation>, OnAccountOperation<M>),
     /// Broadcast a message to all nodes. Continues after the nodes have handled it.
     Broadcast(NodeBroadcast, OnBroadcast<M>),
     /// Count the accounts of a domain that are online, on all nodes.

@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::archive::Preference;
 use crate::authorization::ClusterRoles;
-use crate::calls::CallServers;
 use crate::federation::{Federation, parent_domain};
 use crate::machine::Timestamp;
 use crate::room::config::Defaults;
 use crate::runtime_settings::LiveSettings;
 use crate::stanza::{Condition, StanzaError};
+use crate::stun_turn::CallServers;
 use crate::upload::Upload;
 
 /// The part of the configuration that the state machines need.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jid::BareJid;
 use muster_cluster::simulation;
-use muster_proto::accounts::{Change, Host, Message, Operation, Outcome};
+use muster_proto::accounts::{AccountEnvironment, Change, Message, Operation, Outcome};
 use muster_proto::machine::Timestamp;
 use muster_proto::options::Options;
 use muster_proto::sasl::Credentials;
@@ -103,7 +103,7 @@ impl System {
     }
 }
 
-impl Host for AccountHost {
+impl AccountEnvironment for AccountHost {
     fn options(&self) -> &Options {
         match &self.process {
             HostProcess::Node(context) => &context.options,

@@ -12,7 +12,7 @@ use super::{Handovers, ParkedCall, SlotKey, lock};
 
 /// How long a slot may move while nothing arrives from its previous owner. Then its entities are loaded from the store.
 const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(10);
-/// The same limit if the previous owner has not applied the view of the move yet, and is still a member.
+/// Replaces [`ARRIVAL_TIME_MAX`] while the previous owner is a member but has not applied the view that moved the slot.
 const OWNER_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Parked calls. Each names the sender whose death discards it.

@@ -110,7 +110,7 @@ impl Departures {
         departures.get(&slot_key).is_some_and(|queue| queue.iter().any(|it| it.gone.contains(entity)))
     }
 
-    /// A slot has arrived here. Returns whether a departure has waited for that.
+    /// Records an incoming handover of the slot. Returns whether an outgoing handover was waiting for it.
     pub(super) fn arrived(&self, slot_key: SlotKey, context: &NodeContext) -> bool {
         self.change(slot_key, context, |departure| std::mem::take(&mut departure.is_awaited))
     }

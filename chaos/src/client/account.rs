@@ -28,7 +28,7 @@ pub struct RemoteAccounts {
     pub domain: String,
     /// Their numbers. Empty: there are none.
     pub numbers: std::ops::Range<usize>,
-    /// Whether only odd numbers are meant.
+    /// Whether only the accounts with odd numbers are remote.
     pub odd: bool,
 }
 

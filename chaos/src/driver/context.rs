@@ -6,7 +6,9 @@ use memchr::memmem::find;
 
 use super::session::{Session, SessionState};
 use crate::client::{ClientId, Clients};
-use crate::history::{History, Kind, Message, MessageId, Receipt, SessionId, SharedHistory, Violation};
+use crate::history::{
+    History, Kind, Message, MessageId, ReceivedMessage, SessionId, SharedHistory, Violation,
+};
 use crate::invariants::POISON_CONTAINED;
 use crate::load::body::{MessageTemplate, StampReader};
 
@@ -142,7 +144,7 @@ impl TrafficContext<'_> {
         let archive_id =
             find(stanza, b"<stanza-id").and_then(|at| crate::client::attribute(&stanza[at..], "id"));
         history.archive_ids.extend(archive_id.map(|id| (archive, id)));
-        history.receipts.push(Receipt { message, session, at });
+        history.receipts.push(ReceivedMessage { message, session, at });
         Some(message)
     }
 

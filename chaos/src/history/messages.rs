@@ -46,7 +46,7 @@ pub struct Message {
 
 /// An arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Receipt {
+pub struct ReceivedMessage {
     /// The message.
     pub message: MessageId,
     /// The receiving session.

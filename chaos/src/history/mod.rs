@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 pub use fault::{Incident, Poison, Step, Target};
-pub use messages::{Archive, Kind, Message, MessageId, Receipt};
+pub use messages::{Archive, Kind, Message, MessageId, ReceivedMessage};
 pub use samples::{NodeSample, Sample};
 use serde::Serialize;
 pub use sessions::{Disconnection, FailedResumption, SessionId, SessionRecord};
@@ -24,7 +24,7 @@ pub struct History {
     /// Messages, in the order in which they were composed.
     pub messages: Vec<Message>,
     /// Received messages, in order.
-    pub receipts: Vec<Receipt>,
+    pub receipts: Vec<ReceivedMessage>,
     /// The archive ids in received messages (XEP-0359).
     pub archive_ids: Vec<(Archive, String)>,
     /// Refused messages whose error says that they may have been delivered.

@@ -95,7 +95,7 @@ mod testing {
     use std::time::Duration;
 
     use super::RunConditions;
-    use crate::history::{Kind, Message, Receipt, SessionRecord};
+    use crate::history::{Kind, Message, ReceivedMessage, SessionRecord};
 
     pub(super) fn terms() -> RunConditions {
         RunConditions { has_only_single_faults: true, latency_max: Duration::from_millis(250) }
@@ -118,7 +118,7 @@ mod testing {
         SessionRecord { client, from: Duration::ZERO, to: None, room: None }
     }
 
-    pub(super) fn receipt(message: usize, session: usize) -> Receipt {
-        Receipt { message, session, at: Duration::ZERO }
+    pub(super) fn receipt(message: usize, session: usize) -> ReceivedMessage {
+        ReceivedMessage { message, session, at: Duration::ZERO }
     }
 }

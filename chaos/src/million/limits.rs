@@ -34,7 +34,7 @@ pub(super) struct SessionDistribution {
 }
 
 /// The limits of the machine.
-pub(super) struct Machine {
+pub(super) struct OsLimits {
     pub(super) files_of_process: usize,
     pub(super) files_of_system: usize,
     pub(super) ports: usize,
@@ -45,7 +45,7 @@ pub(super) struct Machine {
     pub(super) unused_kib: usize,
 }
 
-impl Machine {
+impl OsLimits {
     /// Reads the limits of this machine.
     pub(super) fn this() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
@@ -132,7 +132,7 @@ pub(super) fn meminfo(name: &str) -> usize {
 mod tests {
     use super::*;
 
-    const MACHINE: Machine = Machine {
+    const MACHINE: OsLimits = OsLimits {
         files_of_process: 20_000,
         files_of_system: 2_466_170,
         ports: 28_231,
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn insufficient_limits_are_reported_with_a_solution() {
-        let low = Machine {
+        let low = OsLimits {
             files_of_system: 100_000,
             packets: 1_000,
             free_kib: 1_000_000,

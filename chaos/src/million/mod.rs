@@ -20,7 +20,7 @@ use crate::measure::Processes;
 use crate::nodes::Nodes;
 use fleet::Fleet;
 pub use generator::Generator;
-use limits::{Machine, SessionDistribution};
+use limits::{OsLimits, SessionDistribution};
 use report::{Outcome, PeriodReport, ProcessMemory};
 
 const DOMAIN: &str = "localhost";
@@ -75,7 +75,7 @@ pub struct Options {
 /// # Errors
 /// A limit is too low, something cannot be started, or it was interrupted.
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let machine = Machine::this();
+    let machine = OsLimits::this();
     let sessions = options.sessions - options.sessions % 2;
     let mut division = machine.divide(sessions);
     division.nodes = options.nodes.unwrap_or(division.nodes);

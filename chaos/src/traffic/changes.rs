@@ -31,7 +31,7 @@ const ITEMS: DataKind =
     DataKind { clients: 4, name: "item", log: |history| &mut history.publications, request: published_item };
 
 /// Stored data under change.
-struct Changes {
+struct StoredDataTraffic {
     what: &'static DataKind,
     first: ClientId,
     domain: String,
@@ -51,7 +51,7 @@ pub(super) fn items(first: ClientId, size: &Size) -> Box<dyn Traffic> {
 
 fn make(what: &'static DataKind, first: ClientId, size: &Size) -> Box<dyn Traffic> {
     let count = size.scale(what.clients);
-    Box::new(Changes {
+    Box::new(StoredDataTraffic {
         what,
         first,
         domain: size.domain.clone(),
@@ -92,7 +92,7 @@ fn published_item(domain: &str, change: &Change) -> (String, Option<String>) {
     (format!("<pubsub xmlns='http://jabber.org/protocol/pubsub'>{publish}{options}</pubsub>"), service)
 }
 
-impl Traffic for Changes {
+impl Traffic for StoredDataTraffic {
     fn clients(&self) -> usize {
         self.open.len()
     }

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use jid::BareJid;
 use muster_actors::{AccountHost, System};
 use muster_proto::accounts::records;
-use muster_proto::accounts::{self, AccountError, Host, Operation};
+use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation};
 use muster_proto::sasl::{self, Credentials, Hash};
 use muster_proto::store::StoreError;
 use tokio::sync::Semaphore;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use muster_proto::calls::{CallServer, CallServers};
+use muster_proto::stun_turn::{CallServer, CallServers};
 use serde::{Deserialize, Serialize};
 
 use super::error::ConfigErrors;

@@ -2,12 +2,12 @@
 
 pub(crate) mod data_dir;
 pub(crate) mod drain;
+pub(crate) mod duplicate_id;
 pub(crate) mod error;
 pub(crate) mod events;
 pub(crate) mod file_store;
 pub(crate) mod listen;
 pub(crate) mod log;
 pub(crate) mod metrics;
-pub(crate) mod replaced;
 pub(crate) mod setup;
 pub(crate) mod tls;

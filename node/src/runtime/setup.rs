@@ -13,7 +13,7 @@ use muster_proto::upload::Upload;
 use openssl::sha::sha256;
 
 use crate::config::{Config, Kind, Role, SecretError, read_secret, receivers};
-use crate::runtime::replaced;
+use crate::runtime::duplicate_id;
 
 /// An error in the configuration, or in a file that has changed since the configuration was checked.
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +88,7 @@ pub(crate) fn cluster(config: &Config) -> Result<muster_cluster::Config, SetupEr
         weight: node.weight,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         network: network(config)?,
-        started: replaced::started(config),
+        started: duplicate_id::started(config),
         ..muster_cluster::Config::stand_alone(NodeId::new(&node.id)?)
     })
 }

@@ -7,7 +7,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::records;
-use super::{AccountError, Change, Host, Message, Outcome, Pages, fields, value};
+use super::{AccountEnvironment, AccountError, Change, Message, Outcome, Pages, fields, value};
 use crate::invitations::{Invitation, Token};
 use crate::machine::Timestamp;
 use crate::sasl::{Credentials, tokens};
@@ -50,14 +50,22 @@ impl Revocation {
         self.device.as_ref().map_or_else(|| account.to_string(), |device| format!("{account}/{device}"))
     }
 
-    async fn is_recorded(&self, host: &impl Host, account: &BareJid) -> Result<bool, StoreError> {
+    async fn is_recorded(
+        &self,
+        host: &impl AccountEnvironment,
+        account: &BareJid,
+    ) -> Result<bool, StoreError> {
         Ok(value(host, Query::Field(revocations_key(account.domain().as_str()), self.field(account)))
             .await?
             .is_some())
     }
 
     /// The writes that record the revocation and remove the invitations.
-    async fn writes(&self, host: &impl Host, account: &BareJid) -> Result<Vec<Write>, StoreError> {
+    async fn writes(
+        &self,
+        host: &impl AccountEnvironment,
+        account: &BareJid,
+    ) -> Result<Vec<Write>, StoreError> {
         let mut writes = self.invitation_writes(host, account).await?;
         let record = Self { until: Some(host.now()), ..self.clone() };
         let json = serde_json::to_vec(&record).expect("a revocation is plain data");
@@ -68,7 +76,7 @@ impl Revocation {
     /// The writes that remove the open invitations and their reserved names.
     pub(super) async fn invitation_writes(
         &self,
-        host: &impl Host,
+        host: &impl AccountEnvironment,
         account: &BareJid,
     ) -> Result<Vec<Write>, StoreError> {
         let removal = |(token, json): (Token, Vec<u8>)| {
@@ -96,7 +104,7 @@ impl Revocation {
     }
 
     /// Sends the recorded revocation to the session.
-    async fn enforce(self, host: &impl Host, account: &BareJid) -> Outcome {
+    async fn enforce(self, host: &impl AccountEnvironment, account: &BareJid) -> Outcome {
         if !host.has_cluster() {
             return Ok(());
         }
@@ -120,7 +128,7 @@ fn revocations_key(domain: &str) -> Key {
 }
 
 pub(super) async fn set_password(
-    host: &impl Host,
+    host: &impl AccountEnvironment,
     address: &BareJid,
     new: &Credentials,
     by: Option<u64>,
@@ -147,7 +155,7 @@ pub(super) async fn set_password(
     Err(AccountError::Busy)
 }
 
-pub(super) async fn set_enabled(host: &impl Host, address: &BareJid, enabled: bool) -> Outcome {
+pub(super) async fn set_enabled(host: &impl AccountEnvironment, address: &BareJid, enabled: bool) -> Outcome {
     let revocation = Revocation::default();
     for _ in 0..ATTEMPTS_MAX {
         let mut writes = if enabled { vec![] } else { revocation.writes(host, address).await? };
@@ -162,7 +170,7 @@ pub(super) async fn set_enabled(host: &impl Host, address: &BareJid, enabled: bo
 }
 
 pub(super) async fn revoke_device(
-    host: &impl Host,
+    host: &impl AccountEnvironment,
     address: &BareJid,
     client: String,
     device: String,
@@ -175,7 +183,7 @@ pub(super) async fn revoke_device(
 }
 
 /// Repeats the revocations that no session has confirmed.
-pub(super) async fn resume(host: &impl Host, domain: &str) -> Result<(), StoreError> {
+pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
     let order = |(name, json): (String, Vec<u8>)| {
         let revocation = serde_json::from_slice(&json).ok()?;
         Some(Message::Order(Jid::stored(&name).ok()?.into_bare(), Order::Revoke(revocation)))

@@ -4,7 +4,7 @@ use jid::BareJid;
 
 use super::lock::Lock;
 use super::records;
-use super::{AccountError, Change, Host, Outcome, references, removal, value};
+use super::{AccountEnvironment, AccountError, Change, Outcome, references, removal, value};
 use crate::invitations::{GRACE, Invitation, Token};
 use crate::machine::Timestamp;
 use crate::sasl::Credentials;
@@ -13,7 +13,7 @@ use crate::store::{Key, Query, Write, collection};
 
 /// Creates an account together with further writes.
 pub(super) async fn create(
-    host: &impl Host,
+    host: &impl AccountEnvironment,
     address: &BareJid,
     credentials: &Credentials,
     more: Vec<Write>,
@@ -40,7 +40,11 @@ pub(super) async fn create(
 ///
 /// # Errors
 /// [`AccountError::NoInvitation`], or the store failed.
-pub async fn invitation(host: &impl Host, token: &Token, at: Timestamp) -> Result<Invitation, AccountError> {
+pub async fn invitation(
+    host: &impl AccountEnvironment,
+    token: &Token,
+    at: Timestamp,
+) -> Result<Invitation, AccountError> {
     let stored = value(host, Query::Field(token.key(), token.id.clone())).await?;
     let open = stored.and_then(|json| Invitation::read(&json)).filter(|invitation| invitation.is_open(at));
     if open.is_some() && token.owner.node().is_some() {
@@ -55,7 +59,7 @@ pub async fn invitation(host: &impl Host, token: &Token, at: Timestamp) -> Resul
 /// # Errors
 /// The invitation does not permit this account, or the creation failed.
 pub async fn register(
-    host: &impl Host,
+    host: &impl AccountEnvironment,
     address: &BareJid,
     credentials: &Credentials,
     token: &Token,
@@ -87,7 +91,7 @@ pub async fn register(
 }
 
 /// Marks an open invitation as used by a new contact.
-pub(super) async fn redeem(host: &impl Host, contact: &BareJid, token: &Token) -> Outcome {
+pub(super) async fn redeem(host: &impl AccountEnvironment, contact: &BareJid, token: &Token) -> Outcome {
     let lock = lock(host, token).await?;
     let used = async {
         let invitation = invitation(host, token, host.now()).await?;
@@ -98,6 +102,6 @@ pub(super) async fn redeem(host: &impl Host, contact: &BareJid, token: &Token) -
     used
 }
 
-async fn lock(host: &impl Host, token: &Token) -> Result<Lock, AccountError> {
+async fn lock(host: &impl AccountEnvironment, token: &Token) -> Result<Lock, AccountError> {
     Lock::take(host, &token.path()).await
 }

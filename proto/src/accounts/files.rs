@@ -4,7 +4,7 @@
 
 use jid::BareJid;
 
-use super::{Host, PAGE_SIZE, Pages};
+use super::{AccountEnvironment, PAGE_SIZE, Pages};
 use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
 use crate::upload::FileLocation;
 
@@ -37,7 +37,7 @@ pub fn record(account: &BareJid, id: u64, location: &FileLocation, first_day: u6
 }
 
 /// Queues all files of an account for deletion.
-pub(super) async fn discard(host: &impl Host, account: &BareJid) -> Result<(), StoreError> {
+pub(super) async fn discard(host: &impl AccountEnvironment, account: &BareJid) -> Result<(), StoreError> {
     let oldest = Query::Page(index(account), Page { limit: PAGE_SIZE, ..Page::default() });
     while let Reply::Page(entries) = host.query(oldest.clone()).await?
         && let Some((last, _)) = entries.last()
@@ -50,7 +50,7 @@ pub(super) async fn discard(host: &impl Host, account: &BareJid) -> Result<(), S
 }
 
 /// Deletes the queued files that are due. The first failure ends the call, and that file stays in the queue.
-pub(super) async fn delete_due(host: &impl Host, domain: &str) -> Result<(), StoreError> {
+pub(super) async fn delete_due(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
     let (start, mut pages) = (host.now().0, Pages::of(queue(domain)));
     let has_bucket = host.options().upload.as_ref().is_some_and(|upload| upload.bucket.is_some());
     while let Some(names) = pages.next(host).await? {

@@ -1,6 +1,6 @@
 //! Locks in the store. They serialise operations on one name across nodes and processes.
 
-use super::{AccountError, Host, RETRY_DELAY, value};
+use super::{AccountEnvironment, AccountError, RETRY_DELAY, value};
 use crate::machine::Timestamp;
 use crate::store::{Key, Query, Write, collection};
 
@@ -17,7 +17,7 @@ pub(super) struct Lock {
 
 impl Lock {
     /// Takes the lock of this name. Waits for another holder, and then fails with [`AccountError::Busy`].
-    pub(super) async fn take(host: &impl Host, name: &str) -> Result<Self, AccountError> {
+    pub(super) async fn take(host: &impl AccountEnvironment, name: &str) -> Result<Self, AccountError> {
         for _ in 0..ATTEMPTS_MAX {
             match Self::try_take(host, name).await {
                 Err(AccountError::Busy) => host.sleep(RETRY_DELAY).await,
@@ -28,7 +28,7 @@ impl Lock {
     }
 
     /// Takes the lock of this name without waiting.
-    pub(super) async fn try_take(host: &impl Host, name: &str) -> Result<Self, AccountError> {
+    pub(super) async fn try_take(host: &impl AccountEnvironment, name: &str) -> Result<Self, AccountError> {
         let key = Key::new(collection::LOCK, name);
         let found = value(host, Query::Document(key.clone())).await?;
         let holder = found.as_deref().and_then(|json| serde_json::from_slice::<(Timestamp, u64)>(json).ok());
@@ -43,12 +43,12 @@ impl Lock {
     }
 
     /// Fails after half of the lifetime, so that a step that begins now ends before the lock expires.
-    pub(super) fn check(&self, host: &impl Host) -> Result<(), AccountError> {
+    pub(super) fn check(&self, host: &impl AccountEnvironment) -> Result<(), AccountError> {
         (host.now().0 + LIFETIME / 2 < self.expires.0).then_some(()).ok_or(AccountError::Busy)
     }
 
     /// Releases the lock, unless the lock has expired and can have another holder.
-    pub(super) async fn release(self, host: &impl Host) {
+    pub(super) async fn release(self, host: &impl AccountEnvironment) {
         if host.now() < self.expires
             && let Err(error) = host.write(vec![Write::Remove(self.key)]).await
         {

@@ -1,7 +1,7 @@
 //! Operations on accounts: creation, changes of access, and removal.
 //!
 //! Registration, ad-hoc commands, the API and the command line all use these operations. An operation takes several steps, and
-//! reaches the store, the provider of accounts and the cluster only through a [`Host`].
+//! reaches the store, the provider of accounts and the cluster only through a [`AccountEnvironment`].
 //! The store records unfinished work, and [`resume`] completes it.
 
 mod access;
@@ -39,7 +39,7 @@ const PAGE_SIZE: usize = 256;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The environment of an operation: a node, or the command line with a store.
-pub trait Host {
+pub trait AccountEnvironment {
     /// The settings.
     fn options(&self) -> &Options;
     /// The current time.
@@ -63,7 +63,7 @@ pub trait Host {
     ) -> impl Future<Output = Outcome>;
     /// Deletes an uploaded file. Returns whether the file is gone.
     fn delete_file(&self, place: FileLocation) -> impl Future<Output = bool>;
-    /// Whether [`Host::deliver`] reaches a cluster.
+    /// Whether [`AccountEnvironment::deliver`] reaches a cluster.
     fn has_cluster(&self) -> bool;
     /// Sends messages, and waits until their receivers have handled or refused them. Returns `false` after a timeout.
     fn deliver(&self, messages: Vec<Message>) -> impl Future<Output = bool>;
@@ -167,7 +167,7 @@ impl Operation {
     ///
     /// # Errors
     /// See [`AccountError`]. After an error of the store the operation may have taken effect.
-    pub async fn run(self, host: &impl Host, account: &BareJid) -> Outcome {
+    pub async fn run(self, host: &impl AccountEnvironment, account: &BareJid) -> Outcome {
         match self {
             Self::Create(credentials) => creation::create(host, account, &credentials, vec![]).await,
             Self::SetPassword(credentials, by) => access::set_password(host, account, &credentials, by).await,
@@ -190,7 +190,7 @@ impl Operation {
 ///
 /// # Errors
 /// The store failed. The work stays recorded.
-pub async fn resume(host: &impl Host, domain: &str) -> Result<(), StoreError> {
+pub async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
     // After other errors, another node holds the lock and completes the upgrade.
     if let Err(AccountError::Store(error)) = pubsub_upgrade::run(host).await {
         return Err(error);
@@ -201,12 +201,12 @@ pub async fn resume(host: &impl Host, domain: &str) -> Result<(), StoreError> {
 }
 
 /// The value of a document or a field.
-async fn value(host: &impl Host, query: Query) -> Result<Option<Vec<u8>>, StoreError> {
+async fn value(host: &impl AccountEnvironment, query: Query) -> Result<Option<Vec<u8>>, StoreError> {
     Ok(if let Reply::Document(value) = host.query(query).await? { value } else { None })
 }
 
 /// The fields of a map.
-async fn fields(host: &impl Host, query: Query) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+async fn fields(host: &impl AccountEnvironment, query: Query) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
     Ok(if let Reply::Map(fields) = host.query(query).await? { fields } else { vec![] })
 }
 
@@ -221,7 +221,7 @@ impl Pages {
         Self { key, after: String::new() }
     }
 
-    async fn next(&mut self, host: &impl Host) -> Result<Option<Vec<String>>, StoreError> {
+    async fn next(&mut self, host: &impl AccountEnvironment) -> Result<Option<Vec<String>>, StoreError> {
         let wanted = FieldRange { after: self.after.clone(), limit: PAGE_SIZE, ..FieldRange::default() };
         let page = fields(host, Query::Names(self.key.clone(), wanted)).await?;
         let Some((last, _)) = page.last() else { return Ok(None) };

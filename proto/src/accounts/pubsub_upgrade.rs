@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::lock::Lock;
-use super::{AccountError, Host, Outcome, fields};
+use super::{AccountEnvironment, AccountError, Outcome, fields};
 use crate::hooks::{State, States};
 use crate::pubsub::index::{Entries, earlier_layout};
 use crate::pubsub::{Nodes, PubsubNode, content_location};
@@ -19,7 +19,7 @@ const ITEMS_AT_ONCE: usize = 16;
 ///
 /// # Errors
 /// [`AccountError::Busy`]: another node is upgrading. [`AccountError::NotPurged`]: only a running node may upgrade.
-pub(super) async fn run(host: &impl Host) -> Outcome {
+pub(super) async fn run(host: &impl AccountEnvironment) -> Outcome {
     let services = host.options().domains.iter().map(|domain| domain.pubsub.as_str());
     for service in services.filter(|service| !service.is_empty()) {
         while !fields(host, earlier_layout(service)).await?.is_empty() {
@@ -38,7 +38,7 @@ pub(super) async fn run(host: &impl Host) -> Outcome {
     Ok(())
 }
 
-async fn move_nodes(host: &impl Host, service: &str, lock: &Lock) -> Outcome {
+async fn move_nodes(host: &impl AccountEnvironment, service: &str, lock: &Lock) -> Outcome {
     let mut nodes = BTreeMap::<String, Vec<_>>::new();
     for (field, json) in fields(host, Query::Map(Key::new(collection::FEATURES, service))).await? {
         let mut parts = field.split('\n');
@@ -59,7 +59,7 @@ async fn move_nodes(host: &impl Host, service: &str, lock: &Lock) -> Outcome {
 }
 
 async fn move_node(
-    host: &impl Host,
+    host: &impl AccountEnvironment,
     service: &str,
     name: &str,
     entries: Vec<(String, Vec<u8>)>,

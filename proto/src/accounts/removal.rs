@@ -8,8 +8,8 @@ use jid::BareJid;
 use super::lock::Lock;
 use super::records;
 use super::{
-    AccountError, Change, Host, Message, Outcome, Pages, RETRY_DELAY, Revocation, fields, files,
-    pubsub_upgrade, references, value,
+    AccountEnvironment, AccountError, Change, Message, Outcome, Pages, RETRY_DELAY, Revocation, fields,
+    files, pubsub_upgrade, references, value,
 };
 use crate::options::HostKind;
 use crate::runtime_settings::NodeBroadcast;
@@ -32,12 +32,15 @@ fn tombstone(address: &BareJid) -> Key {
 }
 
 /// When the previous account of this name was removed, in milliseconds since 1970.
-pub(super) async fn removed_at(host: &impl Host, address: &BareJid) -> Result<Option<u64>, StoreError> {
+pub(super) async fn removed_at(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+) -> Result<Option<u64>, StoreError> {
     let stored = value(host, Query::Document(tombstone(address))).await?;
     Ok(stored.and_then(|json| serde_json::from_slice(&json).ok()))
 }
 
-pub(super) async fn close(host: &impl Host, address: &BareJid) -> Outcome {
+pub(super) async fn close(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
     // A removal that the provider refuses must not be recorded.
     if host.options().domain(address.domain().as_str()).is_some_and(|domain| domain.provider.is_read_only) {
         return Err(AccountError::ReadOnly);
@@ -56,7 +59,7 @@ pub(super) async fn close(host: &impl Host, address: &BareJid) -> Outcome {
 }
 
 /// Purges a closed account. [`resume`] notifies the holders that do not confirm now.
-pub(super) async fn purge(host: &impl Host, address: &BareJid) -> Outcome {
+pub(super) async fn purge(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
     let lock = Lock::take(host, address.as_str()).await?;
     let purged = match host.has_cluster() {
         true => complete(host, address, &lock).await,
@@ -68,7 +71,7 @@ pub(super) async fn purge(host: &impl Host, address: &BareJid) -> Outcome {
 }
 
 /// Continues all recorded removals of a domain.
-pub(super) async fn resume(host: &impl Host, domain: &str) -> Result<(), StoreError> {
+pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
     let mut pages = Pages::of(removals_key(domain));
     while let Some(names) = pages.next(host).await? {
         for address in names.iter().filter_map(|name| BareJid::stored(name).ok()) {
@@ -87,7 +90,7 @@ pub(super) async fn resume(host: &impl Host, domain: &str) -> Result<(), StoreEr
 }
 
 /// Removes the data that a node does not need to complete the removal later.
-async fn erase_without_cluster(host: &impl Host, address: &BareJid) -> Outcome {
+async fn erase_without_cluster(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
     const NEEDED: [&str; 3] = [collection::ROSTER, collection::REQUESTS, collection::FEATURES];
     if host.exists(address).await?.is_some() {
         return Ok(());
@@ -99,7 +102,7 @@ async fn erase_without_cluster(host: &impl Host, address: &BareJid) -> Outcome {
 }
 
 /// Completes the removal of an account, if one is recorded. Every step can be repeated.
-pub(super) async fn complete(host: &impl Host, address: &BareJid, lock: &Lock) -> Outcome {
+pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, lock: &Lock) -> Outcome {
     let records = removals_key(address.domain().as_str());
     if value(host, Query::Field(records.clone(), address.to_string())).await?.is_none() {
         return Ok(());
@@ -134,7 +137,10 @@ pub(super) async fn complete(host: &impl Host, address: &BareJid, lock: &Lock) -
 }
 
 /// The writes that depend on data that the session removes.
-async fn preparation_writes(host: &impl Host, address: &BareJid) -> Result<Vec<Write>, StoreError> {
+async fn preparation_writes(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+) -> Result<Vec<Write>, StoreError> {
     let mut writes = records::closing_writes(address);
     writes.extend(Revocation::default().invitation_writes(host, address).await?);
     // Contacts wrote no references before version 5 of the records.
@@ -150,7 +156,7 @@ async fn preparation_writes(host: &impl Host, address: &BareJid) -> Result<Vec<W
 
 /// Notifies the holders in an index, and removes the entries of those that confirm. Returns whether all have confirmed.
 async fn notify_all(
-    host: &impl Host,
+    host: &impl AccountEnvironment,
     address: &BareJid,
     index: Key,
     lock: &Lock,
@@ -174,7 +180,7 @@ async fn notify_all(
 
 /// Notifies holders. Returns the holders that have not confirmed.
 async fn notify(
-    host: &impl Host,
+    host: &impl AccountEnvironment,
     address: &BareJid,
     mut open: BTreeSet<String>,
     lock: &Lock,
@@ -200,7 +206,7 @@ async fn notify(
 }
 
 /// The message for a holder. `None`: the holder is not hosted here.
-fn notice(host: &impl Host, address: &BareJid, holder: &str) -> Option<Message> {
+fn notice(host: &impl AccountEnvironment, address: &BareJid, holder: &str) -> Option<Message> {
     let holder = BareJid::stored(holder).ok()?;
     match (host.options().host(holder.domain().as_str())?, holder.node().is_some()) {
         _ if holder == *address => Some(Message::Order(holder, Order::Remove)),
@@ -216,7 +222,7 @@ fn notice(host: &impl Host, address: &BareJid, holder: &str) -> Option<Message> 
 }
 
 /// Removes the account from the administrators that a command has set (XEP-0133 §4.29).
-async fn remove_administrator(host: &impl Host, address: &BareJid, domain: &str) -> Outcome {
+async fn remove_administrator(host: &impl AccountEnvironment, address: &BareJid, domain: &str) -> Outcome {
     const FIELD: &str = "admins";
     let key = || Key::new(collection::SETTINGS, domain);
     let others = async || {

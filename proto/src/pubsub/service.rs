@@ -62,7 +62,7 @@ pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<IqAnswer
     let limit = max.unwrap_or(PAGE_NODES_MAX).min(PAGE_NODES_MAX);
     let names =
         FieldRange { after: text("after").unwrap_or_default(), limit: limit + 1, ..FieldRange::default() };
-    let list = List { iq: iq.clone(), service, user, limit, is_paged: set.is_some() };
+    let list = NodeListRequest { iq: iq.clone(), service, user, limit, is_paged: set.is_some() };
     let page = Query::Names(if lists_all { list.listings() } else { list.memberships() }, names);
     list.read(page, cx.out);
     Ok(IqAnswer::Deferred)
@@ -134,7 +134,7 @@ pub(crate) fn forget_sender(presence: Stanza, retries: u32, out: &mut Out<impl M
 }
 
 /// A request for one page of a list of nodes.
-struct List {
+struct NodeListRequest {
     iq: Stanza,
     service: BareJid,
     user: BareJid,
@@ -144,7 +144,7 @@ struct List {
     is_paged: bool,
 }
 
-impl List {
+impl NodeListRequest {
     fn listings(&self) -> Key {
         Key::new(collection::PUBSUB_NODES, self.service.as_str())
     }

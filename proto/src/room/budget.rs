@@ -34,7 +34,7 @@ const LARGE_BYTES: usize = 1_024;
 const SENT_BYTES_FREE: usize = 64 * 1024;
 /// The wrong passwords of one user.
 const WRONG_PASSWORDS: Rate = Rate { tokens: 5, period: MINUTE };
-/// The wrong passwords of all users of another server, and those of all guests. Both can invent addresses.
+/// The rate of wrong passwords that all users of one remote server share, and all guests. Both can invent addresses.
 const WRONG_PASSWORDS_OF_GROUP: Rate = Rate { tokens: 20, period: MINUTE };
 /// The number of users with their own budget.
 const USERS_MAX: usize = 10_000;

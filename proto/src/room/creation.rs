@@ -33,7 +33,7 @@ impl Room {
             let entry = Entry { affiliation: Affiliation::Owner, ..Entry::default() };
             self.set_affiliation(&owner, Some(entry), env, out);
         }
-        self.store_then(self.store_all_writes(&config), iq, env, out, move |room, iq, env, out| {
+        self.store_then(self.writes_for_whole_room(&config), iq, env, out, move |room, iq, env, out| {
             room.reconfigure(config, None, env, out);
             out.route(iq.result(None));
         });

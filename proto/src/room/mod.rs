@@ -23,7 +23,6 @@ mod leave;
 mod message;
 mod nick_index;
 pub mod occupants;
-mod opening;
 mod owner;
 mod pending_broadcasts;
 mod permissions;
@@ -35,6 +34,7 @@ mod removal;
 mod sealed_sender;
 mod settings;
 mod unaffiliated;
+mod unlock;
 mod versions;
 mod voice;
 

@@ -169,7 +169,7 @@ impl Room {
 
     fn config_writes(&self, new: &Config) -> Vec<Write> {
         match (self.config.persistent, new.persistent) {
-            (false, true) => self.store_all_writes(new),
+            (false, true) => self.writes_for_whole_room(new),
             (true, true) => vec![self.document(new), self.listing(new)],
             (true, false) => self.remove_all_writes(),
             (false, false) => vec![],

@@ -330,7 +330,7 @@ impl Room {
     }
 
     /// The writes that store the whole room.
-    pub(super) fn store_all_writes(&self, config: &Config) -> Vec<Write> {
+    pub(super) fn writes_for_whole_room(&self, config: &Config) -> Vec<Write> {
         let mut writes = vec![self.document(config), self.listing(config)];
         writes.extend(self.quota_write());
         writes

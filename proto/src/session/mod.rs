@@ -7,13 +7,12 @@ pub(crate) mod daily_quota;
 pub mod delivery;
 mod directed_presence;
 mod guests;
-mod inviting;
 mod iq;
-pub mod managed;
 mod negotiation;
 pub mod offline;
 mod offline_delivery;
 mod pacing;
+mod preapproval;
 mod presence;
 mod queued_messages;
 mod removal;
@@ -21,6 +20,7 @@ pub mod resources;
 mod resume;
 pub mod roster;
 pub mod strangers;
+pub mod stream_management;
 mod subscribing;
 pub mod subscription;
 mod transient;
@@ -42,7 +42,6 @@ use crate::sm_queue::{Detached, SmQueue, UnackedStanza};
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, collection};
 
-pub use managed::SmEvent;
 pub use negotiation::manage;
 pub use offline::Offline;
 pub use pacing::ProbeScope;
@@ -51,6 +50,7 @@ pub use queued_messages::QueuedMessages;
 pub use removal::Generation;
 pub use resources::Resource;
 pub use roster::{Item, Roster};
+pub use stream_management::SmEvent;
 use transient::TransientState;
 
 /// An account in use. Serialised, it is its own snapshot.
@@ -73,7 +73,7 @@ pub struct Session {
     /// The greatest number given to a session so far.
     pub sid_last: u64,
     /// Managed sessions that have expired recently.
-    pub expired: Vec<managed::ExpiredResource>,
+    pub expired: Vec<stream_management::ExpiredResource>,
     /// The last number given to a message with copies in the queues of several clients.
     pub last_shared_number: u64,
     /// The id of the newest message in the account's archive (XEP-0313).
@@ -229,7 +229,7 @@ pub enum Change {
     /// The client continues on this connection, and has handled the server's stanzas up to this number.
     Attached(u64, SocketId, u32),
     /// The time limit for resumption of a session has passed.
-    Expired(managed::ExpiredResource),
+    Expired(stream_management::ExpiredResource),
     /// Sessions that ended before this time are removed from the list.
     ExpiredPruned(Timestamp),
     /// A resource has sent a presence: it is available with this priority, or `None`: unavailable.

@@ -143,12 +143,12 @@ impl Session {
             SessionRequest::Bind { resource, .. } => {
                 resource.as_deref().and_then(|name| self.resource_named(name))
             }
-            SessionRequest::Resume { id, h } => {
-                managed::parse_resumption_id(id).and_then(|(sid, _)| self.resource(sid)).filter(|it| {
+            SessionRequest::Resume { id, h } => stream_management::parse_resumption_id(id)
+                .and_then(|(sid, _)| self.resource(sid))
+                .filter(|it| {
                     let managed = it.managed.as_ref();
                     managed.is_some_and(|managed| managed.is_attached() || is_ahead(managed.acked(), *h))
-                })
-            }
+                }),
             SessionRequest::Server(_) | SessionRequest::Component => None,
         };
         holder.map(|resource| resource.socket)

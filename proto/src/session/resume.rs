@@ -1,6 +1,6 @@
 //! Stream management (XEP-0198): the events of managed clients, lost connections, and resumption.
 
-use super::managed::{self, ExpiredResource, SmEvent};
+use super::stream_management::{self, ExpiredResource, SmEvent};
 use super::{Change, Session, pacing};
 use crate::hooks::{Event, Responder};
 use crate::machine::{Env, Machine, Out, SocketId, Timestamp, ToSocket};
@@ -132,7 +132,7 @@ impl Session {
     /// A connection has logged in and requests to resume a session (§5).
     pub(super) fn resume(&mut self, socket: SocketId, id: &str, h: u32, env: &Env<'_>, out: &mut Out<Self>) {
         self.expire_all(env, out);
-        let found = managed::parse_resumption_id(id).and_then(|(sid, nonce)| {
+        let found = stream_management::parse_resumption_id(id).and_then(|(sid, nonce)| {
             let resource = self.resource(sid)?;
             let managed = resource.managed.as_ref()?;
             (managed.nonce == nonce && managed.is_resumable()).then_some((resource, managed))
@@ -140,7 +140,7 @@ impl Session {
         let Some((resource, managed)) = found else {
             let known =
                 |(sid, nonce)| self.expired.iter().find(|ended| (ended.sid, ended.nonce) == (sid, nonce));
-            let h = managed::parse_resumption_id(id).and_then(known).map(|ended| ended.handled);
+            let h = stream_management::parse_resumption_id(id).and_then(known).map(|ended| ended.handled);
             return out.socket(socket, ToSocket::NotResumed(h));
         };
         let (sid, bytes) = (resource.sid, managed.bytes);
@@ -292,7 +292,7 @@ impl Session {
 
 /// The answer to a client whose stream is now managed.
 fn enabled(sid: u64, managed: &SmQueue) -> ToSocket {
-    let id = managed.is_resumable().then(|| managed::resumption_id(sid, managed.nonce));
+    let id = managed.is_resumable().then(|| stream_management::resumption_id(sid, managed.nonce));
     ToSocket::Enabled { id, max: managed.resume_seconds_max }
 }
 

@@ -19,10 +19,10 @@ mod oversize;
 mod pings;
 mod register;
 pub mod server;
-mod steps;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod transitions;
 mod websocket;
 
 use jid::{BareJid, FullJid};

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::{Kind, Server, Stop, free_ports, spawn};
+use super::{Kind, Server, ServerHandle, free_ports, spawn};
 use crate::measure::Processes;
 
 pub(super) fn start(directory: &Path) -> anyhow::Result<Server> {
@@ -19,6 +19,6 @@ pub(super) fn start(directory: &Path) -> anyhow::Result<Server> {
         direct: vec![],
         websockets: vec![],
         processes: Processes::new(vec![child.id()]),
-        stop: Stop::Child(child),
+        stop: ServerHandle::Child(child),
     })
 }

@@ -8,7 +8,7 @@ use anyhow::Context;
 use rusqlite::Connection;
 
 use super::super::{DOMAIN, certificate};
-use super::{Kind, RELAY, RELAY_SECRET, Server, Stop, conference, free_ports, spawn, version, write};
+use super::{Kind, RELAY, RELAY_SECRET, Server, ServerHandle, conference, free_ports, spawn, version, write};
 use crate::measure::Processes;
 
 /// Debian's tables for SQLite.
@@ -42,7 +42,7 @@ pub(super) fn start(kind: Kind, directory: &Path) -> anyhow::Result<Server> {
         direct: vec![direct],
         websockets: vec![],
         processes: Processes::new(vec![child.id()]),
-        stop: Stop::Child(child),
+        stop: ServerHandle::Child(child),
     })
 }
 

@@ -115,10 +115,10 @@ pub(super) struct Server {
     /// Where the component [`RELAY`] connects, and its secret.
     pub(super) component: Option<(SocketAddr, String)>,
     pub(super) processes: Processes,
-    stop: Stop,
+    stop: ServerHandle,
 }
 
-enum Stop {
+enum ServerHandle {
     Child(Child),
     /// Stopped when it is dropped.
     Muster(Vec<Nodes>),
@@ -179,16 +179,16 @@ impl Server {
     /// The processes that were started.
     pub(super) fn pids(&self) -> Vec<u32> {
         match &self.stop {
-            Stop::Child(child) => vec![child.id()],
-            Stop::Muster(clusters) => clusters.iter().flat_map(|nodes| nodes.pids.clone()).collect(),
+            ServerHandle::Child(child) => vec![child.id()],
+            ServerHandle::Muster(clusters) => clusters.iter().flat_map(|nodes| nodes.pids.clone()).collect(),
         }
     }
 
     /// Stops the server.
     pub(super) fn stop(self) {
         match self.stop {
-            Stop::Child(mut child) => end(&mut child),
-            Stop::Muster(clusters) => drop(clusters),
+            ServerHandle::Child(mut child) => end(&mut child),
+            ServerHandle::Muster(clusters) => drop(clusters),
         }
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Context;
 
 use super::super::DOMAIN;
-use super::{Kind, RELAY, Server, ServerEnvironment, Stop, version};
+use super::{Kind, RELAY, Server, ServerEnvironment, ServerHandle, version};
 use crate::client::Accounts;
 use crate::measure::Processes;
 use crate::nodes::Nodes;
@@ -39,7 +39,7 @@ pub(super) fn start(
         direct: nodes.direct.clone(),
         websockets: nodes.websockets.clone(),
         processes: Processes::new(nodes.pids.clone()),
-        stop: Stop::Muster(vec![nodes]),
+        stop: ServerHandle::Muster(vec![nodes]),
     })
 }
 
@@ -79,7 +79,7 @@ pub(super) fn start_domains(
         direct: all(|nodes| &nodes.direct),
         websockets: all(|nodes| &nodes.websockets),
         processes: Processes::new(clusters.iter().flat_map(|nodes| nodes.pids.clone()).collect()),
-        stop: Stop::Muster(clusters),
+        stop: ServerHandle::Muster(clusters),
     })
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::super::{DOMAIN, certificate};
-use super::{Kind, RELAY, RELAY_SECRET, Server, Stop, conference, free_ports, spawn, version, write};
+use super::{Kind, RELAY, RELAY_SECRET, Server, ServerHandle, conference, free_ports, spawn, version, write};
 use crate::measure::Processes;
 
 pub(super) fn start(kind: Kind, directory: &Path) -> anyhow::Result<Server> {
@@ -66,7 +66,7 @@ Component "{RELAY}"
         direct: vec![direct],
         websockets: vec![],
         processes: Processes::new(vec![child.id()]),
-        stop: Stop::Child(child),
+        stop: ServerHandle::Child(child),
     })
 }
 

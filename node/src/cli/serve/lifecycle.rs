@@ -21,7 +21,7 @@ use crate::http::{self, Site, upload};
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::error::StartError;
 use crate::runtime::tls::TlsError;
-use crate::runtime::{drain, events, file_store, listen, log, metrics, replaced, setup, tls};
+use crate::runtime::{drain, duplicate_id, events, file_store, listen, log, metrics, setup, tls};
 
 type CommandReceiver = mpsc::UnboundedReceiver<Command>;
 type AddressSender = oneshot::Sender<Vec<(Kind, SocketAddr)>>;
@@ -83,7 +83,7 @@ pub(crate) async fn run(
         started = system.replaced() => {
             system.storage().close().await;
             system.kill();
-            Err(started.map_or_else(StartError::Conflict, |started| replaced::record(&config, started)))
+            Err(started.map_or_else(StartError::Conflict, |started| duplicate_id::record(&config, started)))
         }
     };
     uploads.stop().await;

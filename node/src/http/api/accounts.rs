@@ -112,7 +112,7 @@ pub(super) struct Account {
     contacts: u64,
     /// The number of stored messages that wait for the account.
     waiting: u64,
-    /// The number of messages in its archive; not with `archive=false`.
+    /// The number of messages in its archive. Omitted if the request has `archive=false`.
     #[serde(skip_serializing_if = "Option::is_none")]
     archived: Option<u64>,
     /// In seconds since 1970.

@@ -47,7 +47,7 @@ struct ListedInvitation {
     expires: String,
     /// Whether the invitation permits a registration.
     account: bool,
-    /// Whether the owner becomes a contact.
+    /// Whether the inviting account becomes a contact of the new user.
     contact: bool,
     /// The address that is reserved for the invited user.
     name: Option<String>,

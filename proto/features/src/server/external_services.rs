@@ -6,7 +6,6 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use data_encoding::HEXLOWER;
 use minidom::Element;
-use muster_proto::calls::{CallServer, CallServers};
 use muster_proto::datetime;
 use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Cx, Feature, HookPoint, Hooks, IqAnswer, Responder, Spec, State};
@@ -15,6 +14,7 @@ use muster_proto::ns;
 use muster_proto::sasl::Hash;
 use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
+use muster_proto::stun_turn::{CallServer, CallServers};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 

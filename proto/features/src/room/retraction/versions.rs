@@ -48,8 +48,8 @@ pub struct Target {
 }
 
 /// The id in the archive of the named message, and all its versions, oldest first.
-pub type Found = Result<(u64, Vec<Version>), StanzaError>;
-type Continuation = Box<dyn FnOnce(&mut RoomCx<'_, '_>, Found) + Send>;
+pub type SearchResult = Result<(u64, Vec<Version>), StanzaError>;
+type Continuation = Box<dyn FnOnce(&mut RoomCx<'_, '_>, SearchResult) + Send>;
 
 /// Identifies the author of a message across nicknames: the occupant id, or the name under which the server wrote.
 pub fn author(message: &Element) -> &str {
@@ -109,7 +109,7 @@ fn tombstone_base(room: &Room, message: &Element) -> Option<Stanza> {
 pub fn find(
     cx: &mut RoomCx<'_, '_>,
     target: Target,
-    then: impl FnOnce(&mut RoomCx<'_, '_>, Found) + Send + 'static,
+    then: impl FnOnce(&mut RoomCx<'_, '_>, SearchResult) + Send + 'static,
 ) {
     let id = target.id.parse::<u64>().ok().filter(|id| *id <= cx.room.newest_message_id());
     let start = move |cx: &mut RoomCx<'_, '_>, entries: Result<Entries, StanzaError>| {

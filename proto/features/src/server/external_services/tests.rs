@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use muster_proto::calls::{CallServer, CallServers};
+use muster_proto::stun_turn::{CallServer, CallServers};
 
 use crate::testing::{Client, World};
 

@@ -111,12 +111,12 @@ fn an_id_is_of_no_use_to_others_nor_with_another_nonce() {
     world.leaves(juliet);
     let strangers = world.resumes("romeo@montague.lit", &id, 0);
     assert_eq!(world.resumed(strangers), Some(Err(None)));
-    let (sid, nonce) = muster_proto::session::managed::parse_resumption_id(&id).unwrap();
+    let (sid, nonce) = muster_proto::session::stream_management::parse_resumption_id(&id).unwrap();
     for guess in [
         "",
         "x",
-        &muster_proto::session::managed::resumption_id(sid, nonce ^ 1),
-        &muster_proto::session::managed::resumption_id(sid + 1, nonce),
+        &muster_proto::session::stream_management::resumption_id(sid, nonce ^ 1),
+        &muster_proto::session::stream_management::resumption_id(sid + 1, nonce),
     ] {
         let client = world.resumes("juliet@capulet.lit", guess, 0);
         assert_eq!(world.resumed(client), Some(Err(None)), "{guess}");

@@ -86,7 +86,7 @@ fn delayed_requests_do_not_affect_newer_sessions() {
     step(&mut session, Input::Login { socket, request: bind(), instead_of: None });
     let sid = session.resources[0].sid;
     step(&mut session, Input::SmEvent { sid, socket, event: SmEvent::Enable { resume: true, max: None } });
-    let id = muster_proto::session::managed::resumption_id(
+    let id = muster_proto::session::stream_management::resumption_id(
         sid,
         session.resources[0].managed.as_ref().unwrap().nonce,
     );

@@ -40,7 +40,7 @@ impl Room {
         let config = self.offered_config(env);
         if config.persistent && !self.config.persistent {
             self.count_for_creator(env, out);
-            out.persist(self.store_all_writes(&config));
+            out.persist(self.writes_for_whole_room(&config));
         }
         self.reconfigure(config, None, env, out);
     }
