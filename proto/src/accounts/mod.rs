@@ -1,7 +1,7 @@
 //! Operations on accounts: creation, changes of access, and removal.
 //!
 //! Registration, ad-hoc commands, the API and the command line all use these operations. An operation takes several steps, and
-//! reaches the store, the provider of accounts and the cluster only through a [`AccountEnvironment`].
+//! reaches the store, the provider of accounts and the cluster only through an [`AccountEnvironment`].
 //! The store records unfinished work, and [`resume`] completes it.
 
 mod access;

@@ -4,7 +4,7 @@ use jid::{FullJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::pacing::belongs_to;
-use super::{Change, Session, SessionRequest, managed};
+use super::{Change, Session, SessionRequest, stream_management};
 use crate::accounts::AccountQuery;
 use crate::hooks::{Event, States};
 use crate::machine::{Env, Machine, Out, SocketId, ToSocket, store_error};

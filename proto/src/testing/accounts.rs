@@ -9,7 +9,7 @@ use std::time::Duration;
 use jid::BareJid;
 
 use super::World;
-use crate::accounts::{Change, Host, Message, Operation, Outcome, stored};
+use crate::accounts::{AccountEnvironment, Change, Message, Operation, Outcome, stored};
 use crate::machine::Timestamp;
 use crate::options::Options;
 use crate::sasl::Credentials;
@@ -21,7 +21,7 @@ pub struct TestHost<'a> {
     world: RefCell<&'a mut World>,
     options: Options,
     random: Cell<u64>,
-    /// See [`Host::has_cluster`].
+    /// See [`AccountEnvironment::has_cluster`].
     pub has_cluster: bool,
     /// All receivers refuse their messages.
     pub is_overloaded: bool,
@@ -67,7 +67,7 @@ async fn yield_once() {
         .await;
 }
 
-impl Host for TestHost<'_> {
+impl AccountEnvironment for TestHost<'_> {
     fn options(&self) -> &Options {
         &self.options
     }

@@ -154,7 +154,7 @@ fn is_withheld(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
 /// §3.3: presence gets no answer. Other stanzas are answered as if the user were offline.
 fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if !is_from_blocked(cx.session, stanza, cx.env) {
-        if matches!(stanza.kind, Kind::Presence(_)) && cx.session.features.get::<Blocked>().is_some() {
+        if matches!(stanza.kind, Kind::Presence(_)) {
             indirect::record_occupant(cx, stanza);
         }
         return Verdict::Pass;
@@ -194,8 +194,10 @@ fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
         let text = format!("An account may block {BLOCKED_MAX} addresses of usual length.");
         return Err(StanzaError::from(Condition::ResourceConstraint).text(text));
     }
+    let added = Blocked(new.iter().cloned().collect());
+    indirect::block_known_occupants(cx, &added);
     // Contacts that see the user now must see the user go offline.
-    let mut before = contacts(cx.session, &Blocked(new.iter().cloned().collect()));
+    let mut before = contacts(cx.session, &added);
     before
         .retain(|contact| cx.session.roster.is_from(&contact.to_bare()) && !is_blocked(cx.session, contact));
     let push = payload("block", &new);

@@ -18,6 +18,8 @@ use serde::{Deserialize, Serialize};
 const CACHED_MAX: usize = 16;
 /// The size of the events that wait for the answer of one client, in bytes. Above it, the client gets them unfiltered.
 const HELD_BYTES_MAX: usize = 1024 * 1024;
+/// The open queries to one client. A resumption adds one, because the answer may have been lost with the connection.
+const OPEN_MAX: usize = 3;
 
 /// The clients with open queries, by session.
 #[derive(Clone, Debug, Default)]
@@ -95,7 +97,7 @@ pub(crate) fn register(hooks: &mut Hooks) {
     hooks.on(HookPoint::Sent, on_sent);
     hooks.on(HookPoint::Delivered, to_negative_priorities);
     hooks.on(HookPoint::Available, own_last_items);
-    hooks.on(HookPoint::Resumed, |cx, _| cx.sid.into_iter().for_each(|sid| retry_query(cx, sid)));
+    hooks.on(HookPoint::Resumed, |cx, _| cx.sid.into_iter().for_each(|sid| repeat_query(cx, sid, OPEN_MAX)));
     hooks.filter(Filter::Probe, request_last_items);
     hooks.filter(Filter::ToAccount, on_subscription_approved);
     hooks.filter(Filter::ToClient, filter);
@@ -156,7 +158,13 @@ fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 
 /// Repeats the query to a connected client, unless it has answered or a query is open.
 fn retry_query(cx: &mut Cx<'_, '_>, sid: u64) {
-    let is_asked = cx.session.transient().existing().is_some_and(|Queries(all)| all.contains_key(&sid));
+    repeat_query(cx, sid, 1);
+}
+
+/// As [`retry_query`], while fewer than `open_max` queries are open.
+fn repeat_query(cx: &mut Cx<'_, '_>, sid: u64, open_max: usize) {
+    let query = cx.session.transient().existing().and_then(|Queries(all)| all.get(&sid));
+    let is_asked = query.is_some_and(|query| query.open >= open_max);
     let Some(client) = cx.session.resource(sid).filter(|client| !is_asked && client.is_attached()) else {
         return;
     };

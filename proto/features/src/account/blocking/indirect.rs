@@ -37,17 +37,40 @@ pub(super) fn real_address<'a>(session: &'a Session, occupant: &Jid) -> Option<&
     occupants.0.iter().find(|(known, _)| known == occupant).map(|(_, real)| real)
 }
 
-/// Remembers whether the presence of an occupant shows a blocked address (XEP-0045 §7.2.3).
+/// The newest occupants of remote rooms whose presence has shown a real address. A later block applies to them.
+/// Local rooms need no such list, because they mark each private message with its sender.
+#[derive(Clone, Debug, Default)]
+struct RemoteOccupants(BlockedOccupants);
+
+/// Remembers the real address that the presence of an occupant shows (XEP-0045 §7.2.3).
 pub(super) fn record_occupant(cx: &mut Cx<'_, '_>, presence: &Stanza) {
     let Some(occupant) = presence.from.as_ref().filter(|_| presence.facts.contains(Facts::MUC_USER)) else {
         return;
     };
+    let is_remote = cx.env.options.host(occupant.domain().as_str()).is_none();
+    if !is_remote && cx.session.features.get::<Blocked>().is_none() || cx.session.is_from_stranger(presence) {
+        return;
+    }
     let shows_address = presence.kind == Kind::Presence(PresenceType::Available)
         && presence.inner.windows(3).any(|bytes| bytes == b"jid");
     let x = shows_address.then(|| presence.child("x", ns::MUC_USER)).flatten();
-    let real = x.iter().flat_map(|x| addresses(x, "jid")).find(|real| is_blocked(cx.session, real));
-    if real.as_ref() != real_address(cx.session, occupant) && !cx.session.is_from_stranger(presence) {
+    let real = x.as_ref().and_then(|x| addresses(x, "jid").next());
+    if is_remote {
+        let RemoteOccupants(known) = cx.session.transient().value();
+        known.apply((occupant.clone(), real.clone()));
+    }
+    let real = real.filter(|real| is_blocked(cx.session, real));
+    if real.as_ref() != real_address(cx.session, occupant) {
         cx.change::<BlockedOccupants>(&(occupant.clone(), real));
+    }
+}
+
+/// Records the occupants of remote rooms that new entries of the list cover.
+pub(super) fn block_known_occupants(cx: &mut Cx<'_, '_>, new: &Blocked) {
+    let Some(RemoteOccupants(known)) = cx.session.transient().existing() else { return };
+    let covered: Vec<_> = known.0.iter().filter(|(_, real)| new.blocks(real)).cloned().collect();
+    for (occupant, real) in covered {
+        cx.change::<BlockedOccupants>(&(occupant, Some(real)));
     }
 }
 

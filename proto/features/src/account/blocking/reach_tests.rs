@@ -246,3 +246,20 @@ fn unblocking_a_domain_restores_the_presence_of_many_contacts() {
     world.wait(120);
     assert_eq!(world.outside.len(), PROBES_MAX + 1);
 }
+
+#[test]
+fn a_block_applies_to_an_occupant_who_is_in_a_remote_room_already() {
+    let (mut world, juliet, _) = verona();
+    join(&mut world, juliet, &format!("{FAR}/Juliet"));
+    let to = world.session(JULIET).unwrap().resources[0].jid.to_string();
+    let item = user_x(&format!("<item affiliation='none' role='participant' jid='{ROMEO}/orchard'/>"));
+    world.arrives(&format!("<presence from='{FAR}/R' to='{to}'>{item}</presence>"));
+    let private =
+        format!("<message from='{FAR}/R' to='{to}' type='chat'><body>{MARK}</body>{}</message>", user_x(""));
+    world.arrives(&private);
+    assert!(is_reached(&mut world, juliet));
+    let block = format!("<block xmlns='{}'><item jid='{ROMEO}'/></block>", ns::BLOCKING);
+    world.says(juliet, &format!("<iq type='set' id='b'>{block}</iq>"));
+    world.arrives(&private);
+    assert!(!is_reached(&mut world, juliet));
+}
