@@ -66,6 +66,9 @@ const token = readFileSync(`${dir}/node-0/data/admin-token`, "utf8").trim();
 const headers = { authorization: `Bearer ${token}`, "content-type": "application/json" };
 const body = JSON.stringify({ from: "juliet@localhost", days: 1 });
 const invitation = await (await fetch(`${site}/api/v1/invitations`, { method: "POST", headers, body })).json();
+// Juliet must get changes of her roster also after a reload.
+await juliet.reload();
+await sees(juliet, "Is it even so?");
 const nurse = await context.newPage();
 await nurse.goto(invitation.page);
 await nurse.waitForSelector("svg.qr");
@@ -74,6 +77,7 @@ await nurse.fill("#username", "nurse");
 await nurse.fill("#password", 'the "County" <Paris>');
 await nurse.press("#password", "Enter");
 await nurse.waitForSelector('.open-chat:has-text("juliet")');
+await juliet.waitForSelector('.open-chat:has-text("nurse")');
 await say(nurse, "Madam!");
 await show(juliet, "nurse");
 await sees(juliet, "Madam!");

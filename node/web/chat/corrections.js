@@ -12,6 +12,7 @@ export function correct(_converse, hasOmemo) {
   showUploadErrors(_converse.exports.Message.prototype, _converse.exports.MUCMessage.prototype);
   listOccupantsOnce(_converse.exports.MUCOccupants.prototype);
   keepMessageHandlers(api);
+  requestRoster(_converse);
   if (hasOmemo) noticeNewDevices(_converse);
   loadFilesEarly(api, hasOmemo);
 }
@@ -85,6 +86,11 @@ function keepMessageHandlers(api) {
     const present = handlers().map(({ handler }) => String(handler));
     api.connection.get().addHandlers.push(...first.filter(({ handler }) => !present.includes(String(handler))));
   });
+}
+
+/** After a reload Converse.js would use its cached roster. The server sends changes only to sessions that have requested the roster. */
+function requestRoster(_converse) {
+  _converse.api.listen.on("beforeResourceBinding", () => _converse.session?.save("roster_cached", false));
 }
 
 /** Converse.js checks only once whether a contact has OMEMO, when the conversation opens. */
