@@ -149,7 +149,7 @@ impl<M: Message> Cluster<M> {
     /// The time limit of [`Cluster::leave`], which may have to wait for other nodes that leave or join.
     pub const LEAVING_TIME_MAX: Duration = Duration::from_secs(20);
 
-    /// Binds the listeners, starts the cluster's thread, and begins to enter the view as [`State::AwaitingDomain`]. The call
+    /// Binds the listeners, starts the cluster's thread, and begins to enter the view as [`State::Joining`]. The call
     /// does not wait for the register; an unreachable store is tried again. Each peer's messages are read and written
     /// on one of `threads`, or on the cluster's own thread if the list is empty.
     ///

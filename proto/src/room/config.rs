@@ -179,7 +179,7 @@ impl Whois {
 
 impl Config {
     /// The initial configuration of a new room. The room becomes persistent when it is unlocked: see
-    /// [`super::opening`].
+    /// [`super::unlock`].
     pub(super) fn initial(options: &Options) -> Self {
         let rooms = &options.rooms;
         Self {

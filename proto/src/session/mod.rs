@@ -124,7 +124,7 @@ pub enum Input {
         /// The session.
         request: SessionRequest,
         /// Another connection holds the requested session. The requesting connection was informed and has confirmed
-        /// that it still exists ([`ToSocket::HeldBy`](crate::machine::ToSocket::AskAgain)).
+        /// that it still exists ([`ToSocket::HeldBy`](crate::machine::ToSocket::HeldBy)).
         instead_of: Option<SocketId>,
     },
     /// A client of this account sent a stanza. `from` is not set yet.

@@ -94,7 +94,7 @@ pub enum Input<'a> {
     TokensSaved(Result<(), StoreError>),
     /// The answer to [`Effect::SaveKeys`]: whether the account still has the same password.
     KeysSaved(Result<bool, StoreError>),
-    /// The answer to [`Effect::DeriveKeys`].
+    /// The answer to [`Effect::Derive`].
     Derived(Derived),
     /// The answer to [`Effect::VerifyPassword`]: whether the password is correct.
     PasswordVerified(Result<bool, StoreError>),

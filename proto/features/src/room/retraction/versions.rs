@@ -28,9 +28,9 @@ const READS_MAX: u32 = 160;
 pub struct Version {
     /// The id in the archive.
     pub id: u64,
-    /// The ids by which a correction can name it, each as a [`reference`].
+    /// The ids by which a correction can name it, each as a [`reference()`].
     pub names: Vec<String>,
-    /// The message that it corrects, as a [`reference`].
+    /// The message that it corrects, as a [`reference()`].
     pub corrects: Option<String>,
     /// The parts that its tombstone keeps. `None`: the message is a tombstone already, or a notice of the room.
     pub tombstone_base: Option<Stanza>,
