@@ -115,8 +115,7 @@ fn is_blocked(session: &Session, jid: &Jid) -> bool {
 
 /// Whether the address is blocked, or is an occupant whose presence has shown a blocked address.
 pub(super) fn is_blocked_sender(session: &Session, from: &Jid) -> bool {
-    is_blocked(session, from)
-        || indirect::real_address(session, from).is_some_and(|real| is_blocked(session, real))
+    is_blocked(session, from) || indirect::is_blocked_occupant(session, from)
 }
 
 /// §3.5: the user learns that the address is blocked.

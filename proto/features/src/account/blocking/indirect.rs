@@ -32,9 +32,14 @@ impl State for BlockedOccupants {
     }
 }
 
-pub(super) fn real_address<'a>(session: &'a Session, occupant: &Jid) -> Option<&'a Jid> {
+fn real_address<'a>(session: &'a Session, occupant: &Jid) -> Option<&'a Jid> {
     let occupants = session.features.get::<BlockedOccupants>()?;
     occupants.0.iter().find(|(known, _)| known == occupant).map(|(_, real)| real)
+}
+
+/// Whether the presence of this occupant has shown an address that is blocked now.
+pub(super) fn is_blocked_occupant(session: &Session, occupant: &Jid) -> bool {
+    real_address(session, occupant).is_some_and(|real| is_blocked(session, real))
 }
 
 /// The newest occupants of remote rooms whose presence has shown a real address. A later block applies to them.
@@ -84,7 +89,7 @@ pub(super) fn has_blocked_author(
     let Some(from) = &stanza.from else { return false };
     let kind = match stanza.kind {
         Kind::Presence(_) | Kind::Message(MessageType::Groupchat) => return false,
-        _ if real_address(session, from).is_some_and(|real| is_blocked(session, real)) => return true,
+        _ if is_blocked_occupant(session, from) => return true,
         Kind::Iq(_) => return false,
         Kind::Message(kind) => kind,
     };
