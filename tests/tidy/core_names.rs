@@ -3,8 +3,11 @@
 use super::{assert_none, root, sources};
 
 /// Features whose names are also common words, or parts of the core. Only their namespaces are checked.
-/// The core has the types that other layers share with some of them: outcomes of push and the count of sleeping devices for
-/// metrics, signed upload URLs for HTTP, STUN and TURN settings, and the mark of a new account for notices.
+/// The core has some types of these features, because other layers use them:
+/// - Metrics use the outcomes of push notifications and the count of sleeping devices.
+/// - HTTP uses the signed upload URLs.
+/// - The configuration uses the STUN and TURN settings.
+/// - The creation of an account sets the mark that `notices` reads.
 const COMMON_WORDS: &str = "archive blocking caps client_state delay disco interests notices ping private pubsub push register reports sleep time upload version";
 
 /// The beginning of a path, what its files may name, and the reason. An empty path stands for the whole core.
