@@ -17,6 +17,7 @@ const PAGES: &[Page] = pages![
     "settings" "Settings" "muster.toml",
     "operations" "Operations" "docs/operations.md",
     "kubernetes" "Kubernetes" "docs/kubernetes.md",
+    "proxies" "Load balancers and proxies" "docs/proxies.md",
     "web" "Web" "docs/web.md",
     "accounts" "Accounts" "docs/accounts.md",
     "invitations" "Invitations" "docs/invitations.md",

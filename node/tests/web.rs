@@ -4,6 +4,8 @@
 
 #[path = "../src/embedded.rs"]
 mod embedded;
+#[path = "web/proxies.rs"]
+mod proxies;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -16,13 +18,17 @@ use openssl::ssl::{SslConnector, SslMethod, SslStream, SslVerifyMode};
 
 const OPEN: &str = "<open xmlns='urn:ietf:params:xml:ns:xmpp-framing' to='capulet.lit' version='1.0'/>";
 
-/// A node with an HTTP listener in the clear, and one with TLS.
-fn node(folder: &std::path::Path) -> (Running, SocketAddr, SocketAddr) {
+fn write_certificate(folder: &std::path::Path) {
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = rcgen::CertificateParams::new(vec!["capulet.lit".to_owned()]).unwrap();
     std::fs::write(folder.join("tls.crt"), certificate.self_signed(&key).unwrap().pem()).unwrap();
     std::fs::write(folder.join("tls.key"), key.serialize_pem()).unwrap();
     std::fs::set_permissions(folder.join("tls.key"), PermissionsExt::from_mode(0o600)).unwrap();
+}
+
+/// A node with an HTTP listener in the clear, and one with TLS.
+fn node(folder: &std::path::Path) -> (Running, SocketAddr, SocketAddr) {
+    write_certificate(folder);
     // Held until it is written down; a test is over before another program could want it.
     let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let text = format!(

@@ -13,10 +13,10 @@ use openssl::x509::X509;
 use super::calls;
 use super::error::ConfigErrors;
 use super::peers;
+use super::proxies;
 use super::receivers;
 use super::secret::{self, read_secret};
 use super::sections::{Kind, Listener, ListenerTls, Sections};
-use super::service::Service;
 use super::upload;
 
 /// Checks all sections, and returns the options of the domains.
@@ -101,12 +101,12 @@ fn listeners(sections: &Sections, errors: &mut ConfigErrors) {
             let message = format!("{address} is also the address of listener {other}");
             errors.at(&format!("{path}.address"), message, "use another port");
         }
-        let in_clear = listener.encryption() == ListenerTls::None && !address.ip().is_loopback();
+        let in_clear = listener.encryption() == ListenerTls::None && !listener.is_local();
         if listener.kind == Kind::Client && in_clear {
             errors.at(
                 &format!("{path}.tls"),
                 format!("\"none\" on {address} would carry passwords in the clear"),
-                "use \"starttls\" or \"direct\", or a loopback address",
+                "use \"starttls\" or \"direct\", or a loopback address without proxies",
             );
         }
         if listener.kind == Kind::Component && listener.encryption() == ListenerTls::StartTls {
@@ -117,6 +117,7 @@ fn listeners(sections: &Sections, errors: &mut ConfigErrors) {
             http(listener, &path, in_clear, errors);
         }
         keys_of_kind(listener, &path, errors);
+        proxies::check(listener, &path, errors);
         if listener.kind == Kind::Server && listener.encryption() == ListenerTls::None {
             errors.at(
                 &format!("{path}.tls"),
@@ -137,7 +138,10 @@ fn keys_of_kind(listener: &Listener, path: &str, errors: &mut ConfigErrors) {
     const KEYS: [(&[&str], &[Kind]); 3] = [
         (&["serves", "hosts", "origins", "websockets"], &[Kind::Http]),
         (&["connections_max", "threads"], &[Kind::Http, Kind::Upload]),
-        (&["tls"], &[Kind::Http, Kind::Upload, Kind::Client, Kind::Component, Kind::Server]),
+        (
+            &["tls", "proxies", "proxy_protocol"],
+            &[Kind::Http, Kind::Upload, Kind::Client, Kind::Component, Kind::Server],
+        ),
     ];
     for key in KEYS.iter().filter(|(_, kinds)| !kinds.contains(&listener.kind)).flat_map(|(keys, _)| *keys) {
         let path = format!("{path}.{key}");
@@ -157,13 +161,11 @@ fn http(listener: &Listener, path: &str, in_clear: bool, errors: &mut ConfigErro
     if listener.encryption() == ListenerTls::StartTls {
         errors.at(&format!("{path}.tls"), "HTTP has no STARTTLS", "use \"direct\" or \"none\"");
     }
-    let secrets =
-        |service: &Service| service.is_for_users() || [Service::Admin, Service::Dashboard].contains(service);
-    if in_clear && listener.services().iter().any(secrets) {
+    if in_clear && listener.takes_secrets() && !listener.needs_proxy_tls() {
         errors.at(
             &format!("{path}.serves"),
             format!("on {} passwords would travel in the clear", listener.address),
-            "set tls = \"direct\", use a loopback address, or serve only manual, metrics and health here",
+            "set tls = \"direct\", use a loopback address or an HTTPS proxy (proxies, without proxy_protocol), or serve only manual, metrics and health here",
         );
     }
 }

@@ -12,6 +12,7 @@ mod load;
 mod node_id;
 mod origin;
 mod peers;
+mod proxies;
 mod receivers;
 mod retired;
 mod secret;

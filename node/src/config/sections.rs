@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use ipnet::IpNet;
 use muster_actors::storage::Config as Storage;
 use muster_proto::archive::Preference;
 use muster_proto::options::Limits;
@@ -108,6 +109,11 @@ pub struct Listener {
     pub tls: Option<ListenerTls>,
     /// Whether the limits for each IP address and `limits.logins_per_second_max` apply.
     pub rate_limited: bool,
+    /// The load balancers and reverse proxies that may name the address of a client.
+    #[serde(deserialize_with = "super::proxies::networks")]
+    pub proxies: Vec<IpNet>,
+    /// Whether each connection of a proxy begins with a PROXY header. Otherwise proxies use `X-Forwarded-For`.
+    pub proxy_protocol: bool,
     /// See [`Listener::connection_limit`]. Only for HTTP and uploads.
     pub connections_max: Option<usize>,
     /// The number of threads. Only for HTTP and uploads.
@@ -269,6 +275,8 @@ impl Default for Listener {
             address: SocketAddr::from(([0, 0, 0, 0], 0)),
             tls: None,
             rate_limited: true,
+            proxies: Vec::new(),
+            proxy_protocol: false,
             connections_max: None,
             threads: 1,
             serves: None,
@@ -341,12 +349,13 @@ impl Listener {
     }
 
     /// The services of this listener. The default on a loopback address is everything but the dashboard. On other
-    /// addresses it is the services for users, if they are encrypted, and health.
+    /// addresses, and behind proxies, it is the services for users, if they are encrypted, and health.
     pub fn services(&self) -> Vec<Service> {
         let is_default = |service: &Service| {
-            self.address.ip().is_loopback() && *service != Service::Dashboard
+            self.is_local() && *service != Service::Dashboard
                 || *service == Service::Health
-                || service.is_for_users() && self.encryption() != ListenerTls::None
+                || service.is_for_users()
+                    && (self.encryption() != ListenerTls::None || self.has_http_proxies())
         };
         match &self.serves {
             Some(services) => services.clone(),
@@ -356,7 +365,7 @@ impl Listener {
 
     /// Whether the command line of this machine reaches the admin API here.
     pub fn has_admin(&self) -> bool {
-        let is_plain = self.address.ip().is_loopback() && self.encryption() == ListenerTls::None;
+        let is_plain = self.is_local() && self.encryption() == ListenerTls::None;
         self.kind == Kind::Http && is_plain && self.services().contains(&Service::Admin)
     }
 }

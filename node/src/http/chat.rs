@@ -53,9 +53,7 @@ impl Settings {
         let urls = [&config.upload.url, &config.upload.bucket_url];
         let urls: Vec<_> = urls.into_iter().flatten().filter_map(|url| Url::parse(url).ok()).collect();
         let is_local = |url: &&Url| {
-            let has_url = |upload: &Listener| {
-                upload.address.ip().is_loopback() && url.port() == Some(upload.address.port())
-            };
+            let has_url = |upload: &Listener| upload.is_local() && url.port() == Some(upload.address.port());
             url.scheme() == "https"
                 && url.host_str() == Some("localhost")
                 && config.listeners(Kind::Upload).any(has_url)

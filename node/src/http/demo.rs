@@ -15,7 +15,7 @@ use crate::admin::users;
 
 /// The directory of the development cluster, if this node belongs to one and the request comes from this machine.
 pub(super) fn directory<'a>(request: &HttpRequest, site: &Site, shared: &'a Shared) -> Option<&'a Path> {
-    let is_local = site.settings.address.ip().is_loopback() && is_from_this_machine(request);
+    let is_local = site.settings.is_local() && is_from_this_machine(request);
     shared.access.cluster_directory.as_deref().filter(|_| is_local)
 }
 

@@ -5,6 +5,7 @@ pub mod assets;
 mod bodies;
 mod bosh;
 mod chat;
+mod clients;
 mod connection;
 mod dashboard;
 mod demo;
@@ -74,9 +75,11 @@ fn app(
     App::new()
         .app_data(Data::from(shared))
         .app_data(Data::from(site.clone()))
+        .app_data(site.clients.clone())
         .configure(|app| routes(app, &site))
         .wrap(from_fn(refuse_unknown_hosts))
         .wrap(from_fn(bodies::limit))
+        .wrap(from_fn(clients::identify))
         .wrap(security_headers())
 }
 

@@ -11,12 +11,12 @@ use actix_http::{HttpService, Protocol};
 use actix_service::{Service, ServiceFactory, fn_factory, fn_service, into_service, map_config};
 use actix_web::dev::{AppConfig, Server};
 use actix_web::{Error, HttpServer};
-use muster_actors::{KeyedSemaphore, network};
 use tokio::net::TcpStream;
 
 use super::connection::Connection;
 use super::site::Site;
 use super::{app, http2, websocket};
+use crate::config::ListenerTls;
 use crate::http::state::Shared;
 
 /// The timeout for the head of a request.
@@ -27,7 +27,7 @@ const CLOSING_TIME_MAX: Duration = Duration::from_secs(1);
 /// Serves a TCP listener. Its threads share one limit of connections.
 pub(super) fn tcp(listener: TcpListener, site: Arc<Site>, shared: Arc<Shared>) -> io::Result<Server> {
     let (threads, connections_max) = (site.settings.threads, site.settings.connection_limit());
-    let permits = KeyedSemaphore::fair(connections_max);
+    let is_encrypted = site.settings.encryption() != ListenerTls::None;
     let server =
         Server::build().workers(threads).max_concurrent_connections(connections_max.div_ceil(threads));
     let server = server.disable_signals().shutdown_timeout(1).listen("http", listener, move || {
@@ -44,26 +44,22 @@ pub(super) fn tcp(listener: TcpListener, site: Arc<Site>, shared: Arc<Shared>) -
             }))
             .finish(map_config(pages, |()| AppConfig::default()));
         let (http, site, shared) = (Rc::new(http), site.clone(), shared.clone());
-        let permits = permits.clone();
         fn_factory(move || {
             let (http, pages, site) = (http.clone(), app(site.clone(), shared.clone()), site.clone());
-            let permits = permits.clone();
             async move {
                 let http = Rc::new(http.new_service(()).await?);
                 let pages = map_config(pages, |()| AppConfig::default()).new_service(()).await?;
                 let pages = Rc::new(pages);
-                Ok::<_, ()>(into_service(move |tcp: TcpStream| {
+                Ok::<_, ()>(into_service(move |mut tcp: TcpStream| {
                     let (http, pages, site) = (http.clone(), pages.clone(), site.clone());
-                    let peer = tcp.peer_addr().ok();
-                    let permit = peer.and_then(|peer| permits.try_acquire(network(peer.ip())));
                     async move {
-                        let Some(_permit) = permit else { return Ok(()) };
-                        let tls = if site.is_secure { site.listener.context() } else { None };
+                        let Some((peer, _permit)) = site.clients.admit(&mut tcp).await else { return Ok(()) };
+                        let tls = if is_encrypted { site.listener.context() } else { None };
                         let connection = Connection::open(tcp, tls).await?;
                         if http2::is_chosen(connection.protocol()) {
-                            return Ok(http2::serve(connection, peer, &*pages).await?);
+                            return Ok(http2::serve(connection, Some(peer), &*pages).await?);
                         }
-                        http.call((connection, Protocol::Http1, peer)).await
+                        http.call((connection, Protocol::Http1, Some(peer))).await
                     }
                 }))
             }

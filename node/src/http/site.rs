@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use actix_web::dev::RequestHead;
 use actix_web::http::header::{HOST, HeaderMap, HeaderName, ORIGIN};
+use actix_web::web::Data;
 use muster_actors::ClientListener;
 use muster_proto::options::Limits;
 use url::{Position, Url};
 
+use super::clients::Clients;
 use super::{bosh, chat};
 use crate::config::{Config, Listener, ListenerTls, Service};
 
@@ -19,12 +21,14 @@ pub(crate) struct Site {
     hosts: Vec<String>,
     /// Other origins whose pages may connect.
     origins: Vec<String>,
-    /// Whether its connections are encrypted.
+    /// Whether its clients use TLS, which ends here or at a proxy.
     pub(crate) is_secure: bool,
     /// The limits of a stanza.
     pub(super) limits: Limits,
     /// The settings of the listener.
     pub(super) settings: Listener,
+    /// The addresses of its clients, and their limits.
+    pub(super) clients: Data<Clients>,
     /// The BOSH sessions of this listener.
     pub(super) sessions: bosh::Sessions,
     /// The origins of other nodes, to which the dashboard fails over.
@@ -47,9 +51,10 @@ impl Site {
             services: listener.services(),
             hosts: names.collect(),
             origins: origins.collect(),
-            is_secure: listener.encryption() != ListenerTls::None,
+            is_secure: listener.encryption() != ListenerTls::None || listener.needs_proxy_tls(),
             limits: config.options.limits.clone(),
             settings: listener.clone(),
+            clients: Data::new(Clients::new(listener)),
             sessions: bosh::Sessions::default(),
             peer_origins,
             chat: chat::Settings::new(config, listener),
@@ -66,6 +71,7 @@ impl Site {
             is_secure: false,
             limits: Limits::default(),
             settings: Listener::default(),
+            clients: Data::new(Clients::new(&Listener::default())),
             sessions: bosh::Sessions::default(),
             peer_origins: vec![],
             chat: chat::Settings::default(),

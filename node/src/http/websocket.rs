@@ -8,14 +8,15 @@ use actix_codec::Framed;
 use actix_http::Request;
 use actix_http::h1::Codec;
 use actix_web::dev::RequestHead;
-use actix_web::http::Method;
 use actix_web::http::header::{SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION};
+use actix_web::http::{Method, StatusCode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use muster_actors::System;
 use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
+use super::clients::{Refusal, TOO_MANY};
 use super::connection::Connection;
 use super::site::{Site, header_text};
 use crate::config::Service;
@@ -31,27 +32,25 @@ const GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// How long a client may take to read the answer.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// An HTTP status and an error message.
-type Refusal = (&'static str, &'static str);
-
 /// Answers a request for a WebSocket and gives the connection to the thread of an arbiter.
 pub(super) async fn upgrade(
-    request: Request,
+    mut request: Request,
     framed: Framed<Connection, Codec>,
     site: Arc<Site>,
     shared: Arc<Shared>,
 ) -> io::Result<()> {
     let parts = framed.into_parts();
     let mut connection = parts.io;
-    let accepted = accept(request.head(), &site).and_then(|answer| {
+    let accepted = site.clients.identify(request.head_mut()).and_then(|_permit| {
+        let answer = accept(request.head(), &site)?;
         // Nothing may follow the request before it is answered (RFC 6455 §4.1).
         if !parts.read_buf.is_empty() {
-            return Err(("400 Bad Request", "the client did not wait for the answer"));
+            return Err((StatusCode::BAD_REQUEST, "the client did not wait for the answer"));
         }
         let place = system_with_capacity(&shared).zip(request.peer_addr());
-        let (system, peer) = place.ok_or(("503 Service Unavailable", "this node accepts no clients now"))?;
-        let admitted = system.admit(peer, &site.listener);
-        let admitted = admitted.ok_or(("429 Too Many Requests", "too many connections from this address"))?;
+        let (system, peer) =
+            place.ok_or((StatusCode::SERVICE_UNAVAILABLE, "this node accepts no clients now"))?;
+        let admitted = system.admit(peer, &site.listener).ok_or(TOO_MANY)?;
         Ok((answer, system, admitted))
     });
     match accepted {
@@ -63,7 +62,8 @@ pub(super) async fn upgrade(
         }
         Err((status, why)) => {
             let answer = format!(
-                "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{why}\n",
+                "HTTP/1.1 {status}\r\nsec-websocket-version: 13\r\ncontent-type: text/plain\r\n\
+                 content-length: {}\r\nconnection: close\r\n\r\n{why}\n",
                 why.len() + 1
             );
             timeout(WRITE_TIME_MAX, connection.write_all(answer.as_bytes())).await??;
@@ -81,27 +81,24 @@ pub(super) fn system_with_capacity(shared: &Shared) -> Option<System> {
 fn accept(head: &RequestHead, site: &Site) -> Result<String, Refusal> {
     let headers = head.headers();
     if head.uri.path() != PATH || !site.serves(Service::Websocket) {
-        return Err(("404 Not Found", "there is no WebSocket here"));
+        return Err((StatusCode::NOT_FOUND, "there is no WebSocket here"));
     }
     if !site.allows_host(head) {
-        return Err(("421 Misdirected Request", "this server does not have this name"));
+        return Err((StatusCode::MISDIRECTED_REQUEST, "this server does not have this name"));
     }
     if !site.allows_origin(head) {
-        return Err(("403 Forbidden", "this web site may not connect: see origins in muster.toml"));
+        return Err((StatusCode::FORBIDDEN, "this web site may not connect: see origins in muster.toml"));
     }
     if head.method != Method::GET || header_text(headers, SEC_WEBSOCKET_VERSION) != Some("13") {
-        return Err((
-            "426 Upgrade Required\r\nsec-websocket-version: 13",
-            "only version 13 of WebSocket is supported",
-        ));
+        return Err((StatusCode::UPGRADE_REQUIRED, "only version 13 of WebSocket is supported"));
     }
     let mut offered = headers.get_all(SEC_WEBSOCKET_PROTOCOL).filter_map(|value| value.to_str().ok());
     if !offered.any(|value| value.split(',').any(|protocol| protocol.trim() == XMPP)) {
-        return Err(("400 Bad Request", "the WebSocket must offer the subprotocol xmpp"));
+        return Err((StatusCode::BAD_REQUEST, "the WebSocket must offer the subprotocol xmpp"));
     }
     let key = header_text(headers, SEC_WEBSOCKET_KEY)
         .filter(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == 16));
-    let Some(key) = key else { return Err(("400 Bad Request", "sec-websocket-key is not valid")) };
+    let Some(key) = key else { return Err((StatusCode::BAD_REQUEST, "sec-websocket-key is not valid")) };
     let hash = openssl::sha::sha1(format!("{key}{GUID}").as_bytes());
     Ok(format!(
         "HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: Upgrade\r\n\

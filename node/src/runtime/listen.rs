@@ -18,6 +18,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 
 use crate::runtime::error::StartError;
+use crate::runtime::proxy_protocol::PendingHeaders;
 
 /// The number of connections that the kernel queues until they are accepted.
 const BACKLOG: u32 = 4096;
@@ -116,6 +117,9 @@ pub trait AdmissionPolicy: 'static {
     /// once, so that the clients try another node.
     fn is_full(&self, waiting: usize) -> bool;
 
+    /// Whether a connection from this address begins with a PROXY header, which names the client.
+    fn is_proxy(&self, peer: SocketAddr) -> bool;
+
     /// A permit for a connection from this address, and its delay. `None` refuses the connection.
     fn admit(&self, peer: SocketAddr) -> Option<(Self::Permit, Duration)>;
 
@@ -140,9 +144,11 @@ pub async fn accept_all<A: AdmissionPolicy>(listener: TcpListener, admission: A)
     let admission = Rc::new(admission);
     // The tasks end with this future.
     let mut delayed = JoinSet::new();
+    let mut pending = PendingHeaders::default();
     loop {
         while delayed.try_join_next().is_some() {}
-        match listener.accept().await.and_then(|(socket, peer)| Ok((socket.into_std()?, peer))) {
+        let next = next_client(&listener, &mut pending, &*admission).await;
+        match next.and_then(|(socket, peer)| Ok((socket.into_std()?, peer))) {
             Ok(_) if admission.is_full(delayed.len()) => {
                 report_error(&"clients use all available file descriptors")
             }
@@ -170,6 +176,25 @@ pub async fn accept_all<A: AdmissionPolicy>(listener: TcpListener, admission: A)
             }
             Err(_) => counter!("muster_accept_errors_total").increment(1),
         }
+    }
+}
+
+/// The next connection whose client is known. Connections with a header go first, so a backlog stays in the kernel.
+async fn next_client(
+    listener: &TcpListener,
+    pending: &mut PendingHeaders,
+    admission: &impl AdmissionPolicy,
+) -> io::Result<(tokio::net::TcpStream, SocketAddr)> {
+    loop {
+        let (socket, peer) = tokio::select! {
+            biased;
+            Some(connection) = pending.next() => return Ok(connection),
+            accepted = listener.accept() => accepted?,
+        };
+        if !admission.is_proxy(peer) {
+            return Ok((socket, peer));
+        }
+        pending.push(socket, peer);
     }
 }
 
@@ -221,6 +246,10 @@ mod tests {
 
         fn is_full(&self, _: usize) -> bool {
             self.is_full
+        }
+
+        fn is_proxy(&self, _: SocketAddr) -> bool {
+            false
         }
 
         fn admit(&self, _: SocketAddr) -> Option<((), Duration)> {

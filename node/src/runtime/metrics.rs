@@ -32,6 +32,7 @@ pub fn start() {
 
 fn describe() {
     super::listen::describe();
+    super::proxy_protocol::describe();
     super::events::describe();
     describe_gauge!("muster_build_info", Unit::Count, "Always 1; its label is the version of the software.");
     describe_gauge!(

@@ -9,5 +9,6 @@ pub(crate) mod file_store;
 pub(crate) mod listen;
 pub(crate) mod log;
 pub(crate) mod metrics;
+pub(crate) mod proxy_protocol;
 pub(crate) mod setup;
 pub(crate) mod tls;

@@ -220,6 +220,7 @@ fn bind_all(config: &Config, kind: Kind) -> Result<Vec<StdListener>, StartError>
 struct Acceptor {
     system: System,
     listener: Arc<ClientListener>,
+    settings: Listener,
     /// The maximum number of connections.
     connections_max: usize,
 }
@@ -229,6 +230,10 @@ impl listen::AdmissionPolicy for Acceptor {
 
     fn is_full(&self, waiting: usize) -> bool {
         self.system.connections() + waiting >= self.connections_max
+    }
+
+    fn is_proxy(&self, peer: SocketAddr) -> bool {
+        self.settings.is_proxy(peer.ip())
     }
 
     fn admit(&self, peer: SocketAddr) -> Option<(Admission, Duration)> {
@@ -284,7 +289,7 @@ fn streams(config: &Config) -> impl Iterator<Item = (&Listener, Profile)> {
 }
 
 /// The listeners for streams, bound and not yet accepting.
-struct ClientListeners(Vec<(Kind, TcpListener, Arc<ClientListener>)>);
+struct ClientListeners(Vec<(Listener, TcpListener, Arc<ClientListener>)>);
 
 impl ClientListeners {
     fn bind(config: &Config) -> Result<Self, StartError> {
@@ -301,22 +306,25 @@ impl ClientListeners {
             let context = if profile == Profile::Server { &servers } else { &context };
             let client_listener =
                 ClientListener::new(tls, listener.rate_limited, context.clone()).with_profile(profile);
-            Ok((listener.kind, bind(listener)?, Arc::new(client_listener)))
+            Ok((listener.clone(), bind(listener)?, Arc::new(client_listener)))
         });
         bound.collect::<Result<_, _>>().map(Self)
     }
 
     fn addresses(&self) -> Vec<(Kind, SocketAddr)> {
-        self.0.iter().filter_map(|(kind, socket, _)| Some((*kind, socket.local_addr().ok()?))).collect()
+        self.0
+            .iter()
+            .filter_map(|(settings, socket, _)| Some((settings.kind, socket.local_addr().ok()?)))
+            .collect()
     }
 
     /// Starts to accept.
     fn accept(self, system: &System) -> Vec<Arc<ClientListener>> {
         let connections_max = listen::connections_max();
         let mut listeners = Vec::new();
-        for (_, socket, listener) in self.0 {
+        for (settings, socket, listener) in self.0 {
             listeners.push(listener.clone());
-            let acceptor = Acceptor { system: system.clone(), listener, connections_max };
+            let acceptor = Acceptor { system: system.clone(), listener, settings, connections_max };
             actix_rt::spawn(listen::accept_all(socket, acceptor));
         }
         listeners

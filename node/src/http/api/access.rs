@@ -82,7 +82,7 @@ pub(super) async fn check(
         Ok(caller) => caller,
         Err(refused) => return Ok(request.into_response(refused.error_response())),
     };
-    let method = request.method().clone();
+    let (peer, method) = (request.peer_addr().map(|peer| peer.ip()), request.method().clone());
     // The token of an invitation is a secret.
     let path = match request.match_info().get("token") {
         Some(_) => format!("{}{}", super::PATH, operation.path),
@@ -103,7 +103,7 @@ pub(super) async fn check(
     let change = actix_rt::spawn(async move {
         let answer = answer.await;
         let status = answer.as_ref().map_or(StatusCode::INTERNAL_SERVER_ERROR, ServiceResponse::status);
-        caller.audit(&method, &path, status);
+        caller.audit(peer, &method, &path, status);
         answer
     });
     change.await.map_err(ErrorInternalServerError)?

@@ -1,6 +1,7 @@
 //! The authenticated sender of a request: its rights, and the audit log of its changes.
 
 use std::cell::RefCell;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -116,11 +117,12 @@ impl Caller {
         self.subjects.borrow_mut().push(address);
     }
 
-    /// Writes the audit log of the request.
-    pub(super) fn audit(&self, method: &Method, path: &str, status: StatusCode) {
+    /// Writes the audit log of the request. A request on the Unix socket has no `peer`.
+    pub(super) fn audit(&self, peer: Option<IpAddr>, method: &Method, path: &str, status: StatusCode) {
+        let peer = peer.map(tracing::field::display);
         let log = |subject: Option<String>| {
             let (who, status) = (self.name(), status.as_u16());
-            tracing::info!(target: "muster::audit", who, %method, path, subject, status, "administration");
+            tracing::info!(target: "muster::audit", who, %method, path, subject, status, peer, "administration");
         };
         let subjects = self.subjects.take();
         if subjects.is_empty() {

@@ -9,12 +9,13 @@ use actix_http::{HttpService, Protocol};
 use actix_service::{Service, ServiceFactory, fn_factory, into_service, map_config};
 use actix_web::App;
 use actix_web::dev::{AppConfig, Server};
+use actix_web::middleware::from_fn;
 use actix_web::web::Data;
-use muster_actors::{KeyedSemaphore, network};
 use tokio::net::TcpStream;
 
 use super::{Files, requests};
 use crate::config::Listener;
+use crate::http::clients::{self, Clients};
 use crate::http::{Connection, security_headers};
 use crate::runtime::tls::CurrentContext;
 
@@ -33,30 +34,31 @@ pub(super) fn start(
     tls: Option<CurrentContext>,
 ) -> io::Result<Server> {
     let (threads, connections_max) = (settings.threads, settings.connection_limit());
-    let is_loopback = settings.address.ip().is_loopback();
-    let permits = KeyedSemaphore::fair(connections_max);
+    let is_local = settings.is_local();
+    let clients = Data::new(Clients::new(settings));
     let server =
         Server::build().workers(threads).max_concurrent_connections(connections_max.div_ceil(threads));
     let server = server.disable_signals().shutdown_timeout(1).listen("upload", listener, move || {
-        let (files, tls, permits) = (files.clone(), tls.clone(), permits.clone());
+        let (files, tls, clients) = (files.clone(), tls.clone(), clients.clone());
         fn_factory(move || {
-            let app = App::new().app_data(files.clone()).configure(requests::routes).wrap(security_headers());
+            let app =
+                App::new().app_data(files.clone()).app_data(clients.clone()).configure(requests::routes);
+            let app = app.wrap(from_fn(clients::identify)).wrap(security_headers());
             let http = HttpService::build()
                 .client_request_timeout(HEAD_TIME_MAX)
                 .client_disconnect_timeout(CLOSING_TIME_MAX)
                 .finish(map_config(app, |()| AppConfig::default()));
-            let (permits, tls) = (permits.clone(), tls.clone());
+            let (clients, tls) = (clients.clone(), tls.clone());
             async move {
                 let http = Rc::new(http.new_service(()).await?);
-                Ok::<_, ()>(into_service(move |tcp: TcpStream| {
+                Ok::<_, ()>(into_service(move |mut tcp: TcpStream| {
                     let (http, tls) = (http.clone(), tls.as_ref().map(|context| context.load_full()));
-                    let peer = tcp.peer_addr().ok();
-                    let permit = peer.and_then(|peer| permits.try_acquire(network(peer.ip())));
+                    let clients = clients.clone();
                     async move {
-                        let Some(_permit) = permit else { return Ok(()) };
-                        let is_clear = is_loopback && tls.is_some() && !begins_with_tls(&tcp).await?;
+                        let Some((peer, _permit)) = clients.admit(&mut tcp).await else { return Ok(()) };
+                        let is_clear = is_local && tls.is_some() && !begins_with_tls(&tcp).await?;
                         let tls = tls.filter(|_| !is_clear);
-                        http.call((Connection::open(tcp, tls).await?, Protocol::Http1, peer)).await
+                        http.call((Connection::open(tcp, tls).await?, Protocol::Http1, Some(peer))).await
                     }
                 }))
             }
