@@ -6,6 +6,7 @@ pub(crate) mod dev_cluster;
 pub(crate) mod health;
 pub(crate) mod invitations;
 pub(crate) mod member_events;
+pub(crate) mod password_links;
 pub(crate) mod queued_messages;
 pub(crate) mod rpc;
 pub(crate) mod sessions;

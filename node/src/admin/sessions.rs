@@ -20,6 +20,8 @@ use muster_proto::store::{Query, Reply, StoreError, Write};
 use openssl::sha::sha256;
 use serde::{Deserialize, Serialize};
 
+use super::password_links;
+
 /// The time until an administrator has to log in again, in seconds.
 pub(crate) const SESSION_SECONDS: u32 = 8 * 60 * 60;
 /// The number of sessions of one account. A further login ends the oldest session.
@@ -29,7 +31,7 @@ const CACHE_MILLIS: u64 = 5 * 60 * 1_000;
 /// The number of cached sessions. A further one replaces the least recently used.
 const CACHED_MAX: usize = 1_024;
 
-/// The content of the cookie. The store has only a hash of it.
+/// The content of the cookie, or the token of a password link. The store has only a hash of it.
 #[derive(Clone)]
 pub(crate) struct SessionToken {
     pub(crate) account: BareJid,
@@ -58,11 +60,12 @@ impl SessionToken {
     }
 
     /// A hash of the keys and the state of the account.
-    fn fingerprint(&self, credentials: &Credentials) -> String {
+    pub(super) fn fingerprint(&self, credentials: &Credentials) -> String {
         self.hash(&serde_json::to_vec(credentials).expect("keys are plain data"))
     }
 
-    fn hash(&self, bytes: &[u8]) -> String {
+    /// A hash of the token together with these bytes.
+    pub(super) fn hash(&self, bytes: &[u8]) -> String {
         let account = sha256(self.account.as_str().as_bytes());
         URL_SAFE_NO_PAD.encode(sha256(&[account, sha256(bytes), self.secret].concat()))
     }
@@ -117,6 +120,7 @@ impl SessionStore {
             Err(StoreError::Unavailable(_)) => {}
             reply => {
                 let mut others = if let Reply::Map(fields) = reply? { fields } else { vec![] };
+                others.retain(|(id, _)| id != password_links::FIELD);
                 others.sort_by_cached_key(|(_, json)| Reverse(read(json).map(|other| other.expires)));
                 let oldest = others.into_iter().skip(SESSIONS_MAX - 1);
                 let mut writes: Vec<_> = oldest.map(|(id, _)| Write::RemoveField(key(), id)).collect();

@@ -50,6 +50,9 @@ pub enum UserError {
     /// The account does not exist.
     #[error("{0} does not exist")]
     Unknown(BareJid),
+    /// The account is disabled.
+    #[error("{0} is disabled; enable it first")]
+    Disabled(BareJid),
     /// The password cannot be used.
     #[error("the password of {0} cannot be used: {1}")]
     Password(BareJid, String),
@@ -75,6 +78,12 @@ pub struct Users {
 }
 
 impl Users {
+    /// The accounts of all domains of a running node.
+    pub(crate) fn of_node(system: &System) -> Self {
+        let domains = system.options().domains.iter().map(|domain| domain.name.clone()).collect();
+        Self { host: system.accounts(), domains, iterations: system.iterations() }
+    }
+
     /// The addresses of all accounts, sorted.
     ///
     /// # Errors

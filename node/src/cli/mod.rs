@@ -10,6 +10,8 @@ macro_rules! say {
 
 mod archive;
 mod cluster;
+mod generate;
+mod init;
 mod password;
 mod remote;
 pub(crate) mod serve;
@@ -44,11 +46,13 @@ pub struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Write the configuration and the secrets of a new server, and create its first administrator
+    Init(Box<init::Init>),
     /// Run a node in the foreground until SIGTERM (drains, then exits). SIGHUP reloads certificates and the log level
     Serve(ConfigFile),
     /// Report every error in a configuration, with its fix
     Check(ConfigFile),
-    /// Accounts: add, invite, remove, password, list, import
+    /// Accounts: add, invite, remove, password, reset-link, list, import
     #[command(subcommand)]
     User(user::Command),
     /// Message archives: sizes, export of a user's data, removal
@@ -64,6 +68,9 @@ enum Command {
     Up(up::Up),
     /// Stop a cluster that `muster up --detach` started
     Down(up::Down),
+    /// Print the completions for a shell, or write the man pages
+    #[command(subcommand)]
+    Generate(generate::Command),
     /// Print the version
     Version,
 }
@@ -90,6 +97,7 @@ enum Failure {
 /// Runs the command, and returns its exit code.
 pub fn run(cli: Cli) -> ExitCode {
     let done = match cli.command {
+        Command::Init(init) => init::run(&init),
         Command::Serve(file) => serve::serve(&file),
         Command::Check(file) => serve::check(&file),
         Command::User(command) => user::run(command),
@@ -98,6 +106,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Node(command) => cluster::run_node(command),
         Command::Up(up) => up::up(&up),
         Command::Down(down) => up::down(&down),
+        Command::Generate(command) => generate::run(command),
         Command::Version => {
             say!("muster {}", env!("CARGO_PKG_VERSION"));
             Ok(())

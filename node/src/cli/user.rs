@@ -13,6 +13,7 @@ use super::password::PasswordSource;
 use super::remote::Remote;
 use super::{ConfigFile, Failure, to_failure};
 use crate::admin::invitations::{self, Links, NewInvitation};
+use crate::admin::password_links::{self, OPERATOR, PasswordLink};
 use crate::admin::users::{self, UserError, Users};
 use crate::config::Config;
 use crate::http::api::NewAccount;
@@ -42,6 +43,13 @@ pub(super) enum Command {
         jid: String,
         #[command(flatten)]
         password: PasswordSource,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
+    /// Create a link at which a user chooses a new password; it works once, for 24 hours
+    ResetLink {
+        /// The address of the account
+        jid: String,
         #[command(flatten)]
         file: ConfigFile,
     },
@@ -81,6 +89,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Add { jid, password, file } => add(&file.load()?, &jid, password.read()?),
         Command::Remove { jid, file } => remove(&file.load()?, &jid),
         Command::Password { jid, password, file } => set_password(&file.load()?, &jid, password.read()?),
+        Command::ResetLink { jid, file } => reset_link(&file.load()?, &jid),
         Command::Invite { name, from, domain, days, file } => {
             invite(&file.load()?, &NewInvitation { name, from, domain, days })
         }
@@ -118,6 +127,22 @@ fn set_password(config: &Config, jid: &str, password: String) -> Result<(), Fail
         None => drop(with_users(config, async |users| users.set_password(jid, &password).await)?),
     }
     say!("{jid}: has a new password");
+    Ok(())
+}
+
+fn reset_link(config: &Config, jid: &str) -> Result<(), Failure> {
+    let link: PasswordLink = match Remote::find(config)? {
+        Some(node) => {
+            let answer = node.post_text(&format!("/accounts/{}/password-link", uri::encode(jid)), "")?;
+            serde_json::from_value(answer.into_result()?).map_err(to_failure)?
+        }
+        None => with_users(config, async |users| password_links::create(&users, jid, OPERATOR).await)?,
+    };
+    say!("{}", link.url);
+    say!("valid once, until {}", link.expires);
+    if link.url.starts_with('/') {
+        say!("the domain has no web_url: put the address of the web chat before this path");
+    }
     Ok(())
 }
 
@@ -186,7 +211,7 @@ fn import(config: &Config, file: &Path) -> Result<(), Failure> {
 }
 
 /// Runs an operation on accounts directly in the store, for when no local node runs.
-fn with_users<T>(
+pub(super) fn with_users<T>(
     config: &Config,
     work: impl AsyncFnOnce(Users) -> Result<T, UserError>,
 ) -> Result<T, Failure> {

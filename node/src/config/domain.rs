@@ -11,6 +11,7 @@ use url::Url;
 use super::error::ConfigErrors;
 use super::sections::Sections;
 use super::upload::Store;
+use super::urls::host_of;
 
 /// A `[[domain]]` entry before validation. [`options::Domain`] documents the fields.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -50,6 +51,13 @@ impl Default for Domain {
             web_url: String::new(),
             contacts: BTreeMap::new(),
         }
+    }
+}
+
+impl Domain {
+    /// The host names at which browsers load the pages of this domain.
+    pub(super) fn web_hosts(&self) -> impl Iterator<Item = String> {
+        [&format!("https://{}", self.name), &self.web_url].map(|url| host_of(url)).into_iter().flatten()
     }
 }
 

@@ -348,11 +348,11 @@ impl Listener {
         })
     }
 
-    /// The services of this listener. The default on a loopback address is everything but the dashboard. On other
+    /// The services of this listener. The default on a loopback address is everything but the dashboard and uploads. On other
     /// addresses, and behind proxies, it is the services for users, if they are encrypted, and health.
     pub fn services(&self) -> Vec<Service> {
         let is_default = |service: &Service| {
-            self.is_local() && *service != Service::Dashboard
+            self.is_local() && ![Service::Dashboard, Service::Upload].contains(service)
                 || *service == Service::Health
                 || service.is_for_users()
                     && (self.encryption() != ListenerTls::None || self.has_http_proxies())

@@ -12,6 +12,8 @@ pub enum Service {
     Websocket,
     /// XMPP over BOSH (XEP-0206).
     Bosh,
+    /// Uploads and downloads of files (XEP-0363), at the host name of `upload.url`.
+    Upload,
     /// The manual of this version.
     Manual,
     /// The HTTP API for administration, which the command line uses.
@@ -26,10 +28,11 @@ pub enum Service {
 
 impl Service {
     /// All services.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Chat,
         Self::Websocket,
         Self::Bosh,
+        Self::Upload,
         Self::Manual,
         Self::Admin,
         Self::Dashboard,

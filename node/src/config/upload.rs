@@ -5,8 +5,11 @@ use std::path::PathBuf;
 use muster_proto::upload::{self, Bucket};
 use serde::{Deserialize, Serialize};
 
+use super::domain::Domain;
 use super::error::ConfigErrors;
 use super::sections::Sections;
+use super::service::Service;
+use super::urls::host_of;
 
 /// The maximum retention of files, in days. The server counts the uploads of each account for this time.
 const DAYS_MAX: u64 = 3_650;
@@ -70,6 +73,11 @@ impl Default for Upload {
 }
 
 impl Upload {
+    /// The host name in `url`, in lower case and without a final dot.
+    pub fn host(&self) -> Option<String> {
+        host_of(self.url.as_deref()?)
+    }
+
     /// The options for slots. The secrets are read later.
     pub(super) fn options(&self) -> Option<upload::Upload> {
         let bucket = self.bucket_url.as_deref().and_then(|url| url.parse().ok()).map(|url| Bucket {
@@ -95,13 +103,15 @@ impl Upload {
 /// Checks conditions between several keys.
 pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
     let upload = &sections.upload;
+    check_listeners(sections, errors);
     if upload.store == Store::Off {
         return;
     }
     match upload.url.as_deref() {
         Some(url) if is_safe(url) => {}
         _ => {
-            let fix = "for example \"https://upload.example.org\", which must lead to the listeners of kind \"upload\"";
+            let fix =
+                "for example \"https://upload.example.org\", which must lead to the listeners for uploads";
             errors.at("upload.url", "must be an address with https://", fix);
         }
     }
@@ -133,6 +143,24 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
         }
     }
     super::check::secret_file("upload.secret_key_file", &upload.secret_key_file, 1, errors);
+}
+
+/// On an HTTP listener, files need a host name of their own. Browsers then keep them apart from the chat and the dashboard.
+fn check_listeners(sections: &Sections, errors: &mut ConfigErrors) {
+    for (index, listener) in sections.listener.iter().enumerate() {
+        if !listener.services().contains(&Service::Upload) {
+            continue;
+        }
+        let path = format!("listener.{index}.serves");
+        let pages = sections.domain.iter().flat_map(Domain::web_hosts);
+        let mut pages = pages.chain(listener.hosts.iter().map(|host| host.to_lowercase()));
+        if sections.upload.store == Store::Off {
+            errors.at(&path, "has \"upload\", but uploads are off", "set upload.store and upload.url");
+        } else if sections.upload.host().is_none_or(|host| pages.any(|page| page == host)) {
+            let fix = "use a name such as upload.example.org, which is not a domain, not in web_url and not in hosts";
+            errors.at(&path, "has \"upload\", so upload.url needs a host name of its own", fix);
+        }
+    }
 }
 
 /// Whether the URL is confidential, and the path of a file can be appended to it.

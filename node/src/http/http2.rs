@@ -33,6 +33,8 @@ const STREAMS_MAX: u32 = 64;
 const RESETS_MAX: usize = 32;
 /// The size of the headers of one request, in bytes. Each header counts 32 bytes more than its text (RFC 9113 §6.5.2).
 const HEAD_BYTES_MAX: u32 = 32 * 1024;
+/// The bytes of request bodies that a connection can have in transit. An upload sends this much in each round trip.
+const WINDOW_BYTES: u32 = 256 * 1024;
 /// The time limit for the first frames of a connection.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(2);
 /// A connection without requests ends after this time.
@@ -57,6 +59,7 @@ where
     let mut builder = Builder::new();
     builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEAD_BYTES_MAX);
     builder.max_concurrent_reset_streams(RESETS_MAX).max_pending_accept_reset_streams(RESETS_MAX);
+    builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
     let handshake = builder.handshake::<_, Bytes>(connection);
     let mut streams = timeout(HANDSHAKE_TIME_MAX, handshake).await?.map_err(io::Error::other)?;
     let (mut answers, mut is_ending) = (FuturesUnordered::new(), false);

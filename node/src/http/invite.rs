@@ -20,7 +20,7 @@ use crate::http::state::Shared;
 /// The width of the white border of a QR code, in modules (ISO/IEC 18004).
 const QR_BORDER: i32 = 4;
 /// Links to apps that understand invitations.
-const APPS: &str = "<p>Apps: <a href=\"https://conversations.im\">Conversations</a> (Android), <a href=\"https://monal-im.org\">Monal</a> \
+pub(super) const APPS: &str = "<p>Apps: <a href=\"https://conversations.im\">Conversations</a> (Android), <a href=\"https://monal-im.org\">Monal</a> \
                     (iPhone, Mac), <a href=\"https://gajim.org\">Gajim</a> (Windows, Linux), <a href=\"https://dino.im\">Dino</a> (Linux).</p>\n";
 
 /// The form that an invited user submits.
@@ -47,7 +47,7 @@ async fn find(system: &System, text: &str) -> Result<(Token, Invitation), HttpRe
     Err(response)
 }
 
-fn starting() -> HttpResponse {
+pub(super) fn starting() -> HttpResponse {
     HttpResponse::ServiceUnavailable().body("The server is starting. Please try again in a moment.\n")
 }
 

@@ -15,6 +15,7 @@ mod http2;
 mod invite;
 mod manual;
 mod page;
+mod password;
 pub(crate) mod probes;
 mod server;
 mod site;
@@ -76,6 +77,7 @@ fn app(
         .app_data(Data::from(shared))
         .app_data(Data::from(site.clone()))
         .app_data(site.clients.clone())
+        .configure(|app| upload::routes(app, &site))
         .configure(|app| routes(app, &site))
         .wrap(from_fn(refuse_unknown_hosts))
         .wrap(from_fn(bodies::limit))
@@ -111,7 +113,9 @@ fn routes(app: &mut ServiceConfig, site: &Site) {
             .route("/chat/demo/{name}", web::post().to(demo::credentials))
             .route("/chat/{file:.*}", page::route().to(chat::file))
             .route("/invite/{token}", page::route().to(invite::page))
-            .route("/invite/{token}", web::post().to(invite::register));
+            .route("/invite/{token}", web::post().to(invite::register))
+            .route("/password/{token}", page::route().to(password::page))
+            .route("/password/{token}", web::post().to(password::set));
     }
     // Before the files of the dashboard: some routes have the same prefix.
     if site.serves(Service::Admin) || site.serves(Service::Dashboard) {
@@ -138,7 +142,8 @@ async fn refuse_unknown_hosts(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    let is_for_us = request.app_data::<Data<Site>>().is_some_and(|site| site.allows_host(request.head()));
+    let (site, head) = (request.app_data::<Data<Site>>(), request.head());
+    let is_for_us = site.is_some_and(|site| site.allows_host(head) || site.is_for_files(head));
     if is_for_us || matches!(request.path(), "/live" | "/ready") {
         return Ok(next.call(request).await?.map_into_boxed_body());
     }

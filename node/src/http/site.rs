@@ -11,6 +11,7 @@ use muster_proto::options::Limits;
 use url::{Position, Url};
 
 use super::clients::Clients;
+use super::upload::Files;
 use super::{bosh, chat};
 use crate::config::{Config, Listener, ListenerTls, Service};
 
@@ -19,6 +20,8 @@ pub(crate) struct Site {
     services: Vec<Service>,
     /// The accepted host names, in lower case.
     hosts: Vec<String>,
+    /// The host name of uploaded files and their store, if this listener serves them.
+    pub(super) files: Option<(String, Data<Files>)>,
     /// Other origins whose pages may connect.
     origins: Vec<String>,
     /// Whether its clients use TLS, which ends here or at a proxy.
@@ -41,7 +44,12 @@ pub(crate) struct Site {
 
 impl Site {
     /// The site for a listener of the configuration.
-    pub(crate) fn new(config: &Config, listener: &Listener, sockets: Arc<ClientListener>) -> Self {
+    pub(crate) fn new(
+        config: &Config,
+        listener: &Listener,
+        sockets: Arc<ClientListener>,
+        files: Option<Data<Files>>,
+    ) -> Self {
         let domains = config.options.domains.iter().map(|domain| jid::dns_name(&domain.name).into_owned());
         let names = domains.chain(listener.hosts.iter().map(|host| host.to_lowercase()));
         let peer_origins: Vec<_> = listener.websockets.iter().filter_map(|address| origin(address)).collect();
@@ -50,6 +58,7 @@ impl Site {
         Self {
             services: listener.services(),
             hosts: names.collect(),
+            files: config.upload.host().zip(files).filter(|_| listener.services().contains(&Service::Upload)),
             origins: origins.collect(),
             is_secure: listener.encryption() != ListenerTls::None || listener.needs_proxy_tls(),
             limits: config.options.limits.clone(),
@@ -67,6 +76,7 @@ impl Site {
         Self {
             services: vec![Service::Admin, Service::Metrics, Service::Health],
             hosts: vec![],
+            files: None,
             origins: vec![],
             is_secure: false,
             limits: Limits::default(),
@@ -83,11 +93,16 @@ impl Site {
         self.services.contains(&service)
     }
 
-    /// Whether the request names this server. A foreign web page can make its own name resolve to this address (DNS
+    /// Whether the request names the host of uploaded files.
+    pub(super) fn is_for_files(&self, head: &RequestHead) -> bool {
+        self.files.as_ref().is_some_and(|(name, _)| host_name(host(head)).as_ref() == Some(name))
+    }
+
+    /// Whether the request names the host of pages. A foreign web page can make its own name resolve to this address (DNS
     /// rebinding). Then the browser sends that name, and the page could read the answer.
     pub(super) fn allows_host(&self, head: &RequestHead) -> bool {
         match host_name(host(head)) {
-            Some(name) => is_local(&name) || self.hosts.contains(&name),
+            Some(name) => (is_local(&name) || self.hosts.contains(&name)) && !self.is_for_files(head),
             // HTTP/1.0 needs no `Host` header, and no browser uses that version.
             None => head.headers().get(HOST).is_none() && head.uri.authority().is_none(),
         }

@@ -41,7 +41,7 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
     let mut options = config.options.clone();
     options.components = components(config)?;
     options.sasl_secret = derive_secret(config, "sasl")?;
-    options.upload = options.upload.map(|upload| with_secrets(&upload, config)).transpose()?;
+    options.upload = upload(config)?;
     let secret = config.calls.secret_file.as_ref().map(|file| read_secret(file)).transpose()?;
     options.calls = config.calls.servers(secret.map(trimmed)).map(Arc::new);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -141,14 +141,14 @@ fn components(config: &Config) -> Result<Vec<Component>, SetupError> {
     config.components.iter().map(component).collect()
 }
 
-/// Adds the secrets of uploads: the key that signs slots, and the secret key of the bucket.
-fn with_secrets(upload: &Upload, config: &Config) -> Result<Arc<Upload>, SetupError> {
-    let mut upload = upload.clone();
+/// The options of uploads with their secrets: the key that signs slots, and the secret key of the bucket.
+pub(crate) fn upload(config: &Config) -> Result<Option<Arc<Upload>>, SetupError> {
+    let Some(mut upload) = config.options.upload.as_deref().cloned() else { return Ok(None) };
     upload.secret = derive_secret(config, "upload")?;
     if let (Some(bucket), Some(file)) = (&mut upload.bucket, &config.upload.secret_key_file) {
         bucket.secret_key = String::from_utf8_lossy(&trimmed(read_secret(file)?)).into_owned();
     }
-    Ok(Arc::new(upload))
+    Ok(Some(Arc::new(upload)))
 }
 
 /// A secret for one purpose, the same on every node and after every restart. Login tokens, the salts of unknown accounts

@@ -16,9 +16,8 @@ use openssl::ssl::{
 use openssl::stack::Stack;
 use openssl::x509::store::X509StoreBuilder;
 use openssl::x509::{X509, X509PurposeId};
-use url::Url;
 
-use crate::config::{Config, Kind, SecretError, Tls, TlsVersion, read_secret};
+use crate::config::{Config, Kind, SecretError, Service, Tls, TlsVersion, read_secret};
 
 /// The ALPN protocol of XMPP clients (XEP-0368 §4), preceded by its length.
 const ALPN_CLIENT: &[u8] = b"\x0bxmpp-client";
@@ -231,9 +230,8 @@ pub fn warnings(config: &Config) -> Vec<String> {
 
 /// The host name in the URLs of uploaded files, if this node serves them.
 fn upload_host(config: &Config) -> Option<String> {
-    config.listeners(Kind::Upload).next()?;
-    let url = Url::parse(config.upload.url.as_deref()?).ok().filter(|url| url.scheme() == "https")?;
-    url.domain().map(str::to_owned)
+    config.listeners.iter().find(|it| it.kind == Kind::Upload || it.services().contains(&Service::Upload))?;
+    config.upload.host().filter(|_| config.upload.url.as_ref().is_some_and(|url| url.starts_with("https:")))
 }
 
 /// The expiry of a certificate.

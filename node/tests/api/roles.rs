@@ -44,11 +44,12 @@ const TARGETS: [(&str, &str); 6] = [
 ];
 
 /// The requests that change an account: method, route, and body.
-const CHANGES: [&str; 11] = [
+const CHANGES: [&str; 12] = [
     r#"POST /accounts {"jid":"{jid}","password":""}"#,
     "POST /accounts/import {jid} \u{7}",
     r#"PATCH /accounts/{jid} {"password":"taken over"}"#,
     "DELETE /accounts/{jid}",
+    "POST /accounts/{jid}/password-link",
     "DELETE /accounts/{jid}/archive",
     "DELETE /accounts/{jid}/sessions",
     "DELETE /accounts/{jid}/sessions/{resource}",
@@ -84,24 +85,24 @@ const OTHERS: [(&str, &str, &str); 16] = [
     (SEND_AS, "root2@capulet.lit", ""),
 ];
 
-const PASSWORD: &str = "correct horse";
+pub(super) const PASSWORD: &str = "correct horse";
 
 type Headers = Vec<(&'static str, String)>;
 
 impl Api {
     /// Sends a request of the tables. It repeats a request that the rate limit refuses.
-    fn send(&self, headers: &Headers, request: &str) -> Answer {
+    pub(super) fn send(&self, headers: &Headers, request: &str) -> Answer {
         let words: Vec<_> = request.splitn(3, ' ').collect();
         let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
         let send = || self.call(words[0], words[1], &headers, &json!(words.get(2)));
         std::iter::repeat_with(send).find(|answer| answer.0 != 429).unwrap()
     }
 
-    fn add(&self, jid: &str) {
+    pub(super) fn add(&self, jid: &str) {
         self.does("POST", "/accounts", "/accounts", json!({ "jid": jid, "password": PASSWORD }));
     }
 
-    fn log_in(&self, jid: &str) -> Headers {
+    pub(super) fn log_in(&self, jid: &str) -> Headers {
         let Answer(status, session, cookie) =
             self.call("POST", "/session", &[], &json!({ "jid": jid, "password": PASSWORD }));
         assert_eq!(status, 200, "{session}");

@@ -4,6 +4,7 @@
 
 #[path = "../../src/embedded.rs"]
 mod embedded;
+mod init;
 mod membership;
 
 use std::io::Write;

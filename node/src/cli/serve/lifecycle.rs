@@ -55,7 +55,7 @@ pub(crate) async fn run(
     let mut setup = setup::setup(&config)?;
     extend(&mut setup);
     setup.cluster.lock = data_dir.lock.clone();
-    let uploads = uploads.serve(&config, setup.options.upload.as_ref())?;
+    let uploads = uploads.serve(&config)?;
     setup.federation = federation(&config)?;
     let outgoing = setup.federation.iter().flat_map(|it| [it.starttls.clone(), it.direct.clone()]);
     listeners.extend(outgoing);
@@ -200,10 +200,11 @@ fn bind(listener: &Listener) -> Result<TcpListener, StartError> {
 
 fn bind_http(config: &Config) -> Result<Vec<(Arc<Site>, StdListener)>, StartError> {
     let context = context(config, &[Kind::Http], tls::web_context)?;
+    let files = upload::Files::open(config)?;
     let sites = config.listeners(Kind::Http).map(|listener| {
         let tls = muster_actors::ListenerTls::WebSocket;
         let sockets = Arc::new(ClientListener::new(tls, listener.rate_limited, context.clone()));
-        Arc::new(Site::new(config, listener, sockets))
+        Arc::new(Site::new(config, listener, sockets, files.clone()))
     });
     Ok(sites.zip(bind_all(config, Kind::Http)?).collect())
 }

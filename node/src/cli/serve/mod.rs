@@ -2,7 +2,9 @@
 
 mod lifecycle;
 mod node;
+mod systemd;
 
+use futures_util::FutureExt;
 use muster_actors::storage;
 use muster_cluster::admission;
 use tokio::signal::unix::{SignalKind, signal};
@@ -32,12 +34,14 @@ pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
     let commands = running.commands();
     signals.block_on(async {
         let ended = commands.closed();
-        tokio::pin!(ended);
+        let notification = systemd::notify_when_ready(&running).fuse();
+        tokio::pin!(ended, notification);
         loop {
             let command = tokio::select! {
                 _ = term.recv() => Command::Stop,
                 _ = int.recv() => Command::Stop,
                 _ = hup.recv() => Command::Reload,
+                () = &mut notification => continue,
                 () = &mut ended => return,
             };
             tracing::info!(?command, "signal");

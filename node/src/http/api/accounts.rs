@@ -21,6 +21,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::caller::Caller;
 use super::error::{ApiError, check_stanza};
 use super::{ApiResult, Created, Done, WithStatus};
+use crate::admin::password_links::{self, PasswordLink};
 use crate::admin::users::{self, Users};
 use crate::http::state::Shared;
 
@@ -171,8 +172,7 @@ impl PageQuery {
 
 pub(super) fn users(shared: &Shared) -> Result<(System, Users), ApiError> {
     let system = shared.system().ok_or_else(ApiError::starting)?;
-    let users =
-        Users { host: system.accounts(), domains: shared.domains.clone(), iterations: system.iterations() };
+    let users = Users::of_node(&system);
     Ok((system, users))
 }
 
@@ -305,6 +305,14 @@ pub(super) async fn change(
         users.set_enabled(&jid, enabled).await?;
     }
     Ok(Json(Done {}))
+}
+
+pub(super) async fn password_link(
+    caller: ReqData<Caller>,
+    shared: Data<Shared>,
+    jid: Path<String>,
+) -> Created<PasswordLink> {
+    Ok(WithStatus(password_links::create(&users(&shared)?.1, &jid, caller.principal()).await?))
 }
 
 pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> ApiResult {

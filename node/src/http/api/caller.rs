@@ -56,7 +56,7 @@ impl Caller {
         }
     }
 
-    fn principal(&self) -> Principal<'_> {
+    pub(super) fn principal(&self) -> Principal<'_> {
         match &self.credential {
             Credential::Token { scopes, .. } => Principal::Token(scopes),
             Credential::Session(session) => Principal::Account(&session.account),

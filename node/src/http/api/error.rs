@@ -75,7 +75,7 @@ impl From<UserError> for ApiError {
             UserError::Keys(_) | UserError::AmbiguousDomain | UserError::TooManyInvitations(..) => {
                 StatusCode::BAD_REQUEST
             }
-            UserError::Exists(_) | UserError::ReadOnly(_) => StatusCode::CONFLICT,
+            UserError::Exists(_) | UserError::ReadOnly(_) | UserError::Disabled(_) => StatusCode::CONFLICT,
             UserError::Unknown(_) => StatusCode::NOT_FOUND,
             UserError::Store(_) | UserError::Unavailable(..) => StatusCode::SERVICE_UNAVAILABLE,
         };

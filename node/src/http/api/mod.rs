@@ -155,6 +155,8 @@ static OPERATIONS: &[Operation] = operations! {
     patch "/accounts/{jid}" by_path(Scope::Accounts) => accounts::change;
     /// Deletes an account with all its data, and ends its sessions.
     delete "/accounts/{jid}" by_path(Scope::Accounts) => accounts::remove;
+    /// Creates a link at which the user chooses a new password. It works once, for 24 hours, and replaces an earlier link.
+    post "/accounts/{jid}/password-link" by_path(Scope::Accounts) => accounts::password_link;
     /// Removes all archived messages of an account.
     delete "/accounts/{jid}/archive" by_path(Scope::Accounts) => archives::erase_of_account;
     /// Ends all sessions of an account.

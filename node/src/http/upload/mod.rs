@@ -8,15 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::dev::ServerHandle;
-use actix_web::web;
+use actix_web::{HttpResponse, guard, web};
 use arc_swap::ArcSwap;
 use metrics::{Unit, describe_counter};
 use muster_proto::upload::Upload;
 use tokio::net::TcpSocket;
 
+use super::Site;
 use crate::config::{Config, Kind, Listener, ListenerTls};
 use crate::runtime::error::StartError;
 use crate::runtime::file_store::FileDirectory;
+use crate::runtime::setup;
 use crate::runtime::tls::{self, CurrentContext};
 
 /// Connections that the kernel may hold until they are accepted.
@@ -34,10 +36,35 @@ pub(crate) struct RunningListeners {
 }
 
 /// Resources that requests need.
-struct Files {
+pub(crate) struct Files {
     upload: Arc<Upload>,
     /// `None` if the files are in a bucket.
     directory: Option<FileDirectory>,
+}
+
+impl Files {
+    /// Opens the file store. `None`: uploads are off.
+    ///
+    /// # Errors
+    /// A secret or the directory cannot be used.
+    pub(crate) fn open(config: &Config) -> Result<Option<web::Data<Self>>, StartError> {
+        let Some(upload) = setup::upload(config)? else { return Ok(None) };
+        let directory = match upload.bucket {
+            Some(_) => None,
+            None => Some(FileDirectory::open(&config.upload.directory, upload.days_max)?),
+        };
+        Ok(Some(web::Data::new(Self { upload, directory })))
+    }
+}
+
+/// The routes for files on an HTTP listener. They take all requests for the host name of the files, and no others. So a file
+/// never shares its origin with a page.
+pub(super) fn routes(app: &mut web::ServiceConfig, site: &Arc<Site>) {
+    let Some((_, files)) = &site.files else { return };
+    let site = site.clone();
+    let is_for_files = guard::fn_guard(move |request| site.is_for_files(request.head()));
+    let scope = web::scope("").guard(is_for_files).app_data(files.clone()).configure(requests::routes);
+    app.service(scope.default_service(web::to(HttpResponse::NotFound)));
 }
 
 /// Registers the metrics of uploads.
@@ -82,21 +109,12 @@ impl BoundListeners {
     ///
     /// # Errors
     /// The certificate, the directory or a thread cannot be used.
-    pub(crate) fn serve(
-        self,
-        config: &Config,
-        upload: Option<&Arc<Upload>>,
-    ) -> Result<RunningListeners, StartError> {
+    pub(crate) fn serve(self, config: &Config) -> Result<RunningListeners, StartError> {
         let mut serving = RunningListeners { servers: Vec::new(), context: None };
-        let Some(upload) = upload else { return Ok(serving) };
-        let directory = match upload.bucket {
-            Some(_) => None,
-            None => Some(FileDirectory::open(&config.upload.directory, upload.days_max)?),
-        };
-        if let Some(directory) = directory.clone() {
+        let Some(files) = Files::open(config)? else { return Ok(serving) };
+        if let Some(directory) = files.directory.clone() {
             actix_rt::spawn(sweep(directory));
         }
-        let files = web::Data::new(Files { upload: upload.clone(), directory });
         for (socket, listener) in self.0 {
             let is_encrypted = listener.encryption() != ListenerTls::None;
             if is_encrypted && serving.context.is_none() {

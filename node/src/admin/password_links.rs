@@ -1,0 +1,182 @@
+//! One-time links at which a user chooses a password. They serve password resets and the first administrator.
+//!
+//! An account has at most one link. Its record is in the map of the account's dashboard sessions. Each change of the password or
+//! the state, and the removal of the account, deletes that map in the same batch, also on nodes of the previous version.
+
+use jid::BareJid;
+use muster_actors::AccountHost;
+use muster_proto::accounts::{AccountEnvironment, records};
+use muster_proto::authorization::{Principal, Scope, Target};
+use muster_proto::datetime;
+use muster_proto::machine::Timestamp;
+use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::sessions::SessionToken;
+use super::users::{UserError, Users};
+
+/// The field of the record. No session has this id.
+pub(super) const FIELD: &str = "password-link";
+/// The lifetime of a link, in milliseconds.
+const LIFETIME_MILLIS: u64 = 24 * 60 * 60 * 1_000;
+/// The user of the command line, who has access to the store.
+pub(crate) const OPERATOR: Principal<'static> = Principal::Token(&Scope::ALL);
+
+/// A link at which a user chooses a password.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct PasswordLink {
+    /// The URL of the page. It is only a path if the domain has no `web_url`.
+    pub url: String,
+    /// The expiry time of the link.
+    pub expires: String,
+}
+
+/// A stored link.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    hash: String,
+    expires: Timestamp,
+    issuer: Issuer,
+}
+
+/// The creator of a link. The link works only while its creator could set the password directly.
+#[derive(Serialize, Deserialize)]
+enum Issuer {
+    /// A program, with the names of its scopes.
+    Token(Vec<String>),
+    /// An administrator, with the fingerprint of its credentials.
+    Account(String, String),
+}
+
+/// Creates a link, which replaces an earlier one. The caller has checked the rights of `issuer`.
+///
+/// # Errors
+/// The account does not exist, is disabled, or is managed in another system.
+pub(crate) async fn create(
+    users: &Users,
+    jid: &str,
+    issuer: Principal<'_>,
+) -> Result<PasswordLink, UserError> {
+    let (host, account) = (&users.host, users.existing(jid).await?);
+    let domain = host.options().domain(account.domain().as_str());
+    if domain.is_some_and(|domain| domain.provider.is_read_only) {
+        return Err(UserError::ReadOnly(account));
+    }
+    if host.providers.is_disabled(&account).await? {
+        return Err(UserError::Disabled(account));
+    }
+    let token = SessionToken::new(account);
+    let issuer = match issuer {
+        Principal::Token(scopes) => {
+            Issuer::Token(scopes.iter().map(|scope| scope.name().to_owned()).collect())
+        }
+        Principal::Account(admin) => {
+            let credentials = host.exists(admin).await?.ok_or_else(|| UserError::Unknown(admin.clone()))?;
+            Issuer::Account(admin.to_string(), token.fingerprint(&credentials))
+        }
+    };
+    let expires = Timestamp(host.now().0 + LIFETIME_MILLIS);
+    let json =
+        serde_json::to_vec(&Record { hash: hash(&token), expires, issuer }).expect("a link is plain data");
+    host.write(vec![Write::SetField(records::dashboard_sessions(&token.account), FIELD.into(), json)])
+        .await?;
+    let base = domain.map_or("", |domain| domain.web_url.trim_end_matches('/'));
+    Ok(PasswordLink { url: format!("{base}/password/{token}"), expires: datetime::stamp(expires) })
+}
+
+/// Whether the link of this token can be used at this time.
+pub(crate) async fn is_valid(
+    host: &AccountHost,
+    token: &SessionToken,
+    now: Timestamp,
+) -> Result<bool, StoreError> {
+    let stored = host.query(Query::Field(records::dashboard_sessions(&token.account), FIELD.into())).await?;
+    let Reply::Document(Some(json)) = stored else { return Ok(false) };
+    let Ok(record) = serde_json::from_slice::<Record>(&json) else { return Ok(false) };
+    let hash = hash(token);
+    let is_known =
+        hash.len() == record.hash.len() && openssl::memcmp::eq(hash.as_bytes(), record.hash.as_bytes());
+    if !is_known || record.expires <= now {
+        return Ok(false);
+    }
+    let allows = |issuer: Principal<'_>| {
+        host.options().allows(issuer, Scope::Accounts, Target::Address(&token.account))
+    };
+    Ok(match record.issuer {
+        Issuer::Token(names) => {
+            let mut scopes = Scope::ALL.to_vec();
+            scopes.retain(|scope| names.iter().any(|name| name == scope.name()));
+            allows(Principal::Token(&scopes))
+        }
+        Issuer::Account(admin, fingerprint) => {
+            let Ok(admin) = BareJid::stored(&admin) else { return Ok(false) };
+            let is_unchanged =
+                host.exists(&admin).await?.is_some_and(|it| token.fingerprint(&it) == fingerprint);
+            is_unchanged && allows(Principal::Account(&admin))
+        }
+    })
+}
+
+/// Sets the password, which deletes the link and ends all sessions and tokens. Returns `false` if the link is not valid.
+/// Of several simultaneous attempts on any nodes, one succeeds. If its node dies meanwhile, the link is used up.
+///
+/// # Errors
+/// The password was not set, or the change is not confirmed.
+pub(crate) async fn redeem(users: &Users, token: &SessionToken, password: &str) -> Result<bool, UserError> {
+    let host = &users.host;
+    let (key, claim) = (Key::new(collection::LOCK, hash(token)), host.random().to_string().into_bytes());
+    host.write(vec![Write::swap(key.clone(), None, claim.clone())]).await?;
+    if host.query(Query::Document(key.clone())).await? != Reply::Document(Some(claim)) {
+        return Ok(false);
+    }
+    let outcome = match is_valid(host, token, host.now()).await {
+        Ok(true) => users.set_password(token.account.as_str(), password).await.map(|_| true),
+        invalid => invalid.map_err(UserError::from),
+    };
+    if let Err(error) = host.write(vec![Write::Remove(key)]).await {
+        tracing::warn!(%error, "the lock of a password link was not released; the link cannot be used again");
+    }
+    outcome
+}
+
+fn hash(token: &SessionToken) -> String {
+    token.hash(FIELD.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures_util::future::join_all;
+    use muster_actors::storage::Memory;
+
+    use super::*;
+
+    const JULIET: &str = "juliet@capulet.lit";
+
+    #[tokio::test]
+    async fn a_link_expires_and_one_of_simultaneous_attempts_succeeds() {
+        let storage = Arc::new(Memory::default());
+        let node = || Users {
+            host: AccountHost::of_store(storage.clone(), Default::default(), None),
+            domains: vec!["capulet.lit".into()],
+            iterations: 16,
+        };
+        let nodes = [node(), node(), node()];
+        let host = &nodes[0].host;
+        nodes[0].add(JULIET, "old").await.unwrap();
+        let link = create(&nodes[0], JULIET, OPERATOR).await.unwrap();
+        let token = SessionToken::parse(link.url.strip_prefix("/password/").unwrap()).unwrap();
+        assert!(is_valid(host, &token, host.now()).await.unwrap());
+        assert!(!is_valid(host, &token, Timestamp(host.now().0 + LIFETIME_MILLIS)).await.unwrap());
+        assert!(!is_valid(host, &SessionToken::new(token.account.clone()), host.now()).await.unwrap());
+        let stored = host.query(Query::Field(records::dashboard_sessions(&token.account), FIELD.into()));
+        let Reply::Document(Some(json)) = stored.await.unwrap() else { panic!("the link is not stored") };
+        assert!(!String::from_utf8(json).unwrap().contains(link.url.rsplit('.').next().unwrap()));
+
+        let attempts = join_all(nodes.iter().map(|node| redeem(node, &token, "new"))).await;
+        assert_eq!(attempts.into_iter().map(Result::unwrap).filter(|is_set| *is_set).count(), 1);
+        assert!(!redeem(&nodes[1], &token, "again").await.unwrap());
+    }
+}

@@ -1,0 +1,155 @@
+//! Creates a set of files completely or not at all. It never overwrites a file.
+
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, fchown, lchown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use data_encoding::HEXLOWER;
+use rustix::process::{Gid, Uid, geteuid};
+use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
+
+use crate::cli::{Failure, to_failure};
+
+/// The user that runs the service.
+pub(in crate::cli) const SERVICE_USER: &str = "muster";
+
+/// 256 random bits in hexadecimal.
+pub(in crate::cli) fn random_secret() -> String {
+    HEXLOWER.encode(&rand::random::<[u8; 32]>())
+}
+
+/// A file that is to be written.
+pub(in crate::cli) struct NewFile {
+    path: PathBuf,
+    text: String,
+    mode: u32,
+}
+
+impl NewFile {
+    /// A file that all users can read.
+    pub(in crate::cli) fn public(path: PathBuf, text: String) -> Self {
+        Self { path, text, mode: 0o644 }
+    }
+
+    /// A file that only its owner can read.
+    pub(in crate::cli) fn secret(path: PathBuf, text: String) -> Self {
+        Self { path, text, mode: 0o600 }
+    }
+}
+
+/// The user that gets the files.
+pub(in crate::cli) struct Owner {
+    user: u32,
+    /// The primary group is the first.
+    groups: Vec<u32>,
+}
+
+impl Owner {
+    /// [`SERVICE_USER`], if that user exists and this process runs as root.
+    pub(in crate::cli) fn of_service() -> Option<Self> {
+        let ids = |option| {
+            let output = Command::new("id").args([option, SERVICE_USER]).output().ok()?;
+            let text = String::from_utf8(output.stdout).ok()?;
+            let ids: Vec<u32> = text.split_whitespace().filter_map(|id| id.parse().ok()).collect();
+            (!ids.is_empty()).then_some(ids)
+        };
+        geteuid().is_root().then(|| Some(Self { user: ids("-u")?[0], groups: ids("-G")? }))?
+    }
+
+    /// Whether the kernel refuses this user to read a file. A thread takes the ids of the user and opens the file.
+    pub(in crate::cli) fn is_denied(&self, path: &Path) -> bool {
+        let open = || {
+            let groups: Vec<_> = self.groups.iter().copied().map(Gid::from_raw).collect();
+            set_thread_groups(&groups).ok()?;
+            set_thread_gid(groups[0]).ok()?;
+            set_thread_uid(Uid::from_raw(self.user)).ok()?;
+            File::open(path).err()
+        };
+        std::thread::scope(|scope| matches!(scope.spawn(open).join(), Ok(Some(_))))
+    }
+}
+
+/// The files and directories that were created. Dropping it without [`Transaction::commit`] removes them.
+pub(in crate::cli) struct Transaction<'a> {
+    owner: Option<&'a Owner>,
+    files: Vec<PathBuf>,
+    directories: Vec<PathBuf>,
+}
+
+impl<'a> Transaction<'a> {
+    /// Writes the files, if none of them exists.
+    pub(in crate::cli) fn begin(files: &[NewFile], owner: Option<&'a Owner>) -> Result<Self, Failure> {
+        let existing = files.iter().filter(|file| file.path.symlink_metadata().is_ok());
+        let existing: String = existing.map(|file| format!("  {}\n", file.path.display())).collect();
+        if !existing.is_empty() {
+            return Err(to_failure(format!(
+                "nothing was written, because these files exist:\n{existing}\
+                 Edit them, move them elsewhere, or choose another directory with --dir."
+            )));
+        }
+        let mut transaction = Self { owner, files: vec![], directories: vec![] };
+        for file in files {
+            file.path.parent().map(|parent| transaction.create_directory(parent, 0o755)).transpose()?;
+            transaction.write(file).map_err(|error| not_written(&file.path, &error))?;
+        }
+        Ok(transaction)
+    }
+
+    fn write(&mut self, new: &NewFile) -> io::Result<()> {
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(new.mode).open(&new.path)?;
+        self.files.push(new.path.clone());
+        fchown(&file, self.owner.map(|owner| owner.user), self.owner.map(|owner| owner.groups[0]))?;
+        file.write_all(new.text.as_bytes())?;
+        file.sync_all()
+    }
+
+    /// Creates a directory and its parents. An existing directory stays as it is.
+    pub(in crate::cli) fn create_directory(&mut self, path: &Path, mode: u32) -> Result<(), Failure> {
+        if path.is_dir() {
+            return Ok(());
+        }
+        path.parent().map(|parent| self.create_directory(parent, 0o755)).transpose()?;
+        DirBuilder::new().mode(mode).create(path).map_err(|error| not_written(path, &error))?;
+        self.directories.push(path.to_path_buf());
+        self.change_owner(path)
+    }
+
+    /// Takes over a private file that a library has created.
+    pub(in crate::cli) fn adopt(&mut self, path: &Path) -> Result<(), Failure> {
+        self.files.push(path.to_path_buf());
+        fs::set_permissions(path, Permissions::from_mode(0o600))
+            .map_err(|error| not_written(path, &error))?;
+        self.change_owner(path)
+    }
+
+    fn change_owner(&self, path: &Path) -> Result<(), Failure> {
+        let Some(owner) = self.owner else { return Ok(()) };
+        lchown(path, Some(owner.user), Some(owner.groups[0])).map_err(|error| not_written(path, &error))
+    }
+
+    /// Keeps everything, and returns the paths of the files.
+    pub(in crate::cli) fn commit(mut self) -> Vec<PathBuf> {
+        self.directories.clear();
+        std::mem::take(&mut self.files)
+    }
+}
+
+impl Drop for Transaction<'_> {
+    fn drop(&mut self) {
+        // The command reports the error that has ended the transaction. A file that stays is named by the next attempt.
+        self.files.iter().for_each(|file| drop(fs::remove_file(file)));
+        self.directories.iter().rev().for_each(|directory| drop(fs::remove_dir(directory)));
+    }
+}
+
+fn not_written(path: &Path, error: &io::Error) -> Failure {
+    let fix = match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            "Run the command with sudo, or choose another directory with --dir."
+        }
+        _ => "Choose another directory with --dir.",
+    };
+    to_failure(format!("{} cannot be written: {error}. {fix}", path.display()))
+}

@@ -1,0 +1,139 @@
+//! `muster init`: writes the configuration and the secrets of a new server, and creates its first administrator.
+
+mod coturn;
+mod files;
+mod plan;
+mod report;
+mod settings;
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::Failure;
+use super::user::with_users;
+use crate::admin::password_links::{self, OPERATOR, PasswordLink};
+use crate::admin::users::UserError;
+use crate::config::Config;
+use files::{NewFile, Owner, Transaction, random_secret};
+use plan::Plan;
+
+/// The directory of the configuration that the systemd unit uses.
+const SYSTEM_DIRECTORY: &str = "/etc/muster";
+
+/// The options of `muster init`.
+#[derive(Args)]
+pub(super) struct Init {
+    /// The part of user addresses after the @, such as chat.example.org
+    #[arg(long)]
+    domain: String,
+    /// The directory for the configuration. Data goes to DIR/data; with the default, to /var/lib/muster
+    #[arg(long, default_value = SYSTEM_DIRECTORY)]
+    dir: PathBuf,
+    /// The user name of the first administrator
+    #[arg(long, value_name = "NAME", default_value = "admin")]
+    admin: String,
+    /// Offer audio and video calls through coturn, and write its configuration [default HOST: the domain]
+    #[arg(long, value_name = "HOST")]
+    turn: Option<Option<String>>,
+    #[command(flatten)]
+    certificates: CertificateOptions,
+    #[command(flatten)]
+    network: NetworkOptions,
+}
+
+/// The source of the certificate.
+#[derive(Args)]
+#[command(
+    next_help_heading = "Certificates (default: from Let's Encrypt, whose terms of service you then accept)"
+)]
+struct CertificateOptions {
+    /// The e-mail address at which the certificate authority can contact you
+    #[arg(long, value_name = "ADDRESS")]
+    email: Option<String>,
+    /// The ACME directory of another certificate authority
+    #[arg(long, value_name = "URL")]
+    acme_directory: Option<String>,
+    /// PEM file: the certificate authorities that are trusted for that URL
+    #[arg(long, value_name = "FILE", requires = "acme_directory")]
+    acme_ca: Option<PathBuf>,
+    /// PEM file: a certificate with its chain, in place of ACME
+    #[arg(long, value_name = "FILE", requires = "key", conflicts_with_all = ["email", "acme_directory"])]
+    certificate: Option<PathBuf>,
+    /// PEM file: the private key of that certificate
+    #[arg(long, value_name = "FILE", requires = "certificate")]
+    key: Option<PathBuf>,
+}
+
+/// The addresses and the ports.
+#[derive(Args)]
+#[command(next_help_heading = "Network")]
+struct NetworkOptions {
+    /// The address to listen on [default: all]
+    #[arg(long, value_name = "IP")]
+    listen: Option<IpAddr>,
+    /// The public address for the DNS records and coturn, if the machine is behind NAT; once for IPv4 and once for IPv6
+    #[arg(long, value_name = "IP")]
+    public_address: Vec<IpAddr>,
+    /// The port of all web traffic
+    #[arg(long, value_name = "PORT", default_value_t = 443)]
+    https_port: u16,
+    /// The port of ACME challenges and of redirects to HTTPS
+    #[arg(long, value_name = "PORT", default_value_t = 80)]
+    http_port: u16,
+    /// The port for clients, with STARTTLS
+    #[arg(long, value_name = "PORT", default_value_t = 5222)]
+    client_port: u16,
+    /// The port for clients, with direct TLS
+    #[arg(long, value_name = "PORT", default_value_t = 5223)]
+    client_tls_port: u16,
+    /// The port for other servers, with STARTTLS
+    #[arg(long, value_name = "PORT", default_value_t = 5269)]
+    server_port: u16,
+    /// The port for other servers, with direct TLS
+    #[arg(long, value_name = "PORT", default_value_t = 5268)]
+    server_tls_port: u16,
+    /// The port on the loopback address for the command line, metrics and probes
+    #[arg(long, value_name = "PORT", default_value_t = 5280)]
+    admin_port: u16,
+}
+
+/// Writes all files or none, and prints the next steps.
+pub(super) fn run(init: &Init) -> Result<(), Failure> {
+    let plan = Plan::new(init)?;
+    let owner = Owner::of_service();
+    let mut transaction = Transaction::begin(&new_files(&plan), owner.as_ref())?;
+    let config = Config::load(&plan.config_file())?;
+    transaction.create_directory(&config.node.data, 0o750)?;
+    let database = &config.storage.path;
+    let is_new = matches!(database.try_exists(), Ok(false));
+    let link = first_administrator(&config, plan.admin.as_str())?;
+    if is_new && database.exists() {
+        transaction.adopt(database)?;
+    }
+    let written = transaction.commit();
+    say!("{}", report::text(&plan, &config, &written, owner.as_ref(), &link));
+    Ok(())
+}
+
+fn new_files(plan: &Plan<'_>) -> Vec<NewFile> {
+    let mut files = vec![
+        NewFile::public(plan.config_file(), settings::text(plan)),
+        NewFile::secret(plan.directory.join(settings::AUTH_SECRET), random_secret()),
+    ];
+    if plan.turn_host.is_some() {
+        let secret = random_secret();
+        files.push(NewFile::secret(plan.directory.join(coturn::FILE), coturn::text(plan, &secret)));
+        files.push(NewFile::secret(plan.directory.join(settings::TURN_SECRET), secret));
+    }
+    files
+}
+
+/// Creates the account with a password that nobody knows, and a link that sets another. An existing account keeps its password.
+fn first_administrator(config: &Config, admin: &str) -> Result<PasswordLink, Failure> {
+    with_users(config, async |users| match users.add(admin, &random_secret()).await {
+        Ok(_) | Err(UserError::Exists(_)) => password_links::create(&users, admin, OPERATOR).await,
+        Err(error) => Err(error),
+    })
+}

@@ -1,0 +1,132 @@
+//! `/password/TOKEN`: the page of a one-time link, at which a user chooses a password. Viewing the page does not use the link up.
+
+use actix_web::HttpResponse;
+use actix_web::http::StatusCode;
+use actix_web::http::header::{CACHE_CONTROL, HeaderValue, REFERRER_POLICY};
+use actix_web::web::{Data, Form, Path};
+use jid::BareJid;
+use muster_actors::System;
+use muster_proto::accounts::registration;
+use serde::Deserialize;
+
+use super::invite::{APPS, starting};
+use super::page::{escaped, html};
+use super::site::Site;
+use super::state::Shared;
+use crate::admin::password_links;
+use crate::admin::sessions::SessionToken;
+use crate::admin::users::Users;
+use crate::config::Service;
+
+/// The form that the user submits.
+#[derive(Deserialize)]
+pub(super) struct PasswordForm {
+    password: String,
+}
+
+/// The page with the form.
+pub(super) async fn page(shared: Data<Shared>, text: Path<String>) -> HttpResponse {
+    match find(&shared, &text).await {
+        Ok((system, token)) => form(&system, &token.account, StatusCode::OK, ""),
+        Err(response) => response,
+    }
+}
+
+/// Sets the password.
+pub(super) async fn set(
+    shared: Data<Shared>,
+    site: Data<Site>,
+    text: Path<String>,
+    filled: Form<PasswordForm>,
+) -> HttpResponse {
+    let (system, token) = match find(&shared, &text).await {
+        Ok(found) => found,
+        Err(response) => return response,
+    };
+    let account = token.account.clone();
+    if let Err(error) = registration::check(&filled.password, chars_min(&system, &account)) {
+        return form(&system, &account, StatusCode::BAD_REQUEST, error.text.as_deref().unwrap_or_default());
+    }
+    let users = Users::of_node(&system);
+    // The change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
+    let change = actix_rt::spawn(async move {
+        let outcome = password_links::redeem(&users, &token, &filled.password).await;
+        let (account, confirmed) = (&token.account, matches!(outcome, Ok(true)));
+        tracing::info!(target: "muster::audit", %account, confirmed, "use of a password link");
+        outcome
+    });
+    match change.await {
+        Ok(Ok(true)) => done(&system, &site, &account),
+        Ok(Ok(false)) => invalid(),
+        Ok(Err(_)) | Err(_) => {
+            let problem = "The server could not confirm the change. Please try again. \
+                           If this link is then no longer valid, try to log in with the new password.";
+            form(&system, &account, StatusCode::SERVICE_UNAVAILABLE, problem)
+        }
+    }
+}
+
+/// The token of a valid link, or the page that explains the refusal.
+async fn find(shared: &Shared, text: &str) -> Result<(System, SessionToken), HttpResponse> {
+    let system = shared.system().ok_or_else(starting)?;
+    let is_hosted = |token: &SessionToken| system.options().domain(token.account.domain().as_str()).is_some();
+    let token = SessionToken::parse(text).filter(is_hosted).ok_or_else(invalid)?;
+    let is_valid = password_links::is_valid(&system.accounts(), &token, muster_actors::now()).await;
+    match is_valid {
+        Ok(true) => Ok((system, token)),
+        Ok(false) => Err(invalid()),
+        Err(_) => Err(respond(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "<h1>The link cannot be checked</h1>\n<p>The database is unavailable. Please try again later.</p>\n",
+        )),
+    }
+}
+
+fn chars_min(system: &System, account: &BareJid) -> usize {
+    system.options().domain(account.domain().as_str()).map_or(0, |domain| domain.password_chars_min)
+}
+
+fn form(system: &System, account: &BareJid, status: StatusCode, problem: &str) -> HttpResponse {
+    let (chars_min, account, problem) =
+        (chars_min(system, account), escaped(account.as_str()), escaped(problem));
+    let body = format!(
+        "<h1>Choose a password</h1>\n<p class=\"lead\">The new password logs out all devices of this account.</p>\n\
+         <p class=\"problem\" role=\"alert\">{problem}</p>\n<form method=\"post\">\n\
+         <label for=\"address\">Address</label>\n\
+         <input id=\"address\" value=\"{account}\" readonly autocomplete=\"username\">\n\
+         <label for=\"password\">New password ({chars_min} characters or more)</label>\n\
+         <input id=\"password\" name=\"password\" type=\"password\" minlength=\"{chars_min}\" required autofocus \
+         autocomplete=\"new-password\">\n<button>Set the password</button>\n</form>\n"
+    );
+    respond(status, &body)
+}
+
+fn done(system: &System, site: &Site, account: &BareJid) -> HttpResponse {
+    let is_admin = system.options().administers(account, account.domain().as_str());
+    let dashboard = match is_admin && site.serves(Service::Dashboard) {
+        true => " <a class=\"button\" href=\"/admin\">Open the dashboard</a>",
+        false => "",
+    };
+    let body = format!(
+        "<h1>Your password is set</h1>\n<p class=\"lead\">Log in as <b>{}</b>.</p>\n\
+         <p><a class=\"button\" href=\"/chat\">Chat in this browser</a>{dashboard}</p>\n{APPS}",
+        escaped(account.as_str())
+    );
+    respond(StatusCode::OK, &body)
+}
+
+fn invalid() -> HttpResponse {
+    let body = "<h1>This link is not valid</h1>\n<p>It was used or replaced, or it is too old. \
+                Please ask an administrator for a new one.</p>\n\
+                <p>On the server, <code>muster user reset-link ADDRESS</code> creates a new link.</p>\n";
+    respond(StatusCode::NOT_FOUND, body)
+}
+
+/// A page whose URL is a secret. Browsers must neither store it nor tell other sites about it.
+fn respond(status: StatusCode, body: &str) -> HttpResponse {
+    let mut response = html("Password", body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response.headers_mut().insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
+    response
+}

@@ -1,0 +1,67 @@
+//! One-time password links: their page, their single use, and the changes that end them.
+
+use super::roles::PASSWORD;
+use super::*;
+
+const JULIET: &str = "juliet@capulet.lit";
+const ADMIN: &str = "admin@capulet.lit";
+const ROUTE: &str = "/accounts/{jid}/password-link";
+
+impl Api {
+    fn link_of(&self, jid: &str) -> String {
+        let link = self.does("POST", ROUTE, &ROUTE.replace("{jid}", jid), Value::Null);
+        format!("http://{}{}", self.address, link["url"].as_str().unwrap())
+    }
+
+    fn open(&self, link: &str) -> u16 {
+        self.agent.get(link).call().unwrap().status().as_u16()
+    }
+
+    fn submit(&self, link: &str, password: &str) -> u16 {
+        self.agent.post(link).send_form([("password", password)]).unwrap().status().as_u16()
+    }
+
+    fn change(&self, jid: &str, change: Value) {
+        self.does("PATCH", "/accounts/{jid}", &format!("/accounts/{jid}"), change);
+    }
+}
+
+#[test]
+fn a_link_sets_the_password_once_and_ends_sessions() {
+    let api = Api::new();
+    api.add(ADMIN);
+    let session = api.log_in(ADMIN);
+    let (replaced, link) = (api.link_of(ADMIN), api.link_of(ADMIN));
+    assert_eq!([api.open(&replaced), api.open(&link), api.open(&link)], [404, 200, 200]);
+    assert_eq!(api.submit(&link, "short"), 400);
+    assert_eq!(api.send(&session, "GET /session").0, 200);
+    assert_eq!([api.submit(&link, "a new password"), api.submit(&link, "another password")], [200, 404]);
+    assert_eq!(api.send(&session, "GET /session").0, 401);
+    let log_in =
+        |password| api.call("POST", "/session", &[], &json!({ "jid": ADMIN, "password": password })).0;
+    assert_eq!([log_in(PASSWORD), log_in("a new password")], [401, 200]);
+}
+
+#[test]
+fn a_link_ends_with_its_account_and_with_the_access_of_its_issuer() {
+    let api = Api::new();
+    api.add(JULIET);
+    api.add(ADMIN);
+    let link = api.link_of(JULIET);
+    api.does("DELETE", "/accounts/{jid}", &format!("/accounts/{JULIET}"), Value::Null);
+    api.add(JULIET);
+    assert_eq!(api.submit(&link, "taken over"), 404, "the new account of this name");
+
+    let link = api.link_of(JULIET);
+    let request = format!("POST /accounts/{JULIET}/password-link");
+    api.change(JULIET, json!({ "enabled": false }));
+    assert_eq!(api.send(&api.log_in(ADMIN), &request).0, 409);
+    api.change(JULIET, json!({ "enabled": true }));
+    assert_eq!(api.open(&link), 404, "the account was disabled meanwhile");
+
+    let issued = api.send(&api.log_in(ADMIN), &request).1;
+    let link = format!("http://{}{}", api.address, issued["url"].as_str().unwrap());
+    assert_eq!(api.open(&link), 200);
+    api.change(ADMIN, json!({ "password": "was stolen" }));
+    assert_eq!(api.open(&link), 404, "the issuer has a new password");
+}

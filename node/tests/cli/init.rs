@@ -1,0 +1,125 @@
+//! `muster init`: the server that it configures works, and it overwrites nothing.
+
+use std::io::Read;
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
+
+use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
+
+use super::*;
+
+const PORTS: [&str; 6] = ["https", "client", "client-tls", "server", "server-tls", "admin"];
+
+fn init(directory: &Path, more: &[&str]) -> (bool, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
+    let output = command.args(["init", "--dir", text(directory)]).args(more).output().unwrap();
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+/// A server with certificate files and free ports: the output of `muster init`, and the HTTPS port.
+fn init_with_files(scene: &Scene) -> (String, u16) {
+    let names = ["capulet.lit", "*.capulet.lit"].map(str::to_owned);
+    let signed = rcgen::generate_simple_self_signed(names).unwrap();
+    let certificate = scene.file("tls.crt", &signed.cert.pem());
+    let key = scene.file("tls.key", &signed.signing_key.serialize_pem());
+    std::fs::set_permissions(&key, PermissionsExt::from_mode(0o600)).unwrap();
+    let sockets = PORTS.map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
+    let ports = sockets.each_ref().map(|socket| socket.local_addr().unwrap().port());
+    let options: Vec<_> =
+        PORTS.iter().zip(ports).map(|(name, port)| format!("--{name}-port={port}")).collect();
+    let mut arguments = vec!["--domain", "Capulet.lit", "--listen", "127.0.0.1", "--turn"];
+    arguments.extend(["--certificate", text(&certificate), "--key", text(&key)]);
+    arguments.extend(options.iter().map(String::as_str));
+    let (is_done, output) = init(scene.folder.path(), &arguments);
+    assert!(is_done, "{output}");
+    (output, ports[0])
+}
+
+fn empty_scene() -> Scene {
+    let folder = tempfile::tempdir().unwrap();
+    Scene { config: folder.path().join("muster.toml"), folder }
+}
+
+/// Sends a request over TLS, and returns the response.
+fn https(port: u16, host: &str, request: &str, kind: &str, body: &str) -> String {
+    let mut connector = SslConnector::builder(SslMethod::tls_client()).unwrap();
+    connector.set_verify(SslVerifyMode::NONE);
+    let tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    tcp.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    let mut stream = connector.build().connect(host, tcp).unwrap();
+    let head =
+        format!("{request} HTTP/1.1\r\nHost: {host}:{port}\r\nConnection: close\r\nContent-Type: {kind}\r\n");
+    stream.write_all(format!("{head}Content-Length: {}\r\n\r\n{body}", body.len()).as_bytes()).unwrap();
+    let mut response = Vec::new();
+    // The connection may end without a TLS alert.
+    let _ = stream.read_to_end(&mut response);
+    String::from_utf8_lossy(&response).into_owned()
+}
+
+#[test]
+fn the_new_server_serves_its_link_and_keeps_files_apart_from_pages() {
+    let scene = empty_scene();
+    let (output, port) = init_with_files(&scene);
+    for record in ["_xmpps-client._tcp.capulet.lit.", "_xmpp-server._tcp.conference.capulet.lit.", "3478/udp"]
+    {
+        assert!(output.contains(record), "{record}: {output}");
+    }
+    let read = |name| std::fs::read_to_string(scene.folder.path().join(name)).unwrap();
+    assert!(read("turnserver.conf").contains(&format!("static-auth-secret={}\n", read("turn.secret"))));
+    assert!(!scene.says(&["check"], "").contains("warning"));
+
+    embedded::ASSETS.install();
+    let running = Node::start(scene.config()).unwrap();
+    assert!(running.wait_until_ready(Duration::from_secs(20)));
+    let status = |host, request: &str, kind, body| https(port, host, request, kind, body)[9..12].to_owned();
+    let (pages, files) = ("capulet.lit", "upload.capulet.lit");
+    let set_password = |output: &str| {
+        let token = output.split_once(&format!("https://{pages}:{port}/password/")).unwrap().1;
+        let request = format!("POST /password/{}", token.lines().next().unwrap());
+        status(pages, &request, "application/x-www-form-urlencoded", "password=wherefore")
+    };
+    assert_eq!([set_password(&output), set_password(&output)], ["200", "404"]);
+    assert_eq!(set_password(&scene.says(&["user", "reset-link", "admin@capulet.lit"], "")), "200");
+    let login = r#"{"jid":"admin@capulet.lit","password":"wherefore"}"#;
+    assert_eq!(status(pages, "POST /api/v1/session", "application/json", login), "200");
+    for request in
+        ["GET /", "GET /admin", "GET /chat", "GET /.well-known/host-meta", "GET /api/v1/openapi.json"]
+    {
+        assert_eq!([pages, files].map(|host| status(host, request, "", "")), ["200", "404"], "{request}");
+    }
+
+    let day = muster_proto::upload::day(muster_actors::now());
+    let (id, directory) = ("A".repeat(24), scene.config().upload.directory.join(day.to_string()));
+    std::fs::create_dir(&directory).unwrap();
+    std::fs::write(directory.join(format!("{id}-a.html")), "<script>").unwrap();
+    let path = format!("/{day}/{id}/a.html");
+    let file = https(port, files, &format!("GET {path}"), "", "");
+    assert!(
+        file.ends_with("<script>") && file.contains("attachment") && file.contains("; sandbox"),
+        "{file}"
+    );
+    assert_eq!(status(pages, &format!("GET {path}"), "", ""), "404");
+    assert_eq!(status(files, &format!("PUT {path}"), "", ""), "403");
+    running.stop().unwrap();
+
+    scene.file("muster.toml", &read("muster.toml").replace("https://upload.", "https://"));
+    assert!(scene.refuses(&["check"], "").1.contains("needs a host name of its own"));
+}
+
+#[test]
+fn a_conflict_or_an_error_leaves_the_directory_as_it_was() {
+    let scene = empty_scene();
+    let (directory, kept) = (scene.folder.path(), scene.file("turn.secret", "kept"));
+    for (arguments, words) in [
+        ("--domain capulet.lit --turn", "turn.secret"),
+        ("--domain capulet.lit --certificate /missing.crt --key /missing.key", "cannot be read"),
+        ("--domain capulet.lit --https-port 5222", "is also the address"),
+        ("--domain 192.0.2.1", "not a domain name"),
+        ("--domain capulet.lit --admin romeo@montague.lit", "cannot be a user name"),
+    ] {
+        let (is_done, output) = init(directory, &arguments.split(' ').collect::<Vec<_>>());
+        assert!(!is_done && output.contains(words), "{arguments}: {output}");
+        assert_eq!(std::fs::read_dir(directory).unwrap().count(), 1, "{arguments}");
+    }
+    assert_eq!(std::fs::read_to_string(kept).unwrap(), "kept");
+}
