@@ -13,15 +13,15 @@ use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 use crate::cli::{Failure, to_failure};
 
 /// The user that runs the service.
-pub(in crate::cli) const SERVICE_USER: &str = "muster";
+pub(crate) const SERVICE_USER: &str = "muster";
 
 /// 256 random bits in hexadecimal.
-pub(in crate::cli) fn random_secret() -> String {
+pub(crate) fn random_secret() -> String {
     HEXLOWER.encode(&rand::random::<[u8; 32]>())
 }
 
 /// A file that is to be written.
-pub(in crate::cli) struct NewFile {
+pub(crate) struct NewFile {
     path: PathBuf,
     text: String,
     mode: u32,
@@ -29,18 +29,18 @@ pub(in crate::cli) struct NewFile {
 
 impl NewFile {
     /// A file that all users can read.
-    pub(in crate::cli) fn public(path: PathBuf, text: String) -> Self {
+    pub(crate) fn public(path: PathBuf, text: String) -> Self {
         Self { path, text, mode: 0o644 }
     }
 
     /// A file that only its owner can read.
-    pub(in crate::cli) fn secret(path: PathBuf, text: String) -> Self {
+    pub(crate) fn secret(path: PathBuf, text: String) -> Self {
         Self { path, text, mode: 0o600 }
     }
 }
 
 /// The user that gets the files.
-pub(in crate::cli) struct Owner {
+pub(crate) struct Owner {
     user: u32,
     /// The primary group is the first.
     groups: Vec<u32>,
@@ -48,7 +48,7 @@ pub(in crate::cli) struct Owner {
 
 impl Owner {
     /// [`SERVICE_USER`], if that user exists and this process runs as root.
-    pub(in crate::cli) fn of_service() -> Option<Self> {
+    pub(crate) fn of_service() -> Option<Self> {
         let ids = |option| {
             let output = Command::new("id").args([option, SERVICE_USER]).output().ok()?;
             let text = String::from_utf8(output.stdout).ok()?;
@@ -59,7 +59,7 @@ impl Owner {
     }
 
     /// Whether the kernel refuses this user to read a file. A thread takes the ids of the user and opens the file.
-    pub(in crate::cli) fn is_denied(&self, path: &Path) -> bool {
+    pub(crate) fn is_denied(&self, path: &Path) -> bool {
         let open = || {
             let groups: Vec<_> = self.groups.iter().copied().map(Gid::from_raw).collect();
             set_thread_groups(&groups).ok()?;
@@ -72,7 +72,7 @@ impl Owner {
 }
 
 /// The files and directories that were created. Dropping it without [`Transaction::commit`] removes them.
-pub(in crate::cli) struct Transaction<'a> {
+pub(crate) struct Transaction<'a> {
     owner: Option<&'a Owner>,
     files: Vec<PathBuf>,
     directories: Vec<PathBuf>,
@@ -80,7 +80,7 @@ pub(in crate::cli) struct Transaction<'a> {
 
 impl<'a> Transaction<'a> {
     /// Writes the files, if none of them exists.
-    pub(in crate::cli) fn begin(files: &[NewFile], owner: Option<&'a Owner>) -> Result<Self, Failure> {
+    pub(crate) fn begin(files: &[NewFile], owner: Option<&'a Owner>) -> Result<Self, Failure> {
         let existing = files.iter().filter(|file| file.path.symlink_metadata().is_ok());
         let existing: String = existing.map(|file| format!("  {}\n", file.path.display())).collect();
         if !existing.is_empty() {
@@ -106,7 +106,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Creates a directory and its parents. An existing directory stays as it is.
-    pub(in crate::cli) fn create_directory(&mut self, path: &Path, mode: u32) -> Result<(), Failure> {
+    pub(crate) fn create_directory(&mut self, path: &Path, mode: u32) -> Result<(), Failure> {
         if path.is_dir() {
             return Ok(());
         }
@@ -117,7 +117,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Takes over a private file that a library has created.
-    pub(in crate::cli) fn adopt(&mut self, path: &Path) -> Result<(), Failure> {
+    pub(crate) fn adopt(&mut self, path: &Path) -> Result<(), Failure> {
         self.files.push(path.to_path_buf());
         fs::set_permissions(path, Permissions::from_mode(0o600))
             .map_err(|error| not_written(path, &error))?;
@@ -130,7 +130,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Keeps everything, and returns the paths of the files.
-    pub(in crate::cli) fn commit(mut self) -> Vec<PathBuf> {
+    pub(crate) fn commit(mut self) -> Vec<PathBuf> {
         self.directories.clear();
         std::mem::take(&mut self.files)
     }
