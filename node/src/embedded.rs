@@ -1,45 +1,59 @@
 //! The files that the binary embeds. This module is not part of the library.
 
-use muster::assets::{Assets, Page};
+use muster::assets::{Assets, Page, Part};
 
 /// All embedded files. `build.rs` lists the files of the chat.
 pub const ASSETS: Assets =
     Assets { manual: PAGES, dashboard: FILES, chat: include!(concat!(env!("OUT_DIR"), "/chat.rs")) };
 
 macro_rules! pages {
-    ($($name:literal $title:literal $file:literal),* $(,)?) => {
-        &[$(Page { name: $name, title: $title, text: include_str!(concat!("../../", $file)) }),*]
+    ($($part:ident $name:literal $title:literal $file:literal,)*) => {
+        &[$(Page {
+            part: Part::$part,
+            name: $name,
+            title: $title,
+            file: $file,
+            text: include_str!(concat!("../../", $file)),
+        }),*]
     };
 }
 
+/// The pages in the order of the sidebar: part, address, title and file.
 const PAGES: &[Page] = pages![
-    "readme" "First steps" "README.md",
-    "settings" "Settings" "muster.toml",
-    "operations" "Operations" "docs/operations.md",
-    "kubernetes" "Kubernetes" "docs/kubernetes.md",
-    "proxies" "Load balancers and proxies" "docs/proxies.md",
-    "web" "Web" "docs/web.md",
-    "accounts" "Accounts" "docs/accounts.md",
-    "invitations" "Invitations" "docs/invitations.md",
-    "dashboard" "Dashboard" "docs/dashboard.md",
-    "api" "HTTP API" "docs/api.md",
-    "events" "Webhooks and events" "docs/events.md",
-    "push" "Push notifications" "docs/push.md",
-    "messages" "Messages and blocking" "docs/messages.md",
-    "security" "Security" "docs/security.md",
-    "metrics" "Metrics" "docs/metrics.md",
-    "addresses" "Addresses" "docs/addresses.md",
-    "federation" "Federation" "docs/federation.md",
-    "components" "Gateways and bots" "docs/components.md",
-    "pubsub" "Publish-subscribe" "docs/pubsub.md",
-    "archive" "Archives" "docs/archive.md",
-    "storage" "Storage" "docs/storage.md",
-    "files" "File uploads" "docs/files.md",
-    "faults" "Fault tolerance" "docs/faults.md",
-    "performance" "Performance" "docs/performance.md",
-    "compliance" "Specifications" "docs/compliance.md",
-    "architecture" "Architecture" "ARCHITECTURE.md",
-    "changelog" "Changes" "CHANGELOG.md",
+    Start "readme" "About Muster" "README.md",
+    Start "web" "Web chat" "docs/web.md",
+
+    Deploy "kubernetes" "Kubernetes" "docs/kubernetes.md",
+    Deploy "proxies" "Load balancers and proxies" "docs/proxies.md",
+    Deploy "storage" "Storage" "docs/storage.md",
+    Deploy "files" "File uploads" "docs/files.md",
+    Deploy "federation" "Federation" "docs/federation.md",
+    Deploy "push" "Push notifications" "docs/push.md",
+    Deploy "components" "Gateways and bots" "docs/components.md",
+
+    Operate "operations" "Operations" "docs/operations.md",
+    Operate "dashboard" "Dashboard" "docs/dashboard.md",
+    Operate "accounts" "Accounts" "docs/accounts.md",
+    Operate "invitations" "Invitations" "docs/invitations.md",
+    Operate "archive" "Archives" "docs/archive.md",
+    Operate "security" "Security" "docs/security.md",
+    Operate "faults" "Fault tolerance" "docs/faults.md",
+
+    Reference "settings" "Settings" "muster.toml",
+    Reference "api" "HTTP API" "docs/api.md",
+    Reference "events" "Webhooks and events" "docs/events.md",
+    Reference "metrics" "Metrics" "docs/metrics.md",
+    Reference "messages" "Messages and blocking" "docs/messages.md",
+    Reference "addresses" "Addresses" "docs/addresses.md",
+    Reference "pubsub" "Publish-subscribe" "docs/pubsub.md",
+    Reference "compliance" "Specifications" "docs/compliance.md",
+    Reference "performance" "Performance" "docs/performance.md",
+    Reference "chaos-sqlite" "Fault report: SQLite" "docs/chaos/sqlite.md",
+    Reference "chaos-redis" "Fault report: Redis" "docs/chaos/redis.md",
+    Reference "architecture" "Architecture" "ARCHITECTURE.md",
+    Reference "contributing" "Contributing" "CONTRIBUTING.md",
+    Reference "vulnerabilities" "Reporting vulnerabilities" "SECURITY.md",
+    Reference "changelog" "Changes" "CHANGELOG.md",
 ];
 
 macro_rules! files {

@@ -17,12 +17,29 @@ pub struct Assets {
 
 /// A page of the manual.
 pub struct Page {
+    /// The part of the sidebar that lists it.
+    pub part: Part,
     /// The last part of its address.
     pub name: &'static str,
     /// The title in the table of contents.
     pub title: &'static str,
-    /// Markdown, or the configuration file.
+    /// Its path in the repository. Links between pages name this path.
+    pub file: &'static str,
+    /// The content of the file. A file that is not Markdown is shown as code.
     pub text: &'static str,
+}
+
+/// A part of the manual. The sidebar shows the name of the variant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// The first steps.
+    Start,
+    /// Installation for production.
+    Deploy,
+    /// The daily work of operators.
+    Operate,
+    /// Settings, interfaces and behaviour in detail.
+    Reference,
 }
 
 impl Assets {

@@ -5,6 +5,7 @@
 #[path = "../../src/embedded.rs"]
 mod embedded;
 mod init;
+mod manual;
 mod membership;
 
 use std::io::Write;

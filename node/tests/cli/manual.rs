@@ -1,0 +1,84 @@
+//! The manual as a node serves it: the sidebar has all documents, and no link is broken.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster::Node;
+use pulldown_cmark::{Event, Options, Parser, Tag};
+
+use super::{Scene, embedded};
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+/// The paths of the Markdown files in a directory of the repository, and below it.
+fn documents(directory: &str) -> Vec<String> {
+    let entries = std::fs::read_dir(root().join(directory)).unwrap();
+    let paths = entries.map(|entry| format!("{directory}/{}", entry.unwrap().file_name().display()));
+    let paths =
+        paths.flat_map(|path| if root().join(&path).is_dir() { documents(&path) } else { vec![path] });
+    paths.filter(|path| path.ends_with(".md")).collect()
+}
+
+#[test]
+fn every_document_is_in_the_sidebar_and_every_link_has_its_target() {
+    embedded::ASSETS.install();
+    let scene = Scene::new("");
+    let running = Node::start(scene.config()).unwrap();
+    assert!(running.wait_until_ready(Duration::from_secs(20)));
+    let address = scene.config().admin_listener().unwrap().address;
+    let agent: ureq::Agent = ureq::Agent::config_builder().proxy(None).build().into();
+    let get = |path: &str| {
+        let mut response = agent.get(format!("http://{address}{path}")).call().unwrap();
+        (path.to_owned(), response.body_mut().read_to_string().unwrap())
+    };
+    let pages = embedded::ASSETS.manual;
+    let mut served: BTreeMap<_, _> =
+        pages.iter().map(|page| get(&format!("/manual/{}", page.name))).collect();
+    assert_eq!(served.len(), pages.len(), "two pages have one name");
+    let (search, attack) = ("/manual?q=drain_seconds_max", "/manual?q=%22%3E%3Cscript%3E");
+    served.extend(["/manual", search, attack].map(get));
+    running.stop().unwrap();
+    assert!(served[search].contains("href=\"/manual/settings#node\""));
+    assert!(!served[attack].contains("<script"));
+
+    let mut faults = Vec::new();
+    let sidebar = served["/manual/readme"].split("<nav").nth(1).unwrap().split("</nav>").next().unwrap();
+    for file in documents("docs") {
+        let page = pages.iter().find(|page| page.file == file);
+        if !page.is_some_and(|page| sidebar.contains(&format!("href=\"/manual/{}\"", page.name))) {
+            faults.push(format!("{file} is not in the sidebar: add it to node/src/embedded.rs"));
+        }
+    }
+    for (path, html) in &served {
+        for link in html.split("<a href=\"").skip(1).filter_map(|rest| rest.split('"').next()) {
+            let (target, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = served.get(if target.is_empty() { path.as_str() } else { target });
+            let has_anchor = |html: &String| anchor.is_empty() || html.contains(&format!(" id=\"{anchor}\""));
+            if !link.contains(':') && !target.is_some_and(has_anchor) {
+                faults.push(format!("{path}: the link to {link} is broken"));
+            }
+        }
+    }
+    assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+}
+
+/// The manual shows links to other files as text, so the test above does not see them.
+#[test]
+fn documents_link_to_files_that_exist() {
+    let mut faults = Vec::new();
+    for page in embedded::ASSETS.manual.iter().filter(|page| page.file.ends_with(".md")) {
+        for event in Parser::new_ext(page.text, Options::ENABLE_TABLES) {
+            let Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) = event else {
+                continue;
+            };
+            let file = root().join(page.file).parent().unwrap().join(dest_url.split('#').next().unwrap());
+            if !dest_url.contains(':') && !file.exists() {
+                faults.push(format!("{}: {dest_url} does not exist", page.file));
+            }
+        }
+    }
+    assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+}
