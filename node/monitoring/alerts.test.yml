@@ -1,0 +1,342 @@
+# Tests of alerts.yml: promtool test rules alerts.test.yml
+#
+# Each test has one sample a minute. The fault begins at minute 10 or later, on the instance "a"; the other series are healthy.
+# The alert must not fire too early. Then it must fire, for the fault alone.
+rule_files: [alerts.yml]
+tests:
+  - name: MusterNodeDown
+    interval: 1m
+    input_series:
+      - { series: 'up{job="muster", instance="a"}', values: 1x9 0x60 }
+      - { series: 'up{job="muster", instance="b"}', values: 1x70 }
+      - { series: 'up{job="postgres", instance="c"}', values: 0x70 }
+    promql_expr_test:
+      - { eval_time: 10m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeDown", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeDown", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterNoMetrics
+    interval: 1m
+    input_series:
+      - { series: 'muster_build_info{job="muster", instance="a"}', values: 1x9 stale }
+    promql_expr_test:
+      - { eval_time: 14m, expr: 'count by (alertname) (ALERTS{alertname="MusterNoMetrics", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 20m, expr: 'count by (alertname) (ALERTS{alertname="MusterNoMetrics", alertstate="firing"})',
+          exp_samples: [{ labels: '{alertname="MusterNoMetrics"}', value: 1 }] }
+
+  - name: MusterNodeNotReady
+    interval: 1m
+    input_series:
+      - { series: 'muster_ready{job="muster", instance="a"}', values: 1x9 0x60 }
+      - { series: 'muster_ready{job="muster", instance="b"}', values: 1x70 }
+    promql_expr_test:
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeNotReady", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 14m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeNotReady", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterNodeRestarting
+    interval: 1m
+    input_series:
+      - { series: 'process_start_time_seconds{job="muster", instance="a"}', values: 1x9 2 3 4x30 }
+      - { series: 'process_start_time_seconds{job="muster", instance="b"}', values: 1x9 2x30 }
+      - { series: 'process_start_time_seconds{job="postgres", instance="c"}', values: 1+1x40 }
+      - { series: 'muster_build_info{job="muster", instance="a"}', values: 1x40 }
+      - { series: 'muster_build_info{job="muster", instance="b"}', values: 1x40 }
+    promql_expr_test:
+      - { eval_time: 9m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeRestarting", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 14m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeRestarting", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterNodeStalled
+    interval: 1m
+    input_series:
+      - { series: 'muster_cluster_stalls_total{job="muster", instance="a"}', values: 0x9 60+60x60 }
+      - { series: 'muster_cluster_stalls_total{job="muster", instance="b"}', values: 0x9 1x60 }
+    promql_expr_test:
+      - { eval_time: 9m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeStalled", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 14m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeStalled", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterFileDescriptorsLow
+    interval: 1m
+    input_series:
+      - { series: 'process_open_fds{job="muster", instance="a"}', values: 700x9 900x60 }
+      - { series: 'process_open_fds{job="muster", instance="b"}', values: 700x70 }
+      - { series: 'process_max_fds{job="muster", instance="a"}', values: 1000x70 }
+      - { series: 'process_max_fds{job="muster", instance="b"}', values: 1000x70 }
+      - { series: 'muster_build_info{job="muster", instance="a"}', values: 1x70 }
+      - { series: 'muster_build_info{job="muster", instance="b"}', values: 1x70 }
+    promql_expr_test:
+      - { eval_time: 14m, expr: 'count by (instance) (ALERTS{alertname="MusterFileDescriptorsLow", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 16m, expr: 'count by (instance) (ALERTS{alertname="MusterFileDescriptorsLow", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterAcceptErrors
+    interval: 1m
+    input_series:
+      - { series: 'muster_accept_errors_total{job="muster", instance="a"}', values: 0x9 1x60 }
+      - { series: 'muster_accept_errors_total{job="muster", instance="b"}', values: 5x70 }
+    promql_expr_test:
+      - { eval_time: 9m, expr: 'count by (instance) (ALERTS{alertname="MusterAcceptErrors", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterAcceptErrors", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterPanics
+    interval: 1m
+    input_series:
+      - { series: 'muster_panics_total{job="muster", instance="a"}', values: 0x9 1x60 }
+      - { series: 'muster_panics_total{job="muster", instance="b"}', values: 5x70 }
+    promql_expr_test:
+      - { eval_time: 9m, expr: 'count by (instance) (ALERTS{alertname="MusterPanics", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterPanics", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterPoisonMessages
+    interval: 1m
+    input_series:
+      - { series: 'muster_poison_refused_total{job="muster", instance="a", reason="quarantine"}', values: 0x9 1x60 }
+      - { series: 'muster_poison_refused_total{job="muster", instance="b", reason="quarantine"}', values: 5x70 }
+    promql_expr_test:
+      - { eval_time: 9m, expr: 'count by (instance) (ALERTS{alertname="MusterPoisonMessages", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterPoisonMessages", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterNodeFenced
+    interval: 1m
+    input_series:
+      - { series: 'muster_cluster_lease_held{job="muster", instance="a"}', values: 1x9 0x60 }
+      - { series: 'muster_cluster_lease_held{job="muster", instance="b"}', values: 1x70 }
+    promql_expr_test:
+      - { eval_time: 10m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeFenced", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeFenced", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterMemberDown
+    interval: 1m
+    input_series:
+      - { series: 'muster_cluster_members{job="muster", instance="a", state="down"}', values: 0x9 1x60 }
+      - { series: 'muster_cluster_members{job="muster", instance="b", state="down"}', values: 0x70 }
+      - { series: 'muster_cluster_members{job="muster", instance="a", state="up"}', values: 3x70 }
+      - { series: 'muster_cluster_members{job="muster", instance="b", state="up"}', values: 3x70 }
+    promql_expr_test:
+      - { eval_time: 14m, expr: 'count by (job) (ALERTS{alertname="MusterMemberDown", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 16m, expr: 'count by (job) (ALERTS{alertname="MusterMemberDown", alertstate="firing"})',
+          exp_samples: [{ labels: '{job="muster"}', value: 1 }] }
+
+  - name: MusterViewsDiffer
+    interval: 1m
+    input_series:
+      - { series: 'muster_epoch{job="muster", instance="a"}', values: 7x70 }
+      - { series: 'muster_epoch{job="muster", instance="b"}', values: 7x9 8x60 }
+      - { series: 'muster_epoch{job="muster-test", instance="c"}', values: 2x70 }
+    promql_expr_test:
+      - { eval_time: 10m, expr: 'count by (instance) (ALERTS{alertname="MusterViewsDiffer", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 14m, expr: 'count by (instance) (ALERTS{alertname="MusterViewsDiffer", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterLinkMissing
+    interval: 1m
+    input_series:
+      - { series: 'muster_link_up{job="muster", instance="a"}', values: 2x9 1x60 }
+      - { series: 'muster_link_up{job="muster", instance="b"}', values: 2x70 }
+      - { series: 'muster_cluster_members{job="muster", instance="a", state="up"}', values: 3x70 }
+      - { series: 'muster_cluster_members{job="muster", instance="b", state="up"}', values: 3x70 }
+      - { series: 'muster_cluster_members{job="muster", instance="a", state="down"}', values: 1x70 }
+      - { series: 'muster_cluster_members{job="muster", instance="b", state="down"}', values: 1x70 }
+    promql_expr_test:
+      - { eval_time: 11m, expr: 'count by (instance) (ALERTS{alertname="MusterLinkMissing", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 14m, expr: 'count by (instance) (ALERTS{alertname="MusterLinkMissing", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterReplicasMissing
+    interval: 1m
+    input_series:
+      - { series: 'muster_under_replicated_slots{job="muster", instance="a"}', values: 0x9 40x60 }
+      - { series: 'muster_under_replicated_slots{job="muster", instance="b"}', values: 0x70 }
+    promql_expr_test:
+      - { eval_time: 11m, expr: 'count by (instance) (ALERTS{alertname="MusterReplicasMissing", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 14m, expr: 'count by (instance) (ALERTS{alertname="MusterReplicasMissing", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterLinkMessagesUnreadable
+    interval: 1m
+    input_series:
+      - { series: 'muster_link_unreadable_total{job="muster", instance="a", kind="unknown"}', values: 0x9 1x60 }
+      - { series: 'muster_link_unreadable_total{job="muster", instance="b", kind="unknown"}', values: 5x70 }
+      - { series: 'muster_link_unreadable_total{job="muster", instance="b", kind="Changes"}', values: 0+1x70 }
+    promql_expr_test:
+      - { eval_time: 9m, expr: 'count by (instance) (ALERTS{alertname="MusterLinkMessagesUnreadable", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterLinkMessagesUnreadable", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterLinkCongested
+    interval: 1m
+    input_series:
+      - { series: 'muster_rooms_delayed_total{job="muster", instance="a"}', values: 0x9 60+60x60 }
+      - { series: 'muster_rooms_delayed_total{job="muster", instance="b"}', values: 0x9 3x60 }
+    promql_expr_test:
+      - { eval_time: 19m, expr: 'count by (instance) (ALERTS{alertname="MusterLinkCongested", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 22m, expr: 'count by (instance) (ALERTS{alertname="MusterLinkCongested", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterStoreUnreachable
+    interval: 1m
+    input_series:
+      - { series: 'muster_storage_reachable{job="muster", instance="a"}', values: 1x9 0x60 }
+      - { series: 'muster_storage_reachable{job="muster", instance="b"}', values: 1x70 }
+    promql_expr_test:
+      - { eval_time: 10m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreUnreachable", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreUnreachable", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterStoreWritesWaiting
+    interval: 1m
+    input_series:
+      - { series: 'muster_storage_queue_oldest_seconds{job="muster", instance="a"}', values: 2x9 45x60 }
+      - { series: 'muster_storage_queue_oldest_seconds{job="muster", instance="b"}', values: 2x70 }
+    promql_expr_test:
+      - { eval_time: 10m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreWritesWaiting", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreWritesWaiting", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterStoreWritesRefused
+    interval: 1m
+    input_series:
+      - { series: 'muster_storage_writes_refused_total{job="muster", instance="a", why="full"}', values: 0x9 1x60 }
+      - { series: 'muster_storage_writes_refused_total{job="muster", instance="b", why="full"}', values: 5x70 }
+      - { series: 'muster_storage_writes_refused_total{job="muster", instance="b", why="stale"}', values: 0+1x70 }
+    promql_expr_test:
+      - { eval_time: 9m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreWritesRefused", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreWritesRefused", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterStoreSlow
+    interval: 1m
+    input_series:
+      - { series: 'muster_storage_seconds_bucket{job="muster", instance="a", op="write", le="1"}', values: 0+100x9 900x60 }
+      - { series: 'muster_storage_seconds_bucket{job="muster", instance="a", op="write", le="3"}', values: 0+100x70 }
+      - { series: 'muster_storage_seconds_bucket{job="muster", instance="a", op="write", le="+Inf"}', values: 0+100x70 }
+      - { series: 'muster_storage_seconds_bucket{job="muster", instance="b", op="write", le="1"}', values: 0+100x70 }
+      - { series: 'muster_storage_seconds_bucket{job="muster", instance="b", op="write", le="3"}', values: 0+100x70 }
+      - { series: 'muster_storage_seconds_bucket{job="muster", instance="b", op="write", le="+Inf"}', values: 0+100x70 }
+    promql_expr_test:
+      - { eval_time: 19m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreSlow", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 22m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreSlow", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterLoginsQueued
+    interval: 1m
+    input_series:
+      - { series: 'muster_logins_waiting{job="muster", instance="a"}', values: 0x9 200x60 }
+      - { series: 'muster_logins_waiting{job="muster", instance="b"}', values: 0x70 }
+    promql_expr_test:
+      - { eval_time: 14m, expr: 'count by (instance) (ALERTS{alertname="MusterLoginsQueued", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 16m, expr: 'count by (instance) (ALERTS{alertname="MusterLoginsQueued", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterStanzasRefused
+    interval: 1m
+    input_series:
+      - { series: 'muster_refused_total{job="muster", instance="a", condition="resource-constraint"}', values: 0x9 60+60x60 }
+      - { series: 'muster_refused_total{job="muster", instance="b", condition="resource-constraint"}', values: 0x9 3x60 }
+    promql_expr_test:
+      - { eval_time: 14m, expr: 'count by (instance) (ALERTS{alertname="MusterStanzasRefused", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 17m, expr: 'count by (instance) (ALERTS{alertname="MusterStanzasRefused", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterNodeOverloaded
+    interval: 1m
+    input_series:
+      - { series: 'muster_read_waits_total{job="muster", instance="a", reason="node_overload"}', values: 0x9 60+60x60 }
+      - { series: 'muster_read_waits_total{job="muster", instance="b", reason="node_overload"}', values: 0x9 3x60 }
+      - { series: 'muster_read_waits_total{job="muster", instance="b", reason="login"}', values: 0+9x70 }
+    promql_expr_test:
+      - { eval_time: 19m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeOverloaded", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 22m, expr: 'count by (instance) (ALERTS{alertname="MusterNodeOverloaded", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterBurstsSlowed
+    interval: 1m
+    input_series:
+      - { series: 'muster_bursts_slowed_total{job="muster", instance="a"}', values: 0x9 60+60x60 }
+      - { series: 'muster_bursts_slowed_total{job="muster", instance="b"}', values: 0x9 3x60 }
+    promql_expr_test:
+      - { eval_time: 24m, expr: 'count by (instance) (ALERTS{alertname="MusterBurstsSlowed", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 27m, expr: 'count by (instance) (ALERTS{alertname="MusterBurstsSlowed", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterLoginFailures
+    interval: 1m
+    input_series:
+      - { series: 'muster_login_failures_total{job="muster", instance="a"}', values: 0x9 600+600x60 }
+      - { series: 'muster_login_failures_total{job="muster", instance="b"}', values: 0+30x70 }
+      - { series: 'muster_logins_throttled_total{job="muster", instance="a"}', values: 0x70 }
+      - { series: 'muster_logins_throttled_total{job="muster", instance="b"}', values: 0x70 }
+    promql_expr_test:
+      - { eval_time: 19m, expr: 'count by (instance) (ALERTS{alertname="MusterLoginFailures", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 23m, expr: 'count by (instance) (ALERTS{alertname="MusterLoginFailures", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterCertificateExpiresSoon
+    interval: 1m
+    input_series:
+      - { series: 'muster_certificate_days_left{job="muster", instance="a"}', values: 60x9 13x60 }
+      - { series: 'muster_certificate_days_left{job="muster", instance="b"}', values: 60x70 }
+    promql_expr_test:
+      - { eval_time: 24m, expr: 'count by (instance) (ALERTS{alertname="MusterCertificateExpiresSoon", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 26m, expr: 'count by (instance) (ALERTS{alertname="MusterCertificateExpiresSoon", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterCertificateExpiring
+    interval: 1m
+    input_series:
+      - { series: 'muster_certificate_days_left{job="muster", instance="a"}', values: 10x9 -1x60 }
+      - { series: 'muster_certificate_days_left{job="muster", instance="b"}', values: 10x70 }
+    promql_expr_test:
+      - { eval_time: 10m, expr: 'count by (instance) (ALERTS{alertname="MusterCertificateExpiring", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterCertificateExpiring", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterFederationFailing
+    interval: 1m
+    input_series:
+      - { series: 'muster_federation_failures_total{job="muster", instance="a", domain="x.example"}', values: 0+1x70 }
+      - { series: 'muster_federation_failures_total{job="muster", instance="a", domain="y.example"}', values: 0+1x70 }
+      - { series: 'muster_federation_failures_total{job="muster", instance="a", domain="z.example"}', values: 0+1x70 }
+      - { series: 'muster_federation_stanzas_total{job="muster", instance="a", domain="w.example", direction="out"}', values: 0+1x24 24x45 }
+    promql_expr_test:
+      - { eval_time: 24m, expr: 'count by (job) (ALERTS{alertname="MusterFederationFailing", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 60m, expr: 'count by (job) (ALERTS{alertname="MusterFederationFailing", alertstate="firing"})',
+          exp_samples: [{ labels: '{job="muster"}', value: 1 }] }
+
+  - name: MusterPushFailing
+    interval: 1m
+    input_series:
+      - { series: 'muster_push_failures_total{job="muster", instance="a", reason="timeout"}', values: 0x9 60+60x60 }
+      - { series: 'muster_push_failures_total{job="muster", instance="b", reason="timeout"}', values: 0+1x70 }
+      - { series: 'muster_push_notifications_total{job="muster", instance="a", outcome="accepted"}', values: 0+2x70 }
+      - { series: 'muster_push_notifications_total{job="muster", instance="b", outcome="accepted"}', values: 0+2x70 }
+    promql_expr_test:
+      - { eval_time: 39m, expr: 'count by (job) (ALERTS{alertname="MusterPushFailing", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 45m, expr: 'count by (job) (ALERTS{alertname="MusterPushFailing", alertstate="firing"})',
+          exp_samples: [{ labels: '{job="muster"}', value: 1 }] }
+
+  - name: MusterEventsRefused
+    interval: 1m
+    input_series:
+      - { series: 'muster_events_refused_total{job="muster", instance="a", receiver="crm"}', values: 0x9 60+60x60 }
+      - { series: 'muster_events_refused_total{job="muster", instance="b", receiver="crm"}', values: 0x9 3x60 }
+    promql_expr_test:
+      - { eval_time: 24m, expr: 'count by (instance) (ALERTS{alertname="MusterEventsRefused", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 27m, expr: 'count by (instance) (ALERTS{alertname="MusterEventsRefused", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterEventsDropped
+    interval: 1m
+    input_series:
+      - { series: 'muster_events_dropped_total{job="muster", instance="a", receiver="crm"}', values: 0x9 1x60 }
+      - { series: 'muster_events_dropped_total{job="muster", instance="b", receiver="crm"}', values: 5x70 }
+    promql_expr_test:
+      - { eval_time: 9m, expr: 'count by (instance) (ALERTS{alertname="MusterEventsDropped", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterEventsDropped", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }

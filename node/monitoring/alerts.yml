@@ -1,0 +1,263 @@
+# Alert rules for Prometheus. docs/monitoring.md explains how to install them; alerts.test.yml tests each one.
+#
+# The rules expect one scrape job for each cluster, with "muster" in its name.
+# Severity "critical": users are affected, or soon will be. Severity "warning": act within a working day.
+groups:
+  - name: muster-nodes
+    rules:
+      - alert: MusterNodeDown
+        expr: up{job=~".*muster.*"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The node {{ $labels.instance }} does not answer.
+          description: >-
+            Start the node, or check its machine and the network. In a cluster, the other nodes have taken over its sessions and rooms.
+
+      - alert: MusterNoMetrics
+        expr: absent(muster_build_info)
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Prometheus gets metrics from no Muster node.
+          description: Start the nodes. If they run, check the scrape configuration, and that a listener has "metrics" in serves.
+
+      - alert: MusterNodeNotReady
+        expr: muster_ready == 0
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: The node {{ $labels.instance }} takes no new clients.
+          description: >-
+            Read the reason at /ready of this node, and look it up under "Health checks" in the manual. Stop a node that has drained.
+
+      - alert: MusterNodeRestarting
+        expr: changes(process_start_time_seconds[30m]) > 2 and on (job, instance) muster_build_info
+        labels: { severity: warning }
+        annotations:
+          summary: The node {{ $labels.instance }} has restarted more than twice in 30 minutes.
+          description: Look for the exit code and the last log lines of the process, and for a lack of memory.
+
+      - alert: MusterNodeStalled
+        expr: increase(muster_cluster_stalls_total[15m]) > 2
+        labels: { severity: warning }
+        annotations:
+          summary: The node {{ $labels.instance }} repeatedly got no CPU time for over half a second.
+          description: Check CPU limits, swap and pauses of the virtual machine. A pause of two seconds removes the node from the cluster.
+
+      - alert: MusterFileDescriptorsLow
+        expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) muster_build_info
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The node {{ $labels.instance }} uses over 80 % of its file descriptors.
+          description: Raise the limit of open files (LimitNOFILE for systemd), or add nodes. Each connection needs one descriptor.
+
+      - alert: MusterAcceptErrors
+        expr: increase(muster_accept_errors_total[5m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The node {{ $labels.instance }} cannot accept connections.
+          description: Raise the limit of open files (LimitNOFILE for systemd). Existing connections continue.
+
+      - alert: MusterPanics
+        expr: increase(muster_panics_total[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: An account or a room panicked on the node {{ $labels.instance }}.
+          description: This is a bug. The node has restored the last committed state. Report the panic with the surrounding log lines.
+
+      - alert: MusterPoisonMessages
+        expr: increase(muster_poison_refused_total[15m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The node {{ $labels.instance }} refused a stanza that may have ended processes.
+          description: Search the log for "poison", disable the account of the sender, and report the bug.
+
+  - name: muster-cluster
+    rules:
+      - alert: MusterNodeFenced
+        expr: muster_cluster_lease_held == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The node {{ $labels.instance }} reaches no majority of the cluster and serves nothing.
+          description: Check the network between the link ports, and start the missing nodes. See "A node is isolated" in the manual.
+
+      - alert: MusterMemberDown
+        expr: max by (namespace, job) (muster_cluster_members{state="down"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The cluster lists a node as down.
+          description: Find the node with "muster cluster status" and start it. If it is permanently gone, run "muster node remove NAME".
+
+      - alert: MusterViewsDiffer
+        expr: muster_epoch < on (namespace, job) group_left () max by (namespace, job) (muster_epoch offset 1m)
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The node {{ $labels.instance }} does not have the current view of the cluster.
+          description: Check whether this node reaches the store and the other nodes.
+
+      - alert: MusterLinkMissing
+        expr: muster_link_up < sum without (state) (muster_cluster_members{state!="down"}) - 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: The node {{ $labels.instance }} lacks a link to another node.
+          description: >-
+            Compare "muster cluster status" on all nodes. Check the link ports and the node certificates, and search the log for "refused
+            a link".
+
+      - alert: MusterReplicasMissing
+        expr: muster_under_replicated_slots > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: Sessions or rooms of the node {{ $labels.instance }} have no replica.
+          description: A crash of this node would now lose them. Check the links and the load of the other nodes.
+
+      - alert: MusterLinkMessagesUnreadable
+        expr: increase(muster_link_unreadable_total{kind!="Changes"}[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The node {{ $labels.instance }} cannot decode messages of another node.
+          description: Finish the upgrade or roll it back, so that all nodes run one version. Report the log line with both versions.
+
+      - alert: MusterLinkCongested
+        expr: rate(muster_rooms_delayed_total[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Rooms of the node {{ $labels.instance }} wait for a congested link.
+          description: The metric muster_link_outbox_bytes names the slow node. Check its load and the network. Messages are delayed, not lost.
+
+  - name: muster-store
+    rules:
+      - alert: MusterStoreUnreachable
+        expr: muster_storage_reachable == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The node {{ $labels.instance }} cannot reach the store.
+          description: Repair the store; the log has the reason. Do not restart nodes meanwhile, because they hold the waiting writes.
+
+      - alert: MusterStoreWritesWaiting
+        expr: muster_storage_queue_oldest_seconds > 10
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Writes of the node {{ $labels.instance }} wait for the store, so messages are not acknowledged.
+          description: Check the disk space and the memory of the store; the log has the reason. Do not restart nodes meanwhile.
+
+      - alert: MusterStoreWritesRefused
+        expr: increase(muster_storage_writes_refused_total{why!="stale"}[5m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: The node {{ $labels.instance }} refused writes, and told their senders to try again.
+          description: Repair the store. If the store works and the label why is "full", raise storage.queue_bytes_max.
+
+      - alert: MusterStoreSlow
+        expr: histogram_quantile(0.99, sum without (op) (rate(muster_storage_seconds_bucket[5m]))) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The store needs over a second for some requests of the node {{ $labels.instance }}.
+          description: Check the load and the disks of the store, and the network to it.
+
+  - name: muster-load
+    rules:
+      - alert: MusterLoginsQueued
+        expr: muster_logins_waiting > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Logins wait in the queue of the node {{ $labels.instance }}.
+          description: More clients log in than the store and the nodes can handle. Check the latency of the store, or add nodes.
+
+      - alert: MusterStanzasRefused
+        expr: rate(muster_refused_total{condition="resource-constraint"}[2m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The node {{ $labels.instance }} refuses stanzas because its queues are full.
+          description: Find the source of the load, or add nodes. The senders get an error and can try again.
+
+      - alert: MusterNodeOverloaded
+        expr: rate(muster_read_waits_total{reason="node_overload"}[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Clients send more than the node {{ $labels.instance }} can handle, so messages are late.
+          description: Find the source of the load, or add nodes.
+
+      - alert: MusterBurstsSlowed
+        expr: rate(muster_bursts_slowed_total[5m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The node {{ $labels.instance }} delays bursts of clients or busy rooms.
+          description: Look for a flood, as "Security" in the manual describes. If the traffic is wanted, add nodes.
+
+      - alert: MusterLoginFailures
+        expr: rate(muster_login_failures_total[5m]) + rate(muster_logins_throttled_total[5m]) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: More than one login a second fails on the node {{ $labels.instance }}.
+          description: This can be a brute-force attack. Search the log for "login failed", and block the addresses in your firewall.
+
+  - name: muster-services
+    rules:
+      - alert: MusterCertificateExpiresSoon
+        expr: muster_certificate_days_left < 14
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: A certificate of the node {{ $labels.instance }} expires in {{ $value }} days.
+          description: Renew the certificate. The node loads a new file without a restart.
+
+      - alert: MusterCertificateExpiring
+        expr: muster_certificate_days_left < 3
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: A certificate of the node {{ $labels.instance }} expires within three days, or has expired.
+          description: Renew the certificate now. Clients and other servers refuse an expired certificate.
+
+      - alert: MusterFederationFailing
+        expr: |-
+          count by (namespace, job) (sum by (namespace, job, domain) (rate(muster_federation_failures_total[15m])) > 0) > 2
+          unless sum by (namespace, job) (rate(muster_federation_stanzas_total{direction="out"}[15m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Several other servers cannot be reached, and none gets stanzas.
+          description: >-
+            Read the errors on the page Servers of the dashboard. Check DNS, the firewall for outgoing connections, and your certificate.
+
+      - alert: MusterPushFailing
+        expr: |-
+          sum by (namespace, job) (rate(muster_push_failures_total[15m]))
+          > sum by (namespace, job) (rate(muster_push_notifications_total{outcome="accepted"}[15m]))
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: Most push notifications fail, so phones are not woken.
+          description: The page Health of the dashboard names each failing app server with the fix. Push notifications need federation.
+
+      - alert: MusterEventsRefused
+        expr: rate(muster_events_refused_total[10m]) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The receiver {{ $labels.receiver }} does not accept events.
+          description: Repair the webhook or the Redis stream; the log has its error. Events wait for one day, and are then dropped.
+
+      - alert: MusterEventsDropped
+        expr: increase(muster_events_dropped_total[15m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Events for the receiver {{ $labels.receiver }} were dropped after one day.
+          description: Repair the webhook or the Redis stream. Then compare the data of your program with the HTTP API.
