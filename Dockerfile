@@ -1,16 +1,21 @@
-# The image of a node: docker build -t muster .
-FROM rust:1-bookworm AS build
+# The image of a node. `docker build -t muster .` builds it from the sources.
+# `make image` uses the same file, but replaces the stage `root` by a directory with a program that is already built.
+FROM docker.io/library/rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN make build
+RUN make image-root
 
-FROM debian:bookworm-slim
-RUN apt-get update \
-  && apt-get install --yes --no-install-recommends ca-certificates libssl3 \
-  && rm -rf /var/lib/apt/lists/*
-COPY --from=build /source/target/release/muster /usr/local/bin/muster
-# The web chat's library for OMEMO, with its licence (GPL-3.0). Without it the chat has no OMEMO.
-COPY --from=build /source/target/share/muster /usr/local/share/muster
+FROM scratch AS root
+COPY --from=build /source/target/image/root/ /
+
+FROM scratch
+COPY --from=root / /
+# The data directory is an empty directory that belongs to the user. A new volume gets the same owner.
+COPY --from=root --chown=10001:10001 /etc/muster /var/lib/muster
+LABEL org.opencontainers.image.title="Muster" \
+  org.opencontainers.image.description="An XMPP server in which many nodes act as one domain"
+ENV PATH=/usr/local/bin
 USER 10001:10001
-ENTRYPOINT ["muster"]
+EXPOSE 5222 5223 5269 5443
+ENTRYPOINT ["/usr/local/bin/muster"]
 CMD ["serve"]

@@ -233,6 +233,37 @@ $(KUBERNETES_VALIDATE):
 manifests: $(KUBERNETES_VALIDATE)
 	@$(KUBERNETES_VALIDATE) --strict --quiet k8s/redis.yaml $(filter-out %/kustomization.yaml,$(wildcard k8s/base/*.yaml))
 
+# The image and the chart. MUSTER= names a program that is already built, in place of the release build.
+VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+ARCH    ?= $(shell dpkg --print-architecture)
+DIST    := $(TARGET)/dist
+IMAGE_ROOT    := $(TARGET)/image/root
+IMAGE_ARCHIVE  = $(DIST)/muster-$(VERSION)-$(ARCH).oci.tar
+
+.PHONY: image-root
+image-root: web $(if $(MUSTER),,build)
+	$(call need,command -v python3 && command -v strip && ls /usr/share/ca-certificates/mozilla,python3 binutils ca-certificates)
+	node/image/root.py $(or $(MUSTER),$(RELEASE)) $(OMEMO) $(VERSION) $(IMAGE_ROOT)
+
+.PHONY: image
+image: image-root ## Build the OCI image and its SBOM in target/dist; MUSTER= names another binary
+	$(call need,command -v buildah,buildah)
+	@mkdir -p $(DIST)
+	node/image/build $(IMAGE_ROOT) $(VERSION) $(IMAGE_ARCHIVE)
+	cp $(IMAGE_ROOT)/usr/local/share/muster/sbom.cdx.json $(IMAGE_ARCHIVE:.oci.tar=.cdx.json)
+
+# Debian has no package of Helm. If it is missing, it comes from conda-forge.
+WITH_HELM := PATH="$$PATH:$(abspath $(TOOLS))/helm/bin"
+
+.PHONY: needs-helm
+needs-helm:
+	@$(WITH_HELM) command -v helm >/dev/null || micromamba create -q -y -p $(abspath $(TOOLS))/helm -c conda-forge kubernetes-helm || \
+	  { echo "please install Helm (https://helm.sh/docs/intro/install/) or micromamba" >&2; exit 1; }
+
+.PHONY: chart
+chart: needs-helm ## Package the Helm chart in target/dist
+	$(WITH_HELM) helm package k8s/chart --version $(VERSION) --app-version $(VERSION) --destination $(DIST)
+
 PEERS ?=
 RUNS  ?= 5
 TIME  ?= 1.2

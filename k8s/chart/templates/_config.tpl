@@ -1,0 +1,201 @@
+{{/*
+The path of a secret file. It also records the key in .files, so that the pods mount it, and in .generated if the chart must create it.
+Arguments: the state of "muster.config", the reference (name, key), and the name of the value if the chart cannot generate the secret.
+*/}}
+{{- define "muster.secretFile" -}}
+{{- $state := index . 0 }}{{ $reference := index . 1 }}{{ $foreign := index . 2 -}}
+{{- $name := $reference.name | default (include "muster.mainSecret" $state.root) -}}
+{{- if not (or $reference.name $state.root.Values.existingSecret) -}}
+  {{- if $foreign }}{{ fail (printf "%s.name is empty, and the chart cannot generate this secret. Name a Secret that has the key %s." $foreign $reference.key) }}{{ end -}}
+  {{- $_ := set $state "generated" (append $state.generated $reference.key) -}}
+{{- end -}}
+{{- $_ := set $state.files $name (append (get $state.files $name | default list) $reference.key | uniq) -}}
+/etc/muster/secrets/{{ $name }}/{{ $reference.key }}
+{{- end }}
+
+{{/* The keys of a PostgreSQL store. Argument: the state. */}}
+{{- define "muster.postgresStore" -}}
+{{- $postgres := .root.Values.storage.postgres }}{{ $name := include "muster.name" .root -}}
+kind: postgres
+{{- if $postgres.url }}
+url: {{ $postgres.url | quote }}
+password_file: {{ include "muster.secretFile" (list . $postgres.passwordSecret "storage.postgres.passwordSecret") }}
+tls: {{ $postgres.tls }}
+{{- if $postgres.caSecret.name }}
+ca: {{ include "muster.secretFile" (list . $postgres.caSecret "") }}
+{{- end }}
+{{- else }}
+url: postgres://muster@{{ $name }}-postgres:5432/muster
+password_file: {{ include "muster.secretFile" (list . $postgres.passwordSecret "") }}
+tls: true
+ca: {{ include "muster.secretFile" (list . (dict "name" (printf "%s-postgres" $name) "key" "ca.crt") "") }}
+{{- end }}
+{{- end }}
+
+{{/* The sections [storage] and [archive]. Argument: the state. */}}
+{{- define "muster.storage" -}}
+{{- $redis := .root.Values.storage.redis -}}
+storage:
+{{- if eq .root.Values.storage.kind "postgres" }}
+  {{- include "muster.postgresStore" . | nindent 2 }}
+{{- else }}
+  {{- if not $redis.addresses }}{{ fail "storage.redis.addresses is empty, and the chart does not start Redis. Name your server as host:port." }}{{ end }}
+  kind: redis
+  addresses: {{ toJson $redis.addresses }}
+  topology: {{ $redis.topology }}
+  {{- if eq $redis.topology "sentinel" }}
+  sentinel_master: {{ $redis.sentinelMaster | quote }}
+  {{- end }}
+  {{- if $redis.passwordSecret.key }}
+  password_file: {{ include "muster.secretFile" (list . $redis.passwordSecret "storage.redis.passwordSecret") }}
+  {{- end }}
+  tls: {{ $redis.tls }}
+  {{- if $redis.caSecret.name }}
+  ca: {{ include "muster.secretFile" (list . $redis.caSecret "") }}
+  {{- end }}
+  {{- if eq $redis.archives "postgres" }}
+  archive:
+    {{- include "muster.postgresStore" . | nindent 4 }}
+  {{- else }}
+archive: {days_max: 30, messages_max: 1000, bytes_max: 1000000}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The listeners. Argument: the root context. */}}
+{{- define "muster.listeners" -}}
+{{- $values := .Values }}{{ $balancer := "" -}}
+{{- with $values.service.proxyProtocolFrom }}{{ $balancer = printf ", proxy_protocol: true, proxies: %s" (toJson .) }}{{ end -}}
+- {kind: client, address: "[::]:5222", tls: starttls{{ $balancer }}}
+- {kind: client, address: "[::]:5223", tls: direct{{ $balancer }}}
+{{- if $values.federation.enabled }}
+- {kind: server, address: "[::]:5269"{{ $balancer }}}
+{{- end }}
+{{- $serves := eq $values.upload.store "off" | ternary $values.web.serves (append $values.web.serves "upload") }}
+{{- $web := printf `kind: http, address: "[::]:5443", serves: %s, hosts: [%q]` (toJson $serves) (include "muster.webHost" .) }}
+{{- if not $values.ingress.enabled }}
+- { {{- $web }}, tls: direct{{ $balancer }}}
+{{- else if or $values.ingress.backendTls $values.ingress.proxies }}
+- { {{- $web }}, tls: {{ ternary "direct" "none" $values.ingress.backendTls }}, proxies: {{ toJson $values.ingress.proxies }}}
+{{- else }}
+  {{- fail "ingress.backendTls is false, so only known proxies may connect. Set ingress.proxies to the network of the Ingress controller." }}
+{{- end }}
+{{- if $values.tls.acme.enabled }}
+- {kind: http, address: "[::]:5080", serves: [acme]{{ $balancer }}}
+{{- end }}
+{{- if $values.components }}
+- {kind: component, address: "[::]:5347", tls: none}
+{{- end }}
+- {kind: http, address: "[::]:5280", serves: [metrics, health]}
+- {kind: http, address: "127.0.0.1:5281"}
+- {kind: health, address: "[::]:5282"}
+- {kind: link, address: "[::]:5270"}
+- {kind: gossip, address: "[::]:5271"}
+{{- end }}
+
+{{/* The sections of muster.toml that follow from the values, as YAML. Argument: the state. */}}
+{{- define "muster.sections" -}}
+{{- $state := . }}{{ $values := .root.Values }}{{ $url := printf "https://%s" (include "muster.webHost" .root) -}}
+node:
+  data: /var/lib/muster
+  drain_seconds_max: {{ $values.pod.drainSecondsMax }}
+domain:
+{{- range prepend $values.extraDomains (merge (dict "name" $values.domain) $values.domainSettings) }}
+  - {{ merge (deepCopy .) (has "chat" $values.web.serves | ternary (dict "web_url" $url) dict) | toJson }}
+{{- end }}
+admin:
+  admins: {{ include "muster.admins" .root }}
+listener:
+  {{- include "muster.listeners" .root | nindent 2 }}
+{{- if $values.tls.acme.enabled }}
+acme: {{ toJson $values.tls.acme }}
+{{- else }}
+tls: {certificate: /etc/muster/tls/tls.crt, key: /etc/muster/tls/tls.key}
+{{- end }}
+cluster:
+  name: muster
+  key_file: {{ include "muster.secretFile" (list . (dict "key" "cluster-key") "") }}
+  ca: /etc/muster/link/ca.crt
+  certificate: /etc/muster/link/tls.crt
+  key: /etc/muster/link/tls.key
+  seeds: ["{{ include "muster.name" .root }}-peers:5271"]
+  members_file: /etc/muster/members/members
+{{ include "muster.storage" . }}
+federation: {dns: {{ $values.federation.enabled }}}
+log: {format: json}
+{{- with $values.upload }}{{ if ne .store "off" }}
+upload:
+  store: {{ .store }}
+  url: https://{{ include "muster.uploadHost" $state.root }}
+  {{- if eq .store "s3" }}
+  bucket_url: {{ required "upload.s3.bucketUrl is empty. Name the bucket." .s3.bucketUrl | quote }}
+  region: {{ .s3.region | quote }}
+  access_key: {{ required "upload.s3.accessKey is empty. Name the id of an access key." .s3.accessKey | quote }}
+  secret_key_file: {{ include "muster.secretFile" (list $state .s3.secretKeySecret "upload.s3.secretKeySecret") }}
+  {{- else }}
+  directory: /srv/muster/files
+  {{- end }}
+{{- end }}{{ end }}
+{{- if $values.calls.servers }}
+calls:
+  servers: {{ toJson $values.calls.servers }}
+  secret_file: {{ include "muster.secretFile" (list . $values.calls.sharedSecret "") }}
+{{- end }}
+{{- range $section, $entries := dict "component" $values.components "webhook" $values.webhooks }}
+{{ $section }}:
+  {{- range $entries }}
+  {{- $reference := merge dict (.sharedSecret | default dict) (dict "key" (printf "%s-%s" $section .name)) }}
+  - {{ set (omit . "sharedSecret") "secret_file" (include "muster.secretFile" (list $state $reference "")) | toJson }}
+  {{- else }} []
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/*
+The configuration, as JSON. sections: those of muster.toml. files: the keys that pods mount, by Secret. generated: keys of the main Secret.
+*/}}
+{{- define "muster.config" -}}
+{{- $_ := required "domain is empty. Name the domain of the users: --set domain=chat.example.org" .Values.domain -}}
+{{- $state := dict "root" . "files" dict "generated" list -}}
+{{- $sections := include "muster.sections" $state | fromYaml -}}
+{{- with $sections.Error }}{{ fail (printf "The values do not give a valid configuration: %s" .) }}{{ end -}}
+{{- range $name, $section := .Values.settings -}}
+  {{- if kindIs "slice" $section -}}
+    {{- $_ := set $sections $name (concat (get $sections $name | default list) $section) -}}
+  {{- else -}}
+    {{- $_ := set $sections $name (mergeOverwrite (get $sections $name | default dict) $section) -}}
+  {{- end -}}
+{{- end -}}
+{{- dict "sections" $sections "files" $state.files "generated" (uniq $state.generated) | toJson -}}
+{{- end }}
+
+{{/* A value as TOML. Helm's toToml writes integers as floating-point numbers, which Muster refuses. */}}
+{{- define "muster.tomlValue" -}}
+{{- if kindIs "map" . -}}
+  {{- $pairs := list -}}
+  {{- range $key, $value := . }}{{ $pairs = append $pairs (printf "%q = %s" $key (include "muster.tomlValue" $value)) }}{{ end -}}
+  { {{ join ", " $pairs }} }
+{{- else if kindIs "slice" . -}}
+  {{- $items := list -}}
+  {{- range . }}{{ $items = append $items (include "muster.tomlValue" .) }}{{ end -}}
+  [{{ join ", " $items }}]
+{{- else -}}
+  {{ toRawJson . }}
+{{- end -}}
+{{- end }}
+
+{{- define "muster.toml" -}}
+# The settings that all nodes share. The id, zone, roles and address of a node come from its environment.
+{{- range $name, $section := (include "muster.config" . | fromJson).sections }}
+{{- $isList := kindIs "slice" $section }}
+{{- range $isList | ternary $section (list $section) }}
+
+{{ printf ($isList | ternary "[[%s]]" "[%s]") $name }}
+{{- range $key, $value := . }}
+{{- if not (kindIs "invalid" $value) }}
+{{ $key }} = {{ include "muster.tomlValue" $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,47 @@
+{{- with .Values.networkPolicy }}
+{{- if .enabled }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "muster.metadata" (list $ "") | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "muster.selector" $ | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        - port: client
+        - port: client-tls
+        {{- if $.Values.federation.enabled }}
+        - port: server
+        {{- end }}
+        {{- if $.Values.tls.acme.enabled }}
+        - port: acme
+        {{- end }}
+    - ports:
+        - port: web
+      {{- if and $.Values.ingress.enabled .ingressFrom }}
+      from: {{ toJson .ingressFrom }}
+      {{- end }}
+    - ports:
+        - port: link
+        - {port: gossip, protocol: UDP}
+      from:
+        - podSelector:
+            matchLabels:
+              {{- include "muster.selector" $ | nindent 14 }}
+    {{- /* A rule with an empty list would admit all sources. */}}
+    {{- with .metricsFrom }}
+    - ports:
+        - port: metrics
+      from: {{ toJson . }}
+    {{- end }}
+    {{- if and $.Values.components .componentsFrom }}
+    - ports:
+        - port: component
+      from: {{ toJson .componentsFrom }}
+    {{- end }}
+    {{- with .extraRules }}{{ toYaml . | nindent 4 }}{{ end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,6 @@
+# Muster never calls the Kubernetes API.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "muster.metadata" (list . "") | nindent 2 }}
+automountServiceAccountToken: false

@@ -1,0 +1,67 @@
+{{- $service := .Values.service -}}
+# The public address. A client can connect to any ready node.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "muster.metadata" (list . "") | nindent 2 }}
+  {{- with $service.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ $service.type }}
+  {{- if ne $service.type "ClusterIP" }}
+  externalTrafficPolicy: {{ $service.externalTrafficPolicy }}
+  {{- end }}
+  {{- range $key, $value := pick $service "loadBalancerClass" "loadBalancerSourceRanges" "sessionAffinity" }}
+  {{- if $value }}{{ dict $key $value | toYaml | nindent 2 }}{{ end }}
+  {{- end }}
+  selector:
+    {{- include "muster.edgeSelector" . | nindent 4 }}
+  ports:
+    - {name: client, port: 5222, targetPort: client}
+    - {name: client-tls, port: 5223, targetPort: client-tls}
+    {{- if .Values.federation.enabled }}
+    - {name: server, port: 5269, targetPort: server}
+    {{- end }}
+    {{- if not .Values.ingress.enabled }}
+    - {name: https, port: 443, targetPort: web}
+    {{- end }}
+    {{- if .Values.tls.acme.enabled }}
+    - {name: http, port: 80, targetPort: acme}
+    {{- end }}
+---
+# Nodes find each other by this name. It includes pods that are not ready, or no pod could become the first member.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "muster.metadata" (list . "-peers") | nindent 2 }}
+    app.kubernetes.io/component: peers
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "muster.selector" . | nindent 4 }}
+  ports:
+    - {name: link, port: 5270, targetPort: link}
+    - {name: gossip, port: 5271, targetPort: gossip, protocol: UDP}
+    - {name: metrics, port: 5280, targetPort: metrics}
+{{- if or .Values.ingress.enabled .Values.components }}
+---
+# The address for the Ingress controller and for components.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "muster.metadata" (list . "-internal") | nindent 2 }}
+spec:
+  selector:
+    {{- include "muster.edgeSelector" . | nindent 4 }}
+  ports:
+    {{- if .Values.ingress.enabled }}
+    {{- $protocol := .Values.ingress.backendTls | ternary "https" "http" }}
+    - {name: {{ $protocol }}, port: 5443, targetPort: web, appProtocol: {{ $protocol }}}
+    {{- end }}
+    {{- if .Values.components }}
+    - {name: component, port: 5347, targetPort: component}
+    {{- end }}
+{{- end }}

@@ -1,0 +1,230 @@
+# Every value of the chart, with its default. docs/kubernetes.md is the guide.
+#
+# A value whose name ends with "Secret" and that has a name and a key refers to one key of a Secret. With an empty name, the key is in
+# the main Secret: see existingSecret.
+
+# Required: the part of user addresses after the @, such as chat.example.org.
+domain: ""
+# The administrators of the cluster. Empty: admin@<domain>.
+admins: []
+# Further keys of the [[domain]] in muster.toml, such as {registration: true}.
+domainSettings: {}
+# Further domains, each with the keys of a [[domain]], such as [{name: example.net}].
+extraDomains: []
+# Any other section of muster.toml, such as {limits: {resources_max: 16}}. A key here overrides the key that the chart writes.
+# Lists of sections (listener, peer, redis_stream, ...) are appended to those of the chart.
+settings: {}
+
+image:
+  # The repository to which you have pushed the image.
+  repository: localhost/muster
+  # Empty: the version of the chart.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets for the registry.
+  pullSecrets: []
+
+# The prefix of all object names. Empty: the name of the release, followed by "-muster" if it does not contain that word.
+fullnameOverride: ""
+
+# The main Secret. It has cluster-key (32 bytes or more) and the keys that other values refer to.
+# Empty: the chart generates the Secret, and keeps it over upgrades and after `helm uninstall`.
+existingSecret: ""
+# A Secret with ca.crt, tls.crt and tls.key for the links between nodes. The certificate has the DNS name "muster".
+# Empty: the chart generates one that is valid for ten years, and keeps it like the main Secret.
+existingLinkSecret: ""
+# Names of further Secrets, for files that `settings` names. Each is mounted at /etc/muster/extra/<name>.
+extraSecrets: []
+
+# The certificate for clients, browsers and other servers. Choose one source. Without any, the chart generates a certificate for tests.
+tls:
+  # A Secret of type kubernetes.io/tls. Pods use a renewed certificate without a restart.
+  existingSecret: ""
+  certManager:
+    # The name of an issuer of cert-manager. The chart then creates a Certificate.
+    issuer: ""
+    kind: ClusterIssuer
+    group: cert-manager.io
+  # Muster gets the certificate from Let's Encrypt through port 80 of the Service. settings.acme names another certificate authority.
+  acme:
+    # true accepts the terms of service of the certificate authority.
+    enabled: false
+    email: ""
+  # Names for a certificate of cert-manager or of the chart, in addition to the domains, their services and the web hosts.
+  extraNames: []
+
+# The nodes that own sessions and rooms. Without an edge tier they also serve the connections.
+core:
+  # Run at least three, so that one can fail.
+  replicas: 3
+  resources:
+    requests: {cpu: 500m, memory: 512Mi}
+    limits: {memory: 2Gi}
+  nodeSelector: {}
+  tolerations: []
+  # Empty: the pods prefer different machines.
+  affinity: {}
+
+# The nodes that only serve connections. With 0 replicas there is no edge tier.
+edge:
+  replicas: 0
+  resources:
+    requests: {cpu: 500m, memory: 256Mi}
+    limits: {memory: 1Gi}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+
+# Settings of the pods of both tiers.
+pod:
+  labels: {}
+  annotations: {}
+  # Further environment variables, as in a container.
+  env: []
+  priorityClassName: ""
+  securityContext:
+    runAsNonRoot: true
+    runAsUser: 10001
+    runAsGroup: 10001
+    fsGroup: 10001
+    seccompProfile: {type: RuntimeDefault}
+  # Seconds for which a terminating pod keeps serving, until load balancers have noticed the termination.
+  preStopSeconds: 15
+  # The timeout of the handover that follows, in seconds.
+  drainSecondsMax: 60
+
+zones:
+  # The label that names the zone of a machine. Muster reads it from the pod: see "Zones" in the guide.
+  label: topology.kubernetes.io/zone
+  # true: a pod waits if it cannot be spread evenly over the zones. false: it starts anyway.
+  required: false
+
+# Evictions, such as those of `kubectl drain`, take one pod of each tier at a time.
+disruptionBudget:
+  enabled: true
+
+storage:
+  # "postgres" or "redis".
+  kind: postgres
+  postgres:
+    # Your servers, such as postgres://muster@db1:5432,db2:5432/muster. Empty: the chart starts one server (bundledPostgres).
+    url: ""
+    passwordSecret: {name: "", key: postgres-password}
+    tls: true
+    # The certificate authority of the servers. Empty name: the public certificate authorities.
+    caSecret: {name: "", key: ca.crt}
+  redis:
+    # host:port of the server, of the sentinels, or of some nodes of the Redis Cluster.
+    addresses: []
+    # "standalone", "sentinel" or "cluster".
+    topology: standalone
+    sentinelMaster: mymaster
+    # An empty key means that Redis needs no password.
+    passwordSecret: {name: "", key: redis-password}
+    tls: false
+    caSecret: {name: "", key: ca.crt}
+    # The store of message archives. "postgres": the store of storage.postgres, without limits.
+    # "redis": Redis keeps them in memory, so each archive is limited to 30 days, 1000 messages and 1 MB. settings.archive changes that.
+    archives: redis
+
+# One PostgreSQL server with a disk. The chart starts it if it needs PostgreSQL and storage.postgres.url is empty.
+bundledPostgres:
+  # A Debian-based image. A new major version cannot read the disk of an older one.
+  image: docker.io/library/postgres:17-bookworm
+  size: 10Gi
+  # Empty: the default class of the cluster.
+  storageClass: ""
+  resources:
+    requests: {cpu: 250m, memory: 256Mi}
+  nodeSelector: {}
+  tolerations: []
+
+# The Service for clients (5222, 5223), other servers (5269) and, without an Ingress, browsers (443).
+service:
+  type: LoadBalancer
+  annotations: {}
+  # "Local" keeps the addresses of clients, which the limits for each address need.
+  externalTrafficPolicy: Local
+  loadBalancerClass: ""
+  loadBalancerSourceRanges: []
+  # "ClientIP" keeps the requests of a BOSH client on one pod.
+  sessionAffinity: None
+  # The networks of a load balancer that sends the PROXY protocol, such as [10.0.0.0/24]. Empty: no PROXY protocol.
+  proxyProtocolFrom: []
+
+web:
+  # The host name of the web chat, the dashboard and invitations. Empty: the domain.
+  host: ""
+  # The public services. "admin" adds the HTTP API for programs with tokens.
+  serves: [chat, websocket, bosh, manual, dashboard]
+
+# An Ingress for web.host and upload.host, in place of port 443 of the Service.
+ingress:
+  enabled: false
+  className: ""
+  annotations: {}
+  # The Secret with the certificate of these hosts. Empty: that of `tls`.
+  tlsSecretName: ""
+  # The networks of the Ingress controller's pods, which may send X-Forwarded-For. Empty: all browsers share the limits of one address.
+  proxies: []
+  # Whether the controller uses HTTPS to reach the pods. false needs `proxies`.
+  backendTls: true
+
+# Connections with other XMPP servers. settings.federation and settings.peer have the rules.
+federation:
+  enabled: true
+
+# File uploads. settings.upload has the quotas and the retention.
+upload:
+  # "off", "s3", or "directory".
+  store: "off"
+  # The host name of the files. It must differ from web.host. Empty: upload.<domain>.
+  host: ""
+  s3:
+    # Such as https://my-bucket.s3.eu-central-1.amazonaws.com.
+    bucketUrl: ""
+    region: us-east-1
+    accessKey: ""
+    secretKeySecret: {name: "", key: s3-secret-key}
+  # For "directory": a PersistentVolumeClaim that all pods can write (ReadWriteMany).
+  existingClaim: ""
+
+# STUN and TURN servers for calls. The chart does not start them.
+calls:
+  # Such as ["turn:turn.example.org:3478?transport=udp"].
+  servers: []
+  # The secret that the TURN servers share with Muster.
+  sharedSecret: {name: "", key: turn-secret}
+
+# Gateways and bots (XEP-0114), each with the keys of a [[component]], such as [{name: irc.chat.example.org}].
+# They connect to port 5347 of the Service <release>-internal. sharedSecret defaults to the key component-<name> of the main Secret.
+components: []
+
+# Each has the keys of a [[webhook]], such as [{name: shop, url: "https://shop.example.org/muster", events: [message], addresses: ["*"]}].
+# sharedSecret defaults to the key webhook-<name> of the main Secret.
+webhooks: []
+
+# Public ports are open to all. Links, gossip and the bundled PostgreSQL are open only to the nodes. The lists have NetworkPolicy peers.
+networkPolicy:
+  enabled: true
+  metricsFrom:
+    - namespaceSelector: {}
+  componentsFrom:
+    - podSelector: {}
+  # Empty: all sources.
+  ingressFrom: []
+  # Further rules, for listeners in `settings`.
+  extraRules: []
+
+# Objects for the Prometheus Operator and Grafana. Without a ServiceMonitor the pods have the annotations prometheus.io/*.
+monitoring:
+  serviceMonitor:
+    enabled: false
+    interval: 30s
+    labels: {}
+  prometheusRule:
+    enabled: false
+    labels: {}
+  grafanaDashboard:
+    enabled: false
+    labels: {grafana_dashboard: "1"}
