@@ -60,13 +60,57 @@ needs-postgres:
 build: needs web ## Build the server for a release or a package: target/release/muster
 	cargo build --release --locked -p muster
 
+# The files of a release. MUSTER= names a program that is already built, in place of the release build.
+VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+ARCH    ?= $(shell dpkg --print-architecture)
+DIST    := $(TARGET)/dist
+STAGE    = node/package/stage $(or $(MUSTER),$(RELEASE)) $(OMEMO)
+ARCHIVE_NAME = muster-$(VERSION)-linux-$(ARCH)
+DEB      = $(DIST)/muster_$(VERSION)_$(ARCH).deb
+CARGO_DEB := $(TOOLS)/bin/cargo-deb
+
 .PHONY: install
-install: ## Install what `make build` built, with a systemd unit and /etc/muster/muster.toml; DESTDIR= for packages
-	install -D $(RELEASE) $(DESTDIR)/usr/local/bin/muster
-	install -D -m 644 -t $(DESTDIR)/usr/local/share/muster/omemo $(OMEMO)/*
-	install -D -m 644 systemd/muster.service $(DESTDIR)/etc/systemd/system/muster.service
-	[ -e $(DESTDIR)/etc/muster/muster.toml ] || install -D -m 644 systemd/muster.toml $(DESTDIR)/etc/muster/muster.toml
+install: ## Install what `make build` built under /usr/local, with a systemd unit; then run `muster init`. DESTDIR= names another root
+	$(STAGE) /usr/local $(DESTDIR)
 	[ -n "$(DESTDIR)" ] || id muster >/dev/null 2>&1 || useradd --system --home-dir /var/lib/muster --shell /usr/sbin/nologin muster
+	[ -n "$(DESTDIR)" ] || [ ! -d /run/systemd/system ] || systemctl daemon-reload
+
+.PHONY: version
+version:
+	@echo $(VERSION)
+
+.PHONY: release-program
+release-program: web $(if $(MUSTER),,build)
+	@[ "$$($(or $(MUSTER),$(RELEASE)) version)" = "muster $(VERSION)" ] || { echo "the program does not have version $(VERSION)" >&2; exit 1; }
+	@mkdir -p $(DIST)
+
+.PHONY: archive
+archive: release-program ## Pack the files of `make install` into an archive in target/dist
+	rm -rf $(TARGET)/archive && $(STAGE) /usr/local $(TARGET)/archive
+	tar -czf $(DIST)/$(ARCHIVE_NAME).tar.gz --sort=name --owner=0 --group=0 --transform 's/^local/$(ARCHIVE_NAME)/' -C $(TARGET)/archive/usr local
+
+$(CARGO_DEB):
+	cargo install --locked --debug --no-default-features --root $(TOOLS) cargo-deb@3.8.0
+
+.PHONY: deb
+deb: release-program $(CARGO_DEB) ## Build the Debian package in target/dist; DEB_OPTIONS= go to cargo-deb, such as --fast or --maintainer
+	$(call need,command -v dpkg-shlibdeps && command -v xz,dpkg-dev xz-utils)
+	rm -rf $(TARGET)/release/package && $(STAGE) /usr $(TARGET)/release/package
+	$(CARGO_DEB) -p muster --no-build --no-strip --compress-system --output $(DEB) $(DEB_OPTIONS)
+
+.PHONY: release
+release: ## Build archive, Debian package, image, chart and SHA256SUMS in target/dist; MUSTER= names another binary
+	rm -rf $(DIST)
+	$(MAKE) --no-print-directory archive deb image chart
+	cd $(DIST) && sha256sum muster* >SHA256SUMS
+
+.PHONY: test-package
+test-package: deb ## Follow docs/install.md in a clean Debian under systemd-nspawn, then upgrade and purge; needs root. MUSTER= names another binary
+	$(call need,command -v debootstrap && command -v systemd-nspawn && command -v pebble && command -v dnsmasq && command -v ip && command -v curl \
+	  && command -v chromium && command -v prosody && dpkg -s lua-unbound,debootstrap systemd-container pebble dnsmasq-base iproute2 curl chromium prosody lua-unbound)
+	[ -d $(TARGET)/browser/node_modules/playwright-core ] || \
+	  npm --prefix $(TARGET)/browser install --silent --no-audit --no-fund --ignore-scripts playwright-core@1.66.0
+	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/package/run $(DEB) $(TARGET)/package $(TARGET)/browser/node_modules
 
 .PHONY: web
 web: $(WEB)/chat/chat.html.gz ## Gather the files of the chat for browsers
@@ -234,9 +278,6 @@ manifests: $(KUBERNETES_VALIDATE)
 	@$(KUBERNETES_VALIDATE) --strict --quiet k8s/redis.yaml $(filter-out %/kustomization.yaml,$(wildcard k8s/base/*.yaml))
 
 # The image and the chart. MUSTER= names a program that is already built, in place of the release build.
-VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
-ARCH    ?= $(shell dpkg --print-architecture)
-DIST    := $(TARGET)/dist
 IMAGE_ROOT    := $(TARGET)/image/root
 IMAGE_ARCHIVE  = $(DIST)/muster-$(VERSION)-$(ARCH).oci.tar
 

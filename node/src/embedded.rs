@@ -21,6 +21,7 @@ macro_rules! pages {
 /// The pages in the order of the sidebar: part, address, title and file.
 const PAGES: &[Page] = pages![
     Start "readme" "About Muster" "README.md",
+    Start "install" "One server" "docs/install.md",
     Start "web" "Web chat" "docs/web.md",
 
     Deploy "kubernetes" "Kubernetes" "docs/kubernetes.md",

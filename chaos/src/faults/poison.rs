@@ -17,7 +17,7 @@ pub(crate) const POISON: Fault = Fault {
     injection,
 };
 
-/// `RestartSec` of `systemd/muster.service`.
+/// `RestartSec` of `node/package/muster.service`.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// The time limit for containing one stanza.
 const CONTAIN_TIME_MAX: Duration = Duration::from_secs(120);

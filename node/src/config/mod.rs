@@ -102,7 +102,7 @@ impl Config {
             let issue = ConfigIssue {
                 location: file.display().to_string(),
                 message: format!("cannot be read: {error}"),
-                fix: "name an existing, readable file with --config".into(),
+                fix: "create it with `muster init`, or name an existing, readable file with --config".into(),
             };
             ConfigError { issues: vec![issue] }
         })?;
