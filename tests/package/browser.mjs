@@ -33,7 +33,7 @@ async function logInAtProsody() {
 }
 
 async function logIn() {
-  await page.fill("#converse-login-jid", admin);
+  await page.fill("#converse-login-jid", "admin");
   await page.fill("#converse-login-password", password);
   await page.click("#converse-login .btn-primary");
   await page.waitForSelector(`#address:has-text("${admin}")`);
@@ -58,7 +58,7 @@ try {
     await page.click("text=Set the password");
     await page.click("text=Chat in this browser");
     await logIn();
-    await page.click("#chatrooms ~ * .dropdown-toggle, #converse-roster .dropdown-toggle");
+    await page.click("#converse-roster .dropdown-toggle");
     await page.click("text=Add a contact");
     await page.fill('.add-xmpp-contact input[name="jid"]', "juliet@prosody.example.net");
     await page.click('.add-xmpp-contact button[type="submit"]');

@@ -36,9 +36,18 @@ pub const EXIT_UNAVAILABLE: u8 = 69;
 /// Another process has this node's name (EX_TEMPFAIL).
 pub const EXIT_REPLACED: u8 = 75;
 
+/// The description in `--help` and in the man page.
+const DESCRIPTION: &str = "An XMPP server in which many nodes act as one domain.
+
+`muster init --domain chat.example.org` sets a server up, and `muster up` starts a cluster for development. \
+The configuration is /etc/muster/muster.toml, and data is in /var/lib/muster. A running server shows its manual at /manual.
+
+Exit codes: 64 for an error in the configuration, 69 for an unavailable port, file or store, \
+75 if another process has taken the name of the node, and 1 for other errors.";
+
 /// An XMPP server in which many nodes act as one domain.
 #[derive(Parser)]
-#[command(name = "muster", version, about, max_term_width = 100)]
+#[command(name = "muster", version, about, long_about = DESCRIPTION, max_term_width = 100)]
 pub struct Cli {
     #[command(subcommand)]
     command: Command,

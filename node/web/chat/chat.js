@@ -75,7 +75,6 @@ const [domain] = settings.domains;
 const fileHosts = settings.files.map((origin) => new URL(origin).hostname);
 converse.initialize({
   ...credentials,
-  [settings.domains.length === 1 ? "locked_domain" : "default_domain"]: domain,
   allow_registration: settings.registration,
   allowed_audio_domains: fileHosts,
   allowed_image_domains: fileHosts,
@@ -85,6 +84,8 @@ converse.initialize({
   autocomplete_providers_url: "",
   blacklisted_plugins: hasOmemo ? [] : ["converse-omemo", "converse-omemo-views"],
   dark_theme: "muster",
+  // With locked_domain, users could not add contacts of other servers.
+  default_domain: domain,
   discover_connection_methods: false,
   embed_3rd_party_media_players: false,
   // socket.js does the stream management.

@@ -1,8 +1,8 @@
 //! Creates a set of files completely or not at all. It never overwrites a file.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, fchown, lchown};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -90,11 +90,14 @@ impl<'a> Transaction<'a> {
             )));
         }
         let mut transaction = Self { owner, files: vec![], directories: vec![] };
-        for file in files {
-            file.path.parent().map(|parent| transaction.create_directory(parent, 0o755)).transpose()?;
-            transaction.write(file).map_err(|error| not_written(&file.path, &error))?;
-        }
+        files.iter().try_for_each(|file| transaction.add(file))?;
         Ok(transaction)
+    }
+
+    /// Writes a further file, which must not exist.
+    pub(crate) fn add(&mut self, file: &NewFile) -> Result<(), Failure> {
+        file.path.parent().map(|parent| self.create_directory(parent, 0o755)).transpose()?;
+        self.write(file).map_err(|error| not_written(&file.path, &error))
     }
 
     fn write(&mut self, new: &NewFile) -> io::Result<()> {
@@ -113,18 +116,6 @@ impl<'a> Transaction<'a> {
         path.parent().map(|parent| self.create_directory(parent, 0o755)).transpose()?;
         DirBuilder::new().mode(mode).create(path).map_err(|error| not_written(path, &error))?;
         self.directories.push(path.to_path_buf());
-        self.change_owner(path)
-    }
-
-    /// Takes over a private file that a library has created.
-    pub(crate) fn adopt(&mut self, path: &Path) -> Result<(), Failure> {
-        self.files.push(path.to_path_buf());
-        fs::set_permissions(path, Permissions::from_mode(0o600))
-            .map_err(|error| not_written(path, &error))?;
-        self.change_owner(path)
-    }
-
-    fn change_owner(&self, path: &Path) -> Result<(), Failure> {
         let Some(owner) = self.owner else { return Ok(()) };
         lchown(path, Some(owner.user), Some(owner.groups[0])).map_err(|error| not_written(path, &error))
     }

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::Failure;
+use super::serve::is_store_missing;
 use super::user::with_users;
 use crate::admin::password_links::{self, OPERATOR, PasswordLink};
 use crate::admin::users::UserError;
@@ -106,12 +107,11 @@ pub(super) fn run(init: &Init) -> Result<(), Failure> {
     let mut transaction = Transaction::begin(&new_files(&plan), owner.as_ref())?;
     let config = Config::load(&plan.config_file())?;
     transaction.create_directory(&config.node.data, 0o750)?;
-    let database = &config.storage.path;
-    let is_new = matches!(database.try_exists(), Ok(false));
-    let link = first_administrator(&config, plan.admin.as_str())?;
-    if is_new && database.exists() {
-        transaction.adopt(database)?;
+    if is_store_missing(&config) {
+        // An empty file is an empty database. SQLite gives its other files the owner and the mode of this one.
+        transaction.add(&NewFile::secret(config.storage.path.clone(), String::new()))?;
     }
+    let link = first_administrator(&config, plan.admin.as_str())?;
     let written = transaction.commit();
     say!("{}", report::text(&plan, &config, &written, owner.as_ref(), &link));
     Ok(())

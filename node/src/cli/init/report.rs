@@ -110,16 +110,17 @@ fn ports(plan: &Plan<'_>) -> Vec<String> {
 }
 
 fn commands(plan: &Plan<'_>) -> Vec<String> {
-    let mut commands = vec![match plan.is_system() {
-        true => "sudo systemctl enable --now muster".to_owned(),
-        false => shell::serve(&plan.config_file()),
-    }];
+    let mut commands = Vec::new();
     if plan.turn_host.is_some() {
         let file = shell::quote(&plan.directory.join(coturn::FILE));
         commands.push("sudo apt install coturn".into());
         commands.push(format!("sudo install -b -m 640 -g turnserver {file} /etc/turnserver.conf"));
         commands.push("sudo systemctl restart coturn".into());
     }
+    commands.push(match plan.is_system() {
+        true => "sudo systemctl enable --now muster".to_owned(),
+        false => shell::serve(&plan.config_file()),
+    });
     commands
 }
 
