@@ -275,7 +275,8 @@ $(KUBERNETES_VALIDATE):
 
 .PHONY: manifests
 manifests: $(KUBERNETES_VALIDATE)
-	@$(KUBERNETES_VALIDATE) --strict --quiet k8s/redis.yaml $(filter-out %/kustomization.yaml,$(wildcard k8s/base/*.yaml))
+	@$(KUBERNETES_VALIDATE) --strict --quiet k8s/redis.yaml k8s/base/manifests.yaml
+	@k8s/generate --check
 
 # The image and the chart. MUSTER= names a program that is already built, in place of the release build.
 IMAGE_ROOT    := $(TARGET)/image/root
@@ -304,6 +305,26 @@ needs-helm:
 .PHONY: chart
 chart: needs-helm ## Package the Helm chart in target/dist
 	$(WITH_HELM) helm package k8s/chart --version $(VERSION) --app-version $(VERSION) --destination $(DIST)
+
+.PHONY: plain-manifests
+plain-manifests: needs-helm ## Generate k8s/base from the chart
+	$(WITH_HELM) k8s/generate
+
+.PHONY: test-image
+test-image: image ## Run the image read-only with podman, and chat through it; MUSTER= names another binary
+	$(call need,command -v podman && command -v crun && command -v ip && command -v openssl,podman crun iproute2 openssl)
+	$(SUDO) unshare --net --mount python3 -B tests/containers/image.py $(IMAGE_ARCHIVE) $(IMAGE_ARCHIVE:.oci.tar=.cdx.json)
+
+.PHONY: test-chart
+test-chart: needs-helm manifests $(if $(MUSTER),,quick) ## Render the chart with several sets of values, and check the results; MUSTER=
+	$(WITH_HELM) $(TOOLS)/kubernetes/bin/python -B tests/containers/chart.py $(or $(MUSTER),$(QUICK))
+
+IMAGE ?= localhost/muster:$(VERSION)
+
+.PHONY: test-kubernetes
+test-kubernetes: needs-helm ## Install, scale, upgrade and roll back in the cluster of KUBECONFIG while users chat; IMAGE= HELM_OPTIONS=
+	$(call need,command -v kubectl && command -v python3,kubernetes-client python3)
+	$(WITH_HELM) python3 -B tests/containers/cluster.py $(IMAGE) $(HELM_OPTIONS)
 
 PEERS ?=
 RUNS  ?= 5

@@ -24,6 +24,7 @@ const PAGES: &[Page] = pages![
     Start "install" "One server" "docs/install.md",
     Start "web" "Web chat" "docs/web.md",
 
+    Deploy "containers" "Containers" "docs/containers.md",
     Deploy "kubernetes" "Kubernetes" "docs/kubernetes.md",
     Deploy "proxies" "Load balancers and proxies" "docs/proxies.md",
     Deploy "storage" "Storage" "docs/storage.md",

@@ -1,4 +1,4 @@
-# An example: another image, a domain, and a load balancer. docs/kubernetes.md has every step, the secrets included.
+# An example: another image and a domain. docs/kubernetes.md has every step, the secrets included.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: chat
@@ -9,5 +9,4 @@ images:
     newName: registry.example.org/muster
     newTag: 0.1.0
 patches:
-  - path: service-clients.yaml
   - path: statefulset.yaml

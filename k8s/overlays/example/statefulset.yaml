@@ -11,5 +11,7 @@ spec:
           env:
             - name: MUSTER_DOMAIN__0__NAME
               value: chat.example.org
-            - name: MUSTER_DOMAIN__0__ADMINS
+            - name: MUSTER_DOMAIN__0__WEB_URL
+              value: https://chat.example.org
+            - name: MUSTER_ADMIN__ADMINS
               value: '["admin@chat.example.org"]'

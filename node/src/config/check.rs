@@ -348,6 +348,12 @@ fn cluster(sections: &Sections, errors: &mut ConfigErrors) {
         errors.at("cluster.key_file", "is needed by the gossip listener", fix);
     }
     secret_file("cluster.key_file", &cluster.key_file, 32, errors);
+    if let Some(file) = &cluster.members_file
+        && let Err(error) = std::fs::read_to_string(file)
+    {
+        let message = format!("{} cannot be read: {error}", file.display());
+        errors.at("cluster.members_file", message, "name a file with one node id on each line");
+    }
     for seed in &cluster.seeds {
         let fix = "for example \"10.0.0.1:5271\" or \"muster-peers:5271\"";
         host_port("cluster.seeds", seed, fix, errors);

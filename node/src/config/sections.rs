@@ -228,6 +228,8 @@ pub struct Cluster {
     /// The number of nodes that must hold acknowledged data. With 1, the cluster continues with one copy if there is no
     /// second node. With 2, it waits.
     pub copies_min: u8,
+    /// The file with the ids of the nodes that the cluster should have. Other nodes are removed when they are down.
+    pub members_file: Option<PathBuf>,
 }
 
 /// The settings of the log.
@@ -323,6 +325,7 @@ impl Default for Cluster {
             advertise: None,
             fenced_seconds_max: 2,
             copies_min: 1,
+            members_file: None,
         }
     }
 }
@@ -389,6 +392,7 @@ impl Sections {
             &mut self.upload.secret_key_file,
             &mut self.calls.secret_file,
             &mut self.cluster.key_file,
+            &mut self.cluster.members_file,
             &mut self.cluster.ca,
             &mut self.cluster.certificate,
             &mut self.cluster.key,

@@ -8,6 +8,7 @@ pub(crate) mod events;
 pub(crate) mod file_store;
 pub(crate) mod listen;
 pub(crate) mod log;
+pub(crate) mod members_file;
 pub(crate) mod metrics;
 pub(crate) mod proxy_protocol;
 pub(crate) mod setup;

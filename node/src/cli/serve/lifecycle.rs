@@ -21,7 +21,9 @@ use crate::http::{self, Site, upload};
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::error::StartError;
 use crate::runtime::tls::TlsError;
-use crate::runtime::{drain, duplicate_id, events, file_store, listen, log, metrics, setup, tls};
+use crate::runtime::{
+    drain, duplicate_id, events, file_store, listen, log, members_file, metrics, setup, tls,
+};
 
 type CommandReceiver = mpsc::UnboundedReceiver<Command>;
 type AddressSender = oneshot::Sender<Vec<(Kind, SocketAddr)>>;
@@ -70,6 +72,9 @@ pub(crate) async fn run(
         system.delete_files_with(file_store::deleter(&config, files));
     }
     actix_rt::spawn(users::resume_operations(system.clone()));
+    if let Some(file) = &config.cluster.members_file {
+        actix_rt::spawn(members_file::remove_unlisted(system.clone(), file.clone()));
+    }
     shared.set_system(system.clone());
     events::start(&system, &config);
     actix_rt::spawn(rpc::serve_requests(system.clone(), shared.admin.clone(), config.clone()));

@@ -1,0 +1,112 @@
+#!/usr/bin/env python3
+"""Renders the chart with its defaults and with each file in values/. The objects must be valid, and `muster check` must accept each pod.
+
+Usage: chart.py MUSTER   (with the Python of kubernetes-validate)
+"""
+import base64
+import json
+import re
+import subprocess
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+import kubernetes_validate
+import yaml
+from steps import HERE, SOURCES, expect, run
+
+MUSTER = Path(sys.argv[1]).resolve()
+TEMPLATE = ['helm', 'template', 'muster', SOURCES / 'k8s/chart', '--set', 'domain=chat.example.org']
+CUSTOM_KINDS = {'Certificate', 'ServiceMonitor', 'PrometheusRule'}
+FIELDS = {'metadata.name': 'muster-0', 'status.podIP': '10.244.0.7'}
+REFUSED = {
+    'domain=': 'domain is empty',
+    'replicas=3': 'replicas',
+    'core.replicas=0': 'replicas',
+    'storage.kind=redis': 'storage.redis.addresses is empty',
+    'storage.postgres.url=postgres://db/muster': 'storage.postgres.passwordSecret.name is empty',
+    'upload.store=s3': 'upload.s3.bucketUrl is empty',
+    'tls.existingSecret=a,tls.certManager.issuer=b': 'more than one source',
+    'ingress.enabled=true,ingress.backendTls=false': 'ingress.proxies',
+}
+
+
+def render(*options):
+    return {(item['kind'], item['metadata']['name']): item for item in yaml.safe_load_all(run(*TEMPLATE, *options)) if item}
+
+
+def files_of(volume, objects):
+    """The files of a volume. For a Secret of the operator they come from the sample."""
+    if 'configMap' in volume:
+        return {key: text.encode() for key, text in objects['ConfigMap', volume['configMap']['name']]['data'].items()}
+    if 'secret' not in volume:
+        return {}
+    secret, items = objects.get(('Secret', volume['secret']['secretName'])), volume['secret'].get('items')
+    data = {key: base64.b64decode(text) for key, text in secret['data'].items()} if secret else sample
+    if not secret and items:
+        data = {item['key']: sample['password'] for item in items} | sample
+    return {item['path']: data[item['key']] for item in items} if items else data
+
+
+def check_pod(pod, objects, root):
+    """Writes the volumes of the pod below a directory, and runs `muster check` there. Returns the configuration."""
+    container, volumes = pod['containers'][0], {volume['name']: volume for volume in pod['volumes']}
+    for mount in container['volumeMounts']:
+        directory = root / mount['mountPath'][1:]
+        directory.mkdir(parents=True)
+        for name, content in files_of(volumes[mount['name']], objects).items():
+            (directory / name).touch(0o600)
+            (directory / name).write_bytes(content)
+    file = root / 'etc/muster/config/muster.toml'
+    config = tomllib.loads(file.read_text())
+    file.write_text(re.sub('"/(etc|var|srv)/', rf'"{root}/\1/', file.read_text()))
+    environment = {it['name']: it.get('value') or FIELDS.get(it['valueFrom']['fieldRef']['fieldPath'], '') for it in container['env']}
+    run(MUSTER, 'check', '--config', file, env=environment | {'MUSTER_STORAGE__TIMEOUT_MS': '100'})
+    bound = {int(it['address'].rpartition(':')[2]) for it in config['listener'] if it['address'].startswith('[::]')}
+    expect('the ports of the container', {port['containerPort'] for port in container['ports']}, bound)
+    return config
+
+
+def check_references(objects, pods):
+    """Each Service selects pods that have its ports. No rule of a NetworkPolicy has an empty list of sources, which would admit all."""
+    for (kind, name), item in objects.items():
+        if kind == 'Service':
+            selected = [pod for pod in pods if item['spec']['selector'].items() <= pod['metadata']['labels'].items()]
+            ports = {port['name'] for pod in selected for port in pod['spec']['containers'][0]['ports']}
+            expect(f'ports of the Service {name} that no pod has', {port['targetPort'] for port in item['spec']['ports']} - ports, set())
+        elif kind == 'NetworkPolicy':
+            expect(f'empty sources in {name}', [rule for rule in item['spec']['ingress'] if rule.get('from') == []], [])
+
+
+def check(title, *options):
+    objects = render(*options)
+    for (kind, _), item in objects.items():
+        if kind not in CUSTOM_KINDS:
+            kubernetes_validate.validate(item, '1.34', strict=True)
+    pods = [item['spec']['template'] for (kind, _), item in objects.items() if kind == 'StatefulSet']
+    check_references(objects, pods)
+    for pod in pods:
+        if pod['metadata']['labels']['app.kubernetes.io/name'] == 'muster':
+            with tempfile.TemporaryDirectory() as root:
+                config = check_pod(pod['spec'], objects, Path(root))
+    print(f'ok: {title}, {len(objects)} objects')
+    return objects, config
+
+
+run('helm', 'lint', SOURCES / 'k8s/chart', '--set', 'domain=chat.example.org')
+sample = {key: base64.b64decode(text) for key, text in render()['Secret', 'muster-test-tls']['data'].items()} | {'password': b'x' * 48}
+check('defaults')
+results = {file.stem: check(file.stem, '--values', file) for file in sorted((HERE / 'values').iterdir())}
+objects, config = results['everything']
+expect('settings override the chart', config['federation'], {'dns': False})
+expect('the public Service selects', objects['StatefulSet', 'muster']['spec']['template']['metadata']['labels']['muster-edge'], 'false')
+expect('the alert rules', objects['PrometheusRule', 'muster']['spec'], yaml.safe_load((SOURCES / 'node/monitoring/alerts.yml').read_text()))
+expect('the dashboard', json.loads(objects['ConfigMap', 'muster-grafana']['data']['muster.json']),
+       json.loads((SOURCES / 'node/monitoring/grafana.json').read_text()))
+expect('Secrets beside existing ones', [name for kind, name in results['existing'][0] if kind == 'Secret'], [])
+expect('archives in Redis are limited', results['redis'][1]['archive']['bytes_max'] > 0, True)
+for values, reason in REFUSED.items():
+    refusal = subprocess.run([*TEMPLATE, '--set', values], text=True, capture_output=True)
+    expect(f'the refusal of {values}: {refusal.stderr}', refusal.returncode != 0 and reason in refusal.stderr, True)
+print(f'ok: {len(REFUSED)} wrong values are refused')

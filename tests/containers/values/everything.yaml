@@ -1,0 +1,31 @@
+# Most features at once, with generated secrets.
+domainSettings: {registration: true}
+extraDomains: [{name: example.net, conference: rooms.example.net}]
+edge: {replicas: 2, nodeSelector: {tier: edge}, tolerations: [{key: edge, operator: Exists}]}
+pod: {labels: {team: chat}, annotations: {owner: chat}, env: [{name: MUSTER_LOG__LEVEL, value: debug}], priorityClassName: high}
+image: {pullSecrets: [registry]}
+zones: {required: true}
+tls: {certManager: {issuer: letsencrypt}}
+web: {host: web.example.org}
+ingress: {enabled: true, className: nginx, proxies: [10.244.0.0/16]}
+service: {proxyProtocolFrom: [10.0.0.0/24], loadBalancerSourceRanges: [192.0.2.0/24]}
+upload:
+  store: s3
+  s3: {bucketUrl: "https://s3.example.org/files", accessKey: AKIAEXAMPLE, secretKeySecret: {name: s3}}
+calls: {servers: ["turn:turn.example.org:3478?transport=udp"]}
+components:
+  - {name: irc.chat.example.org, rights: {rosters: both, requests: {"http://jabber.org/protocol/pubsub": both}}}
+  - {name: bot.chat.example.org, sharedSecret: {name: bot, key: secret}}
+webhooks: [{name: shop, url: "https://shop.example.org/muster?a=1&b=2", events: [message], addresses: ["*"]}]
+networkPolicy: {ingressFrom: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: ingress}}}]}
+monitoring:
+  serviceMonitor: {enabled: true, labels: {release: prometheus}}
+  prometheusRule: {enabled: true}
+  grafanaDashboard: {enabled: true}
+extraSecrets: [analytics]
+settings:
+  upload: {account_bytes_max: 20000000000}
+  federation: {dns: false}
+  peer: [{name: other.example, address: "192.0.2.7:5269"}]
+  redis_stream:
+    - {name: analytics, url: "rediss://redis.example.org:6379", password_file: /etc/muster/extra/analytics/password, events: [message], addresses: ["*"]}
