@@ -10,8 +10,9 @@ COPY --from=build /source/target/image/root/ /
 
 FROM scratch
 COPY --from=root / /
-# The data directory is an empty directory that belongs to the user. A new volume gets the same owner.
-COPY --from=root --chown=10001:10001 /etc/muster /var/lib/muster
+# These directories belong to the user. A new volume gets the same owner.
+COPY --from=root --chown=10001:10001 /var/empty /etc/muster
+COPY --from=root --chown=10001:10001 /var/empty /var/lib/muster
 LABEL org.opencontainers.image.title="Muster" \
   org.opencontainers.image.description="An XMPP server in which many nodes act as one domain"
 ENV PATH=/usr/local/bin

@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: e5a32265097bef0e69962d71744c6f22
+# k8s/generate has written this file and muster.toml. Checksum: f9c32fadbbe573e11dfcad8f8101a6e3
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -155,7 +155,7 @@ service:
 web:
   # The host name of the web chat, the dashboard and invitations. Empty: the domain.
   host: ""
-  # The public services. "admin" adds the HTTP API for programs with tokens.
+  # The public services. "dashboard" includes the HTTP API, and "admin" is that API alone.
   serves: [chat, websocket, bosh, manual, dashboard]
 
 # An Ingress for web.host and upload.host, in place of port 443 of the Service.

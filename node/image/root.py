@@ -108,7 +108,7 @@ def main(muster, omemo, version, root):
     write(root / 'usr/share/doc/muster/LICENSE', Path('LICENSE').read_bytes())
     for path, text in TEXTS.items():
         write(root / path, text)
-    (root / 'etc/muster').mkdir()
+    (root / 'var/empty').mkdir(parents=True)
     parts = {part['purl']: part for part in [*crates(), *npm_packages(), *add_system(root, muster)]}
     server = component(f'pkg:generic/muster@{version}', 'muster', version, 'Apache-2.0', type='application')
     sbom = {

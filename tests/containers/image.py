@@ -38,7 +38,7 @@ def start(image):
         'subjectAltName=DNS:localhost,DNS:conference.localhost', '-keyout', config / 'tls.key', '-out', config / 'tls.crt')
     run('chown', '-R', '10001', config)
     podman('run', '--detach', '--name', 'muster', '--read-only', '--read-only-tmpfs=false', '--cap-drop', 'ALL', '--cgroups', 'disabled',
-           '--security-opt', 'no-new-privileges', '--network', 'host', '--ulimit', 'host',
+           '--security-opt', 'no-new-privileges', '--network', 'host', '--ulimit', 'nofile=1024', '--ulimit', 'nproc=1024',
            '--volume', f'{config}:/etc/muster:ro', '--volume', 'data:/var/lib/muster', image)
     wait_for_node()
 
