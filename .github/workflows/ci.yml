@@ -1,4 +1,4 @@
-# One job for each part of `make test`, and one for the oldest supported Rust.
+# One job for each part of `make test`, one for the image and the chart, and one for the oldest supported Rust.
 name: CI
 
 on:
@@ -49,6 +49,16 @@ jobs:
           node-version: 20
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy
       - run: make ${{ matrix.part }}
+
+  containers:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: azure/setup-helm@v4
+      - run: rustup update stable
+      - run: make test-chart
+      - run: make test-image MUSTER=target/quick/muster
 
   oldest-rust:
     runs-on: ubuntu-latest
